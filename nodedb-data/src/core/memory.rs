@@ -1,9 +1,11 @@
-//! Memory that cannot be given back: indexes, sets of rows, locations.
+//! Keeps a core within its share of memory.
 //!
-//! Rows and keys leave memory when there is too little of it; these do not. What they take is
-//! measured whenever a table has changed, and rows and keys get what is left of the core's share.
-//! Beyond its own limit a write that would add to them fails with 53200 before it is logged. Reads
-//! and deletions go on.
+//! **Fixed memory** cannot be given back: locations, sets of rows, and the directories and tails of indexes. It
+//! is measured whenever a table has changed, and leaves get what is left of the share. Beyond its own limit a
+//! write that would add to it fails with 53200 before it is logged. Reads and deletions go on.
+//!
+//! **Leaves** can leave memory once they are written. Checkpoints do that in the background, but begin only
+//! between commits. When they do not keep up, the task that applies or builds writes the leaves itself.
 
 use std::cell::Cell;
 
@@ -17,9 +19,18 @@ use crate::shard::effect::RowEffect;
 use crate::shard::table::Table;
 use crate::store::residency::Owner;
 
-/// Bytes of all tables' indexes and sets of rows.
+/// Fixed memory of a row in one index, bytes, roughly.
+const ENTRY_BYTES: usize = 4;
+/// Fewer bytes of leaves are not worth holding up a writer.
+const WRITE_OUT_BYTES_MIN: usize = 256 << 10;
+
 #[derive(Default)]
-pub struct FixedMemory(Cell<usize>);
+pub struct FixedMemory {
+    /// Bytes of all tables' indexes and sets of rows.
+    tables: Cell<usize>,
+    /// Bytes of leaves that the last try could not write: the disk was full, or they are of dropped tables.
+    unwritable: Cell<usize>,
+}
 
 impl State {
     /// Measures what a table takes now, and adjusts the budget for rows and keys.
@@ -29,7 +40,7 @@ impl State {
             false => table.fixed_bytes(),
         };
         let before = table.measured.replace(bytes);
-        let all = &self.fixed_memory.0;
+        let all = &self.fixed_memory.tables;
         all.set(all.get() - before + bytes);
         let config = &self.config;
         let left = config.data_bytes_max.saturating_sub(self.fixed_bytes());
@@ -38,8 +49,38 @@ impl State {
             .set_limit(left.clamp(least, config.leaf_bytes_max));
     }
 
+    /// Whether leaves must be written before more of them are changed.
+    pub fn has_too_much_unwritten(&self) -> bool {
+        let (dirty, unwritable) = (self.residency.dirty(), &self.fixed_memory.unwritable);
+        unwritable.set(unwritable.get().min(dirty));
+        let quarter = (self.residency.limit() / 4).max(WRITE_OUT_BYTES_MIN);
+        dirty > 3 * quarter && dirty - unwritable.get() > quarter
+    }
+
+    /// Writes the changed leaves of all shards. On a full disk they stay in memory; another failed write makes
+    /// the node read-only (W1).
+    pub async fn write_out(&self) {
+        let dir = self.checkpoint.store_dir.borrow().clone();
+        for shard in self.shards.values() {
+            if self.latch.why().is_some() || !self.residency.wants_checkpoint() {
+                break;
+            }
+            let written = shard.write_out(&self.io, &dir, &self.budget).await;
+            if let Err(failure) = written
+                && failure.code() == SqlState::IoError
+            {
+                self.latch_node(&failure);
+            }
+        }
+        self.fixed_memory.unwritable.set(self.residency.dirty());
+        // Only a checkpoint frees the slots that these leaves had before.
+        if self.recovered.get() {
+            self.want_checkpoint();
+        }
+    }
+
     fn fixed_bytes(&self) -> usize {
-        self.fixed_memory.0.get() + self.residency.held(Owner::Locations)
+        self.fixed_memory.tables.get() + self.residency.held(Owner::Locations)
     }
 
     /// Fails with 53200 when there is no memory for another `more` bytes.
@@ -49,7 +90,7 @@ impl State {
         }
         Err(Failure::new(
             SqlState::OutOfMemory,
-            "the indexes take all the memory that the node has for them",
+            "the node has no memory left to keep track of more rows",
         )
         .with_hint("Delete rows, drop an index, or start the server with more --memory."))
     }
@@ -98,12 +139,12 @@ impl Growth {
         if table.id.is_system() {
             return;
         }
-        let is_indexed = table.is_indexed();
+        let indexes = table.indexes().len();
         for effect in effects {
             let is_new = effect.op == EventOp::Insert;
-            self.has_rows |= is_new || is_indexed && effect.op == EventOp::Update;
-            if is_indexed {
-                self.bytes += effect.after.len();
+            self.has_rows |= is_new || indexes > 0 && effect.op == EventOp::Update;
+            if is_new {
+                self.bytes += indexes * ENTRY_BYTES;
             }
         }
     }

@@ -20,6 +20,8 @@ use super::executor::first_of;
 use super::reply::{Reply, cancelled};
 use super::state::{State, stale_schema};
 use crate::index;
+use crate::index::pages::Pages;
+use crate::index::step::{Step, Stop};
 use crate::shard::schema_codec::{SchemaRecord, encode_step};
 use crate::shard::table::{Table, TableIndex};
 use crate::wal::RecordKind;
@@ -93,7 +95,7 @@ impl State {
     fn check_index(&self, index: &Index) -> Result<()> {
         let collection = self.catalog.borrow().get(&index.collection).cloned();
         let collection = collection.ok_or_else(|| stale_schema(index.collection))?;
-        index::open(index, &collection).map(drop)
+        index::open(index, &collection, Pages::new(&self.residency)).map(drop)
     }
 
     /// Logs a step for every shard and applies it. A step too large for one frame goes in several;
@@ -229,14 +231,15 @@ impl State {
                 index.built.set(u32::MAX);
                 return Ok(false);
             };
-            let row = match table.latest(surrogate, |version| version.row.to_vec()) {
-                Ok(row) => row.expect("a row alive has a version"),
-                Err(missing) => {
+            let units = match build_row(table, index, surrogate) {
+                Ok(units) => units,
+                Err(Stop::Missing(missing)) => {
                     missing.fetch().await?;
                     continue;
                 }
+                Err(Stop::Spent) => continue,
+                Err(Stop::Failed(failure)) => return Err(failure),
             };
-            let units = build_row(index, surrogate, &row)?;
             index.built.set(surrogate.get());
             *done += 1;
             self.spend_large(units).await;
@@ -271,10 +274,14 @@ impl State {
 }
 
 /// Brings one row, as it is now, into an index. Gives the units that it took.
-fn build_row(index: &TableIndex, surrogate: Surrogate, row: &[u8]) -> Result<u32> {
-    let view = RowView::new(row)?;
+fn build_row(table: &Table, index: &TableIndex, surrogate: Surrogate) -> Step<u32> {
+    let row = table.latest(surrogate, |version| version.row.to_vec())?;
+    let row = row.expect("a row alive has a version");
+    let view = RowView::new(&row)?;
     let mut engine = index.engine.borrow_mut();
     engine.check_row(&view)?;
+    engine.pin(surrogate, None, Some(&view))?;
+    engine.pages().check_pinned()?;
     engine.apply(surrogate, None, Some(&view))?;
     Ok((row.len() / INDEX_BYTES_PER_UNIT) as u32 + 10)
 }

@@ -236,10 +236,14 @@ impl State {
         }
     }
 
-    /// Waits until the table's indexes may be given another row.
+    /// Waits until memory and the table's indexes can take another row.
     pub async fn indexes_ready(&self, table: &Table) {
+        if self.has_too_much_unwritten() {
+            self.measure(table);
+            Box::pin(self.write_out()).await;
+        }
         for index in table.indexes() {
-            let ready = |turn: &Turn<'_>| index.engine.borrow().poll_ready(turn);
+            let ready = |turn: &Turn<'_>| index.engine.borrow_mut().poll_ready(turn);
             self.budget.drive(ready).await;
         }
     }

@@ -10,8 +10,10 @@ use nodedb_types::{CommitTs, Result};
 use super::executor::Signal;
 use super::state::State;
 use crate::index::SharedIndex;
+use crate::index::step::Stop;
 use crate::pace::UNITS_PER_TURN;
 use crate::shard::table::Table;
+use crate::store::residency::Missing;
 use crate::store::residency::SWEEP_UNITS;
 
 /// What each of the pieces that are counted beforehand may take of a turn. They run before merging
@@ -62,11 +64,15 @@ impl Upkeep {
         if !table.is_aged.replace(true) {
             self.aged.borrow_mut().push_back(table.clone());
         }
+        self.merge_later(table);
+        self.trimmed_to.set(CommitTs::default());
+        self.fruitless.take();
+    }
+
+    fn merge_later(&self, table: &Rc<Table>) {
         if !table.is_unmerged.replace(true) {
             self.unmerged.borrow_mut().push_back(table.clone());
         }
-        self.trimmed_to.set(CommitTs::default());
-        self.fruitless.take();
     }
 
     /// The table was dropped; its rows go when nobody reads them any more.
@@ -86,7 +92,7 @@ impl Upkeep {
 
 impl State {
     /// A piece of upkeep; true when more could be done at once.
-    pub fn upkeep_piece(&self) -> Result<bool> {
+    pub fn upkeep_piece(self: &Rc<State>) -> Result<bool> {
         let trimmed = self.trim_piece();
         let freed = self.free_piece();
         let dismantled = self.dismantle_piece();
@@ -182,14 +188,32 @@ impl State {
         let Some(engine) = take_unshared(&mut self.upkeep.engines.borrow_mut()) else {
             return false;
         };
-        if engine.borrow_mut().dismantle(&self.budget) {
+        if engine.borrow_mut().dismantle(&self.budget).is_err() {
             self.upkeep.engines.borrow_mut().push_back(engine);
             return true;
         }
         !self.upkeep.engines.borrow().is_empty()
     }
 
-    fn merge_piece(&self) -> Result<bool> {
+    /// Merging goes on when the page is there. If it cannot be read, the next change of the table tries again.
+    fn merge_after(self: &Rc<State>, missing: Missing, table: &Rc<Table>) {
+        let (state, table, fetch) = (self.clone(), table.clone(), missing.fetch());
+        self.spawner.spawn(async move {
+            if fetch.await.is_ok() && !table.is_dropped() {
+                state.upkeep.merge_later(&table);
+            }
+        });
+    }
+
+    fn merge_piece(self: &Rc<State>) -> Result<bool> {
+        if self.upkeep.unmerged.borrow().is_empty() {
+            return Ok(false);
+        }
+        // Merges make pages, which only a checkpoint lets leave memory.
+        if self.recovered.get() && self.has_too_much_unwritten() {
+            self.want_checkpoint();
+            return Ok(false);
+        }
         let Some(table) = self.upkeep.unmerged.borrow_mut().pop_front() else {
             return Ok(false);
         };
@@ -199,7 +223,12 @@ impl State {
                 more = true;
                 break;
             }
-            more |= index.engine.borrow_mut().work(&self.budget)?;
+            match index.engine.borrow_mut().work(&self.budget) {
+                Ok(()) => {}
+                Err(Stop::Spent) => more = true,
+                Err(Stop::Missing(missing)) => self.merge_after(missing, &table),
+                Err(Stop::Failed(failure)) => return Err(failure),
+            }
         }
         self.measure(&table);
         if more {

@@ -12,10 +12,11 @@ use nodedb_bridge::plan::{Direction, TextStatistics};
 use nodedb_types::row::RowView;
 use nodedb_types::{Result, Surrogate};
 
+use super::pages::Pages;
+use super::step::Step;
 use super::{Engine, Estimate, Frozen, Hashes, Place, Ranked, SharedIndex, ThawPart, Truth};
 use crate::pace::{Budget, Turn};
 use crate::set::{BlockSet, RowSet};
-use crate::store::page::PageStore;
 
 /// A prepared predicate of some engine.
 pub struct Source(Box<dyn Any>);
@@ -53,6 +54,13 @@ pub trait IndexEngine {
 
     /// What it was called.
     fn describe(&self) -> &str;
+    fn pages(&self) -> &Pages;
+    fn pin(
+        &self,
+        surrogate: Surrogate,
+        before: Option<&RowView<'_>>,
+        after: Option<&RowView<'_>>,
+    ) -> Result<()>;
     fn apply(
         &mut self,
         surrogate: Surrogate,
@@ -60,10 +68,10 @@ pub trait IndexEngine {
         after: Option<&RowView<'_>>,
     ) -> Result<()>;
     fn check_row(&self, row: &RowView<'_>) -> Result<()>;
-    fn poll_ready(&self, turn: &Turn<'_>) -> Poll<()>;
+    fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()>;
     fn source(&self, op: &EngineOp) -> Result<Source>;
     fn estimate(&self, source: &Source) -> Estimate;
-    fn count(&self, source: &Source) -> Option<u64>;
+    fn count(&self, source: &Source) -> Step<Option<u64>>;
     fn poll_next_block(
         &self,
         source: &mut Source,
@@ -113,19 +121,13 @@ pub trait IndexEngine {
         hashes: &mut Hashes,
         turn: &Turn<'_>,
     ) -> Poll<Result<()>>;
-    fn work(&mut self, budget: &Budget) -> Result<bool>;
-    fn dismantle(&mut self, budget: &Budget) -> bool;
+    fn work(&mut self, budget: &Budget) -> Step<()>;
+    fn dismantle(&mut self, budget: &Budget) -> Step<()>;
     fn poll_settle(&mut self, turn: &Turn<'_>) -> Poll<Result<()>>;
     fn freeze(&mut self) -> Result<Option<Frozen>>;
     fn image_version(&self) -> u16;
     fn thaw(&mut self, header: &[u8], parts: usize) -> Result<()>;
-    fn thaw_pages(&mut self, pages: PageStore) -> Result<()>;
-    fn poll_thaw_part(
-        &mut self,
-        part: &ThawPart<'_>,
-        cursor: &mut u64,
-        turn: &Turn<'_>,
-    ) -> Poll<Result<()>>;
+    fn thaw_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()>;
     fn bytes(&self) -> usize;
 }
 
@@ -138,20 +140,36 @@ impl<E: Engine> IndexEngine for Erased<E> {
         &self.1
     }
 
+    fn pages(&self) -> &Pages {
+        self.0.pages()
+    }
+
+    fn pin(
+        &self,
+        surrogate: Surrogate,
+        before: Option<&RowView<'_>>,
+        after: Option<&RowView<'_>>,
+    ) -> Result<()> {
+        self.0.pin(surrogate, before, after)
+    }
+
     fn apply(
         &mut self,
         surrogate: Surrogate,
         before: Option<&RowView<'_>>,
         after: Option<&RowView<'_>>,
     ) -> Result<()> {
-        self.0.apply(surrogate, before, after)
+        let applied = self.0.apply(surrogate, before, after);
+        self.0.pages().unpin();
+        applied
     }
 
     fn check_row(&self, row: &RowView<'_>) -> Result<()> {
         self.0.check_row(row)
     }
 
-    fn poll_ready(&self, turn: &Turn<'_>) -> Poll<()> {
+    fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()> {
+        super::step::leave(self.0.pages().collect(turn.budget));
         self.0.poll_ready(turn)
     }
 
@@ -163,7 +181,7 @@ impl<E: Engine> IndexEngine for Erased<E> {
         self.0.estimate(own(&*source.0))
     }
 
-    fn count(&self, source: &Source) -> Option<u64> {
+    fn count(&self, source: &Source) -> Step<Option<u64>> {
         self.0.count(own(&*source.0))
     }
 
@@ -265,15 +283,21 @@ impl<E: Engine> IndexEngine for Erased<E> {
         self.0.poll_hashes(own_mut(&mut *survey.0), hashes, turn)
     }
 
-    fn work(&mut self, budget: &Budget) -> Result<bool> {
-        self.0.work(budget)
+    fn work(&mut self, budget: &Budget) -> Step<()> {
+        self.0.pages().collect(budget)?;
+        self.0.work(budget)?;
+        self.0.pages().collect(budget)
     }
 
-    fn dismantle(&mut self, budget: &Budget) -> bool {
-        self.0.dismantle(budget)
+    fn dismantle(&mut self, budget: &Budget) -> Step<()> {
+        self.0.dismantle(budget)?;
+        self.0.pages().dismantle(budget)
     }
 
     fn poll_settle(&mut self, turn: &Turn<'_>) -> Poll<Result<()>> {
+        if self.0.pages().collect(turn.budget).is_err() {
+            return Poll::Pending;
+        }
         self.0.poll_settle(turn)
     }
 
@@ -289,20 +313,11 @@ impl<E: Engine> IndexEngine for Erased<E> {
         self.0.thaw(header, parts)
     }
 
-    fn thaw_pages(&mut self, pages: PageStore) -> Result<()> {
-        self.0.thaw_pages(pages)
-    }
-
-    fn poll_thaw_part(
-        &mut self,
-        part: &ThawPart<'_>,
-        cursor: &mut u64,
-        turn: &Turn<'_>,
-    ) -> Poll<Result<()>> {
-        self.0.poll_thaw_part(part, cursor, turn)
+    fn thaw_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
+        self.0.thaw_part(part, budget)
     }
 
     fn bytes(&self) -> usize {
-        self.0.bytes()
+        self.0.bytes() + self.0.pages().bytes()
     }
 }

@@ -1,85 +1,111 @@
 //! Images: what a checkpoint writes of an index, and how a restart brings the index back.
 //!
-//! **Freezing.** Between two commits the checkpoint calls [`super::Engine::freeze`] of every index
-//! in one turn. The engine answers at once with a [`Frozen`]: a small header and parts that share
-//! memory with the index (`Rc`). Nothing large is copied there; what goes on changing is copied
-//! before it is changed (`Rc::make_mut`, about 1 MiB in a turn at most). The parts are written in
-//! later turns while the index changes on, and must go on yielding what they held at the freeze.
+//! An image is a small header, parts, and the index's [pages](super::pages). Parts hold what stays in memory,
+//! such as directories of pages and sets of rows. A start reads all parts, and pages as far as they fit.
 //!
-//! **Parts.** A part has an id. While the index lives, over restarts too, the same id stands for
-//! the same bytes, so a part whose id the last checkpoint has is neither asked nor written again.
-//! Immutable runs are parts of their own; what changes with every commit (dead rows, the tail) is
-//! kept small and gets a new id whenever it differs. An engine keeps the next id in its header.
+//! **Freezing.** Between two commits the checkpoint calls [`super::Engine::freeze`] of every index in one turn.
+//! Parts share memory with the index (`Rc`), which copies what it changes afterwards. They are written in
+//! later turns.
 //!
-//! **Thawing.** At a start the engine is opened empty, gets its header with
-//! [`super::Engine::thaw`], then each part, in the order of [`Frozen::parts`], with
-//! [`super::Engine::poll_thaw_part`], and the rest of the log with `apply`. Afterwards it is equal
-//! to the index that was frozen, and its next freeze names unchanged parts by the same ids.
+//! **Parts** have ids ([`super::pages::Pages::part_id`]). A part whose id the last checkpoint has is not
+//! written again, so a part gets a new id whenever its bytes differ.
+//!
+//! **Thawing.** At a start the engine is opened empty. It gets its header with [`super::Engine::thaw`], each
+//! part in order with [`super::Engine::thaw_part`], and the rest of the log with `apply`.
 //!
 //! The store checksums every byte that it keeps; engines need not. Formats are little-endian and
 //! begin with a version in the header (2 bytes, [`super::Engine::image_version`]); an index whose
 //! image has another one is built from the rows. Bytes that do not make sense are XX001
 //! ([`malformed`]), never a panic, and a length is believed only as far as there are bytes.
 
-use std::rc::Rc;
-use std::task::Poll;
-
 use nodedb_types::{Failure, Result, SqlState};
 
-use crate::pace::Turn;
-use crate::store::page::FrozenPages;
+use super::image_codec::Reader;
+use super::step::{Step, pay};
+use crate::pace::Budget;
 
 /// Longest header of an image, bytes.
 pub const IMAGE_HEADER_BYTES_MAX: usize = 64 << 10;
-/// What [`FrozenPart::poll_write`] appends at a time, bytes, give or take an entry.
-pub const PART_PIECE_BYTES: usize = 64 << 10;
+/// Bytes of a part that are read or written for a unit.
+const BYTES_PER_UNIT: usize = 256;
 
-/// An index as it was between two commits.
+/// What stays in memory of an index, as it was between two commits.
 pub struct Frozen {
-    /// Version of the format, counts, parameters: all that is not worth a part. At most
-    /// [`IMAGE_HEADER_BYTES_MAX`].
+    /// Version of the format, counts, parameters. At most [`IMAGE_HEADER_BYTES_MAX`].
     pub header: Vec<u8>,
     /// In the order in which they come back. Their ids differ.
-    pub parts: Vec<Rc<dyn FrozenPart>>,
-    /// The pages of an index that is made of pages.
-    pub pages: Option<FrozenPages>,
+    pub parts: Vec<FrozenPart>,
 }
 
 impl Frozen {
-    pub fn new(header: Vec<u8>, parts: Vec<Rc<dyn FrozenPart>>) -> Frozen {
-        Frozen {
-            header,
-            parts,
-            pages: None,
-        }
-    }
-
-    /// With pages, of which the checkpoint writes those that changed. They come back, after the
-    /// header and before the parts, with [`super::Engine::thaw_pages`].
-    #[must_use]
-    pub fn with_pages(self, pages: FrozenPages) -> Frozen {
-        Frozen {
-            pages: Some(pages),
-            ..self
-        }
+    /// With a header of a version (2 bytes), the number of parts (4 bytes) and `more`.
+    pub fn new(version: u16, more: &[u8], parts: Vec<FrozenPart>) -> Frozen {
+        let count = parts.len() as u32;
+        let header = [&version.to_le_bytes()[..], &count.to_le_bytes(), more].concat();
+        Frozen { header, parts }
     }
 }
 
-/// A piece of an image that is written as a whole, or not at all when it is on disk already.
-pub trait FrozenPart {
-    /// Stands for these bytes as long as the index lives.
-    fn id(&self) -> u64;
+/// Checks what every header begins with and returns the `N` bytes that follow.
+pub fn read_header<const N: usize>(header: &[u8], version: u16, parts: usize) -> Result<[u8; N]> {
+    let mut reader = Reader::new(header);
+    if reader.u16()? != version || reader.u32()? as usize != parts {
+        return Err(malformed("another version or number of parts"));
+    }
+    let more = reader.array()?;
+    reader.end()?;
+    Ok(more)
+}
 
-    /// Appends the next bytes to `out`, about [`PART_PIECE_BYTES`], and moves `cursor`, which is 0
-    /// at first and otherwise the part's own business. True when more is to come. `Pending` when
-    /// the turn's budget is spent; what was appended until then counts. A unit pays for about
-    /// 512 bytes copied.
-    fn poll_write(
+/// Appends the entry at a cursor, which is 0 at first, and returns the next cursor; `None` at the end.
+type WriteEntry = Box<dyn Fn(u64, &mut Vec<u8>) -> Option<u64>>;
+
+/// A piece of an image that is written as a whole, or not at all when it is on disk already.
+pub struct FrozenPart {
+    pub id: u64,
+    entry: WriteEntry,
+}
+
+impl FrozenPart {
+    pub fn new(id: u64, entry: impl Fn(u64, &mut Vec<u8>) -> Option<u64> + 'static) -> FrozenPart {
+        FrozenPart {
+            id,
+            entry: Box::new(entry),
+        }
+    }
+
+    /// A part of `count` entries, which `entry` appends by their numbers.
+    pub fn list(
+        id: u64,
+        count: usize,
+        entry: impl Fn(usize, &mut Vec<u8>) + 'static,
+    ) -> FrozenPart {
+        FrozenPart::new(id, move |at, out| {
+            ((at as usize) < count).then(|| {
+                entry(at as usize, out);
+                at + 1
+            })
+        })
+    }
+
+    /// Appends entries until `out` has `enough` bytes. True when more may follow.
+    pub fn write(
         &self,
         cursor: &mut u64,
         out: &mut Vec<u8>,
-        turn: &Turn<'_>,
-    ) -> Poll<Result<bool>>;
+        enough: usize,
+        budget: &Budget,
+    ) -> Step<bool> {
+        while out.len() < enough {
+            let before = out.len();
+            let Some(next) = (self.entry)(*cursor, out) else {
+                return Ok(false);
+            };
+            *cursor = next;
+            pay(budget, 1 + ((out.len() - before) / BYTES_PER_UNIT) as u32)?;
+        }
+        Ok(true)
+    }
 }
 
 /// A part as it comes back.
@@ -87,8 +113,35 @@ pub struct ThawPart<'a> {
     /// Its place in [`Frozen::parts`].
     pub number: usize,
     pub id: u64,
-    /// All its bytes. The engine may keep them.
-    pub bytes: &'a Rc<Vec<u8>>,
+    /// What has not been read of it.
+    pub reader: Reader<'a>,
+}
+
+impl<'a> ThawPart<'a> {
+    pub fn new(number: usize, id: u64, bytes: &'a [u8]) -> ThawPart<'a> {
+        ThawPart {
+            number,
+            id,
+            reader: Reader::new(bytes),
+        }
+    }
+
+    /// Calls `entry` until all bytes are read.
+    pub fn entries(
+        &mut self,
+        budget: &Budget,
+        mut entry: impl FnMut(&mut Reader<'a>) -> Result<()>,
+    ) -> Step<()> {
+        while !self.reader.is_at_end() {
+            let before = self.reader.left();
+            entry(&mut self.reader)?;
+            pay(
+                budget,
+                1 + ((before - self.reader.left()) / BYTES_PER_UNIT) as u32,
+            )?;
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]

@@ -11,15 +11,22 @@
 //! keeps and hands back; it must not lean on positions that `apply` or `work` can move. A step
 //! spends units from its [`Turn`] and returns `Pending` when they are gone.
 //!
+//! What grows with the rows lies in [`pages`], which may leave memory. A step that misses one is `Pending`
+//! until it has been read ([`step`]).
+//!
 //! [`IndexEngine`] is the same without the types, which [`SharedIndex`] holds. The two differ in
 //! nothing else; engine authors need only read [`Engine`].
 
+mod directory;
 pub(crate) mod erased;
 pub mod image;
 mod image_codec;
 pub mod ordered;
+pub mod pages;
 pub mod place;
-mod surrogate_map;
+pub mod step;
+#[cfg(test)]
+pub mod testing;
 pub mod text;
 mod top;
 pub mod vector;
@@ -38,30 +45,33 @@ use nodedb_types::{Collection, Failure, Index, Result, SqlState, Surrogate};
 pub use erased::{IndexEngine, Ranking, Source, Survey};
 pub use image::{Frozen, FrozenPart, ThawPart};
 
+use self::pages::Pages;
+use self::step::Step;
 use crate::pace::{Budget, Turn};
 use crate::set::{BlockSet, RowSet};
-use crate::store::page::PageStore;
 
 /// An index as shards and queries share it.
 pub type SharedIndex = Rc<RefCell<dyn IndexEngine>>;
 
 /// Makes the empty index of one shard.
-pub fn open(index: &Index, collection: &Collection) -> Result<SharedIndex> {
-    let engine = make(index, collection)?;
+pub fn open(index: &Index, collection: &Collection, pages: Pages) -> Result<SharedIndex> {
+    let engine = make(index, collection, pages)?;
     let name = format!("{} ({})", index.name, index.method);
     engine.borrow_mut().call(name);
     Ok(engine)
 }
 
 /// Each engine has one line here.
-fn make(index: &Index, collection: &Collection) -> Result<SharedIndex> {
+fn make(index: &Index, collection: &Collection, pages: Pages) -> Result<SharedIndex> {
     match index.method.as_str() {
-        "btree" if index.is_natural() => erased::share(ordered::Ordered::open(index, collection)?),
-        "btree" => erased::share(ordered::Several::open(index, collection)),
-        "gin" => erased::share(ordered::Elements::open(index, collection)?),
-        "fulltext" => erased::share(text::FullText::open(index, collection)?),
-        "hnsw" => erased::share(vector::Vectors::open(index, collection)?),
-        "rtree" => erased::share(place::Places::open(index, collection)?),
+        "btree" if index.is_natural() => {
+            erased::share(ordered::Ordered::open(index, collection, pages)?)
+        }
+        "btree" => erased::share(ordered::Several::open(index, collection, pages)),
+        "gin" => erased::share(ordered::Elements::open(index, collection, pages)?),
+        "fulltext" => erased::share(text::FullText::open(index, collection, pages)?),
+        "hnsw" => erased::share(vector::Vectors::open(index, collection, pages)?),
+        "rtree" => erased::share(place::Places::open(index, collection, pages)?),
         other => Err(Failure::new(
             SqlState::UndefinedObject,
             format!("access method \"{other}\" does not exist"),
@@ -130,6 +140,17 @@ pub trait Engine: 'static {
     /// The state of a walk over all entries for [`Engine::poll_hashes`].
     type Survey: Default + 'static;
 
+    fn pages(&self) -> &Pages;
+
+    /// [Pins](Pages::pin) the pages that [`Engine::apply`] needs for this change. That follows in the same turn
+    /// if all of them are in memory; else this is called again.
+    fn pin(
+        &self,
+        surrogate: Surrogate,
+        before: Option<&RowView<'_>>,
+        after: Option<&RowView<'_>>,
+    ) -> Result<()>;
+
     /// A row was inserted (`after`), updated (both) or deleted (`before`). Both views are of the
     /// index's collection. It is idempotent: while an index is being built, `before` may not be
     /// in it and `after` may be in it already.
@@ -147,10 +168,9 @@ pub trait Engine: 'static {
         Ok(())
     }
 
-    /// Waits until the index may be given another row. An engine that finishes large rows after
-    /// `apply` has returned bounds here what it holds unfinished; readers never see the
-    /// difference.
-    fn poll_ready(&self, turn: &Turn<'_>) -> Poll<()> {
+    /// Waits until the index may be given another row. A busy core has no units left for [`Engine::work`], so an
+    /// engine that is behind with it does some here.
+    fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()> {
         let _ = turn;
         Poll::Ready(())
     }
@@ -162,9 +182,9 @@ pub trait Engine: 'static {
 
     /// Rows of the applied state for which the predicate is true, where the index knows their number without
     /// going through them.
-    fn count(&self, source: &Self::Source) -> Option<u64> {
+    fn count(&self, source: &Self::Source) -> Step<Option<u64>> {
         let _ = source;
-        None
+        Ok(None)
     }
 
     /// The first block at or above `from` in which the predicate may be true for a row.
@@ -287,18 +307,16 @@ pub trait Engine: 'static {
         turn: &Turn<'_>,
     ) -> Poll<Result<()>>;
 
-    /// Drops what it holds, in a piece that fits the budget, once nobody reads it any more; false
-    /// when little is left, so that the rest may go at once.
-    fn dismantle(&mut self, budget: &Budget) -> bool {
+    /// Drops what it holds beside its pages, once nobody reads it any more, until the rest may go at once.
+    fn dismantle(&mut self, budget: &Budget) -> Step<()> {
         let _ = budget;
-        false
+        Ok(())
     }
 
-    /// Background work such as merging runs, in a piece that fits the budget; true when more
-    /// is left to do.
-    fn work(&mut self, budget: &Budget) -> Result<bool> {
+    /// Background work such as merging runs, until nothing is left to do.
+    fn work(&mut self, budget: &Budget) -> Step<()> {
         let _ = budget;
-        Ok(false)
+        Ok(())
     }
 
     /// Gets ready for a cheap [`Engine::freeze`]: finishes or seals what would otherwise have to be
@@ -328,25 +346,13 @@ pub trait Engine: 'static {
         Err(image::malformed("its engine has none"))
     }
 
-    /// Takes back the pages of [`Frozen::pages`], after [`Engine::thaw`].
-    fn thaw_pages(&mut self, pages: PageStore) -> Result<()> {
-        let _ = pages;
-        Err(image::malformed("its engine has no pages"))
+    /// Takes in the next part. After the last one the index is whole.
+    fn thaw_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
+        let _ = (part, budget);
+        Err(image::malformed("its engine has none").into())
     }
 
-    /// Takes in the next part. Called again with the same part and cursor (0 at first, else the
-    /// engine's own business) until it is ready. After the last part the index is whole.
-    fn poll_thaw_part(
-        &mut self,
-        part: &ThawPart<'_>,
-        cursor: &mut u64,
-        turn: &Turn<'_>,
-    ) -> Poll<Result<()>> {
-        let _ = (part, cursor, turn);
-        Poll::Ready(Err(image::malformed("its engine has none")))
-    }
-
-    /// Memory held, bytes.
+    /// Memory held beside the pages, bytes.
     fn bytes(&self) -> usize;
 }
 

@@ -197,6 +197,7 @@ impl<'a> Replay<'a> {
                 schema: *schema,
             };
             for effect in effects {
+                self.state.indexes_ready(&table).await;
                 table.check_replayed(effect).await?;
                 let units = table.paged(|t| t.try_apply(effect, commit)).await??;
                 self.state.checkpoint.note_units(units);

@@ -78,7 +78,7 @@ impl BlockSet {
     }
 
     /// From ids each of which is larger than the one before.
-    fn from_ascending(list: Vec<u16>) -> BlockSet {
+    pub fn from_ascending(list: Vec<u16>) -> BlockSet {
         if list.len() <= SPARSE_MAX {
             return BlockSet(Form::Sparse(list));
         }
@@ -438,32 +438,6 @@ fn merge(mine: &[u16], theirs: &[u16]) -> Vec<u16> {
     merged.extend_from_slice(&mine[from..]);
     merged.extend_from_slice(&theirs[at..]);
     merged
-}
-
-/// What ids of a block can be added to.
-pub trait Gather {
-    fn add(&mut self, low: u16);
-    fn add_all(&mut self, ids: &BlockSet);
-}
-
-impl Gather for BlockSet {
-    fn add(&mut self, low: u16) {
-        self.insert(low);
-    }
-
-    fn add_all(&mut self, ids: &BlockSet) {
-        self.union(ids);
-    }
-}
-
-impl Gather for BlockBuilder {
-    fn add(&mut self, low: u16) {
-        self.insert(low);
-    }
-
-    fn add_all(&mut self, ids: &BlockSet) {
-        self.union(ids);
-    }
 }
 
 /// A set under way: always words, so that adding costs the same however many there are.

@@ -13,6 +13,7 @@ use nodedb_types::{Failure, Result, Surrogate};
 use super::context::Context;
 use super::part::{Form, Part};
 use super::rows::Version;
+use crate::index::step;
 use crate::pace::ROW_READ;
 use crate::store::residency::Reading;
 
@@ -30,7 +31,8 @@ pub(super) async fn by_index(part: &Part, cx: &Context) -> Result<Option<u64>> {
     };
     for _ in 0..TRIES_MAX {
         let mark = part.rows.mark();
-        let Some(rows) = engine.borrow().count(&source.borrow()) else {
+        let count = || engine.borrow().count(&source.borrow());
+        let Some(rows) = cx.drive(|turn| step::poll(turn, count)).await? else {
             return Ok(None);
         };
         let Some(changed) = changed(part, cx)? else {

@@ -27,7 +27,7 @@ mod sorter;
 mod tests;
 mod walk;
 
-pub use block::{BlockBuilder, BlockSet, Gather, Ids};
+pub use block::{BlockBuilder, BlockSet, Ids};
 pub use changes::{Changes, Mark};
 pub use context::{Context, Host, Sink};
 pub use row_set::{RowSet, RowSetBuilder};

@@ -211,7 +211,8 @@ impl RowSetBuilder {
         }
     }
 
-    fn block(&mut self, block: u16) -> &mut BlockBuilder {
+    /// The ids of one block.
+    pub fn block(&mut self, block: u16) -> &mut BlockBuilder {
         if self.blocks.get(self.hint).is_none_or(|b| b.0 != block) {
             let found = self.blocks.binary_search_by_key(&block, |b| b.0);
             self.hint = found.unwrap_or_else(|at| {

@@ -13,8 +13,9 @@ use nodedb_types::{ActorId, CommitTs, Result, SchemaVersion, Surrogate};
 
 use super::effect::RowEffect;
 use super::fields::malformed;
-use super::table::Table;
+use super::table::{Table, TableIndex};
 use crate::core::executor::Critical;
+use crate::index::IndexEngine;
 use crate::store::history::{Entry, Grave};
 use crate::store::residency::Missing;
 use crate::store::row_log::{Location, Version};
@@ -45,6 +46,26 @@ pub struct Released {
     pub more: bool,
 }
 
+/// An effect as indexes see it.
+struct RowChange<'a> {
+    surrogate: Surrogate,
+    before: Option<RowView<'a>>,
+    after: Option<RowView<'a>>,
+}
+
+impl RowChange<'_> {
+    /// An update of other columns reads no page of an index.
+    fn concerns(&self, index: &TableIndex) -> bool {
+        let is_same = |column: &usize| match (&self.before, &self.after) {
+            (Some(before), Some(after)) => {
+                before.column_bytes(*column) == after.column_bytes(*column)
+            }
+            _ => false,
+        };
+        index.covers(self.surrogate) && !index.definition.columns.iter().all(is_same)
+    }
+}
+
 impl Table {
     /// Applies one effect as a whole, or nothing of it as long as something that it needs is
     /// missing. Gives the units of work that it took.
@@ -52,13 +73,20 @@ impl Table {
         let _whole = Critical;
         let surrogate = effect.surrogate;
         let before = self.before(surrogate)?;
+        let change = match self.pin_indexes(before.as_deref(), effect) {
+            Ok(change) => change,
+            Err(failure) => return Ok(Err(failure)),
+        };
+        self.check_pinned(&change)?;
         self.change_key(effect)?;
         // From here on nothing is missing. Nobody looks before this turn of the task is over.
         self.changes
             .borrow_mut()
             .record(commit.commit_ts, surrogate);
         self.put_version(effect, commit);
-        let indexed = self.maintain_indexes(surrogate, before.as_deref(), effect);
+        let indexed = self.each_index(&change, |engine| {
+            engine.apply(surrogate, change.before.as_ref(), change.after.as_ref())
+        });
         let indexes = self.indexes.borrow().len();
         let bytes = effect.after.len() + before.map_or(0, |b| b.len());
         let units = ROW_UNITS
@@ -174,28 +202,54 @@ impl Table {
         history.push(commit.commit_ts, surrogate, older, grave);
     }
 
-    fn maintain_indexes(
+    /// Pins the pages that the indexes need for an effect.
+    fn pin_indexes<'a>(
         &self,
-        surrogate: Surrogate,
-        before: Option<&[u8]>,
-        effect: &RowEffect,
+        before: Option<&'a [u8]>,
+        effect: &'a RowEffect,
+    ) -> Result<RowChange<'a>> {
+        let has_after = self.is_indexed() && effect.op != EventOp::Delete;
+        let change = RowChange {
+            surrogate: effect.surrogate,
+            before: before.map(RowView::new).transpose()?,
+            after: has_after.then(|| RowView::new(&effect.after)).transpose()?,
+        };
+        self.each_index(&change, |engine| {
+            engine.pin(
+                change.surrogate,
+                change.before.as_ref(),
+                change.after.as_ref(),
+            )
+        })?;
+        Ok(change)
+    }
+
+    /// Asks every index, so that their pages are read at the same time.
+    fn check_pinned(&self, change: &RowChange<'_>) -> Result<(), Missing> {
+        let mut all = Ok(());
+        for index in self
+            .indexes
+            .borrow()
+            .iter()
+            .filter(|index| change.concerns(index))
+        {
+            all = all.and(index.engine.borrow().pages().check_pinned());
+        }
+        all
+    }
+
+    /// Calls the engines whose entries change.
+    fn each_index(
+        &self,
+        change: &RowChange<'_>,
+        call: impl Fn(&mut dyn IndexEngine) -> Result<()>,
     ) -> Result<()> {
-        let indexes = self.indexes.borrow();
-        if indexes.is_empty() || self.loses_updates.get() && effect.op == EventOp::Update {
+        if self.loses_updates.get() && change.before.is_some() && change.after.is_some() {
             return Ok(());
         }
-        let before = before.map(RowView::new).transpose()?;
-        let after = match effect.op {
-            EventOp::Delete => None,
-            EventOp::Insert | EventOp::Update => Some(RowView::new(&effect.after)?),
-        };
-        for index in indexes.iter().filter(|i| i.covers(surrogate)) {
-            index
-                .engine
-                .borrow_mut()
-                .apply(surrogate, before.as_ref(), after.as_ref())?;
-        }
-        Ok(())
+        let indexes = self.indexes.borrow();
+        let mut concerned = indexes.iter().filter(|index| change.concerns(index));
+        concerned.try_for_each(|index| call(&mut *index.engine.borrow_mut()))
     }
 
     /// Releases versions that no reader at or above `oldest` reaches, at most `max` of them.

@@ -11,15 +11,16 @@ use std::num::NonZeroU64;
 use std::path::Path;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use std::task::Poll;
 
 use nodedb_types::{Collection, CommitTs, Failure, Index, IndexId, Lsn, Result, SqlState, TxnId};
 
 use super::Shard;
 use super::manifest::{self, ColumnsEntry, ImageEntry, IndexEntry, Manifest, Root, TableEntry};
 use super::table::{Table, TableIndex};
-use crate::index::image::{IMAGE_HEADER_BYTES_MAX, PART_PIECE_BYTES};
-use crate::index::{Frozen, FrozenPart, ThawPart};
+use crate::core::executor::Signal;
+use crate::index::image::IMAGE_HEADER_BYTES_MAX;
+use crate::index::pages::Page;
+use crate::index::{Frozen, FrozenPart, ThawPart, step};
 use crate::io::IoHandle;
 use crate::pace::Budget;
 use crate::store::columns::{self, Columns};
@@ -48,6 +49,27 @@ pub struct Store {
     manifest: RefCell<Vec<Stored>>,
     /// The parts of index images that it names.
     parts: RefCell<Parts>,
+    is_written_to: Cell<bool>,
+    written: Signal,
+}
+
+/// The right to write to a shard's file. Two writers could each give a leaf another place.
+struct Writing<'a>(&'a Store);
+
+impl Store {
+    async fn begin_writing(&self) -> Writing<'_> {
+        while self.is_written_to.replace(true) {
+            self.written.wait().await;
+        }
+        Writing(self)
+    }
+}
+
+impl Drop for Writing<'_> {
+    fn drop(&mut self) {
+        self.0.is_written_to.set(false);
+        self.0.written.notify();
+    }
 }
 
 type Parts = HashMap<IndexId, HashMap<u64, Rc<Vec<Stored>>>>;
@@ -81,7 +103,7 @@ struct FrozenTable {
     pages: FrozenPages,
     locations: Leaves<Chunk>,
     columns: Option<columns::Frozen>,
-    indexes: Vec<(Arc<Index>, Option<Frozen>)>,
+    indexes: Vec<(Arc<Index>, Option<Frozen>, Leaves<Page>)>,
 }
 
 impl Table {
@@ -94,7 +116,8 @@ impl Table {
                 true => index.engine.borrow_mut().freeze()?,
                 false => None,
             };
-            indexes.push((index.definition.clone(), image));
+            let pages = index.engine.borrow().pages().freeze();
+            indexes.push((index.definition.clone(), image, pages));
         }
         Ok(FrozenTable {
             collection: self.collection(),
@@ -148,6 +171,25 @@ impl Shard {
         Ok(file)
     }
 
+    /// Writes the rows, keys and pages of indexes that have changed to free slots, so that they can leave memory.
+    /// No root names them before the next checkpoint, so a commit may be half applied. Fails as a checkpoint does.
+    pub async fn write_out(&self, io: &Rc<IoHandle>, dir: &Path, budget: &Budget) -> Result<()> {
+        let _writing = self.store.begin_writing().await;
+        let file = self.store_file(io, dir).await?;
+        let mut writer = PieceWriter::new(&file, budget);
+        let (segments, _) = self.log.borrow().freeze();
+        writer.put_leaves(&segments).await?;
+        for table in self.tables() {
+            let keys = table.pages.borrow().freeze();
+            writer.put_leaves(&keys.0).await?;
+            for index in table.indexes() {
+                let pages = index.engine.borrow().pages().freeze();
+                writer.put_leaves(&pages).await?;
+            }
+        }
+        writer.flush().await
+    }
+
     /// Writes a frozen state of the shard; it is the shard's checkpoint when this returns. Gives
     /// the bytes written. On failure the last checkpoint counts as before: 53100 when the disk is
     /// full, 58030 when it failed. `held`: a backup reads what the checkpoints before it name, which
@@ -160,6 +202,7 @@ impl Shard {
         budget: &Budget,
         held: impl Fn() -> bool,
     ) -> Result<u64> {
+        let _writing = self.store.begin_writing().await;
         let file = self.store_file(io, dir).await?;
         let freed = file.take_shelf();
         let written = self.write_pieces(&file, &frozen, budget).await;
@@ -253,11 +296,13 @@ async fn write_manifest(
     };
     for table in &frozen.tables {
         let mut indexes = Vec::new();
-        for (definition, image) in &table.indexes {
+        for (definition, image, pages) in &table.indexes {
+            // Those of an index that is being built are written only to leave memory.
+            let pages = writer.put_leaves(pages).await?;
             let kept = parts.entry(definition.id).or_default();
             let image = match image {
                 Some(image) => {
-                    Some(write_image(writer, image, old.get(&definition.id), kept).await?)
+                    Some(write_image(writer, image, pages, old.get(&definition.id), kept).await?)
                 }
                 None => None,
             };
@@ -295,6 +340,7 @@ async fn write_manifest(
 async fn write_image(
     writer: &mut PieceWriter<'_>,
     image: &Frozen,
+    pages: Vec<(u32, Piece)>,
     old: Option<&HashMap<u64, Rc<Vec<Stored>>>>,
     kept: &mut HashMap<u64, Rc<Vec<Stored>>>,
 ) -> Result<ImageEntry> {
@@ -302,16 +348,12 @@ async fn write_image(
     let header = image.header.clone();
     #[cfg(test)]
     let header = crate::index::image::of_other_version(header);
-    let pages = match &image.pages {
-        Some(pages) => Some(writer.put_leaves(&pages.0).await?),
-        None => None,
-    };
     let (mut entries, mut bytes) = (Vec::new(), Vec::new());
     for part in &image.parts {
-        let id = part.id();
+        let id = part.id;
         let stored = match old.and_then(|o| o.get(&id)) {
             Some(stored) => stored.clone(),
-            None => Rc::new(write_part(writer, &**part, &mut bytes).await?),
+            None => Rc::new(write_part(writer, part, &mut bytes).await?),
         };
         entries.push((id, stored.iter().map(Stored::piece).collect()));
         let new = kept.insert(id, stored).is_none();
@@ -322,7 +364,7 @@ async fn write_image(
     }
     Ok(ImageEntry {
         header,
-        pages,
+        pages: Some(pages),
         parts: entries,
     })
 }
@@ -330,16 +372,15 @@ async fn write_image(
 /// `bytes` is room that is kept from part to part.
 async fn write_part(
     writer: &mut PieceWriter<'_>,
-    part: &dyn FrozenPart,
+    part: &FrozenPart,
     bytes: &mut Vec<u8>,
 ) -> Result<Vec<Stored>> {
     let (mut cursor, mut stored) = (0, Vec::new());
     bytes.clear();
-    // Growing step by step would copy much at once.
-    bytes.reserve_exact(PART_BYTES + PART_PIECE_BYTES);
     loop {
         let budget = writer.budget();
-        let more = budget.drive(|turn| part.poll_write(&mut cursor, bytes, turn));
+        let more = budget
+            .drive(|turn| step::poll(turn, || part.write(&mut cursor, bytes, PART_BYTES, budget)));
         let more = more.await?;
         if bytes.len() >= PART_BYTES || !more && !bytes.is_empty() {
             stored.extend(writer.put_all(bytes).await?);
@@ -441,7 +482,7 @@ impl LoadTable<'_, '_> {
         parts: &mut Parts,
         file: &StoreFile,
     ) -> Result<Rc<Table>> {
-        let pages = self.pages(&entry.pages, Owner::Keys).await?;
+        let pages = self.key_pages(&entry.pages).await?;
         let root = PageId(entry.keys_root);
         if !pages.holds(root) {
             return Err(damaged(self.shard.id, "a key index has no root"));
@@ -481,6 +522,7 @@ impl LoadTable<'_, '_> {
             // One that another release has written is built from the rows.
             let version = image.header.first_chunk().map(|v| u16::from_le_bytes(*v));
             if version.is_some_and(|v| v != added.engine.borrow().image_version()) {
+                self.skip_image(image, file).await?;
                 continue;
             }
             let kept = self.image(&added, image, file).await?;
@@ -490,8 +532,8 @@ impl LoadTable<'_, '_> {
         Ok(Rc::new(table))
     }
 
-    async fn pages(&mut self, tables: &[(u32, Piece)], owner: Owner) -> Result<PageStore> {
-        let pages = Leaves::new(&self.shard.residency, owner);
+    async fn key_pages(&mut self, tables: &[(u32, Piece)]) -> Result<PageStore> {
+        let pages = Leaves::new(&self.shard.residency, Owner::Keys);
         let pages = FrozenPages(self.reader.get_leaves(tables, pages).await?);
         Ok(PageStore::thaw(pages))
     }
@@ -564,6 +606,18 @@ impl LoadTable<'_, '_> {
         Ok(())
     }
 
+    /// The root names the pieces of an image that is not read, so they stay until the next checkpoint has ended.
+    async fn skip_image(&mut self, image: &ImageEntry, file: &StoreFile) -> Result<()> {
+        let leaves = Leaves::<Page>::new(&self.shard.residency, Owner::Indexes);
+        let groups = image.pages.as_deref().unwrap_or_default();
+        self.reader.get_leaves(groups, leaves).await?;
+        for &piece in image.parts.iter().flat_map(|(_, pieces)| pieces) {
+            self.reader.skip(piece);
+            drop(file.own(piece));
+        }
+        Ok(())
+    }
+
     async fn image(
         &mut self,
         index: &TableIndex,
@@ -571,29 +625,26 @@ impl LoadTable<'_, '_> {
         file: &StoreFile,
     ) -> Result<HashMap<u64, Rc<Vec<Stored>>>> {
         let engine = &index.engine;
+        let pages = engine.borrow().pages().clone();
+        let leaves = Leaves::new(&self.shard.residency, Owner::Indexes);
+        let groups = image.pages.as_deref().unwrap_or_default();
+        let leaves = self.reader.get_leaves(groups, leaves).await?;
+        pages.thaw(leaves, image.parts.iter().map(|(id, _)| *id));
         engine.borrow_mut().thaw(&image.header, image.parts.len())?;
-        if let Some(pages) = &image.pages {
-            let pages = self.pages(pages, Owner::Indexes).await?;
-            engine.borrow_mut().thaw_pages(pages)?;
-        }
         let mut kept = HashMap::new();
         for (number, (id, pieces)) in image.parts.iter().enumerate() {
-            let bytes = Rc::new(self.reader.get_all(pieces).await?);
-            let part = ThawPart {
-                number,
-                id: *id,
-                bytes: &bytes,
-            };
-            let mut cursor = 0;
-            let thawed = self.budget.drive(|turn| -> Poll<Result<()>> {
-                engine.borrow_mut().poll_thaw_part(&part, &mut cursor, turn)
-            });
-            thawed.await?;
+            let bytes = self.reader.get_all(pieces).await?;
+            let mut part = ThawPart::new(number, *id, &bytes);
+            let mut thaw = || engine.borrow_mut().thaw_part(&mut part, self.budget);
+            self.budget
+                .drive(|turn| step::poll(turn, &mut thaw))
+                .await?;
             let stored = pieces.iter().map(|&p| file.own(p)).collect();
             if kept.insert(*id, Rc::new(stored)).is_some() {
                 return Err(damaged(self.shard.id, "an image has two parts of one id"));
             }
         }
+        pages.release_unclaimed();
         Ok(kept)
     }
 }

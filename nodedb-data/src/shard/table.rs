@@ -16,6 +16,7 @@ use nodedb_types::{
 };
 
 use super::claim::{Claims, Found, FoundRow, Newest, Owner};
+use crate::index::pages::Pages;
 use crate::index::{self, SharedIndex};
 use crate::set::{Changes, RowSet};
 use crate::store::columns::{self, Columns};
@@ -60,6 +61,7 @@ pub struct Table {
     /// from the newest so many bytes of log.
     pub emit: Cell<Option<NonZeroU64>>,
     pub(super) log: Rc<RefCell<RowLog>>,
+    residency: Rc<Residency>,
     pub(super) pages: RefCell<PageStore>,
     pub(super) keys: RefCell<KeyIndex>,
     pub(super) locations: RefCell<LocationTable>,
@@ -102,6 +104,7 @@ impl Table {
             collection: RefCell::new(collection),
             emit: Cell::new(None),
             log,
+            residency: residency.clone(),
             pages: RefCell::new(pages),
             keys: RefCell::new(keys),
             locations: RefCell::new(LocationTable::new(residency, share)),
@@ -468,7 +471,7 @@ impl Table {
         if self.find_index(definition.id).is_some() {
             return Ok(());
         }
-        let engine = index::open(&definition, &self.collection())?;
+        let engine = index::open(&definition, &self.collection(), Pages::new(&self.residency))?;
         self.indexes.borrow_mut().push(TableIndex {
             definition,
             engine,
@@ -509,7 +512,7 @@ impl Table {
         self.dropped.get()
     }
 
-    /// Memory of the indexes, bytes.
+    /// Memory of the indexes without the content of their pages, bytes.
     pub fn index_bytes(&self) -> usize {
         let indexes = self.indexes.borrow();
         indexes.iter().map(|i| i.engine.borrow().bytes()).sum()

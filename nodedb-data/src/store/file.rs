@@ -505,6 +505,11 @@ impl<'a> PieceReader<'a> {
         self.file.occupy(std::mem::take(&mut self.seen))
     }
 
+    /// Notes that a piece is in use without reading it.
+    pub fn skip(&mut self, piece: Piece) {
+        self.seen.push(piece);
+    }
+
     /// The content of a piece. Fails with XX001 when the piece is not what was written.
     pub async fn get(&mut self, piece: Piece) -> Result<&[u8]> {
         spend_piece(self.budget, piece).await;
@@ -594,7 +599,7 @@ impl<'a> PieceReader<'a> {
         let leaf = if leaves.wants() {
             Some(L::of_bytes(self.get(piece).await?).ok_or_else(nonsense)?)
         } else {
-            self.seen.push(piece);
+            self.skip(piece);
             if !self.budget.spend(1) {
                 self.budget.turn().await;
             }

@@ -69,6 +69,8 @@ pub struct Kept<L> {
     is_ready: Cell<bool>,
     /// Was read since the hand came by.
     is_used: Cell<bool>,
+    /// Stays in memory: a write waits for other leaves before it changes this one.
+    is_pinned: Cell<bool>,
     /// Stands in the clock.
     is_entered: Cell<bool>,
     /// Bytes that are charged for it.
@@ -136,6 +138,7 @@ impl<L: Leaf> Kept<L> {
             content: RefCell::new(leaf),
             is_ready: Cell::new(false),
             is_used: Cell::new(false),
+            is_pinned: Cell::new(false),
             is_entered: Cell::new(false),
             charged: Cell::new(0),
             stored: RefCell::new(stored),
@@ -215,6 +218,9 @@ impl<L: Leaf> Resident for Kept<L> {
     }
 
     fn expire(&self) {
+        if self.is_pinned.get() {
+            return;
+        }
         self.is_ready.set(false);
         if self.is_stored() {
             self.drop_content();
@@ -222,7 +228,8 @@ impl<L: Leaf> Resident for Kept<L> {
     }
 
     fn pass(&self) -> bool {
-        if self.is_used.replace(false) || !self.is_stored() || !self.drop_content() {
+        let is_needed = self.is_used.replace(false) || self.is_pinned.get();
+        if is_needed || !self.is_stored() || !self.drop_content() {
             return false;
         }
         self.is_entered.set(false);
@@ -437,6 +444,19 @@ impl<L: Leaf> Leaves<L> {
         RefMut::map(slot.kept.content.borrow_mut(), |content| {
             content.as_mut().expect("what is changed is in memory")
         })
+    }
+
+    /// Replaces a leaf in memory by another form that is encoded as the same bytes.
+    pub fn convert(&self, number: u32, leaf: L) {
+        let kept = &self.slot(number).expect("a leaf in use is there").kept;
+        kept.charge(leaf.memory());
+        kept.content.replace(Some(leaf));
+    }
+
+    /// Says whether a leaf must stay in memory, if it is there. Returns what was said before.
+    pub fn set_pinned(&self, number: u32, is_pinned: bool) -> bool {
+        self.slot(number)
+            .is_some_and(|slot| slot.kept.is_pinned.replace(is_pinned))
     }
 
     /// Charges a leaf in memory as it is now.

@@ -1,4 +1,4 @@
-//! Pages addressed by id: what indexes are made of. A page has 8 KiB, or less while it holds little.
+//! Pages addressed by id: what key indexes are made of. A page has 8 KiB, or less while it holds little.
 //!
 //! A reader asks for a page and either gets it in the same turn or a [`Missing`]; the caller then
 //! waits for [`Missing::fetch`] and repeats what it was doing from the start (nothing is changed
@@ -7,9 +7,8 @@
 //!
 //! **In a checkpoint.** [`PageStore::freeze`] gives the pages as they are now and costs a pointer
 //! for each 512 of them; from then on a page is copied before it is changed. The checkpoint writes
-//! the pages that changed since the one before, and [`PageStore::thaw`] makes the store again. An
-//! engine whose index is made of pages gives them with [`crate::index::Frozen::with_pages`] and
-//! keeps the ids that lead into them (the root of its tree) in its header. Ids stay the same.
+//! the pages that changed since the one before, and [`PageStore::thaw`] makes the store again.
+//! Ids stay the same.
 
 use std::cell::{Ref, RefMut};
 use std::rc::Rc;

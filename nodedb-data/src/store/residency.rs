@@ -11,8 +11,8 @@
 //! **Eviction** is a clock with a second chance over all leaves of a core that may go, whatever
 //! structure they belong to: reading a leaf sets a bit, the hand takes the bit away, and a clean
 //! leaf without it goes. [`Residency::sweep`] moves the hand in pieces. *Dirty* leaves stay until a
-//! checkpoint has written them; when they alone take half of the budget, one is asked for. Where
-//! they take all of it, it is exceeded: writes are not refused, and a quarter of the budget is left
+//! checkpoint has written them; when they alone take half of the budget, one is asked for. At three
+//! quarters writers write them out themselves (`core::memory`). A quarter of the budget is always left
 //! to clean leaves, so that a step finds together what it has brought in one by one.
 //!
 //! **Faults** (tests): all but the last few leaves read are missing at their next read, those that
@@ -79,7 +79,8 @@ pub const SWEEP_UNITS: u32 = 4;
 pub struct Residency {
     /// Bytes of leaves that may go, at the most.
     limit: Cell<usize>,
-    faults: bool,
+    /// With faults: how many leaves stay readable.
+    faults: Option<usize>,
     /// Bytes by [`Owner`].
     held: [Cell<usize>; Owner::ALL.len()],
     /// Bytes of leaves that may go once they are stored.
@@ -112,7 +113,7 @@ pub trait Resident {
     /// The hand comes by; true when the leaf is not in memory any more.
     fn pass(&self) -> bool;
 
-    /// The reading under way.
+    /// The read under way, or the last one if it has failed.
     fn load(&self) -> &RefCell<Option<Rc<Load>>>;
 
     fn residency(&self) -> &Rc<Residency>;
@@ -124,7 +125,7 @@ impl Residency {
     pub fn new(limit: usize, faults: bool, budget: Rc<Budget>, spawn: Spawn) -> Rc<Residency> {
         Rc::new(Residency {
             limit: Cell::new(limit),
-            faults,
+            faults: faults.then_some(RECENT_UNDER_FAULTS),
             held: Default::default(),
             dirty: Cell::new(0),
             hand: RefCell::default(),
@@ -160,6 +161,15 @@ impl Residency {
         self.limit.set(limit);
     }
 
+    pub fn has_faults(&self) -> bool {
+        self.faults.is_some()
+    }
+
+    /// The units of the core's turn.
+    pub fn budget(&self) -> &Budget {
+        &self.budget
+    }
+
     pub fn stats(&self) -> ResidencyStats {
         self.stats.get()
     }
@@ -171,7 +181,7 @@ impl Residency {
 
     /// Whether a start may read leaves of this owner before somebody asks for them.
     pub fn has_room(&self, owner: Owner) -> bool {
-        !owner.may_go() || !self.faults && self.bytes() < self.limit()
+        !owner.may_go() || !self.has_faults() && self.bytes() < self.limit()
     }
 
     fn is_over(&self) -> bool {
@@ -229,13 +239,13 @@ impl Residency {
 
     /// With faults: the leaf is readable from now on, and another one is not any more.
     pub(super) fn note_recent(&self, leaf: &Rc<impl Resident + 'static>) {
-        if !self.faults {
+        let Some(readable) = self.faults else {
             return;
-        }
+        };
         let leaf: Rc<dyn Resident> = leaf.clone();
         let mut recent = self.recent.borrow_mut();
         recent.push_back(Rc::downgrade(&leaf));
-        if recent.len() > RECENT_UNDER_FAULTS
+        if recent.len() > readable
             && let Some(oldest) = recent.pop_front().and_then(|o| o.upgrade())
         {
             oldest.expire();
@@ -274,6 +284,7 @@ impl Residency {
 }
 
 /// A leaf that has to be brought in before the read can go on.
+#[derive(Clone)]
 pub struct Missing(Rc<dyn Resident>);
 
 impl fmt::Debug for Missing {
@@ -292,7 +303,9 @@ impl Missing {
     /// Begins to read the leaf, or joins who reads it already.
     pub fn fetch(self) -> Fetch {
         let Missing(leaf) = self;
-        if let Some(load) = &*leaf.load().borrow() {
+        if let Some(load) = &*leaf.load().borrow()
+            && load.result.borrow().is_none()
+        {
             return Fetch(load.clone());
         }
         let load = Rc::new(Load::default());
@@ -300,6 +313,18 @@ impl Missing {
         let residency = leaf.residency().clone();
         (residency.spawn)(Box::pin(bring(leaf, load.clone())));
         Fetch(load)
+    }
+
+    /// [`Missing::fetch`] for a reader that keeps nothing between its tries. A read that has failed stays with
+    /// its leaf, and the next such reader takes the failure.
+    pub fn poll(self, waker: &Waker) -> Poll<Result<()>> {
+        let failed = self
+            .0
+            .load()
+            .borrow_mut()
+            .take_if(|load| load.result.borrow().is_some());
+        let mut fetch = failed.map_or_else(|| self.fetch(), Fetch);
+        Pin::new(&mut fetch).poll(&mut Context::from_waker(waker))
     }
 }
 
@@ -311,8 +336,8 @@ async fn bring(leaf: Rc<dyn Resident>, load: Rc<Load>) {
         }
         Some((piece, shelf)) => read(&*leaf, piece, &shelf).await,
     };
-    leaf.load().borrow_mut().take();
     if result.is_ok() {
+        leaf.load().borrow_mut().take();
         leaf.admit();
     }
     load.finish(result);
@@ -411,6 +436,13 @@ impl Residency {
         };
         let budget = Rc::new(Budget::new(u32::MAX));
         Residency::new(limit, faults, budget, Box::new(spawn))
+    }
+
+    /// The same with faults that leave so many leaves readable.
+    pub fn forgetful(readable: usize) -> Rc<Residency> {
+        let mut residency = Residency::alone(usize::MAX, true);
+        Rc::get_mut(&mut residency).unwrap().faults = Some(readable);
+        residency
     }
 
     /// Drops every leaf that may go now.

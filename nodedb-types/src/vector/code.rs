@@ -84,6 +84,32 @@ pub struct Scale {
 }
 
 impl Scale {
+    /// Bytes of its stored form: its four numbers, little-endian.
+    pub const BYTES: usize = 16;
+
+    pub fn to_bytes(self) -> [[u8; 4]; 4] {
+        [
+            self.scale,
+            self.residual,
+            self.coarse_residual,
+            self.squared_norm,
+        ]
+        .map(f32::to_le_bytes)
+    }
+
+    /// Reads the first [`Scale::BYTES`] bytes; panics when there are fewer.
+    #[inline]
+    pub fn from_bytes(bytes: &[u8]) -> Scale {
+        let (numbers, _) = bytes[..Scale::BYTES].as_chunks();
+        let number = |at: usize| f32::from_le_bytes(numbers[at]);
+        Scale {
+            scale: number(0),
+            residual: number(1),
+            coarse_residual: number(2),
+            squared_norm: number(3),
+        }
+    }
+
     /// The sum of squares that was given to [`encode`].
     pub fn squared_norm(&self) -> f32 {
         self.squared_norm

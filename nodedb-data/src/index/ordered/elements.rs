@@ -10,6 +10,8 @@ use nodedb_types::row::RowView;
 use nodedb_types::{Collection, Failure, Index, Result, Surrogate, Value, key};
 
 use super::{Order, Ordered, OrderedSource, OrderedSurvey, entry_hash};
+use crate::index::pages::Pages;
+use crate::index::step::Step;
 use crate::index::{Engine, Estimate, Frozen, Hashes, ThawPart, Truth};
 use crate::pace::{Budget, Turn};
 use crate::set::BlockSet;
@@ -17,8 +19,8 @@ use crate::set::BlockSet;
 pub struct Elements(Ordered);
 
 impl Elements {
-    pub fn open(index: &Index, collection: &Collection) -> Result<Elements> {
-        Ordered::open(index, collection).map(Elements)
+    pub fn open(index: &Index, collection: &Collection, pages: Pages) -> Result<Elements> {
+        Ordered::open(index, collection, pages).map(Elements)
     }
 
     /// Where a row stands: ascending, no place twice.
@@ -52,6 +54,24 @@ impl Engine for Elements {
     type Ranking = ();
     type Survey = OrderedSurvey;
 
+    fn pages(&self) -> &Pages {
+        self.0.pages()
+    }
+
+    fn pin(
+        &self,
+        surrogate: Surrogate,
+        before: Option<&RowView<'_>>,
+        after: Option<&RowView<'_>>,
+    ) -> Result<()> {
+        for row in before.into_iter().chain(after) {
+            for order in self.orders(row)? {
+                self.0.pin_entry(surrogate.get(), &order);
+            }
+        }
+        Ok(())
+    }
+
     fn apply(
         &mut self,
         surrogate: Surrogate,
@@ -60,15 +80,7 @@ impl Engine for Elements {
     ) -> Result<()> {
         let orders = |row: Option<&RowView<'_>>| row.map_or(Ok(Vec::new()), |row| self.orders(row));
         let (before, after) = (orders(before)?, orders(after)?);
-        for order in before {
-            if !after.contains(&order) {
-                self.0.remove(surrogate.get(), order);
-            }
-        }
-        for order in after {
-            self.0.insert(surrogate.get(), order);
-        }
-        Ok(())
+        self.0.change(surrogate.get(), &before, &after)
     }
 
     fn check_row(&self, row: &RowView<'_>) -> Result<()> {
@@ -97,7 +109,7 @@ impl Engine for Elements {
         from: u16,
         turn: &Turn<'_>,
     ) -> Poll<Result<Option<u16>>> {
-        source.poll_next_block(&self.0, from, turn)
+        self.0.poll_next_block(source, from, turn)
     }
 
     fn poll_block(
@@ -107,7 +119,7 @@ impl Engine for Elements {
         _: Option<&BlockSet>,
         turn: &Turn<'_>,
     ) -> Poll<Result<Truth>> {
-        source.poll_block(&self.0, block, turn)
+        self.0.poll_block(source, block, None, turn)
     }
 
     fn matches(&self, source: &OrderedSource, row: &RowView<'_>) -> Result<Option<bool>> {
@@ -136,10 +148,6 @@ impl Engine for Elements {
         self.0.poll_hashes(survey, hashes, turn)
     }
 
-    fn dismantle(&mut self, budget: &Budget) -> bool {
-        self.0.dismantle(budget)
-    }
-
     fn image_version(&self) -> u16 {
         self.0.image_version()
     }
@@ -152,13 +160,8 @@ impl Engine for Elements {
         self.0.thaw(header, parts)
     }
 
-    fn poll_thaw_part(
-        &mut self,
-        part: &ThawPart<'_>,
-        cursor: &mut u64,
-        turn: &Turn<'_>,
-    ) -> Poll<Result<()>> {
-        self.0.poll_thaw_part(part, cursor, turn)
+    fn thaw_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
+        self.0.thaw_part(part, budget)
     }
 
     fn bytes(&self) -> usize {

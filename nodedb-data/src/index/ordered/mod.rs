@@ -7,7 +7,8 @@
 //! after all values.
 
 mod elements;
-mod image;
+mod gather;
+mod node;
 mod postings;
 mod several;
 mod source;
@@ -24,14 +25,23 @@ use nodedb_types::{Collection, DataType, Failure, Index, Result, Surrogate, Valu
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use self::elements::Elements;
-use self::image::{Names, Thawing};
-use self::postings::Postings;
+
 pub use self::several::Several;
 pub use self::source::OrderedSource;
-use self::values::{LEAF_MAX, Values};
+use self::values::{LEAF_BYTES, Values};
+use super::image::read_header;
+use super::image_codec::{Sets, read_set_entry, sets_part};
+use super::pages::Pages;
+use super::step::{self, Step, Stop, pay};
 use super::{Engine, Estimate, Frozen, Hashes, Place, ThawPart, Truth, mix};
 use crate::pace::{Budget, INDEX_STEP, Turn};
 use crate::set::{BlockSet, RowSet};
+
+const VERSION: u16 = 2;
+/// Bytes of a branch that are read for a unit.
+const BRANCH_BYTES_PER_UNIT: usize = 64;
+/// Entries that are hashed in one piece.
+const HASHED: usize = 128;
 
 /// One column of one collection on one shard.
 pub struct Ordered {
@@ -47,41 +57,53 @@ struct Content {
     values: Values,
     /// Rows with NULL in the first column.
     nulls: RowSet,
-    names: Names,
-    /// While an image is read.
-    thawing: Option<Thawing>,
+    /// Their id in images; none once they have changed.
+    nulls_id: Option<u64>,
+    /// They, while an image is read.
+    thawing: Sets,
 }
 
 impl Content {
-    fn new(leaf_max: usize) -> Content {
+    fn new(leaf_bytes: usize, pages: Pages) -> Content {
         Content {
-            values: Values::new(leaf_max),
+            values: Values::new(leaf_bytes, pages),
             nulls: RowSet::new(),
-            names: Names::default(),
-            thawing: None,
+            nulls_id: None,
+            thawing: Sets::new(),
         }
     }
 
     fn insert_null(&mut self, surrogate: u32) {
         if self.nulls.insert(surrogate) {
-            self.names.nulls_changed();
+            self.nulls_id = None;
         }
     }
 
     fn remove_null(&mut self, surrogate: u32) {
         if self.nulls.remove(surrogate) {
-            self.names.nulls_changed();
+            self.nulls_id = None;
         }
     }
 
-    fn dismantle(&mut self, budget: &Budget) -> bool {
-        // An entry is a value and a set of rows, each with memory of its own.
-        while self.values.drop_leaf() {
-            if !budget.spend(LEAF_MAX as u32 * INDEX_STEP) {
-                return true;
-            }
+    /// The parts are the rows with NULL and the branches.
+    fn frozen(&mut self) -> Frozen {
+        let id = *self
+            .nulls_id
+            .get_or_insert_with(|| self.values.pages.part_id());
+        let mut parts = vec![sets_part(id, [(0, &self.nulls)])];
+        parts.extend(self.values.freeze());
+        Frozen::new(VERSION, &[], parts)
+    }
+
+    fn thaw_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
+        if part.number > 0 {
+            budget.spend((part.reader.left() / BRANCH_BYTES_PER_UNIT) as u32);
+            return Ok(self.values.thaw(part)?);
         }
-        false
+        part.entries(budget, |reader| read_set_entry(reader, &mut self.thawing))?;
+        self.nulls = self.thawing.remove(&0).unwrap_or_default();
+        self.nulls_id = Some(part.id);
+        Ok(())
     }
 
     fn bytes(&self) -> usize {
@@ -90,25 +112,30 @@ impl Content {
 }
 
 /// Where a row stands.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Order {
     Value(Box<[u8]>),
     Null,
 }
 
 impl Ordered {
-    pub fn open(index: &Index, collection: &Collection) -> Result<Ordered> {
-        Ordered::with_leaves(index, collection, LEAF_MAX)
+    pub fn open(index: &Index, collection: &Collection, pages: Pages) -> Result<Ordered> {
+        Ordered::with_leaves(index, collection, LEAF_BYTES, pages)
     }
 
-    fn with_leaves(index: &Index, collection: &Collection, leaf_max: usize) -> Result<Ordered> {
+    fn with_leaves(
+        index: &Index,
+        collection: &Collection,
+        leaf_bytes: usize,
+        pages: Pages,
+    ) -> Result<Ordered> {
         let [column] = index.columns[..] else {
             return Err(Failure::internal("an ordered index has one column"));
         };
         Ok(Ordered {
             column,
             data_type: collection.columns[column].data_type,
-            content: Content::new(leaf_max),
+            content: Content::new(leaf_bytes, pages),
             null: key::of(&Value::Null)?.into_boxed_slice(),
         })
     }
@@ -121,89 +148,100 @@ impl Ordered {
         Ok(Order::Value(key::of(&value)?.into_boxed_slice()))
     }
 
-    fn insert(&mut self, surrogate: u32, order: Order) {
-        match order {
-            Order::Value(bytes) => self.content.values.insert(bytes, surrogate),
-            Order::Null => self.content.insert_null(surrogate),
+    fn pin_entry(&self, surrogate: u32, order: &Order) {
+        if let Order::Value(bytes) = order {
+            self.content.values.pin(bytes, surrogate);
         }
     }
 
-    fn remove(&mut self, surrogate: u32, order: Order) {
-        match order {
-            Order::Value(bytes) => self.content.values.remove(&bytes, surrogate),
-            Order::Null => self.content.remove_null(surrogate),
-        }
-    }
-
-    /// Rows that hold a value.
-    fn rows_of(&self, value: &[u8]) -> u64 {
-        self.content.values.get(value).map_or(0, Postings::len)
-    }
-
-    /// The group of rows to go on with after `after`: the value, and the row behind which to go
-    /// on in it. NULLs are a group of their own, the last ascending and the first descending.
-    fn group(
-        &self,
-        direction: Direction,
-        after: Option<&Place>,
-    ) -> Option<(&[u8], Group<'_>, Option<u32>)> {
-        let nulls = || (&*self.null, Group::Nulls(&self.content.nulls), None);
-        let values = |(value, rows)| (value, Group::Value(rows), None);
-        match (after, direction) {
-            (None, Direction::Ascending) => {
-                let first = self.content.values.next(direction, None);
-                Some(first.map(values).unwrap_or_else(nulls))
-            }
-            (None, Direction::Descending) => Some(nulls()),
-            (Some((bytes, row)), _) if *bytes == self.null => {
-                Some((&*self.null, Group::Nulls(&self.content.nulls), Some(*row)))
-            }
-            (Some((bytes, row)), _) => {
-                // The value may be gone by now; then the next one is taken from its start.
-                match self.content.values.next(direction, Some((bytes, true))) {
-                    Some((value, rows)) if *value == **bytes => {
-                        Some((value, Group::Value(rows), Some(*row)))
-                    }
-                    Some(next) => Some(values(next)),
-                    None if direction == Direction::Ascending => Some(nulls()),
-                    None => None,
-                }
+    /// Moves a row from some places to others. Both lists ascend.
+    fn change(&mut self, surrogate: u32, before: &[Order], after: &[Order]) -> Result<()> {
+        for order in after {
+            match order {
+                Order::Value(bytes) => self.content.values.insert(bytes, surrogate)?,
+                Order::Null => self.content.insert_null(surrogate),
             }
         }
+        for order in before
+            .iter()
+            .filter(|order| after.binary_search(order).is_err())
+        {
+            match order {
+                Order::Value(bytes) => self.content.values.remove(bytes, surrogate)?,
+                Order::Null => self.content.remove_null(surrogate),
+            }
+        }
+        Ok(())
     }
 
-    /// The group behind `value`.
-    fn group_after(&self, direction: Direction, value: &[u8]) -> Option<(&[u8], Group<'_>)> {
-        let is_null = *value == *self.null;
-        let next = match (direction, is_null) {
-            (Direction::Ascending, true) => return None,
-            (Direction::Descending, true) => self.content.values.next(direction, None),
-            (_, false) => self.content.values.next(direction, Some((value, false))),
+    /// [`Values::walk`] with the NULLs, which come last ascending and first descending.
+    fn walk(&self, direction: Direction, after: After<'_>, see: See<'_>) -> Step<bool> {
+        let nulls = |after: Option<u32>, see: See<'_>| {
+            let next = |row: &u32| self.content.nulls.next_after(Some(*row));
+            std::iter::successors(self.content.nulls.next_after(after), next)
+                .all(|row| see(&self.null, row))
         };
-        match (next, direction) {
-            (Some((value, rows)), _) => Some((value, Group::Value(rows))),
-            (None, Direction::Ascending) => Some((&*self.null, Group::Nulls(&self.content.nulls))),
-            (None, Direction::Descending) => None,
-        }
+        let values = |after, see: See<'_>| self.content.values.walk(direction, after, see);
+        let in_nulls = after
+            .filter(|(value, _)| **value == *self.null)
+            .map(|(_, row)| row);
+        Ok(match direction {
+            Direction::Ascending => {
+                (in_nulls.is_some() || values(after, see)?) && nulls(in_nulls, see)
+            }
+            Direction::Descending if after.is_some() && in_nulls.is_none() => values(after, see)?,
+            Direction::Descending => nulls(in_nulls, see) && values(None, see)?,
+        })
     }
 }
 
-/// Rows that stand at one place of the order.
-enum Group<'a> {
-    Value(&'a Postings),
-    Nulls(&'a RowSet),
-}
+/// The value and the row behind which a walk begins.
+type After<'a> = Option<(&'a [u8], u32)>;
+/// Is shown the entries of a walk, and says whether to go on.
+type See<'a> = &'a mut dyn FnMut(&[u8], u32) -> bool;
 
-impl Group<'_> {
-    fn next_after(&self, after: Option<u32>) -> Option<u32> {
-        match self {
-            Group::Value(rows) => rows.next_after(after),
-            Group::Nulls(rows) => rows.next_after(after),
-        }
+/// The next entries of a walk: at most `max`, and none only at its end.
+fn next_entries(
+    after: Option<&Place>,
+    max: usize,
+    budget: &Budget,
+    walk: impl Fn(After<'_>, See<'_>) -> Step<bool>,
+) -> Step<Vec<Place>> {
+    let mut entries = Vec::new();
+    let walked = walk(
+        after.map(|(value, row)| (&**value, *row)),
+        &mut |value, row| {
+            entries.extend((max > 0).then(|| (value.into(), row)));
+            budget.spend(INDEX_STEP) && entries.len() < max
+        },
+    );
+    match walked {
+        Err(Stop::Missing(_)) if !entries.is_empty() => Ok(entries),
+        walked => walked.map(|_| entries),
     }
 }
 
-/// Where a survey stands: behind an entry, NULLs first.
+/// Adds the hashes of the entries of a walk, which has come to `after`.
+fn add_hashes(
+    after: &mut Option<Place>,
+    hashes: &mut Hashes,
+    budget: &Budget,
+    walk: impl Fn(After<'_>, See<'_>) -> Step<bool>,
+) -> Step<()> {
+    loop {
+        let mut entries = next_entries(after.as_ref(), HASHED, budget, &walk)?;
+        if entries.is_empty() {
+            return Ok(());
+        }
+        for (value, row) in &entries {
+            mix(hashes, *row, entry_hash(*row, value));
+        }
+        *after = entries.pop();
+        pay(budget, INDEX_STEP)?;
+    }
+}
+
+/// Where a survey stands: behind an entry.
 #[derive(Default)]
 pub struct OrderedSurvey {
     after: Option<Place>,
@@ -218,6 +256,22 @@ impl Engine for Ordered {
     type Ranking = ();
     type Survey = OrderedSurvey;
 
+    fn pages(&self) -> &Pages {
+        &self.content.values.pages
+    }
+
+    fn pin(
+        &self,
+        surrogate: Surrogate,
+        before: Option<&RowView<'_>>,
+        after: Option<&RowView<'_>>,
+    ) -> Result<()> {
+        for row in before.into_iter().chain(after) {
+            self.pin_entry(surrogate.get(), &self.order(row)?);
+        }
+        Ok(())
+    }
+
     fn apply(
         &mut self,
         surrogate: Surrogate,
@@ -226,15 +280,7 @@ impl Engine for Ordered {
     ) -> Result<()> {
         let before = before.map(|row| self.order(row)).transpose()?;
         let after = after.map(|row| self.order(row)).transpose()?;
-        if let Some(before) = before
-            && Some(&before) != after.as_ref()
-        {
-            self.remove(surrogate.get(), before);
-        }
-        if let Some(after) = after {
-            self.insert(surrogate.get(), after);
-        }
-        Ok(())
+        self.change(surrogate.get(), before.as_slice(), after.as_slice())
     }
 
     fn check_row(&self, row: &RowView<'_>) -> Result<()> {
@@ -252,7 +298,7 @@ impl Engine for Ordered {
         source.estimate()
     }
 
-    fn count(&self, source: &OrderedSource) -> Option<u64> {
+    fn count(&self, source: &OrderedSource) -> Step<Option<u64>> {
         source.count(self)
     }
 
@@ -262,7 +308,7 @@ impl Engine for Ordered {
         from: u16,
         turn: &Turn<'_>,
     ) -> Poll<Result<Option<u16>>> {
-        source.poll_next_block(self, from, turn)
+        step::poll(turn, || source.next_block(self, from, turn.budget))
     }
 
     fn poll_block(
@@ -272,7 +318,7 @@ impl Engine for Ordered {
         _: Option<&BlockSet>,
         turn: &Turn<'_>,
     ) -> Poll<Result<Truth>> {
-        source.poll_block(self, block, turn)
+        step::poll(turn, || source.block(self, block, turn.budget))
     }
 
     fn matches(&self, source: &OrderedSource, row: &RowView<'_>) -> Result<Option<bool>> {
@@ -286,26 +332,8 @@ impl Engine for Ordered {
         max: usize,
         turn: &Turn<'_>,
     ) -> Poll<Result<Vec<Place>>> {
-        let mut entries = Vec::new();
-        let Some((mut value, mut group, mut row)) = self.group(direction, after) else {
-            return Poll::Ready(Ok(entries));
-        };
-        while entries.len() < max {
-            match group.next_after(row) {
-                Some(next) => {
-                    entries.push((value.into(), next));
-                    row = Some(next);
-                }
-                None => match self.group_after(direction, value) {
-                    Some(next) => ((value, group), row) = (next, None),
-                    None => break,
-                },
-            }
-            if !turn.spend(INDEX_STEP) && !entries.is_empty() {
-                break;
-            }
-        }
-        Poll::Ready(Ok(entries))
+        let walk = |after: After<'_>, see: See<'_>| self.walk(direction, after, see);
+        step::poll(turn, || next_entries(after, max, turn.budget, walk))
     }
 
     fn holds(&self, source: &OrderedSource, order: &[u8]) -> Option<bool> {
@@ -333,39 +361,14 @@ impl Engine for Ordered {
         hashes: &mut Hashes,
         turn: &Turn<'_>,
     ) -> Poll<Result<()>> {
-        let mut after = survey.after.take();
-        let Some((mut value, mut group, mut row)) =
-            self.group(Direction::Descending, after.as_ref())
-        else {
-            return Poll::Ready(Ok(()));
-        };
-        loop {
-            match group.next_after(row) {
-                Some(next) => {
-                    mix(hashes, next, entry_hash(next, value));
-                    row = Some(next);
-                }
-                None => match self.group_after(Direction::Descending, value) {
-                    Some(next) => ((value, group), row) = (next, None),
-                    None => return Poll::Ready(Ok(())),
-                },
-            }
-            if !turn.spend(INDEX_STEP)
-                && let Some(row) = row
-            {
-                after = Some((value.into(), row));
-                survey.after = after;
-                return Poll::Pending;
-            }
-        }
-    }
-
-    fn dismantle(&mut self, budget: &Budget) -> bool {
-        self.content.dismantle(budget)
+        let walk = |after: After<'_>, see: See<'_>| self.walk(Direction::Ascending, after, see);
+        step::poll(turn, || {
+            add_hashes(&mut survey.after, hashes, turn.budget, walk)
+        })
     }
 
     fn image_version(&self) -> u16 {
-        image::VERSION
+        VERSION
     }
 
     fn freeze(&mut self) -> Result<Option<Frozen>> {
@@ -373,17 +376,11 @@ impl Engine for Ordered {
     }
 
     fn thaw(&mut self, header: &[u8], parts: usize) -> Result<()> {
-        self.content.thawing = Some(Thawing::new(header, parts)?);
-        Ok(())
+        read_header(header, VERSION, parts).map(|[]| ())
     }
 
-    fn poll_thaw_part(
-        &mut self,
-        part: &ThawPart<'_>,
-        cursor: &mut u64,
-        turn: &Turn<'_>,
-    ) -> Poll<Result<()>> {
-        self.content.poll_thaw(part, cursor, &self.null, turn)
+    fn thaw_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
+        self.content.thaw_part(part, budget)
     }
 
     fn bytes(&self) -> usize {

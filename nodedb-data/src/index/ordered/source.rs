@@ -4,20 +4,21 @@
 
 use std::ops::Bound;
 use std::sync::Arc;
-use std::task::Poll;
 
 use nodedb_bridge::op::{EngineOp, ordered::Op};
 use nodedb_types::{Failure, Result, Value, key};
 
+use super::gather::{Gathered, LOOKUP};
+use super::node::{BEHIND, FIRST, Key, LAST};
+use super::postings::Postings;
 use super::{Order, Ordered};
+use crate::index::step::Step;
 use crate::index::{Estimate, Truth};
-use crate::pace::{BLOCK_OPERATION, INDEX_STEP, Turn};
-use crate::set::{BlockSet, RowSet, RowSetBuilder};
+use crate::pace::{BLOCK_OPERATION, Budget, INDEX_STEP};
+use crate::set::{BlockSet, RowSet};
 
 /// Up to this many values are looked up anew in each block.
 const LOOKUPS_MAX: usize = 16;
-/// Finding one value among many.
-pub(super) const LOOKUP: u32 = 3 * INDEX_STEP;
 /// Entries looked at for an estimate.
 pub(super) const SAMPLE: usize = 32;
 
@@ -30,6 +31,8 @@ pub struct OrderedSource {
     rows: u64,
     /// Values that are looked up to gather them all.
     lookups: u64,
+    /// The values are few, and none of their leaves has been missing.
+    is_direct: bool,
     gathered: Gathered,
 }
 
@@ -39,20 +42,6 @@ enum Predicate {
     /// Not empty: the lower bound lies below the upper one.
     Range(Bound<Bytes>, Bound<Bytes>),
     IsNull,
-}
-
-/// The set of a predicate that is not looked up block by block.
-#[derive(Default)]
-struct Gathered {
-    /// Under way.
-    builder: RowSetBuilder,
-    /// Rows put into it so far.
-    met: u64,
-    /// When done.
-    rows: RowSet,
-    /// The last value that was gathered.
-    after: Option<Bytes>,
-    done: bool,
 }
 
 fn bytes(value: &Value) -> Result<Bytes> {
@@ -114,21 +103,14 @@ impl OrderedSource {
         let rows = match &predicate {
             Predicate::In(list) => {
                 let sample = list.iter().take(SAMPLE);
-                let found: u64 = sample.map(|value| index.rows_of(value)).sum();
+                let found: u64 = sample
+                    .map(|value| index.content.values.estimate((value, 0), (value, BEHIND)))
+                    .sum();
                 found * list.len().max(1) as u64 / list.len().clamp(1, SAMPLE) as u64
             }
             Predicate::Range(low, high) => {
-                let mut entries = index.content.values.range(as_slice(low), as_slice(high));
-                let found = entries
-                    .by_ref()
-                    .take(SAMPLE)
-                    .map(|(_, rows)| rows.len())
-                    .sum();
-                match entries.next() {
-                    // The usual guess for a range of unknown width is a third.
-                    Some(_) => (index.content.values.rows() / 3).max(found),
-                    None => found,
-                }
+                let (low, high) = keys(low, high);
+                index.content.values.estimate(low, high)
             }
             Predicate::IsNull => index.content.nulls.len(),
         };
@@ -137,6 +119,7 @@ impl OrderedSource {
             Predicate::Range(..) | Predicate::IsNull => 0,
         };
         Ok(OrderedSource {
+            is_direct: matches!(&predicate, Predicate::In(list) if list.len() <= LOOKUPS_MAX),
             predicate,
             rows,
             lookups,
@@ -144,34 +127,28 @@ impl OrderedSource {
         })
     }
 
-    /// True when blocks are answered without gathering first.
-    fn is_direct(&self) -> bool {
-        match &self.predicate {
-            Predicate::In(list) => list.len() <= LOOKUPS_MAX,
-            Predicate::Range(..) => false,
-            Predicate::IsNull => true,
-        }
-    }
-
-    /// Rows of the index for which it is true; `None` for a long list.
-    pub(super) fn count(&self, index: &Ordered) -> Option<u64> {
+    /// Rows of the index for which it is true; `None` for a list that is long or whose leaves are not in memory.
+    pub(super) fn count(&self, index: &Ordered) -> Step<Option<u64>> {
         let values = &index.content.values;
-        match &self.predicate {
+        let of_value = |value: &Bytes| values.count((value, 0), (value, BEHIND));
+        Ok(match &self.predicate {
             Predicate::In(list) if list.len() > LOOKUPS_MAX => None,
-            Predicate::In(list) => {
-                let found = list.iter().filter_map(|value| values.get(value));
-                Some(found.map(super::postings::Postings::len).sum())
+            Predicate::In(list) if list.len() == 1 => Some(of_value(&list[0])?),
+            Predicate::In(list) => list.iter().map(|value| of_value(value).ok()).sum(),
+            Predicate::Range(low, high) => {
+                let (low, high) = keys(low, high);
+                Some(values.count(low, high)?)
             }
-            Predicate::Range(low, high) => Some(values.count(as_slice(low), as_slice(high))),
             Predicate::IsNull => Some(index.content.nulls.len()),
-        }
+        })
     }
 
     pub(super) fn estimate(&self) -> Estimate {
+        let is_null = matches!(self.predicate, Predicate::IsNull);
         let left = self.rows.saturating_sub(self.gathered.met).max(1);
         Estimate {
             rows: self.rows,
-            setup: match self.is_direct() || self.gathered.done {
+            setup: match self.is_direct || is_null || self.gathered.is_done() {
                 true => 0,
                 false => left * u64::from(INDEX_STEP) + self.lookups * u64::from(LOOKUP),
             },
@@ -180,127 +157,80 @@ impl OrderedSource {
         }
     }
 
-    pub(super) fn poll_next_block(
+    /// Shows the first entry of each of a few values within some blocks. False when the rows must be gathered.
+    fn look_up(
+        &mut self,
+        index: &Ordered,
+        (from, to): (u32, u32),
+        mut see: impl FnMut(u16, &Postings),
+    ) -> bool {
+        if let Predicate::In(list) = &self.predicate
+            && self.is_direct
+        {
+            let mut first = |(_, block): Key<'_>, rows: &Postings| {
+                see(block as u16, rows);
+                Ok(false)
+            };
+            let values = &index.content.values;
+            self.is_direct = list
+                .iter()
+                .all(|value| values.scan((value, from), (value, to), &mut first).is_ok());
+        }
+        self.is_direct
+    }
+
+    pub(super) fn next_block(
         &mut self,
         index: &Ordered,
         from: u16,
-        turn: &Turn<'_>,
-    ) -> Poll<Result<Option<u16>>> {
-        let next = match &self.predicate {
-            Predicate::IsNull => index.content.nulls.next_block(from),
-            Predicate::In(list) if self.is_direct() => {
-                let postings = list
-                    .iter()
-                    .filter_map(|value| index.content.values.get(value));
-                postings.filter_map(|rows| rows.next_block(from)).min()
-            }
-            Predicate::In(_) | Predicate::Range(..) => {
-                if self.poll_gather(index, turn).is_pending() {
-                    return Poll::Pending;
-                }
-                self.gathered.rows.next_block(from)
-            }
-        };
-        Poll::Ready(Ok(next))
+        budget: &Budget,
+    ) -> Step<Option<u16>> {
+        let mut next: Option<u16> = None;
+        let least = |block, _: &Postings| next = Some(next.unwrap_or(block).min(block));
+        match self.look_up(index, (u32::from(from), BEHIND), least) {
+            true => Ok(next),
+            false => Ok(self.gather(index, budget)?.next_block(from)),
+        }
     }
 
-    pub(super) fn poll_block(
-        &mut self,
-        index: &Ordered,
-        block: u16,
-        turn: &Turn<'_>,
-    ) -> Poll<Result<Truth>> {
+    pub(super) fn block(&mut self, index: &Ordered, block: u16, budget: &Budget) -> Step<Truth> {
         let of_block = |rows: &RowSet| rows.block(block).cloned().unwrap_or_default();
-        let mut truth = Truth {
-            yes: BlockSet::new(),
-            unknown: of_block(&index.content.nulls),
-        };
-        match &self.predicate {
-            Predicate::IsNull => std::mem::swap(&mut truth.yes, &mut truth.unknown),
-            Predicate::In(list) if self.is_direct() => {
-                for rows in list
-                    .iter()
-                    .filter_map(|value| index.content.values.get(value))
-                {
-                    rows.add_block(block, &mut truth.yes);
-                }
-            }
-            Predicate::In(_) | Predicate::Range(..) => {
-                if self.poll_gather(index, turn).is_pending() {
-                    return Poll::Pending;
-                }
-                truth.yes = of_block(&self.gathered.rows);
-            }
+        let mut yes = BlockSet::new();
+        let blocks = (u32::from(block), u32::from(block) + 1);
+        if !self.look_up(index, blocks, |_, rows| rows.add_to(&mut yes)) {
+            yes = of_block(self.gather(index, budget)?);
         }
         // The block is answered; a spent budget stops whoever asks next.
-        let _ = turn.spend(BLOCK_OPERATION);
+        budget.spend(BLOCK_OPERATION);
         // A row that got or lost its NULL while the set was gathered stands on one side only.
-        truth.unknown.subtract(&truth.yes);
-        Poll::Ready(Ok(truth))
+        let mut unknown = of_block(&index.content.nulls);
+        unknown.subtract(&yes);
+        Ok(Truth { yes, unknown })
     }
 
-    /// Goes on gathering where the last turn stopped: behind the last value, which stays a good
-    /// position whatever was inserted or removed meanwhile.
-    fn poll_gather(&mut self, index: &Ordered, turn: &Turn<'_>) -> Poll<()> {
-        let gathered = &mut self.gathered;
-        if gathered.done {
-            return Poll::Ready(());
-        }
+    /// All rows for which it is true.
+    fn gather<'a>(&'a mut self, index: &'a Ordered, budget: &Budget) -> Step<&'a RowSet> {
+        let (gathered, values) = (&mut self.gathered, &index.content.values);
         match &self.predicate {
-            Predicate::IsNull => {}
-            Predicate::In(list) if list.len() as u64 > index.content.values.rows() => {
-                let low = gathered.after.as_deref();
-                let low = low.map_or(Bound::Unbounded, Bound::Excluded);
-                let mut from = 0;
-                for (value, rows) in index.content.values.range(low, Bound::Unbounded) {
-                    from += list[from..].partition_point(|listed| **listed < *value);
-                    let found = list.get(from).is_some_and(|listed| **listed == *value);
-                    if found {
-                        rows.add_all(&mut gathered.builder);
-                        gathered.met += rows.len();
-                    }
-                    if !turn.spend(LOOKUP + cost(found.then_some(rows))) {
-                        gathered.after = Some(value.into());
-                        return Poll::Pending;
-                    }
+            Predicate::IsNull => return Ok(&index.content.nulls),
+            Predicate::In(list) if list.len() as u64 == self.lookups => {
+                while let Some(value) = list.get(gathered.ranges) {
+                    gathered.add(values, ((value, 0), (value, BEHIND)), |_| true, budget)?;
                 }
             }
+            _ if gathered.ranges > 0 => {}
             Predicate::In(list) => {
-                let from = match &gathered.after {
-                    Some(after) => list.partition_point(|value| value <= after),
-                    None => 0,
+                let is_listed = |value: &[u8]| {
+                    list.binary_search_by(|listed| (**listed).cmp(value))
+                        .is_ok()
                 };
-                for value in &list[from..] {
-                    let rows = index.content.values.get(value);
-                    if let Some(rows) = rows {
-                        rows.add_all(&mut gathered.builder);
-                        gathered.met += rows.len();
-                    }
-                    if !turn.spend(LOOKUP + cost(rows)) {
-                        gathered.after = Some(value.clone());
-                        return Poll::Pending;
-                    }
-                }
+                gathered.add(values, (FIRST, LAST), is_listed, budget)?;
             }
             Predicate::Range(low, high) => {
-                let low = match &gathered.after {
-                    Some(after) => Bound::Excluded(&after[..]),
-                    None => as_slice(low),
-                };
-                for (value, rows) in index.content.values.range(low, as_slice(high)) {
-                    rows.add_all(&mut gathered.builder);
-                    gathered.met += rows.len();
-                    if !turn.spend(INDEX_STEP + cost(Some(rows))) {
-                        gathered.after = Some(value.into());
-                        return Poll::Pending;
-                    }
-                }
+                gathered.add(values, keys(low, high), |_| true, budget)?
             }
         }
-        gathered.rows = gathered.builder.finish();
-        gathered.done = true;
-        gathered.after = None;
-        Poll::Ready(())
+        Ok(gathered.finish())
     }
 
     /// The value of the predicate for the order bytes of a row.
@@ -328,18 +258,15 @@ impl OrderedSource {
     }
 }
 
-/// Units of taking over one value's rows.
-pub(super) fn cost(rows: Option<&super::postings::Postings>) -> u32 {
-    match rows {
-        Some(rows) if rows.len() > 1 => rows.blocks() * BLOCK_OPERATION,
-        _ => 0,
-    }
-}
-
-pub(super) fn as_slice(bound: &Bound<Bytes>) -> Bound<&[u8]> {
-    match bound {
-        Bound::Included(bytes) => Bound::Included(bytes),
-        Bound::Excluded(bytes) => Bound::Excluded(bytes),
-        Bound::Unbounded => Bound::Unbounded,
-    }
+/// The first key of a range, and the first behind it.
+fn keys<'a>(low: &'a Bound<Bytes>, high: &'a Bound<Bytes>) -> (Key<'a>, Key<'a>) {
+    let key = |bound: &'a Bound<Bytes>, included, excluded| match bound {
+        Bound::Included(value) => Some((&**value, included)),
+        Bound::Excluded(value) => Some((&**value, excluded)),
+        Bound::Unbounded => None,
+    };
+    (
+        key(low, 0, BEHIND).unwrap_or(FIRST),
+        key(high, BEHIND, 0).unwrap_or(LAST),
+    )
 }

@@ -10,7 +10,7 @@ use nodedb_types::{CollectionId, Column, IndexId, SchemaVersion, key, row};
 use proptest::prelude::*;
 
 use super::*;
-use crate::index::image_codec::tests as image;
+use crate::index::testing::{self, Driven};
 use crate::pace::Budget;
 
 const TYPES: [DataType; 2] = [DataType::Int4, DataType::Text(None)];
@@ -57,7 +57,7 @@ pub(super) fn index() -> Index {
 
 /// With small leaves, so that they split and join.
 fn open() -> Ordered {
-    Ordered::with_leaves(&index(), &collection(), 8).unwrap()
+    Ordered::with_leaves(&index(), &collection(), 64, testing::pages()).unwrap()
 }
 
 fn encode(value: Option<i32>) -> Vec<u8> {
@@ -92,7 +92,7 @@ fn write(
     let after = after.as_ref().map(|row| RowView::new(row).unwrap());
     let surrogate = Surrogate::new(id).unwrap();
     index
-        .apply(surrogate, before.as_ref(), after.as_ref())
+        .write(surrogate, before.as_ref(), after.as_ref())
         .unwrap();
     match new {
         Some(value) => model.insert(id, value),
@@ -152,9 +152,16 @@ fn hashes_of_entries(index: &Ordered, units: u32) -> Hashes {
 }
 
 fn walk(index: &Ordered, direction: Direction) -> Vec<Place> {
-    finish(100_000, |turn| {
-        index.poll_walk(direction, None, usize::MAX, turn)
-    })
+    let mut all = Vec::new();
+    loop {
+        let more = finish(100_000, |turn| {
+            index.poll_walk(direction, all.last(), usize::MAX, turn)
+        });
+        if more.is_empty() {
+            return all;
+        }
+        all.extend(more);
+    }
 }
 
 fn expected(op: &Op, value: Option<i32>) -> Option<bool> {
@@ -280,7 +287,7 @@ proptest! {
             let (row, other) = (encode(*value), encode(Some(99)));
             let (row, other) = (RowView::new(&row).unwrap(), RowView::new(&other).unwrap());
             let surrogate = Surrogate::new(*id).unwrap();
-            index.apply(surrogate, Some(&row), Some(&other)).unwrap();
+            index.write(surrogate, Some(&row), Some(&other)).unwrap();
             prop_assert_ne!(hashes_of_rows(&index, &model), hashes_of_entries(&index, units));
         }
     }
@@ -301,16 +308,16 @@ proptest! {
             writes.iter().for_each(|(id, new)| write(index, model, *id, *new));
         };
         apply(&mut live, &mut model, &load);
-        let first = image::write(&live.freeze().unwrap().unwrap(), None, units);
+        let first = testing::write(&live.image(), None, units);
         apply(&mut live, &mut model, &more);
-        let frozen = live.freeze().unwrap().unwrap();
+        let frozen = live.image();
         let mut known = model.clone();
         apply(&mut live, &mut model, &rest);
-        let image = image::write(&frozen, Some(&first), units);
+        let image = testing::write(&frozen, Some(&first), units);
 
-        let mut thawed = image::thaw(open(), &image, units).unwrap();
-        let again = thawed.freeze().unwrap().unwrap();
-        prop_assert_eq!(&image::write(&again, Some(&image), units), &image);
+        let mut thawed = testing::thaw(open(), &image, units).unwrap();
+        let again = thawed.image();
+        prop_assert_eq!(&testing::write(&again, Some(&image), units), &image);
         prop_assert_eq!(hashes_of_entries(&thawed, units), hashes_of_rows(&thawed, &known));
         apply(&mut thawed, &mut known, &rest);
         for index in [&live, &thawed] {
@@ -324,50 +331,40 @@ proptest! {
             write(&mut thawed, &mut model, id, None);
         }
         prop_assert_eq!((thawed.content.values.rows(), thawed.content.values.heap_bytes()), (0, 0));
-        prop_assert!(thawed.content.values.leaves().is_empty());
+        prop_assert_eq!(thawed.pages().count(), 0);
     }
 
     #[test]
     fn damaged_images_are_refused(load in writes(100)) {
         let (mut index, mut model) = (open(), BTreeMap::new());
         load.into_iter().for_each(|(id, new)| write(&mut index, &mut model, id, new));
-        let image = image::write(&index.freeze().unwrap().unwrap(), None, 10_000);
-        image::refuses_damage(open, &image);
+        let image = testing::write(&index.image(), None, 10_000);
+        testing::refuses_damage(open, &image);
     }
 }
 
 /// A row changes a leaf, and only that is written again; leaves stay well filled.
 #[test]
-fn an_unchanged_leaf_keeps_its_name() {
-    let mut index = Ordered::open(&index(), &collection()).unwrap();
+fn a_row_changes_one_leaf() {
+    let mut index = Ordered::open(&index(), &collection(), testing::pages()).unwrap();
     let mut model = BTreeMap::new();
     let rows = 4000u32;
     for n in 0..rows {
         write(&mut index, &mut model, n + 1, Some(Some(n as i32 * 10)));
     }
-    let names = |index: &mut Ordered| -> Vec<u64> {
-        let frozen = index.freeze().unwrap().unwrap();
-        frozen.parts.iter().map(|part| part.id()).collect()
-    };
-    let first = names(&mut index);
+    let first = testing::write(&index.image(), None, 100);
     assert_eq!(
-        first.len() as u32,
-        1 + rows.div_ceil(LEAF_MAX as u32),
+        first.pages.len(),
+        (rows as usize * 13).div_ceil(LEAF_BYTES),
         "ascending values fill"
     );
-    assert_eq!(names(&mut index), first);
-    write(&mut index, &mut model, 1, Some(Some(7)));
-    let second = names(&mut index);
-    let is_new = |id: &&u64| !first.contains(id);
-    assert_eq!(second.iter().filter(is_new).count(), 1);
-    write(&mut index, &mut model, 9000, Some(None));
-    let third = names(&mut index);
-    assert_eq!(third[1..], second[1..]);
-    assert_ne!(third[0], second[0]);
+    write(&mut index, &mut model, 1, None);
+    let second = testing::write(&index.image(), Some(&first), 100);
+    assert_eq!(testing::new_pages(&second, &first), 1);
     for id in 100..rows {
         write(&mut index, &mut model, id, None);
     }
-    assert!(names(&mut index).len() < 5);
+    assert!(index.pages().count() < 3);
 }
 
 #[test]
@@ -377,23 +374,17 @@ fn applying_twice_is_applying_once() {
     let (one, two) = (RowView::new(&one).unwrap(), RowView::new(&two).unwrap());
     let row = Surrogate::new(7).unwrap();
     for _ in 0..2 {
-        index.apply(row, None, Some(&one)).unwrap();
-        assert_eq!(
-            (
-                index.content.values.rows(),
-                index.content.values.leaves().len()
-            ),
-            (1, 1)
-        );
+        index.write(row, None, Some(&one)).unwrap();
+        assert_eq!((index.content.values.rows(), index.pages().count()), (1, 1));
     }
     // An update of a row that a build has not reached, and the build reaching it afterwards.
     let other = Surrogate::new(8).unwrap();
-    index.apply(other, Some(&one), Some(&two)).unwrap();
-    index.apply(other, None, Some(&two)).unwrap();
+    index.write(other, Some(&one), Some(&two)).unwrap();
+    index.write(other, None, Some(&two)).unwrap();
     assert_eq!(index.content.values.rows(), 2);
     for _ in 0..2 {
-        index.apply(row, Some(&one), None).unwrap();
-        index.apply(other, Some(&two), None).unwrap();
+        index.write(row, Some(&one), None).unwrap();
+        index.write(other, Some(&two), None).unwrap();
         assert_eq!(
             (
                 index.content.values.rows(),
@@ -408,7 +399,7 @@ fn applying_twice_is_applying_once() {
 fn a_value_too_long_is_refused_before_it_is_written() {
     let mut by_text = index();
     by_text.columns = vec![1];
-    let index = Ordered::open(&by_text, &collection()).unwrap();
+    let index = Ordered::open(&by_text, &collection(), testing::pages()).unwrap();
     let row = |len| row::encode(&[Value::Null, Value::Text("y".repeat(len))], &TYPES).unwrap();
     assert!(index.check_row(&RowView::new(&row(100)).unwrap()).is_ok());
     let failure = index
@@ -417,22 +408,19 @@ fn a_value_too_long_is_refused_before_it_is_written() {
     assert_eq!(failure.code(), nodedb_types::SqlState::ProgramLimitExceeded);
 }
 
+/// Values beside one whose rows fill a leaf do not each get a leaf.
 #[test]
-fn a_dropped_index_goes_in_pieces() {
-    let mut index = open();
+fn neighbours_of_a_frequent_value_share_leaves() {
+    let mut index = Ordered::open(&index(), &collection(), testing::pages()).unwrap();
     let mut model = BTreeMap::new();
-    for id in 1..=1_000 {
-        write(&mut index, &mut model, id, Some(Some(id as i32)));
+    let approaching = (1..300).rev().flat_map(|n| [n, -n]);
+    for (id, value) in (1..).zip(std::iter::repeat_n(0, 5000).chain(approaching)) {
+        write(&mut index, &mut model, id, Some(Some(value)));
     }
-    let mut turns = 0;
-    loop {
-        let budget = Budget::new(2 * LEAF_MAX as u32);
-        let more = index.dismantle(&budget);
-        assert_eq!(more, budget.is_spent(), "a turn takes what it may");
-        if !more {
-            break;
-        }
-        turns += 1;
-    }
-    assert!(turns > 30, "{turns}");
+    assert_eq!(index.pages().count(), 3);
+    let thawed = testing::thaw(open(), &testing::write(&index.image(), None, 100), 100).unwrap();
+    assert_eq!(
+        hashes_of_entries(&thawed, 100),
+        hashes_of_rows(&index, &model)
+    );
 }

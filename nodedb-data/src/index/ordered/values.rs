@@ -1,58 +1,30 @@
-//! The values of an ordered index: a sorted list cut into leaves of some hundred, each value with
-//! its rows.
+//! The values of an ordered index with their rows: a B+tree of three levels.
 //!
-//! A checkpoint shares the leaves it writes, and a leaf is copied before it changes; within it the
-//! larger sets of rows are shared in the same way. A leaf that has not changed since it was
-//! written keeps its id and is not written again. Leaves split when they are full and take their
-//! neighbour in when both are small.
+//! The leaves ([`super::node`]) are pages. The branches and the list of them stay in memory, so a value is found
+//! with one read. A branch has for each leaf a key that none of the leaf's is below, and the number of its rows;
+//! so rows between two keys are counted from two leaves. A leaf splits when it is full, and takes the next one
+//! in when both are small and in memory.
 //!
-//! Looking for a value would mostly be waiting for the bytes of others, so beside the leaves, and
-//! beside the entries of each, stand the first eight bytes of their values as numbers: only where
-//! those are equal the values themselves are read.
+//! Each branch is a part of the image. For each leaf it has the length of the key's value (2 bytes), the value,
+//! the block (2), the page (4) and the rows (4).
 
-use std::cell::RefCell;
-use std::cmp::Ordering;
-use std::ops::{Bound, Range};
+use std::cell::OnceCell;
 use std::rc::Rc;
 
 use nodedb_bridge::plan::Direction;
+use nodedb_types::Result;
 
+use super::node::{BEHIND, FIRST, Key, LAST, Leaf, Node, key_of, read_value, write_value};
 use super::postings::Postings;
+use crate::index::image::{FrozenPart, ThawPart, malformed};
+use crate::index::pages::{PageId, Pages};
+use crate::index::step::Step;
+use crate::store::slots::SLOT_BYTES;
 
-/// Values of a leaf.
-pub(super) const LEAF_MAX: usize = 128;
-
-/// Heap bytes of an entry beside its value's bytes and its postings.
-const ENTRY_BYTES: usize = (size_of::<Entry>() + size_of::<u64>()) * 3 / 2;
-
-/// A value's order bytes and its rows.
-pub(super) type Entry = (Box<[u8]>, Postings);
-
-#[derive(Clone)]
-pub(super) struct Leaf {
-    /// What it is called in images; 0 once it has changed.
-    pub(super) id: u64,
-    /// Of the values of the entries.
-    heads: Vec<u64>,
-    /// Ascending, never empty.
-    entries: Vec<Entry>,
-}
-
-/// The first eight bytes as a number, zeros for those that are missing. Of two values with
-/// different heads the one with the smaller head is the smaller.
-fn head(value: &[u8]) -> u64 {
-    let mut first = [0; 8];
-    let len = value.len().min(8);
-    first[..len].copy_from_slice(&value[..len]);
-    u64::from_be_bytes(first)
-}
-
-/// The places with this head.
-fn with_head(heads: &[u64], wanted: u64) -> Range<usize> {
-    let start = heads.partition_point(|head| *head < wanted);
-    let equal = heads[start..].partition_point(|head| *head == wanted);
-    start..start + equal
-}
+/// Bytes of a leaf with several entries.
+pub(super) const LEAF_BYTES: usize = SLOT_BYTES;
+/// A branch has a leaf for so many bytes of a leaf.
+const BYTES_PER_CHILD: usize = 32;
 
 /// Sums of the first of many numbers, in logarithmic time (Fenwick, 1994). Place i has the sum of as many
 /// numbers up to its own as its lowest bit says; places count from 1.
@@ -89,464 +61,436 @@ impl Sums {
     }
 }
 
-impl Leaf {
-    fn rows(&self) -> u64 {
-        self.entries.iter().map(|(_, rows)| rows.len()).sum()
-    }
+#[derive(Clone, Copy)]
+struct Child {
+    page: PageId,
+    rows: u32,
+}
 
-    /// `entries`: ascending, not none.
-    pub(super) fn new(id: u64, entries: Vec<Entry>) -> Leaf {
-        Leaf {
+#[derive(Default)]
+struct Branch {
+    /// Never empty. A checkpoint shares them.
+    leaves: Rc<Node<Child>>,
+    rows: u64,
+    /// Its id in images; none once it has changed.
+    id: Option<u64>,
+}
+
+impl Branch {
+    fn new(leaves: Node<Child>, id: Option<u64>) -> Branch {
+        let mut branch = Branch {
+            leaves: Rc::new(leaves),
+            rows: 0,
             id,
-            heads: entries.iter().map(|(value, _)| head(value)).collect(),
-            entries,
-        }
+        };
+        branch.rows = branch.rows_before(branch.leaves.len());
+        branch
     }
 
-    pub(super) fn entries(&self) -> &[Entry] {
-        &self.entries
+    fn rows_before(&self, leaf: usize) -> u64 {
+        (0..leaf)
+            .map(|at| u64::from(self.leaves.item(at).rows))
+            .sum()
     }
 
-    fn first(&self) -> &[u8] {
-        &self.entries[0].0
+    fn change(&mut self) -> &mut Node<Child> {
+        self.id = None;
+        Rc::make_mut(&mut self.leaves)
     }
+}
 
-    fn search(&self, value: &[u8]) -> Result<usize, usize> {
-        let same = with_head(&self.heads, head(value));
-        let found = self.entries[same.clone()].binary_search_by(|(other, _)| (**other).cmp(value));
-        found
-            .map(|at| same.start + at)
-            .map_err(|at| same.start + at)
-    }
-
-    fn insert(&mut self, at: usize, entry: Entry) {
-        self.heads.insert(at, head(&entry.0));
-        self.entries.insert(at, entry);
-    }
-
-    fn remove(&mut self, at: usize) -> Entry {
-        self.heads.remove(at);
-        self.entries.remove(at)
-    }
-
-    fn split_off(&mut self, at: usize) -> Leaf {
-        Leaf {
-            id: 0,
-            heads: self.heads.split_off(at),
-            entries: self.entries.split_off(at),
-        }
-    }
-
-    fn append(&mut self, mut other: Leaf) {
-        self.heads.append(&mut other.heads);
-        self.entries.append(&mut other.entries);
-    }
+/// Where a leaf is.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Position {
+    branch: usize,
+    leaf: usize,
 }
 
 pub(super) struct Values {
-    leaf_max: usize,
-    /// Of the first value of each leaf.
-    heads: Vec<u64>,
-    /// Ascending.
-    leaves: Vec<Rc<Leaf>>,
-    /// Rows of each leaf.
-    counts: Vec<u64>,
-    /// Their sums, until a leaf comes or goes.
-    sums: RefCell<Option<Sums>>,
-    /// Rows of all values.
+    leaf_bytes: usize,
+    pub(super) pages: Pages,
+    branches: Vec<Branch>,
+    /// Of the rows of the branches, until one comes or goes.
+    sums: OnceCell<Sums>,
+    /// Memory of the branches, until a leaf comes or goes.
+    bytes: OnceCell<usize>,
     rows: u64,
-    /// Heap bytes of all entries, roughly.
-    bytes: usize,
-}
-
-/// Where an entry stands.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Position {
-    leaf: usize,
-    entry: usize,
 }
 
 impl Values {
-    /// `leaf_max`: values of a leaf, at least two.
-    pub(super) fn new(leaf_max: usize) -> Values {
+    pub(super) fn new(leaf_bytes: usize, pages: Pages) -> Values {
         Values {
-            leaf_max,
-            heads: Vec::new(),
-            leaves: Vec::new(),
-            counts: Vec::new(),
-            sums: RefCell::default(),
+            leaf_bytes,
+            pages,
+            branches: Vec::new(),
+            sums: OnceCell::new(),
+            bytes: OnceCell::new(),
             rows: 0,
-            bytes: 0,
         }
     }
 
+    /// Rows of all values.
     pub(super) fn rows(&self) -> u64 {
         self.rows
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        self.bytes
-    }
-
-    pub(super) fn leaves(&self) -> &[Rc<Leaf>] {
-        &self.leaves
-    }
-
-    /// Names the leaves that have changed, from `next` on.
-    pub(super) fn name_leaves(&mut self, next: &mut u64) {
-        // One without a name is nowhere shared, so nothing is copied.
-        for leaf in self.leaves.iter_mut().filter(|leaf| leaf.id == 0) {
-            Rc::make_mut(leaf).id = *next;
-            *next += 1;
-        }
-    }
-
-    /// Adds a leaf of an image behind all others; its values are in order. False if they do not
-    /// come behind those that are there.
-    pub(super) fn push_leaf(&mut self, leaf: Leaf) -> bool {
-        let last = self.leaves.last().and_then(|leaf| leaf.entries.last());
-        if last.is_some_and(|(value, _)| **value >= *leaf.first()) {
-            return false;
-        }
-        for (value, rows) in &leaf.entries {
-            self.rows += rows.len();
-            self.bytes += value.len() + ENTRY_BYTES + rows.heap_bytes();
-        }
-        self.put_leaf(self.leaves.len(), leaf);
-        true
-    }
-
-    /// Drops the last leaf, of an index that nobody reads any more; false when there is none.
-    pub(super) fn drop_leaf(&mut self) -> bool {
-        self.counts.pop();
-        self.sums.take();
-        self.leaves.pop().is_some()
-    }
-
-    /// The leaf in which a value stands or would stand; 0 where there is none yet.
-    fn leaf_of(&self, value: &[u8]) -> usize {
-        let same = with_head(&self.heads, head(value));
-        let leaves = &self.leaves[same.clone()];
-        let behind = same.start + leaves.partition_point(|leaf| leaf.first() <= value);
-        behind.saturating_sub(1)
-    }
-
-    fn put_leaf(&mut self, at: usize, leaf: Leaf) {
-        self.counts.insert(at, leaf.rows());
-        self.sums.take();
-        self.heads.insert(at, head(leaf.first()));
-        self.leaves.insert(at, Rc::new(leaf));
-    }
-
-    fn take_leaf(&mut self, at: usize) -> Rc<Leaf> {
-        self.counts.remove(at);
-        self.sums.take();
-        self.heads.remove(at);
-        self.leaves.remove(at)
-    }
-
-    pub(super) fn get(&self, value: &[u8]) -> Option<&Postings> {
-        let leaf = self.leaves.get(self.leaf_of(value))?;
-        let at = leaf.search(value).ok()?;
-        Some(&leaf.entries[at].1)
-    }
-
-    /// A leaf gets a row, or loses one.
-    fn note(&mut self, leaf: usize, comes: bool) {
-        let more = |rows: &mut u64| *rows = if comes { *rows + 1 } else { *rows - 1 };
-        more(&mut self.rows);
-        more(&mut self.counts[leaf]);
-        if let Some(sums) = self.sums.get_mut() {
-            sums.change(leaf, more);
-        }
-    }
-
-    /// Rows of the values between two bounds.
-    pub(super) fn count(&self, low: Bound<&[u8]>, high: Bound<&[u8]>) -> u64 {
-        let from = self.first_from(low);
-        let to = match high {
-            Bound::Unbounded => Position {
-                leaf: self.leaves.len(),
-                entry: 0,
-            },
-            Bound::Included(high) => self.first_from(Bound::Excluded(high)),
-            Bound::Excluded(high) => self.first_from(Bound::Included(high)),
-        };
-        self.rows_before(to).saturating_sub(self.rows_before(from))
-    }
-
-    fn rows_before(&self, at: Position) -> u64 {
-        let mut sums = self.sums.borrow_mut();
-        let sums = sums.get_or_insert_with(|| Sums::new(&self.counts));
-        let entries = self
-            .leaves
-            .get(at.leaf)
-            .map_or(&[][..], |leaf| &leaf.entries);
-        let within = entries.iter().take(at.entry).map(|(_, rows)| rows.len());
-        sums.before(at.leaf) + within.sum::<u64>()
-    }
-
-    /// A leaf to be changed.
-    fn change(&mut self, at: usize) -> &mut Leaf {
-        let leaf = Rc::make_mut(&mut self.leaves[at]);
-        leaf.id = 0;
-        leaf
-    }
-
-    pub(super) fn insert(&mut self, value: Box<[u8]>, surrogate: u32) {
-        let at = self.leaf_of(&value);
-        let Some(leaf) = self.leaves.get(at) else {
-            self.bytes += value.len() + ENTRY_BYTES;
-            self.rows += 1;
-            let entries = vec![(value, Postings::One(surrogate))];
-            self.put_leaf(at, Leaf::new(0, entries));
-            return;
-        };
-        match leaf.search(&value) {
-            Ok(entry) => {
-                if leaf.entries[entry].1.contains(surrogate) {
-                    return;
-                }
-                let rows = &mut self.change(at).entries[entry].1;
-                let before = rows.heap_bytes();
-                rows.insert(surrogate);
-                let after = rows.heap_bytes();
-                self.note(at, true);
-                self.bytes = self.bytes - before + after;
-            }
-            Err(entry) => {
-                self.bytes += value.len() + ENTRY_BYTES;
-                self.note(at, true);
-                let new = (value, Postings::One(surrogate));
-                self.change(at).insert(entry, new);
-                self.first_changed(at, entry);
-                self.split_full(at, entry);
-            }
-        }
-    }
-
-    /// Splits a leaf that became too large by an entry. One that grows at its end keeps nearly
-    /// all, so that ascending values fill their leaves.
-    fn split_full(&mut self, at: usize, entry: usize) {
-        let leaf_max = self.leaf_max;
-        let leaf = self.change(at);
-        let len = leaf.entries.len();
-        if len <= leaf_max {
-            return;
-        }
-        let keep = if entry + 1 == len { len - 1 } else { len / 2 };
-        let right = leaf.split_off(keep);
-        self.counts[at] -= right.rows();
-        self.put_leaf(at + 1, right);
-    }
-
-    /// An entry of a leaf has come or gone.
-    fn first_changed(&mut self, at: usize, entry: usize) {
-        if let Some(first) = self.leaves[at].heads.first()
-            && entry == 0
-        {
-            self.heads[at] = *first;
-        }
-    }
-
-    /// Takes a row of a value out if it is there.
-    pub(super) fn remove(&mut self, value: &[u8], surrogate: u32) {
-        let at = self.leaf_of(value);
-        let Some(leaf) = self.leaves.get(at) else {
-            return;
-        };
-        let Ok(entry) = leaf.search(value) else {
-            return;
-        };
-        if !leaf.entries[entry].1.contains(surrogate) {
-            return;
-        }
-        self.note(at, false);
-        let leaf = self.change(at);
-        let rows = &mut leaf.entries[entry].1;
-        let before = rows.heap_bytes();
-        if rows.remove(surrogate) {
-            let after = rows.heap_bytes();
-            self.bytes = self.bytes - before + after;
-            return;
-        }
-        let (value, _) = leaf.remove(entry);
-        self.bytes -= value.len() + ENTRY_BYTES;
-        self.first_changed(at, entry);
-        self.join_small(at);
-    }
-
-    /// Drops an empty leaf, and joins a small one with the next.
-    fn join_small(&mut self, at: usize) {
-        let len = self.leaves[at].entries.len();
-        if len == 0 {
-            self.take_leaf(at);
-            return;
-        }
-        let next = self
-            .leaves
-            .get(at + 1)
-            .map_or(usize::MAX, |leaf| leaf.entries.len());
-        if len < self.leaf_max / 8 && next < self.leaf_max / 2 {
-            let next = Rc::unwrap_or_clone(self.take_leaf(at + 1));
-            self.counts[at] += next.rows();
-            self.change(at).append(next);
-        }
-    }
-
-    fn entry(&self, at: Position) -> Option<(&[u8], &Postings)> {
-        let (value, rows) = self.leaves.get(at.leaf)?.entries.get(at.entry)?;
-        Some((value, rows))
-    }
-
-    /// The first entry that stands behind `bound`, a lower one.
-    fn first_from(&self, bound: Bound<&[u8]>) -> Position {
-        let (value, included) = match bound {
-            Bound::Unbounded => return Position { leaf: 0, entry: 0 },
-            Bound::Included(value) => (value, true),
-            Bound::Excluded(value) => (value, false),
-        };
-        let leaf = self.leaf_of(value);
-        let entry = match self.leaves.get(leaf).map(|found| found.search(value)) {
-            None => 0,
-            Some(Ok(entry)) => entry + usize::from(!included),
-            Some(Err(entry)) => entry,
-        };
-        self.forwards(Position { leaf, entry })
-    }
-
-    /// The same place, not behind the end of a leaf.
-    fn forwards(&self, at: Position) -> Position {
-        match self.leaves.get(at.leaf) {
-            Some(leaf) if at.entry >= leaf.entries.len() => Position {
-                leaf: at.leaf + 1,
-                entry: 0,
-            },
-            _ => at,
-        }
-    }
-
-    /// The entries between two bounds, ascending.
-    pub(super) fn range<'a>(
-        &'a self,
-        low: Bound<&[u8]>,
-        high: Bound<&'a [u8]>,
-    ) -> impl Iterator<Item = (&'a [u8], &'a Postings)> + use<'a> {
-        let mut at = self.first_from(low);
-        std::iter::from_fn(move || {
-            let (value, rows) = self.entry(at)?;
-            let is_inside = match high {
-                Bound::Unbounded => true,
-                Bound::Included(high) => value.cmp(high) != Ordering::Greater,
-                Bound::Excluded(high) => value.cmp(high) == Ordering::Less,
-            };
-            at = self.forwards(Position {
-                entry: at.entry + 1,
-                ..at
-            });
-            is_inside.then_some((value, rows))
+        *self.bytes.get_or_init(|| {
+            self.branches
+                .iter()
+                .map(|branch| branch.leaves.heap_bytes())
+                .sum()
         })
     }
 
-    /// The entry behind `from` in the direction; the one at `from` itself where `inclusive`.
-    pub(super) fn next(
+    /// The leaf in which a key is or would be; `None` when there are no leaves.
+    fn locate(&self, key: Key<'_>) -> Option<Position> {
+        let behind = self
+            .branches
+            .partition_point(|branch| branch.leaves.key(0) <= key);
+        let branch = behind.saturating_sub(1);
+        let found = self.branches.get(branch)?.leaves.search(key);
+        Some(Position {
+            branch,
+            leaf: found.unwrap_or_else(|at| at.saturating_sub(1)),
+        })
+    }
+
+    fn child(&self, at: Position) -> Child {
+        *self.branches[at.branch].leaves.item(at.leaf)
+    }
+
+    fn lower_bound(&self, at: Position) -> Key<'_> {
+        self.branches[at.branch].leaves.key(at.leaf)
+    }
+
+    fn leaf(&self, at: Position) -> Step<Rc<Leaf>> {
+        self.pages.get(self.child(at).page)
+    }
+
+    fn after(&self, Position { branch, leaf }: Position) -> Option<Position> {
+        if leaf + 1 < self.branches[branch].leaves.len() {
+            return Some(Position {
+                branch,
+                leaf: leaf + 1,
+            });
+        }
+        (branch + 1 < self.branches.len()).then_some(Position {
+            branch: branch + 1,
+            leaf: 0,
+        })
+    }
+
+    fn before(&self, Position { branch, leaf }: Position) -> Option<Position> {
+        if let Some(leaf) = leaf.checked_sub(1) {
+            return Some(Position { branch, leaf });
+        }
+        let branch = branch.checked_sub(1)?;
+        Some(Position {
+            branch,
+            leaf: self.branches[branch].leaves.len() - 1,
+        })
+    }
+
+    /// Shows the entries from `low` up to, and without, `high` as long as `see` returns true. True when it has
+    /// shown all.
+    pub(super) fn scan(
+        &self,
+        low: Key<'_>,
+        high: Key<'_>,
+        mut see: impl FnMut(Key<'_>, &Postings) -> Step<bool>,
+    ) -> Step<bool> {
+        let mut next = self.locate(low);
+        while let Some(at) = next.filter(|at| self.lower_bound(*at) < high) {
+            let node = &self.leaf(at)?.node;
+            for entry in node.rank(low)..node.rank(high) {
+                if !see(node.key(entry), node.item(entry))? {
+                    return Ok(false);
+                }
+            }
+            next = self.after(at);
+        }
+        Ok(true)
+    }
+
+    /// The leaf of the last key below this one, and its place there.
+    fn last_below(&self, key: Key<'_>) -> Step<Option<(Rc<Leaf>, usize)>> {
+        let mut next = self.locate(key);
+        while let Some(at) = next {
+            let leaf = self.leaf(at)?;
+            if let Some(entry) = leaf.node.rank(key).checked_sub(1) {
+                return Ok(Some((leaf, entry)));
+            }
+            next = self.before(at);
+        }
+        Ok(None)
+    }
+
+    /// Shows values and rows behind `after` as long as `see` returns true. The rows of a value ascend in both
+    /// directions. True when it has shown all.
+    pub(super) fn walk(
         &self,
         direction: Direction,
-        from: Option<(&[u8], bool)>,
-    ) -> Option<(&[u8], &Postings)> {
-        let bound = match from {
-            Some((value, true)) => Bound::Included(value),
-            Some((value, false)) => Bound::Excluded(value),
-            None => Bound::Unbounded,
-        };
-        match direction {
-            Direction::Ascending => self.range(bound, Bound::Unbounded).next(),
-            Direction::Descending => self.last_below(bound),
-        }
-    }
-
-    /// Rows from one place to another, about; exact where both lie in one leaf.
-    pub(super) fn rows_between(&self, low: &[u8], high: &[u8]) -> u64 {
-        let from = self.first_from(Bound::Included(low));
-        let to = self.first_from(Bound::Included(high));
-        let rows = |at: usize, entries: Range<usize>| {
-            let entries = self
-                .leaves
-                .get(at)
-                .and_then(|leaf| leaf.entries.get(entries));
-            let rows = entries
-                .unwrap_or_default()
-                .iter()
-                .map(|(_, rows)| rows.len());
-            rows.sum::<u64>()
-        };
-        if from.leaf >= to.leaf {
-            return rows(from.leaf, from.entry..to.entry.max(from.entry));
-        }
-        let rest = self.leaves[from.leaf].entries.len();
-        let between = (to.leaf - from.leaf - 1) as u64 * self.rows / self.leaves.len() as u64;
-        rows(from.leaf, from.entry..rest) + between + rows(to.leaf, 0..to.entry)
-    }
-
-    /// The last entry below `bound`, an upper one.
-    pub(super) fn last_below(&self, bound: Bound<&[u8]>) -> Option<(&[u8], &Postings)> {
-        // The first entry that is not below it follows the wanted one.
-        let Position { leaf, entry } = match bound {
-            Bound::Unbounded => Position {
-                leaf: self.leaves.len(),
-                entry: 0,
-            },
-            Bound::Included(value) => self.first_from(Bound::Excluded(value)),
-            Bound::Excluded(value) => self.first_from(Bound::Included(value)),
-        };
-        match entry.checked_sub(1) {
-            Some(entry) => self.entry(Position { leaf, entry }),
-            None => {
-                let leaf = self.leaves.get(leaf.checked_sub(1)?)?;
-                leaf.entries.last().map(|(value, rows)| (&**value, rows))
+        after: Option<(&[u8], u32)>,
+        mut see: impl FnMut(&[u8], u32) -> bool,
+    ) -> Step<bool> {
+        let mut show = |key: Key<'_>, rows: &Postings| {
+            let mut from = match after {
+                Some((value, row)) if key_of(value, row) == key => (row as u16).checked_add(1),
+                _ => Some(0),
+            };
+            while let Some(low) = from.and_then(|from| rows.next(from)) {
+                if !see(key.0, key.1 << 16 | u32::from(low)) {
+                    return Ok(false);
+                }
+                from = low.checked_add(1);
             }
+            Ok(true)
+        };
+        let from = after.map(|(value, row)| key_of(value, row));
+        if direction == Direction::Ascending {
+            return self.scan(from.unwrap_or(FIRST), LAST, show);
         }
+        if let Some(from) = from
+            && !self.scan(from, (from.0, BEHIND), &mut show)?
+        {
+            return Ok(false);
+        }
+        let mut next = self.last_below(from.map_or(LAST, |(value, _)| (value, 0)))?;
+        while let Some((leaf, at)) = next {
+            let (key, rows) = (leaf.node.key(at), leaf.node.item(at));
+            let is_only_entry = at > 0 && leaf.node.key(at - 1).0 != key.0;
+            next = match is_only_entry {
+                true if show(key, rows)? => Some((leaf.clone(), at - 1)),
+                false if self.scan((key.0, 0), (key.0, BEHIND), &mut show)? => {
+                    self.last_below((key.0, 0))?
+                }
+                _ => return Ok(false),
+            };
+        }
+        Ok(true)
+    }
+
+    /// Rows of all leaves before one.
+    fn rows_before(&self, at: Position) -> u64 {
+        let rows = || {
+            self.branches
+                .iter()
+                .map(|branch| branch.rows)
+                .collect::<Vec<_>>()
+        };
+        let sums = self.sums.get_or_init(|| Sums::new(&rows()));
+        sums.before(at.branch) + self.branches[at.branch].rows_before(at.leaf)
+    }
+
+    /// Rows from `low` up to, and without, `high`, which is not smaller.
+    pub(super) fn count(&self, low: Key<'_>, high: Key<'_>) -> Step<u64> {
+        let Some((first, last)) = self.locate(low).zip(self.locate(high)) else {
+            return Ok(0);
+        };
+        if first == last {
+            return Ok(self.leaf(first)?.rows(low, high));
+        }
+        let below = self.rows_before(first) + self.leaf(first)?.rows(FIRST, low);
+        Ok(self.rows_before(last) + self.leaf(last)?.rows(FIRST, high) - below)
+    }
+
+    /// The same without a read: it may be wrong by the rows of a leaf at each end.
+    pub(super) fn estimate(&self, low: Key<'_>, high: Key<'_>) -> u64 {
+        let before = |key| self.locate(key).map_or(0, |at| self.rows_before(at));
+        self.count(low, high)
+            .unwrap_or_else(|_| 1 + before(high) - before(low))
+    }
+
+    pub(super) fn pin(&self, value: &[u8], row: u32) {
+        if let Some(at) = self.locate(key_of(value, row)) {
+            self.pages.pin(self.child(at).page);
+        }
+    }
+
+    /// A leaf has got a row (1) or lost one (-1).
+    fn note(&mut self, at: Position, change: i32) {
+        let add = |rows: &mut u64| *rows = rows.strict_add_signed(i64::from(change));
+        let branch = &mut self.branches[at.branch];
+        let child = branch.change().item_mut(at.leaf);
+        child.rows = child.rows.strict_add_signed(change);
+        add(&mut branch.rows);
+        add(&mut self.rows);
+        if let Some(sums) = self.sums.get_mut() {
+            sums.change(at.branch, add);
+        }
+    }
+
+    /// Adds an entry that is pinned. The inserts of a change come before its removals: when a leaf goes, its keys
+    /// belong to one that is not pinned.
+    pub(super) fn insert(&mut self, value: &[u8], row: u32) -> Result<()> {
+        let key = key_of(value, row);
+        let at = self.locate(key).unwrap_or_else(|| {
+            self.branches.push(Branch::default());
+            self.sums.take();
+            self.add_leaf(Position::default(), FIRST, Leaf::default());
+            Position::default()
+        });
+        if key < self.lower_bound(at) {
+            let leaves = self.branches[0].change();
+            let first = leaves.remove(0);
+            leaves.insert(0, FIRST, first);
+        }
+        let is_last = self.after(at).is_none();
+        let (is_new, right) = self.pages.change(self.child(at).page, |leaf: &mut Leaf| {
+            let is_new = leaf.insert(key, row as u16);
+            let is_full = leaf.bytes > self.leaf_bytes && leaf.node.len() > 1;
+            (is_new, is_full.then(|| leaf.split(key, is_last)))
+        })?;
+        self.note(at, i32::from(is_new));
+        if let Some((right, (value, block))) = right {
+            self.branches[at.branch].change().item_mut(at.leaf).rows -=
+                right.rows(FIRST, LAST) as u32;
+
+            self.add_leaf(
+                Position {
+                    leaf: at.leaf + 1,
+                    ..at
+                },
+                (&value, block),
+                right,
+            );
+        }
+        Ok(())
+    }
+
+    /// Adds a leaf whose rows its branch has counted, and splits the branch when it is full.
+    fn add_leaf(&mut self, at: Position, key: Key<'_>, leaf: Leaf) {
+        self.bytes.take();
+        let child = Child {
+            rows: leaf.rows(FIRST, LAST) as u32,
+            page: self.pages.add(leaf),
+        };
+        let branch = &mut self.branches[at.branch];
+        let leaves = branch.change();
+        leaves.insert(at.leaf, key, child);
+        if leaves.len() > self.leaf_bytes / BYTES_PER_CHILD {
+            let right = Branch::new(leaves.split_off(leaves.len() / 2), None);
+            branch.rows -= right.rows;
+            self.branches.insert(at.branch + 1, right);
+            self.sums.take();
+        }
+    }
+
+    /// Removes an entry that is pinned, if it is there.
+    pub(super) fn remove(&mut self, value: &[u8], row: u32) -> Result<()> {
+        let key = key_of(value, row);
+        let Some(at) = self.locate(key) else {
+            return Ok(());
+        };
+        let page = self.child(at).page;
+        let remove = |leaf: &mut Leaf| (leaf.remove(key, row as u16), leaf.bytes);
+        let (was_there, bytes) = self.pages.change(page, remove)?;
+        self.note(at, -i32::from(was_there));
+        if bytes == 0 {
+            self.remove_leaf(at);
+        } else if bytes < self.leaf_bytes / 4
+            && let Some(next) = self.after(at).filter(|next| next.branch == at.branch)
+            && let Some(small) = self
+                .leaf(next)
+                .ok()
+                .filter(|leaf| leaf.bytes < self.leaf_bytes / 2)
+        {
+            self.pages
+                .change(page, |leaf: &mut Leaf| leaf.append(&small))?;
+            let rows = self.child(next).rows;
+            self.branches[at.branch].change().item_mut(at.leaf).rows += rows;
+            self.remove_leaf(next);
+        }
+        Ok(())
+    }
+
+    fn remove_leaf(&mut self, at: Position) {
+        self.bytes.take();
+        let leaves = self.branches[at.branch].change();
+        self.pages.remove(leaves.remove(at.leaf).page);
+        if leaves.len() == 0 {
+            self.branches.remove(at.branch);
+            self.sums.take();
+        }
+    }
+
+    pub(super) fn freeze(&mut self) -> impl Iterator<Item = FrozenPart> {
+        self.branches.iter_mut().map(|branch| {
+            let id = *branch.id.get_or_insert_with(|| self.pages.part_id());
+            let leaves = branch.leaves.clone();
+            FrozenPart::list(id, leaves.len(), move |at, out| {
+                let ((value, block), child) = (leaves.key(at), leaves.item(at));
+                write_value(value, out);
+                out.extend((block as u16).to_le_bytes());
+                out.extend(child.page.0.to_le_bytes());
+                out.extend(child.rows.to_le_bytes());
+            })
+        })
+    }
+
+    /// Adds a branch of an image behind all others.
+    pub(super) fn thaw(&mut self, part: &mut ThawPart<'_>) -> Result<()> {
+        let (reader, mut leaves) = (&mut part.reader, Node::default());
+        while leaves.len() == 0 || !reader.is_at_end() {
+            let key = (read_value(reader)?, u32::from(reader.u16()?));
+            if !leaves.is_before(key)
+                || self
+                    .branches
+                    .last()
+                    .is_some_and(|last| !last.leaves.is_before(key))
+            {
+                return Err(malformed("the leaves are not in order"));
+            }
+            let child = Child {
+                page: self.pages.claim(reader)?,
+                rows: reader.u32()?,
+            };
+            leaves.insert(leaves.len(), key, child);
+        }
+        let branch = Branch::new(leaves, Some(part.id));
+        self.rows += branch.rows;
+        self.branches.push(branch);
+        self.bytes.take();
+        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
+    use crate::index::testing::{complete, pages};
+    use crate::io::sim::Rng;
 
     #[test]
     fn counts_are_those_of_the_ranges() {
-        let mut values = Values::new(4);
-        let mut random = 7_u32;
-        let key = |n: u32| n.to_be_bytes();
-        for row in 1..2000_u32 {
-            random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-            let value = random >> 16 & 0xff;
-            match random >> 30 {
-                0 => values.remove(&key(value), random >> 8 & 0xf),
-                _ => values.insert(Box::new(key(value)), random >> 8 & 0xf),
+        let (mut values, mut model) = (Values::new(64, pages()), BTreeSet::new());
+        let mut rng = Rng::new(7);
+        for step in 0..8000 {
+            let (value, row) = (
+                [rng.below(60) as u8],
+                (rng.below(3) << 16 | rng.below(3)) as u32,
+            );
+            values.pin(&value, row);
+            while values.pages.check_pinned().is_err() {}
+            // It grows and shrinks in turn.
+            if rng.chance(1, 16) == (step / 2000 % 2 == 0) {
+                values.remove(&value, row).unwrap();
+                model.remove(&(value, row));
+            } else {
+                values.insert(&value, row).unwrap();
+                model.insert((value, row));
             }
-            if row % 16 != 0 {
-                continue;
-            }
-            let (low, high) = (key(random >> 4 & 0xff), key(random >> 12 & 0xff));
-            for low in [
-                Bound::Included(&low[..]),
-                Bound::Excluded(&low[..]),
-                Bound::Unbounded,
-            ] {
-                for high in [
-                    Bound::Included(&high[..]),
-                    Bound::Excluded(&high[..]),
-                    Bound::Unbounded,
-                ] {
-                    let found = values.range(low, high).map(|(_, rows)| rows.len());
-                    assert_eq!(
-                        values.count(low, high),
-                        found.sum::<u64>(),
-                        "{low:?} {high:?}"
-                    );
-                }
-            }
+            values.pages.unpin();
+            let other = [rng.below(60) as u8];
+            let (low, high) = (value.min(other), value.max(other));
+            let count = complete(1, |_| values.count((&low, 0), (&high, BEHIND))).unwrap();
+            assert_eq!(
+                count,
+                model.range((low, 0)..(high, u32::MAX)).count() as u64
+            );
         }
     }
 }

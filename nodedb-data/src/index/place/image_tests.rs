@@ -10,7 +10,7 @@ use super::tests::{
     Rows, Step, block_set, brute_force, check_hashes, drive, id, odd, op, put, step, take,
 };
 use super::*;
-use crate::index::image_codec::tests as image;
+use crate::index::testing::{self, Driven};
 
 fn answers_equal_brute_force(index: &Places, rows: &Rows, ops: &[Op]) {
     for op in ops {
@@ -70,7 +70,10 @@ fn case() -> impl Strategy<Value = Case> {
 }
 
 fn filled(case: &Case) -> (Places, Rows) {
-    let (mut index, mut rows) = (Places::new(1, case.is_geodetic, 4), Rows::new());
+    let (mut index, mut rows) = (
+        Places::new(1, case.is_geodetic, 4, testing::pages()),
+        Rows::new(),
+    );
     let load = case.load.iter().cloned();
     load.for_each(|step| take(&mut index, &mut rows, step));
     for (id, place) in &case.odd {
@@ -86,22 +89,22 @@ proptest! {
     fn a_frozen_index_comes_back(case in case()) {
         let (mut live, mut rows) = filled(&case);
         let units = case.units;
-        let first = image::write(&live.freeze().unwrap().unwrap(), None, units);
+        let first = testing::write(&live.image(), None, units);
         case.more.into_iter().for_each(|step| take(&mut live, &mut rows, step));
-        let frozen = live.freeze().unwrap().unwrap();
+        let frozen = live.image();
         let mut known = rows.clone();
         case.rest.iter().cloned().for_each(|step| take(&mut live, &mut rows, step));
-        let image = image::write(&frozen, Some(&first), units);
+        let image = testing::write(&frozen, Some(&first), units);
 
-        let open = Places::new(1, case.is_geodetic, 4);
-        let mut thawed = image::thaw(open, &image, units).unwrap();
-        let again = thawed.freeze().unwrap().unwrap();
-        prop_assert_eq!(&image::write(&again, Some(&image), units), &image);
+        let open = Places::new(1, case.is_geodetic, 4, testing::pages());
+        let mut thawed = testing::thaw(open, &image, units).unwrap();
+        let again = thawed.image();
+        prop_assert_eq!(&testing::write(&again, Some(&image), units), &image);
         check_hashes(&thawed, &known, units);
         answers_equal_brute_force(&thawed, &known, &case.ops);
         case.rest.into_iter().for_each(|step| take(&mut thawed, &mut known, step));
         for index in [&mut live, &mut thawed] {
-            while index.work(&Budget::new(units)).unwrap() {}
+            while index.upkeep(&Budget::new(units)).unwrap() {}
             check_hashes(index, &rows, units);
             answers_equal_brute_force(index, &rows, &case.ops);
         }
@@ -109,40 +112,31 @@ proptest! {
             take(&mut thawed, &mut rows, Step::Delete(id));
         }
         prop_assert_eq!(thawed.store.len(), 0);
-        prop_assert!(thawed.store.shapes().is_empty() && thawed.store.systems().is_empty());
+        while thawed.upkeep(&Budget::new(units)).unwrap() {}
+        prop_assert_eq!(thawed.pages.count(), thawed.tree.runs().len(), "few stale entries are left");
     }
 
     #[test]
     fn damaged_images_are_refused(case in case()) {
         let (mut index, _) = filled(&case);
-        let image = image::write(&index.freeze().unwrap().unwrap(), None, 10_000);
-        image::refuses_damage(|| Places::new(1, case.is_geodetic, 4), &image);
+        let image = testing::write(&index.image(), None, 10_000);
+        testing::refuses_damage(|| Places::new(1, case.is_geodetic, 4, testing::pages()), &image);
     }
 }
 
-/// Chunks and runs that have not changed keep their names.
 #[test]
-fn an_unchanged_chunk_keeps_its_name() {
-    let (mut index, mut rows) = (Places::new(1, true, 4), Rows::new());
+fn a_row_changes_one_page() {
+    let (mut index, mut rows) = (Places::new(1, true, 4, testing::pages()), Rows::new());
     let point = |n: u32| Some(Geometry::point(f64::from(n % 170), 1.0, 4326).unwrap());
     for n in 0..9 {
         take(&mut index, &mut rows, Step::Put(1 + n * 600, point(n)));
     }
-    let names = |index: &mut Places| -> BTreeSet<u64> {
-        let frozen = index.freeze().unwrap().unwrap();
-        frozen.parts.iter().map(|part| part.id()).collect()
-    };
-    // The NULLs, five chunks, two runs, the tail.
-    let first = names(&mut index);
-    assert_eq!(first.len(), 9);
-    assert_eq!(names(&mut index), first);
-    // A row moves: its chunk and the tail change.
+    let first = testing::write(&index.image(), None, 100);
+    assert_eq!(first.pages.len(), 7, "five chunks and two runs");
     take(&mut index, &mut rows, Step::Put(1, point(77)));
-    let second = names(&mut index);
-    assert_eq!(second.difference(&first).count(), 2);
-    // The only one of a chunk has NULL now: the chunk goes, the NULLs change.
+    let second = testing::write(&index.image(), Some(&first), 100);
+    assert_eq!(testing::new_pages(&second, &first), 1);
+    // The only row of a chunk has NULL now.
     take(&mut index, &mut rows, Step::Put(3601, None));
-    let third = names(&mut index);
-    assert_eq!(third.difference(&second).count(), 1);
-    assert_eq!(third.len(), 8);
+    assert_eq!(index.pages.count(), 6);
 }

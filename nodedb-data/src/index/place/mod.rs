@@ -12,16 +12,18 @@
 //! the rows wanted, as they would fail row by row.
 
 mod bounds;
-mod image;
 #[cfg(test)]
 mod image_tests;
+mod points;
 mod predicate;
 mod ranking;
 #[cfg(test)]
 mod ranking_tests;
 mod run;
+mod shapes;
 mod source;
 mod store;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -33,20 +35,23 @@ use nodedb_types::row::RowView;
 use nodedb_types::{Collection, DataType, Failure, Index, Result, Surrogate};
 
 use self::bounds::World;
-use self::image::Thawing;
 use self::predicate::Predicate;
 pub use self::ranking::PlaceRanking;
 pub use self::source::PlaceSource;
-use self::store::{Place, Store, null_hash};
-use self::tree::{Tree, Walk};
-use super::{Engine, Estimate, Frozen, Hashes, Ranked, ThawPart, Truth, mix};
-use crate::pace::{Budget, INDEX_STEP, Turn};
+use self::store::{Place, Store};
+pub use self::survey::PlaceSurvey;
+use self::tree::Tree;
+use super::image::{malformed, read_header};
+use super::image_codec::Sets;
+use super::pages::Pages;
+use super::step::{self, Step};
+use super::{Engine, Estimate, Frozen, Hashes, Ranked, ThawPart, Truth};
+use crate::pace::{Budget, Turn};
 use crate::set::{BlockSet, RowSet};
 
-/// Units for giving back the memory of a run, of the points of a chunk, or of
-/// [`DROP_SHAPES`] shapes.
-const DROP_UNITS: u32 = 20;
-const DROP_SHAPES: usize = 10;
+const VERSION: u16 = 2;
+/// With more runs, writers help to merge them.
+const RUNS_MAX: usize = 32;
 
 /// One column of one collection on one shard.
 pub struct Places {
@@ -54,38 +59,13 @@ pub struct Places {
     is_geodetic: bool,
     store: Store,
     tree: Tree,
-    /// While an image is read.
-    thawing: Option<Thawing>,
-}
-
-/// A walk over all entries: those of the tree, then empty places, then NULLs.
-pub struct PlaceSurvey {
-    walk: Walk,
-    /// Rows that were met in the tree, which may have an entry twice.
-    seen: RowSet,
-    /// The next row without an entry in the tree: of empty places first, then of NULLs.
-    rest: Rest,
-}
-
-#[derive(Clone, Copy)]
-enum Rest {
-    Empty(Option<u32>),
-    Null(Option<u32>),
-    Done,
-}
-
-impl Default for PlaceSurvey {
-    fn default() -> PlaceSurvey {
-        PlaceSurvey {
-            walk: Walk::Start,
-            seen: RowSet::new(),
-            rest: Rest::Empty(None),
-        }
-    }
+    pages: Pages,
+    /// Sets of an image that is being read.
+    thawing: Sets,
 }
 
 impl Places {
-    pub fn open(index: &Index, collection: &Collection) -> Result<Places> {
+    pub fn open(index: &Index, collection: &Collection, pages: Pages) -> Result<Places> {
         let [column] = index.columns[..] else {
             return Err(Failure::internal("a place index has one column"));
         };
@@ -94,10 +74,10 @@ impl Places {
             DataType::Geometry(_) => false,
             _ => return Err(Failure::internal("a place index needs a column of places")),
         };
-        Ok(Places::new(column, is_geodetic, tree::TAIL_MAX))
+        Ok(Places::new(column, is_geodetic, tree::TAIL_MAX, pages))
     }
 
-    fn new(column: usize, is_geodetic: bool, tail_max: usize) -> Places {
+    fn new(column: usize, is_geodetic: bool, tail_max: usize, pages: Pages) -> Places {
         let world = match is_geodetic {
             true => World::Globe,
             false => World::Plane,
@@ -105,51 +85,16 @@ impl Places {
         Places {
             column,
             is_geodetic,
-            store: Store::new(is_geodetic),
-            tree: Tree::new(world, tail_max),
-            thawing: None,
+            store: Store::new(is_geodetic, pages.clone()),
+            tree: Tree::new(world, tail_max, pages.clone()),
+            pages,
+            thawing: Sets::new(),
         }
     }
 
     fn place<'a>(&self, row: &RowView<'a>) -> Result<Option<Place<'a>>> {
         let ewkb = row.column_bytes(self.column)?;
         ewkb.map(Place::read).transpose()
-    }
-
-    fn set(&mut self, surrogate: u32, place: &Place<'_>) {
-        if self.store.set(surrogate, place)
-            && let Some(bounds) = place.bounds()
-        {
-            let store = &self.store;
-            self.tree
-                .push(surrogate, bounds, |row| store.get(row)?.bounds());
-        }
-    }
-}
-
-impl PlaceSurvey {
-    /// The hash of the next entry that is not in the tree.
-    fn next_rest(&mut self, store: &Store) -> Option<(u32, u64)> {
-        loop {
-            match self.rest {
-                Rest::Empty(after) => match store.empty().next_after(after) {
-                    Some(row) => {
-                        self.rest = Rest::Empty(Some(row));
-                        let place = store.get(row)?;
-                        return Some((row, place.hash(row)));
-                    }
-                    None => self.rest = Rest::Null(None),
-                },
-                Rest::Null(after) => match store.nulls().next_after(after) {
-                    Some(row) => {
-                        self.rest = Rest::Null(Some(row));
-                        return Some((row, null_hash(row)));
-                    }
-                    None => self.rest = Rest::Done,
-                },
-                Rest::Done => return None,
-            }
-        }
     }
 }
 
@@ -158,6 +103,27 @@ impl Engine for Places {
     type Ranking = PlaceRanking;
     type Survey = PlaceSurvey;
 
+    fn pages(&self) -> &Pages {
+        &self.pages
+    }
+
+    fn pin(
+        &self,
+        surrogate: Surrogate,
+        _: Option<&RowView<'_>>,
+        _: Option<&RowView<'_>>,
+    ) -> Result<()> {
+        self.store.pin(surrogate.get());
+        Ok(())
+    }
+
+    fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()> {
+        if self.tree.runs().len() > RUNS_MAX {
+            step::leave(self.tree.work(turn.budget));
+        }
+        Poll::Ready(())
+    }
+
     fn apply(
         &mut self,
         surrogate: Surrogate,
@@ -165,11 +131,13 @@ impl Engine for Places {
         after: Option<&RowView<'_>>,
     ) -> Result<()> {
         let surrogate = surrogate.get();
-        match after.map(|row| self.place(row)).transpose()? {
-            Some(Some(place)) => self.set(surrogate, &place),
-            Some(None) => self.store.set_null(surrogate),
-            None => self.store.remove(surrogate),
+        let place = after.map(|row| self.place(row)).transpose()?;
+        match place {
+            Some(None) => self.store.set_null(surrogate)?,
+            place => self.store.set(surrogate, place.flatten().as_ref())?,
         }
+        self.tree
+            .set(surrogate, place.flatten().and_then(|place| place.bounds()));
         Ok(())
     }
 
@@ -195,7 +163,7 @@ impl Engine for Places {
         from: u16,
         turn: &Turn<'_>,
     ) -> Poll<Result<Option<u16>>> {
-        source.poll_next_block(self, from, turn)
+        step::poll(turn, || source.next_block(self, from, turn.budget))
     }
 
     fn poll_block(
@@ -205,7 +173,7 @@ impl Engine for Places {
         wanted: Option<&BlockSet>,
         turn: &Turn<'_>,
     ) -> Poll<Result<Truth>> {
-        source.poll_block(self, block, wanted, turn)
+        step::poll(turn, || source.block(self, block, wanted, turn.budget))
     }
 
     fn matches(&self, source: &PlaceSource, row: &RowView<'_>) -> Result<Option<bool>> {
@@ -235,7 +203,7 @@ impl Engine for Places {
         k: usize,
         turn: &Turn<'_>,
     ) -> Poll<Result<Ranked>> {
-        ranking.poll_rank(self, allowed, k, turn)
+        step::poll(turn, || ranking.rank(self, allowed, k, turn))
     }
 
     fn score(&self, ranking: &PlaceRanking, row: &RowView<'_>) -> Result<Option<f64>> {
@@ -244,9 +212,7 @@ impl Engine for Places {
     }
 
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64> {
-        let surrogate = surrogate.get();
-        let place = self.place(row)?;
-        Ok(place.map_or_else(|| null_hash(surrogate), |place| place.hash(surrogate)))
+        Ok(survey::row_hash(surrogate.get(), self.place(row)?))
     }
 
     fn poll_hashes(
@@ -255,78 +221,37 @@ impl Engine for Places {
         hashes: &mut Hashes,
         turn: &Turn<'_>,
     ) -> Poll<Result<()>> {
-        let seen = &mut survey.seen;
-        let walk = survey.walk.poll(
-            &self.tree,
-            |_| true,
-            |entry| {
-                let row = entry.surrogate;
-                let place = self.store.get(row);
-                let place = place.filter(|place| place.bounds() == Some(entry.bounds));
-                if let Some(place) = place
-                    && seen.insert(row)
-                {
-                    mix(hashes, row, place.hash(row));
-                }
-            },
-            1,
-            turn,
-        );
-        if walk.is_pending() {
-            return Poll::Pending;
-        }
-        while let Some((row, hash)) = survey.next_rest(&self.store) {
-            mix(hashes, row, hash);
-            if !turn.spend(INDEX_STEP) {
-                return Poll::Pending;
-            }
-        }
-        Poll::Ready(Ok(()))
+        step::poll(turn, || survey.add_hashes(self, hashes, turn.budget))
     }
 
-    fn work(&mut self, budget: &Budget) -> Result<bool> {
-        let store = &self.store;
-        let present = |row| store.get(row)?.bounds();
-        Ok(self.tree.work(budget, store.len(), present))
-    }
-
-    fn dismantle(&mut self, budget: &Budget) -> bool {
-        while self.tree.drop_run() || self.store.drop_some(DROP_SHAPES) {
-            if !budget.spend(DROP_UNITS) {
-                return true;
-            }
-        }
-        false
+    fn work(&mut self, budget: &Budget) -> Step<()> {
+        self.tree.work(budget)
     }
 
     fn image_version(&self) -> u16 {
-        image::VERSION
+        VERSION
     }
 
     fn freeze(&mut self) -> Result<Option<Frozen>> {
-        Ok(Some(self.frozen()))
+        let parts = self.store.freeze().into_iter().chain(self.tree.freeze());
+        Ok(Some(Frozen::new(
+            VERSION,
+            &[u8::from(self.is_geodetic)],
+            parts.collect(),
+        )))
     }
 
     fn thaw(&mut self, header: &[u8], parts: usize) -> Result<()> {
-        self.thawing = Some(Thawing::new(header, parts, self)?);
-        Ok(())
+        match read_header(header, VERSION, parts)? == [u8::from(self.is_geodetic)] {
+            true => Ok(()),
+            false => Err(malformed("its places are of another kind")),
+        }
     }
 
-    fn poll_thaw_part(
-        &mut self,
-        part: &ThawPart<'_>,
-        cursor: &mut u64,
-        turn: &Turn<'_>,
-    ) -> Poll<Result<()>> {
-        let Places {
-            store,
-            tree,
-            thawing,
-            ..
-        } = self;
-        match thawing {
-            Some(thawing) => thawing.poll_part(part, cursor, store, tree, turn),
-            None => Poll::Ready(Err(Failure::internal("a part of no image"))),
+    fn thaw_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
+        match part.number.checked_sub(store::PARTS) {
+            None => self.store.thaw(part, &mut self.thawing, budget),
+            Some(number) => self.tree.thaw(number, part, &mut self.thawing, budget),
         }
     }
 

@@ -18,7 +18,6 @@ use std::cell::Cell;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::rc::Rc;
-use std::task::Poll;
 
 use nodedb_bridge::op::place::Rank;
 use nodedb_types::geo::least::{Origin, between_boxes};
@@ -30,6 +29,7 @@ use super::predicate::GEODESIC;
 use super::run::{Children, Entry, Run};
 use super::store::{LARGE, Place};
 use crate::index::Ranked;
+use crate::index::step::{Step, paced, pay};
 use crate::index::top::Top;
 use crate::pace::{BLOCK_OPERATION, Turn};
 use crate::set::RowSet;
@@ -173,32 +173,25 @@ impl PlaceRanking {
         self.measure.distance(place).map(|(distance, _)| distance)
     }
 
-    pub(super) fn poll_rank(
+    pub(super) fn rank(
         &mut self,
         index: &Places,
         allowed: &RowSet,
         k: usize,
         turn: &Turn<'_>,
-    ) -> Poll<Result<Ranked>> {
+    ) -> Step<Ranked> {
         let confined = self.confined;
         let is_selective = allowed.len() > self.few && (k as u64) < allowed.len();
         let begin = || Search::new(index, Top::new(k, confined), is_selective);
         let search = self.search.get_or_insert_with(begin);
-        loop {
-            match search.step(index, allowed, &self.measure) {
-                Err(failure) => return Poll::Ready(Err(failure)),
-                Ok(None) => break,
-                Ok(Some(units)) if !turn.spend(units) => return Poll::Pending,
-                Ok(Some(_)) => {}
-            }
+        while let Some(units) = search.step(index, allowed, &self.measure)? {
+            pay(turn.budget, units)?;
         }
-        search.top.poll_sorted(turn).map(|rows| {
-            Ok(Ranked {
-                rows,
-                how: search.how,
-                seen: allowed.len(),
-                scored: search.scored,
-            })
+        Ok(Ranked {
+            rows: paced(search.top.poll_sorted(turn))?,
+            how: search.how,
+            seen: allowed.len(),
+            scored: search.scored,
         })
     }
 }
@@ -288,10 +281,13 @@ impl Search {
     }
 
     /// Does the next piece; gives its units, and none when all is done.
-    fn step(&mut self, index: &Places, allowed: &RowSet, measure: &Measure) -> Result<Option<u32>> {
+    fn step(&mut self, index: &Places, allowed: &RowSet, measure: &Measure) -> Step<Option<u32>> {
         match &mut self.stage {
             Stage::Single(from, left) => {
-                if let Some(row) = left.pop() {
+                if let Some(&row) = left.last() {
+                    // The row stays in the list until its page is there.
+                    index.store.get(row)?;
+                    left.pop();
                     return self.measure(row, index, measure).map(Some);
                 }
                 let srid = measure.shape.srid();
@@ -320,9 +316,10 @@ impl Search {
                         self.stage = Stage::Done;
                         return Ok(Some(units));
                     };
-                    let place = index.store.get(row);
-                    let is_near = place.is_some_and(|place| {
-                        let bounds = place.exact_bounds();
+                    let found = index.store.get(row)?;
+                    self.stage = Stage::Scan(next);
+                    let is_near = found.is_some_and(|found| {
+                        let bounds = found.place().exact_bounds();
                         bounds.is_none_or(|bounds| measure.least(&bounds, &self.top).is_some())
                     });
                     if is_near && !self.measured.contains(row) {
@@ -332,7 +329,6 @@ impl Search {
                         }
                     }
                 }
-                self.stage = Stage::Scan(next);
                 Ok(Some(units))
             }
             Stage::Done => Ok(None),
@@ -349,7 +345,7 @@ impl Search {
         index: &Places,
         allowed: &RowSet,
         measure: &Measure,
-    ) -> Result<Option<u32>> {
+    ) -> Step<Option<u32>> {
         let nearest = self
             .near
             .pop()
@@ -365,7 +361,19 @@ impl Search {
             let piece = self.tail.split_off(rest);
             return Ok(Some(self.add_rows(&piece, allowed, measure)));
         };
-        let (run, level, at) = match nearest.item {
+        let visited = self.visit(nearest.item, index, allowed, measure);
+        visited.inspect_err(|_| self.near.push(nearest))
+    }
+
+    /// Measures a row, or puts what a node holds into the queue.
+    fn visit(
+        &mut self,
+        item: Item,
+        index: &Places,
+        allowed: &RowSet,
+        measure: &Measure,
+    ) -> Step<Option<u32>> {
+        let (run, level, at) = match item {
             Item::Row(row) => return self.measure(row, index, measure).map(Some),
             Item::Node(run, level, at) => (run, level, at),
         };
@@ -374,10 +382,10 @@ impl Search {
             return Ok(Some(1));
         }
         let tree = self.runs[run as usize].clone();
-        match tree.children(level, at) {
+        match tree.children(level, at)? {
             Children::Entries(entries) => {
                 self.looked_at += entries.len() as u64;
-                Ok(Some(self.add_rows(entries, allowed, measure)))
+                Ok(Some(self.add_rows(&entries, allowed, measure)))
             }
             Children::Nodes(first, nodes) => {
                 for (at, bounds) in (first..).zip(nodes) {
@@ -405,13 +413,13 @@ impl Search {
     }
 
     /// Measures a row, if that has not been done; gives what it cost.
-    fn measure(&mut self, row: u32, index: &Places, measure: &Measure) -> Result<u32> {
+    fn measure(&mut self, row: u32, index: &Places, measure: &Measure) -> Step<u32> {
         // An entry may be of a place that the row has no longer: its present one counts.
-        let place = index.store.get(row);
-        let Some(place) = place.filter(|_| self.measured.insert(row)) else {
+        let found = index.store.get(row)?;
+        let Some(found) = found.filter(|_| self.measured.insert(row)) else {
             return Ok(1);
         };
-        let (distance, units) = measure.distance(&place)?;
+        let (distance, units) = measure.distance(&found.place())?;
         if let Some(distance) = distance {
             self.top.offer(distance, row);
             self.scored += 1;

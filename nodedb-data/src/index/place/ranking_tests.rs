@@ -8,6 +8,7 @@ use proptest::prelude::*;
 
 use super::tests::{Rows, Step, drive, encode, geometry, odd, place, put, step, take, value};
 use super::*;
+use crate::index::testing::{self, Driven};
 use crate::pace::UNITS_PER_TURN;
 
 fn rank(shape: &Geometry, is_geodetic: bool, is_column_first: bool) -> EngineRank {
@@ -87,7 +88,7 @@ fn case() -> impl Strategy<Value = Case> {
 }
 
 fn ranking_equals_measuring_all(case: Case) {
-    let mut index = Places::new(1, case.is_geodetic, 4);
+    let mut index = Places::new(1, case.is_geodetic, 4, testing::pages());
     let mut rows = Rows::new();
     for step in case.before.clone() {
         take(&mut index, &mut rows, step);
@@ -168,7 +169,7 @@ proptest! {
 /// Many points: few are measured, no turn is overdrawn, and few or far rows are not searched for.
 #[test]
 fn the_nearest_of_many_points() {
-    let mut index = Places::new(1, true, tree::TAIL_MAX);
+    let mut index = Places::new(1, true, tree::TAIL_MAX, testing::pages());
     let mut rows = Rows::new();
     let mut state = 1u64;
     let mut unit = || {
@@ -181,7 +182,7 @@ fn the_nearest_of_many_points() {
         let place = Geometry::point(unit() * 360.0 - 180.0, unit() * 180.0 - 90.0, 4326).unwrap();
         put(&mut index, &mut rows, id, Some(Some(place)));
     }
-    while index.work(&Budget::new(UNITS_PER_TURN)).unwrap() {}
+    while index.upkeep(&Budget::new(UNITS_PER_TURN)).unwrap() {}
     let centre = geometry("POINT(179.9 10)").into_geography().unwrap();
     let mut measured: Vec<(f64, u32)> = rows
         .iter()

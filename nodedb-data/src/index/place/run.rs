@@ -5,11 +5,27 @@
 //! last of a level is full, a node's entries follow from its position. So a search needs no
 //! stack: at an entry where nodes begin it looks at the largest of them first and jumps over the
 //! first that is not met.
+//!
+//! The entries lie in pages. The bounds of the nodes stay in memory, a byte for each entry. A run's part of an
+//! image has for each page its id (4 bytes), its number of entries (2) and the bounds of its leaves (16 each).
+
+use std::cell::RefCell;
+use std::ops::{Deref, Range};
+use std::rc::Rc;
+
+use nodedb_types::Result;
 
 use super::bounds::Bounds;
+use crate::index::image::{FrozenPart, malformed};
+use crate::index::image_codec::Reader;
+use crate::index::pages::{Content, PageList, Pages};
+use crate::index::step::Step;
+use crate::set::RowSet;
 
 const FANOUT_BITS: usize = 4;
 const FANOUT: usize = 1 << FANOUT_BITS;
+/// Entries of a page: the leaves that fit a slot. Tests have more pages.
+const PAGE_ENTRIES: usize = FANOUT * if cfg!(test) { 2 } else { 25 };
 /// Nodes of one level that an estimate looks at.
 const ESTIMATE_NODES: usize = 256;
 
@@ -19,29 +35,74 @@ pub(super) struct Entry {
     pub(super) surrogate: u32,
 }
 
+/// On disk an entry is its bounds (16 bytes) and its surrogate (4).
+impl Content for Vec<Entry> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        for entry in self {
+            out.extend(entry.bounds.to_bytes());
+            out.extend(entry.surrogate.to_le_bytes());
+        }
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Vec<Entry>> {
+        let mut entries = Vec::with_capacity(reader.left() / size_of::<Entry>());
+        while !reader.is_at_end() {
+            entries.push(Entry {
+                bounds: Bounds::from_bytes(&reader.array()?),
+                surrogate: reader.u32()?,
+            });
+        }
+        Ok(entries)
+    }
+
+    fn memory(&self) -> usize {
+        self.capacity() * size_of::<Entry>()
+    }
+}
+
+/// The entries of a lowest node. It keeps their page in memory.
+pub(super) struct Leaf(Rc<Vec<Entry>>, Range<usize>);
+
+impl Deref for Leaf {
+    type Target = [Entry];
+
+    fn deref(&self) -> &[Entry] {
+        &self.0[self.1.clone()]
+    }
+}
+
 /// What a node holds.
 pub(super) enum Children<'a> {
-    Entries(&'a [Entry]),
+    Entries(Leaf),
     /// Nodes of the level below, and the place of the first there.
     Nodes(u32, &'a [Bounds]),
 }
 
-/// Never changed once it is made.
+/// Its entries never change once it is made.
 pub(super) struct Run {
     /// Its name in images.
     id: u64,
-    entries: Vec<Entry>,
+    pages: PageList,
+    len: usize,
+    /// Rows whose entry here is that of their present place.
+    pub(super) live: RefCell<RowSet>,
     /// The lowest first; the highest has one node.
     levels: Vec<Vec<Bounds>>,
 }
 
 impl Run {
-    pub(super) fn id(&self) -> u64 {
-        self.id
+    /// Entries, stale ones too.
+    pub(super) fn len(&self) -> usize {
+        self.len
     }
 
-    pub(super) fn entries(&self) -> &[Entry] {
-        &self.entries
+    /// The leaf that begins at an entry.
+    pub(super) fn leaf(&self, at: usize) -> Step<Leaf> {
+        let first = at % PAGE_ENTRIES;
+        Ok(Leaf(
+            self.pages.get(at / PAGE_ENTRIES)?,
+            first..first + FANOUT.min(self.len - at),
+        ))
     }
 
     /// The level of the one node that holds all; 0 is the lowest.
@@ -50,36 +111,40 @@ impl Run {
     }
 
     /// What the node at a place of a level holds.
-    pub(super) fn children(&self, level: u32, at: u32) -> Children<'_> {
+    pub(super) fn children(&self, level: u32, at: u32) -> Step<Children<'_>> {
         let (first, level) = (at as usize * FANOUT, level as usize);
         let range = |len: usize| first..(first + FANOUT).min(len);
-        match level.checked_sub(1) {
-            None => Children::Entries(&self.entries[range(self.entries.len())]),
+        Ok(match level.checked_sub(1) {
+            None => Children::Entries(self.leaf(first)?),
             Some(below) => {
                 let nodes = &self.levels[below];
                 Children::Nodes(first as u32, &nodes[range(nodes.len())])
             }
-        }
+        })
     }
 
     /// From the leaf that begins at entry `at`: its entries if its bounds and those of all nodes
     /// that begin there are met, and the entry to go on with.
-    pub(super) fn step(&self, at: usize, meets: impl Fn(&Bounds) -> bool) -> (&[Entry], usize) {
-        let len = self.entries.len();
+    pub(super) fn step(
+        &self,
+        at: usize,
+        meets: impl Fn(&Bounds) -> bool,
+    ) -> Step<(Option<Leaf>, usize)> {
+        let len = self.len;
         for (level, nodes) in self.levels.iter().enumerate().rev() {
             let bits = (level + 1) * FANOUT_BITS;
             if at & ((1 << bits) - 1) == 0 && !meets(&nodes[at >> bits]) {
-                return (&[], (at + (1 << bits)).min(len));
+                return Ok((None, (at + (1 << bits)).min(len)));
             }
         }
         let end = (at + FANOUT).min(len);
-        (&self.entries[at..end], end)
+        Ok((Some(self.leaf(at)?), end))
     }
 
     /// Entries that meet the boxes, were they spread evenly in the nodes of a middle level.
     pub(super) fn estimate(&self, boxes: &[[f64; 4]]) -> f64 {
         let nodes_of = |(level, nodes): (usize, &Vec<Bounds>)| {
-            let per_node = (self.entries.len() as f64 / nodes.len() as f64)
+            let per_node = (self.len as f64 / nodes.len() as f64)
                 .min((1u64 << ((level + 1) * FANOUT_BITS)) as f64);
             let share = |bounds: &Bounds| boxes.iter().map(|b| bounds.share(b)).sum::<f64>();
             nodes.iter().map(|bounds| share(bounds) * per_node).sum()
@@ -91,34 +156,66 @@ impl Run {
 
     pub(super) fn heap_bytes(&self) -> usize {
         let nodes: usize = self.levels.iter().map(Vec::capacity).sum();
-        self.entries.capacity() * size_of::<Entry>() + nodes * size_of::<Bounds>()
+        nodes * size_of::<Bounds>() + self.live.borrow().heap_bytes()
+    }
+
+    pub(super) fn freeze(self: &Rc<Run>) -> FrozenPart {
+        let run = self.clone();
+        FrozenPart::list(run.id, run.pages.ids().len(), move |at, out| {
+            let first = at * PAGE_ENTRIES;
+            let entries = PAGE_ENTRIES.min(run.len - first);
+            out.extend(run.pages.ids()[at].0.to_le_bytes());
+            out.extend((entries as u16).to_le_bytes());
+            for bounds in &run.levels[0][first / FANOUT..][..entries.div_ceil(FANOUT)] {
+                out.extend(bounds.to_bytes());
+            }
+        })
     }
 }
 
-/// Makes a run from entries in its order.
-pub(super) struct Builder(Run);
+/// Makes a run from entries in its order, or from an image.
+pub(super) struct Builder {
+    run: Run,
+    page: Vec<Entry>,
+}
 
 impl Builder {
-    /// Room for at most so many; what is not used is given back.
-    pub(super) fn with_capacity(entries: usize) -> Builder {
-        let leaves = Vec::with_capacity(entries.div_ceil(FANOUT));
-        Builder(Run {
+    pub(super) fn new(pages: &Pages) -> Builder {
+        let run = Run {
             id: 0,
-            entries: Vec::with_capacity(entries),
-            levels: vec![leaves],
-        })
+            pages: PageList::new(pages),
+            len: 0,
+            live: RefCell::default(),
+            levels: vec![Vec::new()],
+        };
+        Builder {
+            run,
+            page: Vec::new(),
+        }
     }
 
     pub(super) fn push(&mut self, entry: Entry) {
-        let Run {
-            entries, levels, ..
-        } = &mut self.0;
-        let at = entries.len();
-        entries.push(entry);
+        self.cover(entry.bounds, 1);
+        self.page.push(entry);
+        if self.page.len() == PAGE_ENTRIES {
+            self.end_page();
+        }
+    }
+
+    fn end_page(&mut self) {
+        if !self.page.is_empty() {
+            self.run.pages.push(self.page.clone());
+            self.page.clear();
+        }
+    }
+
+    /// Extends the nodes above the next entries, which are of one leaf.
+    fn cover(&mut self, bounds: Bounds, entries: usize) {
+        let Run { len, levels, .. } = &mut self.run;
         for (level, nodes) in levels.iter_mut().enumerate() {
-            match nodes.get_mut(at >> ((level + 1) * FANOUT_BITS)) {
-                Some(node) => node.extend(&entry.bounds),
-                None => nodes.push(entry.bounds),
+            match nodes.get_mut(*len >> ((level + 1) * FANOUT_BITS)) {
+                Some(node) => node.extend(&bounds),
+                None => nodes.push(bounds),
             }
         }
         if let Some([first, second]) = levels.last().map(Vec::as_slice) {
@@ -126,20 +223,34 @@ impl Builder {
             root.extend(second);
             levels.push(vec![root]);
         }
+        *len += entries;
     }
 
-    pub(super) fn entries(&self) -> &[Entry] {
-        self.0.entries()
+    /// Reads what an image says of the next page.
+    pub(super) fn read_page(&mut self, reader: &mut Reader<'_>) -> Result<()> {
+        self.run.pages.claim(reader)?;
+        let entries = usize::from(reader.u16()?);
+        if !(1..=PAGE_ENTRIES).contains(&entries) || !self.run.len.is_multiple_of(PAGE_ENTRIES) {
+            return Err(malformed("a page of a run has another length"));
+        }
+        for first in (0..entries).step_by(FANOUT) {
+            self.cover(
+                Bounds::from_bytes(&reader.array()?),
+                FANOUT.min(entries - first),
+            );
+        }
+        Ok(())
     }
 
-    pub(super) fn finish(mut self, id: u64) -> Run {
-        self.0.id = id;
-        self.0.entries.shrink_to_fit();
-        self.0.levels.iter_mut().for_each(Vec::shrink_to_fit);
-        self.0
+    /// `None` when it has no entries.
+    pub(super) fn finish(mut self, id: u64, live: RowSet) -> Option<Rc<Run>> {
+        self.end_page();
+        self.run.levels.iter_mut().for_each(Vec::shrink_to_fit);
+        (self.run.id, self.run.live) = (id, RefCell::new(live));
+        (self.run.len > 0).then(|| Rc::new(self.run))
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        self.0.heap_bytes()
+        self.run.heap_bytes()
     }
 }

@@ -7,20 +7,18 @@
 //! of 64 where enough of them are asked, and only those near its rim, and shapes, are asked one
 //! by one.
 
-use std::task::Poll;
-
-use nodedb_types::Result;
-
 use nodedb_types::geo::geography::Prepared;
-use nodedb_types::limits::CHUNK_IDS;
+
 use nodedb_types::simd::bands::{Points, ROW};
 
 use super::Places;
+use super::points::{PointPage, chunk_of};
 use super::predicate::{PREPARE_UNITS, Predicate, SCATTERED, SINGLE, STEPS_PER_UNIT};
 use super::store::Store;
-use super::tree::{VISITS_PER_UNIT, Walk};
+use super::tree::Walk;
+use crate::index::step::{Step, pay};
 use crate::index::{Estimate, Truth};
-use crate::pace::{BLOCK_OPERATION, Turn};
+use crate::pace::{BLOCK_OPERATION, Budget};
 use crate::set::{BlockBuilder, BlockSet, RowSet, RowSetBuilder};
 
 /// From so many rows of a block on, it pays to make asking cheaper.
@@ -109,102 +107,84 @@ impl PlaceSource {
         }
     }
 
-    fn poll_gather(&mut self, index: &Places, turn: &Turn<'_>) -> Poll<()> {
-        let Proposals::Gathering { walk, rows } = &mut self.proposals else {
-            return Poll::Ready(());
-        };
-        let polled = walk.poll(
-            &index.tree,
-            |bounds| self.predicate.may_hold(bounds),
-            |entry| rows.insert(entry.surrogate),
-            VISITS_PER_UNIT,
-            turn,
-        );
-        if polled.is_ready() {
+    fn gather(&mut self, index: &Places, budget: &Budget) -> Step<()> {
+        if let Proposals::Gathering { walk, rows } = &mut self.proposals {
+            walk.advance(
+                &index.tree,
+                |bounds| self.predicate.may_hold(bounds),
+                |entry| rows.insert(entry.surrogate),
+                budget,
+            )?;
             self.proposals = Proposals::Gathered(rows.finish());
         }
-        polled
+        Ok(())
     }
 
-    pub(super) fn poll_next_block(
+    pub(super) fn next_block(
         &mut self,
         index: &Places,
         from: u16,
-        turn: &Turn<'_>,
-    ) -> Poll<Result<Option<u16>>> {
-        if self.poll_gather(index, turn).is_pending() {
-            return Poll::Pending;
-        }
+        budget: &Budget,
+    ) -> Step<Option<u16>> {
+        self.gather(index, budget)?;
         let proposed = match &self.proposals {
             Proposals::All => index.store.next_block(from),
             Proposals::Gathered(rows) => rows.next_block(from),
             Proposals::Gathering { .. } => None,
         };
         let single = index.store.next_single_block(from, self.predicate.srid());
-        Poll::Ready(Ok(proposed.into_iter().chain(single).min()))
+        Ok(proposed.into_iter().chain(single).min())
     }
 
-    pub(super) fn poll_block(
+    pub(super) fn block(
         &mut self,
         index: &Places,
         block: u16,
         wanted: Option<&BlockSet>,
-        turn: &Turn<'_>,
-    ) -> Poll<Result<Truth>> {
+        budget: &Budget,
+    ) -> Step<Truth> {
         let mut asking = match self.asking.take() {
             Some(asking) if asking.block == block => asking,
             _ => {
-                let Poll::Ready(rows) = self.poll_rows(index, block, wanted, turn) else {
-                    return Poll::Pending;
-                };
+                let rows = self.rows(index, block, wanted, budget)?;
                 let mut units = 2 * BLOCK_OPERATION;
                 if rows.len() >= self.prepare_min && self.predicate.prepare() {
                     units += PREPARE_UNITS;
                 }
-                let asking = Asking::new(block, rows);
-                if !turn.spend(units) {
-                    self.asking = Some(asking);
-                    return Poll::Pending;
-                }
-                asking
+                budget.spend(units);
+                Asking::new(block, rows)
             }
         };
-        match asking.ask(&self.predicate, &index.store, self.piece, turn) {
-            Ok(true) => {}
-            Ok(false) => {
-                self.asking = Some(asking);
-                return Poll::Pending;
-            }
-            Err(failure) => return Poll::Ready(Err(failure)),
+        if let Err(stop) = asking.ask(&self.predicate, &index.store, self.piece, budget) {
+            self.asking = Some(asking);
+            return Err(stop);
         }
         // Too little to be put off to another turn.
-        let _ = turn.spend(2 * BLOCK_OPERATION);
+        budget.spend(2 * BLOCK_OPERATION);
         let yes = asking.yes.finish();
         let nulls = index.store.nulls().block(block);
         let mut unknown = nulls.cloned().unwrap_or_default();
         unknown.subtract(&yes);
-        Poll::Ready(Ok(Truth { yes, unknown }))
+        Ok(Truth { yes, unknown })
     }
 
     /// The rows of a block to be asked: those wanted where they are few.
-    fn poll_rows(
+    fn rows(
         &mut self,
         index: &Places,
         block: u16,
         wanted: Option<&BlockSet>,
-        turn: &Turn<'_>,
-    ) -> Poll<BlockSet> {
+        budget: &Budget,
+    ) -> Step<BlockSet> {
         let is_few = |wanted: &BlockSet| {
             let steps = wanted.len() as u64 * u64::from(self.predicate.steps());
             steps / u64::from(STEPS_PER_UNIT) <= self.gather_units()
         };
         if let Some(wanted) = wanted.filter(|wanted| is_few(wanted)) {
-            return Poll::Ready(wanted.clone());
+            return Ok(wanted.clone());
         }
-        if self.poll_gather(index, turn).is_pending() {
-            return Poll::Pending;
-        }
-        Poll::Ready(self.to_ask(index, block, wanted))
+        self.gather(index, budget)?;
+        Ok(self.to_ask(index, block, wanted))
     }
 
     /// The rows of a block for which it may be true or fail.
@@ -253,26 +233,25 @@ impl Asking {
         }
     }
 
-    /// Asks until nothing is left of the turn, a piece or a row at least; true when all are asked.
+    /// Asks all rows that are left.
     fn ask(
         &mut self,
         predicate: &Predicate,
         store: &Store,
         most: usize,
-        turn: &Turn<'_>,
-    ) -> Result<bool> {
+        budget: &Budget,
+    ) -> Step<()> {
         loop {
-            while let Some(low) = self.left.pop() {
+            while let Some(&low) = self.left.last() {
                 let steps = self.ask_row(low, predicate, store)?;
-                if !self.pay(steps, turn) {
-                    return Ok(self.is_done());
-                }
+                self.left.pop();
+                self.pay(steps, budget)?;
             }
             let Some(from) = self.from else {
-                return Ok(true);
+                return Ok(());
             };
             let steps = match predicate.prepared() {
-                Some(circle) => self.decide(from, most, circle, store),
+                Some(circle) => self.decide(from, most, circle, store)?,
                 None => {
                     self.rows.ids_from(from, most, &mut self.left);
                     let last = self.left.last().filter(|_| self.left.len() == most);
@@ -281,52 +260,55 @@ impl Asking {
                 }
             };
             self.left.reverse();
-            if !self.pay(steps, turn) {
-                return Ok(self.is_done());
-            }
+            self.pay(steps, budget)?;
         }
     }
 
-    fn is_done(&self) -> bool {
-        self.left.is_empty() && self.from.is_none()
-    }
-
     /// Asks a row by itself; gives the steps that it took.
-    fn ask_row(&mut self, low: u16, predicate: &Predicate, store: &Store) -> Result<u32> {
+    fn ask_row(&mut self, low: u16, predicate: &Predicate, store: &Store) -> Step<u32> {
         let surrogate = u32::from(self.block) << 16 | u32::from(low);
-        let Some(place) = store.get(surrogate) else {
+        let Some(found) = store.get(surrogate)? else {
             return Ok(SINGLE);
         };
-        let (holds, steps) = predicate.holds(&place)?;
+        let (holds, steps) = predicate.holds(&found.place())?;
         if holds {
             self.yes.insert(low);
         }
         Ok(steps)
     }
 
-    fn pay(&mut self, steps: u32, turn: &Turn<'_>) -> bool {
+    fn pay(&mut self, steps: u32, budget: &Budget) -> Step<()> {
         self.unpaid += steps;
         let units = self.unpaid / STEPS_PER_UNIT;
         self.unpaid %= STEPS_PER_UNIT;
-        units == 0 || turn.spend(units)
+        if units == 0 {
+            Ok(())
+        } else {
+            pay(budget, units)
+        }
     }
 
     /// Decides the points about which a prepared circle is sure, of the next rows from `from` on,
-    /// about `most`; the others of them that may have a place are left. Gives the steps that it
+    /// about `most` of one chunk; the others of them that may have a place are left. Gives the steps that it
     /// took.
-    fn decide(&mut self, from: u16, most: usize, circle: Prepared<'_>, store: &Store) -> u32 {
-        let (mut asked, mut steps, mut from) = (0, 0, Some(from));
-        while asked < most {
-            let Some((word, wanted)) = from.and_then(|low| self.rows.next_word(low)) else {
-                from = None;
-                break;
-            };
-            from = u16::try_from((word + 1) * ROW).ok();
+    fn decide(&mut self, from: u16, most: usize, circle: Prepared<'_>, store: &Store) -> Step<u32> {
+        let block = u32::from(self.block) << 16;
+        let chunk = |word: usize| chunk_of(block | (word * ROW) as u32);
+        let mut next = self.rows.next_word(from);
+        let first = chunk(next.map_or(0, |(word, _)| word));
+        let (page, has_shapes) = (store.points(first)?, store.has_shapes(self.block));
+        let (mut asked, mut steps) = (0, 0);
+        while let Some((word, wanted)) =
+            next.filter(|(word, _)| asked < most && chunk(*word) == first)
+        {
             asked += wanted.count_ones() as usize;
-            steps += self.decide_word(word, wanted, circle, store);
+            steps += self.decide_word(word, wanted, circle, page.as_deref(), has_shapes);
+            next = u16::try_from((word + 1) * ROW)
+                .ok()
+                .and_then(|low| self.rows.next_word(low));
         }
-        self.from = from;
-        steps
+        self.from = next.map(|(word, _)| (word * ROW) as u16);
+        Ok(steps)
     }
 
     /// [`Asking::decide`] for the rows that `wanted` has bits for, the lowest of 64 times `word`.
@@ -335,17 +317,15 @@ impl Asking {
         word: usize,
         wanted: u64,
         circle: Prepared<'_>,
-        store: &Store,
+        page: Option<&PointPage>,
+        has_shapes: bool,
     ) -> u32 {
-        let first = u32::from(self.block) << 16 | (word * ROW) as u32;
-        let chunk = first / CHUNK_IDS;
-        let mut left = match store.has_shapes(chunk) {
+        let mut left = match has_shapes {
             true => wanted,
             false => 0,
         };
         let mut steps = 1;
-        if let Some(points) = store.points().chunk(chunk) {
-            let (present, points) = points.row((first % CHUNK_IDS) as usize / ROW);
+        if let Some((present, points)) = page.and_then(|page| page.row((word * ROW) as u32)) {
             let asked = wanted & present;
             let (inside, outside) = match asked.count_ones() {
                 few @ ..=SCATTERED_MAX => {

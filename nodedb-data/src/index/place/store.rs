@@ -1,18 +1,25 @@
 //! What each row holds: its place, or NULL.
 //!
 //! Points, nearly all of what is stored, are two numbers in a dense array; every other shape is
-//! kept as its EWKB.
+//! kept as its EWKB. Both lie in pages; sets of rows say in memory what kind of place a row has.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use nodedb_types::geo::{Kind, SRID_WGS84, bbox, kind_of, point_of};
-use nodedb_types::limits::CHUNK_IDS;
+
 use nodedb_types::{Failure, Result, SqlState};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::bounds::Bounds;
-use crate::index::surrogate_map::SurrogateMap;
+use super::points::{PointPage, chunk_of};
+use super::shapes::ShapePage;
+use crate::index::directory::Directory;
+use crate::index::image::{FrozenPart, ThawPart};
+use crate::index::image_codec::{Sets, read_set_entry, sets_part};
+use crate::index::pages::Pages;
+use crate::index::step::Step;
+use crate::pace::Budget;
 use crate::set::{BlockSet, RowSet};
 
 /// Coordinates above this may be too large to measure on the plane; those rows are asked singly.
@@ -58,21 +65,6 @@ impl<'a> Place<'a> {
         self.exact_bounds().map(Bounds::around)
     }
 
-    fn is(&self, other: &Place<'_>) -> bool {
-        match (self, other) {
-            (
-                Place::Point { x, y, srid },
-                Place::Point {
-                    x: x2,
-                    y: y2,
-                    srid: srid2,
-                },
-            ) => (x.to_bits(), y.to_bits(), srid) == (x2.to_bits(), y2.to_bits(), srid2),
-            (Place::Shape(a), Place::Shape(b)) => a == b,
-            _ => false,
-        }
-    }
-
     /// Of the entry that `surrogate` has with this place.
     pub(super) fn hash(&self, surrogate: u32) -> u64 {
         let seed = u64::from(surrogate);
@@ -94,64 +86,75 @@ pub(super) fn null_hash(surrogate: u32) -> u64 {
     xxh3_64_with_seed(&[], u64::from(surrogate))
 }
 
-/// The shapes of a chunk. A checkpoint shares them, so they are copied before they change.
-pub(super) type Shapes = BTreeMap<u32, Rc<[u8]>>;
-
-/// What chunks are called in images.
-#[derive(Default)]
-pub(super) struct ChunkIds {
-    pub(super) next: u64,
-    /// Of the chunks that have not changed since they were named.
-    pub(super) known: BTreeMap<u32, u64>,
-    pub(super) nulls: Option<u64>,
+/// A place as the store gives it.
+pub(super) enum Found {
+    Point([f64; 2], i32),
+    Shape(Rc<[u8]>),
 }
 
+impl Found {
+    pub(super) fn place(&self) -> Place<'_> {
+        match self {
+            &Found::Point([x, y], srid) => Place::Point { x, y, srid },
+            Found::Shape(ewkb) => Place::Shape(ewkb),
+        }
+    }
+}
+
+/// Parts that the store has in an image.
+pub(super) const PARTS: usize = 4;
+
 pub(super) struct Store {
-    pub(super) ids: ChunkIds,
+    pages: Pages,
     is_geodetic: bool,
-    points: SurrogateMap<[f64; 2]>,
-    /// By chunk (surrogate / 1024), then by surrogate.
-    shapes: BTreeMap<u32, Rc<Shapes>>,
-    shape_count: u64,
-    shape_bytes: usize,
+    points: Directory,
+    shapes: Directory,
+    /// The ids in images of `systems` and of the other sets; none once they have changed.
+    ids: Option<[u64; 2]>,
     /// Rows that are not NULL, by the reference system of their place.
     systems: BTreeMap<i32, RowSet>,
     /// Rows about which asking may fail, or whose bounds do not say where to look.
     odd: RowSet,
-    /// Rows whose place has no point at all.
-    empty: RowSet,
+    /// Rows whose place is no point.
+    shaped: RowSet,
     nulls: RowSet,
 }
 
 impl Store {
-    pub(super) fn new(is_geodetic: bool) -> Store {
+    pub(super) fn new(is_geodetic: bool, pages: Pages) -> Store {
         Store {
-            ids: ChunkIds::default(),
+            pages,
             is_geodetic,
-            points: SurrogateMap::new(),
-            shapes: BTreeMap::new(),
-            shape_count: 0,
-            shape_bytes: 0,
+            points: Directory::default(),
+            shapes: Directory::default(),
+            ids: None,
             systems: BTreeMap::new(),
             odd: RowSet::new(),
-            empty: RowSet::new(),
+            shaped: RowSet::new(),
             nulls: RowSet::new(),
         }
     }
 
-    #[inline]
-    pub(super) fn get(&self, surrogate: u32) -> Option<Place<'_>> {
-        match self.points.get(surrogate) {
-            Some([x, y]) => Some(Place::Point {
-                x,
-                y,
-                srid: self.system_of(surrogate),
-            }),
-            None => {
-                let shapes = self.shapes.get(&(surrogate / CHUNK_IDS))?;
-                shapes.get(&surrogate).map(|ewkb| Place::Shape(ewkb))
-            }
+    pub(super) fn get(&self, surrogate: u32) -> Step<Option<Found>> {
+        if self.shaped.contains(surrogate)
+            && let Some((_, page)) = self.shapes.floor(surrogate)
+        {
+            return Ok(self
+                .pages
+                .get::<ShapePage>(page)?
+                .get(surrogate)
+                .map(Found::Shape));
         }
+        let point = self.points(surrogate)?.and_then(|page| page.get(surrogate));
+        Ok(point.map(|point| Found::Point(point, self.system_of(surrogate))))
+    }
+
+    /// The points of the chunk of a row.
+    pub(super) fn points(&self, surrogate: u32) -> Step<Option<Rc<PointPage>>> {
+        self.points
+            .get(chunk_of(surrogate))
+            .map(|page| self.pages.get(page))
+            .transpose()
     }
 
     fn system_of(&self, surrogate: u32) -> i32 {
@@ -166,33 +169,88 @@ impl Store {
         found.map_or(0, |(srid, _)| *srid)
     }
 
-    /// True when it is another place than before.
-    pub(super) fn set(&mut self, surrogate: u32, place: &Place<'_>) -> bool {
-        if self.get(surrogate).is_some_and(|before| before.is(place)) {
-            return false;
+    /// Pins what a change of the row needs.
+    pub(super) fn pin(&self, surrogate: u32) {
+        let shapes = self.shapes.floor(surrogate).map(|(_, page)| page);
+        for page in self
+            .points
+            .get(chunk_of(surrogate))
+            .into_iter()
+            .chain(shapes)
+        {
+            self.pages.pin(page);
         }
-        self.remove(surrogate);
-        let (srid, chunk) = (place.srid(), surrogate / CHUNK_IDS);
-        self.ids.known.remove(&chunk);
-        self.systems.entry(srid).or_default().insert(surrogate);
-        match place {
-            Place::Point { x, y, .. } => {
-                self.points.insert(surrogate, [*x, *y]);
+    }
+
+    /// Sets the place of a row that is pinned; `None` takes the row out.
+    pub(super) fn set(&mut self, surrogate: u32, place: Option<&Place<'_>>) -> Result<()> {
+        let (point, shape) = match place {
+            Some(Place::Point { x, y, .. }) => (Some([*x, *y]), None),
+            Some(Place::Shape(ewkb)) => (None, Some(*ewkb)),
+            None => (None, None),
+        };
+        self.set_point(surrogate, point)?;
+        self.set_shape(surrogate, shape)?;
+        self.ids = None;
+        self.nulls.remove(surrogate);
+        self.odd.remove(surrogate);
+        self.systems
+            .retain(|_, rows| !rows.remove(surrogate) || !rows.is_empty());
+        if let Some(place) = place {
+            self.systems
+                .entry(place.srid())
+                .or_default()
+                .insert(surrogate);
+            if self.is_odd(place) {
+                self.odd.insert(surrogate);
             }
-            Place::Shape(ewkb) => {
-                self.shape_bytes += ewkb.len();
-                self.shape_count += 1;
-                let shapes = self.shapes.entry(chunk).or_default();
-                Rc::make_mut(shapes).insert(surrogate, (*ewkb).into());
-            }
         }
-        if self.is_odd(place) {
-            self.odd.insert(surrogate);
+        Ok(())
+    }
+
+    fn set_point(&mut self, surrogate: u32, point: Option<[f64; 2]>) -> Result<()> {
+        let first = chunk_of(surrogate);
+        if point.is_some() && self.points.get(first).is_none() {
+            self.points
+                .insert(first, self.pages.add(PointPage::default()));
         }
-        if place.bounds().is_none() {
-            self.empty.insert(surrogate);
+        let set = |page: &mut PointPage| {
+            page.set(surrogate, point);
+            page.is_empty()
+        };
+        if let Some(page) = self.points.get(first)
+            && self.pages.change(page, set)?
+        {
+            self.points.remove(first);
+            self.pages.remove(page);
         }
-        true
+        Ok(())
+    }
+
+    fn set_shape(&mut self, surrogate: u32, ewkb: Option<&[u8]>) -> Result<()> {
+        if ewkb.is_some() {
+            self.shaped.insert(surrogate);
+        } else if !self.shaped.remove(surrogate) {
+            return Ok(());
+        }
+        let (first, page) = self.shapes.floor(surrogate).unwrap_or_else(|| {
+            let (first, page) = (surrogate >> 16 << 16, self.pages.add(ShapePage::default()));
+            self.shapes.insert(first, page);
+            (first, page)
+        });
+        let set = |page: &mut ShapePage| {
+            page.set(surrogate, ewkb.map(Rc::from));
+            page.is_empty()
+        };
+        if self.pages.change(page, set)? {
+            self.shapes.remove(first);
+            self.pages.remove(page);
+            return Ok(());
+        }
+        while let Some((first, right)) = self.pages.change(page, ShapePage::split)? {
+            self.shapes.insert(first, self.pages.add(right));
+        }
+        Ok(())
     }
 
     fn is_odd(&self, place: &Place<'_>) -> bool {
@@ -207,98 +265,33 @@ impl Store {
                 .is_some_and(|b| b.iter().any(|c| c.abs() > LARGE))
     }
 
-    pub(super) fn set_null(&mut self, surrogate: u32) {
-        self.remove(surrogate);
-        self.ids.nulls = None;
+    pub(super) fn set_null(&mut self, surrogate: u32) -> Result<()> {
+        self.set(surrogate, None)?;
         self.nulls.insert(surrogate);
+        Ok(())
     }
 
-    pub(super) fn remove(&mut self, surrogate: u32) {
-        if self.nulls.remove(surrogate) {
-            self.ids.nulls = None;
-            return;
-        }
-        let Some(srid) = self.get(surrogate).map(|place| place.srid()) else {
-            return;
-        };
-        self.ids.known.remove(&(surrogate / CHUNK_IDS));
-        if self.points.remove(surrogate).is_none() {
-            self.remove_shape(surrogate);
-        }
-        self.odd.remove(surrogate);
-        self.empty.remove(surrogate);
-        if let Some(rows) = self.systems.get_mut(&srid) {
-            rows.remove(surrogate);
-            if rows.is_empty() {
-                self.systems.remove(&srid);
-            }
-        }
+    /// Whether rows of a block have places that are no points.
+    pub(super) fn has_shapes(&self, block: u16) -> bool {
+        self.shaped.block(block).is_some()
     }
 
-    fn remove_shape(&mut self, surrogate: u32) {
-        let chunk = surrogate / CHUNK_IDS;
-        let Some(shapes) = self.shapes.get_mut(&chunk) else {
-            return;
-        };
-        let shapes = Rc::make_mut(shapes);
-        if let Some(ewkb) = shapes.remove(&surrogate) {
-            self.shape_bytes -= ewkb.len();
-            self.shape_count -= 1;
-        }
-        if shapes.is_empty() {
-            self.shapes.remove(&chunk);
-        }
-    }
-
-    pub(super) fn points(&self) -> &SurrogateMap<[f64; 2]> {
-        &self.points
-    }
-
-    /// Whether rows of a chunk (surrogate / 1024) have places that are no points.
-    pub(super) fn has_shapes(&self, chunk: u32) -> bool {
-        self.shape_count > 0 && self.shapes.contains_key(&chunk)
-    }
-
-    pub(super) fn shapes(&self) -> &BTreeMap<u32, Rc<Shapes>> {
-        &self.shapes
-    }
-
-    /// Rows that are not NULL, by the reference system of their place.
-    pub(super) fn systems(&self) -> &BTreeMap<i32, RowSet> {
-        &self.systems
-    }
-
-    /// The rows with NULL, which are to be put back.
-    pub(super) fn take_nulls(&mut self) -> RowSet {
-        std::mem::take(&mut self.nulls)
-    }
-
-    /// The rows with NULL of an image.
-    pub(super) fn restore_nulls(&mut self, nulls: RowSet, id: u64) {
-        self.nulls = nulls;
-        self.ids.nulls = Some(id);
-    }
-
-    /// Adds a place of an image; false where the row is known or its place cannot be.
-    pub(super) fn restore(&mut self, surrogate: u32, place: &Place<'_>) -> bool {
-        let is_possible = surrogate > 0 && (!self.is_geodetic || place.srid() == SRID_WGS84);
-        is_possible && !self.nulls.contains(surrogate) && {
-            let is_new = self.get(surrogate).is_none();
-            is_new && self.set(surrogate, place)
-        }
+    /// The next row that has a place or NULL.
+    pub(super) fn next_after(&self, after: Option<u32>) -> Option<u32> {
+        self.systems
+            .values()
+            .chain([&self.nulls])
+            .filter_map(|rows| rows.next_after(after))
+            .min()
     }
 
     /// Rows that have a place.
     pub(super) fn len(&self) -> u64 {
-        self.points.len() + self.shape_count
+        self.systems.values().map(RowSet::len).sum()
     }
 
     pub(super) fn nulls(&self) -> &RowSet {
         &self.nulls
-    }
-
-    pub(super) fn empty(&self) -> &RowSet {
-        &self.empty
     }
 
     /// All rows of a block that have a place.
@@ -338,36 +331,55 @@ impl Store {
         next.into_iter().chain(self.odd.next_block(from)).min()
     }
 
-    /// Drops some of what it holds: the points of a chunk, or so many shapes. False when nothing
-    /// is left but sets.
-    pub(super) fn drop_some(&mut self, shapes_max: usize) -> bool {
-        if self.points.drop_chunk() {
-            return true;
+    pub(super) fn freeze(&mut self) -> [FrozenPart; PARTS] {
+        let pages = &self.pages;
+        let [systems, others] = *self
+            .ids
+            .get_or_insert_with(|| [pages.part_id(), pages.part_id()]);
+        [
+            self.points.freeze(pages),
+            self.shapes.freeze(pages),
+            sets_part(
+                systems,
+                self.systems
+                    .iter()
+                    .map(|(srid, rows)| (srid.cast_unsigned(), rows)),
+            ),
+            sets_part(others, (0..).zip([&self.nulls, &self.odd, &self.shaped])),
+        ]
+    }
+
+    /// `sets` keeps what was read of a part between the turns.
+    pub(super) fn thaw(
+        &mut self,
+        part: &mut ThawPart<'_>,
+        sets: &mut Sets,
+        budget: &Budget,
+    ) -> Step<()> {
+        match part.number {
+            0 => return self.points.thaw(part, &self.pages, budget),
+            1 => return self.shapes.thaw(part, &self.pages, budget),
+            _ => part.entries(budget, |reader| read_set_entry(reader, sets))?,
         }
-        let Some(mut last) = self.shapes.last_entry() else {
-            return false;
-        };
-        // What a checkpoint still writes goes with it.
-        let is_gone = Rc::get_mut(last.get_mut()).is_none_or(|shapes| {
-            (0..shapes_max).for_each(|_| drop(shapes.pop_first()));
-            shapes.is_empty()
-        });
-        if is_gone {
-            last.remove();
+        let mut sets = std::mem::take(sets);
+        if part.number == 2 {
+            self.systems = sets
+                .into_iter()
+                .map(|(srid, rows)| (srid.cast_signed(), rows))
+                .collect();
+        } else {
+            [self.nulls, self.odd, self.shaped] =
+                [0, 1, 2].map(|set| sets.remove(&set).unwrap_or_default());
         }
-        true
+        self.ids.get_or_insert_default()[part.number - 2] = part.id;
+        Ok(())
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        const SHAPE: usize = size_of::<(u32, Rc<[u8]>)>() * 3 / 2 + 32;
-        let sets = [&self.odd, &self.empty, &self.nulls];
-        self.points.heap_bytes()
-            + self.shape_bytes
-            + self.shape_count as usize * SHAPE
-            + sets
-                .into_iter()
-                .chain(self.systems.values())
-                .map(RowSet::heap_bytes)
-                .sum::<usize>()
+        let sets = self
+            .systems
+            .values()
+            .chain([&self.odd, &self.shaped, &self.nulls]);
+        sets.map(RowSet::heap_bytes).sum()
     }
 }

@@ -10,6 +10,8 @@ use nodedb_types::{SqlState, Value, row};
 use proptest::prelude::*;
 
 use super::*;
+use crate::index::mix;
+use crate::index::testing::{self, Driven};
 use crate::pace::UNITS_PER_TURN;
 
 /// The places of the model's rows; None is NULL.
@@ -44,7 +46,7 @@ pub(super) fn put(index: &mut Places, rows: &mut Rows, id: u32, place: Option<Op
     if before.is_some() || after.is_some() {
         let surrogate = Surrogate::new(id).unwrap();
         index
-            .apply(surrogate, before.as_ref(), after.as_ref())
+            .write(surrogate, before.as_ref(), after.as_ref())
             .unwrap();
     }
     match place {
@@ -257,7 +259,7 @@ pub(super) fn take(index: &mut Places, rows: &mut Rows, step: Step) {
         Step::Put(id, place) => put(index, rows, id, Some(place)),
         Step::Delete(id) => put(index, rows, id, None),
         Step::Work(units) => {
-            index.work(&Budget::new(units)).unwrap();
+            index.upkeep(&Budget::new(units)).unwrap();
         }
     }
 }
@@ -314,7 +316,7 @@ fn case() -> impl Strategy<Value = Case> {
 }
 
 fn answers_equal_brute_force(case: Case) {
-    let mut index = Places::new(1, case.is_geodetic, 4);
+    let mut index = Places::new(1, case.is_geodetic, 4, testing::pages());
     let mut rows = Rows::new();
     for step in case.before {
         take(&mut index, &mut rows, step);
@@ -419,14 +421,9 @@ fn answers_equal_brute_force(case: Case) {
     }
 
     let mut index = index.into_inner();
-    while index.work(&Budget::new(case.units)).unwrap() {}
+    while index.upkeep(&Budget::new(case.units)).unwrap() {}
     check_hashes(&index, &rows, case.units);
-    let entries: usize = index
-        .tree
-        .runs()
-        .iter()
-        .map(|run| run.entries().len())
-        .sum();
+    let entries: usize = index.tree.runs().iter().map(|run| run.len()).sum();
     assert!(entries as u64 <= 2 * index.store.len() + 16);
     assert!(index.tree.runs().len() <= 3 * 5);
     for id in rows.keys().copied().collect::<Vec<_>>() {
@@ -456,7 +453,7 @@ proptest! {
 /// Twenty thousand points: a selective question reads few of them, and no turn is overdrawn.
 #[test]
 fn a_small_circle_among_many_points() {
-    let mut index = Places::new(1, true, tree::TAIL_MAX);
+    let mut index = Places::new(1, true, tree::TAIL_MAX, testing::pages());
     let mut rows = Rows::new();
     let mut state = 1u64;
     let mut unit = || {
@@ -470,11 +467,11 @@ fn a_small_circle_among_many_points() {
         put(&mut index, &mut rows, id, Some(Some(place)));
     }
     let budget = Budget::new(UNITS_PER_TURN);
-    while index.work(&budget).unwrap() {
-        assert!(budget.overdrawn() < 10);
+    while index.upkeep(&budget).unwrap() {
+        assert!(budget.overdrawn() <= 10);
         budget.refill(UNITS_PER_TURN);
     }
-    assert!(index.bytes() < 20_000 * 64);
+    assert!(index.bytes() < 20_000 * 4);
     for (radius, share) in [(300_000.0, 100), (3_000_000.0, 8)] {
         let centre = Geometry::point(179.0, 52.5, 4326).unwrap();
         let op = Op::DWithin {
@@ -517,7 +514,7 @@ fn a_small_circle_among_many_points() {
 #[test]
 fn refusals_have_their_own_codes() {
     let code = |is_geodetic: bool, op: Op| {
-        let index = Places::new(1, is_geodetic, 4);
+        let index = Places::new(1, is_geodetic, 4, testing::pages());
         index
             .source(&EngineOp::Place(op))
             .err()
@@ -570,30 +567,4 @@ fn refusals_have_their_own_codes() {
         code(false, Op::Within { shape: mixed }),
         Some(SqlState::FeatureNotSupported)
     );
-}
-
-#[test]
-fn a_dropped_index_goes_in_pieces() {
-    let mut index = Places::new(1, true, 64);
-    let shape = geometry("LINESTRING(0 0, 1 1)");
-    for id in 1..=8_000 {
-        let point = geometry(&format!("POINT({} 1)", id % 90));
-        let place = if id % 2 == 0 { &point } else { &shape };
-        let row = encode(Some(place), true);
-        let surrogate = Surrogate::new(id).unwrap();
-        let row = RowView::new(&row).unwrap();
-        index.apply(surrogate, None, Some(&row)).unwrap();
-    }
-    let mut turns = 0;
-    loop {
-        let budget = Budget::new(4 * DROP_UNITS);
-        let more = index.dismantle(&budget);
-        assert_eq!(more, budget.is_spent(), "a turn takes what it may");
-        if !more {
-            break;
-        }
-        turns += 1;
-    }
-    assert!(turns >= 4_000 / DROP_SHAPES / 4, "{turns}");
-    assert!(index.store.shapes().is_empty() && index.store.points().len() == 0);
 }

@@ -1,20 +1,23 @@
 //! Where to look: the bounds of places, in a tail and in packed runs.
 //!
-//! The tree only proposes rows. It is told of new places and never of those that are gone: an
-//! entry whose row has another place by now, or none, is *stale*, and whoever walks the tree
-//! asks the row's own place ([`super::store`]) anyway. Sealing the tail and merging runs leave
-//! stale entries and repeats out. So nothing has to be searched for on a delete, and a run never
-//! changes once it is made: a walk keeps the runs it began with while merges replace them.
+//! The tree only proposes rows. An entry whose row has another place by now, or none, is *stale*. It stays
+//! where it is, and the row only leaves the set of live rows of its run. So a change reads no page of the tree,
+//! and a walk keeps the runs it began with while merges replace them. Sealing and merging leave stale entries
+//! out.
 //!
 //! A full tail is sorted and sealed in one piece. Four runs of about one size are merged into
 //! one, and all of them when stale entries outnumber the others; that goes in pieces of any size.
 
 use std::rc::Rc;
-use std::task::Poll;
 
 use super::bounds::{Bounds, World};
 use super::run::{Builder, Entry, Run};
-use crate::pace::{Budget, Turn};
+use crate::index::image::{FrozenPart, ThawPart};
+use crate::index::image_codec::{Sets, read_set_entry, sets_part};
+use crate::index::pages::{Content, Pages};
+use crate::index::step::{Step, pay};
+use crate::pace::Budget;
+use crate::set::RowSet;
 
 /// Entries of the tail before it is sealed: as many as can be sorted within a commit.
 pub(super) const TAIL_MAX: usize = 512;
@@ -23,7 +26,7 @@ const MERGE_RUNS: usize = 4;
 /// Entries of the tail that are looked at for a unit.
 const TAIL_PER_UNIT: usize = 32;
 /// Entries that a unit pays for where little is done with each.
-pub(super) const VISITS_PER_UNIT: usize = 8;
+const VISITS_PER_UNIT: usize = 8;
 /// Units of merging one entry.
 const MERGE_ENTRY: u32 = 3;
 
@@ -31,77 +34,70 @@ pub(super) struct Tree {
     world: World,
     tail_max: usize,
     tail: Vec<Entry>,
+    /// Rows whose last entry in the tail is that of their present place.
+    tail_rows: RowSet,
     runs: Vec<Rc<Run>>,
     merge: Option<Merge>,
-    /// The next name for an image.
-    next_id: u64,
-    /// What the tail is called in images; none once it has changed.
-    tail_id: Option<u64>,
+    pages: Pages,
+    /// The ids in images of the tail and of the live rows; none once they have changed.
+    ids: Option<[u64; 2]>,
+    /// The run that is being read from an image.
+    thawing: Option<Builder>,
 }
 
-/// The bounds of a row's present place.
-pub(super) trait Present: Fn(u32) -> Option<Bounds> {}
-impl<F: Fn(u32) -> Option<Bounds>> Present for F {}
-
 impl Tree {
-    pub(super) fn new(world: World, tail_max: usize) -> Tree {
+    pub(super) fn new(world: World, tail_max: usize, pages: Pages) -> Tree {
         Tree {
             world,
             tail_max,
             tail: Vec::new(),
+            tail_rows: RowSet::new(),
             runs: Vec::new(),
             merge: None,
-            next_id: 0,
-            tail_id: None,
+            pages,
+            ids: None,
+            thawing: None,
         }
     }
 
-    pub(super) fn push(&mut self, surrogate: u32, bounds: Bounds, present: impl Present) {
-        self.tail_id = None;
-        self.tail.push(Entry { bounds, surrogate });
+    /// A row has other bounds, or none.
+    pub(super) fn set(&mut self, surrogate: u32, bounds: Option<Bounds>) {
+        self.ids = None;
+        self.tail_rows.remove(surrogate);
+        for run in &self.runs {
+            run.live.borrow_mut().remove(surrogate);
+        }
+        if let Some(bounds) = bounds {
+            self.tail.push(Entry { bounds, surrogate });
+            self.tail_rows.insert(surrogate);
+        }
         if self.tail.len() >= self.tail_max {
-            self.seal(present);
+            self.seal();
         }
     }
 
-    fn seal(&mut self, present: impl Present) {
-        let tail = std::mem::take(&mut self.tail);
-        let mut sorted: Vec<(u64, Entry)> = tail
-            .into_iter()
-            .filter(|entry| present(entry.surrogate) == Some(entry.bounds))
-            .map(|entry| (self.world.key(&entry.bounds), entry))
+    /// The entries of the tail that are not stale.
+    pub(super) fn live_tail(&self) -> Vec<Entry> {
+        let mut left = self.tail_rows.clone();
+        let mut live: Vec<Entry> = self
+            .tail
+            .iter()
+            .rev()
+            .filter(|entry| left.remove(entry.surrogate))
+            .copied()
             .collect();
-        sorted.sort_unstable_by_key(|(key, entry)| (*key, entry.surrogate));
-        // Two entries that are both present have the same bounds, hence the same key.
-        sorted.dedup_by_key(|(_, entry)| entry.surrogate);
-        let mut builder = Builder::with_capacity(sorted.len());
-        for (_, entry) in sorted {
-            builder.push(entry);
-        }
-        self.add_run(builder);
+        live.reverse();
+        live
     }
 
-    fn add_run(&mut self, builder: Builder) {
-        if !builder.entries().is_empty() {
-            let id = self.id();
-            self.runs.push(Rc::new(builder.finish(id)));
-        }
-    }
-
-    /// A name that nothing of this tree has.
-    fn id(&mut self) -> u64 {
-        self.next_id += 1;
-        self.next_id - 1
-    }
-
-    /// For an image: the runs, and the tail with its name.
-    pub(super) fn freeze(&mut self) -> (&[Rc<Run>], u64, Vec<Entry>) {
-        let id = match self.tail_id {
-            Some(id) => id,
-            None => self.id(),
-        };
-        self.tail_id = Some(id);
-        (&self.runs, id, self.tail.clone())
+    fn seal(&mut self) {
+        let mut entries = self.live_tail();
+        entries.sort_by_cached_key(|entry| (self.world.key(&entry.bounds), entry.surrogate));
+        let mut builder = Builder::new(&self.pages);
+        entries.into_iter().for_each(|entry| builder.push(entry));
+        self.tail.clear();
+        let live = std::mem::take(&mut self.tail_rows);
+        self.runs.extend(builder.finish(self.pages.part_id(), live));
     }
 
     /// The runs and the entries of the tail as they are.
@@ -109,77 +105,87 @@ impl Tree {
         (self.runs.clone(), self.tail.clone())
     }
 
-    /// The next name for an image.
-    pub(super) fn next_id(&self) -> u64 {
-        self.next_id
+    /// The parts are the tail, the live rows of each run, and the runs.
+    pub(super) fn freeze(&mut self) -> Vec<FrozenPart> {
+        let [tail_id, live_id] = *self
+            .ids
+            .get_or_insert_with(|| [self.pages.part_id(), self.pages.part_id()]);
+        let tail = self.live_tail();
+        let live: Vec<_> = self.runs.iter().map(|run| run.live.borrow()).collect();
+        let mut parts = vec![
+            FrozenPart::list(tail_id, 1, move |_, out| tail.encode(out)),
+            sets_part(live_id, (0..).zip(live.iter().map(|live| &**live))),
+        ];
+        parts.extend(self.runs.iter().map(Run::freeze));
+        parts
     }
 
-    /// Gives an empty tree the names from `next_id` on.
-    pub(super) fn begin_at(&mut self, next_id: u64) {
-        self.next_id = next_id;
+    /// Reads the part that is `number` among those. `live` keeps the second until the runs have come.
+    pub(super) fn thaw(
+        &mut self,
+        number: usize,
+        part: &mut ThawPart<'_>,
+        live: &mut Sets,
+        budget: &Budget,
+    ) -> Step<()> {
+        match number {
+            0 => {
+                self.tail = Content::decode(&mut part.reader)?;
+                self.tail_rows = self.tail.iter().map(|entry| entry.surrogate).collect();
+            }
+            1 => part.entries(budget, |reader| read_set_entry(reader, live))?,
+            _ => {
+                let builder = self
+                    .thawing
+                    .get_or_insert_with(|| Builder::new(&self.pages));
+                part.entries(budget, |reader| builder.read_page(reader))?;
+                let live = live.remove(&(number as u32 - 2)).unwrap_or_default();
+                self.runs.extend(
+                    self.thawing
+                        .take()
+                        .and_then(|builder| builder.finish(part.id, live)),
+                );
+                return Ok(());
+            }
+        }
+        self.ids.get_or_insert_default()[number] = part.id;
+        Ok(())
     }
 
-    /// Drops one of the runs; false when there is none.
-    pub(super) fn drop_run(&mut self) -> bool {
-        self.merge = None;
-        self.runs.pop().is_some()
-    }
-
-    /// Adds a run of an image.
-    pub(super) fn restore_run(&mut self, run: Run) {
-        self.runs.push(Rc::new(run));
-    }
-
-    /// Sets the tail of an image; false when it is too long.
-    pub(super) fn restore_tail(&mut self, tail: Vec<Entry>, id: u64) -> bool {
-        let fits = tail.len() < self.tail_max;
-        (self.tail, self.tail_id) = (tail, Some(id));
-        fits
-    }
-
-    /// Whether `next` may stand behind `last` in a run.
-    pub(super) fn follows(&self, last: &Entry, next: &Entry) -> bool {
-        let place = |entry: &Entry| (self.world.key(&entry.bounds), entry.surrogate);
-        place(last) < place(next)
-    }
-
-    /// Goes on merging until the budget is spent; true when there is more to do. `rows` of the
-    /// entries should not be stale.
-    pub(super) fn work(&mut self, budget: &Budget, rows: u64, present: impl Present) -> bool {
+    /// Merges until nothing is due.
+    pub(super) fn work(&mut self, budget: &Budget) -> Step<()> {
         loop {
             if self.merge.is_none() {
-                let Some(inputs) = self.due(rows) else {
-                    return false;
-                };
-                self.merge = Some(Merge::new(inputs, self.world));
+                self.merge = self.due().map(|runs| Merge::new(runs, &self.pages));
             }
-            if let Some(merge) = &mut self.merge {
-                while merge.step(self.world, &present) {
-                    if !budget.spend(MERGE_ENTRY) {
-                        return true;
-                    }
-                }
+            let Some(merge) = &mut self.merge else {
+                return Ok(());
+            };
+            while merge.step(self.world)? {
+                pay(budget, MERGE_ENTRY)?;
             }
             self.install();
-            if budget.is_spent() {
-                return self.due(rows).is_some();
-            }
         }
     }
 
     /// Puts a finished merge in the place of its inputs.
     fn install(&mut self) {
-        if let Some(merge) = self.merge.take() {
-            let is_input =
-                |run: &Rc<Run>| merge.inputs.iter().any(|input| Rc::ptr_eq(&input.run, run));
-            self.runs.retain(|run| !is_input(run));
-            self.add_run(merge.builder);
+        let Some(merge) = self.merge.take() else {
+            return;
+        };
+        let mut live = RowSet::new();
+        for input in &merge.inputs {
+            live.union(&input.run.live.borrow());
+            self.runs.retain(|run| !Rc::ptr_eq(&input.run, run));
         }
+        self.runs
+            .extend(merge.builder.finish(self.pages.part_id(), live));
+        self.ids = None;
     }
 
     /// The runs to be merged next.
-    fn due(&self, rows: u64) -> Option<Vec<Rc<Run>>> {
-        let tier = |run: &Run| (run.entries().len() / self.tail_max).max(1).ilog2() / 2;
+    fn due(&self) -> Option<Vec<Rc<Run>>> {
+        let tier = |run: &Run| (run.len() / self.tail_max).max(1).ilog2() / 2;
         for run in &self.runs {
             let same: Vec<_> = self
                 .runs
@@ -192,7 +198,8 @@ impl Tree {
                 return Some(same);
             }
         }
-        let entries: usize = self.runs.iter().map(|run| run.entries().len()).sum();
+        let entries: usize = self.runs.iter().map(|run| run.len()).sum();
+        let rows: u64 = self.runs.iter().map(|run| run.live.borrow().len()).sum();
         let is_stale = entries as u64 > 2 * rows + (MERGE_RUNS * self.tail_max) as u64;
         is_stale.then(|| self.runs.clone())
     }
@@ -220,7 +227,6 @@ impl Tree {
             + self.merge.as_ref().map_or(0, |m| m.builder.heap_bytes())
     }
 
-    #[cfg(test)]
     pub(super) fn runs(&self) -> &[Rc<Run>] {
         &self.runs
     }
@@ -230,56 +236,56 @@ impl Tree {
 struct Merge {
     inputs: Vec<Input>,
     builder: Builder,
-    last: Option<u32>,
 }
 
 struct Input {
     run: Rc<Run>,
-    at: usize,
-    /// Of the entry at `at`; None at the end.
-    head: Option<(u64, u32)>,
-}
-
-impl Input {
-    fn look(&mut self, world: World) {
-        let entry = self.run.entries().get(self.at);
-        self.head = entry.map(|entry| (world.key(&entry.bounds), entry.surrogate));
-    }
+    /// Entries that have been read.
+    read: usize,
+    /// Those of them that are left, with their places on the curve; the next one last.
+    left: Vec<(u64, Entry)>,
 }
 
 impl Merge {
-    fn new(runs: Vec<Rc<Run>>, world: World) -> Merge {
-        let entries = runs.iter().map(|run| run.entries().len()).sum();
-        let input = |run| {
-            let mut input = Input {
-                run,
-                at: 0,
-                head: None,
-            };
-            input.look(world);
-            input
+    fn new(runs: Vec<Rc<Run>>, pages: &Pages) -> Merge {
+        let input = |run| Input {
+            run,
+            read: 0,
+            left: Vec::new(),
         };
         Merge {
             inputs: runs.into_iter().map(input).collect(),
-            builder: Builder::with_capacity(entries),
-            last: None,
+            builder: Builder::new(pages),
         }
     }
 
     /// Takes over one entry; false when there is none.
-    fn step(&mut self, world: World, present: &impl Present) -> bool {
-        let heads = self.inputs.iter_mut().filter(|input| input.head.is_some());
-        let Some(input) = heads.min_by_key(|input| input.head) else {
-            return false;
+    fn step(&mut self, world: World) -> Step<bool> {
+        for input in &mut self.inputs {
+            if input.left.is_empty() && input.read < input.run.len() {
+                let leaf = input.run.leaf(input.read)?;
+                input.read += leaf.len();
+                input.left.extend(
+                    leaf.iter()
+                        .rev()
+                        .map(|entry| (world.key(&entry.bounds), *entry)),
+                );
+            }
+        }
+        let heads = self
+            .inputs
+            .iter_mut()
+            .filter_map(|input| Some((*input.left.last()?, input)));
+        let Some(((_, entry), input)) =
+            heads.min_by_key(|((key, entry), _)| (*key, entry.surrogate))
+        else {
+            return Ok(false);
         };
-        let entry = input.run.entries()[input.at];
-        input.at += 1;
-        input.look(world);
-        if self.last != Some(entry.surrogate) && present(entry.surrogate) == Some(entry.bounds) {
-            self.last = Some(entry.surrogate);
+        input.left.pop();
+        if input.run.live.borrow().contains(entry.surrogate) {
             self.builder.push(entry);
         }
-        true
+        Ok(true)
     }
 }
 
@@ -303,15 +309,13 @@ pub(super) enum Walk {
 }
 
 impl Walk {
-    /// `visits_per_unit`: calls of `visit` that make a unit.
-    pub(super) fn poll(
+    pub(super) fn advance(
         &mut self,
         tree: &Tree,
         meets: impl Fn(&Bounds) -> bool,
         mut visit: impl FnMut(&Entry),
-        visits_per_unit: usize,
-        turn: &Turn<'_>,
-    ) -> Poll<()> {
+        budget: &Budget,
+    ) -> Step<()> {
         loop {
             let mut visits = 0;
             match self {
@@ -336,23 +340,22 @@ impl Walk {
                 }
                 Walk::Runs { runs, run, at } => match runs.get(*run) {
                     Some(now) => {
-                        let (leaf, next) = now.step(*at, &meets);
+                        let (leaf, next) = now.step(*at, &meets)?;
+                        let leaf = leaf.as_deref().unwrap_or_default();
                         for entry in leaf.iter().filter(|entry| meets(&entry.bounds)) {
                             visit(entry);
                             visits += 1;
                         }
                         *at = next;
-                        if next >= now.entries().len() {
+                        if next >= now.len() {
                             (*run, *at) = (*run + 1, 0);
                         }
                     }
                     None => *self = Walk::Done,
                 },
-                Walk::Done => return Poll::Ready(()),
+                Walk::Done => return Ok(()),
             }
-            if !turn.spend(1 + (visits / visits_per_unit) as u32) {
-                return Poll::Pending;
-            }
+            pay(budget, 1 + (visits / VISITS_PER_UNIT) as u32)?;
         }
     }
 }

@@ -13,6 +13,7 @@ use super::analyze::{Analyzer, Positions};
 use super::corpus::Corpus;
 use super::document::{Document, Encoder};
 use super::words::Cursor;
+use crate::index::step::{Step, Stop};
 use crate::pace::Budget;
 
 /// Units for a token: reading it, finding it in the dictionary.
@@ -136,9 +137,9 @@ impl Backlog {
         self.tasks.is_empty()
     }
 
-    /// Bytes of text that wait.
+    /// Bytes that wait.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.tasks.len() * size_of::<Task>()
     }
 
     pub(super) fn remove(&mut self, surrogate: u32) {
@@ -155,26 +156,22 @@ impl Backlog {
         self.tasks.push_back(Task::Read(reading));
     }
 
-    /// Gives up what was done of the change under way, which then begins anew; gives the row of
-    /// which the tail may have some links without its document.
-    pub(super) fn restart(&mut self) -> Option<u32> {
-        let (again, row) = match self.tasks.pop_front()? {
-            Task::Unlink(unlinking) => (None, Some(unlinking.surrogate)),
-            Task::Read(reading) => {
-                // Tokens that it has added to the dictionary do no harm without rows.
-                let again = Reading::new(reading.surrogate, reading.columns);
-                (Some(Task::Read(again)), None)
-            }
-            Task::Link(linking) => {
-                let again = Reading::new(linking.surrogate, linking.columns);
-                (Some(Task::Read(again)), Some(linking.surrogate))
-            }
-            task @ (Task::Remove(_) | Task::PutNull(_)) => (Some(task), None),
+    /// Gives up what was done of the change under way, which then begins anew. The tail must be sealed: it may
+    /// have links of a row that is not live in it.
+    pub(super) fn restart(&mut self) {
+        let again = match self.tasks.pop_front() {
+            None | Some(Task::Unlink(_)) => return,
+            Some(
+                Task::Read(Reading {
+                    surrogate, columns, ..
+                })
+                | Task::Link(Linking {
+                    surrogate, columns, ..
+                }),
+            ) => Task::Read(Reading::new(surrogate, columns)),
+            Some(task @ (Task::Remove(_) | Task::PutNull(_))) => task,
         };
-        if let Some(again) = again {
-            self.tasks.push_front(again);
-        }
-        row
+        self.tasks.push_front(again);
     }
 
     /// What waits, in order. Nothing is under way.
@@ -197,24 +194,22 @@ impl Backlog {
         }
     }
 
-    /// Applies what waits until the budget is spent; true when nothing waits any more.
+    /// Applies all that waits.
     pub(super) fn advance(
         &mut self,
         corpus: &mut Corpus,
         analyzer: &Analyzer,
         budget: &Budget,
-    ) -> bool {
+    ) -> Step<()> {
         while let Some(task) = self.tasks.pop_front() {
-            match self.step(task, corpus, analyzer, budget) {
-                Some(rest) => self.tasks.push_front(rest),
-                None if self.tasks.is_empty() => return true,
-                None => {}
+            if let Some(rest) = self.step(task, corpus, analyzer, budget)? {
+                self.tasks.push_front(rest);
             }
-            if budget.is_spent() {
-                return false;
+            if budget.is_spent() && !self.tasks.is_empty() {
+                return Err(Stop::Spent);
             }
         }
-        true
+        Ok(())
     }
 
     /// Gives what is left of the task.
@@ -224,16 +219,20 @@ impl Backlog {
         corpus: &mut Corpus,
         analyzer: &Analyzer,
         budget: &Budget,
-    ) -> Option<Task> {
-        match task {
+    ) -> Step<Option<Task>> {
+        Ok(match task {
             Task::Remove(surrogate) => {
                 budget.spend(UNLINK_UNITS);
-                let document = corpus.remove(surrogate)?;
-                Some(Task::Unlink(Unlinking {
-                    surrogate,
-                    document,
-                    at: 0,
-                }))
+                let removed = corpus
+                    .remove(surrogate)
+                    .inspect_err(|_| self.tasks.push_front(task))?;
+                removed.map(|document| {
+                    Task::Unlink(Unlinking {
+                        surrogate,
+                        document,
+                        at: 0,
+                    })
+                })
             }
             Task::PutNull(surrogate) => {
                 budget.spend(LINK_UNITS);
@@ -250,14 +249,14 @@ impl Backlog {
                 }
                 rest
             }
-        }
+        })
     }
 }
 
 impl Unlinking {
     fn step(mut self, corpus: &mut Corpus, analyzer: &Analyzer, budget: &Budget) -> Option<Task> {
         let document = Document::new(&self.document);
-        let tail = corpus.tail();
+        let mut tail = corpus.tail();
         while self.at < document.tokens() {
             let dropped = tail.unlink(document.id(self.at), self.surrogate, analyzer);
             self.at += 1;
@@ -283,7 +282,7 @@ impl Reading {
     }
 
     fn step(mut self, corpus: &mut Corpus, analyzer: &Analyzer, budget: &Budget) -> Task {
-        let tail = corpus.tail();
+        let mut tail = corpus.tail();
         let mut buffer = String::new();
         while let Some(text) = self.columns.get(self.column) {
             let before = self.cursor.at();
@@ -321,7 +320,7 @@ impl Reading {
 
 impl Linking {
     fn step(mut self, corpus: &mut Corpus, budget: &Budget) -> Option<Task> {
-        let tail = corpus.tail();
+        let mut tail = corpus.tail();
         let mut encoded = 0;
         while let Some((id, position)) = self.occurrences.next() {
             encoded += 1;
@@ -334,6 +333,7 @@ impl Linking {
                 return Some(Task::Link(self));
             }
         }
+        drop(tail);
         let mut document = Vec::new();
         self.encoder.finish(&mut document);
         corpus.put(self.surrogate, document.into_boxed_slice());

@@ -1,21 +1,24 @@
 //! The documents of one index: the tail, the runs, and their upkeep.
 //!
-//! Invariants: every row alive is in `documents` or in `nulls` (all its columns are NULL), a row
-//! of `documents` has its one live document in one part, and the last part is the tail, the only
-//! one that takes documents. When the tail is full it is sealed and a new one begins; sealing,
-//! and putting runs in place of what they were merged from, raises `epoch`, which tells readers
-//! that the token ids they remember mean nothing any more.
+//! Every row alive is in `documents` or in `nulls` (all its columns are NULL). A row of `documents` is live in
+//! one part. The last part is the tail, the only one that takes documents.
+//!
+//! 1. The tail is sealed when it is full, or a checkpoint wants it.
+//! 2. A sealed tail becomes a run, which can leave memory. That comes before all other upkeep.
+//! 3. Runs of similar size are merged, and one that is half dead is written again.
 
+use std::cell::RefMut;
 use std::rc::Rc;
 
-use nodedb_types::Result;
-
-use super::analyze::Analyzer;
 use super::document::Document;
 use super::merge::Merge;
-use super::part::{Body, Part};
+use super::part::{Body, Part, part_of};
+use super::run::Kind;
 use super::tail::Tail;
-use crate::index::image::malformed;
+use crate::index::image::FrozenPart;
+use crate::index::image_codec::sets_part;
+use crate::index::pages::Pages;
+use crate::index::step::{Step, pay};
 use crate::pace::Budget;
 use crate::set::RowSet;
 
@@ -23,7 +26,7 @@ use crate::set::RowSet;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
     pub(super) tail_documents: usize,
-    pub(super) tail_bytes: usize,
+    pub(super) page_bytes: usize,
     /// This many runs of similar size are merged into one.
     pub(super) fan_in: usize,
     /// Units that `apply` may take; what is left of a row then waits in the backlog.
@@ -34,46 +37,61 @@ impl Default for Limits {
     fn default() -> Limits {
         Limits {
             tail_documents: 10_000,
-            tail_bytes: 16 << 20,
+            page_bytes: 16 << 10,
             fan_in: 4,
             apply_units: 1_000,
         }
     }
 }
 
-pub(super) struct Corpus {
-    limits: Limits,
-    documents: RowSet,
-    nulls: RowSet,
-    /// Tokens of all live documents.
-    length: u64,
-    parts: Vec<Part>,
-    next_number: u32,
-    /// What `nulls` and the dead are called in images; none once they have changed.
-    sets_id: Option<u32>,
-    epoch: u64,
-    merge: Option<Merge>,
-    /// Parts that nobody reads any more, to be dropped in pieces.
-    retired: Vec<Body>,
-}
-
-/// Entries dropped in one piece of a retired part, and what one costs: each has memory of its own
+/// A tail is full at this part of the core's memory for leaves, within these bytes.
+const TAIL_SHARE: usize = 32;
+const TAIL_BYTES_MIN: usize = 512 << 10;
+const TAIL_BYTES_MAX: usize = 16 << 20;
+/// Runs up to this part of a full tail count as of one size.
+const SMALL_SHARE: u64 = 16;
+/// Runs with more documents or tokens are not merged with others. The rows of a token are merged in one piece,
+/// and a merge keeps four bytes for each token in memory.
+const MERGED_DOCUMENTS_MAX: u64 = 1 << 18;
+const MERGED_TOKENS_MAX: u32 = 1 << 20;
+/// Entries dropped in one piece of a retired tail, and what one costs: each has memory of its own
 /// that nobody has looked at for long.
 const DISMANTLE_PIECE: usize = 4;
 const DISMANTLE_UNITS: u32 = 4;
 
+pub(super) struct Corpus {
+    limits: Limits,
+    pages: Pages,
+    documents: RowSet,
+    nulls: RowSet,
+    /// Tokens of all live documents.
+    length: u64,
+    parts: Vec<Rc<Part>>,
+    /// The id in images of `nulls` and the live rows of the sealed parts; none once they have changed.
+    sets_id: Option<u64>,
+    /// Under way: of runs, and before it one of a sealed tail.
+    merge: Option<Merge>,
+    flush: Option<Merge>,
+    /// Tails that are no parts any more, to be dropped in pieces.
+    retired: Vec<Rc<Part>>,
+}
+
+fn new_tail(pages: &Pages) -> Rc<Part> {
+    Part::new(pages.part_id(), Body::Tail(Box::default()), RowSet::new())
+}
+
 impl Corpus {
-    pub(super) fn new(limits: Limits) -> Corpus {
+    pub(super) fn new(limits: Limits, pages: Pages) -> Corpus {
         Corpus {
             limits,
             documents: RowSet::new(),
             nulls: RowSet::new(),
             length: 0,
-            parts: vec![Part::tail(0)],
-            next_number: 1,
+            parts: vec![new_tail(&pages)],
+            pages,
             sets_id: None,
-            epoch: 0,
             merge: None,
+            flush: None,
             retired: Vec::new(),
         }
     }
@@ -92,12 +110,13 @@ impl Corpus {
         self.length
     }
 
-    pub(super) fn parts(&self) -> &[Part] {
+    pub(super) fn parts(&self) -> &[Rc<Part>] {
         &self.parts
     }
 
-    pub(super) fn epoch(&self) -> u64 {
-        self.epoch
+    /// All parts but the tail.
+    pub(super) fn sealed(&self) -> &[Rc<Part>] {
+        &self.parts[..self.parts.len() - 1]
     }
 
     /// True when the index has the row.
@@ -105,15 +124,9 @@ impl Corpus {
         self.documents.contains(surrogate) || self.nulls.contains(surrogate)
     }
 
-    /// A row's document and the position of the part it is in.
-    pub(super) fn find(&self, surrogate: u32) -> Option<(usize, Document<'_>)> {
-        let mut parts = self.parts.iter().enumerate().rev();
-        parts.find_map(|(at, part)| Some((at, part.document(surrogate)?)))
-    }
-
-    pub(super) fn tail(&mut self) -> &mut Tail {
-        match self.parts.last_mut().map(|part| &mut part.body) {
-            Some(Body::Tail(tail)) => tail,
+    pub(super) fn tail(&self) -> RefMut<'_, Tail> {
+        match self.parts.last().map(|part| &part.body) {
+            Some(Body::Tail(tail)) => tail.borrow_mut(),
             _ => unreachable!("the last part is the tail"),
         }
     }
@@ -127,228 +140,198 @@ impl Corpus {
     pub(super) fn put(&mut self, surrogate: u32, document: Box<[u8]>) {
         self.length += u64::from(Document::new(&document).length());
         self.documents.insert(surrogate);
+        self.parts[self.sealed().len()]
+            .live
+            .borrow_mut()
+            .insert(surrogate);
         self.tail().put(surrogate, document);
-    }
-
-    /// Takes a row out if it is there. What comes back is its document, whose tokens the caller
-    /// must unlink from the tail.
-    pub(super) fn remove(&mut self, surrogate: u32) -> Option<Box<[u8]>> {
-        if self.nulls.remove(surrogate) {
-            self.sets_id = None;
-        }
-        if !self.documents.remove(surrogate) {
-            return None;
-        }
-        if let Some(document) = self.tail().take(surrogate) {
-            self.length -= u64::from(Document::new(&document).length());
-            return Some(document);
-        }
-        let (at, document) = self.find(surrogate).expect("documents have a part");
-        self.length -= u64::from(document.length());
-        self.sets_id = None;
-        let part = &mut self.parts[at];
-        part.dead.insert(surrogate);
-        if let Some(merge) = &mut self.merge {
-            merge.died(part.number, surrogate);
-        }
-        None
-    }
-
-    /// Does some upkeep; false when there is none to do.
-    pub(super) fn work(&mut self, analyzer: &Analyzer, budget: &Budget) -> bool {
-        if self.dismantle(budget) {
-            return true;
-        }
-        if let Some(merge) = &mut self.merge {
-            if merge.step(&self.parts, analyzer, budget) {
-                self.finish_merge();
-            }
-            return true;
-        }
-        self.seal_full_tail();
-        let Some(inputs) = self.plan() else {
-            return false;
-        };
-        budget.spend(1);
-        self.merge = Some(Merge::new(inputs, &self.parts));
-        true
-    }
-
-    /// A number that nothing of this index has.
-    pub(super) fn number(&mut self) -> u32 {
-        self.next_number += 1;
-        self.next_number - 1
-    }
-
-    pub(super) fn next_number(&self) -> u32 {
-        self.next_number
-    }
-
-    /// For an image: rows without a document, then the dead of each part but the tail, and their
-    /// number, which changes with them.
-    pub(super) fn frozen_sets(&mut self) -> (u32, Vec<RowSet>) {
-        let number = match self.sets_id {
-            Some(number) => number,
-            None => self.number(),
-        };
-        self.sets_id = Some(number);
-        let sealed = self
-            .parts
-            .split_last()
-            .map_or(&[][..], |(_, sealed)| sealed);
-        let dead = sealed.iter().map(|part| part.dead.clone());
-        (
-            number,
-            [self.nulls.clone()].into_iter().chain(dead).collect(),
-        )
-    }
-
-    /// Gives an empty index the numbers from `next_number` on.
-    pub(super) fn begin_at(&mut self, next_number: u32) {
-        self.parts = vec![Part::tail(next_number)];
-        self.next_number = next_number + 1;
-    }
-
-    /// The sets of an image, by the number that it has for them.
-    pub(super) fn restore_nulls(&mut self, nulls: RowSet, number: u32) {
-        self.nulls = nulls;
-        self.sets_id = Some(number);
-    }
-
-    /// Counts in a live document of a part of an image; false when the row is known already.
-    pub(super) fn restore_document(&mut self, surrogate: u32, length: u32) -> bool {
-        self.length += u64::from(length);
-        !self.nulls.contains(surrogate) && self.documents.insert(surrogate)
-    }
-
-    /// Adds a part of an image, whose documents are counted in.
-    pub(super) fn restore_part(&mut self, mut part: Part) -> Result<()> {
-        if self.parts.iter().any(|other| other.number == part.number) {
-            return Err(malformed("two parts of one number"));
-        }
-        if let Body::Tail(tail) = part.body {
-            part.body = Body::Sealed(Rc::from(tail));
-        }
-        let before_tail = self.parts.len() - 1;
-        self.parts.insert(before_tail, part);
-        self.epoch += 1;
-        Ok(())
-    }
-
-    /// Nobody reads any part any more, or will.
-    pub(super) fn retire_all(&mut self) {
-        let parts = self.parts.drain(..);
-        self.retired.extend(parts.map(|part| part.body));
-        // What a merge has made so far takes as long to drop as a part.
-        let merge = self.merge.take().map(Merge::finish);
-        let made = merge.map(|(_, run, _)| Body::Run(Rc::new(run)));
-        self.retired.extend(made);
-    }
-
-    /// Drops a piece of a part that nobody reads any more; false when there is none.
-    pub(super) fn dismantle(&mut self, budget: &Budget) -> bool {
-        for at in 0..self.retired.len() {
-            let Some(dropped) = self.retired[at].dismantle(DISMANTLE_PIECE) else {
-                continue;
-            };
-            if dropped == 0 {
-                self.retired.swap_remove(at);
-            }
-            budget.spend(1 + dropped as u32 * DISMANTLE_UNITS);
-            return true;
-        }
-        false
-    }
-
-    fn seal_full_tail(&mut self) {
-        let limits = self.limits;
-        let tail = self.tail();
-        let full = tail.documents.len() >= limits.tail_documents
-            || tail.document_bytes() >= limits.tail_bytes;
-        if full {
+        let bytes_max =
+            (self.pages.residency().limit() / TAIL_SHARE).clamp(TAIL_BYTES_MIN, TAIL_BYTES_MAX);
+        let documents = self.tail().documents.len();
+        if documents >= self.limits.tail_documents || self.tail().bytes() >= bytes_max {
             self.seal();
         }
     }
 
-    /// Begins another tail.
-    fn seal(&mut self) {
-        let number = self.number();
-        let sealed = self.parts.pop().map(|part| Part {
-            body: match part.body {
-                Body::Tail(tail) => Body::Sealed(Rc::from(tail)),
-                body => body,
-            },
-            ..part
-        });
-        self.parts.extend(sealed);
-        self.parts.push(Part::tail(number));
-        self.sets_id = None;
-        self.epoch += 1;
+    fn part_of(&self, surrogate: u32) -> Option<usize> {
+        self.documents
+            .contains(surrogate)
+            .then(|| part_of(&self.parts, surrogate))?
     }
 
-    /// Seals the tail if it holds anything, so that nothing that is left will change but the dead.
-    /// `half` is a row of which the tail may have links without its document.
-    pub(super) fn seal_for_image(&mut self, half: Option<u32>) {
-        if half.is_none() && self.tail().documents.is_empty() {
-            return;
+    /// Pins what [`Corpus::remove`] reads.
+    pub(super) fn pin(&self, surrogate: u32) {
+        if let Some(Body::Run(run)) = self.part_of(surrogate).map(|at| &self.parts[at].body) {
+            run.table(Kind::Documents).pin(&surrogate.to_be_bytes());
         }
-        if let (Some(tail), Some(row)) = (self.parts.last_mut(), half) {
-            tail.dead.insert(row);
-        }
-        self.seal();
     }
 
-    /// The parts to be made one run next: a sealed tail, else as many runs of similar size as the
-    /// limits say, else a run that is half dead.
-    fn plan(&self) -> Option<Vec<u32>> {
-        let (_, others) = self.parts.split_last()?;
-        let mut sealed = others.iter().filter(|p| matches!(p.body, Body::Sealed(_)));
-        if let Some(part) = sealed.next() {
-            return Some(vec![part.number]);
+    /// Takes a row out if it is there. Returns its document if that was in the tail; the caller must unlink its
+    /// tokens.
+    pub(super) fn remove(&mut self, surrogate: u32) -> Step<Option<Box<[u8]>>> {
+        if self.nulls.remove(surrogate) {
+            self.sets_id = None;
         }
-        let fan_in = self.limits.fan_in;
-        // Rows that died while a run was built may be dead in it without a document.
-        let alive = |part: &Part| {
-            let documents = part.room().documents;
-            documents.saturating_sub(part.dead.len() as usize)
+        let Some(at) = self.part_of(surrogate) else {
+            return Ok(None);
         };
-        let tier = |part: &Part| (alive(part) / self.limits.tail_documents + 1).ilog(fan_in);
-        for part in others {
-            let similar = others.iter().filter(|other| tier(other) == tier(part));
-            let inputs: Vec<u32> = similar.take(fan_in).map(|part| part.number).collect();
-            if inputs.len() == fan_in {
-                return Some(inputs);
+        let part = &self.parts[at];
+        self.length -= u64::from(part.document(surrogate, |document| document.length())?);
+        part.live.borrow_mut().remove(surrogate);
+        self.documents.remove(surrogate);
+        if at < self.sealed().len() {
+            self.sets_id = None;
+        }
+        Ok(self.tail().take(surrogate))
+    }
+
+    /// Begins another tail, unless this one is empty. No change is half done, or it is begun again.
+    pub(super) fn seal(&mut self) {
+        if !self.tail().is_empty() {
+            self.parts.push(new_tail(&self.pages));
+            self.sets_id = None;
+        }
+    }
+
+    /// Tails that wait to become runs.
+    pub(super) fn sealed_tails(&self) -> usize {
+        self.sealed().iter().filter(|part| !part.is_run()).count()
+    }
+
+    /// Makes runs of the sealed tails. It reads no page.
+    fn flush(&mut self, budget: &Budget) -> Step<()> {
+        self.dismantle(budget)?;
+        while let Some(tail) = self.sealed().iter().find(|part| !part.is_run()).cloned() {
+            let begin = || Merge::new(vec![tail], self.limits.page_bytes, &self.pages);
+            self.flush.get_or_insert_with(begin).advance(budget)?;
+            let done = self.flush.take();
+            self.install(done);
+            self.dismantle(budget)?;
+        }
+        Ok(())
+    }
+
+    /// Does all upkeep.
+    pub(super) fn work(&mut self, budget: &Budget) -> Step<()> {
+        self.flush(budget)?;
+        loop {
+            if self.merge.is_none() {
+                self.merge = self
+                    .plan()
+                    .map(|runs| Merge::new(runs, self.limits.page_bytes, &self.pages));
             }
+            let Some(merge) = &mut self.merge else {
+                return Ok(());
+            };
+            merge.advance(budget)?;
+            let done = self.merge.take();
+            self.install(done);
         }
-        let mut half_dead = others
-            .iter()
-            .filter(|part| alive(part) * 2 < part.room().documents);
-        half_dead.next().map(|part| vec![part.number])
     }
 
-    fn finish_merge(&mut self) {
-        let Some(merge) = self.merge.take() else {
+    /// Runs that may be merged with others.
+    pub(super) fn small_runs(&self) -> impl Iterator<Item = &Rc<Part>> {
+        let is_small = |part: &&Rc<Part>| {
+            part.documents() <= MERGED_DOCUMENTS_MAX && part.ids() <= MERGED_TOKENS_MAX
+        };
+        self.parts
+            .iter()
+            .filter(|part| part.is_run())
+            .filter(is_small)
+    }
+
+    /// The runs to be made one next: the smallest of which there are enough of similar size, else one that is
+    /// half dead.
+    fn plan(&self) -> Option<Vec<Rc<Part>>> {
+        let Limits {
+            fan_in,
+            tail_documents,
+            ..
+        } = self.limits;
+        let alive = |part: &Part| part.live.borrow().len();
+        let tier = |part: &Part| {
+            (alive(part) * SMALL_SHARE / tail_documents as u64 + 1).ilog(fan_in as u64)
+        };
+        let mut runs: Vec<_> = self.small_runs().cloned().collect();
+        runs.sort_by_key(|run| tier(run));
+        let mut tiers = runs.chunk_by(|a, b| tier(a) == tier(b));
+        if let Some(similar) = tiers.find_map(|similar| similar.get(..fan_in)) {
+            return Some(similar.to_vec());
+        }
+        let half_dead = self
+            .sealed()
+            .iter()
+            .find(|part| alive(part) * 2 < part.documents());
+        half_dead.map(|part| vec![part.clone()])
+    }
+
+    /// Puts the run of a merge in the place of its inputs.
+    fn install(&mut self, merge: Option<Merge>) {
+        let Some((inputs, run)) = merge.map(|merge| merge.finish(self.pages.part_id())) else {
             return;
         };
-        let (inputs, run, dead) = merge.finish();
-        let (gone, kept) = self
-            .parts
-            .drain(..)
-            .partition(|part| inputs.contains(&part.number));
-        self.parts = kept;
-        let gone: Vec<Part> = gone;
-        self.retired.extend(gone.into_iter().map(|part| part.body));
-        if run.room().documents > 0 {
-            let part = Part {
-                number: self.number(),
-                body: Body::Run(Rc::new(run)),
-                dead,
-            };
-            let before_tail = self.parts.len() - 1;
-            self.parts.insert(before_tail, part);
+        self.parts
+            .retain(|part| !inputs.iter().any(|input| Rc::ptr_eq(input, part)));
+        self.retired
+            .extend(inputs.into_iter().filter(|part| !part.is_run()));
+        if run.documents() > 0 {
+            self.parts.insert(self.sealed().len(), run);
         }
         self.sets_id = None;
-        self.epoch += 1;
+    }
+
+    /// For an image: set 0 has the rows without a document, set i the live rows of sealed part i.
+    pub(super) fn frozen_sets(&mut self) -> FrozenPart {
+        let id = *self.sets_id.get_or_insert_with(|| self.pages.part_id());
+        let live: Vec<_> = self
+            .sealed()
+            .iter()
+            .map(|part| part.live.borrow())
+            .collect();
+        let sets = std::iter::once(&self.nulls).chain(live.iter().map(|live| &**live));
+        sets_part(id, (0..).zip(sets))
+    }
+
+    /// Begins with the sets of an image, whose live documents have so many tokens.
+    pub(super) fn restore(&mut self, sets_id: u64, nulls: RowSet, length: u64) {
+        // The tail needs an id that no part of the image has.
+        *self = Corpus {
+            nulls,
+            length,
+            sets_id: Some(sets_id),
+            ..Corpus::new(self.limits, self.pages.clone())
+        };
+    }
+
+    /// Adds a part of an image.
+    pub(super) fn restore_part(&mut self, part: Rc<Part>) {
+        self.documents.union(&part.live.borrow());
+        self.parts.insert(self.sealed().len(), part);
+    }
+
+    /// Nobody reads any part any more, or will.
+    pub(super) fn retire_all(&mut self) {
+        (self.merge, self.flush) = (None, None);
+        self.retired.append(&mut self.parts);
+    }
+
+    /// Drops the retired parts that no reader or checkpoint holds.
+    pub(super) fn dismantle(&mut self, budget: &Budget) -> Step<()> {
+        while let Some(at) = self
+            .retired
+            .iter()
+            .position(|part| Rc::strong_count(part) == 1)
+        {
+            let dropped = match &self.retired[at].body {
+                Body::Tail(tail) => tail.borrow_mut().dismantle(DISMANTLE_PIECE),
+                Body::Run(_) => 0,
+            };
+            if dropped == 0 {
+                self.retired.swap_remove(at);
+            }
+            pay(budget, 1 + dropped as u32 * DISMANTLE_UNITS)?;
+        }
+        Ok(())
     }
 
     #[cfg(test)]
@@ -356,9 +339,14 @@ impl Corpus {
         self.retired.len()
     }
 
-    /// Heap bytes, roughly.
+    /// Memory beside the pages, bytes, roughly.
     pub(super) fn bytes(&self) -> usize {
-        let parts: usize = self.parts.iter().map(Part::bytes).sum();
-        parts + self.documents.heap_bytes() + self.nulls.heap_bytes()
+        let parts = self
+            .parts
+            .iter()
+            .chain(&self.retired)
+            .map(|part| part.bytes());
+        let merges = self.merge.iter().chain(&self.flush).map(Merge::bytes);
+        parts.chain(merges).sum::<usize>() + self.documents.heap_bytes() + self.nulls.heap_bytes()
     }
 }

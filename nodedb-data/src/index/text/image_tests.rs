@@ -10,7 +10,7 @@ use super::tests::{
     write, writes,
 };
 use super::*;
-use crate::index::image_codec::tests as image;
+use crate::index::testing::{self, Driven};
 use crate::pace::UNITS_PER_TURN;
 
 fn hashes(index: &mut FullText) -> Hashes {
@@ -69,29 +69,29 @@ proptest! {
         let open = || open(true, limits);
         let mut live = open();
         let mut model = filled(&mut live, load, &work);
-        let first = live.freeze().unwrap().unwrap();
-        let first = image::write(&first, None, units);
+        let first = live.image();
+        let first = testing::write(&first, None, units);
         for (id, new) in more {
             write(&mut live, &mut model, id, new);
         }
-        live.work(&Budget::new(units)).unwrap();
+        live.upkeep(&Budget::new(units)).unwrap();
         if settles {
             settle(&mut live, 50);
         }
-        let frozen = live.freeze().unwrap().unwrap();
+        let frozen = live.image();
         let at_freeze = model.clone();
         // What is written was frozen before these changes.
         for (id, new) in rest.clone() {
             write(&mut live, &mut model, id, new);
-            live.work(&Budget::new(units)).unwrap();
+            live.upkeep(&Budget::new(units)).unwrap();
         }
-        let image = image::write(&frozen, Some(&first), units);
+        let image = testing::write(&frozen, Some(&first), units);
         drop(frozen);
 
-        let mut thawed = image::thaw(open(), &image, units).unwrap();
-        let again = thawed.freeze().unwrap().unwrap();
-        let again = image::write(&again, Some(&image), units);
-        let is_waiting = image.header[2] == 1;
+        let mut thawed = testing::thaw(open(), &image, units).unwrap();
+        let again = thawed.image();
+        let again = testing::write(&again, Some(&image), units);
+        let is_waiting = image.header[6] == 1;
         prop_assert!(is_waiting || again.parts == image.parts, "nothing has changed");
         prop_assert_eq!(of_rows(&thawed, &at_freeze), hashes(&mut thawed));
         answers_equal_a_scan(&mut thawed, &at_freeze, &queries);
@@ -99,7 +99,7 @@ proptest! {
         let mut known = at_freeze;
         for (id, new) in rest {
             write(&mut thawed, &mut known, id, new);
-            thawed.work(&Budget::new(units)).unwrap();
+            thawed.upkeep(&Budget::new(units)).unwrap();
         }
         for index in [&mut live, &mut thawed] {
             prop_assert_eq!(of_rows(index, &model), hashes(index));
@@ -117,8 +117,8 @@ proptest! {
     ) {
         let mut index = open(true, limits);
         filled(&mut index, load, &work);
-        let frozen = index.freeze().unwrap().unwrap();
-        image::refuses_damage(|| open(true, limits), &image::write(&frozen, None, 10_000));
+        let frozen = index.image();
+        testing::refuses_damage(|| open(true, limits), &testing::write(&frozen, None, 10_000));
     }
 }
 
@@ -131,8 +131,8 @@ fn an_unchanged_index_is_not_written_again() {
         write(&mut index, &mut model, id, Some(text(id)));
     }
     let names = |index: &mut FullText| -> Vec<u64> {
-        let frozen = index.freeze().unwrap().unwrap();
-        frozen.parts.iter().map(|part| part.id()).collect()
+        let frozen = index.image();
+        frozen.0.parts.iter().map(|part| part.id).collect()
     };
     let first = names(&mut index);
     assert_eq!(first.len(), 2);
@@ -156,7 +156,7 @@ fn what_an_image_shared_is_freed_after_it() {
         let text = [Some(format!("row {id} of many")), None];
         write(&mut index, &mut model, id, Some(text));
     }
-    let frozen = index.freeze().unwrap().unwrap();
+    let frozen = index.image();
     settle(&mut index, 50);
     assert_eq!(index.state.get_mut().corpus.retired(), 1);
     drop(frozen);
@@ -185,13 +185,13 @@ fn a_large_row_may_be_under_way() {
                 write(&mut index, &mut model, 1, None);
             }
             for _ in 0..steps {
-                index.work(&Budget::new(1_000)).unwrap();
+                index.upkeep(&Budget::new(1_000)).unwrap();
             }
             write(&mut index, &mut model, 3, Some(small));
-            let frozen = index.freeze().unwrap().unwrap();
-            let image = image::write(&frozen, None, 5_000);
+            let frozen = index.image();
+            let image = testing::write(&frozen, None, 5_000);
             let empty = open(true, Limits::default());
-            let mut thawed = image::thaw(empty, &image, 5_000).unwrap();
+            let mut thawed = testing::thaw(empty, &image, 5_000).unwrap();
             for index in [&mut index, &mut thawed] {
                 assert_eq!(of_rows(index, &model), hashes(index));
                 settle(index, 5_000);
@@ -222,8 +222,33 @@ fn large_rows_fit_the_turn() {
         4,
         Some([Some(large(400_000)), None]),
     );
-    let frozen = index.freeze().unwrap().unwrap();
-    let image = image::write(&frozen, None, UNITS_PER_TURN);
-    let thawed = image::thaw(open(true, Limits::default()), &image, UNITS_PER_TURN);
+    let frozen = index.image();
+    let image = testing::write(&frozen, None, UNITS_PER_TURN);
+    let thawed = testing::thaw(open(true, Limits::default()), &image, UNITS_PER_TURN);
     assert_eq!(hashes(&mut thawed.unwrap()), of_rows(&index, &model));
+}
+
+/// Pairs of Chinese characters make a document of several pages.
+#[test]
+fn a_document_may_be_longer_than_a_page() {
+    let (mut index, mut model) = (open(true, Limits::default()), Model::new());
+    let mut rng = crate::io::sim::Rng::new(1);
+    let long: String = (0..150_000)
+        .filter_map(|_| char::from_u32(0x4e00 + rng.below(20_000) as u32))
+        .collect();
+    for (id, text) in (1..).zip(["before", &long, "behind"]) {
+        write(
+            &mut index,
+            &mut model,
+            id,
+            Some([Some(text.to_owned()), None]),
+        );
+    }
+    settle(&mut index, 5_000);
+    let image = testing::write(&index.image(), None, 5_000);
+    let mut thawed = testing::thaw(open(true, Limits::default()), &image, 5_000).unwrap();
+    assert!(thawed.state.get_mut().corpus.parts()[0].is_run());
+    assert_eq!(hashes(&mut thawed), of_rows(&index, &model));
+    write(&mut thawed, &mut model, 2, None);
+    assert_eq!(thawed.state.get_mut().corpus.length(), 2);
 }

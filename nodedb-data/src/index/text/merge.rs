@@ -1,169 +1,198 @@
 //! Making one run of several parts, in pieces.
 //!
-//! First the dictionary: token by token in the order of the texts, each with its live rows over
-//! all inputs. Then the documents by ascending surrogate, their tokens renamed. Rows that die
-//! meanwhile are noted and are dead in the run from its start, however far it had come with them.
+//! The tables are merged one after the other, each in the order of its keys, so one page of each input is in
+//! memory at a time. The tokens come first and get their new ids. What belongs to dead rows is left out. A row
+//! that dies meanwhile is not among the live ones of the run.
 
-use std::ops::Bound;
+use std::rc::Rc;
 
-use super::analyze::Analyzer;
-use super::document::Encoder;
-use super::part::Part;
-use super::rows::Rows;
-use super::run::{Room, Run};
+use nodedb_types::Result;
+
+use super::document::{Document, Encoder};
+use super::part::{Body, Part};
+use super::run::{self, Kind, Run};
+use super::table::Record;
+use crate::index::image_codec::write_block;
+use crate::index::pages::Pages;
+use crate::index::step::{Step, pay};
 use crate::pace::Budget;
 use crate::set::RowSet;
 
-/// Units for one token: finding it in the inputs, stemming it, taking its rows.
-const TOKEN_UNITS: u32 = 20;
-/// Units for one document, and its tokens that cost another.
-const DOCUMENT_UNITS: u32 = 8;
-const TOKENS_PER_UNIT: usize = 2;
+/// Units for a record of an input.
+const RECORD_UNITS: u32 = 4;
+/// Bytes of a document that cost another.
+const DOCUMENT_BYTES_PER_UNIT: usize = 32;
 
 pub(super) struct Merge {
-    /// Numbers of the parts.
-    inputs: Vec<u32>,
-    /// By input: one above the id in the run, by the id in the input. Zeros are cheap to make:
-    /// fresh memory has them, and comes from the system page by page as it is looked at.
-    ids: Vec<Vec<u32>>,
+    inputs: Vec<Input>,
     run: Run,
+    /// The table under way; none when the run is complete.
+    kind: Option<Kind>,
+    page_bytes: usize,
     encoder: Encoder,
-    stage: Stage,
-    deaths: RowSet,
+    value: Vec<u8>,
 }
 
-enum Stage {
-    /// Behind this token.
-    Tokens(Option<Box<str>>),
-    /// Behind this row.
-    Documents(Option<u32>),
+struct Input {
+    part: Rc<Part>,
+    /// One above the id in the run, by the id in the part; 0 for a token that is left out. Fresh memory has the
+    /// zeros, so they cost nothing before they are used.
+    ids: Vec<u32>,
+    /// The record that it has come to.
+    head: Option<Record>,
+    /// The record behind that one is to be read.
+    is_taken: bool,
 }
 
-const UNUSED: u32 = 0;
+impl Input {
+    fn new_id(&self, id: u32) -> Option<u32> {
+        self.ids[id as usize].checked_sub(1)
+    }
+}
 
 impl Merge {
-    pub(super) fn new(inputs: Vec<u32>, parts: &[Part]) -> Merge {
-        let parts = inputs.iter().map(|number| part(parts, *number));
-        let mut room = Room::default();
-        let mut ids = Vec::new();
-        for part in parts {
-            let more = part.room();
-            room.tokens += more.tokens;
-            room.text_bytes += more.text_bytes;
-            room.documents += more.documents;
-            room.document_bytes += more.document_bytes;
-            ids.push(vec![UNUSED; part.ids() as usize]);
-        }
+    pub(super) fn new(parts: Vec<Rc<Part>>, page_bytes: usize, pages: &Pages) -> Merge {
+        let input = |part: Rc<Part>| Input {
+            ids: vec![0; part.ids() as usize],
+            part,
+            head: None,
+            is_taken: true,
+        };
         Merge {
-            inputs,
-            ids,
-            run: Run::with_room(room),
+            inputs: parts.into_iter().map(input).collect(),
+            run: Run::new(pages),
+            kind: Some(Kind::Tokens),
+            page_bytes,
             encoder: Encoder::default(),
-            stage: Stage::Tokens(None),
-            deaths: RowSet::new(),
+            value: Vec::new(),
         }
     }
 
-    /// A row's document in a part has died.
-    pub(super) fn died(&mut self, part: u32, surrogate: u32) {
-        if self.inputs.contains(&part) {
-            self.deaths.insert(surrogate);
-        }
-    }
-
-    /// Goes on until the budget is spent; true when the run is complete.
-    pub(super) fn step(&mut self, parts: &[Part], analyzer: &Analyzer, budget: &Budget) -> bool {
-        let numbers = self.inputs.iter();
-        let inputs: Vec<&Part> = numbers.map(|number| part(parts, *number)).collect();
-        loop {
-            let (units, stage) = match &self.stage {
-                Stage::Tokens(after) => {
-                    let after = after.clone();
-                    self.step_token(&inputs, after.as_deref(), analyzer)
-                }
-                Stage::Documents(after) => {
-                    let after = *after;
-                    match self.step_document(&inputs, after) {
-                        Some(next) => next,
-                        None => return true,
-                    }
-                }
+    /// Goes on until the run is complete.
+    pub(super) fn advance(&mut self, budget: &Budget) -> Step<()> {
+        while let Some(kind) = self.kind {
+            for input in self.inputs.iter_mut().filter(|input| input.is_taken) {
+                input.head = input.part.after(kind, input.head.as_ref())?;
+                input.is_taken = false;
+            }
+            let heads = self.inputs.iter().filter_map(|input| input.head.as_ref());
+            if let Some(least) = heads.min_by_key(|head| head.key()).cloned() {
+                pay(budget, self.take(kind, least.key())?)?;
+                continue;
+            }
+            self.run.table_mut(kind).end_page();
+            self.inputs
+                .iter_mut()
+                .for_each(|input| input.is_taken = true);
+            self.kind = match kind {
+                Kind::Tokens => Some(Kind::Stems),
+                Kind::Stems => Some(Kind::Documents),
+                Kind::Documents => None,
             };
-            self.stage = stage;
-            if !budget.spend(units) {
-                return false;
-            }
         }
+        Ok(())
     }
 
-    /// Takes the first token behind `after`.
-    fn step_token(
-        &mut self,
-        inputs: &[&Part],
-        after: Option<&str>,
-        analyzer: &Analyzer,
-    ) -> (u32, Stage) {
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let heads: Vec<_> = inputs.iter().map(|part| part.next_token(from)).collect();
-        let Some(text) = heads.iter().flatten().map(|(text, _)| *text).min() else {
-            return (1, Stage::Documents(None));
-        };
-        let holders = || {
-            let heads = heads.iter().enumerate();
-            heads.filter_map(|(at, head)| match head {
-                Some((found, id)) if *found == text => Some((at, *id)),
-                _ => None,
-            })
-        };
-        let (mut rows, mut units) = (RowSet::new(), TOKEN_UNITS);
-        for (at, id) in holders() {
-            inputs[at].add_all(id, &mut rows);
-            units += inputs[at].rows(id).weight();
+    /// Makes one record of those with a key. Returns the units that it took.
+    fn take(&mut self, kind: Kind, key: &[u8]) -> Result<u32> {
+        let mut units = 0;
+        for input in &mut self.inputs {
+            input.is_taken = input.head.as_ref().is_some_and(|head| head.key() == key);
+            units += RECORD_UNITS * u32::from(input.is_taken);
         }
-        if !rows.is_empty() {
-            let stem = analyzer.stem(text);
-            let new = self.run.push_token(text, &stem, Rows::from(rows));
-            for (at, id) in holders() {
-                self.ids[at][id as usize] = new + 1;
-            }
+        self.value.clear();
+        units += match kind {
+            Kind::Tokens => self.take_token()?,
+            Kind::Stems => self.take_stem(),
+            Kind::Documents => self.take_document(run::row_of(key)),
+        };
+        if !self.value.is_empty() {
+            self.run
+                .table_mut(kind)
+                .push(key, &self.value, self.page_bytes);
         }
-        (units, Stage::Tokens(Some(text.into())))
+        Ok(units)
     }
 
-    /// Takes the first document behind `after`; None when there is none.
-    fn step_document(&mut self, inputs: &[&Part], after: Option<u32>) -> Option<(u32, Stage)> {
-        let next = inputs.iter().filter_map(|part| part.next_document(after));
-        let surrogate = next.min()?;
-        let mut live = inputs.iter().enumerate();
-        let live = live.find_map(|(at, part)| Some((at, part.document(surrogate)?)));
-        let mut units = DOCUMENT_UNITS;
-        if let Some((at, document)) = live {
-            let ids = &self.ids[at];
-            let tokens = 0..document.tokens();
-            let mut tokens: Vec<(u32, usize)> = tokens
-                .map(|token| (ids[document.id(token) as usize], token))
-                .collect();
+    fn take_token(&mut self) -> Result<u32> {
+        let mut rows = RowSet::new();
+        for (input, head) in taken(&self.inputs) {
+            run::add_rows(head.value(), &input.part.live.borrow(), &mut rows)?;
+        }
+        for (block, ids) in rows.blocks() {
+            write_block(block, ids, &mut self.value);
+        }
+        for input in self
+            .inputs
+            .iter_mut()
+            .filter(|input| input.is_taken && !rows.is_empty())
+        {
+            if let Some(head) = &input.head {
+                input.ids[head.number as usize] = self.run.table(Kind::Tokens).len() + 1;
+            }
+        }
+        Ok(2 * run::rows_units(&self.value))
+    }
+
+    fn take_stem(&mut self) -> u32 {
+        let mut ids = Vec::new();
+        for (input, head) in taken(&self.inputs) {
+            ids.extend(run::ids_of(head.value()).filter_map(|id| input.new_id(id)));
+        }
+        ids.sort_unstable();
+        ids.dedup();
+        self.value
+            .extend(ids.iter().flat_map(|id| id.to_le_bytes()));
+        1
+    }
+
+    fn take_document(&mut self, row: u32) -> u32 {
+        let live = taken(&self.inputs).find(|(input, _)| input.part.live.borrow().contains(row));
+        if let Some((input, head)) = live {
+            let document = Document::new(head.value());
+            let renamed = |at| {
+                (
+                    input
+                        .new_id(document.id(at))
+                        .expect("a live document's tokens have rows"),
+                    at,
+                )
+            };
+            let mut tokens: Vec<(u32, usize)> = (0..document.tokens()).map(renamed).collect();
             tokens.sort_unstable();
-            for (id, token) in &tokens {
-                assert_ne!(*id, UNUSED, "a live document's tokens have rows");
-                self.encoder
-                    .push_encoded(*id - 1, document.position_bytes(*token));
+            for (id, at) in tokens {
+                self.encoder.push_encoded(id, document.position_bytes(at));
             }
-            self.run.push_document(surrogate, &mut self.encoder);
-            units += (tokens.len() / TOKENS_PER_UNIT) as u32;
+            self.encoder.finish(&mut self.value);
         }
-        Some((units, Stage::Documents(Some(surrogate))))
+        (self.value.len() / DOCUMENT_BYTES_PER_UNIT) as u32
     }
 
-    /// The numbers of the inputs, the run in their place, and what is dead in it.
-    pub(super) fn finish(self) -> (Vec<u32>, Run, RowSet) {
-        (self.inputs, self.run, self.deaths)
+    /// The inputs, and the part that takes their place.
+    pub(super) fn finish(self, id: u64) -> (Vec<Rc<Part>>, Rc<Part>) {
+        let inputs: Vec<_> = self.inputs.into_iter().map(|input| input.part).collect();
+        let mut live = RowSet::new();
+        inputs
+            .iter()
+            .for_each(|part| live.union(&part.live.borrow()));
+        (inputs, Part::new(id, Body::Run(Box::new(self.run)), live))
+    }
+
+    /// Memory beside the pages, bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.run.bytes()
+            + self
+                .inputs
+                .iter()
+                .map(|input| 4 * input.ids.len())
+                .sum::<usize>()
     }
 }
 
-fn part(parts: &[Part], number: u32) -> &Part {
-    let mut parts = parts.iter();
-    parts
-        .find(|part| part.number == number)
-        .expect("the inputs of a merge stay")
+/// The inputs whose records are being merged.
+fn taken(inputs: &[Input]) -> impl Iterator<Item = (&Input, &Record)> {
+    inputs
+        .iter()
+        .filter(|input| input.is_taken)
+        .filter_map(|input| Some((input, input.head.as_ref()?)))
 }

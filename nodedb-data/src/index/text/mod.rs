@@ -1,7 +1,7 @@
 //! Full text (`fulltext`): words, prefixes and phrases over one or more text columns, and BM25.
 //!
 //! The columns of an index are one document per row; a row in which all of them are NULL has
-//! none, is unknown to every query and has no score. The shape is the one of every engine here,
+//! none, is unknown to every query and has no score. The shape is
 //! runs plus a tail ([`corpus`]), and each part keeps two things: by token the rows that hold it,
 //! and by row the whole document with frequencies and positions ([`document`]). A Boolean query
 //! is then set algebra on rows alone; phrases and scores look into the documents of the rows that
@@ -17,7 +17,6 @@ mod document;
 pub(crate) mod image;
 #[cfg(test)]
 mod image_tests;
-mod invert;
 mod merge;
 mod part;
 mod query;
@@ -29,6 +28,7 @@ mod source;
 mod stem;
 mod stems;
 mod survey;
+mod table;
 mod tail;
 mod terms;
 #[cfg(test)]
@@ -37,8 +37,8 @@ mod thaw;
 mod top;
 mod words;
 
-use std::cell::{Ref, RefCell};
-use std::task::Poll;
+use std::cell::RefCell;
+use std::task::{Poll, ready};
 
 use nodedb_bridge::op::{EngineOp, EngineRank};
 use nodedb_bridge::plan::TextStatistics;
@@ -53,6 +53,8 @@ pub use self::rank::TextRanking;
 pub use self::source::TextSource;
 pub use self::survey::TextSurvey;
 use self::thaw::Thawing;
+use super::pages::Pages;
+use super::step::{self, Step};
 use super::{Engine, Estimate, Frozen, Hashes, Ranked, ThawPart, Truth};
 use crate::pace::{Budget, Turn};
 use crate::set::{BlockSet, RowSet};
@@ -61,6 +63,10 @@ use crate::set::{BlockSet, RowSet};
 const BACKLOG_BYTES: usize = 1 << 20;
 /// Bytes of text that wait at the most: above, `apply` does the work at once.
 const BACKLOG_BYTES_MAX: usize = 16 << 20;
+/// With more sealed tails a writer waits until they are runs; with so many it helps to make them.
+const SEALED_TAILS_MAX: usize = 2;
+/// With more runs that could be merged, writers help to merge them.
+const RUNS_MAX: usize = 16;
 
 /// The full-text index of one shard.
 pub struct FullText {
@@ -68,8 +74,9 @@ pub struct FullText {
     analyzer: Analyzer,
     apply_units: u32,
     state: RefCell<State>,
+    pages: Pages,
     /// While an image is read.
-    thawing: Option<Thawing>,
+    thawing: Thawing,
 }
 
 struct State {
@@ -78,11 +85,16 @@ struct State {
 }
 
 impl FullText {
-    pub fn open(index: &Index, collection: &Collection) -> Result<FullText> {
-        FullText::with_limits(index, collection, Limits::default())
+    pub fn open(index: &Index, collection: &Collection, pages: Pages) -> Result<FullText> {
+        FullText::with_limits(index, collection, Limits::default(), pages)
     }
 
-    fn with_limits(index: &Index, collection: &Collection, limits: Limits) -> Result<FullText> {
+    fn with_limits(
+        index: &Index,
+        collection: &Collection,
+        limits: Limits,
+        pages: Pages,
+    ) -> Result<FullText> {
         let columns = index.columns.iter();
         let columns = columns.map(|column| (*column, collection.columns[*column].data_type));
         Ok(FullText {
@@ -90,10 +102,11 @@ impl FullText {
             analyzer: Analyzer::of(index)?,
             apply_units: limits.apply_units,
             state: RefCell::new(State {
-                corpus: Corpus::new(limits),
+                corpus: Corpus::new(limits, pages.clone()),
                 backlog: Backlog::default(),
             }),
-            thawing: None,
+            pages,
+            thawing: Thawing::default(),
         })
     }
 
@@ -113,37 +126,18 @@ impl FullText {
         Ok(known.then_some(texts))
     }
 
-    /// True when both rows have the same document.
-    fn is_same(&self, before: &RowView<'_>, after: &RowView<'_>) -> Result<bool> {
-        for (column, _) in &self.columns {
-            if before.column_bytes(*column)? != after.column_bytes(*column)? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+    /// Runs a step over the documents, once everything applied is in them.
+    fn poll<T>(
+        &self,
+        turn: &Turn<'_>,
+        mut read: impl FnMut(&Corpus) -> Step<T>,
+    ) -> Poll<Result<T>> {
+        let State { corpus, backlog } = &mut *self.state.borrow_mut();
+        step::poll(turn, || {
+            backlog.advance(corpus, &self.analyzer, turn.budget)?;
+            read(corpus)
+        })
     }
-
-    /// The documents once everything applied is in them.
-    fn poll_corpus(&self, turn: &Turn<'_>) -> Poll<Ref<'_, Corpus>> {
-        if !self.state.borrow().backlog.is_empty() {
-            let state = &mut *self.state.borrow_mut();
-            let backlog = &mut state.backlog;
-            if !backlog.advance(&mut state.corpus, &self.analyzer, turn.budget) {
-                return Poll::Pending;
-            }
-        }
-        Poll::Ready(Ref::map(self.state.borrow(), |state| &state.corpus))
-    }
-}
-
-/// Gives the corpus to the end of a pollable step, or leaves the function.
-macro_rules! ready {
-    ($poll:expr) => {
-        match $poll {
-            Poll::Ready(value) => value,
-            Poll::Pending => return Poll::Pending,
-        }
-    };
 }
 
 impl Engine for FullText {
@@ -151,32 +145,45 @@ impl Engine for FullText {
     type Ranking = TextRanking;
     type Survey = TextSurvey;
 
-    fn poll_ready(&self, turn: &Turn<'_>) -> Poll<()> {
-        if self.state.borrow().backlog.bytes() > BACKLOG_BYTES {
-            let _ = ready!(self.poll_corpus(turn));
+    fn pages(&self) -> &Pages {
+        &self.pages
+    }
+
+    fn pin(
+        &self,
+        surrogate: Surrogate,
+        _: Option<&RowView<'_>>,
+        _: Option<&RowView<'_>>,
+    ) -> Result<()> {
+        self.state.borrow().corpus.pin(surrogate.get());
+        Ok(())
+    }
+
+    fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()> {
+        if self.state.get_mut().backlog.bytes() > BACKLOG_BYTES {
+            // A change whose page cannot be read goes on waiting, and readers fail.
+            let _ = ready!(self.poll(turn, |_| Ok(())));
         }
-        Poll::Ready(())
+        let corpus = &mut self.state.get_mut().corpus;
+        if corpus.sealed_tails() >= SEALED_TAILS_MAX || corpus.small_runs().count() > RUNS_MAX {
+            step::leave(corpus.work(turn.budget));
+        }
+        match corpus.sealed_tails() > SEALED_TAILS_MAX {
+            true => Poll::Pending,
+            false => Poll::Ready(()),
+        }
     }
 
     fn apply(
         &mut self,
         surrogate: Surrogate,
-        before: Option<&RowView<'_>>,
+        _: Option<&RowView<'_>>,
         after: Option<&RowView<'_>>,
     ) -> Result<()> {
         let row = surrogate.get();
         let texts = after.map(|row| self.texts(row)).transpose()?;
-        let same = match (before, after) {
-            (Some(before), Some(after)) => self.is_same(before, after)?,
-            _ => false,
-        };
         let State { corpus, backlog } = self.state.get_mut();
-        let settled = backlog.is_empty();
-        let held = !settled || corpus.holds(row);
-        if same && settled && held {
-            return Ok(());
-        }
-        if held {
+        if !backlog.is_empty() || corpus.holds(row) {
             backlog.remove(row);
         }
         match texts {
@@ -191,7 +198,7 @@ impl Engine for FullText {
             true => u32::MAX,
             false => self.apply_units,
         };
-        backlog.advance(corpus, &self.analyzer, &Budget::new(units));
+        step::leave(backlog.advance(corpus, &self.analyzer, &Budget::new(units)));
         Ok(())
     }
 
@@ -215,8 +222,7 @@ impl Engine for FullText {
         from: u16,
         turn: &Turn<'_>,
     ) -> Poll<Result<Option<u16>>> {
-        let corpus = ready!(self.poll_corpus(turn));
-        source.poll_next_block(&corpus, from, turn).map(Ok)
+        self.poll(turn, |corpus| source.next_block(corpus, from, turn))
     }
 
     fn poll_block(
@@ -226,8 +232,7 @@ impl Engine for FullText {
         wanted: Option<&BlockSet>,
         turn: &Turn<'_>,
     ) -> Poll<Result<Truth>> {
-        let corpus = ready!(self.poll_corpus(turn));
-        source.poll_block(&corpus, block, wanted, turn).map(Ok)
+        self.poll(turn, |corpus| source.block(corpus, block, wanted, turn))
     }
 
     fn matches(&self, source: &TextSource, row: &RowView<'_>) -> Result<Option<bool>> {
@@ -253,8 +258,7 @@ impl Engine for FullText {
         k: usize,
         turn: &Turn<'_>,
     ) -> Poll<Result<Ranked>> {
-        let corpus = ready!(self.poll_corpus(turn));
-        ranking.poll_rank(&corpus, allowed, k, turn)
+        self.poll(turn, |corpus| ranking.rank(corpus, allowed, k, turn))
     }
 
     fn score(&self, ranking: &TextRanking, row: &RowView<'_>) -> Result<Option<f64>> {
@@ -270,8 +274,7 @@ impl Engine for FullText {
         of: Option<&RowSet>,
         turn: &Turn<'_>,
     ) -> Poll<Result<TextStatistics>> {
-        let corpus = ready!(self.poll_corpus(turn));
-        ranking.poll_statistics(&corpus, of, turn).map(Ok)
+        self.poll(turn, |corpus| ranking.statistics(corpus, of, turn))
     }
 
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64> {
@@ -285,42 +288,32 @@ impl Engine for FullText {
         hashes: &mut Hashes,
         turn: &Turn<'_>,
     ) -> Poll<Result<()>> {
-        let corpus = ready!(self.poll_corpus(turn));
-        survey.poll(&corpus, hashes, turn).map(Ok)
+        self.poll(turn, |corpus| {
+            survey.add_hashes(corpus, hashes, turn.budget)
+        })
     }
 
-    fn work(&mut self, budget: &Budget) -> Result<bool> {
+    fn work(&mut self, budget: &Budget) -> Step<()> {
         let State { corpus, backlog } = self.state.get_mut();
-        if !backlog.advance(corpus, &self.analyzer, budget) {
-            return Ok(true);
-        }
-        while corpus.work(&self.analyzer, budget) {
-            if budget.is_spent() {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+        backlog.advance(corpus, &self.analyzer, budget)?;
+        corpus.work(budget)
     }
 
-    fn dismantle(&mut self, budget: &Budget) -> bool {
+    fn dismantle(&mut self, budget: &Budget) -> Step<()> {
         let corpus = &mut self.state.get_mut().corpus;
         corpus.retire_all();
-        while corpus.dismantle(budget) {
-            if budget.is_spent() {
-                return true;
-            }
-        }
         // A part that a checkpoint still writes goes with it.
-        false
+        corpus.dismantle(budget)
     }
 
     fn poll_settle(&mut self, turn: &Turn<'_>) -> Poll<Result<()>> {
-        self.poll_corpus(turn).map(|_| Ok(()))
+        // A change whose page cannot be read is written as one that waits.
+        self.poll(turn, |_| Ok(())).map(|_| Ok(()))
     }
 
     fn freeze(&mut self) -> Result<Option<Frozen>> {
         let State { corpus, backlog } = self.state.get_mut();
-        Ok(Some(image::freeze(corpus, backlog)))
+        Ok(Some(image::freeze(corpus, backlog, &self.pages)))
     }
 
     fn image_version(&self) -> u16 {
@@ -328,23 +321,12 @@ impl Engine for FullText {
     }
 
     fn thaw(&mut self, header: &[u8], parts: usize) -> Result<()> {
-        let corpus = &mut self.state.get_mut().corpus;
-        self.thawing = Some(Thawing::new(header, parts, corpus)?);
+        self.thawing = Thawing::new(header, parts)?;
         Ok(())
     }
 
-    fn poll_thaw_part(
-        &mut self,
-        part: &ThawPart<'_>,
-        cursor: &mut u64,
-        turn: &Turn<'_>,
-    ) -> Poll<Result<()>> {
-        let Some(thawing) = &mut self.thawing else {
-            return Poll::Ready(Err(Failure::internal("a part of no image")));
-        };
-        let State { corpus, backlog } = self.state.get_mut();
-        let analysis = (&self.analyzer, self.columns.len());
-        thawing.poll_part(part, cursor, (corpus, backlog), analysis, turn)
+    fn thaw_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
+        self.read_part(part, budget)
     }
 
     fn bytes(&self) -> usize {

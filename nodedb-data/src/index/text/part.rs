@@ -1,167 +1,170 @@
 //! A part of the index: the tail, a tail that is sealed, or a run. Readers see all of them alike.
 //!
-//! All but the tail are never changed once they are made, so a checkpoint writes them while the
-//! index goes on. A row has at most one live document over all parts. In the tail a document that goes is taken
-//! out; in the other parts it is marked dead and stays in the rows of its tokens, so readers take
-//! `dead` out of what they find there.
+//! A row has at most one live document over all parts. From the tail a document is taken out. In the other
+//! parts it stays, and the row only leaves the part's set of live rows.
+//!
+//! A reader keeps the parts that it began with, whatever is sealed or merged meanwhile. They stay right for all
+//! rows that do not change.
 
+use std::cell::RefCell;
 use std::ops::Bound;
 use std::rc::Rc;
 
 use super::document::Document;
-use super::rows::Rows;
-use super::run::{Room, Run};
+use super::run::{self, Kind, Run};
+use super::stems;
+use super::table::Record;
 use super::tail::Tail;
-use crate::set::{BlockSet, Gather, RowSet};
+use crate::index::image::malformed;
+use crate::index::step::Step;
+use crate::set::RowSet;
 
 pub(super) struct Part {
-    /// Never given to another part of this index.
-    pub(super) number: u32,
+    /// Its id in images.
+    pub(super) id: u64,
     pub(super) body: Body,
-    /// Rows whose document here is no longer the row's. None in the tail.
-    pub(super) dead: RowSet,
+    /// Rows whose document is here.
+    pub(super) live: RefCell<RowSet>,
 }
 
 pub(super) enum Body {
-    Tail(Box<Tail>),
-    /// A tail that does not change any more.
-    Sealed(Rc<Tail>),
-    Run(Rc<Run>),
+    Tail(Box<RefCell<Tail>>),
+    Run(Box<Run>),
 }
 
-/// Heap bytes of a token beside its text and rows: its places in the dictionary.
-const TOKEN_BYTES: usize = 160;
-/// Heap bytes of a document beside its own.
-const DOCUMENT_BYTES: usize = 24;
-/// Heap bytes of a row of a token, roughly; and how many distinct tokens a document's byte stands
-/// for is hidden in it.
-const ROWS_PER_DOCUMENT_BYTE: f64 = 0.4;
+/// The position of the part that has a row's document.
+pub(super) fn part_of(parts: &[Rc<Part>], row: u32) -> Option<usize> {
+    parts
+        .iter()
+        .position(|part| part.live.borrow().contains(row))
+}
 
 impl Part {
-    pub(super) fn tail(number: u32) -> Part {
-        Part {
-            number,
-            body: Body::Tail(Box::default()),
-            dead: RowSet::new(),
-        }
+    pub(super) fn new(id: u64, body: Body, live: RowSet) -> Rc<Part> {
+        Rc::new(Part {
+            id,
+            body,
+            live: RefCell::new(live),
+        })
     }
 
-    /// Ids run below this.
+    pub(super) fn is_run(&self) -> bool {
+        matches!(self.body, Body::Run(_))
+    }
+
+    /// Ids of tokens are below this.
     pub(super) fn ids(&self) -> u32 {
         match &self.body {
-            Body::Tail(tail) => tail.ids(),
-            Body::Sealed(tail) => tail.ids(),
-            Body::Run(run) => run.ids(),
+            Body::Tail(tail) => tail.borrow().ids(),
+            Body::Run(run) => run.table(Kind::Tokens).len(),
         }
     }
 
-    pub(super) fn text(&self, id: u32) -> &str {
+    /// Documents, dead ones too.
+    pub(super) fn documents(&self) -> u64 {
         match &self.body {
-            Body::Tail(tail) => tail.text(id),
-            Body::Sealed(tail) => tail.text(id),
-            Body::Run(run) => run.text(id),
+            Body::Tail(tail) => tail.borrow().documents.len() as u64,
+            Body::Run(run) => u64::from(run.table(Kind::Documents).len()),
         }
     }
 
-    /// The rows that hold a token, dead ones among them.
-    pub(super) fn rows(&self, id: u32) -> &Rows {
-        match &self.body {
-            Body::Tail(tail) => tail.rows(id),
-            Body::Sealed(tail) => tail.rows(id),
-            Body::Run(run) => run.rows(id),
-        }
-    }
-
-    /// The ids of the tokens with a stem.
-    pub(super) fn of_stem(&self, stem: &str) -> &[u32] {
-        match &self.body {
-            Body::Tail(tail) => tail.of_stem(stem),
-            Body::Sealed(tail) => tail.of_stem(stem),
-            Body::Run(run) => run.of_stem(stem),
-        }
-    }
-
-    /// The first token behind `from` in the order of the texts.
-    pub(super) fn next_token(&self, from: Bound<&str>) -> Option<(&str, u32)> {
-        match &self.body {
-            Body::Tail(tail) => tail.next_token(from),
-            Body::Sealed(tail) => tail.next_token(from),
-            Body::Run(run) => run.next_token(from),
-        }
-    }
-
-    /// A row's live document, if it is here.
-    pub(super) fn document(&self, surrogate: u32) -> Option<Document<'_>> {
-        if self.dead.contains(surrogate) {
-            return None;
-        }
-        let bytes = match &self.body {
-            Body::Tail(tail) => tail.document(surrogate),
-            Body::Sealed(tail) => tail.document(surrogate),
-            Body::Run(run) => run.document(surrogate),
+    /// The ids of the tokens with a stem, ascending.
+    pub(super) fn of_stem(&self, stem: &str) -> Step<Vec<u32>> {
+        let mut ids = match &self.body {
+            Body::Tail(tail) => tail.borrow().stems.get(stem).to_vec(),
+            Body::Run(run) => {
+                let record = run.table(Kind::Stems).get(&stems::key(stem))?;
+                record
+                    .iter()
+                    .flat_map(|record| run::ids_of(record.value()))
+                    .collect()
+            }
         };
-        bytes.map(Document::new)
+        ids.sort_unstable();
+        Ok(ids)
     }
 
-    /// The first row above `after` that has a document here, dead or alive.
-    pub(super) fn next_document(&self, after: Option<u32>) -> Option<u32> {
+    /// Adds the live rows of a token. Returns the units that it took.
+    pub(super) fn add_rows(&self, id: u32, to: &mut RowSet) -> Step<u32> {
+        let live = self.live.borrow();
         match &self.body {
-            Body::Tail(tail) => tail.next_document(after),
-            Body::Sealed(tail) => tail.next_document(after),
-            Body::Run(run) => run.next_document(after),
-        }
-    }
-
-    /// Adds the live rows of a token in one block.
-    pub(super) fn add_block(&self, id: u32, block: u16, to: &mut impl Gather) {
-        let rows = self.rows(id);
-        match self.dead.block(block) {
-            None => rows.add_block(block, to),
-            Some(dead) => {
-                let mut alive = BlockSet::new();
-                rows.add_block(block, &mut alive);
-                alive.subtract(dead);
-                to.add_all(&alive);
+            Body::Tail(tail) => Ok(tail.borrow().rows(id).add_live(&live, to)),
+            Body::Run(run) => {
+                let token = token(run, id)?;
+                run::add_rows(token.value(), &live, to)?;
+                Ok(run::rows_units(token.value()))
             }
         }
     }
 
-    /// Adds the live rows of a token.
-    pub(super) fn add_all(&self, id: u32, to: &mut RowSet) {
-        let rows = self.rows(id);
-        match self.dead.is_empty() {
-            true => rows.add_all(to),
-            false => to.union(&rows.alive(&self.dead)),
-        }
-    }
-
-    pub(super) fn room(&self) -> Room {
+    /// The rows of a token, dead ones too.
+    pub(super) fn count_rows(&self, id: u32) -> Step<u64> {
         match &self.body {
-            Body::Tail(tail) => tail.room(),
-            Body::Sealed(tail) => tail.room(),
-            Body::Run(run) => run.room(),
+            Body::Tail(tail) => Ok(tail.borrow().rows(id).len()),
+            Body::Run(run) => Ok(run::count_rows(token(run, id)?.value())?),
         }
     }
 
-    /// Heap bytes, roughly.
+    /// Shows the document of a live row.
+    pub(super) fn document<T>(&self, row: u32, see: impl FnOnce(&Document<'_>) -> T) -> Step<T> {
+        let see = |bytes: &[u8]| see(&Document::new(bytes));
+        let seen = match &self.body {
+            Body::Tail(tail) => tail.borrow().document(row).map(see),
+            Body::Run(run) => run
+                .table(Kind::Documents)
+                .get(&row.to_be_bytes())?
+                .map(|record| see(record.value())),
+        };
+        Ok(seen.ok_or_else(|| malformed("a live row has no document"))?)
+    }
+
+    /// The record behind another, or the first. A tail makes those that its run would have, but with its own ids.
+    pub(super) fn after(&self, kind: Kind, record: Option<&Record>) -> Step<Option<Record>> {
+        match &self.body {
+            Body::Run(run) => run.table(kind).after(record),
+            Body::Tail(tail) => Ok(record_of_tail(
+                &tail.borrow(),
+                kind,
+                record.map(Record::key),
+            )),
+        }
+    }
+
+    /// Memory beside the pages, bytes.
     pub(super) fn bytes(&self) -> usize {
-        let room = self.room();
-        let rows = room.document_bytes as f64 * ROWS_PER_DOCUMENT_BYTE;
-        room.tokens * TOKEN_BYTES
-            + room.documents * DOCUMENT_BYTES
-            + room.document_bytes
-            + rows as usize
-            + self.dead.heap_bytes()
+        let body = match &self.body {
+            Body::Tail(tail) => tail.borrow().bytes(),
+            Body::Run(run) => run.bytes(),
+        };
+        body + self.live.borrow().heap_bytes()
     }
 }
 
-impl Body {
-    /// Drops some of what it holds; 0 when nothing is left, none while a checkpoint writes it.
-    pub(super) fn dismantle(&mut self, max: usize) -> Option<usize> {
-        Some(match self {
-            Body::Tail(tail) => tail.dismantle(max),
-            Body::Sealed(tail) => Rc::get_mut(tail)?.dismantle(max),
-            Body::Run(run) => Rc::get_mut(run)?.dismantle(max),
-        })
+fn token(run: &Run, id: u32) -> Step<Record> {
+    Ok(run
+        .table(Kind::Tokens)
+        .at(id)?
+        .ok_or_else(|| malformed("a stem names no token"))?)
+}
+
+fn record_of_tail(tail: &Tail, kind: Kind, after: Option<&[u8]>) -> Option<Record> {
+    let mut value = Vec::new();
+    match kind {
+        Kind::Tokens => {
+            let after = after.map(String::from_utf8_lossy);
+            let (text, id) =
+                tail.next_token(after.as_deref().map_or(Bound::Unbounded, Bound::Excluded))?;
+            tail.rows(id).encode(&mut value);
+            Some(Record::new(id, text.as_bytes(), &value))
+        }
+        Kind::Stems => {
+            let (stem, ids) = tail.stems.after(after)?;
+            value.extend(ids.iter().flat_map(|id| id.to_le_bytes()));
+            Some(Record::new(0, &stems::key(stem), &value))
+        }
+        Kind::Documents => {
+            let row = tail.next_document(after.map(run::row_of))?;
+            Some(Record::new(0, &row.to_be_bytes(), tail.document(row)?))
+        }
     }
 }

@@ -8,7 +8,6 @@
 //! of the terms has score 0; a row without a document has none.
 
 use std::sync::Arc;
-use std::task::{Poll, ready};
 
 use nodedb_bridge::plan::TextStatistics;
 use nodedb_types::{Failure, Result};
@@ -18,6 +17,7 @@ use super::query::Compiled;
 use super::terms::Terms;
 use super::top::Top;
 use crate::index::Ranked;
+use crate::index::step::{Step, paced, pay};
 use crate::pace::{BLOCK_OPERATION, Turn};
 use crate::set::{BlockSet, RowSet};
 
@@ -27,8 +27,6 @@ const B: f64 = 0.75;
 /// Units for finding a document, and for one term in it.
 const ROW_UNITS: u32 = 3;
 const TERM_UNITS: u32 = 1;
-/// Up to this many rows of a block are scored without asking first which have a term at all.
-const SCAN_MAX: usize = 64;
 
 /// A prepared `bm25_score`.
 pub struct TextRanking {
@@ -55,7 +53,7 @@ struct Counting {
 
 impl Counting {
     /// How many rows of a term are in the set.
-    fn poll_common(&mut self, term: &RowSet, of: &RowSet, turn: &Turn<'_>) -> Poll<u64> {
+    fn common(&mut self, term: &RowSet, of: &RowSet, turn: &Turn<'_>) -> Step<u64> {
         while let Some(block) = u16::try_from(self.block)
             .ok()
             .and_then(|b| of.next_block(b))
@@ -66,16 +64,14 @@ impl Counting {
                 self.frequency += common.len() as u64;
             }
             self.block = u32::from(block) + 1;
-            if !turn.spend(2 * BLOCK_OPERATION) {
-                return Poll::Pending;
-            }
+            pay(turn.budget, 2 * BLOCK_OPERATION)?;
         }
         self.block = 0;
-        Poll::Ready(std::mem::take(&mut self.frequency))
+        Ok(std::mem::take(&mut self.frequency))
     }
 
     /// Counts the documents of the set and their tokens.
-    fn poll_documents(&mut self, corpus: &Corpus, of: &RowSet, turn: &Turn<'_>) -> Poll<()> {
+    fn add_documents(&mut self, terms: &Terms, of: &RowSet, turn: &Turn<'_>) -> Step<()> {
         while let Ok(from) = u32::try_from(self.row) {
             let Some(block) = of.next_block((from >> 16) as u16) else {
                 break;
@@ -91,16 +87,14 @@ impl Counting {
                 continue;
             };
             let surrogate = u32::from(block) << 16 | u32::from(low);
-            if let Some((_, document)) = corpus.find(surrogate) {
+            if let Some(length) = terms.document(surrogate, |_, document| document.length())? {
                 self.documents += 1;
-                self.tokens += u64::from(document.length());
+                self.tokens += u64::from(length);
             }
             self.row = u64::from(surrogate) + 1;
-            if !turn.spend(ROW_UNITS) {
-                return Poll::Pending;
-            }
+            pay(turn.budget, ROW_UNITS)?;
         }
-        Poll::Ready(())
+        Ok(())
     }
 }
 
@@ -178,85 +172,67 @@ impl TextRanking {
     }
 
     /// This shard's documents, tokens, and documents by scored term. `of`: the rows that count, if not all.
-    pub(super) fn poll_statistics(
+    pub(super) fn statistics(
         &mut self,
         corpus: &Corpus,
         of: Option<&RowSet>,
         turn: &Turn<'_>,
-    ) -> Poll<TextStatistics> {
-        if self.terms.poll_find(corpus, turn).is_pending() {
-            return Poll::Pending;
-        }
+    ) -> Step<TextStatistics> {
+        self.terms.gather(corpus, turn.budget)?;
         while let Some((term, _)) = self.query.scored.get(self.frequencies.len()) {
-            if self.terms.poll_gather(*term, corpus, turn).is_pending() {
-                return Poll::Pending;
-            }
-            let rows = self.terms.gathered(*term);
+            let rows = self.terms.rows(*term);
             let frequency = match of {
-                Some(of) => ready!(self.counting.poll_common(rows, of, turn)),
+                Some(of) => self.counting.common(rows, of, turn)?,
                 None => rows.len(),
             };
             self.frequencies.push(frequency);
         }
         if let Some(of) = of {
-            ready!(self.counting.poll_documents(corpus, of, turn));
-            return Poll::Ready(TextStatistics {
+            self.counting.add_documents(&self.terms, of, turn)?;
+            return Ok(TextStatistics {
                 documents: self.counting.documents,
                 tokens: self.counting.tokens,
                 document_frequency: self.frequencies.clone(),
             });
         }
-        Poll::Ready(TextStatistics {
+        Ok(TextStatistics {
             documents: corpus.documents().len(),
             tokens: corpus.length(),
             document_frequency: self.frequencies.clone(),
         })
     }
 
-    pub(super) fn poll_rank(
+    pub(super) fn rank(
         &mut self,
         corpus: &Corpus,
         allowed: &RowSet,
         k: usize,
         turn: &Turn<'_>,
-    ) -> Poll<Result<Ranked>> {
-        if let Err(failure) = self.weights() {
-            return Poll::Ready(Err(failure));
-        }
-        if self.terms.poll_sets(corpus, turn).is_pending() {
-            return Poll::Pending;
-        }
+    ) -> Step<Ranked> {
+        self.weights()?;
+        self.terms.gather(corpus, turn.budget)?;
         let mut run = self.run.take().unwrap_or_else(|| Run::new(k));
-        match run.poll(self, corpus, allowed, turn) {
-            Poll::Ready(ranked) => Poll::Ready(Ok(ranked)),
-            Poll::Pending => {
-                self.run = Some(run);
-                Poll::Pending
-            }
-        }
+        let ranked = run.advance(self, corpus, allowed, turn);
+        ranked.inspect_err(|_| self.run = Some(run))
     }
 
-    /// The score of a row and what it cost; none for a row without a document.
-    fn score_row(&self, surrogate: u32, corpus: &Corpus) -> (Option<f64>, u32) {
-        let units = ROW_UNITS + self.query.scored.len() as u32 * TERM_UNITS;
-        let Some((part, document)) = corpus.find(surrogate) else {
-            return (None, ROW_UNITS);
-        };
-        let scored = self.query.scored.iter();
-        let frequencies = scored.map(|(term, _)| self.terms.frequency(*term, part, &document));
-        let weights = self.weights.as_ref();
-        let score = weights.map(|weights| weights.score(document.length(), frequencies));
-        (score, units)
+    /// The score of a row; none for a row without a document.
+    fn score_row(&self, surrogate: u32) -> Step<Option<f64>> {
+        let weights = self.weights()?;
+        self.terms.document(surrogate, |part, document| {
+            let scored = self.query.scored.iter();
+            weights.score(
+                document.length(),
+                scored.map(|(term, _)| self.terms.frequency(*term, part, document)),
+            )
+        })
     }
 
-    /// Rows of a block that have a scored term, or all where asking would cost more.
-    fn candidates(&self, allowed: &BlockSet, block: u16, corpus: &Corpus) -> (BlockSet, u32) {
-        if allowed.len() <= SCAN_MAX {
-            return (allowed.clone(), BLOCK_OPERATION);
-        }
+    /// Rows of a block that have a scored term.
+    fn candidates(&self, allowed: &BlockSet, block: u16) -> (BlockSet, u32) {
         let (mut rows, mut units) = (BlockSet::new(), BLOCK_OPERATION);
         for (term, _) in &self.query.scored {
-            let (of_term, cost) = self.terms.block(*term, block, corpus);
+            let (of_term, cost) = self.terms.block(*term, block);
             rows.union(&of_term);
             units += cost + BLOCK_OPERATION;
         }
@@ -276,7 +252,7 @@ struct Run {
 enum Stage {
     /// Scoring the rows that have terms: the next block, or the rows of one and the next of them.
     Block(u16),
-    Rows(u16, BlockSet, u16),
+    Rows(u16, BlockSet, Option<u16>),
     /// Fewer than k had any: the others, whose score is 0, from this block on.
     Rest(RowSet, u16),
     Sorting,
@@ -295,56 +271,63 @@ impl Run {
         }
     }
 
-    fn poll(
+    fn advance(
         &mut self,
         ranking: &TextRanking,
         corpus: &Corpus,
         allowed: &RowSet,
         turn: &Turn<'_>,
-    ) -> Poll<Ranked> {
+    ) -> Step<Ranked> {
         loop {
+            self.score_rows(ranking, turn)?;
             let (next, units) = match std::mem::replace(&mut self.stage, Stage::Sorting) {
-                Stage::Block(from) => self.begin_block(ranking, corpus, allowed, from),
-                Stage::Rows(block, rows, from) => {
-                    let (score, low, units) = score_next(ranking, corpus, block, &rows, from);
-                    if let (Some(score), Some(low)) = (score, low) {
-                        self.scored += 1;
-                        if score > 0.0 {
-                            self.top
-                                .push(score, u32::from(block) << 16 | u32::from(low));
-                        }
-                    }
-                    let next = match low.map(|low| low.checked_add(1)) {
-                        Some(Some(from)) => Stage::Rows(block, rows, from),
-                        Some(None) | None => {
-                            after(block, Stage::Block).unwrap_or_else(|| self.rest())
-                        }
-                    };
-                    (next, units)
+                Stage::Block(from) => self.begin_block(ranking, allowed, from),
+                Stage::Rows(block, ..) => {
+                    (after(block, Stage::Block).unwrap_or_else(|| self.rest()), 1)
                 }
                 Stage::Rest(positive, from) => self.add_rest(corpus, allowed, positive, from),
-                Stage::Sorting => return self.poll_sorted(turn),
+                Stage::Sorting => break,
             };
             self.stage = next;
-            if !turn.spend(units) {
-                return Poll::Pending;
-            }
+            pay(turn.budget, units)?;
         }
+        Ok(Ranked {
+            rows: paced(self.top.poll_sorted(turn))?,
+            how: "bm25",
+            seen: self.scored,
+            scored: self.scored,
+        })
     }
 
-    fn begin_block(
-        &self,
-        ranking: &TextRanking,
-        corpus: &Corpus,
-        allowed: &RowSet,
-        from: u16,
-    ) -> (Stage, u32) {
+    /// Scores the rows that are left of the block under way.
+    fn score_rows(&mut self, ranking: &TextRanking, turn: &Turn<'_>) -> Step<()> {
+        let Stage::Rows(block, rows, next) = &mut self.stage else {
+            return Ok(());
+        };
+        for low in (*next).into_iter().flat_map(|from| rows.iter_from(from)) {
+            let row = u32::from(*block) << 16 | u32::from(low);
+            if let Some(score) = ranking.score_row(row)? {
+                self.scored += 1;
+                if score > 0.0 {
+                    self.top.push(score, row);
+                }
+            }
+            *next = low.checked_add(1);
+            pay(
+                turn.budget,
+                ROW_UNITS + ranking.query.scored.len() as u32 * TERM_UNITS,
+            )?;
+        }
+        Ok(())
+    }
+
+    fn begin_block(&self, ranking: &TextRanking, allowed: &RowSet, from: u16) -> (Stage, u32) {
         let Some(block) = allowed.next_block(from) else {
             return (self.rest(), 1);
         };
         let allowed = allowed.block(block).cloned().unwrap_or_default();
-        let (rows, units) = ranking.candidates(&allowed, block, corpus);
-        (Stage::Rows(block, rows, 0), units)
+        let (rows, units) = ranking.candidates(&allowed, block);
+        (Stage::Rows(block, rows, Some(0)), units)
     }
 
     /// What comes after the rows with terms.
@@ -381,36 +364,8 @@ impl Run {
         let next = after(block, |from| Stage::Rest(positive, from));
         (next.unwrap_or(Stage::Sorting), units)
     }
-
-    fn poll_sorted(&mut self, turn: &Turn<'_>) -> Poll<Ranked> {
-        match self.top.poll_sorted(turn) {
-            Poll::Ready(rows) => Poll::Ready(Ranked {
-                rows,
-                how: "bm25",
-                seen: self.scored,
-                scored: self.scored,
-            }),
-            Poll::Pending => Poll::Pending,
-        }
-    }
 }
 
 fn after(block: u16, stage: impl FnOnce(u16) -> Stage) -> Option<Stage> {
     block.checked_add(1).map(stage)
-}
-
-/// Scores the first row of `rows` at or above `from`.
-fn score_next(
-    ranking: &TextRanking,
-    corpus: &Corpus,
-    block: u16,
-    rows: &BlockSet,
-    from: u16,
-) -> (Option<f64>, Option<u16>, u32) {
-    let Some(low) = rows.iter_from(from).next() else {
-        return (None, None, 1);
-    };
-    let surrogate = u32::from(block) << 16 | u32::from(low);
-    let (score, units) = ranking.score_row(surrogate, corpus);
-    (score, Some(low), units)
 }

@@ -1,7 +1,8 @@
 //! The rows that hold one token. Most tokens of a collection stand in few rows, and those cost
 //! one small list or nothing beyond the entry itself.
 
-use crate::set::{BlockSet, Gather, RowSet};
+use crate::index::image_codec::{write_block, write_list};
+use crate::set::RowSet;
 
 /// Up to this many rows are kept as a plain list.
 const FEW_MAX: usize = 32;
@@ -22,21 +23,6 @@ impl Default for Rows {
 }
 
 impl Rows {
-    pub(super) fn from_ascending(rows: &[u32]) -> Rows {
-        match rows {
-            [only] => Rows::One(*only),
-            _ if rows.len() <= FEW_MAX => Rows::Few(rows.to_vec()),
-            _ => {
-                let mut set = RowSet::new();
-                for block in rows.chunk_by(|a, b| a >> 16 == b >> 16) {
-                    let ids = block.iter().map(|row| *row as u16);
-                    set.union_block((block[0] >> 16) as u16, &BlockSet::from_sorted(ids));
-                }
-                Rows::Many(Box::new(set))
-            }
-        }
-    }
-
     pub(super) fn len(&self) -> u64 {
         match self {
             Rows::One(_) => 1,
@@ -111,81 +97,37 @@ impl Rows {
         }
     }
 
-    /// Adds the rows of one block.
-    pub(super) fn add_block(&self, block: u16, to: &mut impl Gather) {
-        match self {
-            Rows::Many(rows) => {
-                if let Some(ids) = rows.block(block) {
-                    to.add_all(ids);
-                }
-            }
-            Rows::One(_) | Rows::Few(_) => {
-                let rows = self.as_few().unwrap_or_default();
-                for row in rows.iter().filter(|row| (**row >> 16) as u16 == block) {
-                    to.add(*row as u16);
-                }
+    /// Adds those that are among `live`. Returns the units that it took.
+    pub(super) fn add_live(&self, live: &RowSet, to: &mut RowSet) -> u32 {
+        if let Rows::Many(rows) = self {
+            let mut rows = RowSet::clone(rows);
+            rows.intersect(live);
+            to.union(&rows);
+        }
+        for row in self.as_few().unwrap_or_default() {
+            if live.contains(*row) {
+                to.insert(*row);
             }
         }
+        1 + (self.len() / 32) as u32
     }
 
-    pub(super) fn add_all(&self, to: &mut RowSet) {
-        match self {
-            Rows::Many(rows) => to.union(rows),
-            Rows::One(_) | Rows::Few(_) => {
-                for row in self.as_few().unwrap_or_default() {
-                    to.insert(*row);
-                }
-            }
+    /// Appends them as a run has them.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        if let Rows::Many(rows) = self {
+            rows.blocks()
+                .for_each(|(block, ids)| write_block(block, ids, out));
         }
-    }
-
-    /// All of them but those in `dead`.
-    pub(super) fn alive(&self, dead: &RowSet) -> RowSet {
-        let mut rows = RowSet::new();
-        self.add_all(&mut rows);
-        rows.subtract(dead);
-        rows
-    }
-
-    /// The first block at or above `from` with rows.
-    pub(super) fn next_block(&self, from: u16) -> Option<u16> {
-        match self {
-            Rows::Many(rows) => rows.next_block(from),
-            Rows::One(_) | Rows::Few(_) => {
-                let rows = self.as_few().unwrap_or_default();
-                let mut blocks = rows.iter().map(|row| (row >> 16) as u16);
-                blocks.find(|block| *block >= from)
-            }
-        }
-    }
-
-    /// The first row above `after`; `None` starts at the first of all.
-    pub(super) fn next_after(&self, after: Option<u32>) -> Option<u32> {
-        match self {
-            Rows::Many(rows) => rows.next_after(after),
-            Rows::One(_) | Rows::Few(_) => {
-                let rows = self.as_few().unwrap_or_default();
-                let mut above = rows.iter().copied();
-                above.find(|row| after.is_none_or(|after| *row > after))
-            }
-        }
-    }
-
-    /// Units of 64 bytes that an operation over all rows touches, roughly.
-    pub(super) fn weight(&self) -> u32 {
-        match self {
-            Rows::Many(rows) => (rows.len() / 32).min(1 << 20) as u32,
-            Rows::One(_) | Rows::Few(_) => 0,
-        }
-    }
-}
-
-impl From<RowSet> for Rows {
-    fn from(rows: RowSet) -> Rows {
-        match rows.len() {
-            1 => Rows::One(rows.next_after(None).unwrap_or_default()),
-            len if len <= FEW_MAX as u64 => Rows::Few(rows.iter().collect()),
-            _ => Rows::Many(Box::new(rows)),
+        for block in self
+            .as_few()
+            .unwrap_or_default()
+            .chunk_by(|a, b| a >> 16 == b >> 16)
+        {
+            write_list(
+                (block[0] >> 16) as u16,
+                block.iter().map(|row| *row as u16),
+                out,
+            );
         }
     }
 }
@@ -212,23 +154,14 @@ mod tests {
                     false => prop_assert_eq!(rows.remove(id), model.remove(&id)),
                 }
                 prop_assert_eq!(rows.len(), model.len() as u64);
-                prop_assert_eq!(rows.next_after(Some(id)), model.range(id + 1..).next().copied());
             }
-            for block in 0..4u16 {
-                let mut found = BlockSet::new();
-                rows.add_block(block, &mut found);
-                let inside = model.iter().filter(|id| (**id >> 16) as u16 == block);
-                prop_assert_eq!(found, inside.map(|id| *id as u16).collect());
-                let next = model.range(u32::from(block) << 16..).next();
-                prop_assert_eq!(rows.next_block(block), next.map(|id| (*id >> 16) as u16));
-            }
-            let dead: RowSet = dead.into_iter().map(|(block, low)| block << 16 | low).collect();
-            let alive = rows.alive(&dead);
-            prop_assert!(alive.iter().eq(model.into_iter().filter(|id| !dead.contains(*id))));
-            let list: Vec<u32> = alive.iter().collect();
-            prop_assert_eq!(Rows::from_ascending(&list).alive(&RowSet::new()), alive.clone());
-            let back = Rows::from(alive.clone());
-            prop_assert_eq!(back.alive(&RowSet::new()), alive);
+            model.retain(|id| !dead.contains(&(id >> 16, id & 0xffff)));
+            let live: RowSet = model.into_iter().collect();
+            let (mut added, mut read, mut bytes) = (RowSet::new(), RowSet::new(), Vec::new());
+            rows.add_live(&live, &mut added);
+            rows.encode(&mut bytes);
+            crate::index::text::run::add_rows(&bytes, &live, &mut read).unwrap();
+            prop_assert_eq!((&added, &read), (&live, &live));
         }
     }
 }

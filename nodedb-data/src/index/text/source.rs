@@ -4,11 +4,10 @@
 //! the word it has come to. All NULL makes every term unknown, so the unknown rows of a query are
 //! those of all its terms.
 
-use std::task::Poll;
-
 use super::corpus::Corpus;
 use super::query::{Compiled, Leaf, Node, Phrase, Step, Term, keep_followed};
 use super::terms::Terms;
+use crate::index::step::{self, Stop};
 use crate::index::{Estimate, Truth};
 use crate::pace::{BLOCK_OPERATION, Turn};
 use crate::set::BlockSet;
@@ -59,7 +58,7 @@ impl TextSource {
         let terms = Terms::new(&query.terms);
         let of_terms: Vec<u64> = query.terms.iter().map(|term| term.rows(corpus)).collect();
         let rows = estimate(&query, &query.node, &of_terms, corpus.documents().len());
-        // Words of many forms are gathered before a block is answered.
+        // Prefixes have many tokens, each of which adds few rows.
         let prefixes = query.terms.iter().zip(&of_terms);
         let prefixes = prefixes.filter(|(term, _)| matches!(term, Term::Prefix(_)));
         let gathered: u64 = prefixes.map(|(_, rows)| rows).sum();
@@ -67,7 +66,9 @@ impl TextSource {
         let row = corpus.length() / documents / TOKENS_PER_UNIT;
         let estimate = Estimate {
             rows,
-            setup: query.terms.len() as u64 * 2 + gathered / GATHERED_PER_UNIT,
+            setup: query.terms.len() as u64 * 2
+                + gathered / GATHERED_PER_UNIT
+                + of_terms.iter().sum::<u64>() / JOINED_PER_UNIT,
             whole: rows / JOINED_PER_UNIT,
             row: row.clamp(10, 1 << 20) as u32,
         };
@@ -83,27 +84,25 @@ impl TextSource {
         self.estimate
     }
 
-    pub(super) fn poll_next_block(
+    pub(super) fn next_block(
         &mut self,
         corpus: &Corpus,
         from: u16,
         turn: &Turn<'_>,
-    ) -> Poll<Option<u16>> {
-        if self.terms.poll_sets(corpus, turn).is_pending() {
-            return Poll::Pending;
-        }
+    ) -> step::Step<Option<u16>> {
+        self.terms.gather(corpus, turn.budget)?;
         self.estimate.setup = 0;
         let leaves = self.query.terms.len();
         let _ = turn.spend(1 + leaves.min(LEAVES_MAX) as u32);
-        Poll::Ready(match leaves <= LEAVES_MAX {
-            true => self.next_block(&self.query.node, from, corpus),
+        Ok(match leaves <= LEAVES_MAX {
+            true => self.first_block(&self.query.node, from, corpus),
             false => corpus.documents().next_block(from),
         })
     }
 
     /// A block before which the node is true for no row.
-    fn next_block(&self, node: &Node, from: u16, corpus: &Corpus) -> Option<u16> {
-        let of_term = |term: usize| self.terms.next_block(term, from, corpus);
+    fn first_block(&self, node: &Node, from: u16, corpus: &Corpus) -> Option<u16> {
+        let of_term = |term: usize| self.terms.rows(term).next_block(from);
         match node {
             Node::Nothing => None,
             Node::Leaf(Leaf::Term(term)) => of_term(*term),
@@ -111,25 +110,23 @@ impl TextSource {
                 let words = self.query.phrases[*phrase].words.iter();
                 latest(words.map(|(_, term)| of_term(*term)))
             }
-            Node::And(list) => latest(list.iter().map(|n| self.next_block(n, from, corpus))),
+            Node::And(list) => latest(list.iter().map(|n| self.first_block(n, from, corpus))),
             Node::Or(list) => {
                 let list = list.iter();
-                list.filter_map(|n| self.next_block(n, from, corpus)).min()
+                list.filter_map(|n| self.first_block(n, from, corpus)).min()
             }
             Node::Not(_) => corpus.documents().next_block(from),
         }
     }
 
-    pub(super) fn poll_block(
+    pub(super) fn block(
         &mut self,
         corpus: &Corpus,
         block: u16,
         wanted: Option<&BlockSet>,
         turn: &Turn<'_>,
-    ) -> Poll<Truth> {
-        if self.terms.poll_sets(corpus, turn).is_pending() {
-            return Poll::Pending;
-        }
+    ) -> step::Step<Truth> {
+        self.terms.gather(corpus, turn.budget)?;
         self.estimate.setup = 0;
         let evaluation = self.evaluation.take();
         let same = |e: &Evaluation| e.block == block && e.wanted.as_ref() == wanted;
@@ -140,12 +137,9 @@ impl TextSource {
             stack: Vec::new(),
             phrase: None,
         });
-        if evaluation
-            .poll(&self.query, &self.terms, corpus, turn)
-            .is_pending()
-        {
+        if let Err(stop) = evaluation.advance(&self.query, &self.terms, corpus, turn) {
             self.evaluation = Some(evaluation);
-            return Poll::Pending;
+            return Err(stop);
         }
         let mut truth = Truth {
             yes: evaluation.stack.pop().unwrap_or_default(),
@@ -158,7 +152,7 @@ impl TextSource {
         }
         // A row that got or lost its NULL between two turns stands on one side only.
         truth.unknown.subtract(&truth.yes);
-        Poll::Ready(truth)
+        Ok(truth)
     }
 }
 
@@ -172,13 +166,13 @@ fn latest(blocks: impl Iterator<Item = Option<u16>>) -> Option<u16> {
 }
 
 impl Evaluation {
-    fn poll(
+    fn advance(
         &mut self,
         query: &Compiled,
         terms: &Terms,
         corpus: &Corpus,
         turn: &Turn<'_>,
-    ) -> Poll<()> {
+    ) -> step::Step<()> {
         while let Some(step) = query.steps.get(self.at) {
             let mut units = BLOCK_OPERATION;
             match *step {
@@ -187,16 +181,13 @@ impl Evaluation {
                     let within = *step == Step::AndLeaf(leaf);
                     let rows = match leaf {
                         Leaf::Term(term) => {
-                            let (rows, cost) = terms.block(term, self.block, corpus);
+                            let (rows, cost) = terms.block(term, self.block);
                             units += cost;
                             rows
                         }
                         Leaf::Phrase(phrase) => {
                             let phrase = &query.phrases[phrase];
-                            match self.poll_phrase(phrase, within, terms, corpus, turn) {
-                                Poll::Ready(rows) => rows,
-                                Poll::Pending => return Poll::Pending,
-                            }
+                            self.phrase_rows(phrase, within, terms, turn)?
                         }
                     };
                     self.take_leaf(rows, within);
@@ -228,10 +219,10 @@ impl Evaluation {
             }
             self.at += 1;
             if !turn.spend(units) && self.at < query.steps.len() {
-                return Poll::Pending;
+                return Err(Stop::Spent);
             }
         }
-        Poll::Ready(())
+        Ok(())
     }
 
     /// Leaves out rows that nobody wants where that spares later steps much; the answer is
@@ -256,18 +247,17 @@ impl Evaluation {
     }
 
     /// The rows of a phrase among those wanted, and, `within` an AND, among those on top.
-    fn poll_phrase(
+    fn phrase_rows(
         &mut self,
         phrase: &Phrase,
         within: bool,
         terms: &Terms,
-        corpus: &Corpus,
         turn: &Turn<'_>,
-    ) -> Poll<BlockSet> {
+    ) -> step::Step<BlockSet> {
         let mut check = match self.phrase.take() {
             Some(check) => check,
             None => {
-                let (mut rows, mut units) = terms.block(phrase.words[0].1, self.block, corpus);
+                let (mut rows, mut units) = terms.block(phrase.words[0].1, self.block);
                 // Each row that is left has its positions read.
                 if let Some(wanted) = &self.wanted {
                     rows.intersect(wanted);
@@ -279,7 +269,7 @@ impl Evaluation {
                     if rows.is_empty() {
                         break;
                     }
-                    let (others, cost) = terms.block(*term, self.block, corpus);
+                    let (others, cost) = terms.block(*term, self.block);
                     rows.intersect(&others);
                     units += cost;
                 }
@@ -293,38 +283,36 @@ impl Evaluation {
                 };
                 if !turn.spend(units) {
                     self.phrase = Some(check);
-                    return Poll::Pending;
+                    return Err(Stop::Spent);
                 }
                 check
             }
         };
-        if check
-            .poll(phrase, self.block, terms, corpus, turn)
-            .is_pending()
-        {
+        if let Err(stop) = check.advance(phrase, self.block, terms, turn) {
             self.phrase = Some(check);
-            return Poll::Pending;
+            return Err(stop);
         }
-        Poll::Ready(BlockSet::from_sorted(check.found))
+        Ok(BlockSet::from_sorted(check.found))
     }
 }
 
 impl PhraseCheck {
-    fn poll(
+    fn advance(
         &mut self,
         phrase: &Phrase,
         block: u16,
         terms: &Terms,
-        corpus: &Corpus,
         turn: &Turn<'_>,
-    ) -> Poll<()> {
+    ) -> step::Step<()> {
         while let Some(low) = self.left.last() {
             let surrogate = u32::from(block) << 16 | u32::from(*low);
             let mut units = PHRASE_ROW_UNITS;
+            let (offset, term) = phrase.words[self.word];
+            let positions = terms.document(surrogate, |part, document| {
+                terms.positions(term, part, document)
+            })?;
             // A row that changed since the turn before may be gone.
-            if let Some((part, document)) = corpus.find(surrogate) {
-                let (offset, term) = phrase.words[self.word];
-                let positions = terms.positions(term, part, &document);
+            if let Some(positions) = positions {
                 units += (positions.len() / POSITIONS_PER_UNIT) as u32;
                 match self.word {
                     0 => {
@@ -345,10 +333,10 @@ impl PhraseCheck {
                 self.word = 0;
             }
             if !turn.spend(units) && !self.left.is_empty() {
-                return Poll::Pending;
+                return Err(Stop::Spent);
             }
         }
-        Poll::Ready(())
+        Ok(())
     }
 }
 

@@ -4,6 +4,7 @@
 //! and follows one text, and not one for each comparison. Equal hashes are told apart by the texts.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -11,7 +12,25 @@ use xxhash_rust::xxh3::xxh3_64;
 #[derive(Default)]
 pub(super) struct Stems(BTreeMap<(u64, Box<str>), Vec<u32>>);
 
+/// The key of a stem in a run. Keys have the order that stems have here.
+pub(super) fn key(stem: &str) -> Vec<u8> {
+    [&xxh3_64(stem.as_bytes()).to_be_bytes(), stem.as_bytes()].concat()
+}
+
 impl Stems {
+    /// The stem behind that of a [`key`], or the first, with its ids.
+    pub(super) fn after(&self, key: Option<&[u8]>) -> Option<(&str, &[u32])> {
+        let from = match key.and_then(<[u8]>::split_first_chunk) {
+            Some((hash, stem)) => Bound::Excluded((
+                u64::from_be_bytes(*hash),
+                Box::from(String::from_utf8_lossy(stem)),
+            )),
+            None => Bound::Unbounded,
+        };
+        let ((_, stem), ids) = self.0.range((from, Bound::Unbounded)).next()?;
+        Some((stem, ids))
+    }
+
     /// The ids of a stem, in the order in which they were added.
     pub(super) fn get(&self, stem: &str) -> &[u32] {
         let hash = xxh3_64(stem.as_bytes());

@@ -2,21 +2,25 @@
 //! that the index holds.
 //!
 //! An entry is a row's document (or that it has none), each token of it with its positions, and
-//! each row of a token. The walk goes over the documents by row and then over the rows by token,
-//! both read from where queries read them.
+//! each row of a token. The walk goes over the tokens and then the documents of each part,
+//! in the order of their pages.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
-use std::task::Poll;
+use std::rc::Rc;
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 use super::analyze::Positions;
 use super::corpus::Corpus;
+use super::document::Document;
 use super::part::Part;
+use super::run::{self, Kind};
+use super::table::Record;
 use super::words::Cursor;
+use crate::index::step::{Step, pay};
 use crate::index::{Hashes, mix};
-use crate::pace::Turn;
+use crate::pace::Budget;
+use crate::set::RowSet;
 
 /// What a hash is of.
 const NULL: &[u8] = b"null";
@@ -34,22 +38,25 @@ fn length_hash(surrogate: u32, length: u32) -> u64 {
     xxh3_64_with_seed(&bytes, u64::from(surrogate))
 }
 
-fn token_hash(surrogate: u32, token: &str, positions: &[u32]) -> u64 {
+/// What stands for a token in the hashes of its entries.
+fn digest(token: &[u8]) -> u32 {
+    xxh3_64_with_seed(token, 0) as u32
+}
+
+fn token_hash(surrogate: u32, token: u32, positions: &[u32]) -> u64 {
     let mut hasher = Xxh3::with_seed(u64::from(surrogate));
     hasher.update(&[TOKEN]);
-    hasher.update(token.as_bytes());
+    hasher.update(&token.to_le_bytes());
     for position in positions {
-        // No byte of UTF-8 is 0xff, so tokens and positions do not run into each other.
-        hasher.update(&[0xff]);
         hasher.update(&position.to_le_bytes());
     }
     hasher.digest()
 }
 
-fn member_hash(surrogate: u32, token: &str) -> u64 {
+fn member_hash(surrogate: u32, token: u32) -> u64 {
     let mut hasher = Xxh3::with_seed(u64::from(surrogate));
     hasher.update(&[ROW]);
-    hasher.update(token.as_bytes());
+    hasher.update(&token.to_le_bytes());
     hasher.digest()
 }
 
@@ -77,145 +84,119 @@ pub(super) fn row_hash(surrogate: u32, columns: Option<&[&str]>) -> u64 {
     }
     // Those of several columns are interleaved.
     tokens.values_mut().for_each(|list| list.sort_unstable());
-    let tokens = tokens.iter();
+    let tokens = tokens
+        .iter()
+        .map(|(token, list)| (digest(token.as_bytes()), list));
     let hashes = tokens
         .map(|(token, list)| token_hash(surrogate, token, list) ^ member_hash(surrogate, token));
     hashes.fold(length_hash(surrogate, length), |sum, hash| sum ^ hash)
 }
 
 /// Where a walk over the entries stands.
-pub struct TextSurvey(Stage);
-
-enum Stage {
-    /// Behind this row whose columns are all NULL.
-    Nulls(Option<u32>),
-    /// Behind this row with a document, and what was seen of the next.
-    Documents(Option<u32>, Option<Partial>),
-    /// In this token, behind this row of it; at the first token of all for none.
-    Rows(Option<Box<str>>, Option<u32>),
+#[derive(Default)]
+pub struct TextSurvey {
+    /// The last row whose columns are all NULL that was hashed.
+    null: Option<u32>,
+    /// The parts that are left; the last one is under way.
+    parts: Option<Vec<Rc<Part>>>,
+    walk: PartSurvey,
 }
 
-/// A document of which some tokens are hashed. Their order is that of one epoch.
-struct Partial {
-    row: u32,
-    epoch: u64,
-    tokens: usize,
-    sum: u64,
-}
-
-impl Default for TextSurvey {
-    fn default() -> TextSurvey {
-        TextSurvey(Stage::Nulls(None))
-    }
+#[derive(Default)]
+struct PartSurvey {
+    /// The digests of the tokens by their ids.
+    digests: Vec<u32>,
+    /// The token under way, its live rows, and the last of them that was hashed.
+    token: Option<Record>,
+    rows: RowSet,
+    row: Option<u32>,
+    /// The document under way, and how many of its tokens are left.
+    document: Option<Record>,
+    left: usize,
 }
 
 impl TextSurvey {
-    pub(super) fn poll(
+    pub(super) fn add_hashes(
         &mut self,
         corpus: &Corpus,
         hashes: &mut Hashes,
-        turn: &Turn<'_>,
-    ) -> Poll<()> {
+        budget: &Budget,
+    ) -> Step<()> {
+        while let Some(row) = corpus.nulls().next_after(self.null) {
+            mix(hashes, row, xxh3_64_with_seed(NULL, u64::from(row)));
+            self.null = Some(row);
+            pay(budget, 1)?;
+        }
+        let parts = self.parts.get_or_insert_with(|| corpus.parts().to_vec());
+        while let Some(part) = parts.last() {
+            if self.walk.document.is_none() {
+                self.walk.add_tokens(part, hashes, budget)?;
+            }
+            self.walk.add_documents(part, hashes, budget)?;
+            self.walk = PartSurvey::default();
+            parts.pop();
+        }
+        Ok(())
+    }
+}
+
+impl PartSurvey {
+    fn add_tokens(&mut self, part: &Part, hashes: &mut Hashes, budget: &Budget) -> Step<()> {
         loop {
-            let stage = std::mem::replace(&mut self.0, Stage::Nulls(None));
-            let next = match stage {
-                Stage::Nulls(after) => match corpus.nulls().next_after(after) {
-                    Some(row) => {
-                        mix(hashes, row, xxh3_64_with_seed(NULL, u64::from(row)));
-                        Stage::Nulls(Some(row))
-                    }
-                    None => Stage::Documents(None, None),
-                },
-                Stage::Documents(after, partial) => match corpus.documents().next_after(after) {
-                    Some(row) => step_document(row, after, partial, corpus, hashes, turn),
-                    None => Stage::Rows(None, None),
-                },
-                Stage::Rows(token, after) => {
-                    match step_token(token.as_deref(), after, corpus, hashes, turn) {
-                        Some(next) => next,
-                        None => return Poll::Ready(()),
-                    }
-                }
+            while let Some((token, row)) = self.token.as_ref().zip(self.rows.next_after(self.row)) {
+                mix(
+                    hashes,
+                    row,
+                    member_hash(row, self.digests[token.number as usize]),
+                );
+                self.row = Some(row);
+                pay(budget, ENTRY_UNITS)?;
+            }
+            let Some(token) = part.after(Kind::Tokens, self.token.as_ref())? else {
+                return Ok(());
             };
-            self.0 = next;
-            if !turn.spend(1) {
-                return Poll::Pending;
+            let id = token.number as usize;
+            self.digests.resize(self.digests.len().max(id + 1), 0);
+            self.digests[id] = digest(token.key());
+            (self.rows, self.row) = (RowSet::new(), None);
+            run::add_rows(token.value(), &part.live.borrow(), &mut self.rows)?;
+            pay(
+                budget,
+                ENTRY_UNITS + run::rows_units(self.token.insert(token).value()),
+            )?;
+        }
+    }
+
+    fn add_documents(&mut self, part: &Part, hashes: &mut Hashes, budget: &Budget) -> Step<()> {
+        let mut positions = Vec::new();
+        loop {
+            while let Some((record, at)) = self.document.as_ref().zip(self.left.checked_sub(1)) {
+                let (row, document) = (run::row_of(record.key()), Document::new(record.value()));
+                positions.clear();
+                document.positions(at, &mut positions);
+                // A row that came meanwhile may have tokens that were not seen.
+                let token = self
+                    .digests
+                    .get(document.id(at) as usize)
+                    .copied()
+                    .unwrap_or(0);
+                mix(hashes, row, token_hash(row, token, &positions));
+                self.left = at;
+                pay(
+                    budget,
+                    ENTRY_UNITS + (positions.len() / POSITIONS_PER_UNIT) as u32,
+                )?;
             }
-        }
-    }
-}
-
-/// Hashes the document of `row`, or goes on with it.
-fn step_document(
-    row: u32,
-    after: Option<u32>,
-    partial: Option<Partial>,
-    corpus: &Corpus,
-    hashes: &mut Hashes,
-    turn: &Turn<'_>,
-) -> Stage {
-    let Some((part, document)) = corpus.find(row) else {
-        return Stage::Documents(Some(row), None);
-    };
-    let part = &corpus.parts()[part];
-    let same = |partial: &Partial| partial.row == row && partial.epoch == corpus.epoch();
-    let mut partial = partial.filter(same).unwrap_or_else(|| Partial {
-        row,
-        epoch: corpus.epoch(),
-        tokens: 0,
-        sum: length_hash(row, document.length()),
-    });
-    let mut positions = Vec::new();
-    while partial.tokens < document.tokens() {
-        let at = partial.tokens;
-        positions.clear();
-        document.positions(at, &mut positions);
-        partial.sum ^= token_hash(row, part.text(document.id(at)), &positions);
-        partial.tokens += 1;
-        let units = ENTRY_UNITS + (positions.len() / POSITIONS_PER_UNIT) as u32;
-        if !turn.spend(units) && partial.tokens < document.tokens() {
-            return Stage::Documents(after, Some(partial));
-        }
-    }
-    mix(hashes, row, partial.sum);
-    Stage::Documents(Some(row), None)
-}
-
-/// Hashes the rows of a token behind `after`, or finds the next token; None when there is none.
-fn step_token(
-    token: Option<&str>,
-    after: Option<u32>,
-    corpus: &Corpus,
-    hashes: &mut Hashes,
-    turn: &Turn<'_>,
-) -> Option<Stage> {
-    let parts = corpus.parts();
-    if let Some(token) = token {
-        let mut after = after;
-        while let Some(row) = next_row(parts, token, after) {
-            mix(hashes, row, member_hash(row, token));
-            after = Some(row);
-            if !turn.spend(ENTRY_UNITS) {
-                return Some(Stage::Rows(Some(token.into()), after));
+            let Some(record) = part.after(Kind::Documents, self.document.as_ref())? else {
+                return Ok(());
+            };
+            let (row, document) = (run::row_of(record.key()), Document::new(record.value()));
+            if part.live.borrow().contains(row) {
+                mix(hashes, row, length_hash(row, document.length()));
+                self.left = document.tokens();
             }
+            self.document = Some(record);
+            pay(budget, ENTRY_UNITS)?;
         }
     }
-    let from = token.map_or(Bound::Unbounded, Bound::Excluded);
-    let next = parts.iter().filter_map(|part| part.next_token(from));
-    let (text, _) = next.min()?;
-    Some(Stage::Rows(Some(text.into()), None))
-}
-
-/// The first live row of a token above `after` over all parts.
-fn next_row(parts: &[Part], token: &str, after: Option<u32>) -> Option<u32> {
-    let of_part = |part: &Part| {
-        let (text, id) = part.next_token(Bound::Included(token))?;
-        let rows = part.rows(id);
-        let mut row = rows.next_after(after).filter(|_| text == token)?;
-        while part.dead.contains(row) {
-            row = rows.next_after(Some(row))?;
-        }
-        Some(row)
-    };
-    parts.iter().filter_map(of_part).min()
 }

@@ -11,13 +11,17 @@ use std::rc::Rc;
 
 use super::analyze::Analyzer;
 use super::rows::Rows;
-use super::run::Room;
+
 use super::sorted::{Head, Place, Sorted};
 use super::stems::Stems;
 use crate::chunks::Chunks;
 
 /// Maps of the lookup. One grows by moving all it holds, so that must be little (P2).
 const LOOKUP_MAPS: usize = 64;
+/// Heap bytes of a token beside its text and rows: its places in the dictionary and among the stems.
+const TOKEN_BYTES: usize = 240;
+/// Heap bytes of a document beside its own.
+const DOCUMENT_BYTES: usize = 40;
 
 #[derive(Default)]
 pub(super) struct Tail {
@@ -26,7 +30,7 @@ pub(super) struct Tail {
     tokens: Chunks<Token>,
     /// Ids to give again.
     free: Vec<u32>,
-    stems: Stems,
+    pub(super) stems: Stems,
     pub(super) documents: BTreeMap<u32, Box<[u8]>>,
     /// Heap bytes of `documents`.
     document_bytes: usize,
@@ -102,11 +106,6 @@ impl Tail {
         true
     }
 
-    /// Sets the rows of a token of an image.
-    pub(super) fn restore_rows(&mut self, id: u32, rows: Rows) {
-        self.tokens[id as usize].rows = rows;
-    }
-
     /// A row's document holds the token.
     pub(super) fn link(&mut self, id: u32, surrogate: u32) {
         self.tokens[id as usize].rows.insert(surrogate);
@@ -158,10 +157,6 @@ impl Tail {
         &self.tokens[id as usize].rows
     }
 
-    pub(super) fn of_stem(&self, stem: &str) -> &[u32] {
-        self.stems.get(stem)
-    }
-
     /// The first token behind `from` in the order of the texts.
     pub(super) fn next_token(&self, from: Bound<&str>) -> Option<(&str, u32)> {
         let from = from.map(Head::new);
@@ -184,17 +179,16 @@ impl Tail {
         rows.next().map(|(row, _)| *row)
     }
 
-    pub(super) fn document_bytes(&self) -> usize {
-        self.document_bytes
+    pub(super) fn is_empty(&self) -> bool {
+        self.documents.is_empty() && self.tokens() == 0
     }
 
-    pub(super) fn room(&self) -> Room {
-        Room {
-            tokens: self.tokens(),
-            text_bytes: self.text_bytes,
-            documents: self.documents.len(),
-            document_bytes: self.document_bytes,
-        }
+    /// Heap bytes, roughly. The rows of the tokens take about half as much as the documents.
+    pub(super) fn bytes(&self) -> usize {
+        self.tokens() * TOKEN_BYTES
+            + 2 * self.text_bytes
+            + self.documents.len() * DOCUMENT_BYTES
+            + self.document_bytes * 3 / 2
     }
 
     /// Drops some of what it holds, so that dropping it takes many turns. Gives what was dropped,

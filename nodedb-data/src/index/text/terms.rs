@@ -1,23 +1,22 @@
 //! The terms of a query against the parts of an index: token ids, rows, frequencies, positions.
 //!
-//! Ids are good for one epoch of the index; when it has changed they are looked up again. A term
-//! of many tokens has its rows gathered into one set before it is used.
+//! The rows of each term are gathered into one set before they are used, a token at a time.
 
 use std::ops::{Bound, Range};
-use std::task::Poll;
+use std::rc::Rc;
 
 use super::corpus::Corpus;
 use super::document::Document;
-use super::part::{Body, Part};
+use super::part::{Body, Part, part_of};
 use super::query::Term;
-use crate::pace::{BLOCK_OPERATION, Turn};
-use crate::set::{BlockBuilder, BlockSet, RowSet};
+use super::run::{Kind, Run};
+use super::tail::Tail;
+use crate::index::step::{Step, pay};
+use crate::pace::{BLOCK_OPERATION, Budget};
+use crate::set::{BlockSet, RowSet};
 
-/// Up to this many tokens are read anew for each block.
-const DIRECT_MAX: usize = 16;
-/// From this weight on (see [`Rows::weight`](super::rows::Rows::weight)) the rows of several
-/// tokens are put together as bits.
-const BUILDER_WEIGHT: u32 = 8;
+/// Units for finding a term in a part.
+const FIND_UNITS: u32 = 3;
 /// Up to this many ids are looked for one by one in a document.
 const FIND_MAX: usize = 8;
 
@@ -42,177 +41,94 @@ impl Ids {
             Ids::Range(ids) => ids.start + at as u32,
         }
     }
-
-    fn iter(&self) -> impl Iterator<Item = u32> + '_ {
-        (0..self.len()).map(|at| self.get(at))
-    }
-}
-
-/// The rows of one term.
-#[derive(Default)]
-struct Gathered {
-    rows: RowSet,
-    /// The part and the token in it to go on with.
-    part: usize,
-    at: usize,
-    done: bool,
 }
 
 /// The terms of one query.
+#[derive(Default)]
 pub(super) struct Terms {
     list: Vec<Term>,
-    epoch: Option<u64>,
-    /// By part, by term.
-    ids: Vec<Vec<Ids>>,
-    /// Those of the next part, as far as they are found.
-    found: Vec<Ids>,
+    /// The parts of the index when the terms were first needed.
+    parts: Vec<Rc<Part>>,
+    /// By part and then by term, as far as they are found.
+    ids: Vec<Ids>,
+    /// Tokens of the last of them whose rows are gathered.
+    gathered: usize,
     /// Of a prefix in a tail: the ids so far, and the last token.
     partial: Vec<u32>,
     after: Option<Box<str>>,
-    gathered: Vec<Gathered>,
+    /// By term.
+    rows: Vec<RowSet>,
 }
 
 impl Terms {
     pub(super) fn new(list: &[Term]) -> Terms {
         Terms {
             list: list.to_vec(),
-            epoch: None,
-            ids: Vec::new(),
-            found: Vec::new(),
-            partial: Vec::new(),
-            after: None,
-            gathered: list.iter().map(|_| Gathered::default()).collect(),
+            rows: vec![RowSet::new(); list.len()],
+            ..Terms::default()
         }
     }
 
-    /// Looks the terms up where that is not done for this epoch.
-    pub(super) fn poll_find(&mut self, corpus: &Corpus, turn: &Turn<'_>) -> Poll<()> {
-        if self.epoch != Some(corpus.epoch()) {
-            self.epoch = Some(corpus.epoch());
-            self.ids.clear();
-            self.found.clear();
-            self.partial.clear();
-            self.after = None;
-            let begun = self.gathered.iter_mut().filter(|gathered| !gathered.done);
-            begun.for_each(|gathered| *gathered = Gathered::default());
+    /// Finds the tokens and the rows of all terms. The other methods need that.
+    pub(super) fn gather(&mut self, corpus: &Corpus, budget: &Budget) -> Step<()> {
+        if self.parts.is_empty() {
+            self.parts = corpus.parts().to_vec();
         }
-        while let Some(part) = corpus.parts().get(self.ids.len()) {
-            while let Some(term) = self.list.get(self.found.len()) {
-                let ids = match (term, &part.body) {
-                    (Term::Stem(stem), _) => {
-                        let mut ids = part.of_stem(stem).to_vec();
-                        ids.sort_unstable();
-                        Ids::List(ids)
+        let terms = self.list.len();
+        loop {
+            while let Some(ids) = self.ids.last().filter(|ids| self.gathered < ids.len()) {
+                let at = self.ids.len() - 1;
+                let units = self.parts[at / terms]
+                    .add_rows(ids.get(self.gathered), &mut self.rows[at % terms])?;
+                self.gathered += 1;
+                pay(budget, units)?;
+            }
+            let at = self.ids.len();
+            if at == self.parts.len() * terms {
+                return Ok(());
+            }
+            let part = &self.parts[at / terms];
+            self.ids.push(match (&self.list[at % terms], &part.body) {
+                (Term::Stem(stem), _) => Ids::List(part.of_stem(stem)?),
+                (Term::Prefix(prefix), Body::Run(run)) => Ids::Range(prefix_in_run(run, prefix)?),
+                (Term::Prefix(prefix), Body::Tail(tail)) => {
+                    let after = self.after.clone();
+                    for (text, id) in prefix_in_tail(&tail.borrow(), prefix, after.as_deref()) {
+                        self.partial.push(id);
+                        pay(budget, FIND_UNITS).inspect_err(|_| self.after = Some(text.into()))?;
                     }
-                    (Term::Prefix(prefix), Body::Run(run)) => Ids::Range(run.of_prefix(prefix)),
-                    (Term::Prefix(prefix), Body::Tail(_) | Body::Sealed(_)) => {
-                        let (partial, after) = (&mut self.partial, &mut self.after);
-                        if find_prefix(part, prefix, partial, after, turn).is_pending() {
-                            return Poll::Pending;
-                        }
-                        self.after = None;
-                        self.partial.sort_unstable();
-                        Ids::List(std::mem::take(&mut self.partial))
-                    }
-                };
-                self.found.push(ids);
-                if !turn.spend(1) {
-                    return Poll::Pending;
+                    self.after = None;
+                    self.partial.sort_unstable();
+                    Ids::List(std::mem::take(&mut self.partial))
                 }
-            }
-            self.ids.push(std::mem::take(&mut self.found));
+            });
+            self.gathered = 0;
+            pay(budget, FIND_UNITS)?;
         }
-        Poll::Ready(())
     }
 
-    /// Tokens of a term over all parts.
-    fn tokens(&self, term: usize) -> usize {
-        self.ids.iter().map(|ids| ids[term].len()).sum()
+    /// The rows that have a term.
+    pub(super) fn rows(&self, term: usize) -> &RowSet {
+        &self.rows[term]
     }
 
-    /// Makes the terms usable for sets: those of many tokens are gathered.
-    pub(super) fn poll_sets(&mut self, corpus: &Corpus, turn: &Turn<'_>) -> Poll<()> {
-        if self.poll_find(corpus, turn).is_pending() {
-            return Poll::Pending;
-        }
-        for term in 0..self.list.len() {
-            if self.tokens(term) > DIRECT_MAX && self.poll_gather(term, corpus, turn).is_pending() {
-                return Poll::Pending;
-            }
-        }
-        Poll::Ready(())
+    /// The rows of a term in a block, and what finding them cost.
+    pub(super) fn block(&self, term: usize, block: u16) -> (BlockSet, u32) {
+        (
+            self.rows[term].block(block).cloned().unwrap_or_default(),
+            BLOCK_OPERATION,
+        )
     }
 
-    /// Gathers the rows of a term. The terms have been looked up.
-    pub(super) fn poll_gather(
-        &mut self,
-        term: usize,
-        corpus: &Corpus,
-        turn: &Turn<'_>,
-    ) -> Poll<()> {
-        let gathered = &mut self.gathered[term];
-        while !gathered.done {
-            let Some(part) = corpus.parts().get(gathered.part) else {
-                gathered.done = true;
-                break;
-            };
-            let ids = &self.ids[gathered.part][term];
-            while gathered.at < ids.len() {
-                let id = ids.get(gathered.at);
-                part.add_all(id, &mut gathered.rows);
-                gathered.at += 1;
-                if !turn.spend(1 + part.rows(id).weight()) {
-                    return Poll::Pending;
-                }
-            }
-            gathered.part += 1;
-            gathered.at = 0;
-        }
-        Poll::Ready(())
-    }
-
-    /// The rows that have a term. It has been gathered.
-    pub(super) fn gathered(&self, term: usize) -> &RowSet {
-        &self.gathered[term].rows
-    }
-
-    /// The rows of a term in a block, and what finding them cost. Terms are ready for sets.
-    pub(super) fn block(&self, term: usize, block: u16, corpus: &Corpus) -> (BlockSet, u32) {
-        let gathered = &self.gathered[term];
-        if gathered.done {
-            let rows = gathered.rows.block(block).cloned().unwrap_or_default();
-            return (rows, BLOCK_OPERATION);
-        }
-        let parts = || corpus.parts().iter().zip(&self.ids);
-        let tokens = || parts().flat_map(|(part, ids)| ids[term].iter().map(move |id| (part, id)));
-        let (mut count, mut units, mut weight) = (0, 0, 0);
-        for (part, id) in tokens() {
-            let rows = part.rows(id).weight();
-            units += 1 + rows.min(BLOCK_OPERATION);
-            (count, weight) = (count + 1, weight + rows);
-        }
-        if count == 1 || weight < BUILDER_WEIGHT {
-            let mut rows = BlockSet::new();
-            tokens().for_each(|(part, id)| part.add_block(id, block, &mut rows));
-            return (rows, units);
-        }
-        let mut rows = BlockBuilder::default();
-        tokens().for_each(|(part, id)| part.add_block(id, block, &mut rows));
-        (rows.finish(), units + BLOCK_OPERATION)
-    }
-
-    /// The first block at or above `from` with rows of a term, some of which may be dead.
-    pub(super) fn next_block(&self, term: usize, from: u16, corpus: &Corpus) -> Option<u16> {
-        let gathered = &self.gathered[term];
-        if gathered.done {
-            return gathered.rows.next_block(from);
-        }
-        let parts = corpus.parts().iter().zip(&self.ids);
-        let of_part = |(part, ids): (&Part, &Vec<Ids>)| {
-            let ids = ids[term].iter();
-            ids.filter_map(|id| part.rows(id).next_block(from)).min()
-        };
-        parts.filter_map(of_part).min()
+    /// Shows the document of a row, if it has one, and the position of its part.
+    pub(super) fn document<T>(
+        &self,
+        row: u32,
+        see: impl FnOnce(usize, &Document<'_>) -> T,
+    ) -> Step<Option<T>> {
+        let part = part_of(&self.parts, row);
+        part.map(|at| self.parts[at].document(row, |document| see(at, document)))
+            .transpose()
     }
 
     /// How often a term stands in a document of a part.
@@ -245,7 +161,7 @@ impl Terms {
         document: &Document<'_>,
         mut found: impl FnMut(usize),
     ) {
-        match &self.ids[part][term] {
+        match &self.ids[part * self.list.len() + term] {
             Ids::Range(ids) => {
                 let from = document.lower_bound(ids.start);
                 let tokens = from..document.tokens();
@@ -271,58 +187,56 @@ impl Terms {
     }
 }
 
-/// Adds the ids of a tail's tokens that begin with `prefix` and lie behind `after`.
-fn find_prefix(
-    part: &Part,
+/// The tokens that begin with `prefix` and lie behind `after`.
+fn prefix_in_tail<'a>(
+    tail: &'a Tail,
     prefix: &str,
-    ids: &mut Vec<u32>,
-    after: &mut Option<Box<str>>,
-    turn: &Turn<'_>,
-) -> Poll<()> {
-    loop {
-        let from = match after {
-            Some(after) => Bound::Excluded(&**after),
-            None => Bound::Included(prefix),
-        };
-        match part.next_token(from) {
-            Some((text, id)) if text.starts_with(prefix) => {
-                ids.push(id);
-                *after = Some(text.into());
-            }
-            _ => return Poll::Ready(()),
-        }
-        if !turn.spend(3) {
-            return Poll::Pending;
-        }
-    }
+    after: Option<&str>,
+) -> impl Iterator<Item = (&'a str, u32)> {
+    let first = tail.next_token(after.map_or(Bound::Included(prefix), Bound::Excluded));
+    let tokens = std::iter::successors(first, |(text, _)| tail.next_token(Bound::Excluded(text)));
+    tokens.take_while(move |(text, _)| text.starts_with(prefix))
+}
+
+fn prefix_in_run(run: &Run, prefix: &str) -> Step<Range<u32>> {
+    let (tokens, prefix) = (run.table(Kind::Tokens), prefix.as_bytes());
+    Ok(tokens.rank(|text| text < prefix)?
+        ..tokens.rank(|text| text < prefix || text.starts_with(prefix))?)
 }
 
 /// Tokens of a prefix looked at for an estimate.
 const SAMPLE: usize = 16;
+/// A term whose pages are not in memory is taken to be in one of so many documents.
+const UNKNOWN_SHARE: u64 = 100;
 
 impl Term {
     /// Rows that have the term, roughly: rows of several tokens are counted for each, and of a
     /// prefix only the first tokens are looked at.
     pub(super) fn rows(&self, corpus: &Corpus) -> u64 {
-        let rows = |part: &Part| match self {
-            Term::Stem(stem) => {
-                let ids = part.of_stem(stem).iter();
-                ids.map(|id| part.rows(*id).len()).sum::<u64>()
-            }
-            Term::Prefix(prefix) => {
-                let (mut rows, mut from) = (0, Bound::Included(&**prefix));
-                for _ in 0..SAMPLE {
-                    match part.next_token(from) {
-                        Some((text, id)) if text.starts_with(&**prefix) => {
-                            rows += part.rows(id).len();
-                            from = Bound::Excluded(text);
-                        }
-                        _ => return rows,
-                    }
-                }
-                rows * 2
-            }
+        let rows = |part: &Rc<Part>| {
+            self.rows_in(part)
+                .unwrap_or(1 + part.documents() / UNKNOWN_SHARE)
         };
         corpus.parts().iter().map(rows).sum()
+    }
+
+    fn rows_in(&self, part: &Part) -> Step<u64> {
+        let ids = match (self, &part.body) {
+            (Term::Stem(stem), _) => part.of_stem(stem)?,
+            (Term::Prefix(prefix), Body::Run(run)) => {
+                prefix_in_run(run, prefix)?.take(SAMPLE).collect()
+            }
+            (Term::Prefix(prefix), Body::Tail(tail)) => {
+                prefix_in_tail(&tail.borrow(), prefix, None)
+                    .take(SAMPLE)
+                    .map(|(_, id)| id)
+                    .collect()
+            }
+        };
+        let rows = ids
+            .iter()
+            .map(|id| part.count_rows(*id))
+            .sum::<Step<u64>>()?;
+        Ok(if ids.len() == SAMPLE { 2 * rows } else { rows })
     }
 }

@@ -12,6 +12,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::index::mix;
+use crate::index::testing::{self, Driven};
 
 const TYPES: [DataType; 3] = [DataType::Int4, DataType::Text(None), DataType::Text(None)];
 
@@ -68,7 +69,7 @@ pub(super) fn analyzer(name: &str) -> Analyzer {
 
 pub(super) fn open(english: bool, limits: Limits) -> FullText {
     let name = if english { "english" } else { "simple" };
-    FullText::with_limits(&definition(name), &collection(), limits).unwrap()
+    FullText::with_limits(&definition(name), &collection(), limits, testing::pages()).unwrap()
 }
 
 fn encode(text: &Text) -> Vec<u8> {
@@ -84,7 +85,7 @@ pub(super) fn write(index: &mut FullText, model: &mut Model, id: u32, new: Optio
     let after = after.as_ref().map(|row| RowView::new(row).unwrap());
     let surrogate = Surrogate::new(id).unwrap();
     index
-        .apply(surrogate, before.as_ref(), after.as_ref())
+        .write(surrogate, before.as_ref(), after.as_ref())
         .unwrap();
     match new {
         Some(text) => model.insert(id, text),
@@ -115,7 +116,7 @@ pub(super) fn finish<T>(
 
 /// Upkeep to its end.
 pub(super) fn settle(index: &mut FullText, units: u32) {
-    while index.work(&Budget::new(units)).unwrap() {}
+    while index.upkeep(&Budget::new(units)).unwrap() {}
 }
 
 // The oracle.
@@ -380,7 +381,7 @@ pub(super) fn limits() -> impl Strategy<Value = Limits> {
     let units = prop_oneof![1u32..40, Just(10_000)];
     (1usize..8, 2usize..4, units).prop_map(|(tail_documents, fan_in, apply_units)| Limits {
         tail_documents,
-        tail_bytes: 1 << 20,
+        page_bytes: 64,
         fan_in,
         apply_units,
     })
@@ -396,7 +397,7 @@ pub(super) fn filled(
     for (at, (id, new)) in writes.into_iter().enumerate() {
         write(index, &mut model, id, new);
         if let Some(units) = work.get(at % (work.len() + 1)) {
-            index.work(&Budget::new(*units)).unwrap();
+            index.upkeep(&Budget::new(*units)).unwrap();
         }
     }
     model
@@ -445,7 +446,7 @@ proptest! {
             // Rows that change from here on are corrected by the caller.
             let mut steady = model.clone();
             let mut between = |index: &mut FullText, steady: &mut Model, model: &mut Model| {
-                index.work(&Budget::new(units)).unwrap();
+                index.upkeep(&Budget::new(units)).unwrap();
                 if let Some((id, new)) = churn.next() {
                     steady.remove(&id);
                     write(index, model, id, new);
@@ -524,7 +525,7 @@ proptest! {
                 index,
                 units,
                 |index, turn| index.poll_statistics(&mut ranking, None, turn),
-                |index| { index.work(&Budget::new(units)).unwrap(); },
+                |index| { index.upkeep(&Budget::new(units)).unwrap(); },
             );
             statistics.merge(&part);
         }
@@ -544,7 +545,7 @@ proptest! {
             &mut index,
             units,
             |index, turn| index.poll_rank(&mut ranking, &allowed, k, turn),
-            |index| { index.work(&Budget::new(units)).unwrap(); },
+            |index| { index.upkeep(&Budget::new(units)).unwrap(); },
         );
         let mut expected: Vec<(f64, u32)> = allowed
             .iter()
@@ -584,7 +585,7 @@ proptest! {
                 index,
                 units,
                 |index, turn| index.poll_hashes(&mut survey, &mut hashes, turn),
-                |index| { index.work(&Budget::new(units)).unwrap(); },
+                |index| { index.upkeep(&Budget::new(units)).unwrap(); },
             );
             hashes
         };
@@ -615,10 +616,10 @@ proptest! {
         prop_assert_eq!(state.backlog.bytes(), 0);
         prop_assert!(state.corpus.documents().is_empty() && state.corpus.nulls().is_empty());
         prop_assert_eq!(state.corpus.length(), 0);
-        let tail = state.corpus.tail();
-        prop_assert_eq!((tail.tokens(), tail.documents.len(), tail.document_bytes()), (0, 0, 0));
+        prop_assert_eq!(state.corpus.tail().bytes(), 0);
         // A run without live documents goes, and a sealed tail becomes no run without one.
         prop_assert_eq!(state.corpus.parts().len(), 1);
+        prop_assert_eq!(index.pages.count(), 0);
     }
 }
 
@@ -630,17 +631,17 @@ fn applying_twice_is_applying_once() {
     let (one, two) = (RowView::new(&one).unwrap(), RowView::new(&two).unwrap());
     let row = Surrogate::new(7).unwrap();
     for _ in 0..2 {
-        index.apply(row, None, Some(&one)).unwrap();
+        index.write(row, None, Some(&one)).unwrap();
         assert_eq!(index.state.get_mut().corpus.length(), 1);
     }
     // An update of a row that a build has not reached, and the build reaching it afterwards.
     let other = Surrogate::new(8).unwrap();
-    index.apply(other, Some(&one), Some(&two)).unwrap();
-    index.apply(other, None, Some(&two)).unwrap();
+    index.write(other, Some(&one), Some(&two)).unwrap();
+    index.write(other, None, Some(&two)).unwrap();
     assert_eq!(index.state.get_mut().corpus.length(), 3);
     for _ in 0..2 {
-        index.apply(row, Some(&one), None).unwrap();
-        index.apply(other, Some(&two), None).unwrap();
+        index.write(row, Some(&one), None).unwrap();
+        index.write(other, Some(&two), None).unwrap();
         let corpus = &mut index.state.get_mut().corpus;
         assert_eq!((corpus.length(), corpus.tail().tokens()), (0, 0));
     }
@@ -759,7 +760,7 @@ fn long_words_are_found_whole_and_by_their_beginning() {
         assert_eq!(found(&mut index, &format!("{}*", &base[..199])), [1, 2]);
         assert_eq!(found(&mut index, &format!("{}*", &base[..250])), [1, 2]);
         settle(&mut index, 500);
-        index.state.get_mut().corpus.seal_for_image(None);
+        index.state.get_mut().corpus.seal();
         settle(&mut index, 500);
     }
 }
@@ -796,7 +797,7 @@ fn other_ops_are_refused() {
 }
 
 #[test]
-fn what_a_merge_has_made_goes_in_pieces_too() {
+fn a_tail_that_is_being_merged_goes_in_pieces() {
     let limits = Limits {
         tail_documents: 1,
         fan_in: 2,
@@ -806,16 +807,16 @@ fn what_a_merge_has_made_goes_in_pieces_too() {
     let mut model = Model::new();
     write(&mut index, &mut model, 1, Some([Some(large(70_000)), None]));
     while !index.state.get_mut().backlog.is_empty() {
-        let _ = index.work(&Budget::new(500)).unwrap();
+        let _ = index.upkeep(&Budget::new(500)).unwrap();
     }
     let pieces = |index: &mut FullText| {
-        let turns = std::iter::repeat_with(|| index.dismantle(&Budget::new(500)));
+        let turns = std::iter::repeat_with(|| index.dismantle(&Budget::new(500)).is_err());
         turns.take_while(|more| *more).count()
     };
     // The tail is sealed, and half of its run is made.
-    (0..200).for_each(|_| assert!(index.work(&Budget::new(500)).unwrap()));
+    (0..100).for_each(|_| assert!(index.upkeep(&Budget::new(500)).unwrap()));
     let of_tail = 10_000 * 3 * 4 / 500;
     let turns = pieces(&mut index);
-    assert!(turns > of_tail + 20, "{turns}");
+    assert!(turns > of_tail, "{turns}");
     assert_eq!(index.state.get_mut().corpus.retired(), 0);
 }

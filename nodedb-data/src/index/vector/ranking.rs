@@ -14,21 +14,28 @@
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
-use std::task::Poll;
+use std::rc::Rc;
 
 use nodedb_types::simd::code::prefetch;
 use nodedb_types::vector::Probe;
-use nodedb_types::vector::code::{CodeProbe, Scale};
+use nodedb_types::vector::code::{CodeProbe, Scale, half_bytes};
 
-use super::Vectors;
-use super::run::Run;
+use super::records::RecordPage;
+use super::{COARSE, FINE, SCALE, Vectors};
 use crate::index::Ranked;
+use crate::index::step::{Step, paced, pay};
 use crate::index::top::Top;
 use crate::pace::Turn;
 use crate::set::RowSet;
 
 /// Rows whose coarse bounds are taken before the nearest of them are scored.
 const BATCH: usize = 2048;
+/// Pages of codes that a batch holds in memory.
+const BATCH_PAGES: usize = 64;
+/// Pages of codes that are read beside one that is missing.
+const PAGES_AHEAD: usize = 8;
+/// Bytes of coarse halves that a unit of work reads: they are asked for ahead, and little is done with each.
+const UNIT_CODE_BYTES: usize = 2048;
 /// Rows whose products are taken before the bounds are made of them.
 const CHUNK: usize = 64;
 /// About how many rows with the least bounds, for each row wanted, make the first scores.
@@ -52,9 +59,11 @@ pub struct VectorRanking {
     cut: Option<f64>,
     /// Rows of the batch that are scored without a look at their bounds, the next one last.
     due: Vec<u32>,
-    /// Room for the rows of a batch, and for those of them that have a place.
+    /// Room for the rows of a batch, and for those of them that have a code.
     batch: Vec<u32>,
-    placed: Vec<(u32, u32)>,
+    placed: Vec<Placed>,
+    /// The pages of these codes.
+    pages: Vec<Rc<RecordPage<3>>>,
     bounds: Vec<f64>,
     /// Rows with larger scores are not wanted.
     confined: Option<f64>,
@@ -71,10 +80,25 @@ enum Codes {
     Useful(CodeProbe),
 }
 
+/// A row of a batch: the page of its code among those of the batch, and its slot there.
+#[derive(Clone, Copy)]
+struct Placed {
+    row: u32,
+    page: u16,
+    slot: u16,
+}
+
+impl Placed {
+    #[inline]
+    fn field(self, field: usize, pages: &[Rc<RecordPage<3>>]) -> &[u8] {
+        pages[usize::from(self.page)].field(field, self.slot)
+    }
+}
+
 /// A row and the least that its distance can be.
 struct Near {
     bound: f64,
-    row: u32,
+    at: Placed,
     is_close: bool,
 }
 
@@ -82,7 +106,7 @@ impl Ord for Near {
     /// The least bound is the greatest. Bounds are never NaN.
     fn cmp(&self, other: &Near) -> Ordering {
         let bounds = other.bound.total_cmp(&self.bound);
-        bounds.then(other.row.cmp(&self.row))
+        bounds.then(other.at.row.cmp(&self.at.row))
     }
 }
 
@@ -111,6 +135,7 @@ impl VectorRanking {
             due: Vec::new(),
             batch: Vec::new(),
             placed: Vec::new(),
+            pages: Vec::new(),
             bounds: Vec::new(),
             confined: None,
             top: None,
@@ -135,7 +160,7 @@ impl VectorRanking {
         allowed: &RowSet,
         k: usize,
         turn: &Turn<'_>,
-    ) -> Poll<Ranked> {
+    ) -> Step<Ranked> {
         if matches!(self.codes, Codes::Unknown) {
             let is_selective = (k as u64) < allowed.len() / 4;
             let codes = is_selective.then(|| CodeProbe::new(&self.probe)).flatten();
@@ -143,12 +168,10 @@ impl VectorRanking {
         }
         let begin = || Top::new(k, self.confined);
         let mut top = self.top.take().unwrap_or_else(begin);
-        let polled = match self.poll_scores(index, allowed, k, &mut top, turn) {
-            Poll::Ready(()) => top.poll_sorted(turn),
-            Poll::Pending => Poll::Pending,
-        };
+        let scored = self.score_all(index, allowed, k, &mut top, turn);
+        let sorted = scored.and_then(|()| paced(top.poll_sorted(turn)));
         self.top = Some(top);
-        polled.map(|rows| Ranked {
+        sorted.map(|rows| Ranked {
             rows,
             how: "scan",
             seen: self.seen,
@@ -156,38 +179,40 @@ impl VectorRanking {
         })
     }
 
-    fn poll_scores(
+    fn score_all(
         &mut self,
         index: &Vectors,
         allowed: &RowSet,
         k: usize,
         top: &mut Top,
         turn: &Turn<'_>,
-    ) -> Poll<()> {
+    ) -> Step<()> {
         loop {
-            while let Some(units) = self.step(index, top) {
-                if !turn.spend(units) {
-                    return Poll::Pending;
-                }
+            while let Some(units) = self.step(index, top)? {
+                pay(turn.budget, units)?;
             }
-            let rows = BATCH.min(index.shape.codes_for(turn.budget.left()));
-            self.next_batch(index, allowed, rows);
+            let affordable =
+                turn.budget.left() as usize * UNIT_CODE_BYTES / half_bytes(index.dimensions).max(1);
+            self.next_rows(allowed, affordable.clamp(1, BATCH));
             if self.batch.is_empty() {
-                return Poll::Ready(());
+                return Ok(());
             }
-            self.take_batch(index, k, top);
-            if !turn.spend(index.shape.code_units(self.batch.len())) {
-                return Poll::Pending;
-            }
+            self.place_rows(index, allowed)?;
+            self.take_batch(k, top);
+            pay(
+                turn.budget,
+                code_units(index, self.batch.len()) + self.pages.len() as u32,
+            )?;
         }
     }
 
     /// Goes on with the row that may be the nearest of the batch; gives the units that it took,
     /// and None when the batch is done.
-    fn step(&mut self, index: &Vectors, top: &mut Top) -> Option<u32> {
-        if let Some(row) = self.due.pop() {
-            self.score(index, row, top);
-            return Some(index.shape.units());
+    fn step(&mut self, index: &Vectors, top: &mut Top) -> Step<Option<u32>> {
+        if let Some(&row) = self.due.last() {
+            self.score(index, row, top)?;
+            self.due.pop();
+            return Ok(Some(index.units()));
         }
         if self
             .near
@@ -196,99 +221,116 @@ impl VectorRanking {
         {
             self.near.clear();
             // They may have lesser bounds than some that were made close.
-            let cut = self.cut.take()?;
-            self.line_up(Some(cut), top);
+            if let Some(cut) = self.cut.take() {
+                self.line_up(Some(cut), top);
+            }
         }
-        let nearest = self.near.peek()?;
+        let Some(nearest) = self.near.peek() else {
+            return Ok(None);
+        };
         if !nearest.is_close {
-            self.refine(index, top);
-            return Some(index.shape.code_units(REFINED * 2));
+            self.refine(top);
+            return Ok(Some(code_units(index, REFINED * 2)));
         }
-        let nearest = self.near.pop()?;
-        // The next one is mostly scored as well, and its vector is far away.
-        if let Some(next) = self.near.peek().filter(|next| next.is_close)
-            && let Some(place) = index.places.get(next.row)
-        {
-            prefetch(index.at(place).0);
-        }
-        self.score(index, nearest.row, top);
-        Some(index.shape.units())
+        self.score(index, nearest.at.row, top)?;
+        self.near.pop();
+        Ok(Some(index.units()))
     }
 
-    fn score(&mut self, index: &Vectors, row: u32, top: &mut Top) {
+    fn score(&mut self, index: &Vectors, row: u32, top: &mut Top) -> Step<()> {
         // A row that has changed since its bound was taken is none of the allowed.
-        if let Some(place) = index.places.get(row) {
-            let (vector, norm) = index.at(place);
-            top.offer(self.probe.distance_with_norm(vector, norm), row);
+        if let Some((page, slot)) = index.vectors.get(row)? {
+            let vector = page.field(0, slot);
+            prefetch(vector);
+            top.offer(self.probe.distance(vector), row);
             self.scored += 1;
         }
+        Ok(())
     }
 
     /// Makes the bounds of the next rows close.
-    fn refine(&mut self, index: &Vectors, top: &Top) {
+    fn refine(&mut self, top: &Top) {
         let Codes::Useful(codes) = &self.codes else {
             return;
         };
-        let mut rows = [(0, 0); REFINED];
-        let mut count = 0;
-        while count < REFINED
-            && let Some(near) = self.near.peek()
-            && !near.is_close
-            && !top.is_beyond(near.bound)
-        {
-            if let Some(place) = index.places.get(near.row) {
-                prefetch(index.fine_at(place));
-                rows[count] = (near.row, place);
-                count += 1;
-            }
-            self.near.pop();
+        let mut rows = [None; REFINED];
+        for row in &mut rows {
+            let is_due = |near: &&Near| !near.is_close && !top.is_beyond(near.bound);
+            let Some(near) = self.near.peek().filter(is_due) else {
+                break;
+            };
+            prefetch(near.at.field(FINE, &self.pages));
+            *row = self.near.pop().map(|near| near.at);
         }
-        for (row, place) in &rows[..count] {
-            let (coarse, scale) = index.coarse_at(*place);
-            let bound = codes.lower_bound(coarse, index.fine_at(*place), scale);
+        for at in rows.into_iter().flatten() {
+            let field = |field| at.field(field, &self.pages);
+            let bound =
+                codes.lower_bound(field(COARSE), field(FINE), &Scale::from_bytes(field(SCALE)));
             if !top.is_beyond(bound) {
                 self.near.push(Near {
                     bound,
-                    row: *row,
+                    at,
                     is_close: true,
                 });
             }
         }
     }
 
-    /// The next allowed rows, none at the end, and the places of those that have one.
-    fn next_batch(&mut self, index: &Vectors, allowed: &RowSet, rows: usize) {
+    /// Begins a batch with the next allowed rows; none at the end.
+    fn next_rows(&mut self, allowed: &RowSet, rows: usize) {
         self.batch.clear();
         self.placed.clear();
-        while let Some(from) = self.next {
-            let (first, low) = ((from >> 16) as u16, from as u16);
-            let Some((block, ids)) = allowed
-                .next_block(first)
-                .and_then(|block| Some((block, allowed.block(block)?)))
-            else {
-                self.next = None;
-                break;
-            };
-            let low = if block == first { low } else { 0 };
-            ids.surrogates_from(block, low, rows - self.batch.len(), &mut self.batch);
-            if self.batch.len() == rows {
-                self.next = self.batch.last().and_then(|last| last.checked_add(1));
-                break;
+        self.pages.clear();
+        let mut next = self.next;
+        while self.batch.len() < rows
+            && let Some(from) = next.and_then(|from| allowed.next_after(from.checked_sub(1)))
+        {
+            let block = (from >> 16) as u16;
+            if let Some(ids) = allowed.block(block) {
+                ids.surrogates_from(block, from as u16, rows - self.batch.len(), &mut self.batch);
             }
-            self.next = block.checked_add(1).map(|block| u32::from(block) << 16);
+            next = block.checked_add(1).map(|block| u32::from(block) << 16);
         }
-        index.places.get_all(&self.batch, &mut self.placed);
+    }
+
+    /// Finds the codes of the batch. It ends early at a page that is missing, or is one too many.
+    fn place_rows(&mut self, index: &Vectors, allowed: &RowSet) -> Step<()> {
+        let mut taken = 0;
+        while self.pages.len() < BATCH_PAGES
+            && let Some(&row) = self.batch.get(taken)
+        {
+            let found = match index.codes.page(row) {
+                Ok(found) => found,
+                Err(_) if taken > 0 => break,
+                Err(stop) => {
+                    index.codes.read_ahead(row, allowed, PAGES_AHEAD);
+                    return Err(stop);
+                }
+            };
+            let (first, page) = (index.codes.first_of(row), self.pages.len() as u16);
+            let rest = self.batch[taken..].iter();
+            for &row in rest.take_while(|row| **row - first < index.codes.page_rows()) {
+                if let Some(slot) = found.as_ref().and_then(|found| found.slot(row - first)) {
+                    self.placed.push(Placed { row, page, slot });
+                }
+                taken += 1;
+            }
+            self.pages.extend(found);
+        }
+        self.batch.truncate(taken);
+        self.next = self.batch.last().and_then(|last| last.checked_add(1));
         self.seen += self.placed.len() as u64;
+        Ok(())
     }
 
     /// Takes the bounds of the batch and lines up what comes first.
-    fn take_batch(&mut self, index: &Vectors, k: usize, top: &Top) {
+    fn take_batch(&mut self, k: usize, top: &Top) {
         let Codes::Useful(codes) = &self.codes else {
             let rows = self.placed.iter().rev();
-            self.due.extend(rows.map(|(row, _)| *row));
+            self.due.extend(rows.map(|at| at.row));
             return;
         };
-        take_bounds(index, codes, &self.placed, &mut self.bounds);
+        take_bounds(&self.pages, codes, &self.placed, &mut self.bounds);
         let first = k.saturating_mul(FIRST);
         if top.has_bound() || first >= self.placed.len() {
             return self.line_up(None, top);
@@ -312,67 +354,48 @@ impl VectorRanking {
 
 /// Rows with their coarse bounds, where these are as wanted.
 fn nearer<'a>(
-    placed: &'a [(u32, u32)],
+    placed: &'a [Placed],
     bounds: &'a [f64],
     is_wanted: impl Fn(f64) -> bool + 'a,
 ) -> impl Iterator<Item = Near> + 'a {
     let both = placed.iter().zip(bounds);
     both.filter(move |(_, bound)| is_wanted(**bound))
-        .map(|((row, _), bound)| Near {
+        .map(|(at, bound)| Near {
             bound: *bound,
-            row: *row,
+            at: *at,
             is_close: false,
         })
 }
 
-/// Coarse halves by place; the run of the last one is at hand.
-struct Coarse<'a> {
-    index: &'a Vectors,
-    last: Option<(u32, &'a Run)>,
+/// Units of looking at half of so many codes.
+fn code_units(index: &Vectors, codes: usize) -> u32 {
+    1 + (codes * half_bytes(index.dimensions) / UNIT_CODE_BYTES) as u32
 }
 
-impl<'a> Coarse<'a> {
-    #[inline]
-    fn at(&mut self, place: u32) -> (&'a [u8], &'a Scale) {
-        let (number, slot) = self.index.shape.split(place);
-        let run = match self.last {
-            Some((last, run)) if last == number => run,
-            _ => self.index.run(number),
-        };
-        self.last = Some((number, run));
-        run.coarse_at(slot, &self.index.shape)
-    }
-}
-
-/// The coarse bounds of some rows by their places.
-fn take_bounds(index: &Vectors, codes: &CodeProbe, placed: &[(u32, u32)], bounds: &mut Vec<f64>) {
+/// The coarse bounds of some rows.
+fn take_bounds(
+    pages: &[Rc<RecordPage<3>>],
+    codes: &CodeProbe,
+    placed: &[Placed],
+    bounds: &mut Vec<f64>,
+) {
     bounds.clear();
     bounds.reserve(placed.len());
     let mut products = [0; CHUNK];
     let mut scales = [Scale::default(); CHUNK];
-    let mut codes_of = Coarse { index, last: None };
-    let mut asked_for = |place: u32| {
-        let (coarse, scale) = codes_of.at(place);
-        prefetch(std::slice::from_ref(scale));
-        prefetch(coarse);
-        (coarse, scale)
+    let ask_for = |at: &Placed| {
+        prefetch(at.field(SCALE, pages));
+        prefetch(at.field(COARSE, pages));
     };
-    // What has been asked for and not been used, in a ring.
-    let none = Scale::default();
-    let mut waiting = [(&[][..], &none); AHEAD];
-    let mut places = placed.iter().map(|(_, place)| *place);
-    for (slot, place) in waiting.iter_mut().zip(&mut places) {
-        *slot = asked_for(place);
-    }
-    let mut ring = (0..AHEAD).cycle();
+    let mut ahead = placed.iter();
+    ahead.by_ref().take(AHEAD).for_each(ask_for);
     for chunk in placed.chunks(CHUNK) {
-        let rows = products.iter_mut().zip(&mut scales);
-        for ((product, scale), at) in rows.take(chunk.len()).zip(&mut ring) {
-            let (coarse, of) = waiting[at];
-            if let Some(place) = places.next() {
-                waiting[at] = asked_for(place);
+        for ((at, product), scale) in chunk.iter().zip(&mut products).zip(&mut scales) {
+            if let Some(next) = ahead.next() {
+                ask_for(next);
             }
-            (*product, *scale) = (codes.coarse_product(coarse), *of);
+            *product = codes.coarse_product(at.field(COARSE, pages));
+            *scale = Scale::from_bytes(at.field(SCALE, pages));
         }
         codes.coarse_bounds(&products[..chunk.len()], &scales[..chunk.len()], bounds);
     }

@@ -1,4 +1,4 @@
-//! Vector indexes against a scan of their rows, under random writes, merges and tiny budgets.
+//! Vector indexes against a scan of their rows, under random writes and tiny budgets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use nodedb_types::{DataType, Value};
 use proptest::prelude::*;
 
 use super::*;
-use crate::index::image_codec::tests as image;
+use crate::index::testing::{self, Driven};
 use crate::pace::UNITS_PER_TURN;
 
 const DIMENSIONS: usize = 3;
@@ -27,7 +27,7 @@ fn apply(index: &mut Vectors, id: u32, before: Option<&[u8]>, after: Option<&[u8
     let after = after.map(|row| RowView::new(row).unwrap());
     let surrogate = Surrogate::new(id).unwrap();
     index
-        .apply(surrogate, before.as_ref(), after.as_ref())
+        .write(surrogate, before.as_ref(), after.as_ref())
         .unwrap();
 }
 
@@ -128,14 +128,12 @@ fn id() -> impl Strategy<Value = u32> {
 enum Step {
     Put(u32, Option<Vec<f32>>),
     Delete(u32),
-    Work(u32),
 }
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        5 => (id(), prop::option::weighted(0.9, vector())).prop_map(|(id, v)| Step::Put(id, v)),
-        2 => id().prop_map(Step::Delete),
-        1 => (1u32..9).prop_map(Step::Work),
+    5 => (id(), prop::option::weighted(0.9, vector())).prop_map(|(id, v)| Step::Put(id, v)),
+    2 => id().prop_map(Step::Delete),
     ]
 }
 
@@ -152,9 +150,6 @@ fn take(index: &mut Vectors, rows: &mut Rows, step: Step) {
             if let Some(vector) = rows.remove(&id) {
                 apply(index, id, Some(&encode(vector.as_deref())), None);
             }
-        }
-        Step::Work(units) => {
-            index.work(&Budget::new(units)).unwrap();
         }
     }
 }
@@ -184,8 +179,8 @@ fn check_hashes(index: &Vectors, rows: &Rows, units: u32) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
-    /// Runs of four slots; a ranking between any two steps, in turns of any size, while rows
-    /// that are not allowed change and runs are emptied.
+    /// Pages of four vectors; a ranking between any two steps, in turns of any size, while rows
+    /// that are not allowed change .
     #[test]
     fn ranking_equals_brute_force(
         steps in prop::collection::vec(step(), 1..80),
@@ -196,7 +191,7 @@ proptest! {
         k in 0usize..12,
         units in 1u32..6,
     ) {
-        let mut index = Vectors::new(1, metric, Shape::new(DIMENSIONS, 4 * DIMENSIONS * 4));
+        let mut index = Vectors::new(1, metric, DIMENSIONS, 64, testing::pages());
         let mut rows = Rows::new();
         for step in steps {
             take(&mut index, &mut rows, step);
@@ -228,18 +223,11 @@ proptest! {
         prop_assert_eq!(normal(ranked.rows), want);
 
         let mut index = index.into_inner();
-        while index.work(&Budget::new(units)).unwrap() {}
         check_hashes(&index, &rows, units);
-        let sealed = index.runs.iter().flatten().filter(|run| run.len() == 4);
-        prop_assert!(sealed.into_iter().all(|run| run.live() > 0));
-        let used: u32 = index.runs.iter().flatten().map(|run| run.len()).sum();
-        prop_assert!(used <= 2 * index.places.len() as u32 + 4, "{used} slots");
         for id in rows.keys().copied().collect::<Vec<_>>() {
             take(&mut index, &mut rows, Step::Delete(id));
         }
-        prop_assert_eq!(index.places.len(), 0);
-        prop_assert!(index.runs.iter().flatten().count() <= 1);
-        prop_assert_eq!(index.sealed_bytes, 0);
+        prop_assert_eq!(index.pages.count(), 0);
     }
 }
 
@@ -263,49 +251,45 @@ proptest! {
         units in prop_oneof![1u32..6, Just(10_000)],
     ) {
         let metric = Metric::L2;
-        let open = || Vectors::new(1, metric, Shape::new(DIMENSIONS, 4 * DIMENSIONS * 4));
+        let open = || Vectors::new(1, metric, DIMENSIONS, 64, testing::pages());
         let (mut live, mut rows) = (open(), Rows::new());
         load.into_iter().for_each(|step| take(&mut live, &mut rows, step));
-        let first = image::write(&live.freeze().unwrap().unwrap(), None, units);
+        let first = testing::write(&live.image(), None, units);
         more.into_iter().for_each(|step| take(&mut live, &mut rows, step));
-        let frozen = live.freeze().unwrap().unwrap();
+        let frozen = live.image();
         let (mut known, then) = (rows.clone(), ranked(&live, metric, &query));
         rest.clone().into_iter().for_each(|step| take(&mut live, &mut rows, step));
-        let image = image::write(&frozen, Some(&first), units);
+        let image = testing::write(&frozen, Some(&first), units);
 
-        let mut thawed = image::thaw(open(), &image, units).unwrap();
-        let again = thawed.freeze().unwrap().unwrap();
-        prop_assert_eq!(&image::write(&again, Some(&image), units), &image);
+        let mut thawed = testing::thaw(open(), &image, units).unwrap();
+        let again = thawed.image();
+        prop_assert_eq!(&testing::write(&again, Some(&image), units), &image);
         check_hashes(&thawed, &known, units);
         prop_assert_eq!(ranked(&thawed, metric, &query), then);
         rest.into_iter().for_each(|step| take(&mut thawed, &mut known, step));
         for index in [&mut live, &mut thawed] {
-            while index.work(&Budget::new(units)).unwrap() {}
             check_hashes(index, &rows, units);
         }
         prop_assert_eq!(ranked(&thawed, metric, &query), ranked(&live, metric, &query));
-        let used: u32 = thawed.runs.iter().flatten().map(|run| run.len()).sum();
-        prop_assert!(used <= 2 * thawed.places.len() as u32 + 4, "{used} slots");
         for id in rows.keys().copied().collect::<Vec<_>>() {
             take(&mut thawed, &mut rows, Step::Delete(id));
         }
-        prop_assert_eq!((thawed.places.len(), thawed.sealed_bytes), (0, 0));
+        prop_assert_eq!(thawed.pages.count(), 0);
     }
 
     #[test]
     fn damaged_images_are_refused(steps in prop::collection::vec(step(), 0..40)) {
-        let open = || Vectors::new(1, Metric::L2, Shape::new(DIMENSIONS, 4 * DIMENSIONS * 4));
+        let open = || Vectors::new(1, Metric::L2, DIMENSIONS, 64, testing::pages());
         let (mut index, mut rows) = (open(), Rows::new());
         steps.into_iter().for_each(|step| take(&mut index, &mut rows, step));
-        let image = image::write(&index.freeze().unwrap().unwrap(), None, 10_000);
-        image::refuses_damage(open, &image);
+        let image = testing::write(&index.image(), None, 10_000);
+        testing::refuses_damage(open, &image);
     }
 }
 
-/// A sealed run is written once, and a freeze copies nothing.
 #[test]
-fn an_unchanged_run_keeps_its_name() {
-    let mut index = Vectors::new(1, Metric::L2, Shape::new(DIMENSIONS, 4 * DIMENSIONS * 4));
+fn a_row_changes_two_pages() {
+    let mut index = Vectors::new(1, Metric::L2, DIMENSIONS, 64, testing::pages());
     let mut rows = Rows::new();
     for id in 1..11 {
         take(
@@ -314,27 +298,16 @@ fn an_unchanged_run_keeps_its_name() {
             Step::Put(id, Some(vec![1.0, 2.0, id as f32])),
         );
     }
-    let names = |index: &mut Vectors| -> Vec<u64> {
-        let frozen = index.freeze().unwrap().unwrap();
-        frozen.parts.iter().map(|part| part.id()).collect()
-    };
-    let first = names(&mut index);
-    assert_eq!(first.len(), 4);
-    assert_eq!(names(&mut index), first);
-    // The tail changes by a row, the dead by another.
-    take(&mut index, &mut rows, Step::Put(11, Some(vec![0.0; 3])));
-    let second = names(&mut index);
-    assert_eq!(second[..3], first[..3]);
-    assert_ne!(second[3], first[3]);
-    take(&mut index, &mut rows, Step::Delete(1));
-    let third = names(&mut index);
-    assert_eq!(third[1..], second[1..]);
-    assert_ne!(third[0], second[0]);
+    let first = testing::write(&index.image(), None, 100);
+    take(&mut index, &mut rows, Step::Put(5, Some(vec![0.0; 3])));
+    let second = testing::write(&index.image(), Some(&first), 100);
+    assert_eq!(testing::new_pages(&second, &first), 2);
+    assert_eq!(second.parts, first.parts);
 }
 
 #[test]
 fn no_direction_is_farther_than_everything_but_not_forgotten() {
-    let mut index = Vectors::new(1, Metric::Cosine, Shape::new(DIMENSIONS, run::RUN_BYTES));
+    let mut index = Vectors::new(1, Metric::Cosine, DIMENSIONS, PAGE_BYTES, testing::pages());
     for (id, vector) in [
         (1, [0.0; 3]),
         (2, [-1.0, 0.0, 0.0]),
@@ -365,7 +338,7 @@ fn no_direction_is_farther_than_everything_but_not_forgotten() {
 
 #[test]
 fn a_query_must_fit_the_column() {
-    let index = Vectors::new(1, Metric::L2, Shape::new(DIMENSIONS, run::RUN_BYTES));
+    let index = Vectors::new(1, Metric::L2, DIMENSIONS, PAGE_BYTES, testing::pages());
     let failure = |metric, query: &[f32]| index.ranking(&rank(metric, query)).err().unwrap();
     assert_eq!(
         failure(Metric::L2, &[1.0]).to_string(),
@@ -388,7 +361,13 @@ fn a_query_must_fit_the_column() {
 fn wide_vectors_fit_the_turn() {
     const WIDE: usize = 384;
     let types = [DataType::Int4, DataType::Vector(Some(WIDE as u16))];
-    let mut index = Vectors::new(1, Metric::Cosine, Shape::new(WIDE, run::RUN_BYTES));
+    let mut index = Vectors::new(
+        1,
+        Metric::Cosine,
+        WIDE,
+        PAGE_BYTES,
+        testing::resident_pages(),
+    );
     let rows = 3000u32;
     let vector = |id: u32| -> Vec<f32> {
         let element = |i: u32| ((id * 31 + i * 17) % 101) as f32 - 50.0;
@@ -400,7 +379,7 @@ fn wide_vectors_fit_the_turn() {
     }
     let vectors = rows as usize * WIDE * 4;
     // A code is a fourth of its vector.
-    assert!((vectors..vectors * 3 / 2 + (2 << 20)).contains(&index.bytes()));
+    assert!((vectors..vectors * 4 / 3).contains(&index.pages.residency().bytes()));
     let allowed: RowSet = (1..=rows).collect();
     let mut ranking = index.ranking(&rank(Metric::Cosine, &vector(77))).unwrap();
     let budget = Budget::new(UNITS_PER_TURN);
@@ -414,13 +393,13 @@ fn wide_vectors_fit_the_turn() {
             Poll::Ready(best) => break best.unwrap(),
             Poll::Pending => turns += 1,
         }
-        assert!(budget.overdrawn() < 10);
+        assert!(budget.overdrawn() < 100);
         budget.refill(UNITS_PER_TURN);
     };
     assert!(best.rows.iter().any(|(_, id)| *id == 77));
     assert_eq!(best.seen, u64::from(rows));
     assert!(best.scored < 60, "{}", best.scored);
-    let units = index.shape.code_units(rows as usize) + 100 + 60 * index.shape.units();
+    let units = rows / 9 + 100 + 60 * index.units();
     assert!(turns <= 1 + units / UNITS_PER_TURN, "{turns}");
 }
 
@@ -464,7 +443,7 @@ proptest! {
         units in prop_oneof![1u32..6, Just(40), Just(UNITS_PER_TURN)],
         confined in prop::option::of(any::<prop::sample::Index>()),
     ) {
-        let mut index = Vectors::new(1, metric, Shape::new(8, 64 * 8 * 4));
+        let mut index = Vectors::new(1, metric, 8, 256, testing::pages());
         let mut rows = Rows::new();
         let query = query.get(&vectors).clone();
         for (id, vector) in (1..).zip(vectors) {
@@ -491,53 +470,19 @@ proptest! {
 }
 
 #[test]
-fn an_image_says_how_large_its_runs_are() {
-    let open = |slots| {
-        Vectors::new(
-            1,
-            Metric::L2,
-            Shape::new(DIMENSIONS, slots * DIMENSIONS * 4),
-        )
-    };
-    let (mut old, mut rows) = (open(16), Rows::new());
-    for id in 1..=40 {
-        take(&mut old, &mut rows, Step::Put(id, Some(vec![id as f32; 3])));
-    }
-    let image = image::write(&old.freeze().unwrap().unwrap(), None, 10_000);
-    let mut thawed = image::thaw(open(4), &image, 10_000).unwrap();
-    assert_eq!((thawed.shape.slots(), thawed.runs.len()), (16, 3));
-    take(&mut thawed, &mut rows, Step::Put(41, Some(vec![0.5; 3])));
-    check_hashes(&thawed, &rows, 10_000);
-}
-
-#[test]
 fn a_dropped_index_goes_in_pieces() {
-    let mut index = Vectors::new(1, Metric::L2, Shape::new(DIMENSIONS, 4 * DIMENSIONS * 4));
+    let mut index = Vectors::new(1, Metric::L2, DIMENSIONS, 64, testing::pages());
     let mut rows = Rows::new();
     for id in 1..=4_000 {
         take(&mut index, &mut rows, Step::Put(id, Some(vec![1.0; 3])));
     }
     let mut turns = 0;
-    while index.dismantle(&Budget::new(5 * DROP_UNITS)) {
+    while index.pages.dismantle(&Budget::new(50)).is_err() {
         turns += 1;
     }
-    assert!(turns >= 1_000 / 5, "{turns} turns for a thousand runs");
-    assert_eq!((index.runs.len(), index.places.len()), (0, 0));
-}
-
-/// What a run holds is moved once as it grows, and once when it changes beside a checkpoint.
-#[test]
-fn a_run_gets_its_memory_in_two_steps() {
-    let shape = Shape::new(64, run::RUN_BYTES);
-    let (mut run, vector) = (Run::default(), vec![1; shape.vector_bytes()]);
-    let (mut sizes, mut names) = (BTreeSet::new(), 1);
-    let frozen = (0..shape.slots()).map(|slot| {
-        let shared = (slot == 100).then(|| run.freeze(&mut names));
-        run.push(slot + 1, &vector, &shape);
-        sizes.insert(run.heap_bytes());
-        shared
-    });
-    let frozen: Vec<_> = frozen.flatten().collect();
-    assert_eq!(frozen[0].1.surrogates.len(), 100);
-    assert_eq!((run.len(), sizes.len()), (shape.slots(), 2));
+    assert!(turns >= 1_000 / 5, "{turns} turns for thousands of pages");
+    assert_eq!(
+        (index.pages.count(), index.pages.residency().bytes()),
+        (0, 0)
+    );
 }

@@ -8,12 +8,15 @@ use nodedb_types::row::{RowView, ValueRef};
 use nodedb_types::vector::{Metric, Probe};
 use nodedb_types::{DataType, Failure, Index, Result, Surrogate};
 
+use crate::index::pages::Pages;
+use crate::index::testing;
 use crate::index::{Engine, Estimate, Hashes, Ranked, SharedIndex, Truth, erased};
 use crate::pace::Turn;
 use crate::set::{BlockSet, RowSet};
 
 pub(super) struct Flat {
     column: usize,
+    pages: Pages,
     vectors: BTreeMap<u32, Vec<u8>>,
 }
 
@@ -26,6 +29,7 @@ pub(super) struct Run {
 pub(super) fn open(index: &Index) -> SharedIndex {
     let flat = Flat {
         column: index.columns[0],
+        pages: testing::pages(),
         vectors: BTreeMap::new(),
     };
     erased::share(flat).unwrap()
@@ -53,6 +57,14 @@ impl Engine for Flat {
     type Source = ();
     type Ranking = Run;
     type Survey = ();
+
+    fn pages(&self) -> &Pages {
+        &self.pages
+    }
+
+    fn pin(&self, _: Surrogate, _: Option<&RowView<'_>>, _: Option<&RowView<'_>>) -> Result<()> {
+        Ok(())
+    }
 
     fn apply(
         &mut self,

@@ -138,7 +138,10 @@ impl Shard {
         let collection = collection();
         let ordered = [(BY_N, 1), (BY_T, 2)].map(|(id, column)| {
             let index = index(id, "btree", column);
-            (id, index::open(&index, &collection).unwrap())
+            (
+                id,
+                index::open(&index, &collection, index::testing::resident_pages()).unwrap(),
+            )
         });
         let mut indexes: BTreeMap<_, _> = ordered.into_iter().collect();
         let mut both = index(BY_BOTH, "btree", 1);
@@ -150,10 +153,16 @@ impl Shard {
                 nulls_first: true,
             },
         ];
-        indexes.insert(BY_BOTH, index::open(&both, &collection).unwrap());
+        indexes.insert(
+            BY_BOTH,
+            index::open(&both, &collection, index::testing::resident_pages()).unwrap(),
+        );
         let mut words = index(WORDS, "fulltext", 2);
         words.options = vec![("analyzer".to_owned(), "simple".to_owned())];
-        indexes.insert(WORDS, index::open(&words, &collection).unwrap());
+        indexes.insert(
+            WORDS,
+            index::open(&words, &collection, index::testing::resident_pages()).unwrap(),
+        );
         indexes.insert(NEAREST, flat::open(&index(NEAREST, "flat", 3)));
         Rc::new(Shard {
             id: ShardId(id),

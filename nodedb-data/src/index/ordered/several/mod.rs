@@ -19,7 +19,7 @@ mod source;
 #[cfg(test)]
 mod tests;
 
-use std::task::Poll;
+use std::task::{Poll, ready};
 
 use nodedb_bridge::op::EngineOp;
 use nodedb_bridge::plan::Direction;
@@ -28,10 +28,11 @@ use nodedb_types::schema::ColumnOrder;
 use nodedb_types::{Collection, DataType, Index, Result, Surrogate, Value, key};
 
 pub use self::source::SeveralSource;
-use super::image::{self, Thawing};
-use super::postings::Postings;
-use super::values::LEAF_MAX;
-use super::{Content, entry_hash};
+use super::values::LEAF_BYTES;
+use super::{After, Content, See, VERSION, add_hashes, entry_hash, next_entries};
+use crate::index::image::read_header;
+use crate::index::pages::Pages;
+use crate::index::step::{self, Step};
 use crate::index::{Engine, Estimate, Frozen, Hashes, Place, ThawPart, Truth, mix};
 use crate::pace::{Budget, INDEX_STEP, Turn};
 use crate::set::BlockSet;
@@ -87,11 +88,16 @@ fn begins_with_null(entry: &[u8]) -> bool {
 }
 
 impl Several {
-    pub fn open(index: &Index, collection: &Collection) -> Several {
-        Several::with_leaves(index, collection, LEAF_MAX)
+    pub fn open(index: &Index, collection: &Collection, pages: Pages) -> Several {
+        Several::with_leaves(index, collection, LEAF_BYTES, pages)
     }
 
-    fn with_leaves(index: &Index, collection: &Collection, leaf_max: usize) -> Several {
+    fn with_leaves(
+        index: &Index,
+        collection: &Collection,
+        leaf_bytes: usize,
+        pages: Pages,
+    ) -> Several {
         let column = |(at, position): (usize, &usize)| Column {
             position: *position,
             data_type: collection.columns[*position].data_type,
@@ -99,7 +105,7 @@ impl Several {
         };
         Several {
             columns: index.columns.iter().enumerate().map(column).collect(),
-            content: Content::new(leaf_max),
+            content: Content::new(leaf_bytes, pages),
         }
     }
 
@@ -116,48 +122,6 @@ impl Several {
         }
         Ok(entry.into_boxed_slice())
     }
-
-    /// The entry to go on with, and the row behind which to go on in it.
-    fn next(
-        &self,
-        direction: Direction,
-        after: Option<&Place>,
-    ) -> Option<(&[u8], &Postings, Option<u32>)> {
-        let values = &self.content.values;
-        let Some((bytes, row)) = after else {
-            let (entry, rows) = values.next(direction, None)?;
-            return Some((entry, rows, None));
-        };
-        let (entry, rows) = values.next(direction, Some((bytes, true)))?;
-        // It may be gone by now; then the next one is taken from its start.
-        let is_same = *entry == **bytes;
-        Some((entry, rows, is_same.then_some(*row)))
-    }
-
-    /// Shows rows in order until `see` has enough; false when they have ended.
-    fn each_after(
-        &self,
-        direction: Direction,
-        after: Option<&Place>,
-        mut see: impl FnMut(&[u8], u32) -> bool,
-    ) -> bool {
-        let mut next = self.next(direction, after);
-        while let Some((entry, rows, row)) = next {
-            next = match rows.next_after(row) {
-                Some(row) => {
-                    if !see(entry, row) {
-                        return true;
-                    }
-                    Some((entry, rows, Some(row)))
-                }
-                None => {
-                    let next = self.content.values.next(direction, Some((entry, false)));
-                    next.map(|(entry, rows)| (entry, rows, None))
-                }
-            };
-        }
-        false
-    }
 }
 
 /// Where a survey stands: in the entries, then in the rows with NULL in the first column.
@@ -172,6 +136,22 @@ impl Engine for Several {
     type Source = SeveralSource;
     type Ranking = ();
     type Survey = SeveralSurvey;
+
+    fn pages(&self) -> &Pages {
+        &self.content.values.pages
+    }
+
+    fn pin(
+        &self,
+        surrogate: Surrogate,
+        before: Option<&RowView<'_>>,
+        after: Option<&RowView<'_>>,
+    ) -> Result<()> {
+        for row in before.into_iter().chain(after) {
+            self.content.values.pin(&self.entry(row)?, surrogate.get());
+        }
+        Ok(())
+    }
 
     fn apply(
         &mut self,
@@ -188,13 +168,11 @@ impl Engine for Several {
             (true, false) => self.content.remove_null(row),
             (false, false) => {}
         }
-        if let Some(before) = before
-            && Some(&before) != after.as_ref()
-        {
-            self.content.values.remove(&before, row);
+        if let Some(after) = &after {
+            self.content.values.insert(after, row)?;
         }
-        if let Some(after) = after {
-            self.content.values.insert(after, row);
+        if let Some(before) = before.filter(|before| Some(before) != after.as_ref()) {
+            self.content.values.remove(&before, row)?;
         }
         Ok(())
     }
@@ -211,7 +189,7 @@ impl Engine for Several {
         source.estimate()
     }
 
-    fn count(&self, source: &SeveralSource) -> Option<u64> {
+    fn count(&self, source: &SeveralSource) -> Step<Option<u64>> {
         source.count(self)
     }
 
@@ -221,7 +199,9 @@ impl Engine for Several {
         from: u16,
         turn: &Turn<'_>,
     ) -> Poll<Result<Option<u16>>> {
-        source.poll_next_block(self, from, turn).map(Ok)
+        step::poll(turn, || {
+            Ok(source.gather(self, turn.budget)?.next_block(from))
+        })
     }
 
     fn poll_block(
@@ -231,7 +211,7 @@ impl Engine for Several {
         _: Option<&BlockSet>,
         turn: &Turn<'_>,
     ) -> Poll<Result<Truth>> {
-        source.poll_block(self, block, turn).map(Ok)
+        step::poll(turn, || source.block(self, block, turn.budget))
     }
 
     fn matches(&self, source: &SeveralSource, row: &RowView<'_>) -> Result<Option<bool>> {
@@ -245,14 +225,8 @@ impl Engine for Several {
         max: usize,
         turn: &Turn<'_>,
     ) -> Poll<Result<Vec<Place>>> {
-        let mut entries = Vec::new();
-        if max > 0 {
-            self.each_after(direction, after, |entry, row| {
-                entries.push((entry.into(), row));
-                turn.spend(INDEX_STEP) && entries.len() < max
-            });
-        }
-        Poll::Ready(Ok(entries))
+        let walk = |after: After<'_>, see: See<'_>| self.content.values.walk(direction, after, see);
+        step::poll(turn, || next_entries(after, max, turn.budget, walk))
     }
 
     fn walk_from(&self, source: &SeveralSource, direction: Direction) -> Option<Place> {
@@ -287,18 +261,11 @@ impl Engine for Several {
         turn: &Turn<'_>,
     ) -> Poll<Result<()>> {
         if !survey.nulls {
-            let after = survey.after.take();
-            let stopped = self.each_after(Direction::Ascending, after.as_ref(), |entry, row| {
-                mix(hashes, row, entry_hash(row, entry));
-                let goes_on = turn.spend(INDEX_STEP);
-                if !goes_on {
-                    survey.after = Some((entry.into(), row));
-                }
-                goes_on
-            });
-            if stopped {
-                return Poll::Pending;
-            }
+            let walk = |after: After<'_>, see: See<'_>| {
+                self.content.values.walk(Direction::Ascending, after, see)
+            };
+            let add = || add_hashes(&mut survey.after, hashes, turn.budget, walk);
+            ready!(step::poll(turn, add))?;
             survey.nulls = true;
         }
         while let Some(row) = self.content.nulls.next_after(survey.null) {
@@ -311,12 +278,8 @@ impl Engine for Several {
         Poll::Ready(Ok(()))
     }
 
-    fn dismantle(&mut self, budget: &Budget) -> bool {
-        self.content.dismantle(budget)
-    }
-
     fn image_version(&self) -> u16 {
-        image::VERSION
+        VERSION
     }
 
     fn freeze(&mut self) -> Result<Option<Frozen>> {
@@ -324,18 +287,11 @@ impl Engine for Several {
     }
 
     fn thaw(&mut self, header: &[u8], parts: usize) -> Result<()> {
-        self.content.thawing = Some(Thawing::new(header, parts)?);
-        Ok(())
+        read_header(header, VERSION, parts).map(|[]| ())
     }
 
-    fn poll_thaw_part(
-        &mut self,
-        part: &ThawPart<'_>,
-        cursor: &mut u64,
-        turn: &Turn<'_>,
-    ) -> Poll<Result<()>> {
-        // Every entry stands among the others, also one of NULLs alone.
-        self.content.poll_thaw(part, cursor, &[], turn)
+    fn thaw_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
+        self.content.thaw_part(part, budget)
     }
 
     fn bytes(&self) -> usize {

@@ -3,17 +3,18 @@
 
 use std::ops::Bound;
 use std::sync::Arc;
-use std::task::Poll;
 
 use nodedb_bridge::op::{EngineOp, ordered::Op};
 use nodedb_bridge::plan::Direction;
 use nodedb_types::{Failure, Result, Value};
 
 use super::{ABOVE, Column, NULL_BEHIND, Several, VALUE, begins_with_null};
-use crate::index::ordered::source::{LOOKUP, SAMPLE, cost};
+use crate::index::ordered::gather::{Gathered, LOOKUP};
+use crate::index::ordered::source::SAMPLE;
+use crate::index::step::Step;
 use crate::index::{Estimate, Place, Truth};
-use crate::pace::{BLOCK_OPERATION, INDEX_STEP, Turn};
-use crate::set::{BlockSet, RowSet, RowSetBuilder};
+use crate::pace::{BLOCK_OPERATION, Budget, INDEX_STEP};
+use crate::set::{BlockSet, RowSet};
 
 type Bytes = Box<[u8]>;
 
@@ -41,19 +42,6 @@ enum Ranges {
     /// What begins with one of these; ascending, none twice. A list may be long, so it is taken as it
     /// was sent where it can be.
     Beginnings(Arc<[Bytes]>),
-}
-
-#[derive(Default)]
-struct Gathered {
-    builder: RowSetBuilder,
-    /// Rows put into it so far.
-    met: u64,
-    /// The range under way, and the last entry of it that was gathered.
-    at: usize,
-    after: Option<Bytes>,
-    /// When done.
-    rows: RowSet,
-    done: bool,
 }
 
 impl Ranges {
@@ -195,7 +183,7 @@ impl SeveralSource {
             Predicate::Within(ranges) => {
                 let values = &index.content.values;
                 let sample = (0..SAMPLE).map_while(|at| ranges.low(at).zip(ranges.high(at)));
-                let found = sample.map(|(low, high)| values.rows_between(low, &high));
+                let found = sample.map(|(low, high)| values.estimate((low, 0), (&high, 0)));
                 let found: u64 = found.sum();
                 found * ranges.len().max(1) as u64 / ranges.len().clamp(1, SAMPLE) as u64
             }
@@ -208,27 +196,27 @@ impl SeveralSource {
         })
     }
 
-    /// Rows of the index for which it is true; `None` for a long list.
-    pub(super) fn count(&self, index: &Several) -> Option<u64> {
+    /// Rows of the index for which it is true; `None` for a list that is long or whose leaves are not in memory.
+    pub(super) fn count(&self, index: &Several) -> Step<Option<u64>> {
         let Predicate::Within(ranges) = &self.predicate else {
-            return Some(index.content.nulls.len());
+            return Ok(Some(index.content.nulls.len()));
         };
         if ranges.len() > SAMPLE {
-            return None;
+            return Ok(None);
         }
         let places = (0..ranges.len()).map_while(|at| ranges.low(at).zip(ranges.high(at)));
-        let counts = places.map(|(low, high)| {
-            let values = &index.content.values;
-            values.count(Bound::Included(low), Bound::Excluded(&high))
-        });
-        Some(counts.sum())
+        let counts = places.map(|(low, high)| index.content.values.count((low, 0), (&high, 0)));
+        match counts.sum::<Step<u64>>() {
+            Err(_) if ranges.len() > 1 => Ok(None),
+            count => count.map(Some),
+        }
     }
 
     pub(super) fn estimate(&self) -> Estimate {
         let setup = match &self.predicate {
-            Predicate::Within(ranges) if !self.gathered.done => {
+            Predicate::Within(ranges) if !self.gathered.is_done() => {
                 let left = self.rows.saturating_sub(self.gathered.met).max(1);
-                let lookups = (ranges.len() - self.gathered.at) as u64;
+                let lookups = (ranges.len() - self.gathered.ranges) as u64;
                 left * u64::from(INDEX_STEP) + lookups * u64::from(LOOKUP)
             }
             Predicate::Within(_) | Predicate::IsNull => 0,
@@ -241,84 +229,42 @@ impl SeveralSource {
         }
     }
 
-    pub(super) fn poll_next_block(
-        &mut self,
-        index: &Several,
-        from: u16,
-        turn: &Turn<'_>,
-    ) -> Poll<Option<u16>> {
-        if self.poll_gather(index, turn).is_pending() {
-            return Poll::Pending;
-        }
-        Poll::Ready(match &self.predicate {
-            Predicate::IsNull => index.content.nulls.next_block(from),
-            Predicate::Within(_) => self.gathered.rows.next_block(from),
-        })
-    }
-
-    pub(super) fn poll_block(
-        &mut self,
-        index: &Several,
-        block: u16,
-        turn: &Turn<'_>,
-    ) -> Poll<Truth> {
-        if self.poll_gather(index, turn).is_pending() {
-            return Poll::Pending;
-        }
+    pub(super) fn block(&mut self, index: &Several, block: u16, budget: &Budget) -> Step<Truth> {
         let of_block = |rows: &RowSet| rows.block(block).cloned().unwrap_or_default();
-        let nulls = &index.content.nulls;
-        let mut truth = match &self.predicate {
-            Predicate::IsNull => Truth {
-                yes: of_block(nulls),
-                unknown: BlockSet::new(),
-            },
-            Predicate::Within(_) => Truth {
-                yes: of_block(&self.gathered.rows),
-                unknown: match self.has_unknown {
-                    true => of_block(nulls),
-                    false => BlockSet::new(),
-                },
-            },
+        let yes = of_block(self.gather(index, budget)?);
+        let mut unknown = match self.has_unknown {
+            true => of_block(&index.content.nulls),
+            false => BlockSet::new(),
         };
         // The block is answered; a spent budget stops whoever asks next.
-        let _ = turn.spend(BLOCK_OPERATION);
+        budget.spend(BLOCK_OPERATION);
         // A row that got or lost its NULL while the set was gathered stands on one side only.
-        truth.unknown.subtract(&truth.yes);
-        Poll::Ready(truth)
+        unknown.subtract(&yes);
+        Ok(Truth { yes, unknown })
     }
 
-    /// Goes on gathering where the last turn stopped: behind the last entry, which stays a good
-    /// position whatever was inserted or removed meanwhile.
-    fn poll_gather(&mut self, index: &Several, turn: &Turn<'_>) -> Poll<()> {
+    /// All rows for which it is true.
+    pub(super) fn gather<'a>(
+        &'a mut self,
+        index: &'a Several,
+        budget: &Budget,
+    ) -> Step<&'a RowSet> {
         let gathered = &mut self.gathered;
         let Predicate::Within(ranges) = &self.predicate else {
-            return Poll::Ready(());
+            return Ok(&index.content.nulls);
         };
-        while let Some((low, high)) = ranges.low(gathered.at).zip(ranges.high(gathered.at)) {
-            let low = match &gathered.after {
-                Some(after) => Bound::Excluded(&after[..]),
-                None => Bound::Included(low),
-            };
-            let entries = index.content.values.range(low, Bound::Excluded(&high));
-            for (entry, rows) in entries {
-                rows.add_all(&mut gathered.builder);
-                gathered.met += rows.len();
-                if !turn.spend(INDEX_STEP + cost(Some(rows))) {
-                    gathered.after = Some(entry.into());
-                    return Poll::Pending;
-                }
-            }
-            gathered.after = None;
-            gathered.at += 1;
-            if !turn.spend(LOOKUP) {
-                return Poll::Pending;
-            }
+        while let Some((low, high)) = ranges
+            .low(gathered.ranges)
+            .zip(ranges.high(gathered.ranges))
+        {
+            gathered.add(
+                &index.content.values,
+                ((low, 0), (&high, 0)),
+                |_| true,
+                budget,
+            )?;
         }
-        if !gathered.done {
-            gathered.rows = gathered.builder.finish();
-            gathered.done = true;
-        }
-        Poll::Ready(())
+        Ok(gathered.finish())
     }
 
     /// The value of the predicate for the entry of a row.

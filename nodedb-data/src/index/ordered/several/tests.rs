@@ -9,8 +9,8 @@ use nodedb_types::Value;
 use proptest::prelude::*;
 
 use super::*;
-use crate::index::image_codec::tests as image;
 use crate::index::ordered::tests::{collection, finish, ids, index as one_column};
+use crate::index::testing::{self, Driven};
 
 const TYPES: [DataType; 2] = [DataType::Int4, DataType::Text(None)];
 
@@ -45,7 +45,7 @@ fn open(columns: &[usize], orders: &[ColumnOrder]) -> Several {
     let mut index = one_column();
     index.columns = columns.to_vec();
     index.orders = orders.to_vec();
-    Several::with_leaves(&index, &collection(), 8)
+    Several::with_leaves(&index, &collection(), 64, testing::pages())
 }
 
 fn write(index: &mut Several, model: &mut Model, id: u32, new: Option<Fields>) {
@@ -55,7 +55,7 @@ fn write(index: &mut Several, model: &mut Model, id: u32, new: Option<Fields>) {
     let after = after.as_ref().map(|row| RowView::new(row).unwrap());
     let surrogate = Surrogate::new(id).unwrap();
     index
-        .apply(surrogate, before.as_ref(), after.as_ref())
+        .write(surrogate, before.as_ref(), after.as_ref())
         .unwrap();
     match new {
         Some(fields) => model.insert(id, fields),
@@ -327,8 +327,8 @@ proptest! {
     ) {
         let mut live = open(&columns, &orders);
         let mut model = filled(&mut live, &load);
-        let written = image::write(&live.freeze().unwrap().unwrap(), None, units);
-        let mut thawed = image::thaw(open(&columns, &orders), &written, units).unwrap();
+        let written = testing::write(&live.image(), None, units);
+        let mut thawed = testing::thaw(open(&columns, &orders), &written, units).unwrap();
         let mut other = model.clone();
         for (id, new) in more {
             write(&mut live, &mut model, id, new);
@@ -350,8 +350,8 @@ proptest! {
         let new = || open(&[0, 1], &[]);
         let mut index = new();
         filled(&mut index, &load);
-        let written = image::write(&index.freeze().unwrap().unwrap(), None, 10_000);
-        image::refuses_damage(new, &written);
+        let written = testing::write(&index.image(), None, 10_000);
+        testing::refuses_damage(new, &written);
     }
 
     #[test]
@@ -362,9 +362,8 @@ proptest! {
         let source = index.source(&EngineOp::Ordered(op)).unwrap();
         let rows = model.values().filter(|fields| fields.0 == Some(n)).count() as u64;
         let estimate = index.estimate(&source).rows;
-        // Beyond the leaves at its ends, leaves are taken to be alike.
-        let leaves = index.content.values.leaves().len() as u64;
-        prop_assert!(estimate.abs_diff(rows) <= 4 * leaves, "{estimate} for {rows}");
+        // The leaves at its ends may be missing.
+        prop_assert!(estimate.abs_diff(rows) <= 32, "{estimate} for {rows}");
     }
 }
 

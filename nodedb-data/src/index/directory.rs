@@ -1,0 +1,96 @@
+//! Which page holds what belongs to a row, for pages that hold ranges of surrogates.
+//!
+//! As a part of an image it is a list by ascending surrogate: the first surrogate of a range (4 bytes) and its
+//! page (4 bytes).
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use nodedb_types::Result;
+
+use super::image::{FrozenPart, ThawPart, malformed};
+use super::image_codec::Reader;
+use super::pages::{PageId, Pages};
+use super::step::Step;
+use crate::pace::Budget;
+
+/// The first surrogate of a range, and its page.
+type Entry = (u32, PageId);
+
+#[derive(Default)]
+pub struct Directory {
+    /// By block; ascending, and never empty. A checkpoint shares them.
+    blocks: BTreeMap<u16, Rc<Vec<Entry>>>,
+    /// Its id in images; none once it has changed.
+    id: Option<u64>,
+}
+
+fn block_of(row: u32) -> u16 {
+    (row >> 16) as u16
+}
+
+impl Directory {
+    /// The page of the range that begins at `first`.
+    pub fn get(&self, first: u32) -> Option<PageId> {
+        let (found, page) = self.floor(first)?;
+        (found == first).then_some(page)
+    }
+
+    /// The last range that begins at or before a row, in its block.
+    pub fn floor(&self, row: u32) -> Option<Entry> {
+        let entries = self.blocks.get(&block_of(row))?;
+        let behind = entries.partition_point(|(first, _)| *first <= row);
+        entries[..behind].last().copied()
+    }
+
+    /// The first range that begins at or behind a row.
+    pub fn ceiling(&self, row: u32) -> Option<Entry> {
+        self.blocks.range(block_of(row)..).find_map(|(_, entries)| {
+            let at = entries.partition_point(|(first, _)| *first < row);
+            entries.get(at).copied()
+        })
+    }
+
+    /// Adds a range that is not there.
+    pub fn insert(&mut self, first: u32, page: PageId) {
+        self.id = None;
+        let entries = Rc::make_mut(self.blocks.entry(block_of(first)).or_default());
+        let at = entries.partition_point(|(other, _)| *other < first);
+        entries.insert(at, (first, page));
+    }
+
+    pub fn remove(&mut self, first: u32) {
+        self.id = None;
+        let entries = Rc::make_mut(self.blocks.entry(block_of(first)).or_default());
+        entries.retain(|(other, _)| *other != first);
+        if entries.is_empty() {
+            self.blocks.remove(&block_of(first));
+        }
+    }
+
+    pub fn freeze(&mut self, pages: &Pages) -> FrozenPart {
+        let blocks: Vec<_> = self.blocks.values().cloned().collect();
+        let id = *self.id.get_or_insert_with(|| pages.part_id());
+        FrozenPart::list(id, blocks.len(), move |at, out| {
+            for (first, page) in blocks[at].iter() {
+                out.extend(first.to_le_bytes());
+                out.extend(page.0.to_le_bytes());
+            }
+        })
+    }
+
+    pub fn thaw(&mut self, part: &mut ThawPart<'_>, pages: &Pages, budget: &Budget) -> Step<()> {
+        part.entries(budget, |reader| self.read_entry(reader, pages))?;
+        self.id = Some(part.id);
+        Ok(())
+    }
+
+    fn read_entry(&mut self, reader: &mut Reader<'_>, pages: &Pages) -> Result<()> {
+        let first = reader.u32()?;
+        if self.ceiling(first).is_some() {
+            return Err(malformed("a directory is not in order"));
+        }
+        self.insert(first, pages.claim(reader)?);
+        Ok(())
+    }
+}

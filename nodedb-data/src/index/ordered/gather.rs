@@ -1,0 +1,66 @@
+//! Gathers the rows of ranges of keys into one set, in pieces.
+
+use super::node::Key;
+use super::postings::Postings;
+use super::values::Values;
+use crate::index::step::{Step, pay};
+use crate::pace::{BLOCK_OPERATION, Budget, INDEX_STEP};
+use crate::set::{RowSet, RowSetBuilder};
+
+/// Finding one value among many.
+pub(super) const LOOKUP: u32 = 3 * INDEX_STEP;
+
+#[derive(Default)]
+pub(super) struct Gathered {
+    builder: RowSetBuilder,
+    /// Rows put into it so far.
+    pub(super) met: u64,
+    /// Ranges that are done.
+    pub(super) ranges: usize,
+    /// Where the next one goes on. A key stays a good position whatever is inserted or removed.
+    from: Option<(Vec<u8>, u32)>,
+    rows: Option<RowSet>,
+}
+
+impl Gathered {
+    pub(super) fn is_done(&self) -> bool {
+        self.rows.is_some()
+    }
+
+    /// Adds the rows of the wanted values of the next range, from `low` up to, and without, `high`.
+    pub(super) fn add(
+        &mut self,
+        values: &Values,
+        (low, high): (Key<'_>, Key<'_>),
+        is_wanted: impl Fn(&[u8]) -> bool,
+        budget: &Budget,
+    ) -> Step<()> {
+        let from = self.from.clone();
+        let low = from.as_ref().map_or(low, |(value, block)| (value, *block));
+        values.scan(low, high, |(value, block), rows| {
+            let mut units = INDEX_STEP;
+            if is_wanted(value) {
+                self.met += rows.len() as u64;
+                match rows {
+                    Postings::One(only) => self.builder.block(block as u16).insert(*only),
+                    Postings::Many(rows) => {
+                        self.builder.block(block as u16).union(rows);
+                        units += BLOCK_OPERATION;
+                    }
+                }
+            }
+            let next = self.from.get_or_insert_default();
+            value.clone_into(&mut next.0);
+            next.1 = block + 1;
+            pay(budget, units).map(|()| true)
+        })?;
+        self.from = None;
+        self.ranges += 1;
+        pay(budget, LOOKUP)
+    }
+
+    /// The set, once all ranges are added.
+    pub(super) fn finish(&mut self) -> &RowSet {
+        self.rows.get_or_insert_with(|| self.builder.finish())
+    }
+}

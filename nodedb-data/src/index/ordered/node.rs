@@ -1,0 +1,286 @@
+//! The nodes of an ordered index: sorted lists of keys, and the leaves that are made of them.
+//!
+//! A key is a value and a block of surrogates. So an entry takes at most 8 KiB beside its value, however many
+//! rows hold that. The page of a leaf is a list of its entries: the length of the value (2 bytes), the value,
+//! and the block as [`crate::index::image_codec`] describes it.
+
+use nodedb_types::Result;
+
+use super::postings::Postings;
+use crate::index::image::malformed;
+use crate::index::image_codec::{Reader, ids_bytes, read_block_head};
+use crate::index::pages::Content;
+
+/// Order bytes, and a block or [`BEHIND`].
+pub(super) type Key<'a> = (&'a [u8], u32);
+
+/// In a key: behind all blocks of the value.
+pub(super) const BEHIND: u32 = 1 << 16;
+/// Before and behind all keys. Order bytes begin with a small tag.
+pub(super) const FIRST: Key<'static> = (&[], 0);
+pub(super) const LAST: Key<'static> = (&[u8::MAX], 0);
+
+pub(super) fn key_of(value: &[u8], row: u32) -> Key<'_> {
+    (value, row >> 16)
+}
+
+#[derive(Clone)]
+struct Entry<T> {
+    start: u32,
+    len: u16,
+    block: u16,
+    item: T,
+}
+
+/// Items by ascending key. The values of all keys lie in one allocation.
+#[derive(Clone)]
+pub(super) struct Node<T> {
+    values: Vec<u8>,
+    /// Bytes of `values` whose entries are gone.
+    unused: usize,
+    entries: Vec<Entry<T>>,
+}
+
+impl<T> Default for Node<T> {
+    fn default() -> Self {
+        Node {
+            values: Vec::new(),
+            unused: 0,
+            entries: Vec::new(),
+        }
+    }
+}
+
+impl<T> Entry<T> {
+    fn key<'a>(&self, values: &'a [u8]) -> Key<'a> {
+        (
+            &values[self.start as usize..][..usize::from(self.len)],
+            u32::from(self.block),
+        )
+    }
+}
+
+impl<T> Node<T> {
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(super) fn key(&self, at: usize) -> Key<'_> {
+        self.entries[at].key(&self.values)
+    }
+
+    pub(super) fn item(&self, at: usize) -> &T {
+        &self.entries[at].item
+    }
+
+    pub(super) fn item_mut(&mut self, at: usize) -> &mut T {
+        &mut self.entries[at].item
+    }
+
+    /// Where a key is, or where it would be.
+    pub(super) fn search(&self, key: Key<'_>) -> Result<usize, usize> {
+        self.entries
+            .binary_search_by(|entry| entry.key(&self.values).cmp(&key))
+    }
+
+    /// How many keys are smaller.
+    pub(super) fn rank(&self, key: Key<'_>) -> usize {
+        self.search(key).unwrap_or_else(|at| at)
+    }
+
+    /// Whether all keys are smaller.
+    pub(super) fn is_before(&self, key: Key<'_>) -> bool {
+        self.entries
+            .last()
+            .is_none_or(|last| last.key(&self.values) < key)
+    }
+
+    pub(super) fn insert(&mut self, at: usize, (value, block): Key<'_>, item: T) {
+        let entry = Entry {
+            start: self.values.len() as u32,
+            len: u16::try_from(value.len()).expect("long values are refused before"),
+            block: block as u16,
+            item,
+        };
+        self.values.extend_from_slice(value);
+        self.entries.insert(at, entry);
+    }
+
+    pub(super) fn remove(&mut self, at: usize) -> T {
+        let entry = self.entries.remove(at);
+        self.unused += usize::from(entry.len);
+        if self.unused > self.values.len() / 2 {
+            *self = self.take_from(0);
+        }
+        entry.item
+    }
+
+    /// Takes the entries from this one on out. Neither half keeps memory that it does not need.
+    pub(super) fn split_off(&mut self, at: usize) -> Node<T> {
+        let right = self.take_from(at);
+        *self = self.take_from(0);
+        right
+    }
+
+    fn take_from(&mut self, at: usize) -> Node<T> {
+        let mut taken = Node::default();
+        taken.entries.reserve_exact(self.len() - at);
+        taken.values.reserve_exact(
+            self.entries[at..]
+                .iter()
+                .map(|entry| usize::from(entry.len))
+                .sum(),
+        );
+        for entry in self.entries.drain(at..) {
+            taken.insert(taken.len(), entry.key(&self.values), entry.item);
+        }
+        taken
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.values.capacity() + self.entries.capacity() * size_of::<Entry<T>>()
+    }
+}
+
+pub(super) fn write_value(value: &[u8], out: &mut Vec<u8>) {
+    out.extend((value.len() as u16).to_le_bytes());
+    out.extend_from_slice(value);
+}
+
+pub(super) fn read_value<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8]> {
+    let len = reader.u16()?;
+    reader.take(usize::from(len))
+}
+
+/// Keys with their rows.
+#[derive(Clone, Default)]
+pub(super) struct Leaf {
+    pub(super) node: Node<Postings>,
+    /// Bytes of its page.
+    pub(super) bytes: usize,
+    /// Heap bytes of the postings.
+    heap: usize,
+}
+
+impl Leaf {
+    fn entry_bytes(&self, at: usize) -> usize {
+        6 + self.node.key(at).0.len() + ids_bytes(self.node.item(at).len())
+    }
+
+    fn count_in(&mut self, at: usize) {
+        self.bytes += self.entry_bytes(at);
+        self.heap += self.node.item(at).heap_bytes();
+    }
+
+    fn count_out(&mut self, at: usize) {
+        self.bytes -= self.entry_bytes(at);
+        self.heap = self.heap.saturating_sub(self.node.item(at).heap_bytes());
+    }
+
+    fn push(&mut self, key: Key<'_>, rows: Postings) {
+        self.node.insert(self.node.len(), key, rows);
+        self.count_in(self.node.len() - 1);
+    }
+
+    /// Rows of the keys from `low` up to, and without, `high`.
+    pub(super) fn rows(&self, low: Key<'_>, high: Key<'_>) -> u64 {
+        let entries = self.node.rank(low)..self.node.rank(high);
+        entries.map(|at| self.node.item(at).len() as u64).sum()
+    }
+
+    /// True when the row was not there.
+    pub(super) fn insert(&mut self, key: Key<'_>, row: u16) -> bool {
+        let (at, is_new) = match self.node.search(key) {
+            Ok(at) => {
+                self.count_out(at);
+                (at, self.node.item_mut(at).insert(row))
+            }
+            Err(at) => {
+                self.node.insert(at, key, Postings::One(row));
+                (at, true)
+            }
+        };
+        self.count_in(at);
+        is_new
+    }
+
+    /// True when the row was there.
+    pub(super) fn remove(&mut self, key: Key<'_>, row: u16) -> bool {
+        let found = self.node.search(key).ok();
+        let Some(at) = found.filter(|at| self.node.item(*at).next(row) == Some(row)) else {
+            return false;
+        };
+        self.count_out(at);
+        match self.node.item_mut(at) {
+            Postings::Many(rows) if rows.len() > 1 => {
+                rows.remove(row);
+                self.count_in(at);
+            }
+            _ => drop(self.node.remove(at)),
+        }
+        true
+    }
+
+    /// Takes half of the bytes of a leaf with several entries out. The last leaf, when it has grown at its last key,
+    /// keeps all others, so that ascending values fill their leaves. Also returns the key from which on
+    /// the new leaf takes entries.
+    pub(super) fn split(&mut self, grown: Key<'_>, is_last: bool) -> (Leaf, (Vec<u8>, u32)) {
+        let last = self.node.len() - 1;
+        let keep = match is_last && self.node.key(last) == grown {
+            true => self.bytes,
+            false => self.bytes / 2,
+        };
+        let mut at = last;
+        self.count_out(at);
+        while at > 1 && self.bytes > keep {
+            at -= 1;
+            self.count_out(at);
+        }
+        let mut right = Leaf {
+            node: self.node.split_off(at),
+            ..Leaf::default()
+        };
+        (0..right.node.len()).for_each(|at| right.count_in(at));
+        // Keys between the two go to the smaller one, or each would split a leaf that one entry fills.
+        let (value, block) = match self.node.key(at - 1) {
+            (value, block) if self.bytes > right.bytes && block + 1 < BEHIND => (value, block + 1),
+            _ => right.node.key(0),
+        };
+        let first = (value.to_vec(), block);
+        (right, first)
+    }
+
+    pub(super) fn append(&mut self, next: &Leaf) {
+        for at in 0..next.node.len() {
+            self.push(next.node.key(at), next.node.item(at).clone());
+        }
+    }
+}
+
+impl Content for Leaf {
+    fn encode(&self, out: &mut Vec<u8>) {
+        for at in 0..self.node.len() {
+            let (value, block) = self.node.key(at);
+            write_value(value, out);
+            self.node.item(at).encode(block as u16, out);
+        }
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Leaf> {
+        let mut leaf = Leaf::default();
+        while !reader.is_at_end() {
+            let value = read_value(reader)?;
+            let (block, len) = read_block_head(reader)?;
+            let key = (value, u32::from(block));
+            if !leaf.node.is_before(key) {
+                return Err(malformed("the values of a leaf are not in order"));
+            }
+            leaf.push(key, Postings::decode(reader, len)?);
+        }
+        Ok(leaf)
+    }
+
+    fn memory(&self) -> usize {
+        size_of::<Leaf>() + self.node.heap_bytes() + self.heap
+    }
+}

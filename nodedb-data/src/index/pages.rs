@@ -1,0 +1,339 @@
+//! The pages of one index on one shard: everything of it that may leave memory.
+//!
+//! A page is a leaf ([`crate::store::leaves`]) that holds a value of one of the engine's types. It comes
+//! back from the disk as bytes and is decoded by its first reader. A reader gets a pointer, which stays valid
+//! when the page is changed or leaves memory.
+//!
+//! 1. [`Pages::add`] makes a page. The engine keeps its id in a directory, which stays in memory.
+//! 2. A write [pins](Pages::pin) the pages that it will change and waits for all of them. So it is applied
+//!    as a whole.
+//! 3. A checkpoint writes all pages, also those of merges under way, which no directory names yet.
+//! 4. At a start the engine [claims](Pages::claim) the pages of its directories. The others are freed.
+
+use std::any::Any;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use nodedb_types::{Failure, Result};
+
+use super::image::malformed;
+use super::image_codec::Reader;
+use super::step::{Step, pay};
+use crate::pace::Budget;
+use crate::set::RowSet;
+use crate::store::leaves::{Leaf, Leaves};
+pub use crate::store::page::PageId;
+use crate::store::residency::{Missing, Owner, Residency};
+
+/// Units for freeing a page.
+const FREE_UNITS: u32 = 10;
+/// Bytes of a page that are decoded for a unit.
+const DECODED_PER_UNIT: usize = 256;
+/// Memory that a page takes wherever its content is, bytes.
+const ENTRY_BYTES: usize = 160;
+/// Pinned pages that are read at the same time.
+const READS_MAX: usize = 16;
+
+/// What a page holds.
+pub trait Content: Any {
+    /// Appends at least one byte and at most [`crate::store::slots::PIECE_BYTES_MAX`].
+    fn encode(&self, out: &mut Vec<u8>);
+
+    /// Reads what was encoded. Fails with XX001 for other bytes.
+    fn decode(reader: &mut Reader<'_>) -> Result<Self>
+    where
+        Self: Sized;
+
+    /// Bytes of memory.
+    fn memory(&self) -> usize;
+}
+
+/// A page in memory.
+#[derive(Clone)]
+pub enum Page {
+    Encoded(Rc<[u8]>),
+    Decoded(Rc<dyn Content>),
+}
+
+impl Leaf for Page {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Page::Encoded(bytes) => out.extend_from_slice(bytes),
+            Page::Decoded(content) => content.encode(out),
+        }
+    }
+
+    fn of_bytes(bytes: &[u8]) -> Option<Page> {
+        Some(Page::Encoded(bytes.into()))
+    }
+
+    fn memory(&self) -> usize {
+        match self {
+            Page::Encoded(bytes) => bytes.len(),
+            Page::Decoded(content) => content.memory(),
+        }
+    }
+}
+
+/// The pages of an index. Clones share them.
+#[derive(Clone)]
+pub struct Pages(Rc<Shared>);
+
+struct Shared {
+    residency: Rc<Residency>,
+    leaves: RefCell<Leaves<Page>>,
+    /// Ids from here on have not been given.
+    end: Cell<u32>,
+    /// Ids to give again.
+    free: RefCell<Vec<PageId>>,
+    /// Pages that [`Pages::collect`] frees.
+    released: RefCell<Vec<PageId>>,
+    pinned: RefCell<Vec<PageId>>,
+    /// Pages of an image that no directory has named so far.
+    unclaimed: RefCell<RowSet>,
+    /// The largest id of a part of an image.
+    last_part: Cell<u64>,
+}
+
+impl Pages {
+    pub fn new(residency: &Rc<Residency>) -> Pages {
+        Pages(Rc::new(Shared {
+            residency: residency.clone(),
+            leaves: RefCell::new(Leaves::new(residency, Owner::Indexes)),
+            end: Cell::new(0),
+            free: RefCell::default(),
+            released: RefCell::default(),
+            pinned: RefCell::default(),
+            unclaimed: RefCell::default(),
+            last_part: Cell::new(0),
+        }))
+    }
+
+    pub fn residency(&self) -> &Rc<Residency> {
+        &self.0.residency
+    }
+
+    pub fn add(&self, content: impl Content) -> PageId {
+        let Shared {
+            free, end, leaves, ..
+        } = &*self.0;
+        let id = free.borrow_mut().pop();
+        let id = id.unwrap_or_else(|| PageId(end.replace(end.get() + 1)));
+        leaves
+            .borrow_mut()
+            .put(id.0, Page::Decoded(Rc::new(content)), 0);
+        id
+    }
+
+    /// The content of a page, if it is in memory.
+    pub fn get<T: Content>(&self, id: PageId) -> Step<Rc<T>> {
+        let page = self.0.leaves.borrow().read(id.0)?.clone();
+        Ok(self.decoded(id, page)?)
+    }
+
+    /// Begins to read a page that will be asked for soon.
+    pub fn read_ahead(&self, id: PageId) {
+        let missing = self.0.leaves.borrow().read(id.0).err();
+        if let Some(missing) = missing.filter(|_| !self.0.residency.has_faults()) {
+            drop(missing.fetch());
+        }
+    }
+
+    fn decoded<T: Content>(&self, id: PageId, page: Page) -> Result<Rc<T>> {
+        match page {
+            Page::Decoded(content) => {
+                let content: Rc<dyn Any> = content;
+                content
+                    .downcast()
+                    .map_err(|_| malformed("a page is of another kind"))
+            }
+            Page::Encoded(bytes) => {
+                let mut reader = Reader::new(&bytes);
+                let content = Rc::new(T::decode(&mut reader)?);
+                reader.end()?;
+                self.0
+                    .residency
+                    .budget()
+                    .spend((bytes.len() / DECODED_PER_UNIT) as u32);
+                self.0
+                    .leaves
+                    .borrow()
+                    .convert(id.0, Page::Decoded(content.clone()));
+                Ok(content)
+            }
+        }
+    }
+
+    /// Keeps a page in memory, once it is there, until [`Pages::unpin`].
+    pub fn pin(&self, id: PageId) {
+        if !self.0.leaves.borrow().set_pinned(id.0, true) {
+            self.0.pinned.borrow_mut().push(id);
+        }
+    }
+
+    /// Whether all pinned pages are in memory. Begins to read some of those that are not.
+    pub fn check_pinned(&self) -> Result<(), Missing> {
+        let (pinned, leaves) = (self.0.pinned.borrow(), self.0.leaves.borrow());
+        let in_use = pinned.iter().filter(|id| leaves.contains(id.0));
+        let mut last = Ok(());
+        for missing in in_use
+            .filter_map(|id| leaves.read(id.0).err())
+            .take(READS_MAX)
+        {
+            drop(missing.clone().fetch());
+            last = Err(missing);
+        }
+        last
+    }
+
+    pub fn unpin(&self) {
+        let leaves = self.0.leaves.borrow();
+        for id in self.0.pinned.borrow_mut().drain(..) {
+            leaves.set_pinned(id.0, false);
+        }
+    }
+
+    /// The content of a page that is pinned, or was added or read in this turn.
+    pub fn pinned<T: Content>(&self, id: PageId) -> Result<Rc<T>> {
+        let page = self.0.leaves.borrow().peek(id.0).map(|page| page.clone());
+        let page = page.ok_or_else(|| Failure::internal("a page of an index was not pinned"))?;
+        self.decoded(id, page)
+    }
+
+    /// Changes such a page. It is copied first if a reader or a checkpoint holds it.
+    pub fn change<T: Content + Clone, R>(
+        &self,
+        id: PageId,
+        change: impl FnOnce(&mut T) -> R,
+    ) -> Result<R> {
+        let mut content = self.pinned::<T>(id)?;
+        let mut leaves = self.0.leaves.borrow_mut();
+        let mut page = leaves.change(id.0);
+        // The page's own pointer must not count as that of a reader.
+        *page = Page::Encoded(Rc::default());
+        let result = change(Rc::make_mut(&mut content));
+        *page = Page::Decoded(content);
+        drop(page);
+        leaves.recharge(id.0);
+        Ok(result)
+    }
+
+    /// Frees a page now.
+    pub fn remove(&self, id: PageId) {
+        self.0.leaves.borrow_mut().remove(id.0);
+        self.0.free.borrow_mut().push(id);
+    }
+
+    /// Frees the pages of lists that were dropped.
+    pub fn collect(&self, budget: &Budget) -> Step<()> {
+        while let Some(id) = self.0.released.borrow_mut().pop() {
+            self.remove(id);
+            pay(budget, FREE_UNITS)?;
+        }
+        Ok(())
+    }
+
+    /// Frees all pages of an index that nobody reads any more.
+    pub fn dismantle(&self, budget: &Budget) -> Step<()> {
+        while let Some(last) = self.0.end.get().checked_sub(1) {
+            self.0.end.set(last);
+            self.0.leaves.borrow_mut().remove(last);
+            pay(budget, FREE_UNITS)?;
+        }
+        Ok(())
+    }
+
+    /// Pages in use.
+    pub fn count(&self) -> usize {
+        (self.0.end.get() as usize).saturating_sub(self.0.free.borrow().len())
+    }
+
+    /// Memory that stays when all pages have left it, bytes.
+    pub fn bytes(&self) -> usize {
+        self.count() * ENTRY_BYTES
+    }
+
+    /// An id that no part of the index's image has.
+    pub fn part_id(&self) -> u64 {
+        self.0.last_part.update(|last| last + 1);
+        self.0.last_part.get()
+    }
+
+    /// The pages as they are now.
+    pub fn freeze(&self) -> Leaves<Page> {
+        self.0.leaves.borrow().clone()
+    }
+
+    /// Takes the pages of an image whose parts have these ids. There are no pages yet.
+    pub fn thaw(&self, leaves: Leaves<Page>, parts: impl Iterator<Item = u64>) {
+        let end = leaves.numbers().last().map_or(0, |id| id + 1);
+        let free = (0..end).filter(|id| !leaves.contains(*id));
+        self.0.end.set(end);
+        self.0.free.replace(free.map(PageId).collect());
+        self.0.unclaimed.replace(leaves.numbers().collect());
+        self.0.leaves.replace(leaves);
+        self.0.last_part.set(parts.max().unwrap_or(0));
+    }
+
+    /// Reads the id of a page (4 bytes) from a directory. Fails with XX001 when there is no such page, or it
+    /// was named before.
+    pub fn claim(&self, reader: &mut Reader<'_>) -> Result<PageId> {
+        let id = reader.u32()?;
+        match self.0.unclaimed.borrow_mut().remove(id) {
+            true => Ok(PageId(id)),
+            false => Err(malformed("a directory names a page that is not there")),
+        }
+    }
+
+    /// All directories of the image are read.
+    pub fn release_unclaimed(&self) {
+        let unclaimed = self.0.unclaimed.take();
+        self.0
+            .released
+            .borrow_mut()
+            .extend(unclaimed.iter().map(PageId));
+    }
+}
+
+/// The pages of something that is written once, in their order. They are released with it.
+pub struct PageList {
+    pages: Pages,
+    ids: Vec<PageId>,
+}
+
+impl PageList {
+    pub fn new(pages: &Pages) -> PageList {
+        PageList {
+            pages: pages.clone(),
+            ids: Vec::new(),
+        }
+    }
+
+    pub fn ids(&self) -> &[PageId] {
+        &self.ids
+    }
+
+    pub fn push(&mut self, content: impl Content) {
+        self.ids.push(self.pages.add(content));
+    }
+
+    /// Appends a page of an image: see [`Pages::claim`].
+    pub fn claim(&mut self, reader: &mut Reader<'_>) -> Result<()> {
+        self.ids.push(self.pages.claim(reader)?);
+        Ok(())
+    }
+
+    pub fn get<T: Content>(&self, at: usize) -> Step<Rc<T>> {
+        self.pages.get(self.ids[at])
+    }
+
+    pub fn pin(&self, at: usize) {
+        self.pages.pin(self.ids[at]);
+    }
+}
+
+impl Drop for PageList {
+    fn drop(&mut self) {
+        self.pages.0.released.borrow_mut().append(&mut self.ids);
+    }
+}

@@ -1,0 +1,299 @@
+//! A sorted table that is written once: records of a key and a value, in pages.
+//!
+//! A record is found by its key or by its number. The first key and number of each page stay in memory.
+//!
+//! | bytes | a page |
+//! |---|---|
+//! | 4 | n, the number of records |
+//! | n × 4 | where each ends, counted from the first |
+//! | 2 + key + value | each record: the length of its key, the key, the value |
+//!
+//! A value that is too long for one page goes on in the next ones, which then have the same first key and number.
+
+use std::ops::Range;
+use std::rc::Rc;
+
+use nodedb_types::Result;
+
+use crate::index::image::malformed;
+use crate::index::image_codec::Reader;
+use crate::index::pages::{Content, PageList, Pages};
+use crate::index::step::Step;
+use crate::store::slots::PIECE_BYTES_MAX;
+
+/// Bytes of a value in one page.
+const VALUE_BYTES_MAX: usize = PIECE_BYTES_MAX / 2;
+/// Bytes of a record beside its key and value.
+const RECORD_BYTES: usize = 2 + 4;
+
+#[derive(Default)]
+struct TablePage {
+    bytes: Vec<u8>,
+    ends: Vec<u32>,
+}
+
+impl TablePage {
+    fn push(&mut self, key: &[u8], value: &[u8]) {
+        self.bytes.reserve(2 + key.len() + value.len());
+        self.bytes.extend((key.len() as u16).to_le_bytes());
+        self.bytes.extend_from_slice(key);
+        self.bytes.extend_from_slice(value);
+        self.ends.push(self.bytes.len() as u32);
+    }
+
+    fn try_get(&self, at: usize) -> Option<(&[u8], &[u8])> {
+        let start = at.checked_sub(1).map_or(0, |before| self.ends[before]);
+        let (len, rest) = self
+            .bytes
+            .get(start as usize..*self.ends.get(at)? as usize)?
+            .split_first_chunk()?;
+        rest.split_at_checked(usize::from(u16::from_le_bytes(*len)))
+    }
+
+    /// Key and value of a record.
+    fn get(&self, at: usize) -> (&[u8], &[u8]) {
+        self.try_get(at)
+            .expect("records are checked when their page is read")
+    }
+
+    /// How many keys are before some bound.
+    fn rank(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
+        let (mut low, mut high) = (0, self.ends.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            match is_before(self.get(middle).0) {
+                true => low = middle + 1,
+                false => high = middle,
+            }
+        }
+        low
+    }
+}
+
+impl Content for TablePage {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.extend((self.ends.len() as u32).to_le_bytes());
+        out.extend(self.ends.iter().flat_map(|end| end.to_le_bytes()));
+        out.extend_from_slice(&self.bytes);
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<TablePage> {
+        let count = reader.u32()? as usize;
+        let (ends, _) = reader.take(count * 4)?.as_chunks();
+        let page = TablePage {
+            ends: ends.iter().map(|end| u32::from_le_bytes(*end)).collect(),
+            bytes: reader.take(reader.left())?.to_vec(),
+        };
+        match (0..count.max(1)).all(|at| page.try_get(at).is_some()) {
+            true => Ok(page),
+            false => Err(malformed("a record does not fit its page")),
+        }
+    }
+
+    fn memory(&self) -> usize {
+        self.bytes.capacity() + 4 * self.ends.capacity()
+    }
+}
+
+/// A record, which keeps its page in memory.
+#[derive(Clone)]
+pub(super) struct Record {
+    page: Rc<TablePage>,
+    at: usize,
+    pub(super) number: u32,
+}
+
+impl Record {
+    /// One of no table.
+    pub(super) fn new(number: u32, key: &[u8], value: &[u8]) -> Record {
+        let mut page = TablePage::default();
+        page.push(key, value);
+        Record {
+            page: Rc::new(page),
+            at: 0,
+            number,
+        }
+    }
+
+    pub(super) fn key(&self) -> &[u8] {
+        self.page.get(self.at).0
+    }
+
+    pub(super) fn value(&self) -> &[u8] {
+        self.page.get(self.at).1
+    }
+}
+
+pub(super) struct Table {
+    pages: PageList,
+    /// The first key of each page, as records without values, and the first number.
+    first_keys: TablePage,
+    first_numbers: Vec<u32>,
+    len: u32,
+    /// The page that is being filled.
+    open: TablePage,
+}
+
+impl Table {
+    pub(super) fn new(pages: &Pages) -> Table {
+        Table {
+            pages: PageList::new(pages),
+            first_keys: TablePage::default(),
+            first_numbers: Vec::new(),
+            len: 0,
+            open: TablePage::default(),
+        }
+    }
+
+    pub(super) fn len(&self) -> u32 {
+        self.len
+    }
+
+    /// Adds a record whose key is above all others. Pages with several have at most `page_bytes`.
+    pub(super) fn push(&mut self, key: &[u8], mut value: &[u8], page_bytes: usize) {
+        let used = 4 + self.open.bytes.len() + 4 * self.open.ends.len();
+        if used + RECORD_BYTES + key.len() + value.len() > page_bytes {
+            self.end_page();
+        }
+        let is_long = value.len() > VALUE_BYTES_MAX;
+        loop {
+            if self.open.ends.is_empty() {
+                self.open.bytes.reserve(page_bytes);
+                self.first_keys.push(key, &[]);
+                self.first_numbers.push(self.len);
+            }
+            let (piece, rest) = value.split_at(value.len().min(VALUE_BYTES_MAX));
+            self.open.push(key, piece);
+            if is_long {
+                self.end_page();
+            }
+            value = rest;
+            if value.is_empty() {
+                break;
+            }
+        }
+        self.len += 1;
+    }
+
+    /// Makes all records readable.
+    pub(super) fn end_page(&mut self) {
+        let mut page = std::mem::take(&mut self.open);
+        if !page.ends.is_empty() {
+            page.bytes.shrink_to_fit();
+            page.ends.shrink_to_fit();
+            self.pages.push(page);
+        }
+    }
+
+    /// The pages that begin with the same record as `last` does.
+    fn pages_up_to(&self, last: usize) -> Range<usize> {
+        let numbers = self.first_numbers[..last].iter().rev();
+        last - numbers
+            .take_while(|first| **first == self.first_numbers[last])
+            .count()..last + 1
+    }
+
+    /// The number of the first record whose key is not before some bound.
+    pub(super) fn rank(&self, is_before: impl Fn(&[u8]) -> bool) -> Step<u32> {
+        let Some(page) = self.first_keys.rank(&is_before).checked_sub(1) else {
+            return Ok(0);
+        };
+        Ok(self.first_numbers[page] + self.pages.get::<TablePage>(page)?.rank(is_before) as u32)
+    }
+
+    /// The record with a number.
+    pub(super) fn at(&self, number: u32) -> Step<Option<Record>> {
+        if number >= self.len {
+            return Ok(None);
+        }
+        let last = self.first_numbers.partition_point(|first| *first <= number) - 1;
+        self.record(
+            last,
+            self.pages.get(last)?,
+            (number - self.first_numbers[last]) as usize,
+        )
+        .map(Some)
+    }
+
+    /// A record of page `last`, with what the pages before have of its value.
+    fn record(&self, last: usize, page: Rc<TablePage>, at: usize) -> Step<Record> {
+        let (number, pieces) = (self.first_numbers[last] + at as u32, self.pages_up_to(last));
+        if pieces.len() == 1 {
+            return Ok(Record { page, at, number });
+        }
+        let pieces = pieces
+            .map(|at| self.pages.get::<TablePage>(at))
+            .collect::<Step<Vec<_>>>()?;
+        let values: Vec<_> = pieces.iter().map(|piece| piece.get(0).1).collect();
+        Ok(Record::new(number, page.get(0).0, &values.concat()))
+    }
+
+    /// The record behind another, or the first.
+    pub(super) fn after(&self, record: Option<&Record>) -> Step<Option<Record>> {
+        match record {
+            Some(Record { page, at, number }) if at + 1 < page.ends.len() => Ok(Some(Record {
+                page: page.clone(),
+                at: at + 1,
+                number: number + 1,
+            })),
+            _ => self.at(record.map_or(0, |record| record.number + 1)),
+        }
+    }
+
+    fn page_of(&self, key: &[u8]) -> Option<usize> {
+        self.first_keys.rank(|first| first <= key).checked_sub(1)
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Step<Option<Record>> {
+        let Some(last) = self.page_of(key) else {
+            return Ok(None);
+        };
+        let page = self.pages.get::<TablePage>(last)?;
+        let at = page.rank(|other| other < key);
+        let is_there = page.try_get(at).is_some_and(|(found, _)| found == key);
+        is_there.then(|| self.record(last, page, at)).transpose()
+    }
+
+    /// Pins what [`Table::get`] reads.
+    pub(super) fn pin(&self, key: &[u8]) {
+        if let Some(last) = self.page_of(key) {
+            self.pages_up_to(last).for_each(|page| self.pages.pin(page));
+        }
+    }
+
+    pub(super) fn pages(&self) -> usize {
+        self.first_numbers.len()
+    }
+
+    /// Appends what an image says of a page: its id (4 bytes), the records up to its end (4), the length of its
+    /// first key (2) and that key.
+    pub(super) fn write_page(&self, at: usize, out: &mut Vec<u8>) {
+        let (key, _) = self.first_keys.get(at);
+        out.extend(self.pages.ids()[at].0.to_le_bytes());
+        out.extend(
+            self.first_numbers
+                .get(at + 1)
+                .unwrap_or(&self.len)
+                .to_le_bytes(),
+        );
+        out.extend((key.len() as u16).to_le_bytes());
+        out.extend_from_slice(key);
+    }
+
+    pub(super) fn read_page(&mut self, reader: &mut Reader<'_>) -> Result<()> {
+        self.pages.claim(reader)?;
+        let (end, len) = (reader.u32()?, reader.u16()?);
+        if end < self.len {
+            return Err(malformed("the pages of a table are not in order"));
+        }
+        self.first_keys.push(reader.take(usize::from(len))?, &[]);
+        self.first_numbers
+            .push(std::mem::replace(&mut self.len, end));
+        Ok(())
+    }
+
+    /// Memory beside the pages, bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.first_keys.memory() + self.open.memory() + 8 * self.first_numbers.capacity()
+    }
+}

@@ -1,0 +1,235 @@
+//! A record of `N` fields of fixed lengths for each row, in pages of neighbouring surrogates.
+//!
+//! The surrogates of a shard are dense and are used again (`store::ids`), so pages are mostly full and the page
+//! of a row follows from its surrogate. Each field has an array of its own, so a scan of one reads no other.
+//!
+//! | bytes | a page |
+//! |---|---|
+//! | 2 | n, the number of records |
+//! | n × 2 | the row of each, counted from the first that the page can hold |
+//! | 4 + n × length | for each field: its length, and that field of all records |
+
+use std::rc::Rc;
+
+use nodedb_types::Result;
+
+use crate::index::directory::Directory;
+use crate::index::image::{FrozenPart, ThawPart, malformed};
+use crate::index::image_codec::Reader;
+use crate::index::pages::{Content, Pages};
+use crate::index::step::Step;
+use crate::pace::Budget;
+use crate::set::RowSet;
+
+/// Rows of a page at the most.
+const PAGE_ROWS_MAX: usize = 1024;
+/// The slot of a row without a record.
+const NONE: u16 = u16::MAX;
+
+#[derive(Clone)]
+pub(super) struct RecordPage<const N: usize> {
+    lengths: [usize; N],
+    fields: [Vec<u8>; N],
+    /// The row of each slot, and the slot of each row.
+    rows: Vec<u16>,
+    slots: Vec<u16>,
+}
+
+impl<const N: usize> RecordPage<N> {
+    fn new(lengths: [usize; N]) -> Self {
+        RecordPage {
+            lengths,
+            fields: [const { Vec::new() }; N],
+            rows: Vec::new(),
+            slots: Vec::new(),
+        }
+    }
+
+    /// The slot of a row, which is counted from the first that the page can hold.
+    #[inline]
+    pub(super) fn slot(&self, row: u32) -> Option<u16> {
+        self.slots
+            .get(row as usize)
+            .copied()
+            .filter(|slot| *slot != NONE)
+    }
+
+    #[inline]
+    pub(super) fn field(&self, field: usize, slot: u16) -> &[u8] {
+        let length = self.lengths[field];
+        &self.fields[field][usize::from(slot) * length..][..length]
+    }
+
+    fn add_slot(&mut self, row: u16) {
+        self.slots
+            .resize(self.slots.len().max(usize::from(row) + 1), NONE);
+        self.slots[usize::from(row)] = self.rows.len() as u16;
+        self.rows.push(row);
+    }
+
+    fn set(&mut self, row: u32, record: [&[u8]; N], page_rows: usize) {
+        self.remove(row);
+        let used = self.rows.len();
+        for (all, field) in self.fields.iter_mut().zip(record) {
+            if all.len() == all.capacity() {
+                all.reserve_exact((3 * used).min(page_rows - used) * field.len());
+            }
+            all.extend_from_slice(field);
+        }
+        self.add_slot(row as u16);
+    }
+
+    /// The last record takes the slot of the one that goes.
+    fn remove(&mut self, row: u32) {
+        let Some(slot) = self.slot(row) else {
+            return;
+        };
+        let last = self.rows.len() - 1;
+        for (all, length) in self.fields.iter_mut().zip(self.lengths) {
+            all.copy_within(last * length.., usize::from(slot) * length);
+            all.truncate(last * length);
+        }
+        self.slots[usize::from(self.rows[last])] = slot;
+        self.slots[row as usize] = NONE;
+        self.rows.swap_remove(usize::from(slot));
+    }
+}
+
+impl<const N: usize> Content for RecordPage<N> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.extend((self.rows.len() as u16).to_le_bytes());
+        out.extend(self.rows.iter().flat_map(|row| row.to_le_bytes()));
+        for (all, length) in self.fields.iter().zip(self.lengths) {
+            out.extend((length as u32).to_le_bytes());
+            out.extend_from_slice(all);
+        }
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Self> {
+        let mut page = RecordPage::new([0; N]);
+        for _ in 0..reader.u16()? {
+            let row = reader.u16()?;
+            if usize::from(row) >= PAGE_ROWS_MAX || page.slot(u32::from(row)).is_some() {
+                return Err(malformed("a record of a row that cannot have one"));
+            }
+            page.add_slot(row);
+        }
+        for (all, length) in page.fields.iter_mut().zip(&mut page.lengths) {
+            *length = reader.u32()? as usize;
+            *all = reader.take(page.rows.len() * *length)?.to_vec();
+        }
+        Ok(page)
+    }
+
+    fn memory(&self) -> usize {
+        let fields: usize = self.fields.iter().map(Vec::capacity).sum();
+        size_of::<Self>() + fields + 2 * (self.rows.capacity() + self.slots.capacity())
+    }
+}
+
+pub(super) struct Records<const N: usize> {
+    lengths: [usize; N],
+    page_rows: u32,
+    directory: Directory,
+    pages: Pages,
+}
+
+impl<const N: usize> Records<N> {
+    /// With pages of at most `page_bytes`, or of one record.
+    pub(super) fn new(lengths: [usize; N], page_bytes: usize, pages: &Pages) -> Self {
+        let rows = (page_bytes - 2 - 4 * N) / (2 + lengths.iter().sum::<usize>());
+        Records {
+            lengths,
+            page_rows: rows.clamp(1, PAGE_ROWS_MAX) as u32,
+            directory: Directory::default(),
+            pages: pages.clone(),
+        }
+    }
+
+    /// Rows that a page can hold.
+    pub(super) fn page_rows(&self) -> u32 {
+        self.page_rows
+    }
+
+    /// The first row that the page of a row can hold.
+    pub(super) fn first_of(&self, row: u32) -> u32 {
+        row - row % self.page_rows
+    }
+
+    /// The first row from this one on for which there is a page.
+    pub(super) fn next_covered(&self, from: u32) -> Option<u32> {
+        let (first, _) = self.directory.ceiling(self.first_of(from))?;
+        Some(first.max(from))
+    }
+
+    pub(super) fn page(&self, row: u32) -> Step<Option<Rc<RecordPage<N>>>> {
+        let id = self.directory.get(self.first_of(row));
+        id.map(|id| self.pages.get(id)).transpose()
+    }
+
+    /// The page of a row's record and its slot there.
+    pub(super) fn get(&self, row: u32) -> Step<Option<(Rc<RecordPage<N>>, u16)>> {
+        let page = self.page(row)?;
+        let slot = page
+            .as_ref()
+            .and_then(|page| page.slot(row % self.page_rows));
+        Ok(page.zip(slot))
+    }
+
+    /// Begins to read the next `count` pages of `rows`, from that of a row on.
+    pub(super) fn read_ahead(&self, from: u32, rows: &RowSet, count: usize) {
+        let next = |row: &u32| {
+            rows.next_after(Some(self.first_of(*row).saturating_add(self.page_rows - 1)))
+        };
+        for row in std::iter::successors(Some(from), next).skip(1).take(count) {
+            if let Some(id) = self.directory.get(self.first_of(row)) {
+                self.pages.read_ahead(id);
+            }
+        }
+    }
+
+    pub(super) fn pin(&self, row: u32) {
+        if let Some(id) = self.directory.get(self.first_of(row)) {
+            self.pages.pin(id);
+        }
+    }
+
+    /// Sets the record of a row that is pinned.
+    pub(super) fn set(&mut self, row: u32, record: [&[u8]; N]) -> Result<()> {
+        assert_eq!(record.map(<[u8]>::len), self.lengths);
+        let first = self.first_of(row);
+        let id = self.directory.get(first).unwrap_or_else(|| {
+            let id = self.pages.add(RecordPage::new(self.lengths));
+            self.directory.insert(first, id);
+            id
+        });
+        self.pages.change(id, |page: &mut RecordPage<N>| {
+            page.set(row - first, record, self.page_rows as usize)
+        })
+    }
+
+    /// Removes the record of a row that is pinned, if it has one.
+    pub(super) fn remove(&mut self, row: u32) -> Result<()> {
+        let first = self.first_of(row);
+        let Some(id) = self.directory.get(first) else {
+            return Ok(());
+        };
+        let is_empty = self.pages.change(id, |page: &mut RecordPage<N>| {
+            page.remove(row - first);
+            page.rows.is_empty()
+        })?;
+        if is_empty {
+            self.directory.remove(first);
+            self.pages.remove(id);
+        }
+        Ok(())
+    }
+
+    pub(super) fn freeze(&mut self) -> FrozenPart {
+        self.directory.freeze(&self.pages)
+    }
+
+    pub(super) fn thaw(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
+        self.directory.thaw(part, &self.pages, budget)
+    }
+}
