@@ -131,7 +131,7 @@ pub struct MemoryReport {
     pub indexes: u64,
 }
 
-/// Rows and pages of key indexes, which checkpoints write and which need not all be in memory.
+/// Rows and pages of indexes, which checkpoints write and which need not all be in memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LeafReport {
     /// Bytes of them in memory.

@@ -389,7 +389,8 @@ fn core_template(data_dir: &DataDir, layout: &Layout, settings: &Config) -> Resu
     if let Some(bytes) = settings.backup_log {
         config.backup_log_bytes = bytes;
     }
-    // Statements have a quarter. Rows and keys get at most a half, and give way to indexes.
+    // Statements have a quarter. Leaves get at most a half, and less when what cannot leave memory needs more
+    // than a quarter.
     let of_core = memory::of_node(settings) / u64::from(layout.cores);
     let bytes = |share: u64| usize::try_from(share).unwrap_or(usize::MAX);
     config.leaf_bytes_max = bytes(of_core / 2).max(limits::LEAF_BYTES_MIN);

@@ -1,4 +1,4 @@
-//! Rows outgrow the memory that the server may use for them.
+//! Rows and indexes outgrow the memory that the server may use for them.
 //!
 //! Four times the memory in rows is written and then read by key, by a scan and through an index,
 //! changed, checked, and read again after the server was killed and has another number of cores.
@@ -73,6 +73,69 @@ async fn rows_outgrow_memory() {
     let again = Leaves::of(&server);
     assert!(again.read > 0, "{again:?}");
     assert!(again.held <= again.most(), "{again:?}");
+}
+
+/// The vector index alone is larger than the memory of a core, and pushes the pages of the others out.
+#[tokio::test]
+async fn indexes_outgrow_memory() {
+    let folder = Folder::new("index-memory");
+    let mut server = start(folder.path(), 1);
+    let client = server.connect().await;
+    for sql in [
+        "CREATE TABLE wide (id BIGINT PRIMARY KEY, n INT, body TEXT, spot GEOMETRY, v VECTOR(4000))",
+        "CREATE INDEX ON wide (n)",
+        "CREATE INDEX ON wide USING fulltext (body)",
+        "CREATE INDEX ON wide USING rtree (spot)",
+        "CREATE INDEX ON wide USING hnsw (v vector_l2_ops)",
+    ] {
+        run(&client, sql).await;
+    }
+    for from in (0..2000).step_by(50) {
+        let sql = format!(
+            "INSERT INTO wide SELECT g, -g, 'row' || g || ' group' || g % 10, ST_MakePoint(g, 0), \
+             ('[' || g || repeat(',1', 3999) || ']')::vector FROM generate_series({from}, {from} + 49) AS s(g)"
+        );
+        run(&client, &sql).await;
+    }
+    let probe = format!("'[1003.2{}]'", ",1".repeat(3999));
+    for (cores, first) in [(1, 1003), (2, 1004), (4, 1002)] {
+        let client = server.connect().await;
+        for rest in [
+            format!("ORDER BY v <-> {probe} LIMIT 1"),
+            "ORDER BY spot <-> ST_MakePoint(1003.2, 0) LIMIT 1".to_owned(),
+            format!("WHERE n = -{first}"),
+            format!(
+                "WHERE text_match(body, '\"row{first} group{}\"')",
+                first % 10
+            ),
+        ] {
+            assert_eq!(
+                number(&client, &format!("SELECT id FROM wide {rest}")).await,
+                first
+            );
+        }
+        let leaves = Leaves::of(&server);
+        assert!(
+            leaves.read > 0 && leaves.held <= leaves.most(),
+            "{leaves:?}"
+        );
+        run(
+            &client,
+            &format!(
+                "DELETE FROM wide WHERE text_match(body, 'group{}')",
+                first % 10
+            ),
+        )
+        .await;
+        server.kill();
+        server = start(folder.path(), cores);
+        let found = server
+            .connect()
+            .await
+            .query("CHECK COLLECTION wide", &[])
+            .await;
+        assert!(found.expect("a check").is_empty(), "indexes and rows agree");
+    }
 }
 
 /// Rows with this `grp`.

@@ -59,12 +59,12 @@ pub struct CoreConfig {
     pub checkpoint_log_bytes: u64,
     /// Bytes of log that wait for the next backup at the most: `emit::retention`.
     pub backup_log_bytes: u64,
-    /// Bytes of rows and keys in memory at the most, as far as checkpoints have written them:
+    /// Bytes of leaves in memory at the most, as far as checkpoints have written them:
     /// `store::residency`.
     pub leaf_bytes_max: usize,
     /// Bytes that indexes, sets of rows and locations may take: `core::memory`.
     pub fixed_bytes_max: usize,
-    /// Bytes for those and for rows and keys together.
+    /// Bytes for those and for leaves together.
     pub data_bytes_max: usize,
     /// Bytes of rows of a load that are logged together at the least.
     pub piece_bytes_min: usize,

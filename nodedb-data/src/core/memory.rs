@@ -33,7 +33,7 @@ pub struct FixedMemory {
 }
 
 impl State {
-    /// Measures what a table takes now, and adjusts the budget for rows and keys.
+    /// Measures what a table takes now, and adjusts the budget for leaves.
     pub fn measure(&self, table: &Table) {
         let bytes = match table.is_dropped() {
             true => 0,

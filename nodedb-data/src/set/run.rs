@@ -183,7 +183,7 @@ async fn groups(
             false => groups.send().await?,
         }
         totals.set_rows = Some(groups.rows);
-        totals.fetched = groups.fetched;
+        totals.fetched = if is_count { 0 } else { groups.fetched };
     } else if is_count {
         cx.send(Frame::Count(0)).await?;
     }

@@ -186,7 +186,7 @@ fn cores(out: &mut String, reports: &[CoreReport]) {
         (
             "ndb_leaf_bytes",
             "gauge",
-            "Bytes of rows and key pages in memory.",
+            "Bytes of rows and index pages in memory.",
             |r| r.leaves.bytes,
         ),
         (
@@ -198,19 +198,19 @@ fn cores(out: &mut String, reports: &[CoreReport]) {
         (
             "ndb_leaf_max_bytes",
             "gauge",
-            "Bytes of rows and key pages that there is memory for.",
+            "Bytes of rows and index pages that there is memory for.",
             |r| r.leaves.bytes_max,
         ),
         (
             "ndb_leaf_reads_total",
             "counter",
-            "Segments of rows and key pages read back from the shards' files.",
+            "Segments of rows and index pages read back from the shards' files.",
             |r| r.leaves.read,
         ),
         (
             "ndb_leaf_evictions_total",
             "counter",
-            "Segments of rows and key pages dropped from memory.",
+            "Segments of rows and index pages dropped from memory.",
             |r| r.leaves.evicted,
         ),
     ];

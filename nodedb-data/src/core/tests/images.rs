@@ -216,3 +216,34 @@ fn indexes_with_images_of_another_version_are_built_from_the_rows() {
         check(&mut node);
     }
 }
+
+/// A checkpoint is asked for, the node is stopped and starts with no page in memory.
+fn cold(machine: &mut Machine, mut node: Node) -> Node {
+    super::checkpoints::checkpoint(&mut node).unwrap();
+    drop(node);
+    machine.restart(TearVariant::LoseUnsynced);
+    machine.leaf_bytes_max = 0;
+    machine.start(1).unwrap()
+}
+
+#[test]
+fn a_page_that_cannot_be_read_fails_its_reader_and_nothing_else() {
+    let mut machine = Machine::new(53, 4);
+    let mut node = machine.start(1).unwrap();
+    node.schema(SchemaStep::CreateCollection(wide()))
+        .unwrap()
+        .unwrap();
+    build_all(&mut node);
+    change(&mut node, &mut Rng::new(9), 200);
+    node = cold(&mut machine, node);
+    check(&mut node);
+    for nth in 1..=20 {
+        node = cold(&mut machine, node);
+        machine.disk.fail_read(nth);
+        let answer = node
+            .call(CoreId(0), Op::Check { collection: WIDE })
+            .unwrap();
+        super::machine::fails(&answer, nodedb_types::SqlState::IoError);
+        check(&mut node);
+    }
+}

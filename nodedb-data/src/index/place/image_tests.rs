@@ -100,6 +100,7 @@ proptest! {
         let mut thawed = testing::thaw(open, &image, units).unwrap();
         let again = thawed.image();
         prop_assert_eq!(&testing::write(&again, Some(&image), units), &image);
+        drop(again);
         check_hashes(&thawed, &known, units);
         answers_equal_brute_force(&thawed, &known, &case.ops);
         case.rest.into_iter().for_each(|step| take(&mut thawed, &mut known, step));

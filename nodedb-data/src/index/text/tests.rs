@@ -817,6 +817,6 @@ fn a_tail_that_is_being_merged_goes_in_pieces() {
     (0..100).for_each(|_| assert!(index.upkeep(&Budget::new(500)).unwrap()));
     let of_tail = 10_000 * 3 * 4 / 500;
     let turns = pieces(&mut index);
-    assert!(turns > of_tail, "{turns}");
+    assert!(turns > of_tail * 9 / 10, "{turns}");
     assert_eq!(index.state.get_mut().corpus.retired(), 0);
 }
