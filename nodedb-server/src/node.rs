@@ -389,12 +389,13 @@ fn core_template(data_dir: &DataDir, layout: &Layout, settings: &Config) -> Resu
     if let Some(bytes) = settings.backup_log {
         config.backup_log_bytes = bytes;
     }
-    // Statements have a quarter. Leaves get at most a half, and less when what cannot leave memory needs more
-    // than a quarter.
-    let of_core = memory::of_node(settings) / u64::from(layout.cores);
-    let bytes = |share: u64| usize::try_from(share).unwrap_or(usize::MAX);
-    config.leaf_bytes_max = bytes(of_core / 2).max(limits::LEAF_BYTES_MIN);
-    config.data_bytes_max = bytes(of_core / 4 * 3);
+    // Statements have a quarter, and the process needs some for itself. Leaves get two thirds of the rest, or
+    // less when what cannot leave memory needs more than a third.
+    let memory = usize::try_from(memory::of_node(settings)).unwrap_or(usize::MAX);
+    let of_core =
+        (memory / 4 * 3).saturating_sub(limits::PROCESS_BYTES) / usize::from(layout.cores);
+    config.data_bytes_max = of_core.saturating_sub(limits::CORE_BUFFER_BYTES);
+    config.leaf_bytes_max = (config.data_bytes_max / 3 * 2).max(limits::LEAF_BYTES_MIN);
     config.fixed_bytes_max = config
         .data_bytes_max
         .saturating_sub(limits::LEAF_BYTES_MIN)

@@ -93,6 +93,10 @@ pub const HISTORY_BYTES_MAX: usize = 256 << 20;
 /// Rows and key pages that a core has memory for at the least, bytes: what the steps of the
 /// statements under way read must fit several times.
 pub const LEAF_BYTES_MIN: usize = 16 << 20;
+/// Memory that nobody is charged with, bytes: the program, stacks, caches, and what the allocator keeps.
+pub const PROCESS_BYTES: usize = 64 << 20;
+/// The same of each core: buffers for the log, checkpoints and reads.
+pub const CORE_BUFFER_BYTES: usize = 16 << 20;
 /// What indexes may take of a core's memory at the least, bytes.
 pub const INDEX_BYTES_MIN: usize = 4 << 20;
 /// Change streams keep this much of the log by default, bytes.

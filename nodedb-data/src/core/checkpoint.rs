@@ -186,6 +186,7 @@ impl State {
             let log_bytes = checkpoint.log_bytes.replace(self.wal().stats().bytes);
             let (before, began_ns) = (checkpoint.stats.get(), self.timers.now_ns());
             let ended = self.checkpoint_round().await;
+            self.note_written();
             let after = checkpoint.stats.get();
             self.upcall(Upcall::Checkpointed {
                 core: self.config.core,

@@ -72,11 +72,16 @@ impl State {
                 self.latch_node(&failure);
             }
         }
-        self.fixed_memory.unwritable.set(self.residency.dirty());
-        // Only a checkpoint frees the slots that these leaves had before.
+        self.note_written();
+        // Only a checkpoint frees the slots that the last one gave to these leaves.
         if self.recovered.get() {
             self.want_checkpoint();
         }
+    }
+
+    /// All leaves that can be written have just been.
+    pub fn note_written(&self) {
+        self.fixed_memory.unwritable.set(self.residency.dirty());
     }
 
     fn fixed_bytes(&self) -> usize {

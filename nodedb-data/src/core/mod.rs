@@ -178,6 +178,7 @@ impl Core {
             open: RefCell::default(),
             lock_waits: open::LockWaits::default(),
             upkeep: upkeep::Upkeep::default(),
+            loads_applied: Cell::new(0),
             fixed_memory: memory::FixedMemory::default(),
             apply_held: Cell::new(0),
             apply_released: executor::Signal::default(),

@@ -77,6 +77,8 @@ pub struct State {
     pub lock_waits: LockWaits,
     pub upkeep: Upkeep,
     pub fixed_memory: FixedMemory,
+    /// Committed loads that are being applied.
+    pub loads_applied: Cell<u32>,
     /// Checks under way that need rows and indexes to hold still.
     pub apply_held: Cell<u32>,
     pub apply_released: Signal,

@@ -134,7 +134,7 @@ impl Pages {
     /// Begins to read a page that will be asked for soon.
     pub fn read_ahead(&self, id: PageId) {
         let missing = self.0.leaves.borrow().read(id.0).err();
-        if let Some(missing) = missing.filter(|_| !self.0.residency.has_faults()) {
+        if let Some(missing) = missing.filter(|_| self.0.residency.may_read_ahead()) {
             drop(missing.fetch());
         }
     }

@@ -199,7 +199,17 @@ impl<'a> Replay<'a> {
             for effect in effects {
                 self.state.indexes_ready(&table).await;
                 table.check_replayed(effect).await?;
-                let units = table.paged(|t| t.try_apply(effect, commit)).await??;
+                let mut applied = table.paged(|t| t.try_apply(effect, commit)).await;
+                if applied.is_err()
+                    && self
+                        .state
+                        .shard(header.shard)?
+                        .reset_damaged_indexes(&table)
+                        .await?
+                {
+                    applied = table.paged(|t| t.try_apply(effect, commit)).await;
+                }
+                let units = applied??;
                 self.state.checkpoint.note_units(units);
                 self.state.spend_large(units).await;
             }

@@ -171,17 +171,43 @@ impl Shard {
         Ok(file)
     }
 
+    /// Empties the indexes of a table that have pinned a damaged page, so that the start builds them from the
+    /// rows. False when there is none.
+    pub async fn reset_damaged_indexes(&self, table: &Table) -> Result<bool> {
+        let mut any = false;
+        for index in table.indexes() {
+            let pages = index.engine.borrow().pages().clone();
+            match table.paged(|_| pages.check_pinned()).await {
+                Err(failure) if failure.code() == SqlState::DataCorrupted => {
+                    self.store.parts.borrow_mut().remove(&index.definition.id);
+                    table.reset_index(index.definition.id)?;
+                    any = true;
+                }
+                read => read?,
+            }
+        }
+        Ok(any)
+    }
+
     /// Writes the rows, keys and pages of indexes that have changed to free slots, so that they can leave memory.
     /// No root names them before the next checkpoint, so a commit may be half applied. Fails as a checkpoint does.
     pub async fn write_out(&self, io: &Rc<IoHandle>, dir: &Path, budget: &Budget) -> Result<()> {
         let _writing = self.store.begin_writing().await;
         let file = self.store_file(io, dir).await?;
+        free(&file, &file.take_unnamed(), budget).await;
         let mut writer = PieceWriter::new(&file, budget);
         let (segments, _) = self.log.borrow().freeze();
         writer.put_leaves(&segments).await?;
         for table in self.tables() {
             let keys = table.pages.borrow().freeze();
             writer.put_leaves(&keys.0).await?;
+            if let Some(columns) = table
+                .columns
+                .as_ref()
+                .map(|columns| columns.borrow().freeze())
+            {
+                writer.put_leaves(&columns.parts).await?;
+            }
             for index in table.indexes() {
                 let pages = index.engine.borrow().pages().freeze();
                 writer.put_leaves(&pages).await?;
@@ -213,12 +239,7 @@ impl Shard {
                 Ok(bytes)
             }
             Ok(bytes) => {
-                for pieces in freed.chunks(FREED_AT_A_TIME) {
-                    file.free(pieces);
-                    if !budget.spend(FREED_AT_A_TIME as u32 * FREE_UNITS) {
-                        budget.turn().await;
-                    }
-                }
+                free(&file, &freed, budget).await;
                 file.give_back(budget).await;
                 Ok(bytes)
             }
@@ -279,6 +300,15 @@ impl Shard {
         file.write_root(sequence, &root).await?;
         self.store.sequence.set(sequence);
         Ok(())
+    }
+}
+
+async fn free(file: &StoreFile, pieces: &[Piece], budget: &Budget) {
+    for pieces in pieces.chunks(FREED_AT_A_TIME) {
+        file.free(pieces);
+        if !budget.spend(FREED_AT_A_TIME as u32 * FREE_UNITS) {
+            budget.turn().await;
+        }
     }
 }
 

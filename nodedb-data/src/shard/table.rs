@@ -480,6 +480,24 @@ impl Table {
         Ok(())
     }
 
+    /// Makes an index empty and not built. Nobody reads it.
+    pub(super) fn reset_index(&self, id: IndexId) -> Result<()> {
+        for index in self
+            .indexes
+            .borrow_mut()
+            .iter_mut()
+            .filter(|index| index.definition.id == id)
+        {
+            index.engine = index::open(
+                &index.definition,
+                &self.collection(),
+                Pages::new(&self.residency),
+            )?;
+            index.built.set(0);
+        }
+        Ok(())
+    }
+
     /// Readers may use the index from here on.
     pub fn publish_index(&self, id: IndexId) {
         for index in self.indexes.borrow_mut().iter_mut() {

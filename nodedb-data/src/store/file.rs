@@ -6,6 +6,7 @@
 //! `docs/format/store.md`; what the pieces mean is in `crate::shard::manifest`.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -130,6 +131,8 @@ pub struct StoreFile {
     is_unsynced: Cell<bool>,
     /// Bytes that were free when room was given back.
     given_back: Cell<u64>,
+    /// First slots of the pieces that were written outside of a checkpoint, since the last one began.
+    unnamed: RefCell<Option<BTreeSet<u32>>>,
 }
 
 /// The folder of the shards' files, `<data>/store`, made durably when it is missing.
@@ -190,6 +193,7 @@ impl StoreFile {
             })),
             is_unsynced: Cell::new(false),
             given_back: Cell::new(0),
+            unnamed: RefCell::default(),
         }
     }
 
@@ -235,9 +239,24 @@ impl StoreFile {
         Stored::new(piece, &self.shelf)
     }
 
-    /// Takes the pieces that nobody needs since the last checkpoint began.
+    /// Begins a checkpoint: takes the pieces that nobody needs since the last one began.
     pub fn take_shelf(&self) -> Vec<Piece> {
+        self.unnamed.take();
         self.shelf.take()
+    }
+
+    /// Begins to write outside of a checkpoint: takes the pieces that were written so and that nobody needs any
+    /// more. No root has named them, so they may be freed at once.
+    pub fn take_unnamed(&self) -> Vec<Piece> {
+        let mut unnamed = self.unnamed.borrow_mut();
+        let unnamed = unnamed.get_or_insert_default();
+        let (taken, named) = self
+            .shelf
+            .take()
+            .into_iter()
+            .partition(|piece| unnamed.remove(&piece.slot));
+        self.shelf.put_back(named);
+        taken
     }
 
     /// A checkpoint that took them did not end.
@@ -303,6 +322,9 @@ impl StoreFile {
         piece.slot = slot.ok_or_else(|| {
             Failure::new(SqlState::ProgramLimitExceeded, "a shard's file is full")
         })?;
+        if let Some(unnamed) = &mut *self.unnamed.borrow_mut() {
+            unnamed.insert(piece.slot);
+        }
         Ok(Stored::new(piece, &self.shelf))
     }
 }

@@ -108,8 +108,19 @@ impl<L> Kept<L> {
 
     fn charge(&self, bytes: usize) {
         let before = self.charged.replace(bytes);
+        if self.is_pinned.get() {
+            self.residency.note_pinned(before, bytes);
+        }
         self.residency
             .charge(self.owner, before, bytes, !self.is_stored());
+    }
+
+    fn set_pinned(&self, is_pinned: bool) -> bool {
+        let was_pinned = self.is_pinned.replace(is_pinned);
+        let bytes = |is_pinned| usize::from(is_pinned) * self.charged.get();
+        self.residency
+            .note_pinned(bytes(was_pinned), bytes(is_pinned));
+        was_pinned
     }
 
     /// Drops what is in memory; false when it is being read.
@@ -436,6 +447,7 @@ impl<L: Leaf> Leaves<L> {
         let slot = self.place(number).as_mut().expect("a leaf in use is there");
         if Rc::strong_count(&slot.kept) > 1 {
             let old = &slot.kept;
+            old.set_pinned(false);
             let copy = old.peek().as_deref().cloned();
             slot.kept = Kept::new(copy, None, &old.residency, old.owner);
         }
@@ -456,7 +468,7 @@ impl<L: Leaf> Leaves<L> {
     /// Says whether a leaf must stay in memory, if it is there. Returns what was said before.
     pub fn set_pinned(&self, number: u32, is_pinned: bool) -> bool {
         self.slot(number)
-            .is_some_and(|slot| slot.kept.is_pinned.replace(is_pinned))
+            .is_some_and(|slot| slot.kept.set_pinned(is_pinned))
     }
 
     /// Charges a leaf in memory as it is now.

@@ -41,6 +41,8 @@ const CLEAN_BYTES_MIN: usize = 1 << 20;
 const RECENT_UNDER_FAULTS: usize = 32;
 /// Entries of leaves that are gone which the hand carries along before it looks for them.
 const LITTER_MAX: usize = 1024;
+/// With so many reads under way, no leaf is read ahead.
+const READS_AHEAD_MAX: usize = 32;
 
 /// What leaves are held for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -85,6 +87,10 @@ pub struct Residency {
     held: [Cell<usize>; Owner::ALL.len()],
     /// Bytes of leaves that may go once they are stored.
     dirty: Cell<usize>,
+    /// Bytes of pinned leaves. They do not take the room of those that the same write needs beside them.
+    pinned: Cell<usize>,
+    /// Leaves that are being read.
+    reads: Cell<usize>,
     /// The clock: every leaf in memory that may go, and leaves that are gone.
     hand: RefCell<VecDeque<Weak<dyn Resident>>>,
     /// Entries of the clock whose leaves are not gone.
@@ -128,6 +134,8 @@ impl Residency {
             faults: faults.then_some(RECENT_UNDER_FAULTS),
             held: Default::default(),
             dirty: Cell::new(0),
+            pinned: Cell::new(0),
+            reads: Cell::new(0),
             hand: RefCell::default(),
             entries: Cell::new(0),
             recent: RefCell::default(),
@@ -161,8 +169,9 @@ impl Residency {
         self.limit.set(limit);
     }
 
-    pub fn has_faults(&self) -> bool {
-        self.faults.is_some()
+    /// Whether a leaf may be read before it is needed.
+    pub fn may_read_ahead(&self) -> bool {
+        self.faults.is_none() && self.reads.get() < READS_AHEAD_MAX
     }
 
     /// The units of the core's turn.
@@ -181,14 +190,14 @@ impl Residency {
 
     /// Whether a start may read leaves of this owner before somebody asks for them.
     pub fn has_room(&self, owner: Owner) -> bool {
-        !owner.may_go() || !self.has_faults() && self.bytes() < self.limit()
+        !owner.may_go() || self.faults.is_none() && self.bytes() < self.limit()
     }
 
     fn is_over(&self) -> bool {
         let dirty = self.dirty.get();
         let limit = self.limit();
         let room = limit.saturating_sub(dirty).max(limit / 4);
-        self.bytes() - dirty > room.max(CLEAN_BYTES_MIN)
+        (self.bytes() - dirty).saturating_sub(self.pinned.get()) > room.max(CLEAN_BYTES_MIN)
     }
 
     fn is_littered(&self) -> bool {
@@ -261,6 +270,11 @@ impl Residency {
         }
     }
 
+    /// The bytes that a leaf has pinned have changed.
+    pub(super) fn note_pinned(&self, before: usize, after: usize) {
+        self.pinned.update(|pinned| pinned - before + after);
+    }
+
     /// A leaf was stored, or changed after it was.
     pub(super) fn note_dirty(&self, owner: Owner, bytes: usize, is_dirty: bool) {
         if owner.may_go() {
@@ -311,6 +325,7 @@ impl Missing {
         let load = Rc::new(Load::default());
         *leaf.load().borrow_mut() = Some(load.clone());
         let residency = leaf.residency().clone();
+        residency.reads.update(|reads| reads + 1);
         (residency.spawn)(Box::pin(bring(leaf, load.clone())));
         Fetch(load)
     }
@@ -336,6 +351,7 @@ async fn bring(leaf: Rc<dyn Resident>, load: Rc<Load>) {
         }
         Some((piece, shelf)) => read(&*leaf, piece, &shelf).await,
     };
+    leaf.residency().reads.update(|reads| reads - 1);
     if result.is_ok() {
         leaf.load().borrow_mut().take();
         leaf.admit();

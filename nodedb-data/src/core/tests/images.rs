@@ -247,3 +247,46 @@ fn a_page_that_cannot_be_read_fails_its_reader_and_nothing_else() {
         check(&mut node);
     }
 }
+
+#[test]
+fn a_start_builds_an_index_again_whose_page_is_damaged() {
+    let mut started = 0;
+    for slot in 2..40 {
+        let mut machine = Machine::new(54, 4);
+        let mut node = machine.start(1).unwrap();
+        node.schema(SchemaStep::CreateCollection(wide()))
+            .unwrap()
+            .unwrap();
+        build_all(&mut node);
+        let mut rng = Rng::new(10);
+        change(&mut node, &mut rng, 30);
+        super::checkpoints::checkpoint(&mut node).unwrap();
+        change(&mut node, &mut rng, 30);
+        drop(node);
+        machine.restart(TearVariant::LoseUnsynced);
+        let files = machine.disk.files();
+        let (path, _) = files
+            .iter()
+            .find(|(path, _)| path.ends_with("shard-002.data"))
+            .unwrap();
+        if !machine.disk.flip_bit(path, slot * 8192 + 1, 3) {
+            break;
+        }
+        machine.leaf_bytes_max = 0;
+        let mut node = machine.boot(1);
+        let is_broken = (0..20_000).any(|n| {
+            matches!(
+                node.cores[0].step(n * 50_000),
+                crate::core::Progress::Broken(_)
+            )
+        });
+        if !is_broken {
+            check(&mut node);
+            started += 1;
+        }
+    }
+    assert!(
+        started >= 5,
+        "two ordered indexes, vectors, codes and points have a page each: {started}"
+    );
+}

@@ -28,10 +28,10 @@ use nodedb_types::{ActorId, CollectionId, Failure, IndexId, Result, ShardId, Sql
 
 use super::{Stage, Transaction};
 use crate::core::commit::Part;
-use crate::core::executor::Signal;
+use crate::core::executor::{Signal, first_of};
 use crate::core::memory::Growth;
 use crate::core::open::{Busy, ROW_BYTES as OPEN_ROW_BYTES, Writer};
-use crate::core::reply::Reply;
+use crate::core::reply::{Reply, cancelled};
 use crate::core::state::State;
 use crate::core::write::{check_key, check_row};
 use crate::shard::claim::{Dependencies, Found, FoundRow};
@@ -257,6 +257,7 @@ impl State {
             let table = self.table(shard, load.collection)?;
             let size = Size::of(&rows);
             self.make_room(&transaction, size.held()).await?;
+            self.await_earlier_loads(&transaction, reply).await?;
             transaction.charge(size.held())?;
             loaded.enter(&table);
             let effects = self.claim_rows(&writer, &table, relation, rows).await?;
@@ -349,7 +350,7 @@ impl State {
         };
         let loaded = &transaction.loaded;
         let mut at = 0;
-        let is_much = || account.used() + bytes > account.limit() / 2 || account.free() / 2 < bytes;
+        let is_much = || account.free() < account.limit() / 2 + bytes;
         while self.config.page_faults || is_much() {
             let next = {
                 let pieces = loaded.pieces.borrow();
@@ -368,6 +369,22 @@ impl State {
                 self.drop_parts(parts).await;
             }
             transaction.release(size.held() - size.kept());
+        }
+        Ok(())
+    }
+
+    /// A load is acknowledged before it is applied, and holds memory until then. When little is left, the next
+    /// one waits instead of failing.
+    async fn await_earlier_loads(&self, transaction: &Transaction, reply: &Reply) -> Result<()> {
+        while self.loads_applied.get() > 0
+            && transaction
+                .account
+                .as_ref()
+                .is_some_and(|account| account.free() < account.limit() / 3)
+        {
+            if !first_of(self.changed.wait(), reply.cancelled()).await {
+                return Err(cancelled());
+            }
         }
         Ok(())
     }
@@ -510,6 +527,13 @@ impl State {
             self.abort_loads(transaction, 0).await;
             return Ok(());
         }
+        self.loads_applied.update(|loads| loads + 1);
+        let applied = self.apply_pieces(transaction, outcome).await;
+        self.loads_applied.update(|loads| loads - 1);
+        applied
+    }
+
+    async fn apply_pieces(&self, transaction: &Transaction, outcome: Outcome) -> Result<()> {
         for Piece {
             transaction: piece, ..
         } in transaction.loaded.pieces.take()
