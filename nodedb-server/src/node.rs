@@ -389,8 +389,7 @@ fn core_template(data_dir: &DataDir, layout: &Layout, settings: &Config) -> Resu
     if let Some(bytes) = settings.backup_log {
         config.backup_log_bytes = bytes;
     }
-    // Statements have a quarter, and the process needs some for itself. Leaves get two thirds of the rest, or
-    // less when what cannot leave memory needs more than a third.
+    // Statements have a quarter, and the process needs some for itself. The rest is for data.
     let memory = usize::try_from(memory::of_node(settings)).unwrap_or(usize::MAX);
     let of_core =
         (memory / 4 * 3).saturating_sub(limits::PROCESS_BYTES) / usize::from(layout.cores);

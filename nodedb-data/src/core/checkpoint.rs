@@ -268,6 +268,7 @@ impl State {
             // Engines may merge what was sealed for their images, and free what those shared.
             for table in shard.tables() {
                 self.upkeep.changed(&table);
+                self.measure(&table);
             }
             self.count(|stats| {
                 stats.ended += 1;

@@ -1,8 +1,9 @@
 //! Keeps a core within its share of memory.
 //!
 //! **Fixed memory** cannot be given back: locations, sets of rows, and the directories and tails of indexes. It
-//! is measured whenever a table has changed, and leaves get what is left of the share. Beyond its own limit a
-//! write that would add to it fails with 53200 before it is logged. Reads and deletions go on.
+//! is measured when the upkeep of a changed table ends, and at checkpoints. Leaves get two thirds of what is
+//! left of the share. Beyond its own limit a write that would add to it fails with 53200 before it is logged.
+//! Reads and deletions go on.
 //!
 //! **Leaves** can leave memory once they are written. Checkpoints do that in the background, but begin only
 //! between commits. When they do not keep up, the task that applies or builds writes the leaves itself.
@@ -43,7 +44,8 @@ impl State {
         let all = &self.fixed_memory.tables;
         all.set(all.get() - before + bytes);
         let config = &self.config;
-        let left = config.data_bytes_max.saturating_sub(self.fixed_bytes());
+        // Leaves of many sizes come and go, so the allocator needs room beside them.
+        let left = config.data_bytes_max.saturating_sub(self.fixed_bytes()) / 3 * 2;
         let least = LEAF_BYTES_MIN.min(config.leaf_bytes_max);
         self.residency
             .set_limit(left.clamp(least, config.leaf_bytes_max));

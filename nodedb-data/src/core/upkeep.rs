@@ -230,11 +230,11 @@ impl State {
                 Err(Stop::Failed(failure)) => return Err(failure),
             }
         }
-        self.measure(&table);
         if more {
             self.upkeep.unmerged.borrow_mut().push_back(table);
         } else {
             table.is_unmerged.set(false);
+            self.measure(&table);
         }
         Ok(more || !self.upkeep.unmerged.borrow().is_empty())
     }
