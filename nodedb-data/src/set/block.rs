@@ -324,16 +324,16 @@ impl BlockSet {
                 }
                 self.normalise();
             }
-            (Form::Dense { .. }, Form::Sparse(list)) => {
+            (Form::Dense { words, len }, Form::Sparse(list)) => {
                 for &low in list {
-                    self.insert(low);
+                    let (word, mask) = bit(low);
+                    *len += u32::from(words[word] & mask == 0);
+                    words[word] |= mask;
                 }
             }
-            (Form::Sparse(list), Form::Dense { .. }) => {
+            (Form::Sparse(_), Form::Dense { .. }) => {
                 let mut merged = other.clone();
-                for &low in list.iter() {
-                    merged.insert(low);
-                }
+                merged.union(self);
                 *self = merged;
             }
             (Form::Sparse(mine), Form::Sparse(theirs)) => {

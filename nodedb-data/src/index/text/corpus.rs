@@ -176,7 +176,8 @@ impl Corpus {
             return Ok(None);
         };
         let part = &self.parts[at];
-        self.length -= u64::from(part.document(surrogate, |document| document.length())?);
+        self.length -=
+            u64::from(part.document(surrogate, &mut None, |document| document.length())?);
         part.live.borrow_mut().remove(surrogate);
         self.documents.remove(surrogate);
         if at < self.sealed().len() {

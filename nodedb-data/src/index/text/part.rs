@@ -105,15 +105,23 @@ impl Part {
         }
     }
 
-    /// Shows the document of a live row.
-    pub(super) fn document<T>(&self, row: u32, see: impl FnOnce(&Document<'_>) -> T) -> Step<T> {
+    /// Shows the document of a live row. `last` keeps the record of a run, whose page mostly has the next one too.
+    pub(super) fn document<T>(
+        &self,
+        row: u32,
+        last: &mut Option<Record>,
+        see: impl FnOnce(&Document<'_>) -> T,
+    ) -> Step<T> {
         let see = |bytes: &[u8]| see(&Document::new(bytes));
         let seen = match &self.body {
             Body::Tail(tail) => tail.borrow().document(row).map(see),
-            Body::Run(run) => run
-                .table(Kind::Documents)
-                .get(&row.to_be_bytes())?
-                .map(|record| see(record.value())),
+            Body::Run(run) => {
+                let key = row.to_be_bytes();
+                if !last.as_mut().is_some_and(|last| last.move_to(&key)) {
+                    *last = run.table(Kind::Documents).get(&key)?;
+                }
+                last.as_ref().map(|record| see(record.value()))
+            }
         };
         Ok(seen.ok_or_else(|| malformed("a live row has no document"))?)
     }

@@ -28,10 +28,11 @@ pub(super) trait Place {
 
 /// The first eight bytes as a number; zeros stand behind a shorter text. Different numbers are in
 /// the order of their texts.
-fn head(text: &str) -> u64 {
+pub(super) fn head(text: impl AsRef<[u8]>) -> u64 {
+    let text = text.as_ref();
     let mut bytes = [0; 8];
     let len = text.len().min(8);
-    bytes[..len].copy_from_slice(&text.as_bytes()[..len]);
+    bytes[..len].copy_from_slice(&text[..len]);
     u64::from_be_bytes(bytes)
 }
 

@@ -15,6 +15,7 @@ use std::rc::Rc;
 
 use nodedb_types::Result;
 
+use super::sorted::head;
 use crate::index::image::malformed;
 use crate::index::image_codec::Reader;
 use crate::index::pages::{Content, PageList, Pages};
@@ -30,6 +31,8 @@ const RECORD_BYTES: usize = 2 + 4;
 struct TablePage {
     bytes: Vec<u8>,
     ends: Vec<u32>,
+    /// Of the keys. Most of a search reads only these.
+    heads: Vec<u64>,
 }
 
 impl TablePage {
@@ -39,6 +42,7 @@ impl TablePage {
         self.bytes.extend_from_slice(key);
         self.bytes.extend_from_slice(value);
         self.ends.push(self.bytes.len() as u32);
+        self.heads.push(head(key));
     }
 
     fn try_get(&self, at: usize) -> Option<(&[u8], &[u8])> {
@@ -56,12 +60,26 @@ impl TablePage {
             .expect("records are checked when their page is read")
     }
 
-    /// How many keys are before some bound.
-    fn rank(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
-        let (mut low, mut high) = (0, self.ends.len());
+    /// Where a key is, or where it would be.
+    fn search(&self, key: &[u8]) -> Result<usize, usize> {
+        let behind = self.rank_behind(key);
+        let last = behind
+            .checked_sub(1)
+            .filter(|last| self.heads[*last] == head(key) && self.get(*last).0 == key);
+        last.ok_or(behind)
+    }
+
+    /// How many keys are not above this one.
+    fn rank_behind(&self, key: &[u8]) -> usize {
+        let wanted = head(key);
+        let (mut low, mut high) = (0, self.heads.len());
         while low < high {
             let middle = low.midpoint(high);
-            match is_before(self.get(middle).0) {
+            match self.heads[middle]
+                .cmp(&wanted)
+                .then_with(|| self.get(middle).0.cmp(key))
+                .is_le()
+            {
                 true => low = middle + 1,
                 false => high = middle,
             }
@@ -80,18 +98,22 @@ impl Content for TablePage {
     fn decode(reader: &mut Reader<'_>) -> Result<TablePage> {
         let count = reader.u32()? as usize;
         let (ends, _) = reader.take(count * 4)?.as_chunks();
-        let page = TablePage {
+        let mut page = TablePage {
+            heads: Vec::with_capacity(count),
             ends: ends.iter().map(|end| u32::from_le_bytes(*end)).collect(),
             bytes: reader.take(reader.left())?.to_vec(),
         };
-        match (0..count.max(1)).all(|at| page.try_get(at).is_some()) {
-            true => Ok(page),
-            false => Err(malformed("a record does not fit its page")),
+        for at in 0..count.max(1) {
+            let (key, _) = page
+                .try_get(at)
+                .ok_or_else(|| malformed("a record does not fit its page"))?;
+            page.heads.push(head(key));
         }
+        Ok(page)
     }
 
     fn memory(&self) -> usize {
-        self.bytes.capacity() + 4 * self.ends.capacity()
+        self.bytes.capacity() + 4 * self.ends.capacity() + 8 * self.heads.capacity()
     }
 }
 
@@ -113,6 +135,16 @@ impl Record {
             at: 0,
             number,
         }
+    }
+
+    /// Becomes the record with a key, if that is in the same page.
+    pub(super) fn move_to(&mut self, key: &[u8]) -> bool {
+        let Ok(at) = self.page.search(key) else {
+            return false;
+        };
+        self.number = self.number - self.at as u32 + at as u32;
+        self.at = at;
+        true
     }
 
     pub(super) fn key(&self) -> &[u8] {
@@ -181,6 +213,7 @@ impl Table {
         if !page.ends.is_empty() {
             page.bytes.shrink_to_fit();
             page.ends.shrink_to_fit();
+            page.heads.shrink_to_fit();
             self.pages.push(page);
         }
     }
@@ -193,12 +226,13 @@ impl Table {
             .count()..last + 1
     }
 
-    /// The number of the first record whose key is not before some bound.
-    pub(super) fn rank(&self, is_before: impl Fn(&[u8]) -> bool) -> Step<u32> {
-        let Some(page) = self.first_keys.rank(&is_before).checked_sub(1) else {
+    /// The number of the first record whose key is not below this one.
+    pub(super) fn rank(&self, key: &[u8]) -> Step<u32> {
+        let Some(page) = self.page_of(key) else {
             return Ok(0);
         };
-        Ok(self.first_numbers[page] + self.pages.get::<TablePage>(page)?.rank(is_before) as u32)
+        let (Ok(at) | Err(at)) = self.pages.get::<TablePage>(page)?.search(key);
+        Ok(self.first_numbers[page] + at as u32)
     }
 
     /// The record with a number.
@@ -241,7 +275,7 @@ impl Table {
     }
 
     fn page_of(&self, key: &[u8]) -> Option<usize> {
-        self.first_keys.rank(|first| first <= key).checked_sub(1)
+        self.first_keys.rank_behind(key).checked_sub(1)
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Step<Option<Record>> {
@@ -249,9 +283,10 @@ impl Table {
             return Ok(None);
         };
         let page = self.pages.get::<TablePage>(last)?;
-        let at = page.rank(|other| other < key);
-        let is_there = page.try_get(at).is_some_and(|(found, _)| found == key);
-        is_there.then(|| self.record(last, page, at)).transpose()
+        page.search(key)
+            .ok()
+            .map(|at| self.record(last, page, at))
+            .transpose()
     }
 
     /// Pins what [`Table::get`] reads.

@@ -2,6 +2,7 @@
 //!
 //! The rows of each term are gathered into one set before they are used, a token at a time.
 
+use std::cell::RefCell;
 use std::ops::{Bound, Range};
 use std::rc::Rc;
 
@@ -10,6 +11,7 @@ use super::document::Document;
 use super::part::{Body, Part, part_of};
 use super::query::Term;
 use super::run::{Kind, Run};
+use super::table::Record;
 use super::tail::Tail;
 use crate::index::step::{Step, pay};
 use crate::pace::{BLOCK_OPERATION, Budget};
@@ -58,6 +60,8 @@ pub(super) struct Terms {
     after: Option<Box<str>>,
     /// By term.
     rows: Vec<RowSet>,
+    /// The part of the last document that was shown, and its record.
+    last: RefCell<(usize, Option<Record>)>,
 }
 
 impl Terms {
@@ -126,9 +130,16 @@ impl Terms {
         row: u32,
         see: impl FnOnce(usize, &Document<'_>) -> T,
     ) -> Step<Option<T>> {
-        let part = part_of(&self.parts, row);
-        part.map(|at| self.parts[at].document(row, |document| see(at, document)))
-            .transpose()
+        let (at, record) = &mut *self.last.borrow_mut();
+        if !self.parts[*at].live.borrow().contains(row) {
+            let Some(part) = part_of(&self.parts, row) else {
+                return Ok(None);
+            };
+            (*at, *record) = (part, None);
+        }
+        self.parts[*at]
+            .document(row, record, |document| see(*at, document))
+            .map(Some)
     }
 
     /// How often a term stands in a document of a part.
@@ -200,8 +211,8 @@ fn prefix_in_tail<'a>(
 
 fn prefix_in_run(run: &Run, prefix: &str) -> Step<Range<u32>> {
     let (tokens, prefix) = (run.table(Kind::Tokens), prefix.as_bytes());
-    Ok(tokens.rank(|text| text < prefix)?
-        ..tokens.rank(|text| text < prefix || text.starts_with(prefix))?)
+    // No byte of UTF-8 is as large.
+    Ok(tokens.rank(prefix)?..tokens.rank(&[prefix, &[u8::MAX]].concat())?)
 }
 
 /// Tokens of a prefix looked at for an estimate.

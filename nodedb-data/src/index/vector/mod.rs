@@ -34,7 +34,9 @@ use crate::pace::{Budget, Turn};
 use crate::set::{BlockSet, RowSet};
 
 const VERSION: u16 = 2;
-/// Bytes of a page: a scan runs on for a while, and a changed row does not cost much to write.
+/// Pages of codes are so much larger. They are scanned, and finding a page costs as much as several codes.
+const CODE_PAGE_FACTOR: usize = 2;
+/// Bytes of a page of vectors, which are read one by one.
 const PAGE_BYTES: usize = 32 << 10;
 /// Bytes of vectors that a unit of work reads.
 const UNIT_BYTES: usize = 1024;
@@ -101,7 +103,11 @@ impl Vectors {
             metric,
             dimensions,
             vectors: Records::new([dimensions * 4], page_bytes, &pages),
-            codes: Records::new([Scale::BYTES, half, half], page_bytes, &pages),
+            codes: Records::new(
+                [Scale::BYTES, half, half],
+                CODE_PAGE_FACTOR * page_bytes,
+                &pages,
+            ),
             pages,
         }
     }

@@ -31,9 +31,9 @@ use crate::set::RowSet;
 /// Rows whose coarse bounds are taken before the nearest of them are scored.
 const BATCH: usize = 2048;
 /// Pages of codes that a batch holds in memory.
-const BATCH_PAGES: usize = 64;
+const BATCH_PAGES: usize = 32;
 /// Pages of codes that are read beside one that is missing.
-const PAGES_AHEAD: usize = 8;
+const PAGES_AHEAD: usize = 3;
 /// Bytes of coarse halves that a unit of work reads: they are asked for ahead, and little is done with each.
 const UNIT_CODE_BYTES: usize = 2048;
 /// Rows whose products are taken before the bounds are made of them.
@@ -44,6 +44,7 @@ const FIRST: usize = 4;
 const SAMPLED: usize = 8;
 /// How many rows ahead of its use a coarse half is asked for.
 const AHEAD: usize = 16;
+const _: () = assert!(CHUNK.is_multiple_of(AHEAD));
 /// Bounds that are made close together, so that their bytes arrive together.
 const REFINED: usize = 8;
 
@@ -383,19 +384,19 @@ fn take_bounds(
     bounds.reserve(placed.len());
     let mut products = [0; CHUNK];
     let mut scales = [Scale::default(); CHUNK];
-    let ask_for = |at: &Placed| {
-        prefetch(at.field(SCALE, pages));
-        prefetch(at.field(COARSE, pages));
-    };
-    let mut ahead = placed.iter();
-    ahead.by_ref().take(AHEAD).for_each(ask_for);
+    let mut ahead = placed.iter().map(|at| {
+        let (scale, coarse) = (at.field(SCALE, pages), at.field(COARSE, pages));
+        prefetch(scale);
+        prefetch(coarse);
+        (scale, coarse)
+    });
+    // What has been asked for and not been used, in a ring.
+    let mut waiting: [_; AHEAD] = std::array::from_fn(|_| ahead.next().unwrap_or_default());
     for chunk in placed.chunks(CHUNK) {
-        for ((at, product), scale) in chunk.iter().zip(&mut products).zip(&mut scales) {
-            if let Some(next) = ahead.next() {
-                ask_for(next);
-            }
-            *product = codes.coarse_product(at.field(COARSE, pages));
-            *scale = Scale::from_bytes(at.field(SCALE, pages));
+        for at in 0..chunk.len() {
+            let (scale, coarse) =
+                std::mem::replace(&mut waiting[at % AHEAD], ahead.next().unwrap_or_default());
+            (products[at], scales[at]) = (codes.coarse_product(coarse), Scale::from_bytes(scale));
         }
         codes.coarse_bounds(&products[..chunk.len()], &scales[..chunk.len()], bounds);
     }
