@@ -75,6 +75,8 @@ pub struct Run {
     pub programs: Vec<PlacedProgram>,
     /// Answers need not be durable: a crash may lose what was written last. Reads see it all the same.
     pub is_lazy: bool,
+    /// The programs are of several clients, which send them again one by one if the request fails without an effect.
+    pub is_batch: bool,
 }
 
 #[derive(Debug, Clone)]

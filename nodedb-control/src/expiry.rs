@@ -137,6 +137,7 @@ async fn collect(
                 collections,
                 programs,
                 is_lazy: false,
+                is_batch: false,
             });
             let reader = worker.dispatcher.send(core, &statement, run).await;
             match worker.dispatcher.answers(reader).await {

@@ -19,6 +19,7 @@ use nodedb_types::{
 use crate::catalog::job::Jobs;
 use crate::catalog::{Published, audit};
 use crate::coordinate::advisory::Advisory;
+use crate::coordinate::batch::Batches;
 use crate::coordinate::deadlock::Victims;
 use crate::coordinate::relation::Relations;
 use crate::dispatch::Dispatcher;
@@ -179,6 +180,7 @@ pub struct Worker {
     pub slot: SnapshotSlot,
     pub runtime: Rc<dyn Runtime>,
     pub plans: PlanCache,
+    pub batches: Batches,
     traces: Cell<u64>,
 }
 
@@ -195,6 +197,7 @@ impl Worker {
             dispatcher,
             slot,
             plans: PlanCache::default(),
+            batches: Batches::default(),
             traces: Cell::new(u64::from(index) << 48),
         })
     }

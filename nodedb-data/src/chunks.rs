@@ -155,8 +155,11 @@ fn place(hash: u64, maps: usize) -> usize {
 
 impl<K: Hash + Eq, V, S: BuildHasher + Clone> SplitMap<K, V, S> {
     fn map<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> Option<usize> {
-        let maps = self.maps.len();
-        (maps > 0).then(|| place(self.hasher.hash_one(key), maps))
+        match self.maps.len() {
+            0 => None,
+            1 => Some(0),
+            maps => Some(place(self.hasher.hash_one(key), maps)),
+        }
     }
 
     pub fn get<Q>(&self, key: &Q) -> Option<&V>

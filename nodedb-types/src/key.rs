@@ -96,6 +96,12 @@ pub fn encode(value: &Value, out: &mut Vec<u8>) -> Result<()> {
     Ok(())
 }
 
+/// Appends the key bytes of a `bytea`.
+pub fn encode_bytes(bytes: &[u8], out: &mut Vec<u8>) {
+    out.push(TAG_VALUE);
+    escape(bytes, out);
+}
+
 /// The key bytes of one value.
 pub fn of(value: &Value) -> Result<Vec<u8>> {
     // Exact for the commonest keys, which then need no second allocation to lose their slack.

@@ -134,6 +134,15 @@ pub fn of_cells(cells: &[Option<&[u8]>]) -> Result<Vec<u8>> {
     assembled(cells.len(), |at| Ok(cells[at]))
 }
 
+/// The same for a row that is to be stored: 54000 above [`ROW_BYTES_MAX`].
+pub fn encode_cells(cells: &[Option<&[u8]>]) -> Result<Vec<u8>> {
+    let row = of_cells(cells)?;
+    match row.len() <= ROW_BYTES_MAX {
+        true => Ok(row),
+        false => Err(too_big(row.len())),
+    }
+}
+
 /// A row of so many columns, each with the bytes that `cell` gives for it.
 fn assembled<'a>(
     columns: usize,

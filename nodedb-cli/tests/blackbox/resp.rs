@@ -413,3 +413,70 @@ async fn large_requests_are_answered_and_others_refused() {
     }
     assert_eq!(client.ask("PING").await, text("PONG"));
 }
+
+/// A server on two cores whose first database has this durability.
+async fn with_durability(folder: &Folder, durability: &str) -> Server {
+    let server = start(folder, 2);
+    Client::connect(&server).await.ask("SET first 1").await;
+    let alter = format!("ALTER TABLE redis.db0 SET (durability = '{durability}')");
+    let sql = server.connect().await;
+    sql.batch_execute(&alter).await.expect("an option");
+    server
+}
+
+#[tokio::test]
+async fn a_client_reads_what_it_has_written_before_that_is_durable() {
+    let folder = Folder::new("resp_interval");
+    let server = &with_durability(&folder, "interval").await;
+    let writers = (0..WRITERS).map(|number| async move {
+        let mut client = Client::connect(server).await;
+        let keys: Vec<String> = (0..8).map(|key| format!("{number}:{key}")).collect();
+        for step in 0..100 {
+            let Reply::Number(count) = client.ask("INCR shared").await else {
+                panic!("no count")
+            };
+            let Reply::Text(read) = client.ask("GET shared").await else {
+                panic!("no value")
+            };
+            assert!(read.parse::<i64>().expect("a count") >= count);
+            let step = step.to_string();
+            let pairs = keys.iter().flat_map(|key| [key.clone(), step.clone()]);
+            assert_eq!(client.ask_long("MSET", pairs).await, text("OK"));
+            let read = client.ask_long("MGET", keys.iter().cloned()).await;
+            assert_eq!(read, Reply::Array(vec![text(&step); keys.len()]));
+        }
+    });
+    futures::future::join_all(writers).await;
+    let count = Client::connect(server).await.ask("GET shared").await;
+    assert_eq!(count, text(&(WRITERS * 100).to_string()));
+}
+
+#[tokio::test]
+async fn a_locked_key_holds_up_no_other_client_and_each_command_counts_once() {
+    for durability in ["commit", "interval"] {
+        let folder = Folder::new(&format!("resp_batch_{durability}"));
+        let server = &with_durability(&folder, durability).await;
+        let sql = server.connect().await;
+        let (mut waiter, mut other) =
+            (Client::connect(server).await, Client::connect(server).await);
+        let counts = |of: &str| {
+            (0..8)
+                .map(|key| format!("INCR {of}:{key}\r\n"))
+                .collect::<String>()
+        };
+        for round in 1..=20 {
+            let lock = "BEGIN; SELECT 1 FROM redis.db0 WHERE key = 'first' FOR UPDATE";
+            sql.batch_execute(lock).await.expect("a lock");
+            let (held, free) = (counts("waiter") + "INCR first\r\n", counts("other"));
+            waiter.0.write_all(held.as_bytes()).await.expect("sent");
+            other.0.write_all(free.as_bytes()).await.expect("sent");
+            for _ in 0..8 {
+                assert_eq!(other.read().await.expect("a count"), Reply::Number(round));
+            }
+            sql.batch_execute("COMMIT").await.expect("a commit");
+            for count in [round; 8].into_iter().chain([round + 1]) {
+                assert_eq!(waiter.read().await.expect("a count"), Reply::Number(count));
+            }
+        }
+    }
+}

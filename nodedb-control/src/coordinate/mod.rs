@@ -10,6 +10,7 @@
 //! [`Op::Write`]: nodedb_bridge::request::Op::Write
 
 pub mod advisory;
+pub mod batch;
 pub mod deadlock;
 mod dependents;
 pub mod load;

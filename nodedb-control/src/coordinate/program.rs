@@ -92,6 +92,7 @@ pub async fn look(caller: &Caller, on: &On, programs: &[PlacedProgram]) -> Resul
             collections: on.collections.clone(),
             programs,
             is_lazy: on.is_lazy,
+            is_batch: false,
         })
     };
     let core = |program: &PlacedProgram| dispatcher.core_of(program.shard);
@@ -146,6 +147,7 @@ async fn at_once(
         collections: on.collections.clone(),
         programs: programs.to_vec(),
         is_lazy: on.is_lazy,
+        is_batch: false,
     });
     // As every write it is not given up once it is sent.
     let reader = dispatcher.send(core, &statement, op).await;
@@ -222,6 +224,7 @@ async fn attempt(
             collections: on.collections.clone(),
             programs: places.iter().map(|at| programs[*at].clone()).collect(),
             is_lazy: on.is_lazy,
+            is_batch: false,
         });
         let reader = dispatcher.send(core, statement, op).await;
         let answers = dispatcher.answers(reader).await?;

@@ -8,6 +8,7 @@ use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState};
 
 use super::{Pins, Session};
+use crate::coordinate::batch::{Kind, Outcome};
 use crate::coordinate::program::{self, On};
 use crate::node::Counters;
 use crate::sql::key_value;
@@ -104,6 +105,43 @@ impl Session {
             shard: tables.first.shard_of(key, facts.key_seed, facts.shards),
             program,
         }
+    }
+
+    /// Runs programs in a batch with those of other sessions. Those that write count one by one. `None`: they have
+    /// to run by themselves. `bytes`: of their requests.
+    pub(crate) async fn run_in_batch(
+        &self,
+        tables: &Tables,
+        programs: impl Iterator<Item = PlacedProgram>,
+        bytes: usize,
+        command: &Arc<str>,
+        writes: bool,
+    ) -> Option<Vec<Outcome>> {
+        let [reading, writing] = &tables.denied;
+        let is_denied = reading.is_some()
+            || writes && (writing.is_some() || self.check_writable(command).is_err());
+        if is_denied || self.is_in_transaction() || tables.catalog_version != self.catalog_version()
+        {
+            return None;
+        }
+        let running = self.activity().run(command, &Arc::default());
+        let kind = Kind {
+            on: &tables.on,
+            catalog_version: tables.catalog_version,
+            writes,
+        };
+        let caller = || self.caller(tables.pins.clone(), &self.limits());
+        let outcomes = self.worker.batches.add(kind, programs, bytes, caller).await;
+        let counters = &self.worker.node.counters;
+        Counters::add(
+            &counters.statements,
+            outcomes.iter().flatten().count() as u64,
+        );
+        if let Some(Err(failure)) = outcomes.iter().flatten().find(|answer| answer.is_err()) {
+            Counters::add(&counters.failures, 1);
+            running.failed(failure);
+        }
+        Some(outcomes)
     }
 
     /// Runs programs that write, of which each may count without the others. Gives what has come of each.

@@ -33,6 +33,8 @@ use crate::wal::{
 /// Idle time after the last write before the log is sealed.
 const SEAL_AFTER_NS: u64 = 20_000_000;
 
+/// Longest time for which the flush of records is put off while nobody waits for them.
+const LAZY_FLUSH_NS: u64 = 5_000_000;
 /// Pause between two checks of a full disk for space.
 const SPACE_AFTER_NS: u64 = 100_000_000;
 /// Checks after which the first core tries again to release the logs of older starts.
@@ -169,6 +171,14 @@ impl State {
 
     /// Appends records for which room was reserved in this turn.
     pub fn append(&self, drafts: &[Draft], what: What) -> Result<Rc<Ticket>> {
+        let ticket = self.append_lazily(drafts, what)?;
+        self.wal().hurry();
+        Ok(ticket)
+    }
+
+    /// The same for records that no client waits for. They are flushed with the next ones that a task waits for, and
+    /// after [`LAZY_FLUSH_NS`] at the latest.
+    pub fn append_lazily(&self, drafts: &[Draft], what: What) -> Result<Rc<Ticket>> {
         let lsns: Vec<(ShardId, Lsn)> = drafts
             .iter()
             .map(|d| (d.shard, self.shards[&d.shard].take_lsn()))
@@ -210,6 +220,9 @@ impl State {
             }
             return Err(refused.error.into());
         }
+        if self.changed.is_awaited() {
+            self.wal().hurry();
+        }
         if self.config.faults.acknowledge_early {
             ticket.finish(Ok(()));
         }
@@ -226,6 +239,8 @@ impl State {
             };
             let idle_at = pause_ns.map(|pause| self.timers.now_ns() + pause);
             let flushed = if first_of(wal.ready(), self.timers.until(idle_at)).await {
+                let latest = self.timers.now_ns() + LAZY_FLUSH_NS;
+                first_of(wal.due(), self.timers.until(Some(latest))).await;
                 wal.flush().await
             } else if wal.has_begun() {
                 wal.seal().await

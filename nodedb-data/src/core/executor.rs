@@ -362,9 +362,14 @@ pub struct Signal {
 impl Signal {
     pub fn notify(&self) {
         self.generation.set(self.generation.get() + 1);
-        for waker in self.waiting.take() {
+        for waker in self.waiting.borrow_mut().drain(..) {
             waker.wake();
         }
+    }
+
+    /// Whether a task has begun to wait since the last `notify`.
+    pub fn is_awaited(&self) -> bool {
+        !self.waiting.borrow().is_empty()
     }
 
     /// Waits for the first `notify` after this call (not after the first poll).

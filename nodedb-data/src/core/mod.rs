@@ -26,6 +26,7 @@ mod open;
 mod output;
 mod pack;
 mod program;
+mod queue;
 mod read;
 pub mod reply;
 pub mod run;
@@ -176,6 +177,7 @@ impl Core {
             active: RefCell::default(),
             transactions: RefCell::default(),
             open: RefCell::default(),
+            batches: queue::Queue::default(),
             lock_waits: open::LockWaits::default(),
             upkeep: upkeep::Upkeep::default(),
             fixed_memory: memory::FixedMemory::default(),
@@ -415,6 +417,14 @@ impl Core {
                 let result = state.write(&statement, &batch, &reply).await;
                 reply.finish(result.map(|()| None)).await;
             }),
+            Op::Run(run) => Box::pin(async move {
+                let result = state.run_programs(&statement, &run, &reply).await;
+                reply.finish(result.map(|()| None)).await;
+            }),
+            Op::Look(run) => Box::pin(async move {
+                let result = state.look(&statement, &run, &reply).await;
+                reply.finish(result.map(|()| None)).await;
+            }),
             op => Box::pin(async move {
                 let result = answer_any(&state, &statement, op, &turns, &reply).await;
                 reply.finish(result).await;
@@ -455,12 +465,10 @@ async fn answer(
     reply: &Reply,
 ) -> Result<()> {
     match op {
-        Op::Query(_) | Op::GetRow(_) | Op::Write(_) => {
+        Op::Query(_) | Op::GetRow(_) | Op::Write(_) | Op::Run(_) | Op::Look(_) => {
             Err(Failure::internal("it is answered elsewhere"))
         }
         Op::Get(get) => state.get(statement, &get, reply).await,
-        Op::Run(run) => state.run_programs(statement, &run, reply).await,
-        Op::Look(run) => state.look(statement, &run, reply).await,
         Op::RankStatistics {
             collection,
             index,

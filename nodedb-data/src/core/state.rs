@@ -24,6 +24,7 @@ use super::executor::{Signal, Spawner, Timers, first_of};
 use super::latch::NodeLatch;
 use super::memory::FixedMemory;
 use super::open::LockWaits;
+use super::queue::Queue;
 use super::reply::{Doorbells, Reply, Waiters, cancelled, timed_out};
 use super::transaction::Transaction;
 use super::upkeep::Upkeep;
@@ -74,6 +75,8 @@ pub struct State {
     pub transactions: RefCell<BTreeMap<TxnId, Rc<Transaction>>>,
     /// Those that are still being written, by clients that take their time.
     pub open: RefCell<BTreeMap<TxnId, Rc<Transaction>>>,
+    /// Batches of programs that are being planned.
+    pub batches: Queue,
     pub lock_waits: LockWaits,
     pub upkeep: Upkeep,
     pub fixed_memory: FixedMemory,
@@ -146,6 +149,8 @@ impl State {
         statement: &Statement,
         reply: &Reply,
     ) -> Result<()> {
+        // The event may depend on records that are not flushed yet.
+        self.wal().hurry();
         let end = async {
             first_of(reply.cancelled(), self.timers.until(statement.deadline_ns)).await;
         };

@@ -61,6 +61,8 @@ pub struct Plan<'a> {
     by_key: Option<ByKey>,
     /// Rows that are only locked, until the others are logged.
     held: Vec<Planned>,
+    /// The answer does not wait for the flush.
+    pub is_lazy: bool,
 }
 
 /// A plan whose records are in the log's open group.
@@ -263,6 +265,7 @@ impl<'a> Plan<'a> {
             rows: Vec::with_capacity(rows),
             by_key: None,
             held: Vec::new(),
+            is_lazy: false,
         }
     }
 }
@@ -354,7 +357,11 @@ impl Plan<'_> {
             parts,
             decides: None,
         };
-        match self.state.append(&drafts, what) {
+        let appended = match self.is_lazy {
+            true => self.state.append_lazily(&drafts, what),
+            false => self.state.append(&drafts, what),
+        };
+        match appended {
             Ok(ticket) => {
                 self.owner.set_phase(Phase::Logged(commit_ts));
                 Ok((commit_ts, ticket))

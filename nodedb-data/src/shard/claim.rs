@@ -188,6 +188,16 @@ impl Claimed {
         }
     }
 
+    /// The row once it is committed at `version`.
+    fn committed(&self, version: CommitTs) -> Option<Newest> {
+        Some(Newest {
+            surrogate: self.surrogate?,
+            version,
+            birth: self.birth.unwrap_or(version),
+            row: self.row.clone()?,
+        })
+    }
+
     /// The id that the claim gives to a new row.
     fn new_id(&self) -> Option<Surrogate> {
         self.surrogate.filter(|_| self.birth.is_none())
@@ -211,6 +221,15 @@ pub enum Found {
     Own(Claimed),
 }
 
+/// What claims add to the applied state of a key, for a reader at a snapshot.
+pub enum Pending {
+    Nothing,
+    /// The row after the last commit that the snapshot sees. That commit may not be durable yet.
+    Logged(Option<Newest>),
+    /// The reader has to wait for the end of a transaction.
+    Unknown,
+}
+
 /// A row that the next writer may change.
 #[derive(Clone, Debug)]
 pub struct FoundRow {
@@ -222,7 +241,7 @@ pub struct FoundRow {
 
 /// Hashes a key in one go, which for short ones is several times cheaper than in a stream.
 #[derive(Default)]
-pub(super) struct KeyHasher(u64);
+pub struct KeyHasher(u64);
 
 impl Hasher for KeyHasher {
     fn write(&mut self, bytes: &[u8]) {
@@ -295,15 +314,8 @@ impl Claims {
             .owner
             .commit_ts()
             .expect("an owner that is neither open nor over has it");
-        let after = &last.after;
-        let newest = after.surrogate.zip(after.row.clone());
         Found::Row(FoundRow {
-            newest: newest.map(|(surrogate, row)| Newest {
-                surrogate,
-                version,
-                birth: after.birth.unwrap_or(version),
-                row,
-            }),
+            newest: last.after.committed(version),
             owner: Some(last.owner.clone()),
         })
     }
@@ -462,6 +474,21 @@ impl Claims {
     /// Owners with rows here that are logged or prepared.
     pub fn owners(&self) -> &[Rc<Owner>] {
         &self.owners
+    }
+
+    /// What a reader of the key at `snapshot` must see and is not applied yet.
+    pub fn pending(&self, key: &[u8], snapshot: CommitTs) -> Pending {
+        if self.loads.delay_key(key, snapshot) {
+            return Pending::Unknown;
+        }
+        let mut claims = self.by_key.get(key).into_iter().flatten();
+        let Some(last) = claims.rfind(|claim| claim.owner.delays(snapshot)) else {
+            return Pending::Nothing;
+        };
+        match last.owner.phase() {
+            Phase::Logged(version) => Pending::Logged(last.after.committed(version)),
+            _ => Pending::Unknown,
+        }
     }
 
     /// Whether a reader of the key at `snapshot` has to wait.

@@ -11,6 +11,8 @@ use crate::io::{AlignedBuf, IoHandle};
 /// Bytes of frames that may wait for a flush. With as much in flight, this bounds what a core's
 /// log holds in memory.
 pub(super) const GROUP_BYTES_MAX: usize = 4 << 20;
+/// Bytes of frames from which on a later flush would save nothing.
+const LARGE_BYTES: usize = 256 << 10;
 /// First size of a frame's buffer, bytes; it doubles as records come.
 const FRAME_BUFFER_BYTES: usize = 16 << 10;
 
@@ -87,6 +89,10 @@ impl<T> Group<T> {
 
     pub(super) fn is_empty(&self) -> bool {
         self.frames.is_empty()
+    }
+
+    pub(super) fn is_large(&self) -> bool {
+        self.bytes >= LARGE_BYTES
     }
 
     /// Bytes that the records of one statement take in a frame by themselves.

@@ -53,6 +53,8 @@ pub(super) struct State<T> {
     group: Group<T>,
     /// The group holds more than outcomes of transactions.
     pub(super) has_statements: bool,
+    /// Somebody waits for what the group holds.
+    is_urgent: bool,
     /// The end of the last durable frame: where the next one goes.
     pub(super) durable: Position,
     next_sequence: u64,
@@ -126,6 +128,7 @@ impl<T> Wal<T> {
         let state = State {
             group: Group::new(config.frame_bytes_max()),
             has_statements: false,
+            is_urgent: false,
             durable: Position::START,
             next_sequence: 1,
             current: None,
@@ -226,6 +229,25 @@ impl<T> Wal<T> {
                 (!state.group.is_empty() || state.latched.is_some()).then_some(())
             })
             .await;
+    }
+
+    /// Says that somebody waits for what has been appended.
+    pub fn hurry(&self) {
+        let mut state = self.state.borrow_mut();
+        if !state.is_urgent && !state.group.is_empty() {
+            state.is_urgent = true;
+            drop(state);
+            self.appended.notify();
+        }
+    }
+
+    /// Waits until the flush should not be put off any longer: after [`Wal::hurry`], or when the group is large.
+    pub async fn due(&self) {
+        let is_due = || {
+            let state = self.state.borrow();
+            (state.is_urgent || state.group.is_large() || state.latched.is_some()).then_some(())
+        };
+        self.appended.until(is_due).await;
     }
 
     /// Writes and syncs what has been appended, as far as it fits the segment, and returns what
@@ -474,6 +496,7 @@ impl<T> Wal<T> {
         let start = self.write_position(state).offset();
         let room = state.current().bytes - start;
         let taken = state.group.take_fitting(room as usize);
+        state.is_urgent &= !state.group.is_empty();
         state.has_statements &= !state.group.is_empty();
         taken
     }

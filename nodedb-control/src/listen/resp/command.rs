@@ -393,7 +393,14 @@ impl Unit {
     }
 
     /// Makes one reply of the answers of its programs.
-    pub fn reply(&self, mut answers: Vec<Box<[u8]>>, out: &mut Vec<u8>) {
+    pub fn reply(&self, answers: impl IntoIterator<Item = Box<[u8]>>, out: &mut Vec<u8>) {
+        let mut answers = answers.into_iter();
+        if self.fold == Fold::Only
+            && let Some(answer) = answers.next()
+        {
+            return out.extend_from_slice(&answer);
+        }
+        let mut answers: Vec<Box<[u8]>> = answers.collect();
         let error = answers
             .iter()
             .position(|answer| answer.first() == Some(&b'-'));
@@ -402,10 +409,7 @@ impl Unit {
             return;
         }
         let reply = match self.fold {
-            Fold::Only => match answers.pop() {
-                Some(answer) => Reply::Raw(answer),
-                None => Reply::Null,
-            },
+            Fold::Only => Reply::Null,
             Fold::Sum => Reply::Integer(answers.iter().map(|answer| number(answer)).sum()),
             Fold::Array => Reply::Array(answers.into_iter().map(Reply::Raw).collect()),
             Fold::Ok => OK,

@@ -10,9 +10,11 @@ use nodedb_types::{Failure, SqlState};
 use super::command::{COMMANDS, LARGE, Unit, fits, named};
 use super::database::{DATABASES, Databases, Group, Watched, error_of};
 use super::reply::{OK, Reply, Version};
+use super::request::Words;
 use super::together::{TRIES_MAX, is_in_the_way};
 use super::words::{Call, exact_integer, is, matches};
 use super::{database, large, parts, scan, several, together};
+use crate::coordinate::batch::Outcome;
 use crate::listen::login::{self, Demand};
 use crate::node::Worker;
 use crate::session::Session;
@@ -166,7 +168,7 @@ impl Client {
     }
 
     /// `is_together`: others take effect with it.
-    pub(super) fn call(&self, words: Vec<Bytes>, is_together: bool) -> Call {
+    pub(super) fn call(&self, words: impl Into<Words>, is_together: bool) -> Call {
         Call {
             words: words.into(),
             version: self.version,
@@ -177,11 +179,12 @@ impl Client {
     }
 
     /// The programs of a command on keys; `None` for other commands, and for those that are too long.
-    fn unit(&self, words: &[Bytes], is_together: bool) -> Option<Unit> {
+    fn unit(&self, words: impl Into<Words>, is_together: bool) -> Option<Unit> {
+        let words = words.into();
         let command = named(words.first()?)?;
-        let bytes = bytes_of(words);
-        match fits(command.arity, words.len()) && !parts::is_long(words, bytes) {
-            true => command.unit(self.call(words.to_vec(), is_together), bytes),
+        let bytes = bytes_of(&words);
+        match fits(command.arity, words.len()) && !parts::is_long(&words, bytes) {
+            true => command.unit(self.call(words, is_together), bytes),
             false => None,
         }
     }
@@ -189,7 +192,7 @@ impl Client {
     /// Runs a command on keys by itself, and gives its reply.
     pub(super) async fn alone(&mut self, words: Vec<Bytes>) -> Result<Vec<u8>, Failure> {
         let mut out = Vec::new();
-        let Some(unit) = self.unit(&words, false) else {
+        let Some(unit) = self.unit(&words[..], false) else {
             let reply = Box::pin(parts::answer(self, &words)).await?;
             reply.encode(self.version, &mut out);
             return Ok(out);
@@ -217,7 +220,7 @@ impl Client {
 
     /// Runs short commands on keys together. Fails when one of them answers with an error.
     pub(super) async fn all(&mut self, commands: Vec<Vec<Bytes>>) -> Result<(), Failure> {
-        let units = commands.iter().map(|words| self.unit(words, true));
+        let units = commands.iter().map(|words| self.unit(&words[..], true));
         let units: Option<Vec<Unit>> = units.collect();
         let units = units.ok_or_else(|| Failure::internal("a command that is none"))?;
         let mut answers = self.run_units(&units).await?.into_iter().flatten();
@@ -244,11 +247,12 @@ impl Client {
     }
 
     /// Answers requests in their order.
-    pub async fn answer_all(&mut self, requests: Vec<Vec<Bytes>>, out: &mut Vec<u8>) {
+    pub async fn answer_all(&mut self, requests: Vec<Words>, out: &mut Vec<u8>) {
         let mut group = Group::default();
+        group.units.reserve(requests.len());
         for words in requests {
             let unit = match self.is_known() && self.queued.is_none() {
-                true => self.unit(&words, false),
+                true => self.unit(words.clone(), false),
                 false => None,
             };
             if unit.as_ref().is_none_or(|unit| !group.takes(unit)) {
@@ -256,7 +260,7 @@ impl Client {
             }
             match unit {
                 Some(unit) => group.push(unit),
-                None => self.answer(words, out).await,
+                None => Box::pin(self.answer(words.to_vec(), out)).await,
             }
             if self.is_closing {
                 return;
@@ -266,12 +270,27 @@ impl Client {
     }
 
     async fn run(&mut self, group: Group, out: &mut Vec<u8>) {
-        let Group { units, .. } = group;
-        if units.is_empty() {
+        let Some(session) = self.session.as_ref().filter(|_| !group.units.is_empty()) else {
             return;
+        };
+        let run = self
+            .databases
+            .run_in_batch(session, self.database, &group, &self.shown);
+        let found = run.await.unwrap_or_default();
+        let is_answer = |found: &Outcome| matches!(found, Some(Ok(answer)) if **answer != *LARGE);
+        if found.is_empty() || !found.iter().all(is_answer) {
+            return Box::pin(self.run_rest(group.units, found, out)).await;
         }
-        if units.len() > 1 && units[0].writes {
-            return Box::pin(self.run_apart(&units, out)).await;
+        let mut answers = found.into_iter().flatten().flatten();
+        for unit in &group.units {
+            unit.reply(answers.by_ref().take(unit.steps.len()), out);
+        }
+    }
+
+    /// Runs a group without other clients. `found`: what has come of it in a batch. Reads are repeated, writes are not.
+    async fn run_rest(&mut self, units: Vec<Unit>, found: Vec<Outcome>, out: &mut Vec<u8>) {
+        if units[0].writes && (units.len() > 1 || found.iter().any(Option::is_some)) {
+            return self.run_apart(&units, found, out).await;
         }
         match self.run_units(&units).await {
             Ok(answers) => {
@@ -288,9 +307,7 @@ impl Client {
             // One of them is too large for all: each has its own answer.
             Err(failure) if units.len() > 1 && failure.code() == SqlState::ProgramLimitExceeded => {
                 for unit in units {
-                    let mut alone = Group::default();
-                    alone.push(unit);
-                    Box::pin(self.run(alone, out)).await;
+                    Box::pin(self.run_rest(vec![unit], Vec::new(), out)).await;
                 }
             }
             // It writes more than a core does in one step.
@@ -309,17 +326,17 @@ impl Client {
     }
 
     /// Runs commands that write one key each, and that count one by one.
-    async fn run_apart(&mut self, units: &[Unit], out: &mut Vec<u8>) {
+    async fn run_apart(&mut self, units: &[Unit], found: Vec<Outcome>, out: &mut Vec<u8>) {
         let Some(session) = self.session.as_mut() else {
             return;
         };
         let run = self
             .databases
-            .run_apart(session, self.database, units, &self.shown);
+            .run_apart(session, self.database, units, found, &self.shown);
         for (unit, found) in units.iter().zip(run.await) {
             let reply = match found {
                 Ok(answer) => {
-                    unit.reply(vec![answer], out);
+                    unit.reply([answer], out);
                     continue;
                 }
                 // Together they write more than a core does in one step.
@@ -593,7 +610,7 @@ impl Client {
         if queued.is_empty() && watched.is_empty() {
             return Reply::Array(Vec::new());
         }
-        let units = queued.iter().map(|words| self.unit(words, true));
+        let units = queued.iter().map(|words| self.unit(&words[..], true));
         let units: Option<Vec<Unit>> = units.collect();
         let is_here = |watched: &Watched| watched.database == self.database;
         if let (Some(units), true) = (units, watched.iter().all(is_here)) {
@@ -691,7 +708,7 @@ impl Client {
         }
         let mut replies = Vec::with_capacity(queued.len());
         for words in queued {
-            replies.push(match self.unit(words, false).is_some() {
+            replies.push(match self.unit(&words[..], false).is_some() {
                 true => Reply::Raw(self.alone(words.clone()).await?.into()),
                 false => Box::pin(self.other(words)).await?,
             });

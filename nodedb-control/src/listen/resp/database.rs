@@ -12,6 +12,7 @@ use super::generic;
 use super::keys::{DROPPED_COLUMNS, ITEM_COLUMNS, KEY_COLUMNS, SCORE_COLUMNS, place};
 use super::reply::{Reply, Version};
 use super::words::Call;
+use crate::coordinate::batch::Outcome;
 use crate::session::Session;
 use crate::session::activity::now_us;
 use crate::session::program::{Shape, Tables};
@@ -168,6 +169,23 @@ impl Databases {
         }
     }
 
+    /// Runs a group in a batch with those of other clients. Returns the outcome of each program, or `None` when the
+    /// group has to run by itself.
+    pub async fn run_in_batch(
+        &self,
+        session: &Session,
+        database: usize,
+        group: &Group,
+        command: &Arc<str>,
+    ) -> Option<Vec<Outcome>> {
+        let first = group.units.first().filter(|unit| !unit.is_alone)?;
+        let tables = self.known[database].as_ref()?;
+        let steps = group.units.iter().flat_map(|unit| &unit.steps);
+        let programs = steps.map(|step| placed(session, tables, step));
+        let run = session.run_in_batch(tables, programs, group.bytes, command, first.writes);
+        run.await
+    }
+
     /// Runs the programs of all units together, and gives the answers of each.
     pub async fn run(
         &mut self,
@@ -189,25 +207,24 @@ impl Databases {
     }
 
     /// Runs the programs of commands that write one key each. Each counts by itself, and those on one key keep their
-    /// order. Gives what has come of each.
+    /// order. Gives what has come of each. `found`: the outcomes of those that have run in a batch.
     pub async fn run_apart(
         &mut self,
         session: &mut Session,
         database: usize,
         units: &[Unit],
+        mut found: Vec<Outcome>,
         command: &Arc<str>,
     ) -> Vec<Result<Box<[u8]>>> {
         let steps: Vec<&(Bytes, Arc<Step>)> = units.iter().flat_map(|unit| &unit.steps).collect();
-        let mut found: Vec<Result<Box<[u8]>>> = Vec::new();
-        found.resize_with(steps.len(), || {
-            Err(Failure::internal("commands were tried without end"))
-        });
-        let mut left: Vec<usize> = (0..steps.len()).collect();
+        found.resize(steps.len(), None);
+        let mut left: Vec<usize> = (0..steps.len()).filter(|at| found[*at].is_none()).collect();
         for _ in 0..TRIES_MAX {
             let tables = match self.make(session, database).await {
                 Ok(tables) => tables,
                 Err(failure) => {
-                    left.iter().for_each(|at| found[*at] = Err(failure.clone()));
+                    left.iter()
+                        .for_each(|at| found[*at] = Some(Err(failure.clone())));
                     break;
                 }
             };
@@ -219,7 +236,7 @@ impl Databases {
                 match answer {
                     // The schema has changed.
                     Err(failure) if failure.retry() => again.push(at),
-                    answer => found[at] = answer,
+                    answer => found[at] = Some(answer),
                 }
             }
             left = again;
@@ -227,7 +244,11 @@ impl Databases {
                 break;
             }
         }
+        let endless = || Err(Failure::internal("commands were tried without end"));
         found
+            .into_iter()
+            .map(|found| found.unwrap_or_else(endless))
+            .collect()
     }
 
     async fn run_steps(

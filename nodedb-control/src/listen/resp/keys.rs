@@ -195,30 +195,24 @@ impl Entry {
 
     fn encode(&self, key: &[u8]) -> Result<Vec<u8>, Failure> {
         let has_items = self.kind != Kind::String;
-        let integer = |n: i64| match has_items {
-            true => Value::Int8(n),
-            false => Value::Null,
-        };
-        let values = [
-            Value::Bytea(key.to_vec()),
-            Value::Text(self.kind.name().to_owned()),
-            match has_items {
-                true => Value::Null,
-                false => Value::Bytea(self.value.clone()),
-            },
-            integer(self.id),
-            integer(self.length),
-            integer(self.first),
-            self.expires_us.map_or(Value::Null, Value::TimestampTz),
-        ];
-        row::encode(&values, &KEY_COLUMNS.map(|(_, data_type)| data_type))
+        let [id, length, first] = [self.id, self.length, self.first].map(i64::to_le_bytes);
+        let expires = self.expires_us.map(i64::to_le_bytes);
+        row::encode_cells(&[
+            Some(key),
+            Some(self.kind.name().as_bytes()),
+            (!has_items).then_some(&self.value[..]),
+            has_items.then_some(&id[..]),
+            has_items.then_some(&length[..]),
+            has_items.then_some(&first[..]),
+            expires.as_ref().map(|at| &at[..]),
+        ])
     }
 }
 
 /// The key bytes of a key's row.
 pub fn place(name: &[u8]) -> Answer<Vec<u8>> {
     let mut bytes = Vec::with_capacity(name.len() + 4);
-    key::encode(&Value::Bytea(name.to_vec()), &mut bytes)?;
+    key::encode_bytes(name, &mut bytes);
     match bytes.len() <= KEY_BYTES_MAX {
         true => Ok(bytes),
         false => fail("ERR the key is too long, the limit is 1024 bytes"),
@@ -241,9 +235,10 @@ pub fn is_shortened(item: &[u8]) -> bool {
 
 /// The bytes of an item's row in the key index.
 fn place_of_item(name: &[u8], id: i64, item: &[u8]) -> Answer<Vec<u8>> {
-    let mut bytes = place(name)?;
+    let mut bytes = Vec::with_capacity(name.len() + item.len() + 24);
+    key::encode_bytes(name, &mut bytes);
     key::encode(&Value::Int8(id), &mut bytes)?;
-    key::encode(&Value::Bytea(item.to_vec()), &mut bytes)?;
+    key::encode_bytes(item, &mut bytes);
     match bytes.len() <= KEY_BYTES_MAX {
         true => Ok(bytes),
         false => fail("ERR the key is too long for one with items"),
@@ -294,13 +289,14 @@ impl<'a> Keys<'a> {
             Ok(row) => row,
             Err(failure) => return too_big(failure),
         };
-        self.drop_expired(name)?;
-        Ok(self.rows.put(KEYS, &place(name)?, Some(row))?)
+        let place = place(name)?;
+        self.drop_expired(name, &place)?;
+        Ok(self.rows.put(KEYS, &place, Some(row))?)
     }
 
     /// Notes the items of a value that has expired and is about to be replaced.
-    fn drop_expired(&mut self, name: &[u8]) -> Answer<()> {
-        let found = self.rows.get(KEYS, &place(name)?)?;
+    fn drop_expired(&mut self, name: &[u8], place: &[u8]) -> Answer<()> {
+        let found = self.rows.get(KEYS, place)?;
         match found.filter(|found| found.is_expired) {
             Some(found) => self.drop_items(name, Some(&Entry::decode(&found.row)?)),
             None => Ok(()),
@@ -310,8 +306,9 @@ impl<'a> Keys<'a> {
     /// Deletes a key that has expired.
     pub fn collect(&mut self, name: &[u8]) -> Answer<()> {
         if self.find(name)?.is_none() {
-            self.drop_expired(name)?;
-            self.rows.put(KEYS, &place(name)?, None)?;
+            let place = place(name)?;
+            self.drop_expired(name, &place)?;
+            self.rows.put(KEYS, &place, None)?;
         }
         Ok(())
     }
@@ -354,7 +351,7 @@ impl<'a> Keys<'a> {
             kind,
             value: Vec::new(),
             // Commands have different seeds, also those that make a key in one millisecond.
-            id: (seed >> 1) as i64,
+            id: seed as i64,
             length: 0,
             first: 0,
             expires_us: None,
@@ -453,34 +450,26 @@ impl<'a> Keys<'a> {
         item: &[u8],
         value: Option<&[u8]>,
     ) -> Answer<()> {
-        let value = value.map_or(Value::Null, |value| Value::Bytea(value.to_vec()));
         self.put(ITEMS, name, id, item, value)
     }
 
     pub fn put_score(&mut self, name: &[u8], id: i64, member: &[u8], score: f64) -> Answer<()> {
-        self.put(SCORES, name, id, member, Value::Float8(score))
+        self.put(SCORES, name, id, member, Some(&score.to_le_bytes()))
     }
 
-    fn put(&mut self, table: usize, name: &[u8], id: i64, item: &[u8], last: Value) -> Answer<()> {
+    fn put(
+        &mut self,
+        table: usize,
+        name: &[u8],
+        id: i64,
+        item: &[u8],
+        last: Option<&[u8]>,
+    ) -> Answer<()> {
         let short = shortened(item);
         let called = short.as_deref().unwrap_or(item);
         let bytes = place_of_item(name, id, called)?;
-        let values = [
-            Value::Bytea(name.to_vec()),
-            Value::Int8(id),
-            Value::Bytea(called.to_vec()),
-            match short {
-                Some(_) => Value::Bytea(item.to_vec()),
-                None => Value::Null,
-            },
-            last,
-        ];
-        let columns = if table == SCORES {
-            SCORE_COLUMNS
-        } else {
-            ITEM_COLUMNS
-        };
-        let row = match row::encode(&values, &columns.map(|(_, data_type)| data_type)) {
+        let (id, whole) = (id.to_le_bytes(), short.is_some().then_some(item));
+        let row = match row::encode_cells(&[Some(name), Some(&id), Some(called), whole, last]) {
             Ok(row) => row,
             Err(failure) => return too_big(failure),
         };

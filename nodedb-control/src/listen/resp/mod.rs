@@ -2,6 +2,7 @@
 //!
 //! A connection has one session. Requests are answered in their order. Those that are there already are taken
 //! together: neighbours that only read are read at one snapshot, neighbours that write are one commit on each core.
+//! They share the snapshot or the commit with other clients ([`crate::coordinate::batch`]).
 //!
 //! | file | holds |
 //! |---|---|
@@ -43,7 +44,7 @@ mod words;
 use std::cell::Cell;
 use std::rc::Rc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -119,12 +120,14 @@ async fn run(stream: &mut Stream, mut client: Client, opening: Opening, idle: &C
             }
             idle.set(true);
             let is_opening = opening.is_some();
-            buffer.reserve(READ_BYTES);
+            if buffer.capacity() - buffer.len() < READ_BYTES / 4 {
+                buffer.reserve(READ_BYTES);
+            }
             let read = tokio::select! {
                 read = stream.read_buf(&mut buffer) => read,
                 () = client.terminated() => return,
                 // reason: a client that does not say who it is holds a connection.
-                () = tokio::time::sleep_until(begun + login::PATIENCE), if is_opening => return,
+                () = async { tokio::time::sleep_until(begun + login::PATIENCE).await }, if is_opening => return,
             };
             if !matches!(read, Ok(1..)) {
                 return;
@@ -153,7 +156,7 @@ fn parsed(
     buffer: &mut BytesMut,
     limits: request::Limits,
     is_known: bool,
-) -> (Vec<Vec<Bytes>>, Option<String>) {
+) -> (Vec<request::Words>, Option<String>) {
     let mut requests = Vec::new();
     let most = if is_known { TOGETHER_MAX } else { 1 };
     while requests.len() < most {

@@ -56,7 +56,14 @@ impl Reply {
     }
 
     pub fn encoded(&self, version: Version) -> Box<[u8]> {
-        let mut out = Vec::new();
+        // Exact for the commonest replies, which then are not copied to lose their slack.
+        let digits = |n: u64| n.max(1).ilog10() as usize + 1;
+        let mut out = Vec::with_capacity(match self {
+            Reply::Status(text) => text.len() + 3,
+            Reply::Integer(n) => usize::from(*n < 0) + digits(n.unsigned_abs()) + 3,
+            Reply::Bulk(bytes) => digits(bytes.len() as u64) + bytes.len() + 5,
+            _ => 0,
+        });
         self.encode(version, &mut out);
         out.into_boxed_slice()
     }
@@ -105,7 +112,6 @@ fn number(kind: u8, n: i64, out: &mut Vec<u8>) {
 }
 
 fn bulk(bytes: &[u8], out: &mut Vec<u8>) {
-    out.reserve(bytes.len() + 16);
     number(b'$', bytes.len() as i64, out);
     out.extend_from_slice(bytes);
     out.extend_from_slice(b"\r\n");

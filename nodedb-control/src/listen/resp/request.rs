@@ -4,6 +4,7 @@
 //! announces.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -29,6 +30,9 @@ pub const KNOWN: Limits = Limits {
 pub const REQUEST_BYTES_MAX: usize = 64 << 20;
 /// Bytes of a line.
 const LINE_MAX: usize = 64 << 10;
+
+/// A request: the command and its arguments.
+pub type Words = Arc<[Bytes]>;
 
 /// What is wrong with a request. The connection ends after it.
 pub type Broken = String;
@@ -56,11 +60,7 @@ struct Partial {
 
 impl Parser {
     /// The next request; `None` while not all of it is there. An empty one says nothing.
-    pub fn next(
-        &mut self,
-        buffer: &mut BytesMut,
-        limits: Limits,
-    ) -> Result<Option<Vec<Bytes>>, Broken> {
+    pub fn next(&mut self, buffer: &mut BytesMut, limits: Limits) -> Result<Option<Words>, Broken> {
         loop {
             let words = match buffer.first() {
                 None => return Ok(None),
@@ -74,11 +74,7 @@ impl Parser {
         }
     }
 
-    fn array(
-        &mut self,
-        buffer: &mut BytesMut,
-        limits: Limits,
-    ) -> Result<Option<Vec<Bytes>>, Broken> {
+    fn array(&mut self, buffer: &mut BytesMut, limits: Limits) -> Result<Option<Words>, Broken> {
         if self.partial.is_none() {
             self.partial = begun(buffer, limits)?;
         }
@@ -167,7 +163,7 @@ fn number(buffer: &[u8], at: usize, what: &str) -> Result<Option<(i64, usize)>, 
 }
 
 /// A line of words. `known`: bytes of it that hold no end.
-fn inline(buffer: &mut BytesMut, known: &mut usize) -> Result<Option<Vec<Bytes>>, Broken> {
+fn inline(buffer: &mut BytesMut, known: &mut usize) -> Result<Option<Words>, Broken> {
     let rest = buffer.get(*known..).unwrap_or_default();
     let Some(end) = rest.iter().position(|byte| *byte == b'\n') else {
         *known = buffer.len();
@@ -183,7 +179,7 @@ fn inline(buffer: &mut BytesMut, known: &mut usize) -> Result<Option<Vec<Bytes>>
         line.truncate(end - 1);
     }
     words(&line)
-        .map(Some)
+        .map(|words| Some(words.into()))
         .ok_or_else(|| "Protocol error: unbalanced quotes in request".to_owned())
 }
 
@@ -247,7 +243,7 @@ mod tests {
         for byte in text {
             buffer.extend_from_slice(&[*byte]);
             while let Some(words) = parser.next(&mut buffer, limits)? {
-                all.push(words);
+                all.push(words.to_vec());
             }
         }
         Ok(all)

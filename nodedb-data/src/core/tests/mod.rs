@@ -15,6 +15,7 @@ mod machine;
 mod memory;
 mod model;
 mod panics;
+mod programs;
 mod replay;
 mod streams;
 mod threads;

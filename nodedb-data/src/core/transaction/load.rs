@@ -28,9 +28,9 @@ use nodedb_types::{ActorId, CollectionId, Failure, IndexId, Result, ShardId, Sql
 
 use super::{Stage, Transaction};
 use crate::core::commit::Part;
-use crate::core::executor::Signal;
 use crate::core::memory::Growth;
 use crate::core::open::{Busy, ROW_BYTES as OPEN_ROW_BYTES, Writer};
+use crate::core::queue::Queue;
 use crate::core::reply::Reply;
 use crate::core::state::State;
 use crate::core::write::{check_key, check_row};
@@ -72,7 +72,8 @@ pub struct Loaded {
     tables: RefCell<LoadedTables>,
     /// What the rows will add to indexes.
     growth: Cell<Growth>,
-    turns: Turns,
+    /// Requests that load or unpack.
+    queue: Queue,
 }
 
 /// How much memory rows take.
@@ -123,49 +124,6 @@ struct Piece {
     transaction: Rc<Transaction>,
     command: CommandNumber,
     size: Size,
-}
-
-/// Requests that load or unpack, one at a time in the order in which they came.
-#[derive(Default)]
-struct Turns {
-    next: Cell<u64>,
-    current: Cell<u64>,
-    /// Those that were given up before their turn.
-    left: RefCell<BTreeSet<u64>>,
-    over: Signal,
-}
-
-struct Turn<'a> {
-    turns: &'a Turns,
-    number: u64,
-}
-
-impl Turns {
-    async fn take(&self) -> Turn<'_> {
-        let number = self.next.get();
-        self.next.set(number + 1);
-        let turn = Turn {
-            turns: self,
-            number,
-        };
-        while self.current.get() != number {
-            self.over.wait().await;
-        }
-        turn
-    }
-}
-
-impl Drop for Turn<'_> {
-    fn drop(&mut self) {
-        let turns = self.turns;
-        let mut left = turns.left.borrow_mut();
-        left.insert(self.number);
-        while left.remove(&turns.current.get()) {
-            turns.current.set(turns.current.get() + 1);
-        }
-        drop(left);
-        turns.over.notify();
-    }
 }
 
 impl Loaded {
@@ -244,7 +202,7 @@ impl State {
         let writer = self.writer(statement, within, reply);
         let transaction = writer.transaction().clone();
         let loaded = &transaction.loaded;
-        let _turn = loaded.turns.take().await;
+        let _place = loaded.queue.enter().await;
         writer.check()?;
         self.latch.check()?;
         self.check_pins(statement)?;
@@ -616,7 +574,7 @@ impl State {
         };
         let _busy = Busy::new(transaction.clone());
         let loaded = &transaction.loaded;
-        let _turn = loaded.turns.take().await;
+        let _place = loaded.queue.enter().await;
         if loaded.is_empty() {
             return Ok(());
         }

@@ -1,0 +1,211 @@
+//! Rows for programs that write: the newest versions, under locks.
+
+use std::collections::HashMap;
+use std::hash::BuildHasherDefault;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::Poll;
+
+use nodedb_bridge::program::{ListedRow, Run};
+use nodedb_types::{Failure, Result};
+
+use super::fetch;
+use super::list::listed;
+use super::rows::{ROW_UNITS, Read, Source, committed, written_now};
+use crate::core::open::Writer;
+use crate::core::state::State;
+use crate::core::transaction::locked;
+use crate::core::write::{Plan, Planned, check_key, check_row};
+use crate::shard::claim::{Dependencies, Found, KeyHasher};
+use crate::shard::table::Table;
+
+/// Rows whose positions are noted in one piece (P2).
+const UNNOTED_MAX: usize = 1024;
+
+type Positions = HashMap<(*const Table, Arc<[u8]>), usize, BuildHasherDefault<KeyHasher>>;
+
+/// For a request that commits by itself. Its plan holds the locks.
+pub struct Planning<'a> {
+    state: &'a State,
+    run: &'a Run,
+    pub plan: Plan<'a>,
+    pub dependencies: Dependencies,
+    /// The request has failed at a lock that will be released soon.
+    pub may_wait: bool,
+    /// Of the plan's rows. Most requests read no row twice, so it is filled late.
+    positions: Positions,
+}
+
+impl<'a> Planning<'a> {
+    pub fn new(state: &'a State, run: &'a Run) -> Planning<'a> {
+        let mut plan = Plan::new(state, run.programs.len());
+        plan.is_lazy = run.is_lazy;
+        Planning {
+            state,
+            run,
+            plan,
+            dependencies: Dependencies::default(),
+            may_wait: false,
+            positions: Positions::default(),
+        }
+    }
+
+    /// Locks a row that was found in this turn.
+    fn hold(&mut self, table: &Rc<Table>, key: &Arc<[u8]>, found: Found) -> Result<Read<Self>> {
+        check_key(key)?;
+        let found = match found {
+            Found::Row(found) => found,
+            Found::Own(_) => return self.held(table, key),
+            Found::Applied => unreachable!("resolved by the table"),
+            Found::Locked => {
+                self.may_wait = !self.state.is_held_open(table, key);
+                return Err(locked());
+            }
+        };
+        self.dependencies.add(found.owner);
+        let base = found.newest;
+        let read = (self.plan.rows.len(), base.as_ref().map(committed));
+        let row = Planned {
+            table: table.clone(),
+            key: key.clone(),
+            surrogate: base.as_ref().map(|base| base.surrogate),
+            after: base.as_ref().map(|base| base.row.clone()),
+            base,
+            is_held: true,
+        };
+        row.claim(&self.plan.owner);
+        self.plan.rows.push(row);
+        if self.plan.rows.len() - self.positions.len() >= UNNOTED_MAX {
+            self.note_positions();
+        }
+        Ok(read)
+    }
+
+    fn note_positions(&mut self) {
+        let new = self.plan.rows.iter().enumerate().skip(self.positions.len());
+        self.state.budget.spend(new.len() as u32 / 2);
+        let new = new.map(|(at, row)| ((Rc::as_ptr(&row.table), row.key.clone()), at));
+        self.positions.extend(new);
+    }
+
+    /// A row that an earlier program of the request has locked.
+    fn held(&mut self, table: &Rc<Table>, key: &Arc<[u8]>) -> Result<Read<Self>> {
+        // A change stream would show the writes of two clients as one.
+        if self.run.is_batch && table.emit.get().is_some() {
+            return Err(locked());
+        }
+        self.note_positions();
+        let at = self.positions.get(&(Rc::as_ptr(table), key.clone()));
+        let at = *at.ok_or_else(|| Failure::internal("a claim without its row"))?;
+        let row = match &self.plan.rows[at] {
+            held if held.is_held => held.base.as_ref().map(committed),
+            written => written.after.clone().map(written_now),
+        };
+        Ok((at, row))
+    }
+}
+
+impl Source for Planning<'_> {
+    /// The row's position in the plan.
+    type Handle = usize;
+
+    fn try_read(&mut self, table: &Rc<Table>, key: &Arc<[u8]>) -> Poll<Result<Read<Self>>> {
+        match table.newest(key, &self.plan.owner) {
+            Ok(found) => Poll::Ready(self.hold(table, key, found)),
+            Err(_) => Poll::Pending,
+        }
+    }
+
+    async fn read(&mut self, table: &Rc<Table>, key: &Arc<[u8]>) -> Result<Read<Self>> {
+        loop {
+            match table.newest(key, &self.plan.owner) {
+                Ok(found) => return self.hold(table, key, found),
+                Err(missing) => fetch(self.run, missing).await?,
+            }
+        }
+    }
+
+    async fn list(
+        &mut self,
+        table: &Rc<Table>,
+        prefix: &[u8],
+        now_us: i64,
+    ) -> Result<Arc<[ListedRow]>> {
+        applied_by_now(self.state, table).await;
+        let rows = self.plan.rows.iter();
+        let own = rows.filter(|row| !row.is_held && Rc::ptr_eq(&row.table, table));
+        let own = own.map(|row| (row.key.clone(), row.after.clone()));
+        listed(table, prefix, own.collect(), now_us).await
+    }
+
+    async fn write(&mut self, at: usize, after: Option<Arc<[u8]>>) -> Result<()> {
+        let Plan { rows, owner, .. } = &mut self.plan;
+        let row = &mut rows[at];
+        if let Some(after) = &after {
+            check_row(&row.table, after)?;
+        }
+        row.after = after;
+        row.is_held = false;
+        let (mut claims, claimed) = (row.table.claims.borrow_mut(), row.claimed());
+        if claims.is_shared_against(&row.key, owner, &claimed) {
+            return Err(locked());
+        }
+        claims.put(&row.key, owner, claimed);
+        Ok(())
+    }
+}
+
+/// For a statement of an open transaction, which keeps the locks and what was written.
+pub struct InTransaction<'a> {
+    pub state: &'a State,
+    pub writer: Writer<'a>,
+}
+
+impl Source for InTransaction<'_> {
+    type Handle = (Rc<Table>, Arc<[u8]>);
+
+    fn try_read(&mut self, _: &Rc<Table>, _: &Arc<[u8]>) -> Poll<Result<Read<Self>>> {
+        Poll::Pending
+    }
+
+    async fn read(&mut self, table: &Rc<Table>, key: &Arc<[u8]>) -> Result<Read<Self>> {
+        check_key(key)?;
+        let newest = self.writer.read_locked(table, key).await?;
+        Ok(((table.clone(), key.clone()), newest.as_ref().map(committed)))
+    }
+
+    async fn list(
+        &mut self,
+        table: &Rc<Table>,
+        prefix: &[u8],
+        now_us: i64,
+    ) -> Result<Arc<[ListedRow]>> {
+        applied_by_now(self.state, table).await;
+        let own = self.writer.transaction().own_rows(table);
+        let own = own.map(|rows| rows.borrow().changed_from(prefix));
+        listed(table, prefix, own.unwrap_or_default(), now_us).await
+    }
+
+    async fn write(&mut self, (table, key): Self::Handle, row: Option<Arc<[u8]>>) -> Result<()> {
+        if let Some(row) = &row {
+            check_row(&table, row)?;
+        }
+        self.writer.put(&table, &key, None, row).await?;
+        self.state.spend(ROW_UNITS).await;
+        Ok(())
+    }
+}
+
+/// Waits until the commits that the log has now are applied to a table. The commit that wrote the row that a program
+/// holds has also written rows of the list.
+async fn applied_by_now(state: &State, table: &Table) {
+    let now = state.clock.now();
+    loop {
+        let changed = state.changed.wait();
+        if !table.claims.borrow().delay_all(now) {
+            return;
+        }
+        state.wal().hurry();
+        changed.await;
+    }
+}

@@ -1,0 +1,257 @@
+//! Runs one program, and keeps the rows that it reads and writes.
+//!
+//! A program is a plain function and cannot wait. Its first few rows are read while it runs, if they are in memory and
+//! not locked. That is the usual case, and the program runs once. For any other row it stops. The row is then read,
+//! over several turns if necessary, and the program runs again from its start.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::Poll;
+
+use nodedb_bridge::program::{ListedRow, PlacedProgram, ProgramRow, ProgramRows, Run, Stop};
+use nodedb_types::{CollectionId, CommitTs, Failure, Result, ShardId};
+
+use crate::core::state::State;
+use crate::shard::claim::Newest;
+use crate::shard::table::Table;
+
+/// Units for running a program, and for reading a row.
+const RUN_UNITS: u32 = 3;
+pub const ROW_UNITS: u32 = 5;
+/// Rows that are read while the program runs (P2). They are searched one by one.
+const FEW: usize = 8;
+
+/// Where a row stands: its table, by position in the request, and its key.
+type Place = (usize, Arc<[u8]>);
+
+/// Where programs get their rows from.
+pub trait Source {
+    /// Names a row that was read, so that it can be written.
+    type Handle;
+
+    /// Reads a row. `Pending` when that needs a wait; nobody is woken then.
+    fn try_read(&mut self, table: &Rc<Table>, key: &Arc<[u8]>) -> Poll<Result<Read<Self>>>;
+
+    async fn read(&mut self, table: &Rc<Table>, key: &Arc<[u8]>) -> Result<Read<Self>>;
+
+    async fn list(
+        &mut self,
+        table: &Rc<Table>,
+        prefix: &[u8],
+        now_us: i64,
+    ) -> Result<Arc<[ListedRow]>>;
+
+    /// Takes a row that a program has written. `None` deletes it.
+    async fn write(&mut self, handle: Self::Handle, row: Option<Arc<[u8]>>) -> Result<()>;
+}
+
+pub type Read<S> = (<S as Source>::Handle, Option<ProgramRow>);
+
+/// A row that was read for the program.
+struct Known<H> {
+    place: Place,
+    handle: H,
+    row: Option<ProgramRow>,
+    /// Set when the present run of the program has written it.
+    written: Option<Option<Arc<[u8]>>>,
+}
+
+/// What a program sees. The programs of a request use it one after the other.
+struct Seen<'a, S: Source> {
+    state: &'a State,
+    source: &'a mut S,
+    collections: &'a [CollectionId],
+    shard: ShardId,
+    now_us: i64,
+    rows: Vec<Known<S::Handle>>,
+    /// The positions of all rows but the first [`FEW`].
+    positions: BTreeMap<Place, usize>,
+    /// By the prefix of their keys.
+    lists: Vec<(Place, Arc<[ListedRow]>)>,
+    unread: Vec<Place>,
+    unlisted: Option<Place>,
+}
+
+/// Runs the programs of a request in their order, and returns their answers.
+pub async fn run_all(state: &State, run: &Run, source: &mut impl Source) -> Result<Vec<Box<[u8]>>> {
+    let mut seen = Seen {
+        state,
+        source,
+        collections: &run.collections,
+        shard: ShardId::default(),
+        now_us: state.now_us(),
+        rows: Vec::new(),
+        positions: BTreeMap::new(),
+        lists: Vec::new(),
+        unread: Vec::new(),
+        unlisted: None,
+    };
+    let mut answers = Vec::with_capacity(run.programs.len());
+    for placed in &run.programs {
+        answers.push(seen.run(placed).await?);
+    }
+    Ok(answers)
+}
+
+impl<S: Source> Seen<'_, S> {
+    async fn run(&mut self, placed: &PlacedProgram) -> Result<Box<[u8]>> {
+        self.shard = placed.shard;
+        let answer = loop {
+            let stop = match placed.program.run(self) {
+                Ok(answer) => break answer,
+                Err(stop) => stop,
+            };
+            self.rows.iter_mut().for_each(|known| known.written = None);
+            match stop {
+                Stop::Refused(answer) => break answer,
+                Stop::Failed(failure) => return Err(failure),
+                Stop::Unread => Box::pin(self.read_more()).await?,
+            }
+        };
+        self.positions.clear();
+        self.lists.clear();
+        for known in self.rows.drain(..) {
+            if let Some(row) = known.written {
+                self.source.write(known.handle, row).await?;
+            }
+        }
+        self.state.spend(RUN_UNITS).await;
+        Ok(answer)
+    }
+
+    /// Reads what the program has stopped for.
+    async fn read_more(&mut self) -> Result<()> {
+        if let Some((at, prefix)) = self.unlisted.take() {
+            let table = self.table(at)?;
+            let rows = self.source.list(&table, &prefix, self.now_us).await?;
+            self.lists.push(((at, prefix), rows));
+        } else if self.unread.is_empty() {
+            return Err(Failure::internal("a program waits for nothing"));
+        }
+        for (at, key) in std::mem::take(&mut self.unread) {
+            if self.position(at, &key).is_none() {
+                let table = self.table(at)?;
+                let read = self.source.read(&table, &key).await?;
+                self.keep(&table, (at, key), read)?;
+            }
+            self.state.spend(ROW_UNITS).await;
+        }
+        Ok(())
+    }
+
+    fn table(&self, at: usize) -> Result<Rc<Table>> {
+        let collection = self.collections.get(at);
+        let collection =
+            collection.ok_or_else(|| Failure::internal("a program without a table"))?;
+        self.state.table(self.shard, *collection)
+    }
+
+    fn position(&self, table: usize, key: &[u8]) -> Option<usize> {
+        let mut first = self.rows.iter().take(FEW);
+        match first.position(|known| known.place.0 == table && *known.place.1 == *key) {
+            None if self.rows.len() > FEW => self.positions.get(&(table, key.into())).copied(),
+            found => found,
+        }
+    }
+
+    fn keep(&mut self, table: &Table, place: Place, (handle, row): Read<S>) -> Result<usize> {
+        let row = judged(table, row, self.now_us)?;
+        let position = self.rows.len();
+        if position >= FEW {
+            self.positions.insert(place.clone(), position);
+        }
+        self.rows.push(Known {
+            place,
+            handle,
+            row,
+            written: None,
+        });
+        Ok(position)
+    }
+
+    /// The position of a row, which is read now if possible. `None`: it is noted as unread.
+    fn find(&mut self, at: usize, key: &[u8]) -> Result<Option<usize>> {
+        if let Some(position) = self.position(at, key) {
+            return Ok(Some(position));
+        }
+        let key: Arc<[u8]> = key.into();
+        if self.rows.len() < FEW && self.unread.is_empty() {
+            let table = self.table(at)?;
+            if let Poll::Ready(read) = self.source.try_read(&table, &key) {
+                self.state.budget.spend(ROW_UNITS);
+                return self.keep(&table, (at, key), read?).map(Some);
+            }
+        }
+        self.unread.push((at, key));
+        Ok(None)
+    }
+}
+
+impl<S: Source> ProgramRows for Seen<'_, S> {
+    fn now_us(&self) -> i64 {
+        self.now_us
+    }
+
+    fn expect(&mut self, table: usize, keys: &[Vec<u8>]) -> Result<(), Stop> {
+        for key in keys {
+            self.find(table, key)?;
+        }
+        match self.unread.is_empty() {
+            true => Ok(()),
+            false => Err(Stop::Unread),
+        }
+    }
+
+    fn get(&mut self, table: usize, key: &[u8]) -> Result<Option<ProgramRow>, Stop> {
+        let position = self.find(table, key)?.ok_or(Stop::Unread)?;
+        let known = &self.rows[position];
+        Ok(match &known.written {
+            Some(row) => row.clone().map(written_now),
+            None => known.row.clone(),
+        })
+    }
+
+    fn list(&mut self, table: usize, prefix: &[u8]) -> Result<Arc<[ListedRow]>, Stop> {
+        let place: Place = (table, prefix.into());
+        match self.lists.iter().find(|(known, _)| *known == place) {
+            Some((_, rows)) => Ok(rows.clone()),
+            None => {
+                self.unlisted = Some(place);
+                Err(Stop::Unread)
+            }
+        }
+    }
+
+    fn put(&mut self, table: usize, key: &[u8], row: Option<Vec<u8>>) -> Result<(), Stop> {
+        let position = self.find(table, key)?.ok_or(Stop::Unread)?;
+        self.rows[position].written = Some(row.map(Arc::from));
+        Ok(())
+    }
+}
+
+/// A row that the request has written itself.
+pub fn written_now(row: Arc<[u8]>) -> ProgramRow {
+    ProgramRow {
+        row,
+        version: CommitTs::default(),
+        is_expired: false,
+    }
+}
+
+pub fn committed(newest: &Newest) -> ProgramRow {
+    ProgramRow {
+        row: newest.row.clone(),
+        version: newest.version,
+        is_expired: false,
+    }
+}
+
+/// The row, with whether it has expired.
+pub fn judged(table: &Table, row: Option<ProgramRow>, now_us: i64) -> Result<Option<ProgramRow>> {
+    let Some(mut row) = row else {
+        return Ok(None);
+    };
+    row.is_expired = table.is_expired(&row.row, now_us)?;
+    Ok(Some(row))
+}

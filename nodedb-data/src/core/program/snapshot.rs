@@ -1,0 +1,106 @@
+//! Rows for programs that only read: as of the statement's snapshot, without locks.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::Poll;
+
+use nodedb_bridge::program::{ListedRow, ProgramRow, Run};
+use nodedb_bridge::request::Statement;
+use nodedb_types::{Failure, Result};
+
+use super::fetch;
+use super::list::{checked, listed_at};
+use super::rows::{Read, Source, committed};
+use crate::core::reply::Reply;
+use crate::core::state::State;
+use crate::shard::claim::Pending;
+use crate::shard::table::Table;
+use crate::store::residency::Missing;
+use crate::store::row_log::Location;
+
+pub struct Snapshot<'a> {
+    pub state: &'a State,
+    pub statement: &'a Statement,
+    pub run: &'a Run,
+    pub reply: &'a Reply,
+}
+
+/// Why a row cannot be read in this turn.
+enum Obstacle {
+    Missing(Missing),
+    /// A commit is still to be applied, or the key has had several rows.
+    Unsettled,
+}
+
+impl Snapshot<'_> {
+    fn row(&self, table: &Table, key: &[u8]) -> Result<Option<ProgramRow>, Obstacle> {
+        let snapshot = self.statement.snapshot;
+        match table.claims.borrow().pending(key, snapshot) {
+            Pending::Nothing if !table.was_deleted(key) => {}
+            Pending::Logged(newest) if self.run.is_lazy => {
+                return Ok(newest.as_ref().map(committed));
+            }
+            _ => return Err(Obstacle::Unsettled),
+        }
+        let Some(id) = table.surrogate_of(key).map_err(Obstacle::Missing)? else {
+            return Ok(None);
+        };
+        let mut from = Location::NONE;
+        let row = table.visible_from(id, snapshot, &mut from, |version| ProgramRow {
+            row: version.row.into(),
+            version: version.commit_ts,
+            is_expired: false,
+        });
+        row.map_err(Obstacle::Missing)
+    }
+}
+
+impl Source for Snapshot<'_> {
+    type Handle = ();
+
+    fn try_read(&mut self, table: &Rc<Table>, key: &Arc<[u8]>) -> Poll<Result<Read<Self>>> {
+        table.check_snapshot(self.statement.snapshot)?;
+        match self.row(table, key) {
+            Ok(row) => Poll::Ready(Ok(((), row))),
+            Err(_) => Poll::Pending,
+        }
+    }
+
+    async fn read(&mut self, table: &Rc<Table>, key: &Arc<[u8]>) -> Result<Read<Self>> {
+        let (state, statement) = (self.state, self.statement);
+        table.check_snapshot(statement.snapshot)?;
+        match self.row(table, key) {
+            Ok(row) => return Ok(((), row)),
+            Err(Obstacle::Missing(missing)) => fetch(self.run, missing).await?,
+            Err(Obstacle::Unsettled) => {}
+        }
+        state.settle_key(table, key, statement, self.reply).await?;
+        let mut found = None;
+        let find = state.find(table, key, statement, |row| {
+            found = Some(ProgramRow {
+                row: row.row.into(),
+                version: row.version,
+                is_expired: false,
+            });
+            Ok(())
+        });
+        find.await?;
+        Ok(((), found))
+    }
+
+    async fn list(
+        &mut self,
+        table: &Rc<Table>,
+        prefix: &[u8],
+        now_us: i64,
+    ) -> Result<Arc<[ListedRow]>> {
+        let (state, tables) = (self.state, std::slice::from_ref(table));
+        state.settle(tables, self.statement, self.reply).await?;
+        let rows = listed_at(table, prefix, self.statement.snapshot).await?;
+        checked(table, rows.into_iter(), now_us)
+    }
+
+    async fn write(&mut self, (): (), _: Option<Arc<[u8]>>) -> Result<()> {
+        Err(Failure::internal("a program that only reads has written"))
+    }
+}

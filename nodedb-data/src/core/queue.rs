@@ -1,0 +1,49 @@
+//! Lets tasks of a core work one at a time, in the order in which they came.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+
+use super::executor::Signal;
+
+#[derive(Default)]
+pub struct Queue {
+    next: Cell<u64>,
+    current: Cell<u64>,
+    /// Tasks that were dropped while they waited.
+    left: RefCell<BTreeSet<u64>>,
+    moved: Signal,
+}
+
+/// A task's place in the queue. The next task goes on when it is dropped.
+pub struct Place<'a> {
+    queue: &'a Queue,
+    number: u64,
+}
+
+impl Queue {
+    /// Waits until all earlier tasks have left.
+    pub async fn enter(&self) -> Place<'_> {
+        let number = self.next.replace(self.next.get() + 1);
+        let place = Place {
+            queue: self,
+            number,
+        };
+        while self.current.get() != number {
+            self.moved.wait().await;
+        }
+        place
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        let queue = self.queue;
+        let mut left = queue.left.borrow_mut();
+        left.insert(self.number);
+        while left.remove(&queue.current.get()) {
+            queue.current.set(queue.current.get() + 1);
+        }
+        drop(left);
+        queue.moved.notify();
+    }
+}
