@@ -46,7 +46,12 @@ impl<T> Chunks<T> {
     pub fn push(&mut self, item: T) {
         match self.chunks.back_mut() {
             Some(last) if last.len() < CHUNK => last.push_back(item),
-            _ => self.chunks.push_back(VecDeque::from([item])),
+            last => {
+                // Most lists stay short, and one that has filled a chunk will fill the next.
+                let mut chunk = VecDeque::with_capacity(if last.is_some() { CHUNK } else { 1 });
+                chunk.push_back(item);
+                self.chunks.push_back(chunk);
+            }
         }
     }
 
@@ -68,6 +73,11 @@ impl<T> Chunks<T> {
             self.chunks.pop_front();
         }
         item
+    }
+
+    /// Drops some of the last items; false when nothing is left.
+    pub fn drop_some(&mut self) -> bool {
+        self.chunks.pop_back().is_some()
     }
 
     pub fn front(&self) -> Option<&T> {
@@ -218,20 +228,13 @@ impl<K: Hash + Eq, V, S: BuildHasher + Clone> SplitMap<K, V, S> {
     /// Makes another map, which takes from one of the others.
     fn split(&mut self) {
         let new = self.maps.len();
-        let map = || HashMap::with_hasher(self.hasher.clone());
-        let mut entries = map();
+        let mut entries = HashMap::with_hasher(self.hasher.clone());
         if new > 0 {
-            let from = new - (1 << new.ilog2());
-            let moved = std::mem::replace(&mut self.maps[from], map());
-            for (key, value) in moved {
-                let stays = place(self.hasher.hash_one(&key), new + 1) != new;
-                let to = if stays {
-                    &mut self.maps[from]
-                } else {
-                    &mut entries
-                };
-                to.insert(key, value);
-            }
+            let from = &mut self.maps[new - (1 << new.ilog2())];
+            entries.reserve(from.len() / 2);
+            entries
+                .extend(from.extract_if(|key, _| place(self.hasher.hash_one(key), new + 1) == new));
+            from.shrink_to_fit();
         }
         self.maps.push(entries);
     }

@@ -12,14 +12,49 @@ use nodedb_bridge::plan::CommandNumber;
 use nodedb_types::{CommitTs, Surrogate};
 
 use super::claim::{KeyHasher, Owner};
-use crate::chunks::SplitMap;
+use crate::chunks::{Chunks, SplitMap};
 use crate::set::RowSet;
+
+/// A set of keys. Those of a load often ascend, and then need no hash table.
+#[derive(Default)]
+struct Keys {
+    /// The keys that were above all others when they came.
+    ascending: Chunks<Arc<[u8]>>,
+    others: SplitMap<Arc<[u8]>, (), BuildHasherDefault<KeyHasher>>,
+}
+
+impl Keys {
+    fn is_above_all(&self, key: &[u8]) -> bool {
+        self.ascending.back().is_none_or(|last| **last < *key)
+    }
+
+    fn contains(&self, key: &[u8]) -> bool {
+        if self.is_above_all(key) {
+            return false;
+        }
+        let at = self.ascending.partition_point(|known| **known < *key);
+        *self.ascending[at] == *key || self.others.get(key).is_some()
+    }
+
+    fn insert(&mut self, key: Arc<[u8]>) {
+        if self.is_above_all(&key) {
+            return self.ascending.push(key);
+        }
+        let before = self.others.insert(key, ());
+        assert!(before.is_none(), "a key is claimed once");
+    }
+
+    /// Drops some of the keys; false when there is none.
+    fn drop_some(&mut self) -> bool {
+        self.others.drop_some() || self.ascending.drop_some()
+    }
+}
 
 /// What one statement loads into a table.
 struct Load {
     owner: Rc<Owner>,
     command: CommandNumber,
-    keys: SplitMap<Arc<[u8]>, (), BuildHasherDefault<KeyHasher>>,
+    keys: Keys,
     /// Of the rows that are not applied yet.
     ids: RowSet,
 }
@@ -36,7 +71,7 @@ impl Loads {
     /// Whose load has claimed the key, unless that is over.
     pub fn holder(&self, key: &[u8]) -> Option<&Rc<Owner>> {
         let mut open = self.0.iter().filter(|load| !load.owner.is_over());
-        open.find(|load| load.keys.get(key).is_some())
+        open.find(|load| load.keys.contains(key))
             .map(|load| &load.owner)
     }
 
@@ -57,13 +92,12 @@ impl Loads {
             self.0.push(Load {
                 owner: owner.clone(),
                 command,
-                keys: SplitMap::default(),
+                keys: Keys::default(),
                 ids: RowSet::new(),
             });
             self.0.len() - 1
         });
-        let before = self.0[at].keys.insert(key.clone(), ());
-        assert!(before.is_none(), "a key is claimed once");
+        self.0[at].keys.insert(key.clone());
     }
 
     /// Gives a row its id.
@@ -91,7 +125,7 @@ impl Loads {
     /// Whether a reader of the key at `snapshot` has to wait.
     pub fn delay_key(&self, key: &[u8], snapshot: CommitTs) -> bool {
         let mut delaying = self.0.iter().filter(|load| load.owner.delays(snapshot));
-        delaying.any(|load| load.keys.get(key).is_some())
+        delaying.any(|load| load.keys.contains(key))
     }
 
     /// Gives up some of the claims that statements from this number on have made for the owner; false when
@@ -141,5 +175,17 @@ mod tests {
         assert!(matches!(claims.find(&key, &other), Found::Applied));
         while claims.loads.release_some(&owner, 0) {}
         assert!(claims.is_empty());
+    }
+
+    #[test]
+    fn keys_are_found_in_whatever_order_they_came() {
+        let mut keys = Keys::default();
+        let all = (0..2000_u32).step_by(2).chain((1..3000).step_by(4).rev());
+        all.clone()
+            .for_each(|n| keys.insert(n.to_be_bytes().into()));
+        let mut wanted: Vec<u32> = all.collect();
+        wanted.sort_unstable();
+        let found = (0..4000_u32).filter(|n| keys.contains(&n.to_be_bytes()));
+        assert_eq!(found.collect::<Vec<_>>(), wanted);
     }
 }

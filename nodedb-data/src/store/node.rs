@@ -97,24 +97,29 @@ pub fn set_value(page: &mut Page, slot: usize, value: u32) {
     page[at..at + 4].copy_from_slice(&value.to_le_bytes());
 }
 
-/// The first bytes of a key as a number, which most often tells two keys apart; `None` for a key
-/// that has fewer.
-fn head(key: &[u8]) -> Option<u64> {
-    key.first_chunk().map(|head| u64::from_be_bytes(*head))
+/// Compares two keys. They are short, so this is faster than a call of `memcmp`.
+fn compare(mut a: &[u8], mut b: &[u8]) -> std::cmp::Ordering {
+    while let (Some((x, rest_a)), Some((y, rest_b))) =
+        (a.split_first_chunk(), b.split_first_chunk())
+    {
+        if x != y {
+            return u64::from_be_bytes(*x).cmp(&u64::from_be_bytes(*y));
+        }
+        (a, b) = (rest_a, rest_b);
+    }
+    a.iter().cmp(b)
 }
 
 /// The slot of the key, or where it would stand.
 pub fn search(page: &Page, wanted: &[u8]) -> Result<usize, usize> {
-    let wanted_head = head(wanted);
     let (mut low, mut high) = (0, count(page));
+    // New keys often ascend.
+    if high > 0 && compare(key(page, high - 1), wanted).is_lt() {
+        return Err(high);
+    }
     while low < high {
         let middle = (low + high) / 2;
-        let key = key(page, middle);
-        let order = match (head(key), wanted_head) {
-            (Some(a), Some(b)) if a != b => a.cmp(&b),
-            _ => key.cmp(wanted),
-        };
-        match order {
+        match compare(key(page, middle), wanted) {
             std::cmp::Ordering::Less => low = middle + 1,
             std::cmp::Ordering::Greater => high = middle,
             std::cmp::Ordering::Equal => return Ok(middle),
