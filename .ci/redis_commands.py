@@ -10,6 +10,7 @@ keys, and ends with status 1 when there was one. The last line says "commands: N
 
 import argparse
 import contextlib
+import http.client
 import os
 import random
 import shutil
@@ -283,6 +284,16 @@ def free_port():
         return found.getsockname()[1]
 
 
+def answer_early(port, http_address):
+    """Gives the first database the durability 'interval'. The first write makes its tables."""
+    Connection(port, 2).ask([["DEL", "first"]])
+    client = http.client.HTTPConnection(http_address)
+    statement = "ALTER TABLE redis.db0 SET (durability = 'interval')"
+    client.request("POST", "/v1/query", statement, {"Content-Type": "application/sql"})
+    reply = client.getresponse()
+    assert reply.status == 200, reply.read()
+
+
 @contextlib.contextmanager
 def servers(arguments):
     """The ports of both."""
@@ -296,6 +307,8 @@ def servers(arguments):
     try:
         ready = own.stdout.readline()
         own_port = int(ready.split("resp=")[1].split(":")[1])
+        if arguments.durability == "interval":
+            answer_early(own_port, ready.split("http=")[1].split()[0])
         for _ in range(100):
             with contextlib.suppress(OSError):
                 socket.create_connection(("127.0.0.1", port)).close()
@@ -328,6 +341,7 @@ def main():
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--redis", default="redis-server")
     parser.add_argument("--cores", type=int, default=2)
+    parser.add_argument("--durability", choices=["commit", "interval"], default="commit")
     arguments = parser.parse_args()
     if not shutil.which(arguments.redis):
         if skips := os.environ.get("NODEDB_TEST_SKIPS"):

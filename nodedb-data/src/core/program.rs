@@ -20,6 +20,10 @@ use locking::{InTransaction, Planning};
 use rows::run_all;
 use snapshot::Snapshot;
 
+/// Commits that may be answered and not yet applied (B1). Beyond that an answer waits for its commit, so that
+/// clients cannot write faster than the core applies.
+const LAZY_COMMITS_MAX: usize = 128;
+
 impl State {
     /// Answers `Op::Run`.
     pub async fn run_programs(
@@ -47,7 +51,11 @@ impl State {
                     continue;
                 };
                 drop(place);
-                if !run.is_lazy {
+                let pending = self.active.borrow().len();
+                if pending > LAZY_COMMITS_MAX / 2 {
+                    self.wal().hurry();
+                }
+                if !run.is_lazy || pending > LAZY_COMMITS_MAX {
                     self.finished(&logged.ticket).await?;
                 }
                 return reply.send(Frame::Answers(answers?)).await;

@@ -89,3 +89,20 @@ fn writes_that_nobody_waits_for_are_durable_after_ten_milliseconds() {
     machine.restart(TearVariant::LoseUnsynced);
     assert_eq!(machine.start(1).unwrap().all().unwrap().len(), 10);
 }
+
+#[test]
+fn answers_are_ahead_of_the_disk_by_a_bounded_number_of_commits() {
+    let mut machine = Machine::new(1, 4);
+    machine.depths.requests = 1024;
+    machine.depths.streams = 2048;
+    let mut node = with_collection(&mut machine, 1);
+    let writes: Vec<_> = (0..1000)
+        .map(|id| send(&mut node, [id], Some("x")))
+        .collect();
+    for write in writes {
+        last_answer(&mut node, write);
+    }
+    drop(node);
+    machine.restart(TearVariant::LoseUnsynced);
+    assert!(machine.start(1).unwrap().all().unwrap().len() >= 1000 - 128);
+}
