@@ -99,14 +99,16 @@ impl Transaction {
     }
 
     /// Prepares, decides and tells.
-    async fn finish(self, caller: &Caller, check: Option<Validate>) -> Result<()> {
+    async fn finish(mut self, caller: &Caller, check: Option<Validate>) -> Result<()> {
         // The last moment at which a client that went away, or ran out of time, stops it.
         if let Err(failure) = caller.limits.check() {
             return self.abort(caller, failure).await;
         }
         let pieces = match self.prepare(check.is_none()).await {
             Ok(Vote::Committed(commit_ts)) => {
-                if self.cores.len() > 1 {
+                let committed = self.dispatcher.core_of(self.shards[0]);
+                self.cores.retain(|core| *core != committed);
+                if !self.cores.is_empty() {
                     self.conclude_later(caller, Outcome::Committed(commit_ts));
                 }
                 return Ok(());

@@ -205,6 +205,12 @@ impl State {
             result: RefCell::default(),
             signal: Signal::default(),
         });
+        let is_awaited = self.changed.is_awaited()
+            || match &what {
+                What::Rows { owner, .. } => owner.released.is_awaited(),
+                What::Concluded(transaction, _) => transaction.owner.released.is_awaited(),
+                What::Decision(_) | What::Prepared(_) | What::Schema(..) => false,
+            };
         let work = Work {
             what,
             ticket: ticket.clone(),
@@ -220,7 +226,7 @@ impl State {
             }
             return Err(refused.error.into());
         }
-        if self.changed.is_awaited() {
+        if is_awaited {
             self.wal().hurry();
         }
         if self.config.faults.acknowledge_early {

@@ -353,7 +353,7 @@ pub fn next_turn() -> impl Future<Output = ()> {
 }
 
 /// Something that several tasks wait for: each [`Signal::notify`] wakes all of them.
-#[derive(Default)]
+#[derive(Default, Debug)]
 pub struct Signal {
     generation: Cell<u64>,
     waiting: RefCell<Vec<Waker>>,

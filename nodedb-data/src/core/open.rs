@@ -439,10 +439,31 @@ impl Writer<'_> {
                     "canceling statement due to lock timeout",
                 ));
             }
-            let event = async {
-                first_of(changed, state.timers.until(late_at)).await;
+            // One owner is in the way as a rule, and changes of other rows need not wake this task.
+            let holder = table.claims.borrow().sole_owner(key);
+            let holder = holder.filter(|_| !table.claims.borrow().admits(key, lock));
+            if holder
+                .as_ref()
+                .is_none_or(|holder| holder.commit_ts().is_some())
+            {
+                state.wal().hurry();
+            }
+            // The transaction may have ended while the row was read.
+            self.check()?;
+            let released = async {
+                match &holder {
+                    Some(holder) => {
+                        first_of(holder.released.wait(), transaction.owner.released.wait()).await;
+                    }
+                    None => changed.await,
+                }
             };
-            state.wait_for(event, self.statement, self.reply).await?;
+            let event = async {
+                first_of(released, state.timers.until(late_at)).await;
+            };
+            state
+                .wait_unhurried(event, self.statement, self.reply)
+                .await?;
         }
     }
 

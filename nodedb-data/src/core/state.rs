@@ -151,6 +151,16 @@ impl State {
     ) -> Result<()> {
         // The event may depend on records that are not flushed yet.
         self.wal().hurry();
+        self.wait_unhurried(event, statement, reply).await
+    }
+
+    /// The same for an event that does not depend on the records that have been appended so far.
+    pub async fn wait_unhurried(
+        &self,
+        event: impl Future<Output = ()>,
+        statement: &Statement,
+        reply: &Reply,
+    ) -> Result<()> {
         let end = async {
             first_of(reply.cancelled(), self.timers.until(statement.deadline_ns)).await;
         };

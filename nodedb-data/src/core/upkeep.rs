@@ -21,6 +21,8 @@ const PIECE_UNITS: u32 = UNITS_PER_TURN / 4;
 const TRIM_UNITS: u32 = 2;
 /// Versions released per turn.
 const TRIM_PER_TURN: usize = (PIECE_UNITS / TRIM_UNITS) as usize;
+/// Tables with little to do that are looked at per turn.
+const TABLES_PER_TURN: usize = 8;
 /// Rows of dropped tables, or pages of their keys, freed per turn.
 const FREE_PER_TURN: usize = (PIECE_UNITS / TRIM_UNITS) as usize;
 /// Leaves that the clock's hand passes per turn.
@@ -102,7 +104,20 @@ impl State {
         self.residency.sweep(SWEEP_PER_TURN)
     }
 
+    /// Small transactions leave a few versions in each of several tables. A turn for each table would cost more than
+    /// releasing them.
     fn trim_piece(&self) -> bool {
+        let mut left = TRIM_PER_TURN;
+        while self.trim_next_table(&mut left) {
+            if left == 0 {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Releases up to `left` versions and subtracts them; true when more could be done at once.
+    fn trim_next_table(&self, left: &mut usize) -> bool {
         let upkeep = &self.upkeep;
         if upkeep.aged.borrow().is_empty() {
             return false;
@@ -116,7 +131,8 @@ impl State {
         let Some(table) = upkeep.aged.borrow_mut().remove(at) else {
             return false;
         };
-        let trimmed = table.trim(oldest, forced, TRIM_PER_TURN);
+        let trimmed = table.trim(oldest, forced, *left);
+        *left = left.saturating_sub(trimmed.versions + TRIM_PER_TURN / TABLES_PER_TURN);
         self.budget.spend(TRIM_UNITS * trimmed.versions as u32);
         let fruitless = match (trimmed.versions, upkeep.fruitless.get()) {
             (0, (below, tables)) if below == oldest => tables + 1,
@@ -190,6 +206,15 @@ impl State {
     }
 
     fn merge_piece(&self) -> Result<bool> {
+        // Tables without indexes are only measured.
+        for _ in 1..TABLES_PER_TURN {
+            let is_plain = |table: &mut Rc<Table>| !table.is_indexed();
+            let Some(table) = self.upkeep.unmerged.borrow_mut().pop_front_if(is_plain) else {
+                break;
+            };
+            self.measure(&table);
+            table.is_unmerged.set(false);
+        }
         let Some(table) = self.upkeep.unmerged.borrow_mut().pop_front() else {
             return Ok(false);
         };

@@ -36,6 +36,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::load::Loads;
 use crate::chunks::SplitMap;
+use crate::core::executor::Signal;
 use crate::set::RowSet;
 
 /// How far the owner of claims has come.
@@ -60,6 +61,8 @@ pub enum Phase {
 pub struct Owner {
     phase: Cell<Phase>,
     txn: Option<TxnId>,
+    /// It has given up a claim, or is over.
+    pub released: Signal,
 }
 
 impl Owner {
@@ -67,6 +70,7 @@ impl Owner {
         Rc::new(Owner {
             phase: Cell::new(Phase::Planning),
             txn,
+            released: Signal::default(),
         })
     }
 
@@ -76,6 +80,9 @@ impl Owner {
 
     pub fn set_phase(&self, phase: Phase) {
         self.phase.set(phase);
+        if self.is_over() {
+            self.released.notify();
+        }
     }
 
     pub fn txn(&self) -> Option<TxnId> {
@@ -337,6 +344,12 @@ impl Claims {
         owner.or_else(|| self.loads.holder(key))?.txn()
     }
 
+    /// The owner of the last claim on the key, unless transactions share the key.
+    pub fn sole_owner(&self, key: &[u8]) -> Option<Rc<Owner>> {
+        let last = self.by_key.get(key)?.iter().rfind(|c| !c.owner.is_over())?;
+        (!self.is_shared(key)).then(|| last.owner.clone())
+    }
+
     /// Whether the claim on the key leaves room for this lock of another transaction.
     pub fn admits(&self, key: &[u8], lock: Lock) -> bool {
         let claims = self.by_key.get(key).into_iter().flatten();
@@ -439,6 +452,7 @@ impl Claims {
 
     /// Ends the owner's claim on the key.
     pub fn remove(&mut self, key: &[u8], owner: &Rc<Owner>) {
+        owner.released.notify();
         if let Some(claims) = self.by_key.get_mut(key) {
             let new_ids = &mut self.new_ids;
             claims.retain(|claim| {

@@ -9,6 +9,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::hash::BuildHasherDefault;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, ready};
@@ -16,7 +17,7 @@ use std::task::{Poll, ready};
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_types::{Collection, CommitTs, IndexId, Result, ShardId, Surrogate};
 
-use super::claim::{Claimed, Newest};
+use super::claim::{Claimed, KeyHasher, Newest};
 use super::table::Table;
 use crate::chunks::{Chunks, SplitMap};
 use crate::index::SharedIndex;
@@ -82,7 +83,7 @@ impl OwnRow {
     /// last statement refer to.
     /// Gives their bytes.
     fn forget(&mut self, points: &[CommandNumber]) -> usize {
-        let Some((last, _)) = self.versions.last() else {
+        let [_, .., (last, _)] = &self.versions[..] else {
             return 0;
         };
         let last = *last;
@@ -113,7 +114,7 @@ impl OwnRow {
 /// The rows that one transaction holds in one table.
 #[derive(Default)]
 pub struct OwnRows {
-    by_key: SplitMap<Arc<[u8]>, OwnRow>,
+    by_key: SplitMap<Arc<[u8]>, OwnRow, BuildHasherDefault<KeyHasher>>,
     /// Keys of the changed rows.
     by_id: BTreeMap<u32, Arc<[u8]>>,
     /// The changed rows. A view has the set as it was when its statement began.

@@ -61,7 +61,15 @@ impl State {
             let logged = match self.reserve_outcome(bytes).await {
                 Ok(()) => {
                     let what = What::Concluded(transaction.clone(), outcome);
-                    self.append(&drafts, what).inspect(|_| {
+                    // The client has its answer, and the commit of another transaction will flush the log soon.
+                    let is_lazy = transaction.is_open
+                        && outcome != Outcome::Aborted
+                        && !self.open.borrow().is_empty();
+                    let appended = match is_lazy {
+                        true => self.append_lazily(&drafts, what),
+                        false => self.append(&drafts, what),
+                    };
+                    appended.inspect(|_| {
                         if let Outcome::Committed(ts) = outcome {
                             transaction.owner.set_phase(Phase::Decided(ts));
                         }
