@@ -94,7 +94,7 @@ pub fn float(text: &[u8]) -> Option<f64> {
     let is_number = begins.is_ascii_digit() || begins == '.' || is_infinity(text);
     text.parse::<f64>()
         .ok()
-        .filter(|x| is_number && !x.is_nan())
+        .filter(|x| is_number && (x.is_finite() || is_infinity(text)))
 }
 
 fn is_infinity(text: &str) -> bool {
@@ -249,5 +249,11 @@ mod tests {
         assert_eq!(range(2, 1, 3), 0..0);
         assert_eq!(range(-100, -50, 3), 0..0);
         assert_eq!(range(0, -1, 0), 0..0);
+    }
+
+    #[test]
+    fn a_number_that_overflows_is_not_infinity() {
+        assert_eq!(float(b"1e99999"), None);
+        assert_eq!(float(b"-inf"), Some(f64::NEG_INFINITY));
     }
 }
