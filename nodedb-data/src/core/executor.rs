@@ -353,7 +353,7 @@ pub fn next_turn() -> impl Future<Output = ()> {
 }
 
 /// Something that several tasks wait for: each [`Signal::notify`] wakes all of them.
-#[derive(Default)]
+#[derive(Default, Debug)]
 pub struct Signal {
     generation: Cell<u64>,
     waiting: RefCell<Vec<Waker>>,
@@ -362,9 +362,14 @@ pub struct Signal {
 impl Signal {
     pub fn notify(&self) {
         self.generation.set(self.generation.get() + 1);
-        for waker in self.waiting.take() {
+        for waker in self.waiting.borrow_mut().drain(..) {
             waker.wake();
         }
+    }
+
+    /// Whether a task has begun to wait since the last `notify`.
+    pub fn is_awaited(&self) -> bool {
+        !self.waiting.borrow().is_empty()
     }
 
     /// Waits for the first `notify` after this call (not after the first poll).

@@ -24,6 +24,7 @@ use super::executor::{Signal, Spawner, Timers, first_of};
 use super::latch::NodeLatch;
 use super::memory::FixedMemory;
 use super::open::LockWaits;
+use super::queue::Queue;
 use super::reply::{Doorbells, Reply, Waiters, cancelled, timed_out};
 use super::transaction::Transaction;
 use super::upkeep::Upkeep;
@@ -74,6 +75,8 @@ pub struct State {
     pub transactions: RefCell<BTreeMap<TxnId, Rc<Transaction>>>,
     /// Those that are still being written, by clients that take their time.
     pub open: RefCell<BTreeMap<TxnId, Rc<Transaction>>>,
+    /// Batches of programs that are being planned.
+    pub batches: Queue,
     pub lock_waits: LockWaits,
     pub upkeep: Upkeep,
     pub fixed_memory: FixedMemory,
@@ -143,6 +146,18 @@ impl State {
 
     /// Waits for `event`, the reader's departure or the statement's deadline.
     pub async fn wait_for(
+        &self,
+        event: impl Future<Output = ()>,
+        statement: &Statement,
+        reply: &Reply,
+    ) -> Result<()> {
+        // The event may depend on records that are not flushed yet.
+        self.wal().hurry();
+        self.wait_unhurried(event, statement, reply).await
+    }
+
+    /// The same for an event that does not depend on the records that have been appended so far.
+    pub async fn wait_unhurried(
         &self,
         event: impl Future<Output = ()>,
         statement: &Statement,

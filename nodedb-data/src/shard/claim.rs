@@ -36,6 +36,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::load::Loads;
 use crate::chunks::SplitMap;
+use crate::core::executor::Signal;
 use crate::set::RowSet;
 
 /// How far the owner of claims has come.
@@ -60,6 +61,8 @@ pub enum Phase {
 pub struct Owner {
     phase: Cell<Phase>,
     txn: Option<TxnId>,
+    /// It has given up a claim, or is over.
+    pub released: Signal,
 }
 
 impl Owner {
@@ -67,6 +70,7 @@ impl Owner {
         Rc::new(Owner {
             phase: Cell::new(Phase::Planning),
             txn,
+            released: Signal::default(),
         })
     }
 
@@ -76,6 +80,9 @@ impl Owner {
 
     pub fn set_phase(&self, phase: Phase) {
         self.phase.set(phase);
+        if self.is_over() {
+            self.released.notify();
+        }
     }
 
     pub fn txn(&self) -> Option<TxnId> {
@@ -188,6 +195,16 @@ impl Claimed {
         }
     }
 
+    /// The row once it is committed at `version`.
+    fn committed(&self, version: CommitTs) -> Option<Newest> {
+        Some(Newest {
+            surrogate: self.surrogate?,
+            version,
+            birth: self.birth.unwrap_or(version),
+            row: self.row.clone()?,
+        })
+    }
+
     /// The id that the claim gives to a new row.
     fn new_id(&self) -> Option<Surrogate> {
         self.surrogate.filter(|_| self.birth.is_none())
@@ -211,6 +228,15 @@ pub enum Found {
     Own(Claimed),
 }
 
+/// What claims add to the applied state of a key, for a reader at a snapshot.
+pub enum Pending {
+    Nothing,
+    /// The row after the last commit that the snapshot sees. That commit may not be durable yet.
+    Logged(Option<Newest>),
+    /// The reader has to wait for the end of a transaction.
+    Unknown,
+}
+
 /// A row that the next writer may change.
 #[derive(Clone, Debug)]
 pub struct FoundRow {
@@ -222,7 +248,7 @@ pub struct FoundRow {
 
 /// Hashes a key in one go, which for short ones is several times cheaper than in a stream.
 #[derive(Default)]
-pub(super) struct KeyHasher(u64);
+pub struct KeyHasher(u64);
 
 impl Hasher for KeyHasher {
     fn write(&mut self, bytes: &[u8]) {
@@ -295,15 +321,8 @@ impl Claims {
             .owner
             .commit_ts()
             .expect("an owner that is neither open nor over has it");
-        let after = &last.after;
-        let newest = after.surrogate.zip(after.row.clone());
         Found::Row(FoundRow {
-            newest: newest.map(|(surrogate, row)| Newest {
-                surrogate,
-                version,
-                birth: after.birth.unwrap_or(version),
-                row,
-            }),
+            newest: last.after.committed(version),
             owner: Some(last.owner.clone()),
         })
     }
@@ -323,6 +342,12 @@ impl Claims {
         let mut open = claims.rev().filter(|claim| !claim.owner.is_over());
         let owner = open.next().map(|claim| &claim.owner);
         owner.or_else(|| self.loads.holder(key))?.txn()
+    }
+
+    /// The owner of the last claim on the key, unless transactions share the key.
+    pub fn sole_owner(&self, key: &[u8]) -> Option<Rc<Owner>> {
+        let last = self.by_key.get(key)?.iter().rfind(|c| !c.owner.is_over())?;
+        (!self.is_shared(key)).then(|| last.owner.clone())
     }
 
     /// Whether the claim on the key leaves room for this lock of another transaction.
@@ -427,6 +452,7 @@ impl Claims {
 
     /// Ends the owner's claim on the key.
     pub fn remove(&mut self, key: &[u8], owner: &Rc<Owner>) {
+        owner.released.notify();
         if let Some(claims) = self.by_key.get_mut(key) {
             let new_ids = &mut self.new_ids;
             claims.retain(|claim| {
@@ -462,6 +488,21 @@ impl Claims {
     /// Owners with rows here that are logged or prepared.
     pub fn owners(&self) -> &[Rc<Owner>] {
         &self.owners
+    }
+
+    /// What a reader of the key at `snapshot` must see and is not applied yet.
+    pub fn pending(&self, key: &[u8], snapshot: CommitTs) -> Pending {
+        if self.loads.delay_key(key, snapshot) {
+            return Pending::Unknown;
+        }
+        let mut claims = self.by_key.get(key).into_iter().flatten();
+        let Some(last) = claims.rfind(|claim| claim.owner.delays(snapshot)) else {
+            return Pending::Nothing;
+        };
+        match last.owner.phase() {
+            Phase::Logged(version) => Pending::Logged(last.after.committed(version)),
+            _ => Pending::Unknown,
+        }
     }
 
     /// Whether a reader of the key at `snapshot` has to wait.
