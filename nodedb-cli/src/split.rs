@@ -4,11 +4,12 @@
 pub fn end_of_statement(text: &str) -> Option<usize> {
     let bytes = text.as_bytes();
     let mut at = 0;
-    let mut depth = 0usize;
+    let (mut depth, mut braces) = (0usize, 0usize);
     while at < bytes.len() {
         let rest = &bytes[at..];
         at += match rest[0] {
             b'\'' => skip_quoted(rest, b'\'')?,
+            b'"' if braces > 0 => skip_json_string(rest)?,
             b'"' => skip_quoted(rest, b'"')?,
             b'-' if rest.starts_with(b"--") => rest
                 .iter()
@@ -22,6 +23,14 @@ pub fn end_of_statement(text: &str) -> Option<usize> {
             }
             b')' => {
                 depth = depth.saturating_sub(1);
+                1
+            }
+            b'{' => {
+                braces += 1;
+                1
+            }
+            b'}' => {
+                braces = braces.saturating_sub(1);
                 1
             }
             b';' if depth == 0 => return Some(at + 1),
@@ -60,6 +69,18 @@ fn skip_quoted(rest: &[u8], quote: u8) -> Option<usize> {
             return Some(at);
         }
         at += 1;
+    }
+}
+
+/// Length of a string in which a backslash escapes; `None` while it is open.
+fn skip_json_string(rest: &[u8]) -> Option<usize> {
+    let mut at = 1;
+    loop {
+        at += match rest.get(at)? {
+            b'"' => return Some(at + 1),
+            b'\\' => 2,
+            _ => 1,
+        };
     }
 }
 
@@ -121,6 +142,7 @@ mod tests {
             ("SELECT $a$;$$;$a$;", Some(18)),
             ("f(;);", Some(5)),
             ("$", None),
+            (r#"{a: "\";"} "\";"#, Some(15)),
         ] {
             assert_eq!(end_of_statement(text), end, "{text}");
         }

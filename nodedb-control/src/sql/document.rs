@@ -9,7 +9,7 @@
 //! | `CREATE COLLECTION c` | `CREATE TABLE c WITH (engine = 'document')` |
 //!
 //! In an object a name without quotes is folded as SQL's names are, and a word in double quotes that is a value is a
-//! JSON string. So JSON can be pasted, but for strings with an escaped double quote, which ends the word.
+//! JSON string. So JSON can be pasted.
 
 use nodedb_query::UNSET_FIELD;
 use nodedb_types::json::Json;

@@ -1,10 +1,13 @@
 //! Text to tokens.
 //!
-//! The tokenizer is sqlparser's, but for one rule: in PostgreSQL an operator ends where a comment
+//! The tokenizer is sqlparser's, but for two rules. In PostgreSQL an operator ends where a comment
 //! begins in it, and the tokenizer reads `>--` as one operator and the comment's text as SQL. So
 //! such an operator is cut, and the text is read again from the comment on. What comes behind it
 //! is read in pieces of twice the length each, which keeps the work linear in the text's length
 //! however many such comments there are.
+//!
+//! Between braces a text in double quotes is a JSON string, which `\"` does not end. Such a string is
+//! read here, and the text behind it is read again in the same way.
 
 use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan, Tokenizer, TokenizerError};
 
@@ -21,13 +24,37 @@ pub(super) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
     let mut from = Location::new(1, 1);
     let mut rest = text;
     let mut piece = rest.len();
+    let mut braces = 0;
     loop {
         let part = &rest[..rest.floor_char_boundary(piece)];
         let mut read = Vec::new();
         let outcome = Tokenizer::new(&DIALECT, part).tokenize_with_location_into_buf(&mut read);
+        let comment = commented(&read);
+        let trusted = comment.map_or(read.len(), |(at, _)| at);
+        let has_failed = comment.is_none() && outcome.is_err();
+        if let Some(at) = doubtful_string(&read[..trusted], braces, has_failed) {
+            let start = read[..at]
+                .last()
+                .map_or(Location::new(1, 1), |token| token.span.end);
+            let begin = LineStarts::new(rest).byte(start);
+            if let Some((string, length)) = json_string(&rest[begin..], moved(start, from)) {
+                braces = read[..at].iter().fold(braces, open_braces);
+                tokens.extend(read.drain(..at).map(|token| token_moved(token, from)));
+                from = string.span.end;
+                tokens.push(string);
+                (rest, piece) = (&rest[begin + length..], PIECE_BYTES);
+                continue;
+            }
+            if at < read.len() {
+                return Err(TokenizerError {
+                    message: "Unterminated string literal".to_owned(),
+                    location: moved(start, from),
+                });
+            }
+        }
         // Of a part's tokens only the last may be another one in the whole, and an operator with a
         // comment in it is cut in the same place however long it is.
-        let Some((at, length)) = commented(&read) else {
+        let Some((at, length)) = comment else {
             if part.len() < rest.len() {
                 piece *= 2;
                 continue;
@@ -42,6 +69,7 @@ pub(super) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
         let start = read[at].span.start;
         let begin = LineStarts::new(rest).byte(start);
         let end = begin + length;
+        braces = read[..at].iter().fold(braces, open_braces);
         let kept = read.drain(..at);
         tokens.extend(kept.map(|token| token_moved(token, from)));
         let start = moved(start, from);
@@ -50,6 +78,46 @@ pub(super) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
         rest = &rest[end..];
         piece = PIECE_BYTES;
     }
+}
+
+/// The number of braces that are open behind a token.
+fn open_braces(before: usize, token: &TokenWithSpan) -> usize {
+    match token.token {
+        Token::LBrace => before + 1,
+        Token::RBrace => before.saturating_sub(1),
+        _ => before,
+    }
+}
+
+/// The first token between braces that may be a misread JSON string: one with a backslash, or the one
+/// at which the tokenizer has failed.
+fn doubtful_string(tokens: &[TokenWithSpan], mut braces: usize, has_failed: bool) -> Option<usize> {
+    let found = tokens.iter().position(|token| {
+        braces = open_braces(braces, token);
+        braces > 0 && matches!(&token.token, Token::Word(word) if word.value.contains('\\'))
+    });
+    found.or((has_failed && braces > 0).then_some(tokens.len()))
+}
+
+/// The JSON string that a text begins with, as a quoted word that keeps its escapes, and its bytes.
+fn json_string(text: &str, start: Location) -> Option<(TokenWithSpan, usize)> {
+    let mut chars = text.strip_prefix('"')?.chars();
+    let mut value = String::new();
+    loop {
+        match chars.next()? {
+            '\\' => value.extend(['\\', chars.next()?]),
+            '"' if chars.as_str().starts_with('"') => value.extend(chars.next()),
+            '"' => break,
+            other => value.push(other),
+        }
+    }
+    let length = text.len() - chars.as_str().len();
+    let end = text[..length].chars().fold(start, |at, c| match c {
+        '\n' => Location::new(at.line + 1, 1),
+        _ => behind(at, 1),
+    });
+    let word = Token::make_word(&value, Some('"'));
+    Some((TokenWithSpan::new(word, Span::new(start, end)), length))
 }
 
 /// The first operator with a comment in it, and the bytes in front of that.
