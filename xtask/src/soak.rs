@@ -12,7 +12,7 @@ use anyhow::Context;
 const LOOPS: &[(&str, &str, &str)] = &[
     ("sim", "NODEDB_TEST_CRASHES", "2000"),
     ("sim", "NODEDB_TEST_ROUNDS", "200"),
-    ("blackbox", "NODEDB_TEST_KILLS", "100"),
+    ("blackbox", "NODEDB_TEST_KILLS", "300"),
     ("blackbox", "NODEDB_TEST_FULL_DISKS", "50"),
     ("blackbox", "NODEDB_TEST_RESTORES", "200"),
     ("blackbox", "NODEDB_TEST_EVENTS", "1000000"),

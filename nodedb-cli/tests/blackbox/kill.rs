@@ -14,6 +14,7 @@ use tokio_postgres::Client;
 use crate::load::{Acknowledgements, Writer, read_sums, rows};
 
 use crate::server::{Folder, Server, Start};
+use crate::workload::mixed::{self, Entries};
 use crate::workload::model::{Model, TABLES, Work};
 use crate::workload::random::{Random, setting};
 
@@ -29,6 +30,11 @@ const OPEN_MAX: Duration = Duration::from_secs(2);
 /// The short form runs beside other tests on a machine that is busy with them.
 const OPEN_MAX_SHARED: Duration = Duration::from_secs(10);
 
+/// A data directory whose extents are so small that the few rows of the writers are packed into columns.
+const SMALL_EXTENTS: &str = "format = 3\nshards = 4\nextent_ids = 16\nextents = 4096\n\
+                             database = \"00000000000000aa\"\nseed = \"00000000000000bb\"\n\
+                             crc32c = \"a1c24c82\"\n";
+
 fn start(round: u64) -> Start {
     Start {
         cores: [2, 4, 1, 3][(round % 4) as usize],
@@ -38,10 +44,20 @@ fn start(round: u64) -> Start {
 
 #[tokio::test]
 async fn nothing_acknowledged_is_lost_by_kills() {
+    kill_repeatedly(Folder::new("kill")).await;
+}
+
+#[tokio::test]
+async fn nothing_is_lost_by_kills_while_rows_are_packed() {
+    let folder = Folder::new("kill-packed");
+    std::fs::write(folder.path().join("manifest"), SMALL_EXTENTS).expect("a manifest");
+    kill_repeatedly(folder).await;
+}
+
+async fn kill_repeatedly(folder: Folder) {
     let long = std::env::var_os("NODEDB_TEST_KILLS").is_some();
     let kills = setting("NODEDB_TEST_KILLS", 10);
     let seed = setting("NODEDB_TEST_SEED", 1);
-    let folder = Folder::new("kill");
     let mut random = Random::new(seed);
     let mut writers: Vec<Writer> = (0..WRITERS).map(|n| Writer::new(n, seed)).collect();
     let mut hit = 0;
@@ -49,7 +65,7 @@ async fn nothing_acknowledged_is_lost_by_kills() {
     let mut slowest = Duration::ZERO;
     let mut server = Server::start(folder.path(), start(0));
     let client = server.connect().await;
-    for table in TABLES {
+    for table in TABLES.into_iter().chain(mixed::DEFINITIONS) {
         client.simple_query(table).await.expect("a table");
     }
     for round in 1..=kills {
@@ -127,6 +143,9 @@ async fn found(client: &Client, writer: i64) -> Model {
                 "SELECT lines.id, head FROM lines JOIN heads ON head = heads.id WHERE writer = $1";
             let lines = client.query(lines, &[&writer]).await.expect("its lines");
             model.lines = lines.iter().map(|row| (row.get(0), row.get(1))).collect();
+        }
+        Work::Mixed => {
+            model.entries = Entries::from_rows(rows(client, &Entries::query(writer)).await)
         }
         Work::Tables => model.tables = tables(client).await,
         Work::Indexes => {

@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
+use crate::workload::mixed;
 use crate::workload::model::{Known, has_to_roll_back};
 use crate::workload::random::Random;
 
@@ -95,13 +96,14 @@ impl Writer {
     }
 }
 
-/// Adds the ledger up until the server is gone; gives how often. Every second time through an
+/// Adds values up until the server is gone; gives how often. The ledger is also read through an
 /// expression that no index can serve, so that indexes and rows are both read.
 pub async fn read_sums(client: Client) -> u64 {
     let mut reads = 0;
     for round in 0u64.. {
-        let sql = match round % 2 {
+        let sql = match round % 3 {
             0 => "SELECT sum(value)::bigint FROM ledger",
+            1 => mixed::SUM,
             _ => "SELECT sum(value)::bigint FROM ledger WHERE value <> 0 OR value + id > 0",
         };
         match client.query_one(sql, &[]).await {

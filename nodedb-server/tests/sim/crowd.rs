@@ -12,6 +12,7 @@ use nodedb_data::io::sim::TearVariant;
 use nodedb_types::SqlState;
 
 use crate::machine::{Client, Down, Machine, Server};
+use crate::workload::mixed::{self, Entries};
 use crate::workload::model::{Known, Model, TABLES, Work, has_to_roll_back};
 use crate::workload::random::{Random, setting};
 
@@ -30,7 +31,7 @@ fn crowd(seed: u64, rounds: u64) -> (u64, u64) {
     let acknowledged = Rc::new(Cell::new(0));
     let sums = Rc::new(Cell::new(0));
     let mut server = machine.start(2).expect("no power fails here");
-    for table in TABLES {
+    for table in TABLES.into_iter().chain(mixed::DEFINITIONS) {
         server.rows(table).expect("no power fails here");
     }
     for round in 0..rounds {
@@ -97,8 +98,7 @@ async fn write(
 }
 
 async fn add_up(mut client: Client, sums: Rc<Cell<u64>>) {
-    let sql = "SELECT value FROM ledger";
-    loop {
+    for sql in ["SELECT value FROM ledger", mixed::SUM].into_iter().cycle() {
         match client.sql(sql).await {
             Ok(rows) => {
                 let values = rows.iter().map(|row| row[0].as_deref().expect("not NULL"));
@@ -161,6 +161,7 @@ fn found(server: &mut Server, writer: i64) -> Result<Model, Down> {
                 model.lines.insert(number(&row[0]), number(&row[1]));
             }
         }
+        Work::Mixed => model.entries = Entries::from_rows(server.rows(&Entries::query(writer))?),
         Work::Tables => {
             let mut tables = BTreeMap::new();
             for row in server.rows("SHOW COLLECTIONS")? {

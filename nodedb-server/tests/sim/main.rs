@@ -7,6 +7,7 @@
 //! | `tasks` | tasks and virtual time |
 //! | `script` | every kind of statement, cut at every operation of the disk |
 //! | `transactions` | the same of transactions, constraints and changes of tables |
+//! | `models` | the same of transactions that write all data models |
 //! | `crowd` | eight sessions at once, cut at random |
 //! | `streams` | change streams made and dropped, cut at every operation of the disk |
 //! | `disk` | the same script on a disk that fails or is full |
@@ -21,6 +22,7 @@ mod crowd;
 mod disk;
 mod faults;
 mod machine;
+mod models;
 mod script;
 mod streams;
 mod tasks;

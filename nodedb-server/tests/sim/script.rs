@@ -215,8 +215,9 @@ pub fn crash_everywhere(script: Script, points: u64, test: &str) {
     }
     let total = operations(script, seed, 2);
     for n in 0..points {
-        let (round, at) = (n * total / points / total, n * total / points % total);
-        let (seed, point) = (seed + round, 1 + at);
+        // With more points than operations, each pass over the script has another seed.
+        let at = n * total.max(points) / points;
+        let (seed, point) = (seed + at / total, 1 + at % total);
         if let Err(problem) = crash_at(script, seed, point, &states, |_| ()) {
             panic!(
                 "replay with NODEDB_TEST_SEED={seed} NODEDB_TEST_CRASH_AT={point} cargo test \

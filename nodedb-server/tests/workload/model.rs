@@ -4,10 +4,11 @@
 //! once. Values are written in pairs `x` and `-x`, in keys that hash to different shards, so the
 //! sum over the whole collection is 0 between any two statements, and a reader that sees another
 //! sum has seen half of one. Two writers do everything in transactions of several statements, over tables
-//! with unique and foreign keys.
+//! with unique and foreign keys. Two more write all data models at once ([`super::mixed`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::mixed::Entries;
 use super::random::Random;
 
 /// Distance between the keys of a pair, and between the keys of two writers.
@@ -45,6 +46,7 @@ pub struct Model {
     /// Codes in `heads`, and the heads of `lines`.
     pub heads: BTreeMap<i64, String>,
     pub lines: BTreeMap<i64, i64>,
+    pub entries: Entries,
 }
 
 /// A statement and what is there when it has been done. A transaction has several, each but the last with `;`
@@ -60,17 +62,20 @@ pub enum Work {
     Rows,
     /// Transactions over all three tables.
     Transactions,
+    /// Transactions over a collection of each data model.
+    Mixed,
     Tables,
     Indexes,
 }
 
 impl Work {
-    /// Of eight writers, six write rows, two of them in transactions.
+    /// Of eight writers, six write rows, four of them in transactions.
     pub fn of(writer: i64) -> Work {
         match writer {
             6 => Work::Tables,
             7 => Work::Indexes,
             4 | 5 => Work::Transactions,
+            2 | 3 => Work::Mixed,
             _ => Work::Rows,
         }
     }
@@ -82,6 +87,11 @@ impl Model {
         match Work::of(writer) {
             Work::Rows => self.next_rows(writer, random),
             Work::Transactions => self.next_transaction(writer, random),
+            Work::Mixed => {
+                let mut after = self.clone();
+                let sql = after.entries.next(writer, random);
+                Step { sql, after }
+            }
             Work::Tables => self.next_table(random),
             Work::Indexes => self.next_index(random),
         }
@@ -354,7 +364,7 @@ fn difference(expected: &Model, found: &Model) -> String {
         .collect();
     format!(
         "expected {missing:?}, found {extra:?}; tables {:?} and {:?}; indexes {:?} and {:?}; \
-         heads {:?} and {:?}; lines {:?} and {:?}",
+         heads {:?} and {:?}; lines {:?} and {:?}; {:?} and {:?}",
         expected.tables,
         found.tables,
         expected.indexes,
@@ -362,6 +372,8 @@ fn difference(expected: &Model, found: &Model) -> String {
         expected.heads,
         found.heads,
         expected.lines,
-        found.lines
+        found.lines,
+        expected.entries,
+        found.entries
     )
 }
