@@ -284,6 +284,26 @@ impl BlockSet {
         self.iter().map(move |low| base | u32::from(low))
     }
 
+    /// [`BlockSet::surrogates`] as a list.
+    pub fn to_surrogates(&self, block: u16) -> Vec<u32> {
+        let Form::Dense { words, .. } = &self.0 else {
+            return self.surrogates(block).collect();
+        };
+        let mut ids = Vec::with_capacity(self.len());
+        for (at, mut word) in words.iter().copied().enumerate() {
+            let first = u32::from(block) << 16 | (at as u32 * 64);
+            match word {
+                u64::MAX => ids.extend((0..64).map(|bit| first + bit)),
+                _ => ids.extend((0..word.count_ones()).map(|_| {
+                    let bit = word.trailing_zeros();
+                    word &= word - 1;
+                    first + bit
+                })),
+            }
+        }
+        ids
+    }
+
     /// Keeps what is in both.
     pub fn intersect(&mut self, other: &BlockSet) {
         match (&mut self.0, &other.0) {

@@ -93,6 +93,9 @@ impl Part {
         ids: &[u32],
         bounds: &[Bounds],
     ) -> Result<usize> {
+        if bounds.is_empty() {
+            return Ok(0);
+        }
         let mut reading = Reading::default();
         cx.drive(|turn| {
             self.rows

@@ -353,15 +353,20 @@ impl Part {
             true => ROWS_MAX,
             false => EXPRESSION_ROWS_MAX,
         };
-        let rows: Vec<u32> = rows.surrogates(block).collect();
+        let rows = rows.to_surrogates(block);
         let mut left = &rows[..];
+        let bounds = expression.expression.bounds();
         while !left.is_empty() {
+            let outside = self.count_outside(cx, left, bounds).await?;
+            if outside > 0 {
+                self.examined.set(self.examined.get() - outside as u64);
+                left = &left[outside..];
+                continue;
+            }
             let piece = &left[..left.len().min(rows_max)];
             let batch = self.columns(cx, piece, &mut columns).await?;
             let values = expression.over(&batch)?;
-            for (at, id) in piece[..values.len()].iter().enumerate() {
-                found.add(*id as u16, truth_at(&values, at));
-            }
+            found.add_all(piece, &values);
             left = &left[values.len()..];
             cx.spend(EXPRESSION_CALL + values.len() as u32 / ROWS_PER_UNIT)
                 .await?;
@@ -468,6 +473,17 @@ impl Found {
             Some(false) => {}
             None => self.unknown.push(low),
         }
+    }
+
+    /// Adds the values of the first of these rows.
+    fn add_all(&mut self, ids: &[u32], values: &BooleanArray) {
+        let low = |at: usize| ids[at] as u16;
+        let mut yes = values.values().clone();
+        if let Some(known) = values.nulls() {
+            yes = &yes & known.inner();
+            self.unknown.extend((!known.inner()).set_indices().map(low));
+        }
+        self.yes.extend(yes.set_indices().map(low));
     }
 
     fn truth(self) -> Truth {

@@ -252,7 +252,7 @@ async fn any(
         {
             set_rows += piece.len();
             let block = piece.block;
-            let rows: Vec<u32> = piece.into_rows().surrogates(block).collect();
+            let rows = piece.into_rows().to_surrogates(block);
             sender.rows(part, &rows).await?;
         }
     }

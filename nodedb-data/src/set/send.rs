@@ -14,7 +14,7 @@ use super::rows::Version;
 use crate::pace::ROW_READ;
 use crate::store::residency::Reading;
 
-/// Fewer neighbouring rows are gathered with others before they are sent.
+/// Fewer neighbouring rows are gathered with others before they are sent, unless they are stored in columns.
 const BATCH_ROWS_MIN: usize = 256;
 
 pub(super) struct Sender<'a> {
@@ -82,7 +82,7 @@ impl<'a> Sender<'a> {
         let columns = self
             .columns
             .as_mut()
-            .filter(|_| left.len() >= BATCH_ROWS_MIN);
+            .filter(|_| left.len() >= BATCH_ROWS_MIN || part.collection.engine.has_columns());
         let Some((columns, rows_max)) = columns else {
             for id in left {
                 self.row(part, *id, None).await?;

@@ -8,7 +8,8 @@ use std::sync::{Arc, LazyLock};
 
 use arrow::array::types::{Decimal128Type, Decimal256Type, Int64Type};
 use arrow::array::{
-    Array, ArrayRef, AsArray, BooleanArray, Decimal256Array, Int64Array, new_empty_array,
+    Array, ArrayRef, AsArray, BooleanArray, Decimal128Array, Decimal256Array, Int64Array,
+    new_empty_array,
 };
 use arrow::datatypes::{DataType as Arrow, Field, FieldRef, i256};
 use datafusion_common::{Result, ScalarValue};
@@ -462,6 +463,21 @@ struct RunningGroups {
     sums: Vec<ExactSum>,
 }
 
+impl RunningGroups {
+    /// Sums that have the scale of their values, if all of them fit.
+    fn as_decimals(&self, sums: &[ExactSum]) -> Option<Decimal128Array> {
+        if self.average || self.returns != Arrow::Decimal128(38, scale_of(&self.of) as i8) {
+            return None;
+        }
+        let values = sums
+            .iter()
+            .map(|sum| Some(Numeric::new(sum.sum.to_i128()?, 0).ok()?.unscaled()));
+        let values: Vec<i128> = values.collect::<Option<_>>()?;
+        let nulls = sums.iter().map(|sum| sum.count > 0).collect();
+        Some(Decimal128Array::new(values.into(), Some(nulls)).with_data_type(self.returns.clone()))
+    }
+}
+
 /// What travels between stages.
 fn states(sums: &[ExactSum]) -> Vec<ArrayRef> {
     let totals = Decimal256Array::from_iter_values(sums.iter().map(|sum| sum.sum));
@@ -502,6 +518,9 @@ impl GroupsAccumulator for RunningGroups {
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
         let sums = emit_to.take_needed(&mut self.sums);
+        if let Some(array) = self.as_decimals(&sums) {
+            return Ok(Arc::new(array));
+        }
         let values = sums.iter();
         let values = values.map(|sum| sum.shown_as(&self.of, self.average, &self.returns));
         let values = values.collect::<Result<Vec<_>>>()?;

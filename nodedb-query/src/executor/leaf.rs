@@ -15,6 +15,7 @@ use nodedb_types::arrow_map::arrow_type;
 use nodedb_types::{DataType, Failure};
 
 use super::cores::Cores;
+use super::key_filter::ScanFilters;
 use super::operator::Input;
 use super::stream::{Batches, source};
 use super::{LeafItem, LeafRun, LeafStream, Reports, RunContext};
@@ -68,13 +69,14 @@ pub(super) fn scan(
     scan: &Scan,
     conditions: Vec<Expr>,
     shown: &[(ColumnId, DataType)],
+    filters: ScanFilters,
     context: &RunContext,
     environment: &Environment,
 ) -> nodedb_types::Result<Input> {
     let read = Arc::new(Read::new(scan, conditions, shown, environment)?);
     let (context, leaf) = (context.clone(), scan.id);
     Ok(source("Leaf", schema_of(shown), move || {
-        read.open(context.clone(), leaf)
+        read.open(filters.clone(), context.clone(), leaf)
     }))
 }
 
@@ -152,17 +154,38 @@ impl Read {
         })
     }
 
-    fn open(&self, context: RunContext, leaf: u32) -> Batches {
+    fn open(&self, filters: ScanFilters, context: RunContext, leaf: u32) -> Batches {
         let expressions = self.expressions.clone();
-        asked(self.source.clone(), context, leaf)
+        narrowed(self.source.clone(), filters, context, leaf)
             .map(move |batch| project(&batch?, &expressions))
             .boxed()
     }
 }
 
 /// The groups of a query that gives some.
-pub(super) fn groups(query: SetQuery, leaf: u32, context: RunContext) -> Batches {
-    asked(ReadSource::Query(query), context, leaf)
+pub(super) fn groups(
+    query: SetQuery,
+    filters: ScanFilters,
+    leaf: u32,
+    context: RunContext,
+) -> Batches {
+    narrowed(ReadSource::Query(query), filters, context, leaf)
+}
+
+/// Asks when the first batch is wanted, since joins above know their keys only then.
+fn narrowed(
+    mut source: ReadSource,
+    filters: ScanFilters,
+    context: RunContext,
+    leaf: u32,
+) -> Batches {
+    let opened = async move {
+        if let ReadSource::Query(query) = &mut source {
+            filters.narrow(query)?;
+        }
+        Ok::<_, Failure>(asked(source, context, leaf))
+    };
+    stream::once(opened).try_flatten().boxed()
 }
 
 /// The batches of all cores.

@@ -22,6 +22,8 @@ mod expand;
 mod grouping;
 mod join;
 mod key;
+mod key_filter;
+mod key_set;
 mod leaf;
 mod memory;
 mod operator;

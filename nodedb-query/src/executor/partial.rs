@@ -18,6 +18,7 @@ use super::RunContext;
 use super::cell::Form;
 use super::grouping::{Prepared, key_form, results};
 use super::key;
+use super::key_filter::ScanFilters;
 use super::leaf;
 use super::operator::Input;
 use super::stream::source;
@@ -31,6 +32,7 @@ pub(super) fn merge(
     grouped: Grouped,
     keys: &[Expr],
     calls: &[AggregateCall],
+    filters: ScanFilters,
     context: &RunContext,
 ) -> Result<Input> {
     let prepared = Prepared::new(keys, calls)?;
@@ -58,7 +60,7 @@ pub(super) fn merge(
     let (query, leaf, context) = (grouped.query, grouped.leaf, context.clone());
     let input = source("Partial Groups", schema, move || {
         let layout = layout.clone();
-        leaf::groups(query.clone(), leaf, context.clone())
+        leaf::groups(query.clone(), filters.clone(), leaf, context.clone())
             .map(move |batch| layout.states(&batch?))
             .boxed()
     });

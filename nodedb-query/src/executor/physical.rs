@@ -17,6 +17,7 @@ use super::error::wrap;
 use super::expand::{self, expand};
 use super::grouping::{Keys, group};
 use super::join::{JoinKey, JoinMode, JoinSpec, join};
+use super::key_filter::{KeyFilter, ScanFilters, below};
 use super::leaf::{self, schema_of};
 use super::operator::{Input, operator};
 use super::partial;
@@ -141,21 +142,35 @@ impl Physical {
     }
 
     fn rel(&mut self, rel: &Rel, wanted: &Wanted) -> Result<Built> {
+        self.narrowed(rel, wanted, &[])
+    }
+
+    /// The operator of a relation, which may leave out the rows that filters refuse.
+    fn narrowed(&mut self, rel: &Rel, wanted: &Wanted, filters: &[KeyFilter]) -> Result<Built> {
         if let Some(built) = self.whole(rel)? {
             return Ok(built);
         }
         match rel {
-            Rel::Scan(scan) => self.scan(scan, Vec::new(), wanted),
+            Rel::Scan(scan) => self.scan(scan, Vec::new(), wanted, ScanFilters::new(rel, filters)),
             Rel::Filter { input, predicate } => {
                 let inner = &of_inputs(rel, wanted)[0];
                 if let Rel::Scan(scan) = &**input {
-                    return self.scan(scan, predicate.clone().conjuncts(), wanted);
+                    return self.scan(
+                        scan,
+                        predicate.clone().conjuncts(),
+                        wanted,
+                        ScanFilters::new(rel, filters),
+                    );
                 }
-                let input = self.rel(input, inner)?;
+                let input = self.narrowed(input, inner, &below(rel, input, filters))?;
                 input.filtered(Some(predicate.clone()))
             }
             Rel::Project { input, expressions } => {
-                let input = self.rel(input, &of_inputs(rel, wanted)[0])?;
+                let input = self.narrowed(
+                    input,
+                    &of_inputs(rel, wanted)[0],
+                    &below(rel, input, filters),
+                )?;
                 let shown = expressions.iter().filter(|(id, _)| wanted.contains(id));
                 input.project(&shown.cloned().collect::<Vec<_>>())
             }
@@ -164,27 +179,7 @@ impl Physical {
                 left,
                 right,
                 on,
-            } => {
-                let inner = of_inputs(rel, wanted);
-                // The right side of an operator is held in memory.
-                let swapped = self.graph.size(left) * 2.0 < self.graph.size(right);
-                let (left, right) = (self.rel(left, &inner[0])?, self.rel(right, &inner[1])?);
-                let mode = match (kind, swapped) {
-                    (JoinKind::Inner, _) => JoinMode::Inner,
-                    (JoinKind::Full, _) => JoinMode::Full,
-                    (JoinKind::Single, _) => JoinMode::Single,
-                    (JoinKind::Left, false) | (JoinKind::Right, true) => JoinMode::Left,
-                    (JoinKind::Right, false) | (JoinKind::Left, true) => JoinMode::Right,
-                    (JoinKind::Semi, false) => JoinMode::LeftSemi,
-                    (JoinKind::Semi, true) => JoinMode::RightSemi,
-                    (JoinKind::Anti, false) => JoinMode::LeftAnti,
-                    (JoinKind::Anti, true) => JoinMode::RightAnti,
-                };
-                match swapped && *kind != JoinKind::Single {
-                    true => joined(mode, right, left, on.clone(), wanted),
-                    false => joined(mode, left, right, on.clone(), wanted),
-                }
-            }
+            } => self.join(rel, *kind, [left, right], on, wanted, filters),
             Rel::Mark {
                 left,
                 right,
@@ -202,12 +197,13 @@ impl Physical {
                 sets,
                 aggregates,
             } => {
+                let filters = &below(rel, input, filters);
                 if sets.is_none()
-                    && let Some(built) = self.in_cores(input, keys, aggregates, wanted)?
+                    && let Some(built) = self.in_cores(input, keys, aggregates, wanted, filters)?
                 {
                     return Ok(built);
                 }
-                let input = self.rel(input, &of_inputs(rel, wanted)[0])?;
+                let input = self.narrowed(input, &of_inputs(rel, wanted)[0], filters)?;
                 aggregate(input, keys, sets.as_deref(), aggregates, wanted)
             }
             Rel::Window { input, calls } => {
@@ -256,7 +252,7 @@ impl Physical {
                 let own = input.columns().into_iter();
                 let keys: Vec<_> = own.map(|(id, t)| (id, Expr::column(id, t))).collect();
                 if !keys.is_empty()
-                    && let Some(built) = self.in_cores(input, &keys, &[], wanted)?
+                    && let Some(built) = self.in_cores(input, &keys, &[], wanted, &[])?
                 {
                     return Ok(built);
                 }
@@ -361,6 +357,52 @@ impl Physical {
         }
     }
 
+    fn join(
+        &mut self,
+        rel: &Rel,
+        kind: JoinKind,
+        sides: [&Rel; 2],
+        on: &Expr,
+        wanted: &Wanted,
+        filters: &[KeyFilter],
+    ) -> Result<Built> {
+        // The right side of an operator is held in memory.
+        let swapped =
+            kind != JoinKind::Single && self.graph.size(sides[0]) * 2.0 < self.graph.size(sides[1]);
+        let mode = match (kind, swapped) {
+            (JoinKind::Inner, _) => JoinMode::Inner,
+            (JoinKind::Full, _) => JoinMode::Full,
+            (JoinKind::Single, _) => JoinMode::Single,
+            (JoinKind::Left, false) | (JoinKind::Right, true) => JoinMode::Left,
+            (JoinKind::Right, false) | (JoinKind::Left, true) => JoinMode::Right,
+            (JoinKind::Semi, false) => JoinMode::LeftSemi,
+            (JoinKind::Semi, true) => JoinMode::RightSemi,
+            (JoinKind::Anti, false) => JoinMode::LeftAnti,
+            (JoinKind::Anti, true) => JoinMode::RightAnti,
+        };
+        let (l, r) = if swapped { (1, 0) } else { (0, 1) };
+        let inner = of_inputs(rel, wanted);
+        let of_right = below(rel, sides[r], filters);
+        let mut right = self.narrowed(sides[r], &inner[r], &of_right)?;
+        let is_filtered = of_right.iter().any(|filter| filter.is_selective);
+        let mut own = match mode.needs_right_rows() {
+            true => KeyFilter::of_join(sides[l], sides[r], on, is_filtered),
+            false => Vec::new(),
+        };
+        let mut of_left = below(rel, sides[l], filters);
+        of_left.extend(own.iter().map(|(filter, _)| filter.clone()));
+        let left = self.narrowed(sides[l], &inner[l], &of_left)?;
+        drop(of_left);
+        own.retain(|(filter, _)| filter.is_used());
+        let is_right_first = !own.is_empty();
+        for (filter, key) in own {
+            if let Some(at) = right.columns.iter().position(|(id, _)| *id == key) {
+                right.rows = filter.watch(right.rows, at, self.context.account.clone());
+            }
+        }
+        joined(mode, left, right, on.clone(), wanted, is_right_first)
+    }
+
     /// Exactly the relation's own columns, in their order.
     fn exact(&mut self, rel: &Rel) -> Result<Built> {
         let own = rel.columns();
@@ -389,6 +431,7 @@ impl Physical {
         keys: &[(ColumnId, Expr)],
         calls: &[(ColumnId, AggregateCall)],
         wanted: &Wanted,
+        filters: &[KeyFilter],
     ) -> Result<Option<Built>> {
         let calls: Vec<_> = calls.iter().filter(|(id, _)| wanted.contains(id)).collect();
         if keys.is_empty() && calls.is_empty() {
@@ -403,16 +446,35 @@ impl Physical {
         let mut columns: Columns = keys.iter().map(|(id, e)| (*id, e.data_type())).collect();
         columns.extend(calls.iter().map(|(id, call)| (*id, call.returns)));
         Ok(Some(Built {
-            rows: partial::merge(grouped, &by, &asked, &self.context)?,
+            rows: partial::merge(
+                grouped,
+                &by,
+                &asked,
+                ScanFilters::new(input, filters),
+                &self.context,
+            )?,
             columns,
         }))
     }
 
     /// A leaf under conditions; those that the cores cannot test are tested here.
-    fn scan(&mut self, scan: &Scan, conditions: Vec<Expr>, wanted: &Wanted) -> Result<Built> {
+    fn scan(
+        &mut self,
+        scan: &Scan,
+        conditions: Vec<Expr>,
+        wanted: &Wanted,
+        filters: ScanFilters,
+    ) -> Result<Built> {
         let (inside, rest, columns) = leaf::split(scan, conditions, wanted);
-        let rows =
-            leaf::scan(scan, inside, &columns, &self.context, &self.environment).map_err(wrap)?;
+        let rows = leaf::scan(
+            scan,
+            inside,
+            &columns,
+            filters,
+            &self.context,
+            &self.environment,
+        )
+        .map_err(wrap)?;
         let built = Built { rows, columns };
         built.filtered((!rest.is_empty()).then(|| Expr::all(rest)))
     }
@@ -654,7 +716,14 @@ fn both(left: &Built, right: &Built) -> Built {
     }
 }
 
-fn joined(mode: JoinMode, left: Built, right: Built, on: Expr, wanted: &Wanted) -> Result<Built> {
+fn joined(
+    mode: JoinMode,
+    left: Built,
+    right: Built,
+    on: Expr,
+    wanted: &Wanted,
+    is_right_first: bool,
+) -> Result<Built> {
     let (keys, rest) = keys_of(&left, &right, on)?;
     let pairs = both(&left, &right);
     let filter = match rest.is_empty() {
@@ -676,6 +745,7 @@ fn joined(mode: JoinMode, left: Built, right: Built, on: Expr, wanted: &Wanted) 
         filter,
         compare: Vec::new(),
         output: (kept.len() < natural.len()).then_some(kept),
+        is_right_first,
     };
     Ok(Built {
         rows: join(left.rows, right.rows, spec, schema_of(&columns))?,
@@ -707,6 +777,7 @@ fn marked(
         filter,
         compare,
         output: None,
+        is_right_first: false,
     };
     Ok(Built {
         rows: join(left.rows, right.rows, spec, schema_of(&columns))?,

@@ -4,6 +4,8 @@ use arrow::array::{ArrayRef, RecordBatch};
 use nodedb_bridge::expression::{BatchExpression, Bounds};
 use nodedb_types::{DataType, Failure, Result, Value};
 
+use super::list::LIST_MAX;
+use super::types::is_lossless;
 use super::{ColumnId, CompareOp, Expr, eval};
 use crate::function::Kernel;
 use crate::rel::Scan;
@@ -39,7 +41,7 @@ impl Compiled {
             None => format!("{id:?}"),
         });
         let mut columns = Vec::new();
-        let expr = positioned(expr.clone(), &mut |id| {
+        let expr = positioned(expr.clone().replace(&as_dates), &mut |id| {
             let wanted = position(id)?;
             Some(
                 columns
@@ -84,19 +86,53 @@ fn is_light(expr: &Expr) -> bool {
     let is_quick = |data_type: DataType| {
         use DataType::*;
         let is_number = matches!(data_type, Int2 | Int4 | Int8 | Float4 | Float8);
-        is_number || matches!(data_type, Bool | Date | Timestamp | TimestampTz | Text(_))
+        is_number
+            || matches!(
+                data_type,
+                Bool | Date | Timestamp | TimestampTz | Text(_) | Char(_) | Numeric(Some(_))
+            )
     };
     !expr.any(|part| match part {
         Expr::Column { data_type, .. } | Expr::Constant(_, data_type) => !is_quick(*data_type),
         Expr::Compare(..) | Expr::And(_) | Expr::Or(_) | Expr::Not(_) | Expr::IsNull(_) => false,
+        Expr::InList(_, list) => list.len() > LIST_MAX,
+        Expr::Call {
+            function,
+            returns: DataType::Numeric(Some(_)),
+            ..
+        } => function.fast_path.is_none(),
         Expr::Call { function, .. } => !matches!(function.kernel, Kernel::Array(_)),
-        Expr::Cast { operand, to, .. } => {
-            let types = [operand.data_type(), *to];
-            let is_text = |data_type: &DataType| matches!(data_type, DataType::Text(_));
-            !types.iter().all(|t| is_quick(*t)) || types.iter().any(is_text)
-        }
+        Expr::Cast { operand, to, .. } if is_lossless(operand.data_type(), *to) => false,
+        Expr::Cast { operand, to, .. } => [operand.data_type(), *to].into_iter().any(|t| {
+            !is_quick(t)
+                || matches!(
+                    t,
+                    DataType::Text(_) | DataType::Char(_) | DataType::Numeric(_)
+                )
+        }),
         _ => true,
     })
+}
+
+/// A date that is compared with a midnight is compared with that day, without a cast for each row.
+fn as_dates(e: &Expr) -> Option<Expr> {
+    const DAY_US: i64 = 86_400_000_000;
+    let Expr::Compare(op, left, right) = e else {
+        return None;
+    };
+    let date = |side: &Expr| match side {
+        Expr::Cast {
+            operand,
+            to: DataType::Timestamp,
+            ..
+        } if operand.data_type() == DataType::Date => Some(operand.clone()),
+        Expr::Constant(Value::Timestamp(us), _) if us % DAY_US == 0 => {
+            let day = Value::Date((us / DAY_US) as i32);
+            Some(Box::new(Expr::Constant(day, DataType::Date)))
+        }
+        _ => None,
+    };
+    Some(Expr::Compare(*op, date(left)?, date(right)?))
 }
 
 /// What a comparison with a constant says of a column's values.

@@ -20,7 +20,7 @@ use super::fold::{bytes, may_be_long};
 use super::list::ConstantSet;
 use super::{CompareOp, Expr, cast};
 use crate::function::compare::with_one_nan;
-use crate::function::{Kernel, check_size};
+use crate::function::{Kernel, check_size, decimal};
 
 /// An array with a value per row, or one value for all of them.
 #[derive(Clone, Debug)]
@@ -272,6 +272,9 @@ fn call(
     let rows = if scalar { 1 } else { rows };
     if let Kernel::Array(kernel) = function.kernel {
         let array = with_one_nan(kernel(arguments, rows, returns)?);
+        return Ok(Evaluated { array, scalar });
+    }
+    if let Some(array) = function.fast_path.and_then(|fast| fast(arguments, returns)) {
         return Ok(Evaluated { array, scalar });
     }
     let mut results = Vec::with_capacity(rows);
@@ -642,6 +645,7 @@ fn quick_cast(array: &ArrayRef, from: &DataType, to: &DataType) -> Option<ArrayR
             let wide: Float64Array = array.as_primitive::<Float32Type>().unary(f64::from);
             Arc::new(wide)
         }
+        (_, DataType::Numeric(Some(_))) => decimal::cast(array, from, to)?,
         (DataType::Text(_) | DataType::Char(_), DataType::Text(None)) => array.clone(),
         (DataType::Geometry(_), DataType::Geometry(None))
         | (DataType::Geography(_), DataType::Geography(None)) => array.clone(),

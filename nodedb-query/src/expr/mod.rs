@@ -243,6 +243,32 @@ impl Expr {
         }
     }
 
+    /// The expression below casts that keep every value.
+    pub(crate) fn without_widening(&self) -> &Expr {
+        match self {
+            Expr::Cast { operand, to, .. } if types::is_lossless(operand.data_type(), *to) => {
+                operand.without_widening()
+            }
+            other => other,
+        }
+    }
+
+    /// The column that this is, perhaps in a wider type.
+    pub(crate) fn as_column(&self) -> Option<ColumnId> {
+        match self.without_widening() {
+            Expr::Column { id, .. } => Some(*id),
+            _ => None,
+        }
+    }
+
+    /// The columns of an equality of two columns.
+    pub(crate) fn equated(&self) -> Option<(ColumnId, ColumnId)> {
+        match self {
+            Expr::Compare(CompareOp::Eq, l, r) => l.as_column().zip(r.as_column()),
+            _ => None,
+        }
+    }
+
     /// Operands, in order; a subquery's own plan is not entered, its left operand is.
     pub(crate) fn children(&self) -> Vec<&Expr> {
         match self {

@@ -72,6 +72,15 @@ pub(crate) fn casts_implicitly(from: DataType, to: DataType) -> bool {
     matches!((from, to), (DataType::Geometry(_), DataType::Geography(_)))
 }
 
+/// Whether a cast of integers, numerics or texts keeps every value. It is cheap and cannot fail.
+pub(crate) fn is_lossless(from: DataType, to: DataType) -> bool {
+    use DataType::{Char, Int2, Int4, Int8, Text};
+    matches!(
+        (from, to),
+        (Int2, Int4) | (Int2 | Int4, Int8) | (Text(_) | Char(_), Text(None))
+    ) || crate::function::decimal::is_widening(from, to)
+}
+
 /// PostgreSQL's category of a type.
 pub(crate) fn category(data_type: DataType) -> &'static str {
     match data_type {

@@ -11,7 +11,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::{
     Argument, FLOAT4, FLOAT8, Function, INT2, INT4, INT8, Kernel, NUMERIC, NUMERIC_TYPE, Returns,
-    arguments, array, row,
+    arguments, array, decimal, row,
 };
 use crate::expr::eval::Evaluated;
 use crate::expr::types::digits;
@@ -357,7 +357,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
         sum_type,
         |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => a.checked_add(*b).map(Value::Numeric)),
         "sum",
-    ),
+    )
+    .with_fast_path(decimal::add),
     array(
         "-",
         &[INT2, INT2],
@@ -399,7 +400,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
         sum_type,
         |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => a.checked_sub(*b).map(Value::Numeric)),
         "difference",
-    ),
+    )
+    .with_fast_path(decimal::subtract),
     array(
         "*",
         &[INT2, INT2],
@@ -441,7 +443,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
         product_type,
         |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => a.checked_mul(*b).map(Value::Numeric)),
         "product",
-    ),
+    )
+    .with_fast_path(decimal::multiply),
     array(
         "/",
         &[INT2, INT2],

@@ -12,6 +12,7 @@ pub(crate) mod array;
 mod bytes;
 pub(crate) mod compare;
 pub(crate) mod datetime;
+pub(crate) mod decimal;
 pub(crate) mod document;
 mod hash;
 mod interval;
@@ -91,6 +92,10 @@ pub enum Volatility {
 
 type ArrayKernel = fn(&[Evaluated], usize, &DataType) -> Result<ArrayRef>;
 
+/// Computes the usual cases of a row kernel over whole arrays. `None` leaves the batch to the row kernel, which
+/// also reports all failures.
+type FastPath = fn(&[Evaluated], &DataType) -> Option<ArrayRef>;
+
 /// How it is computed.
 #[derive(Clone, Copy)]
 pub(crate) enum Kernel {
@@ -123,6 +128,7 @@ pub struct Function {
     pub strict: bool,
     pub summary: &'static str,
     pub(crate) kernel: Kernel,
+    pub(crate) fast_path: Option<FastPath>,
 }
 
 impl Function {
@@ -149,7 +155,13 @@ impl Function {
             strict: true,
             summary,
             kernel,
+            fast_path: None,
         }
+    }
+
+    const fn with_fast_path(mut self, fast_path: FastPath) -> Function {
+        self.fast_path = Some(fast_path);
+        self
     }
 
     const fn variadic(mut self) -> Function {

@@ -5,11 +5,14 @@
 //! all rows.
 
 use std::cell::RefCell;
+use std::sync::Arc;
 
+use arrow::array::{ArrayRef, AsArray, BooleanArray};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use regex::{Regex, RegexBuilder};
 
 use super::{Function, TEXT, TEXT_TYPE, arguments, check_size, row};
+use crate::expr::eval::Evaluated;
 
 /// Patterns that a thread keeps compiled.
 const PATTERNS_MAX: usize = 32;
@@ -110,7 +113,9 @@ fn like_source(pattern: &str, escape: char) -> Result<String> {
         }
     }
     source.push('$');
-    Ok(source)
+    // Without these anchors the library can search for the literal parts.
+    let source = source.strip_prefix("^.*").unwrap_or(&source);
+    Ok(source.strip_suffix(".*$").unwrap_or(source).to_owned())
 }
 
 pub(super) fn escape_of(text: &str) -> Result<char> {
@@ -135,6 +140,19 @@ fn like(values: &[Value], fold: bool) -> Result<Value> {
     };
     let matches = with(Dialect::Like(escape), pattern, fold, |r| r.is_match(text))?;
     Ok(Value::Bool(matches))
+}
+
+/// LIKE with one pattern for all rows.
+fn like_all(arguments: &[Evaluated], fold: bool) -> Option<ArrayRef> {
+    let [texts, pattern @ Evaluated { scalar: true, .. }] = arguments else {
+        return None;
+    };
+    let pattern = pattern.array.as_string_opt::<i32>()?.iter().next()??;
+    let texts = texts.array.as_string_opt::<i32>()?;
+    let found = with(Dialect::Like('\\'), pattern, fold, |regex| {
+        BooleanArray::from_unary(texts, |text| regex.is_match(text))
+    });
+    Some(Arc::new(found.ok()?))
 }
 
 fn matches(values: &[Value], fold: bool) -> Result<Value> {
@@ -210,7 +228,8 @@ fn replace(text: &str, pattern: &str, with_text: &str, flags: &str) -> Result<Va
 const B: DataType = DataType::Bool;
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    row("~~", &[TEXT, TEXT], B, |v| like(v, false), "LIKE"),
+    row("~~", &[TEXT, TEXT], B, |v| like(v, false), "LIKE")
+        .with_fast_path(|a, _| like_all(a, false)),
     row(
         "~~",
         &[TEXT, TEXT, TEXT],
@@ -218,7 +237,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| like(v, false),
         "LIKE with an escape character",
     ),
-    row("~~*", &[TEXT, TEXT], B, |v| like(v, true), "ILIKE"),
+    row("~~*", &[TEXT, TEXT], B, |v| like(v, true), "ILIKE")
+        .with_fast_path(|a, _| like_all(a, true)),
     row(
         "~~*",
         &[TEXT, TEXT, TEXT],

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use nodedb_types::DataType;
 
+use super::domain::Domains;
 use super::size::Sizes;
 use crate::expr::{ColumnId, Expr};
 use crate::rel::{JoinKind, Rel};
@@ -24,6 +25,7 @@ pub(crate) struct Graph {
     pub root: Rel,
     pub parts: Vec<Part>,
     pub(super) sizes: Sizes,
+    pub(super) domains: Domains,
     next: u32,
 }
 
@@ -41,6 +43,7 @@ impl Graph {
             root,
             parts: Vec::new(),
             sizes,
+            domains: Domains::default(),
             next: FIRST_ID,
         }
     }

@@ -5,7 +5,7 @@
 //! 2. [`unnest`]: joins whose right side refers to their left become ordinary ones, so that no query
 //!    is refused for its shape.
 //! 3. [`sets`]: set operations and `DISTINCT ON` in terms of other operators.
-//! 4. [`place`]: conditions move down, inner joins are ordered by [`size`].
+//! 4. [`place`]: conditions move down, inner joins get their [`order`] by [`size`].
 //!
 //! The result is a [`Graph`]: a tree beside which lie the parts that several operators read.
 //! [`demand`] tells which columns each operator must give. Every pass visits each operator a bounded
@@ -13,8 +13,10 @@
 //! ends.
 
 mod demand;
+mod domain;
 mod flatten;
 mod graph;
+mod order;
 mod place;
 mod pull;
 mod sets;
@@ -49,6 +51,7 @@ pub(crate) fn plan(mut rel: Rel, sizes: Sizes) -> Result<Graph> {
     unnest::unnest(&mut graph)?;
     check_size(&graph)?;
     sets::lower(&mut graph);
+    graph.domains = domain::Domains::new(&graph);
     place::conditions(&mut graph);
     check_size(&graph)?;
     Ok(graph)

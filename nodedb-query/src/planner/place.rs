@@ -5,12 +5,10 @@
 //! or window only when it is about their keys. An outer join whose missing rows a condition drops
 //! anyway becomes an inner one. Volatile conditions stay where they are.
 //!
-//! Of the relations of neighbouring inner joins the largest comes first, since it is the one that need
-//! not be held in memory. Then always that one is joined which makes the fewest rows, by the guesses of
-//! [`super::size`].
+//! Neighbouring inner joins are taken apart and put together by [`super::order`].
 
 use super::graph::{Columns, Graph, Named, column, filter, join, one_row, visible};
-use super::size::joined;
+use super::order;
 use crate::expr::Expr;
 use crate::rel::{JoinKind, Rel};
 
@@ -322,32 +320,33 @@ fn inner(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
     let (volatile, mut terms): (Vec<Expr>, Vec<Expr>) = terms.into_iter().partition(is_volatile);
     let mut placed = Vec::with_capacity(relations.len());
     for relation in relations {
-        let (own, rest) = sided(graph, terms, &visible(&relation));
+        let columns = visible(&relation);
+        let (mut own, rest) = sided(graph, terms, &columns);
+        own.extend(rest.iter().filter_map(|e| implied(graph, e, &columns)));
         terms = rest;
         placed.push(place(graph, relation, own));
     }
-    let largest = largest(placed.iter().map(|relation| graph.size(relation)));
-    let mut left = placed.remove(largest);
-    while !placed.is_empty() {
-        let known = visible(&left);
-        let rows = graph.size(&left);
-        // Fewer rows are more.
-        let next = placed.iter().map(|next| {
-            let mut both = known.clone();
-            both.extend(visible(next));
-            let on = terms.iter().filter(|e| is_within(graph, e, &both));
-            -joined(rows, graph.size(next), &Expr::all(on.cloned().collect()))
-        });
-        let next = self::largest(next);
-        let right = placed.remove(next);
-        let mut both = known;
-        both.extend(visible(&right));
-        let (on, rest) = sided(graph, terms, &both);
-        terms = rest;
-        left = join(JoinKind::Inner, left, right, on);
-    }
-    terms.extend(volatile);
-    filter(left, terms)
+    filter(order::joins(graph, placed, terms), volatile)
+}
+
+/// What an OR over several relations says of one: `(a AND x) OR (b AND y)` implies `a OR b`. Terms that may
+/// fail are left out, since they would be computed for more rows.
+fn implied(graph: &Graph, e: &Expr, columns: &Columns) -> Option<Expr> {
+    let Expr::Or(branches) = e else {
+        return None;
+    };
+    let is_safe = |term: &Expr| {
+        let plain = term
+            .clone()
+            .replace(&|e| e.as_column().map(|_| e.without_widening().clone()));
+        !plain.may_fail()
+    };
+    let own = branches.iter().map(|branch| {
+        let mut terms = branch.clone().conjuncts();
+        terms.retain(|term| is_within(graph, term, columns) && is_safe(term));
+        (!terms.is_empty()).then(|| Expr::all(terms))
+    });
+    own.collect::<Option<_>>().map(Expr::Or)
 }
 
 fn gather(rel: Rel, relations: &mut Vec<Rel>, terms: &mut Vec<Expr>) {
@@ -368,15 +367,4 @@ fn gather(rel: Rel, relations: &mut Vec<Rel>, terms: &mut Vec<Expr>) {
         }
         other => relations.push(other),
     }
-}
-
-/// The position of the first largest number.
-fn largest(numbers: impl Iterator<Item = f64>) -> usize {
-    let mut found = (0, f64::NEG_INFINITY);
-    for (at, number) in numbers.enumerate() {
-        if number > found.1 {
-            found = (at, number);
-        }
-    }
-    found.0
 }

@@ -24,7 +24,7 @@ impl Sizes {
         self.0.insert(collection, rows);
     }
 
-    fn of(&self, scan: &Scan) -> f64 {
+    pub(super) fn of(&self, scan: &Scan) -> f64 {
         let known = self.0.get(&scan.collection.id);
         known.map_or(UNKNOWN, |rows| (*rows as f64).max(1.0))
     }
@@ -64,7 +64,15 @@ impl Graph {
             }
             Rel::Distinct { input, .. } => self.size(input) / 2.0,
             Rel::Aggregate { keys, .. } if keys.is_empty() => 1.0,
-            Rel::Aggregate { input, .. } => self.size(input) / 4.0,
+            Rel::Aggregate { input, keys, .. } => {
+                let values = keys
+                    .iter()
+                    .map(|(id, _)| Some(self.domains.of(*id)?.values));
+                match values.product::<Option<f64>>() {
+                    Some(groups) => groups.min(self.size(input) / 2.0),
+                    None => self.size(input) / 4.0,
+                }
+            }
             Rel::Join {
                 kind,
                 left,
@@ -72,10 +80,15 @@ impl Graph {
                 on,
             } => {
                 let (left, right) = (self.size(left), self.size(right));
+                let pairs = self.joined(left, right, &on.clone().conjuncts());
                 match kind {
-                    JoinKind::Semi | JoinKind::Anti => left / 2.0,
+                    JoinKind::Inner => pairs,
+                    JoinKind::Semi => pairs.min(left / 2.0),
+                    JoinKind::Anti => left / 2.0,
                     JoinKind::Single => left,
-                    _ => joined(left, right, on),
+                    JoinKind::Left => pairs.max(left),
+                    JoinKind::Right => pairs.max(right),
+                    JoinKind::Full => pairs.max(left).max(right),
                 }
             }
             Rel::Mark { left, .. } => self.size(left),
@@ -90,14 +103,37 @@ impl Graph {
     }
 }
 
-/// Rows of a join under a condition.
-pub(super) fn joined(left: f64, right: f64, on: &Expr) -> f64 {
-    let terms = on.clone().conjuncts();
-    let equal = |e: &Expr| matches!(e, Expr::Compare(CompareOp::Eq, ..) | Expr::Same(..));
-    match terms.iter().any(equal) {
-        // As if one side's values were a key.
-        true => left.max(right),
-        false => left * right * terms.iter().map(share).product::<f64>(),
+impl Graph {
+    /// Rows of an inner join of so many rows under conditions.
+    pub(super) fn joined<'e>(
+        &self,
+        left: f64,
+        right: f64,
+        on: impl IntoIterator<Item = &'e Expr>,
+    ) -> f64 {
+        let (mut rows, mut is_keyed) = (left * right, false);
+        // Distinct values of the keys between each two collections.
+        let mut keys: BTreeMap<[u32; 2], f64> = BTreeMap::new();
+        for term in on {
+            let known = |(l, r)| self.domains.of(l).zip(self.domains.of(r));
+            match (term, term.equated().and_then(known)) {
+                (_, Some((l, r))) => {
+                    let values = keys
+                        .entry([l.scan.min(r.scan), l.scan.max(r.scan)])
+                        .or_insert(1.0);
+                    // Several columns have no more combinations than there are rows.
+                    *values = (*values * l.values)
+                        .min(l.rows.min(r.rows))
+                        .max(l.values)
+                        .max(*values);
+                }
+                (Expr::Compare(CompareOp::Eq, ..) | Expr::Same(..), _) => is_keyed = true,
+                _ => rows *= share(term),
+            }
+        }
+        // Without more knowledge, the values of the smaller side count as a key.
+        let least = if is_keyed { left.min(right) } else { 1.0 };
+        (rows / keys.values().product::<f64>().max(least)).max(1.0)
     }
 }
 
@@ -106,7 +142,9 @@ fn share(e: &Expr) -> f64 {
     match e {
         Expr::Compare(CompareOp::Eq, ..) | Expr::Same(..) => 0.05,
         Expr::Compare(CompareOp::NotEq, ..) | Expr::Not(_) => 0.9,
-        Expr::InList(..) | Expr::InSet(..) => 0.1,
+        Expr::InList(..) | Expr::InSet(..) | Expr::Call { .. } => 0.1,
+        Expr::And(terms) => terms.iter().map(share).product(),
+        Expr::Or(terms) => terms.iter().map(share).sum::<f64>().min(1.0),
         _ => 0.3,
     }
 }

@@ -208,7 +208,10 @@ impl<'a> Sources<'a> {
     }
 
     fn expression(&mut self, e: Expr, unknown: Unknown) -> Result<SetExpr> {
-        let is_condition = matches!((&e, unknown), (Expr::And(_), Unknown::IsFalse));
+        let is_condition = matches!(
+            (&e, unknown),
+            (Expr::And(_) | Expr::Compare(..), Unknown::IsFalse)
+        );
         let compiled = match (is_condition, &self.scan.allowed) {
             (true, Some(allowed)) => Compiled::condition(&guarded(&e, allowed, true), self.scan)?,
             (true, None) => Compiled::condition(&e, self.scan)?,
@@ -244,7 +247,8 @@ impl<'a> Sources<'a> {
         }
     }
 
-    fn index_source(&self, e: &Expr) -> Result<Option<Source>> {
+    /// The source that answers a condition by the key or an index, if there is one.
+    pub(crate) fn index_source(&self, e: &Expr) -> Result<Option<Source>> {
         if let Expr::Column { id, .. } = e
             && let Some(extra) = self.extra(*id)
         {

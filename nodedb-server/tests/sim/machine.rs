@@ -60,6 +60,8 @@ pub struct Machine {
     pub faults: Faults,
     /// Row ids are few, so that they return.
     pub space: Space,
+    /// Leaves are missing as often as possible.
+    pub page_faults: bool,
     time: Arc<Time>,
     starts: u32,
     seed: u64,
@@ -77,6 +79,7 @@ impl Machine {
                 extents: 32,
             },
             time: Arc::default(),
+            page_faults: true,
             starts: 0,
             seed,
             trace: Rc::default(),
@@ -138,7 +141,7 @@ impl Machine {
         let cores_of = core_ends.into_iter().map(|ends| {
             let config = CoreConfig {
                 epoch: self.starts,
-                page_faults: true,
+                page_faults: self.page_faults,
                 checkpoint_units: 400,
                 small_segments: true,
                 pack_ns: 10 * STEP_NS,

@@ -12,6 +12,7 @@
 //! | `streams` | change streams made and dropped, cut at every operation of the disk |
 //! | `disk` | the same script on a disk that fails or is full |
 //! | `churn` | rows that come and go until their ids return, with an index of each kind |
+//! | `packed` | the fast ways through packed rows against the plain ones |
 //! | `faults` | faults that are built in and must be noticed |
 //!
 //! `NODEDB_TEST_SEED` takes another seed, `NODEDB_TEST_CRASHES` and `NODEDB_TEST_ROUNDS` lengthen
@@ -23,6 +24,7 @@ mod disk;
 mod faults;
 mod machine;
 mod models;
+mod packed;
 mod script;
 mod streams;
 mod tasks;

@@ -228,15 +228,13 @@ impl<'a> Groups<'a> {
 
     /// Adds rows of a block.
     pub(super) async fn add(&mut self, part: &Part, block: u16, rows: &BlockSet) -> Result<()> {
-        let rows: Vec<u32> = rows.surrogates(block).collect();
+        let rows = rows.to_surrogates(block);
         let mut left = &rows[..];
         while !left.is_empty() {
-            if !self.bounds.is_empty() {
-                let outside = part.count_outside(self.cx, left, &self.bounds).await?;
-                if outside > 0 {
-                    left = &left[outside..];
-                    continue;
-                }
+            let outside = part.count_outside(self.cx, left, &self.bounds).await?;
+            if outside > 0 {
+                left = &left[outside..];
+                continue;
             }
             let piece = &left[..left.len().min(self.batch_rows)];
             let batch = part.columns(self.cx, piece, &mut self.columns).await?;

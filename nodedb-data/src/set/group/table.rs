@@ -331,11 +331,21 @@ impl Table {
                 Bytes::Fixed(_, width) => {
                     self.append(key, null, |row| (number(key.value(row)), *width));
                 }
-                Bytes::Words(..) => self.append(key, null, |row| {
-                    let value = key.value(row);
-                    let len = value.len();
-                    ((number(value) << 8) | (len as u128 & 0xff), len + 1)
-                }),
+                Bytes::Words(numbers, words) => {
+                    let text = |value: &[u8]| {
+                        (
+                            (number(value) << 8) | (value.len() as u128 & 0xff),
+                            value.len() + 1,
+                        )
+                    };
+                    if words.len() < rows {
+                        let words = (0..words.len()).map(|at| text(words.value(at).as_bytes()));
+                        let words: Vec<_> = words.collect();
+                        self.append(key, null, |row| words[numbers[row] as usize]);
+                    } else {
+                        self.append(key, null, |row| text(key.value(row)));
+                    }
+                }
                 Bytes::Variable(offsets, bytes) => self.append(key, null, |row| {
                     let (from, to) = (offsets[row] as usize, offsets[row + 1] as usize);
                     let len = to - from;

@@ -32,7 +32,7 @@ use std::ops::Range;
 use nodedb_types::{DataType, Result};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::integers::{self, Integers};
+use super::integers::{self, Integers, VECTOR};
 use crate::shard::fields::malformed;
 
 const HEADER_BYTES: usize = 16;
@@ -510,7 +510,28 @@ impl<'a> Column<'a> {
         }
     }
 
-    pub fn text(&self, at: usize) -> &'a [u8] {
+    /// Of a column of texts: shows those at these places, which ascend, as long as `see` wants more.
+    pub fn texts_at(&self, places: &[u32], mut see: impl FnMut(&'a [u8]) -> bool) {
+        let (starts, bytes) = self.rest.split_at(self.len.div_ceil(STRIDE) * 4);
+        let mut ends = Vec::new();
+        for some in places.chunk_by(|a, b| *a as usize / VECTOR == *b as usize / VECTOR) {
+            let vector = some[0] as usize / VECTOR;
+            ends.clear();
+            ends.push(u32_at(starts, vector * VECTOR / STRIDE * 4) as i64);
+            self.integers.read(vector, &mut ends);
+            let mut end = 0;
+            for length in &mut ends {
+                end += *length;
+                *length = end;
+            }
+            let mut places = some.iter().map(|place| *place as usize % VECTOR);
+            if !places.all(|at| see(&bytes[ends[at] as usize..ends[at + 1] as usize])) {
+                return;
+            }
+        }
+    }
+
+    fn text(&self, at: usize) -> &'a [u8] {
         let length = |at| self.integers.get(at) as usize;
         let (starts, bytes) = self.rest.split_at(self.len.div_ceil(STRIDE) * 4);
         let before: usize = (at / STRIDE * STRIDE..at).map(length).sum();

@@ -321,10 +321,12 @@ impl<'a> Integers<'a> {
         }
         let divisor = vector.divisor as i64;
         let Some(whole) = vector.whole else {
-            let least = vector.least;
+            if divisor > 1 {
+                found.iter_mut().for_each(|n| *n = n.wrapping_mul(divisor));
+            }
             found
                 .iter_mut()
-                .for_each(|n| *n = n.wrapping_mul(divisor).wrapping_add(least));
+                .for_each(|n| *n = n.wrapping_add(vector.least));
             return;
         };
         let mut last = u64_at(whole, 0) as i64;
@@ -356,7 +358,9 @@ impl<'a> Integers<'a> {
     pub fn read_each(&self, places: &[u32], out: &mut Vec<i64>) {
         let mut vector = Vec::new();
         for some in places.chunk_by(|a, b| *a as usize / VECTOR == *b as usize / VECTOR) {
-            if some.len() * READ_ALONE < VECTOR {
+            // One number of a vector of differences is a sum of many.
+            let is_stepped = self.vector(some[0] as usize / VECTOR).whole.is_some();
+            if some.len() * if is_stepped { STRIDE } else { READ_ALONE } < VECTOR {
                 out.extend(some.iter().map(|place| self.get(*place as usize)));
                 continue;
             }

@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::types::{
-    ArrowPrimitiveType, Date32Type, Float32Type, Float64Type, Int16Type, Int32Type, Int64Type,
-    TimestampMicrosecondType,
+    ArrowPrimitiveType, Date32Type, Decimal128Type, Float32Type, Float64Type, Int16Type, Int32Type,
+    Int64Type, TimestampMicrosecondType,
 };
 use arrow::array::{
     ArrayRef, BooleanArray, DictionaryArray, PrimitiveArray, StringArray, new_null_array,
@@ -28,6 +28,8 @@ use crate::store::residency::Missing;
 
 /// Vectors of numbers that are read at once.
 const VECTORS_MAX: usize = 4;
+/// The same where few of their rows are wanted.
+const SPARSE_VECTORS_MAX: usize = 16;
 /// Bytes of texts in all columns that are copied at once, unless it is one row.
 const TEXT_BYTES_MAX: usize = 64 << 10;
 
@@ -75,7 +77,8 @@ struct Neighbours<'a> {
     /// The place in the list of the first one that is.
     begun: usize,
     block: Ref<'a, Block>,
-    extent_ids: u32,
+    /// The first id of the extent.
+    base: u32,
     /// Places of the shard before the extent.
     before: u64,
     locations: &'a LocationTable,
@@ -84,7 +87,7 @@ struct Neighbours<'a> {
 impl Neighbours<'_> {
     /// The place in the extent.
     fn place(&self, at: usize) -> u32 {
-        self.ids[at] % self.extent_ids
+        self.ids[at] - self.base
     }
 
     /// The number in the block.
@@ -95,7 +98,7 @@ impl Neighbours<'_> {
     /// The end of the rows from the first one on whose number is below this.
     fn end_below(&self, row: usize, directory: &Directory<'_>) -> usize {
         let first = self.block.first;
-        let is_below = |id: &u32| directory.row((id % self.extent_ids - first) as usize) < row;
+        let is_below = |id: &u32| directory.row((id - self.base - first) as usize) < row;
         self.begun + self.ids[self.begun..].partition_point(is_below)
     }
 
@@ -105,13 +108,11 @@ impl Neighbours<'_> {
         self.block.contains(self.place(at)) && id.is_some_and(|id| finder.get(id).is_none())
     }
 
-    /// Whether the rows up to an end are neighbours and all in the block, as is nearly always so.
+    /// Whether the rows up to an end and those between them are all in the block, as is nearly always so.
     fn are_all_here(&self, end: usize) -> bool {
         let places = self.place(self.begun)..self.place(end - 1) + 1;
         let logged = self.before + u64::from(places.start)..self.before + u64::from(places.end);
-        places.len() == end - self.begun
-            && self.block.contains_all(places)
-            && self.locations.used_in(logged) == 0
+        self.block.contains_all(places) && self.locations.used_in(logged) == 0
     }
 }
 
@@ -167,10 +168,24 @@ impl Columns {
         let directory = Directory(&root.0);
         // Vectors of numbers are decoded as a whole, so a stretch ends where one does.
         let first_row = neighbours.row(neighbours.begun, &directory);
-        let end = neighbours.end_below((first_row / VECTOR + VECTORS_MAX) * VECTOR, &directory);
+        let end_after =
+            |vectors| neighbours.end_below((first_row / VECTOR + vectors) * VECTOR, &directory);
+        let end = match end_after(SPARSE_VECTORS_MAX) {
+            end if end <= 2 * VECTOR => end,
+            _ => end_after(VECTORS_MAX),
+        };
         let mut others: Vec<usize> = (0..neighbours.begun).collect();
         let mut picked = if neighbours.are_all_here(end) {
-            Picked::Run(first_row..neighbours.row(end - 1, &directory) + 1)
+            let run = first_row..neighbours.row(end - 1, &directory) + 1;
+            let ids = &ids[neighbours.begun..end];
+            match run.len() == ids.len() {
+                true => Picked::Run(run),
+                false => Picked::Each(
+                    ids.iter()
+                        .map(|id| id - ids[0] + first_row as u32)
+                        .collect(),
+                ),
+            }
         } else {
             let mut rows = Vec::with_capacity(end - neighbours.begun);
             let mut finder = locations.finder();
@@ -185,7 +200,10 @@ impl Columns {
         let columns = wanted.iter().map(|wanted| wanted.column);
         let leaves = self.leaves_of(&neighbours.block, &directory, columns)?;
         let mut arrays = Vec::with_capacity(wanted.len());
-        let bytes_max = TEXT_BYTES_MAX / wanted.len().max(1);
+        let texts = wanted
+            .iter()
+            .filter(|wanted| !arrow_type(&wanted.data_type).is_primitive());
+        let bytes_max = TEXT_BYTES_MAX / texts.count().max(1);
         for (wanted, leaf) in wanted.iter_mut().zip(&leaves) {
             let data_type = wanted.data_type;
             let array = if OWN + wanted.column >= directory.len() {
@@ -296,7 +314,7 @@ impl Columns {
             ids: &ids[..begun + inside],
             begun,
             block,
-            extent_ids,
+            base: ids[0] - ids[0] % extent_ids,
             before: u64::from(extent) * self.share.extent_ids(),
             locations,
         })
@@ -359,6 +377,19 @@ fn gathered<'a>(
     Ok(batch.finish()?.column(0).clone())
 }
 
+/// The digits of a stored numeric (`nodedb_types::row`) of this scale, if they fit. A NULL has no bytes.
+#[inline]
+fn unscaled(bytes: &[u8], scale: u8) -> Option<i64> {
+    match bytes {
+        [own, digits @ ..] if *own != scale || digits.len() > 8 => None,
+        [_, low @ .., high] => {
+            let low = low.iter().rev();
+            Some(low.fold(i64::from(*high as i8), |n, byte| n << 8 | i64::from(*byte)))
+        }
+        _ => Some(0),
+    }
+}
+
 fn primitive<T: ArrowPrimitiveType>(
     values: impl Iterator<Item = T::Native>,
     nulls: Option<NullBuffer>,
@@ -385,6 +416,14 @@ impl Column<'_> {
                 DataType::Text(_) | DataType::Char(_) | DataType::Jsonb => {
                     self.strings(rows, nulls, bytes_max)
                 }
+                DataType::Numeric(Some((_, scale))) => match self.unscaled(rows, *scale) {
+                    Some(numbers) => {
+                        let numbers = numbers.into_iter().map(i128::from);
+                        let numbers = primitive::<Decimal128Type>(numbers, nulls);
+                        Ok(Arc::new(numbers.with_data_type(arrow_type(data_type))))
+                    }
+                    None => self.others(rows, data_type, nulls, bytes_max),
+                },
                 _ => self.others(rows, data_type, nulls, bytes_max),
             },
         }
@@ -392,7 +431,7 @@ impl Column<'_> {
 
     /// Whether [`Column::dictionary`] is of use.
     fn has_dictionary(&self, data_type: &DataType) -> bool {
-        let is_text = matches!(data_type, DataType::Text(_));
+        let is_text = matches!(data_type, DataType::Text(_) | DataType::Char(_));
         is_text && self.form() == Form::Words && (1..=WORDS_MAX).contains(&self.words())
     }
 
@@ -459,8 +498,8 @@ impl Column<'_> {
                 });
             }
             Picked::Each(rows) => {
-                let mut texts = rows.iter().map(|row| self.text(*row as usize)).enumerate();
-                texts.all(|(at, text)| see(at, text));
+                let mut places = 0..;
+                self.texts_at(rows, |text| places.next().is_some_and(|at| see(at, text)));
             }
         }
     }
@@ -543,6 +582,22 @@ impl Column<'_> {
                 other.name()
             ))),
         }
+    }
+
+    /// The digits of numerics; `None` when one has another scale or more than 64 bits.
+    fn unscaled(&self, rows: &Picked, scale: u8) -> Option<Vec<i64>> {
+        if self.form() == Form::Words && self.words() <= rows.count() {
+            let words = (0..self.words()).map(|word| unscaled(self.word(word), scale));
+            let words = words.collect::<Option<Vec<i64>>>()?;
+            let mut numbers = self.integers_of(rows);
+            numbers.iter_mut().for_each(|n| *n = words[*n as usize]);
+            return Some(numbers);
+        }
+        let mut numbers = Vec::with_capacity(rows.count());
+        self.each_value(rows, |_, bytes| {
+            unscaled(bytes, scale).map(|n| numbers.push(n)).is_some()
+        });
+        (numbers.len() == rows.count()).then_some(numbers)
     }
 
     fn strings(

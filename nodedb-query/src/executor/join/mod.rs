@@ -91,7 +91,7 @@ impl JoinMode {
     }
 
     /// Whether an empty right input gives an empty result.
-    fn needs_right_rows(self) -> bool {
+    pub(super) fn needs_right_rows(self) -> bool {
         matches!(
             self,
             JoinMode::Inner
@@ -126,6 +126,8 @@ pub(crate) struct JoinSpec {
     /// Positions of the columns that are kept, `None` for all: left and then right columns, for a
     /// semi or anti join those of its side, for a mark join the left ones and the mark.
     pub output: Option<Vec<usize>>,
+    /// The left input waits for all right rows, because their keys filter it ([`super::key_filter`]).
+    pub is_right_first: bool,
 }
 
 /// A join of two plans as the only partition; `schema`: of the output. Fails with XX000 when

@@ -114,6 +114,7 @@ pub(super) struct Filter {
 
 pub(super) struct Program {
     pub mode: JoinMode,
+    pub is_right_first: bool,
     pub left: Columns,
     pub right: Columns,
     pub keys: Vec<Key>,
@@ -264,6 +265,7 @@ impl Program {
         let cost = compared.sum::<usize>() + filter.as_ref().map_or(1, |f| f.cost);
         Ok(Program {
             mode: spec.mode,
+            is_right_first: spec.is_right_first,
             left: keepers.left.finish(),
             right: keepers.right.finish(),
             keys,

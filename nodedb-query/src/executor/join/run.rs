@@ -113,7 +113,8 @@ impl Run<'_> {
         if !inputs.right.has_rows().await? && mode.needs_right_rows() {
             return Ok(Vec::new());
         }
-        if mode.needs_left_rows() && !inputs.left.has_rows().await? {
+        let waits = self.around.program.is_right_first && inputs.depth == 0;
+        if !waits && mode.needs_left_rows() && !inputs.left.has_rows().await? {
             return Ok(Vec::new());
         }
         let mut store = self.store();

@@ -94,6 +94,7 @@ fn column(at: usize, data_type: DataType) -> Expr {
 
 fn spec(mode: JoinMode) -> JoinSpec {
     JoinSpec {
+        is_right_first: false,
         mode,
         keys: Vec::new(),
         filter: None,

@@ -1,0 +1,83 @@
+//! The fast ways through packed rows give the answers of the plain ones.
+//!
+//! The table `fast` has columns, integers and numerics of a known scale. `plain` has the same values in rows, as
+//! open numerics: no join filters by those, no scan skips them, and they are computed value by value.
+
+use nodedb_data::store::ids::Space;
+
+use crate::machine::{Machine, Server};
+
+const FILLED: &str = "CREATE TABLE fast (n INT, far BIGINT, day DATE, price NUMERIC(12, 2), rate NUMERIC(3, 2), \
+    huge NUMERIC(30, 1), flag CHAR(2), note TEXT) WITH (engine = 'columnar');
+    INSERT INTO fast SELECT i, nullif(i % 700 - 350, 0) * 26000000000000000, date '2024-01-01' + i / 100, \
+    CASE WHEN i % 13 > 0 THEN (i * 7919 % 100003 - 50000) * 0.01 END, nullif(i % 9, 4) * 0.25 - 1, \
+    i * 100000000000000.1, chr(65 + i % 3), 'note ' || i * 31 FROM generate_series(1, 10000) i;
+    CREATE TABLE plain AS SELECT n::numeric, far::numeric, day::timestamp, price::numeric, rate::numeric, \
+    huge::numeric, flag, note FROM fast";
+
+const QUERIES: [&str; 9] = [
+    "SELECT flag, flag, sum(price * (1 - rate)), sum(huge * rate + n), sum(rate - 0.125) FROM t GROUP BY 1, n > 50",
+    "SELECT n, price, rate, huge, note FROM t WHERE n % 97 = 0 OR note LIKE '%77_7'",
+    "SELECT n, price FROM t WHERE day >= date '2024-03-09' + interval '1 month'",
+    "SELECT count(*) FROM t WHERE day < timestamp '2024-01-09 00:01' OR NOT rate < 0",
+    "SELECT a.n, a.note, b.n FROM t a JOIN t b ON a.far = b.far WHERE b.n IN (1, 350, 699)",
+    "SELECT n FROM t a WHERE n < 30 AND n > 5 AND price < (SELECT avg(price) FROM t b WHERE a.far = b.far)",
+    "SELECT n FROM t a WHERE n BETWEEN 330 AND 360 AND NOT EXISTS (SELECT FROM t b WHERE a.far = b.far AND b.n <> a.n)",
+    "SELECT a.n, b.note FROM t a LEFT JOIN t b ON a.n = b.n AND b.rate > 0 WHERE a.n IN (SELECT n FROM t WHERE n > 9980)",
+    "WITH RECURSIVE r AS (SELECT n FROM t WHERE n = 2 UNION SELECT t.n + 4000 FROM t JOIN r USING (n)) SELECT * FROM r",
+];
+
+fn compare(server: &mut Server) {
+    for query in QUERIES {
+        let [fast, plain] = ["fast", "plain"].map(|table| {
+            let sql = format!("CREATE VIEW t AS SELECT * FROM {table};\n{query}");
+            let mut rows = server.rows(&sql).expect("power");
+            server.rows("DROP VIEW t").expect("power");
+            rows.sort();
+            rows
+        });
+        assert!(!fast.is_empty(), "{query}");
+        assert_eq!(fast, plain, "{query}");
+    }
+}
+
+/// The sum over all cores and scans of a figure that `EXPLAIN ANALYZE` shows.
+fn figure(server: &mut Server, name: &str, query: &str) -> u64 {
+    let lines = server
+        .rows(&format!("EXPLAIN ANALYZE {query}"))
+        .expect("power");
+    let words = lines
+        .iter()
+        .flatten()
+        .flatten()
+        .flat_map(|line| line.split(' '));
+    words
+        .filter_map(|word| word.strip_prefix(name)?.parse::<u64>().ok())
+        .sum()
+}
+
+#[test]
+fn packed_rows_are_skipped_and_give_the_same_answers() {
+    let mut machine = Machine::new(1);
+    machine.space = Space {
+        extent_ids: 4096,
+        extents: 32,
+    };
+    machine.page_faults = false;
+    let mut server = machine.start(2).expect("power");
+    server.rows(FILLED).expect("power");
+    let expired = "SELECT n FROM fast WHERE day < '2024-01-01'";
+    let is_packed = (0..200).any(|_| figure(&mut server, "examined=", expired) < 1000);
+    assert!(is_packed, "rows outside of the bounds are read");
+    let join = "SELECT a.note FROM fast a JOIN fast b ON a.n = b.n WHERE b.note = 'note 62'";
+    assert_eq!(figure(&mut server, "fetched=", join), 2);
+    compare(&mut server);
+    for table in ["fast", "plain"] {
+        let changes = format!(
+            "DELETE FROM {table} WHERE n % 101 = 0;\n\
+             UPDATE {table} SET day = '2025-01-01', price = -price WHERE n % 291 = 0"
+        );
+        server.rows(&changes).expect("power");
+    }
+    compare(&mut server);
+}
