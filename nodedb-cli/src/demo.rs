@@ -1,4 +1,4 @@
-//! `ndb demo`: real packages loaded through public SQL, the cross-engine question asked for
+//! `ndb demo`: real packages loaded through public SQL, one question over four data models asked for
 //! several texts, the answers explained, and on request compared with brute force.
 
 use std::io::{self, Write};
@@ -33,17 +33,37 @@ const INDEXES: [&str; 4] = [
     "CREATE INDEX packages_place   ON packages USING rtree (location)",
     "CREATE INDEX packages_meaning ON packages USING hnsw (embedding vector_cosine_ops)",
 ];
+/// A collection of each other model. Stars and downloads are made up, see [`stars`] and [`downloads`].
+const OTHER_MODELS: [&str; 6] = [
+    "CREATE COLLECTION details (id BIGINT PRIMARY KEY) WITH (engine = 'document')",
+    "INSERT INTO details (id, document) \
+     SELECT id, {debian: {section: section, priority: priority}, kib: installed_kib} FROM packages",
+    "CREATE COLLECTION stars (id BIGINT PRIMARY KEY, stars BIGINT) WITH (engine = 'kv')",
+    "INSERT INTO stars (id, stars) SELECT id, id % 97 FROM packages WHERE id % 4 > 0",
+    "CREATE COLLECTION downloads (day DATE, package BIGINT, count INT) WITH (engine = 'columnar')",
+    "INSERT INTO downloads \
+     SELECT current_date - ago, id, id * ago % 101 FROM packages, generate_series(1, 3) ago",
+];
 const QUESTION: &str = "\
-SELECT name, summary, embedding <=> $1 AS distance
-FROM packages
-WHERE tenant_id = 42
-  AND text_match(packages, '(memory OR performance) AND (debug* OR profil* OR analy*)')
-  AND ST_DWithin(location, ST_Point(13.4, 52.5), 1500000)
-ORDER BY embedding <=> $1
-LIMIT 10";
+WITH nearest AS (
+  SELECT id, name, embedding <=> $1 AS distance
+  FROM packages                                  -- rows
+  WHERE tenant_id = 42
+    AND text_match(packages, '(memory OR performance) AND (debug* OR profil* OR analy*)')
+    AND ST_DWithin(location, ST_Point(13.4, 52.5), 1500000)
+  ORDER BY embedding <=> $1 LIMIT 10
+)
+SELECT n.name, d.debian.section::text, s.stars, w.downloads, n.distance
+FROM nearest n
+JOIN details d ON d.id = n.id                    -- documents
+LEFT JOIN stars s ON s.id = n.id                 -- key-value
+JOIN (SELECT package, sum(count) AS downloads
+      FROM downloads GROUP BY package) w         -- columns
+  ON w.package = n.id
+ORDER BY n.distance";
 /// The same rows without any index: every predicate evaluated on every row by the client.
 const EVERYTHING: &str = "\
-SELECT name, summary, tenant_id, embedding, ST_Distance(location, ST_Point(13.4, 52.5)) AS metres,
+SELECT id, name, section, tenant_id, embedding, ST_Distance(location, ST_Point(13.4, 52.5)) AS metres,
        text_match(packages, '(memory OR performance) AND (debug* OR profil* OR analy*)') AS matches
 FROM packages";
 /// Runs of a question before its time counts.
@@ -144,7 +164,10 @@ async fn prepare(client: &Client, full: Option<&Path>) -> Result<()> {
     }
     // An earlier demo may have been interrupted, or was of the other size.
     client
-        .execute("DROP COLLECTION IF EXISTS packages", &[])
+        .execute(
+            "DROP COLLECTION IF EXISTS packages, details, stars, downloads",
+            &[],
+        )
         .await?;
     client.execute(COLLECTION, &[]).await?;
     let begin = Instant::now();
@@ -163,6 +186,14 @@ async fn prepare(client: &Client, full: Option<&Path>) -> Result<()> {
         io::stdout(),
         "Loaded {rows} packages in {:.1} s.",
         begin.elapsed().as_secs_f64()
+    )?;
+    // Before the indexes, by which `complete` knows that everything is there.
+    for statement in OTHER_MODELS {
+        client.execute(statement, &[]).await?;
+    }
+    writeln!(
+        io::stdout(),
+        "Added their details (documents), made-up stars (key-value) and made-up downloads (columns)."
     )?;
     let bar = ProgressBar::new(INDEXES.len() as u64);
     bar.set_style(ProgressStyle::with_template("{bar:32} {msg}")?);
@@ -196,15 +227,15 @@ async fn complete(client: &Client, expected: i64) -> bool {
     if !matches!(count.await, Ok(Some(Value::Int8(n))) if n == expected) {
         return false;
     }
-    let indexes = "SELECT count(*) FROM pg_catalog.pg_class WHERE relkind = 'i' AND relname IN \
-                   ('packages_tenant', 'packages_text', 'packages_place', 'packages_meaning')";
+    let indexes = "SELECT count(*) FROM pg_catalog.pg_class WHERE relname IN \
+                   ('downloads', 'packages_tenant', 'packages_text', 'packages_place', 'packages_meaning')";
     let Ok(rows) = client.sql(indexes, &[]).await else {
         return false;
     };
     let Ok(rows) = rows.collect().await else {
         return false;
     };
-    matches!(rows.first().map(Row::values), Some([Value::Int8(4)]))
+    matches!(rows.first().map(Row::values), Some([Value::Int8(5)]))
 }
 
 fn read_queries(source: Bytes) -> Result<Vec<Query>> {
@@ -246,41 +277,60 @@ fn embedding(array: &dyn Array, row: usize) -> Result<Vec<f32>> {
     Ok(floats.values().to_vec())
 }
 
-/// Ranks every row here and compares names and distances.
+/// The stars that [`OTHER_MODELS`] gives a package.
+fn stars(id: i64) -> Value {
+    match id % 4 {
+        0 => Value::Null,
+        _ => Value::Int8(id % 97),
+    }
+}
+
+/// The sum of its downloads.
+fn downloads(id: i64) -> Value {
+    Value::Int8((1..=3).map(|ago| id * ago % 101).sum())
+}
+
+/// Ranks every row here and compares the answer.
 async fn compare(client: &Client, query: &Query, answer: &[Row]) -> Result<()> {
-    let mut best: Vec<(f64, String)> = Vec::new();
+    let mut best: Vec<(f64, [Value; 4])> = Vec::new();
     let mut rows = client.sql(EVERYTHING, &[]).await?;
     while let Some(row) = rows.next().await? {
-        let [name, _, tenant, embedding, metres, matches] = row.values() else {
+        let [id, name, section, tenant, embedding, metres, matches] = row.values() else {
             bail!("the check read a row of another shape");
         };
         let near = matches!(metres, Value::Float8(m) if *m <= 1_500_000.0);
         if *tenant != Value::Int4(42) || *matches != Value::Bool(true) || !near {
             continue;
         }
-        if let (Value::Text(name), Value::Vector(embedding)) = (name, embedding) {
+        if let (Value::Int8(id), Value::Vector(embedding)) = (id, embedding) {
             best.push((
                 vector::distance(Metric::Cosine, embedding, &query.embedding),
-                name.clone(),
+                [name.clone(), section.clone(), stars(*id), downloads(*id)],
             ));
         }
     }
     best.sort_by(|a, b| a.0.total_cmp(&b.0));
-    best.truncate(10);
     ensure!(
-        best.len() == answer.len(),
+        best.len().min(10) == answer.len(),
         "brute force finds {} rows, the question {}",
-        best.len(),
+        best.len().min(10),
         answer.len()
     );
-    for ((distance, name), row) in best.iter().zip(answer) {
+    for ((distance, cells), row) in best.iter().zip(answer) {
         let got = match row.get("distance") {
             Some(Value::Float8(d)) => *d,
             other => bail!("the question's distance is {other:?}"),
         };
         ensure!(
             (got - distance).abs() < 1e-6,
-            "brute force has {name} at {distance}, the question {got}"
+            "brute force has {cells:?} at {distance}, the question {got}"
+        );
+        // Packages at the same distance come in any order.
+        ensure!(
+            best.iter()
+                .any(|(_, cells)| row.values().starts_with(cells)),
+            "brute force does not find {:?}",
+            row.values()
         );
     }
     Ok(())
