@@ -255,3 +255,29 @@ async fn rows_go_when_they_are_too_old() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
+
+#[tokio::test]
+async fn rows_stay_until_their_whole_period_is_too_old() {
+    let folder = Folder::new("period");
+    let server = Server::start(
+        folder.path(),
+        Start {
+            cores: 2,
+            io: "auto",
+        },
+    );
+    // The present period began with the year 2000.
+    let create = "CREATE TABLE log (at timestamptz, n int) \
+                  WITH (engine = 'timeseries', time_column = 'at', period = '500 years', retention = '1 second')";
+    rows(&server, create).await;
+    let insert = "INSERT INTO log SELECT timestamptz '2000-01-01 00:00Z' + i * interval '1 second', i \
+                  FROM generate_series(-21000, 99) i UNION ALL SELECT '0001-01-01', -1 UNION ALL SELECT NULL, 0";
+    rows(&server, insert).await;
+    let begun = Instant::now();
+    while rows(&server, "SELECT min(n) < 0 FROM log").await[0][0] == true {
+        assert!(begun.elapsed() < Duration::from_secs(100));
+        // reason: nothing tells when rows have gone.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    assert_eq!(rows(&server, "SELECT count(*) FROM log").await[0][0], 101);
+}

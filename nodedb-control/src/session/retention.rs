@@ -2,7 +2,8 @@
 //!
 //! A task of the first worker looks at every table from time to time. Rows go by ordinary `DELETE` statements, so
 //! indexes, change streams and foreign keys see what they always see. Each statement takes a span of time with a bounded
-//! number of rows, so that none holds locks or memory for long.
+//! number of rows, so that none holds locks or memory for long. Packed rows outside of the span are skipped by
+//! the bounds of their times. With a `period`, rows stay until their whole period is too old.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -26,7 +27,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const LEAST_US: i64 = 1_000_000;
 const MOST_US: i64 = 60_000_000;
 /// Rows that one statement deletes, if their times differ.
-const ROWS_AT_A_TIME: u64 = 20_000;
+const ROWS_AT_A_TIME: i64 = 20_000;
 
 /// Works until the node stops.
 pub async fn keep(worker: Rc<Worker>) {
@@ -62,46 +63,57 @@ pub async fn keep(worker: Rc<Worker>) {
 
 /// Deletes the rows of a table that are too old now.
 async fn clean(worker: &Rc<Worker>, table: &Collection) -> Result<()> {
-    let Some(time) = timeseries::time_column(table) else {
+    let (Some(time), Some(kept)) = (
+        timeseries::time_column(table),
+        timeseries::retention(table)?,
+    ) else {
         return Ok(());
     };
-    let kept = table
-        .options
-        .iter()
-        .find(|(name, _)| name == timeseries::RETENTION);
-    let kept = kept.map_or("", |(_, value)| value).replace('\'', "''");
     let (name, column) = (qualified(&table.name), quoted(&table.columns[time].name));
     let data_type = table.columns[time].data_type;
     let role = worker.node.catalog.load().owner();
     let mut session = Session::new(worker, Origin::default(), &role, [], Vec::new())?;
     // One moment for all statements, and for rows that come meanwhile.
-    let oldest = format!("SELECT (now() - interval '{kept}')::{}", data_type.name());
-    let oldest = ask(&mut session, &oldest, &[data_type]).await?;
-    let Some(oldest) = oldest.first().and_then(|row| row.first()).map(literal) else {
-        return Ok(());
-    };
-    let counted = format!(
-        "SELECT {column}, count(*) FROM {name} WHERE {column} < {oldest} GROUP BY 1 ORDER BY 1"
-    );
-    let counted = ask(&mut session, &counted, &[data_type, DataType::Int8]).await?;
-    let mut rows = 0;
-    for (at, row) in counted.iter().enumerate() {
-        let (Some(time), Some(Value::Int8(count))) = (row.first(), row.get(1)) else {
+    let mut oldest = format!("now() - {}", literal(&Value::Interval(kept)));
+    if let Some(period) = timeseries::period(table)? {
+        oldest = format!(
+            "time_bucket({}, {oldest})",
+            literal(&Value::Interval(period))
+        );
+    }
+    let oldest = format!("SELECT ({oldest})::{}", data_type.name());
+    let oldest = ask(&mut session, &oldest, &[data_type]).await?.concat();
+    // Upper bounds of the spans that are left, the earliest last. Each one halves the span before it.
+    let mut ends: Vec<String> = oldest
+        .iter()
+        .map(|end| format!("< {}", literal(end)))
+        .collect();
+    while let Some(end) = ends.pop()
+        && !worker.node.shutdown.has_begun()
+    {
+        let rows = format!("FROM {name} WHERE {column} {end}");
+        let span = format!("SELECT count(*), min({column}), max({column}) {rows}");
+        let span = ask(&mut session, &span, &[DataType::Int8, data_type, data_type]).await?;
+        let [Value::Int8(count @ 1..), first, last] = &span.concat()[..] else {
             continue;
         };
-        rows += count.unsigned_abs();
-        if rows < ROWS_AT_A_TIME && at + 1 < counted.len() {
-            continue;
+        if *count > ROWS_AT_A_TIME && first != last {
+            ends.extend([end, format!("<= {}", literal(&middle(first, last)))]);
+        } else {
+            ask(&mut session, &format!("DELETE {rows}"), &[]).await?;
         }
-        rows = 0;
-        if worker.node.shutdown.has_begun() {
-            return Ok(());
-        }
-        let time = literal(time);
-        let delete = format!("DELETE FROM {name} WHERE {column} <= {time} AND {column} < {oldest}");
-        ask(&mut session, &delete, &[]).await?;
     }
     Ok(())
+}
+
+/// The time halfway between two different ones; it is before `last`.
+fn middle(first: &Value, last: &Value) -> Value {
+    match (first, last) {
+        (Value::Date(a), Value::Date(b)) => Value::Date(a.midpoint(b - 1)),
+        (Value::Timestamp(a), Value::Timestamp(b)) => Value::Timestamp(a.midpoint(b - 1)),
+        (Value::TimestampTz(a), Value::TimestampTz(b)) => Value::TimestampTz(a.midpoint(b - 1)),
+        _ => first.clone(),
+    }
 }
 
 fn literal(value: &Value) -> String {
@@ -109,6 +121,7 @@ fn literal(value: &Value) -> String {
     text::format(value, &mut written);
     let data_type = match value {
         Value::Date(_) => "date",
+        Value::Interval(_) => "interval",
         Value::Timestamp(_) => "timestamp",
         _ => "timestamptz",
     };

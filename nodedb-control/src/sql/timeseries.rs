@@ -5,7 +5,7 @@ use nodedb_types::{Collection, Column, DataType, Engine, Failure, Result, SqlSta
 
 /// The column with the time of a row.
 pub const TIME_COLUMN: &str = "time_column";
-/// How wide parts are that go as a whole.
+/// The span of time whose rows expire together.
 pub const PERIOD: &str = "period";
 /// How old rows get.
 pub const RETENTION: &str = "retention";
@@ -27,14 +27,28 @@ pub fn time_column(collection: &Collection) -> Option<usize> {
 
 /// How old rows get, if that has a limit.
 pub fn retention(collection: &Collection) -> Result<Option<Interval>> {
-    option(collection, RETENTION).map(interval).transpose()
+    interval(collection, RETENTION)
 }
 
-fn interval(written: &str) -> Result<Interval> {
+/// The length of a period, if rows are deleted by periods.
+pub fn period(collection: &Collection) -> Result<Option<Interval>> {
+    match interval(collection, PERIOD)? {
+        Some(period) if period.months != 0 && (period.days != 0 || period.micros != 0) => {
+            let message = "a period of months cannot have days or a time";
+            Err(Failure::new(SqlState::InvalidParameterValue, message))
+        }
+        period => Ok(period),
+    }
+}
+
+fn interval(collection: &Collection, name: &str) -> Result<Option<Interval>> {
+    let Some(written) = option(collection, name) else {
+        return Ok(None);
+    };
     match text::parse(written, &DataType::Interval)? {
-        Value::Interval(interval) if interval.span() > 0 => Ok(interval),
+        Value::Interval(interval) if interval.span() > 0 => Ok(Some(interval)),
         _ => {
-            let message = format!("the retention must be longer than 0, not \"{written}\"");
+            let message = format!("the {name} must be longer than 0, not \"{written}\"");
             Err(Failure::new(SqlState::InvalidParameterValue, message))
         }
     }
@@ -43,7 +57,9 @@ fn interval(written: &str) -> Result<Interval> {
 /// A new table whose rows have an age gets a column with the time of their insert, unless the definition says which
 /// column has the time.
 pub fn complete(collection: &mut Collection) -> Result<()> {
-    let is_aged = option(collection, RETENTION).is_some();
+    let is_aged = option(collection, RETENTION)
+        .or(option(collection, PERIOD))
+        .is_some();
     if collection.engine == Engine::Timeseries
         && is_aged
         && option(collection, TIME_COLUMN).is_none()
@@ -71,14 +87,10 @@ pub fn check(collection: &Collection) -> Result<()> {
     if collection.engine != Engine::Timeseries {
         return Ok(());
     }
-    if option(collection, PERIOD).is_some() {
-        return Err(Failure::unsupported("the option \"period\"")
-            .with_detail("Time series are not divided into periods.")
-            .with_hint("Leave it out: retention works without it."));
-    }
+    period(collection)?;
     retention(collection)?;
     let Some(name) = option(collection, TIME_COLUMN) else {
-        return match option(collection, RETENTION) {
+        return match option(collection, RETENTION).or(option(collection, PERIOD)) {
             None => Ok(()),
             Some(_) => {
                 let message = "rows without a time have no age";
