@@ -120,7 +120,7 @@ def loaded(peer, path, *options):
 
 
 def wait_until_idle(peer):
-    """Rows become columns in the background."""
+    """Rows are checkpointed, and become columns, in the background."""
     while True:
         before = peer.cpu()
         time.sleep(3)
@@ -153,13 +153,13 @@ def main():
                 peer = Duck(folder)
                 loaded(own, path, " WITH (engine = 'columnar')")
                 loaded(peer, path)
-                wait_until_idle(own)
             else:
                 servers.append(Postgres())
                 peer = Server(servers[1])
                 loaded(own, path)
                 loaded(peer, path)
                 peer.connection.execute("VACUUM ANALYZE t")
+            wait_until_idle(own)
             compare(own, peer, args.rounds)
             if args.peer == "duckdb":
                 own.connection.close()

@@ -7,7 +7,7 @@ processes of a server, also in the second after the statement, in which it may f
 
     python3 benches/documents.py --ndb target/release/ndb --atlas DIR [--rows 1000000] [--rounds 5]
 
-Needs initdb, postgres and psql of PostgreSQL 15 and `pip install pyarrow`; run as root it starts PostgreSQL as the user
+Needs initdb, postgres and psql of PostgreSQL 15 and `pip install psycopg pyarrow`; run as root it starts PostgreSQL as the user
 `postgres`, which it must not run as root itself.
 """
 import argparse
@@ -18,6 +18,7 @@ import subprocess
 import tempfile
 import time
 
+import psycopg
 import pyarrow.parquet as parquet
 
 from peer_postgres import NodeDb, Postgres, address, cpu_seconds, pg_tool, psql
@@ -83,6 +84,9 @@ def main():
             loads = [measured(own, lambda: copy(own, "docs (document)", path)),
                      measured(peer, lambda: copy(peer, "docs", path))]
         psql(peer, "VACUUM ANALYZE docs")
+        # A new connection costs PostgreSQL more than some of the statements.
+        connections = [psycopg.connect(host="127.0.0.1", port=server.port, user=server.user, dbname=server.database,
+                                       autocommit=True) for server in servers]
         print("| statement | NodeDB, s CPU | PostgreSQL, s CPU | ratio | ratio of times |")
         print("|---|---|---|---|---|")
         (took, cpu), (peer_took, peer_cpu) = loads
@@ -92,8 +96,8 @@ def main():
             for n in range(1, args.rounds + 1):
                 # Several times, since the clock of CPU time has ticks of 10 ms.
                 times = range(5)
-                pair = [measured(server, lambda: [psql(server, text.format(n=n + 10 * k)) for k in times])
-                        for server, text in zip(servers, (ours, theirs))]
+                pair = [measured(server, lambda: [connection.execute(text.format(n=n + 10 * k)) for k in times])
+                        for server, connection, text in zip(servers, connections, (ours, theirs))]
                 runs.append([part for one in pair for part in one])
             took, cpu, peer_took, peer_cpu = (statistics.median(column) / 5 for column in zip(*runs))
             ratio = peer_cpu / max(cpu, 0.002)

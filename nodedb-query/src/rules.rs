@@ -112,6 +112,15 @@ pub(crate) struct Chain {
 }
 
 impl Chain {
+    /// The set query that counts the chain's rows.
+    pub(crate) fn count_query(&self) -> Result<SetQuery> {
+        let held = held::Held::of(&self.scan, &self.conjuncts);
+        let terms = self.conjuncts.iter().map(|e| held.term(e.clone()));
+        let mut sources = Sources::new(&self.scan);
+        let set = sources.set_of_all(terms.collect())?;
+        Ok(SetQuery::count(self.scan.collection.id, sources.list, set))
+    }
+
     fn resolve(&self, e: Expr) -> Expr {
         e.replace(&|part| match part {
             Expr::Column { id, .. } => self
@@ -302,10 +311,8 @@ fn short_path(query: &Query, chain: Chain, given: &Given<'_>) -> Result<Option<P
             .into_iter()
             .map(|e| positioned(e, &mut |id| counts.contains(&id).then_some(0)))
             .collect::<Result<Vec<_>>>()?;
-        let mut sources = Sources::new(&chain.scan);
-        let set = sources.set_of_all(chain.conjuncts)?;
         return Ok(Some(Plan::Set(SetPlan {
-            query: Arc::new(SetQuery::count(chain.scan.collection.id, sources.list, set)),
+            query: Arc::new(chain.count_query()?),
             collection: chain.scan.collection.clone(),
             merge: None,
             offset: 0,

@@ -13,7 +13,7 @@ pub mod order;
 mod path;
 mod reader;
 
-pub use path::Path;
+pub use path::{Path, with_member};
 
 use std::fmt::Write;
 

@@ -23,7 +23,7 @@ use crate::expr::{ColumnId, Expr, eval};
 use crate::plan::{Environment, Merge};
 use crate::planner::{Columns, Wanted};
 use crate::rel::{Rel, Scan};
-use crate::rules::{self, Leaf, Sources, chain_of, plan_leaf};
+use crate::rules::{self, Leaf, chain_of, plan_leaf};
 
 /// The Arrow schema of columns by id.
 pub(super) fn schema_of(columns: &[(ColumnId, DataType)]) -> SchemaRef {
@@ -298,10 +298,8 @@ impl Ready {
         };
         let leaf = chain.scan.id;
         if let Some(counts) = &chain.count {
-            let mut sources = Sources::new(&chain.scan);
-            let set = sources.set_of_all(chain.conjuncts.clone())?;
             let ready = Ready {
-                query: SetQuery::count(chain.scan.collection.id, sources.list, set),
+                query: chain.count_query()?,
                 merge: None,
                 expressions: Vec::new(),
                 offset: 0,

@@ -251,8 +251,20 @@ fn set(values: &[Value]) -> Result<Value> {
         Value::Jsonb(text) => Json::parse(text),
         _ => Ok(Json::Null),
     };
+    let steps = steps_of(steps)?;
+    // Of an object only the member that changes is parsed.
+    if let (Value::Jsonb(object), [key, rest @ ..]) = (document, &steps[..])
+        && object.starts_with('{')
+    {
+        let mut member = Json::parse(Path::new([*key]).find(object).unwrap_or("null"))?;
+        set_at(&mut member, rest, parsed(value)?)?;
+        let mut text = String::new();
+        member.write(&mut text);
+        let changed = json::with_member(object, key, Some(&text));
+        return changed.map(Value::Jsonb).ok_or_else(no_object);
+    }
     let mut changed = parsed(document)?;
-    set_at(&mut changed, &steps_of(steps)?, parsed(value)?)?;
+    set_at(&mut changed, &steps, parsed(value)?)?;
     Ok(json(&changed))
 }
 
@@ -292,10 +304,14 @@ fn unset(values: &[Value]) -> Result<Value> {
     Ok(json(&changed))
 }
 
+fn no_object() -> Failure {
+    invalid("a document must be a JSON object".to_owned())
+}
+
 fn members_of(document: &str) -> Result<Vec<(String, Json)>> {
     match Json::parse(document)? {
         Json::Object(members) => Ok(members),
-        _ => Err(invalid("a document must be a JSON object".to_owned())),
+        _ => Err(no_object()),
     }
 }
 
@@ -303,9 +319,11 @@ fn rest(values: &[Value]) -> Result<Value> {
     let [Value::Jsonb(document), names @ ..] = values else {
         return Err(super::wrong_arguments(values));
     };
-    let (mut members, names) = (members_of(document)?, steps_of(names)?);
-    members.retain(|(name, _)| !names.contains(&name.as_str()));
-    Ok(json(&Json::Object(members)))
+    let mut rest = document.starts_with('{').then(|| document.clone());
+    for name in steps_of(names)? {
+        rest = rest.and_then(|object| json::with_member(&object, name, None));
+    }
+    rest.map(Value::Jsonb).ok_or_else(no_object)
 }
 
 fn checked(values: &[Value]) -> Result<Value> {

@@ -162,6 +162,14 @@ pub(super) fn has_key(j: &Json, key: &str) -> bool {
     }
 }
 
+/// [`has_key`] of a canonical text. An object is not parsed.
+fn text_has_key(text: &str, key: &str) -> Result<bool> {
+    match text.starts_with('{') {
+        true => Ok(nodedb_types::json::Path::new([key]).find(text).is_some()),
+        false => Ok(has_key(&Json::parse(text)?, key)),
+    }
+}
+
 pub(super) fn kind(j: &Json) -> &'static str {
     match j {
         Json::Null => "null",
@@ -325,7 +333,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "?",
         &[JSONB, TEXT],
         B,
-        |v| arguments!(v, Value::Jsonb(j), Value::Text(k) => Ok(Value::Bool(has_key(&Json::parse(j)?, k)))),
+        |v| arguments!(v, Value::Jsonb(j), Value::Text(k) => text_has_key(j, k).map(Value::Bool)),
         "has the key",
     ),
     row(

@@ -41,10 +41,31 @@ pub fn compare(a: &str, b: &str) -> Result<Ordering> {
     {
         return Ok(left.cmp(right));
     }
+    if let (Ok(left), Ok(right)) = (a.parse::<i64>(), b.parse::<i64>()) {
+        return Ok(left.cmp(&right));
+    }
+    // The bounds of a range over one kind of values are of other kinds.
+    let by_kind = (kind(a), a != BELOW_NUMBERS).cmp(&(kind(b), b != BELOW_NUMBERS));
+    if by_kind.is_ne() {
+        return Ok(by_kind);
+    }
     let (mut left, mut right) = (Vec::new(), Vec::new());
     encode(a, &mut left)?;
     encode(b, &mut right)?;
     Ok(left.cmp(&right))
+}
+
+/// The first of the bytes of a canonical text.
+fn kind(text: &str) -> u8 {
+    match text.as_bytes() {
+        b"[]" => NOTHING,
+        [b'n', ..] => NULL,
+        [b'"', ..] => STRING,
+        [b't' | b'f', ..] => TRUTH,
+        [b'[', ..] => ARRAY,
+        [b'{', ..] => OBJECT,
+        _ => NUMBER,
+    }
 }
 
 /// Appends the bytes of a canonical text.

@@ -4,7 +4,7 @@
 //! and `,`. So a search passes over the values before the wanted key and ends at the first longer key. What a path
 //! leads to is a piece of the text, and canonical itself.
 
-use super::quote;
+use super::{Json, key_order, quote};
 
 /// A path: keys of objects and places in arrays.
 #[derive(Debug, Clone, PartialEq)]
@@ -51,6 +51,48 @@ impl Path {
         }
         text.get(at..end(bytes, at))
     }
+}
+
+/// The canonical text of an object with a member set to a canonical text, or removed. `None` when the text is no
+/// object. Other members are copied, not parsed.
+pub fn with_member(object: &str, key: &str, value: Option<&str>) -> Option<String> {
+    let members = object.strip_prefix('{')?.strip_suffix('}')?;
+    let bytes = members.as_bytes();
+    // Where the members before the key end, and where those behind it begin.
+    let (mut before, mut behind) = (0, 0);
+    while behind < bytes.len() {
+        let (close, is_plain) = string_end(bytes, behind);
+        let order = if is_plain {
+            key_order(members.get(behind + 1..close - 1)?, key)
+        } else if let Ok(Json::String(known)) = Json::parse(&members[behind..close]) {
+            key_order(&known, key)
+        } else {
+            return None;
+        };
+        if order.is_gt() {
+            break;
+        }
+        let end = end(bytes, close + 2);
+        if order.is_lt() {
+            before = end;
+        }
+        behind = bytes.len().min(end + 2);
+    }
+    let mut member = String::new();
+    if let Some(value) = value {
+        quote(key, &mut member);
+        member.extend([": ", value]);
+    }
+    let mut out = String::with_capacity(object.len() + member.len() + 2);
+    out.push('{');
+    for part in [members.get(..before)?, &member, members.get(behind..)?] {
+        if out.len() > 1 && !part.is_empty() {
+            out.push_str(", ");
+        }
+        out.push_str(part);
+    }
+    out.push('}');
+    Some(out)
 }
 
 /// Where the value of a key begins, in the object that begins at `at`.
@@ -176,7 +218,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::json::{Json, canonical};
+    use crate::json::{canonical, order};
 
     fn found(text: &str, steps: &[&str]) -> Option<String> {
         let text = canonical(text).unwrap();
@@ -241,7 +283,39 @@ mod tests {
         Some(at)
     }
 
+    fn text_of(document: &Json) -> String {
+        let mut text = String::new();
+        document.write(&mut text);
+        canonical(&text).unwrap()
+    }
+
     proptest! {
+        #[test]
+        fn a_member_is_changed_in_the_text(
+            mut members in prop::collection::vec(("[ab\"é\n]{0,2}", any_json()), 0..9),
+            key in "[ab\"é\n]{0,2}",
+            value in prop::option::of(any_json()),
+        ) {
+            let object = text_of(&Json::Object(members.clone()));
+            let changed = with_member(&object, &key, value.as_ref().map(text_of).as_deref());
+            members.retain(|(known, _)| *known != key);
+            members.extend(value.map(|value| (key, value)));
+            prop_assert_eq!(changed, Some(text_of(&Json::Object(members))));
+        }
+
+        #[test]
+        fn texts_compare_as_their_keys(a in any_json(), b in any_json()) {
+            let key = |text: &str| {
+                let mut bytes = Vec::new();
+                order::encode(text, &mut bytes).unwrap();
+                bytes
+            };
+            let (a, b) = (text_of(&a), text_of(&b));
+            for b in [&b, order::BELOW_NUMBERS] {
+                prop_assert_eq!(order::compare(&a, b).unwrap(), key(&a).cmp(&key(b)));
+            }
+        }
+
         #[test]
         fn a_search_finds_what_a_walk_finds(
             document in any_json(),
