@@ -7,10 +7,12 @@
 //! | `tasks` | tasks and virtual time |
 //! | `script` | every kind of statement, cut at every operation of the disk |
 //! | `transactions` | the same of transactions, constraints and changes of tables |
+//! | `models` | the same of transactions that write all data models |
 //! | `crowd` | eight sessions at once, cut at random |
 //! | `streams` | change streams made and dropped, cut at every operation of the disk |
 //! | `disk` | the same script on a disk that fails or is full |
 //! | `churn` | rows that come and go until their ids return, with an index of each kind |
+//! | `packed` | the fast ways through packed rows against the plain ones |
 //! | `faults` | faults that are built in and must be noticed |
 //!
 //! `NODEDB_TEST_SEED` takes another seed, `NODEDB_TEST_CRASHES` and `NODEDB_TEST_ROUNDS` lengthen
@@ -21,6 +23,8 @@ mod crowd;
 mod disk;
 mod faults;
 mod machine;
+mod models;
+mod packed;
 mod script;
 mod streams;
 mod tasks;
