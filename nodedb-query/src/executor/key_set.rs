@@ -4,7 +4,7 @@
 //! its own bit. Otherwise keys are hashed, and some numbers pass that are no keys. The join discards those.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use arrow::array::types::{Int16Type, Int32Type, Int64Type};
 use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
@@ -87,7 +87,9 @@ impl KeySet {
 
 /// Whether the value of an integer column may be in a set.
 pub(super) struct KeyTest {
-    set: Arc<KeySet>,
+    /// A serializable transaction keeps its queries, and must not keep the memory of their joins. Without the
+    /// set only the bounds are tested.
+    set: Weak<KeySet>,
     name: String,
     bounds: Bounds,
 }
@@ -100,7 +102,11 @@ impl KeyTest {
             least: set.least,
             largest: set.largest,
         };
-        KeyTest { set, name, bounds }
+        KeyTest {
+            set: Arc::downgrade(&set),
+            name,
+            bounds,
+        }
     }
 }
 
@@ -128,14 +134,18 @@ impl BatchExpression for KeyTest {
     }
 
     fn evaluate(&self, batch: &RecordBatch) -> Result<ArrayRef> {
-        let (values, set) = (batch.column(0), &*self.set);
+        let (values, set) = (batch.column(0), self.set.upgrade());
+        let passes = |key| match &set {
+            Some(set) => set.may_contain(key),
+            None => (self.bounds.least..=self.bounds.largest).contains(&key),
+        };
         Ok(Arc::new(
             if let Some(values) = values.as_primitive_opt::<Int16Type>() {
-                BooleanArray::from_unary(values, |n| set.may_contain(n.into()))
+                BooleanArray::from_unary(values, |n| passes(n.into()))
             } else if let Some(values) = values.as_primitive_opt::<Int32Type>() {
-                BooleanArray::from_unary(values, |n| set.may_contain(n.into()))
+                BooleanArray::from_unary(values, |n| passes(n.into()))
             } else {
-                BooleanArray::from_unary(values.as_primitive::<Int64Type>(), |n| set.may_contain(n))
+                BooleanArray::from_unary(values.as_primitive::<Int64Type>(), passes)
             },
         ))
     }

@@ -183,7 +183,11 @@ fn narrowed(
         if let ReadSource::Query(query) = &mut source {
             filters.narrow(query)?;
         }
-        Ok::<_, Failure>(asked(source, context, leaf))
+        // The query does not keep the sets of keys alive.
+        let keep = move |_: &_| {
+            let _filters = &filters;
+        };
+        Ok::<_, Failure>(asked(source, context, leaf).inspect(keep))
     };
     stream::once(opened).try_flatten().boxed()
 }

@@ -122,6 +122,9 @@ impl Run<'_> {
             self.probe(&store, inputs.left).await?;
             return Ok(Vec::new());
         };
+        if waits && mode.needs_left_rows() && !inputs.left.has_rows().await? {
+            return Ok(Vec::new());
+        }
         match &self.means.files {
             None => Err(refused.error),
             Some(files) if self.can_divide(&inputs) => {
