@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 
-use nodedb_types::limits::LEAF_BYTES_MIN;
+use nodedb_types::limits::CORE_BUFFER_BYTES;
 use nodedb_types::{
     ActorId, CollectionId, CommitTs, Failure, Result, SchemaVersion, ShardId, SqlState, TxnId,
 };
@@ -40,7 +40,7 @@ struct Open {
 }
 
 /// Bytes of rows that are held until their outcome is found.
-const HELD_BYTES_MAX: usize = LEAF_BYTES_MIN;
+const HELD_BYTES_MAX: usize = CORE_BUFFER_BYTES / 4;
 
 /// The state of a replay over all chains.
 pub struct Replay<'a> {
