@@ -5,14 +5,17 @@
 //! `now()`, random and the like were folded before dispatch.
 
 use std::fmt::Debug;
+use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
+use nodedb_types::json::Path;
+use nodedb_types::row::RowView;
 use nodedb_types::{DataType, Result};
 
 /// An expression over columns of one collection.
 pub trait BatchExpression: Send + Sync + Debug {
-    /// Positions of the collection's columns it reads; the batch holds these in this order.
-    fn columns(&self) -> &[usize];
+    /// What it reads of each row; the batch holds these in this order.
+    fn inputs(&self) -> Vec<Input>;
 
     fn output(&self) -> DataType;
 
@@ -30,6 +33,32 @@ pub trait BatchExpression: Send + Sync + Debug {
 
     /// One value per row. Fails with the SQLSTATE of the first row that cannot be evaluated.
     fn evaluate(&self, batch: &RecordBatch) -> Result<ArrayRef>;
+}
+
+/// A column of a collection, or a field of the documents in a column. It has the type of the column.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Input {
+    /// Position in the collection.
+    pub column: usize,
+    /// Leads to the field. The rest of a document is not copied.
+    pub path: Option<Arc<Path>>,
+}
+
+impl Input {
+    pub fn column(column: usize) -> Input {
+        Input { column, path: None }
+    }
+
+    /// The value in a row, in its stored form. `None` for NULL, and for a field that is missing or `null`.
+    #[inline]
+    pub fn stored<'a>(&self, row: &RowView<'a>) -> Result<Option<&'a [u8]>> {
+        let stored = row.column_bytes(self.column)?;
+        let (Some(path), Some(document)) = (&self.path, stored) else {
+            return Ok(stored);
+        };
+        let field = path.span(document).and_then(|span| document.get(span));
+        Ok(field.filter(|field| *field != b"null"))
+    }
 }
 
 /// The least and the largest number that a column may have.

@@ -291,11 +291,13 @@ impl Doorbell {
         }
     }
 
-    /// Wakes the worker if anything was queued since the last call: once per batch.
-    pub fn ring(&mut self) {
-        if std::mem::take(&mut self.rung) {
+    /// Wakes the worker if anything was queued since the last call: once per batch. Returns whether it was.
+    pub fn ring(&mut self) -> bool {
+        let has_news = std::mem::take(&mut self.rung);
+        if has_news {
             self.wake.notify();
         }
+        has_news
     }
 }
 

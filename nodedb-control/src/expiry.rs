@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::datatypes::Int32Type;
-use nodedb_bridge::expression::BatchExpression;
+use nodedb_bridge::expression::{BatchExpression, Input};
 use nodedb_bridge::op::{EngineOp, ordered};
 use nodedb_bridge::plan::{Order, Output, OutputColumn, SetExpr, SetQuery, Source};
 use nodedb_bridge::program::{PlacedProgram, Program, ProgramRows, Run, Stop};
@@ -35,13 +35,13 @@ const PAUSE_FACTOR: u32 = 50;
 /// Whether a row's moment is over.
 #[derive(Debug)]
 struct Expired {
-    column: [usize; 1],
+    column: usize,
     now_us: i64,
 }
 
 impl BatchExpression for Expired {
-    fn columns(&self) -> &[usize] {
-        &self.column
+    fn inputs(&self) -> Vec<Input> {
+        vec![Input::column(self.column)]
     }
 
     fn output(&self) -> DataType {
@@ -173,10 +173,7 @@ async fn expired(
                 high: std::ops::Bound::Included(Value::TimestampTz(now_us)),
             }),
         },
-        None => Source::Expression(Arc::new(Expired {
-            column: [column],
-            now_us,
-        })),
+        None => Source::Expression(Arc::new(Expired { column, now_us })),
     };
     let query = Arc::new(SetQuery {
         collection: collection.id,

@@ -9,7 +9,9 @@
 use std::borrow::Borrow;
 use std::collections::hash_map::RandomState;
 use std::collections::{HashMap, VecDeque};
-use std::hash::{BuildHasher, Hash};
+use std::hash::{BuildHasher, Hash, Hasher};
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Items of a chunk.
 const CHUNK: usize = 256;
@@ -135,8 +137,47 @@ impl<T> std::ops::IndexMut<usize> for Chunks<T> {
     }
 }
 
+/// Hashes a key in one go, which for short ones is several times cheaper than in a stream. Each map has a random
+/// seed, so that clients cannot choose keys that collide.
+#[derive(Clone, Copy)]
+pub struct KeyHasher(u64);
+
+impl Default for KeyHasher {
+    fn default() -> KeyHasher {
+        KeyHasher(RandomState::new().hash_one(()))
+    }
+}
+
+impl BuildHasher for KeyHasher {
+    type Hasher = KeyHasher;
+
+    fn build_hasher(&self) -> KeyHasher {
+        *self
+    }
+}
+
+impl Hasher for KeyHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = xxh3_64_with_seed(bytes, self.0);
+    }
+
+    /// A slice's length prefix, or a pointer.
+    fn write_usize(&mut self, number: usize) {
+        self.0 ^= number as u64;
+    }
+
+    /// The terminator of a string.
+    fn write_u8(&mut self, mark: u8) {
+        self.0 ^= u64::from(mark);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
 /// A hash map whose growth moves few entries at a time.
-pub struct SplitMap<K, V, S = RandomState> {
+pub struct SplitMap<K, V, S = KeyHasher> {
     /// By the middle bits of an entry's hash; the maps themselves use the others.
     maps: Vec<HashMap<K, V, S>>,
     hasher: S,

@@ -33,7 +33,7 @@ use crate::plan::{
 };
 use crate::rel::{AggregateKind, ColumnId, Extra, Rel, Scan, SortKey};
 
-pub(crate) use key_read::KeyRead;
+pub(crate) use key_read::{FixedKey, KeyRead};
 pub(crate) use leaf::{Leaf, LeafPlan, plan_leaf};
 pub(crate) use source::Sources;
 

@@ -266,16 +266,19 @@ pub struct RowView<'a> {
     /// End offsets, `width` bytes each.
     ends: &'a [u8],
     width: usize,
+    columns: usize,
     data: &'a [u8],
 }
 
-fn malformed(what: &str) -> Failure {
+#[cold]
+pub(crate) fn malformed(what: &str) -> Failure {
     Failure::new(SqlState::DataCorrupted, format!("malformed row: {what}"))
 }
 
 impl<'a> RowView<'a> {
     /// Checks the header and that the data are as long as it says; XX001 otherwise. Single
     /// columns are checked when they are read.
+    #[inline]
     pub fn new(row: &'a [u8]) -> Result<RowView<'a>> {
         let Some(([version, width, low, high], rest)) = row.split_first_chunk::<HEADER>() else {
             return Err(malformed("no header"));
@@ -299,6 +302,7 @@ impl<'a> RowView<'a> {
             nulls,
             ends,
             width,
+            columns,
             data,
         };
         let end = columns.checked_sub(1).map_or(0, |last| view.end(last));
@@ -309,14 +313,17 @@ impl<'a> RowView<'a> {
     }
 
     /// Columns stored; later ones are NULL.
+    #[inline]
     pub fn columns(&self) -> usize {
-        self.ends.len() / self.width
+        self.columns
     }
 
+    #[inline]
     pub fn is_null(&self, column: usize) -> bool {
         column >= self.columns() || self.nulls[column / 8] >> (column % 8) & 1 == 1
     }
 
+    #[inline]
     fn end(&self, column: usize) -> usize {
         let bytes = &self.ends[column * self.width..];
         match *bytes {
@@ -329,6 +336,7 @@ impl<'a> RowView<'a> {
 
     /// The bytes of one column as the table above has them; None for NULL. XX001 when its
     /// offsets are out of bounds.
+    #[inline]
     pub fn column_bytes(&self, column: usize) -> Result<Option<&'a [u8]>> {
         if self.is_null(column) {
             return Ok(None);

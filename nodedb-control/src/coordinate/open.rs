@@ -10,6 +10,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -21,8 +22,9 @@ use nodedb_bridge::plan::{
     CommandNumber, Conclude, Expected, Outcome, OutputColumn, RowWrite, StageRows, StagedRow, Undo,
     Validate, Within, WriteBatch,
 };
-use nodedb_bridge::request::Op;
+use nodedb_bridge::request::{Op, Statement};
 use nodedb_query::plan::{WritePlan, WriteSource};
+use nodedb_types::limits::STAGE_CHUNK_BYTES_MAX;
 use nodedb_types::{
     CollectionId, CoreId, Failure, Result, SchemaVersion, ShardId, SqlState, TxnId,
 };
@@ -376,13 +378,13 @@ impl Open {
     pub async fn commit(self: &Rc<Self>, caller: &Caller) -> Result<()> {
         self.end_cursors();
         if self.written.get() == 0 {
-            self.roll_back().await;
+            Box::pin(self.roll_back()).await;
             return Ok(());
         }
         if !self.deferred.is_empty()
             && let Err(failure) = Box::pin(settle_deferred(caller, self)).await
         {
-            self.roll_back().await;
+            Box::pin(self.roll_back()).await;
             return Err(failure);
         }
         let shards: Vec<ShardId> = self.shards.take().into_iter().collect();
@@ -408,7 +410,7 @@ impl Open {
             }
             committed
         };
-        super::unhindered(caller, task).await
+        super::unhindered(caller, Box::pin(task)).await
     }
 
     fn end_cursors(&self) {
@@ -471,7 +473,7 @@ impl Drop for Open {
 
 async fn sweep(worker: &Rc<Worker>, leftovers: Vec<Leftover>) {
     for leftover in leftovers {
-        leftover.sweep(worker).await;
+        Box::pin(leftover.sweep(worker)).await;
     }
 }
 
@@ -598,7 +600,7 @@ pub async fn write(
             other => return other,
         };
         tries += 1;
-        try_again(&mut caller, &mut command, tries, failure).await?;
+        Box::pin(try_again(&mut caller, &mut command, tries, failure)).await?;
         plan = again()?;
     }
 }
@@ -677,7 +679,7 @@ async fn attempt(caller: &Caller, command: &Command, plan: WritePlan) -> Result<
         WriteSource::Read { read, sink } => match Box::pin(drain(caller, *read, &sink)).await? {
             Drained::Writes(rows) => keyed(caller, command, target, rows).await?,
             Drained::Staged { rows, done, .. } => {
-                stage(caller, command, &target, rows).await?;
+                Box::pin(stage(caller, command, &target, rows)).await?;
                 done
             }
         },
@@ -699,7 +701,8 @@ async fn keyed(
     if rows.is_empty() {
         return Ok(Done::default());
     }
-    check_size(caller, rows.iter().map(write_bytes).sum())?;
+    let bytes = rows.iter().map(write_bytes).sum();
+    check_size(caller, bytes)?;
     let dispatcher = &caller.worker.dispatcher;
     let statement = caller.within_statement();
     if let Some(reads) = command.reads() {
@@ -708,11 +711,42 @@ async fn keyed(
         let read = read.map(|row| (row.shard, &*row.key));
         reads.note_keys(target.collection.id, read);
     }
+    rows.iter().for_each(|row| command.open.write(row.shard));
+    let core = dispatcher.core_of(rows[0].shard);
+    let is_one = rows.iter().all(|row| dispatcher.core_of(row.shard) == core);
+    if !is_one || bytes > STAGE_CHUNK_BYTES_MAX || target.returning.is_some() {
+        // Boxed, so that the future of the usual write stays small.
+        return Box::pin(in_lanes(caller, command, &statement, target, rows)).await;
+    }
+    let written = pin!(async {
+        let op = Op::Write(WriteBatch {
+            collection: target.collection.id,
+            rows,
+            returning: None,
+        });
+        let reader = dispatcher.send(core, &statement, op).await;
+        dispatcher.written(reader).await
+    });
+    let (_, affected) = unless_deadlocked(caller, command, written).await?;
+    Ok(Done {
+        affected,
+        ..Done::default()
+    })
+}
+
+/// The same for rows that take several requests, or are returned.
+async fn in_lanes(
+    caller: &Caller,
+    command: &Command,
+    statement: &Arc<Statement>,
+    target: Target,
+    rows: Vec<RowWrite>,
+) -> Result<Done> {
+    let dispatcher = &caller.worker.dispatcher;
     let mut by_core: BTreeMap<CoreId, Vec<RowWrite>> = BTreeMap::new();
     let mut order = Vec::new();
     let is_returning = target.returning.is_some();
     for row in rows {
-        command.open.write(row.shard);
         if is_returning {
             order.push(row.key.clone());
         }
@@ -730,7 +764,7 @@ async fn keyed(
         }
         columns.into()
     });
-    let (statement, returning, collection) = (&statement, &returning, target.collection.id);
+    let (returning, collection) = (&returning, target.collection.id);
     let lanes = by_core.into_iter().map(|(core, rows)| async move {
         let (mut batches, mut written) = (Vec::new(), 0);
         for rows in cut(rows, write_bytes) {

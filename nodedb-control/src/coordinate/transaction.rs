@@ -127,7 +127,7 @@ impl Transaction {
         };
         let commit_ts = caller.worker.node.clock.next();
         if let Some(check) = check
-            && let Err(failure) = self.validate(caller, check, commit_ts).await
+            && let Err(failure) = Box::pin(self.validate(caller, check, commit_ts)).await
         {
             return self.abort(caller, failure).await;
         }
@@ -204,12 +204,11 @@ impl Transaction {
             });
             readers.push(self.dispatcher.send(core, &self.statement, op).await);
         }
-        let votes = readers.into_iter().map(|r| self.dispatcher.vote(r));
         let mut pieces = Vec::new();
         let mut committed = None;
         let mut failures = Vec::new();
-        for one in futures::future::join_all(votes).await {
-            match one {
+        for reader in readers {
+            match self.dispatcher.vote(reader).await {
                 Ok(Vote::Ready(more)) => pieces.extend(more),
                 Ok(Vote::Committed(commit_ts)) => committed = Some(commit_ts),
                 Err(failure) => failures.push(failure),
@@ -258,7 +257,7 @@ impl Transaction {
     async fn abort(self, caller: &Caller, why: Failure) -> Result<()> {
         match why.code() {
             SqlState::DiskFull => self.conclude_later(caller, Outcome::Aborted),
-            _ => self.conclude(Outcome::Aborted).await,
+            _ => Box::pin(self.conclude(Outcome::Aborted)).await,
         }
         Err(why)
     }

@@ -186,11 +186,13 @@ impl Dispatcher {
 
     /// Waits for all of them, also when one fails; then gives the first failure.
     pub async fn all_done(&self, readers: Vec<ReplyReader>) -> Result<()> {
-        let ends = readers.into_iter().map(|reader| self.done(reader));
-        for end in futures::future::join_all(ends).await {
-            end?;
+        let mut all = Ok(());
+        // Each reply is one frame, so reading them in order blocks no core.
+        for reader in readers {
+            let end = self.done(reader).await;
+            all = all.and(end);
         }
-        Ok(())
+        all
     }
 
     /// Rows to be returned, and the number of rows changed.

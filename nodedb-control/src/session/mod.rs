@@ -491,6 +491,11 @@ impl Session {
                 Kind::Explain { .. } | Kind::Utility => None,
             };
             let run = match &prepared.kind {
+                Kind::Utility
+                    if let Statement::Transaction(control) = &prepared.parsed.statement =>
+                {
+                    return self.control(control, &limits).await;
+                }
                 // On the heap, so that a write is not moved about with room for these.
                 Kind::Utility => {
                     return Box::pin(self.run_utility(&prepared, parameters, limits)).await;

@@ -115,6 +115,7 @@ pub struct Settings {
     path: Arc<SearchPath>,
     patience: Patience,
     isolation: Isolation,
+    is_read_only: bool,
     /// See [`Settings::show_transaction`].
     transaction: Option<(&'static str, &'static str)>,
 }
@@ -137,6 +138,7 @@ impl Settings {
             path: Arc::default(),
             patience: Patience::default(),
             isolation: Isolation::default(),
+            is_read_only: false,
             transaction: None,
         };
         Arc::make_mut(&mut settings.values)
@@ -272,6 +274,9 @@ impl Settings {
             let value = self.value(definition);
             self.isolation = Isolation::named(&value).unwrap_or_default();
         }
+        if definition.name == "default_transaction_read_only" {
+            self.is_read_only = self.value(definition) == "on";
+        }
         if ["lock_timeout", "deadlock_timeout"].contains(&definition.name) {
             self.patience = Patience {
                 lock_timeout_ns: self.duration_ns("lock_timeout"),
@@ -373,9 +378,9 @@ impl Settings {
         self.isolation
     }
 
-    /// The value of one that is on or off.
-    pub fn is_on(&self, name: &str) -> bool {
-        self.values.get(name).is_some_and(|value| value == "on")
+    /// Of `default_transaction_read_only`.
+    pub fn is_read_only(&self) -> bool {
+        self.is_read_only
     }
 
     /// How long statements wait for locks.

@@ -198,7 +198,7 @@ impl Session {
     pub(super) fn check_writable(&self, what: &str) -> Result<()> {
         let is_read_only = match self.is_in_transaction() {
             true => self.block.is_read_only,
-            false => self.settings.is_on("default_transaction_read_only"),
+            false => self.settings.is_read_only(),
         };
         match is_read_only {
             false => Ok(()),
@@ -211,7 +211,7 @@ impl Session {
 
     fn begin(&mut self, modes: Modes) {
         let isolation = modes.isolation.unwrap_or(self.settings.isolation());
-        let read_only = self.settings.is_on("default_transaction_read_only");
+        let read_only = self.settings.is_read_only();
         self.block = Block {
             open: Some(Open::new(&self.worker, isolation)),
             is_read_only: modes.is_read_only.unwrap_or(read_only),

@@ -119,6 +119,8 @@ pub struct Core {
     meter: Meter,
     /// Requests took the tasks' share of the last turn too; in the next one none is taken.
     owes_tasks: bool,
+    /// The last turn has sent something to a worker.
+    has_answered: bool,
     accepting: bool,
 }
 
@@ -198,6 +200,7 @@ impl Core {
             turns: Rc::default(),
             meter: Meter::default(),
             owes_tasks: false,
+            has_answered: false,
             accepting: true,
             state,
         }
@@ -266,6 +269,7 @@ impl Core {
     pub fn step(&mut self, now_ns: u64) -> Progress {
         let state = self.state.clone();
         self.meter.begin(&state.cpu_clock);
+        self.has_answered = false;
         state.timers.advance(now_ns);
         state.budget.refill(REQUESTS_SHARE);
         let io = &state.io;
@@ -336,7 +340,12 @@ impl Core {
         &self.state.io
     }
 
-    fn publish(&self) {
+    /// Whether the last turn has sent something that a worker waits for.
+    pub fn has_answered(&self) -> bool {
+        self.has_answered
+    }
+
+    fn publish(&mut self) {
         let state = &self.state;
         state.emitter.settle();
         if state.recovered.get() {
@@ -348,9 +357,9 @@ impl Core {
         self.ring_doorbells();
     }
 
-    fn ring_doorbells(&self) {
+    fn ring_doorbells(&mut self) {
         for bell in self.state.doorbells.borrow_mut().iter_mut() {
-            bell.ring();
+            self.has_answered |= bell.ring();
         }
     }
 
@@ -424,6 +433,14 @@ impl Core {
             }),
             Op::Look(run) => Box::pin(async move {
                 let result = state.look(&statement, &run, &reply).await;
+                reply.finish(result.map(|()| None)).await;
+            }),
+            Op::Prepare(prepare) => Box::pin(async move {
+                let result = state.prepare(&statement, &prepare, &reply).await;
+                reply.finish(result.map(|()| None)).await;
+            }),
+            Op::Conclude(conclude) => Box::pin(async move {
+                let result = state.conclude(conclude).await;
                 reply.finish(result.map(|()| None)).await;
             }),
             op => Box::pin(async move {

@@ -109,16 +109,16 @@ pub fn filter(
     expression: &dyn BatchExpression,
     rows: &[&[u8]],
 ) -> Result<Vec<bool>> {
-    let fields: Vec<(String, DataType)> = expression
-        .columns()
+    let inputs = expression.inputs();
+    let fields: Vec<(String, DataType)> = inputs
         .iter()
-        .map(|&c| field(collection, &OutputColumn::Column(c)))
+        .map(|input| field(collection, &OutputColumn::Column(input.column)))
         .collect::<Result<_>>()?;
     let mut builder = BatchBuilder::new(&fields);
     for row in rows {
         let view = RowView::new(row)?;
-        for (n, &c) in expression.columns().iter().enumerate() {
-            builder.push(n, view.column(c, &fields[n].1)?)?;
+        for (n, input) in inputs.iter().enumerate() {
+            builder.push_stored(n, input.stored(&view)?, &fields[n].1)?;
         }
         builder.end_row();
     }

@@ -28,6 +28,8 @@ const SPIN_NS: u64 = 20_000;
 const AHEAD_NS: u64 = 100_000;
 /// Pauses of the processor between two looks, together about a microsecond.
 const SPINS: usize = 16;
+/// How long a busy core works before it offers a shared processor to others, unless it has answered.
+const OFFER_AFTER_NS: u64 = 50_000;
 /// Longest time that a stopping core waits for its last writes.
 const DRAIN_NS: u64 = 2_000_000_000;
 
@@ -140,6 +142,7 @@ fn run(
     let mut told = false;
     let mut idle_since: Option<u64> = None;
     let mut stopping_since: Option<u64> = None;
+    let mut working_since: Option<u64> = None;
     loop {
         let now = time.monotonic_ns();
         let progress = core.step(now);
@@ -157,14 +160,22 @@ fn run(
         let until_ns = match progress {
             Progress::Busy => {
                 idle_since = None;
-                give_way(thread);
+                // An offer is a system call, and many turns are much shorter than their budget.
+                let since = *working_since.get_or_insert(now);
+                if core.has_answered() || time.monotonic_ns() - since >= OFFER_AFTER_NS {
+                    working_since = None;
+                    give_way(thread);
+                }
                 continue;
             }
             Progress::Broken(failure) => return Err(failure),
             Progress::Idle { until_ns, worked } => {
                 if worked {
                     idle_since = None;
-                    // Who hears of the answers asks for more, and does not have to wake the core.
+                }
+                working_since = None;
+                // Clients that get their answers send more requests, which then need not wake the core.
+                if core.has_answered() {
                     give_way(thread);
                     if core.has_news() {
                         continue;
@@ -205,8 +216,7 @@ fn look_out(core: &Core, until_ns: u64, now_ns: impl Fn() -> u64) {
     }
 }
 
-/// Where the processor is shared with those who wait for this core's answers, they get it between
-/// two turns and not when a time slice is over.
+/// Offers a shared processor to other threads, so that they need not wait for the end of a time slice.
 fn give_way(thread: &ThreadConfig) {
     if thread.pin_to.is_none() {
         std::thread::yield_now();

@@ -4,8 +4,8 @@
 const BOUNDS_US: [u64; 5] = [100, 250, 500, 1000, 2000];
 
 /// What a thread may have used since it asked for its CPU time before a turn asks again,
-/// nanoseconds.
-const UNTOLD_NS: u64 = 50_000;
+/// nanoseconds. An interrupted turn can be counted longer than it was by this much.
+const UNTOLD_NS: u64 = 200_000;
 /// What giving the processor away or a sleep between two turns takes, nanoseconds: a guess, usually ample.
 const BETWEEN_NS: u64 = 5_000;
 
@@ -114,7 +114,7 @@ mod tests {
             turn(5_000, 8_000, true);
         }
         let seldom = asked.get();
-        assert!((100..300).contains(&seldom), "{seldom}");
+        assert!((25..75).contains(&seldom), "{seldom}");
         // Long ones, and ones that were interrupted, behind short ones and each other.
         for _ in 0..3 {
             turn(150_000, 150_000, false);

@@ -158,7 +158,9 @@ pub fn read_ids(reader: &mut Reader<'_>, len: usize) -> Result<BlockSet> {
             .iter()
             .map(|low| u16::from_le_bytes(*low))
             .collect();
-        return match lows.is_sorted_by(|a, b| a < b) {
+        // Without an early end the comparisons become vector instructions.
+        let pairs = lows.iter().zip(lows.get(1..).unwrap_or_default());
+        return match pairs.fold(true, |ascend, (a, b)| ascend & (a < b)) {
             true => Ok(BlockSet::from_ascending(lows)),
             false => Err(malformed("ids of a set are not in order")),
         };

@@ -82,12 +82,16 @@ impl BlockSet {
         if list.len() <= SPARSE_MAX {
             return BlockSet(Form::Sparse(list));
         }
-        let mut words = zeroed();
+        let (mut words, len) = (zeroed(), list.len() as u32);
+        // The word under way stays in a register, so that no id waits for the store of the one before.
+        let (mut at, mut word) = (0, 0);
         for low in list {
-            let (word, mask) = bit(low);
-            words[word] |= mask;
+            let (next, mask) = bit(low);
+            word = mask | if next == at { word } else { 0 };
+            at = next;
+            words[at] = word;
         }
-        BlockSet::from_words(words)
+        BlockSet(Form::Dense { words, len })
     }
 
     /// Brings words into the form that their cardinality asks for.

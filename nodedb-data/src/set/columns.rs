@@ -5,10 +5,10 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions};
 use arrow::compute::{interleave, take};
 use arrow::datatypes::{DataType as Arrow, Schema};
-use nodedb_bridge::expression::Bounds;
+use nodedb_bridge::expression::{Bounds, Input};
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::row::RowView;
-use nodedb_types::{Collection, Failure, Result};
+use nodedb_types::{Collection, DataType, Failure, Result};
 
 use super::context::Context;
 use super::part::Part;
@@ -20,29 +20,37 @@ use crate::store::residency::Reading;
 pub(super) const ROWS_MAX: usize = 4096;
 /// Cells of one batch, bytes: what one step may work on.
 const BATCH_BYTES_MAX: usize = 64 << 10;
+/// Bytes of a document that are searched for a unit.
+const SEARCHED_PER_UNIT: usize = 512;
 
 /// The columns that are wanted of each row, and memory for them.
 pub(super) struct Columns {
+    inputs: Vec<Input>,
+    /// Some are fields of documents, which are searched row by row.
+    has_fields: bool,
     wanted: Vec<Wanted>,
     batch: BatchBuilder,
 }
 
+/// Name and type of each input.
+pub(super) fn named(of: &Collection, inputs: &[Input]) -> Result<Vec<(String, DataType)>> {
+    let named = |input: &Input| match of.columns.get(input.column) {
+        Some(column) => Ok((column.name.clone(), column.data_type)),
+        None => Err(Failure::internal("a column that is not there")),
+    };
+    inputs.iter().map(named).collect()
+}
+
 impl Columns {
-    /// `wanted`: positions in the collection.
-    pub(super) fn new(of: &Collection, wanted: &[usize]) -> Result<Columns> {
-        let mut named = Vec::with_capacity(wanted.len());
-        for at in wanted {
-            let column = of.columns.get(*at);
-            let column = column.ok_or_else(|| Failure::internal("a column that is not there"))?;
-            named.push((column.name.clone(), column.data_type));
-        }
-        let types = named.iter().map(|(_, data_type)| *data_type);
+    pub(super) fn new(of: &Collection, inputs: &[Input]) -> Result<Columns> {
+        let named = named(of, inputs)?;
+        let typed = inputs.iter().zip(&named);
         Ok(Columns {
-            wanted: wanted
-                .iter()
-                .zip(types)
-                .map(|(column, data_type)| Wanted::new(*column, data_type))
+            wanted: typed
+                .map(|(input, (_, data_type))| Wanted::new(input.column, *data_type))
                 .collect(),
+            inputs: inputs.to_vec(),
+            has_fields: inputs.iter().any(|input| input.path.is_some()),
             batch: BatchBuilder::new(&named),
         })
     }
@@ -115,6 +123,9 @@ impl Part {
         if columns.wanted.is_empty() {
             return columns.batch_of(Vec::new(), ids.len());
         }
+        if columns.has_fields {
+            return self.columns_by_row(cx, ids, columns).await;
+        }
         let mut reading = Reading::default();
         let stretch = cx.drive(|turn| {
             let (wanted, snapshot) = (&mut columns.wanted, cx.snapshot());
@@ -154,14 +165,22 @@ impl Part {
         rows: &[u32],
         columns: &mut Columns,
     ) -> Result<RecordBatch> {
-        let Columns { wanted, batch } = columns;
+        let Columns {
+            inputs,
+            wanted,
+            batch,
+            ..
+        } = columns;
         let (mut done, mut reading) = (0, Reading::default());
         cx.drive(|turn| {
             let mut see = |version: Version<'_>| {
                 let row = RowView::new(version.row)?;
-                for (at, wanted) in wanted.iter().enumerate() {
-                    let stored = row.column_bytes(wanted.column)?;
-                    batch.push_stored(at, stored, &wanted.data_type)?;
+                for (at, (input, wanted)) in inputs.iter().zip(&*wanted).enumerate() {
+                    batch.push_stored(at, input.stored(&row)?, &wanted.data_type)?;
+                    if input.path.is_some() {
+                        turn.budget
+                            .spend((version.row.len() / SEARCHED_PER_UNIT) as u32);
+                    }
                 }
                 batch.end_row();
                 Ok(batch.bytes() < BATCH_BYTES_MAX)

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use arrow::array::{Array, AsArray, BooleanArray, RecordBatch};
-use nodedb_bridge::expression::BatchExpression;
+use nodedb_bridge::expression::{BatchExpression, Input};
 use nodedb_bridge::plan::{SetExpr, SetQuery, Source as SourcePlan, SourceReport};
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::limits::{EXPRESSION_ROWS_MAX, STATEMENT_DEPTH_MAX};
@@ -17,7 +17,7 @@ use nodedb_types::row::RowView;
 use nodedb_types::{Collection, DataType, Failure, Result, ShardId, SqlState, Surrogate};
 
 use super::block::BlockSet;
-use super::columns::{Columns, ROWS_MAX};
+use super::columns::{Columns, ROWS_MAX, named};
 use super::context::Context;
 use super::keys::Keys;
 use super::rows::{Rows, Version};
@@ -60,8 +60,8 @@ pub(super) enum Form {
 #[derive(Clone)]
 pub(super) struct Expression {
     expression: Arc<dyn BatchExpression>,
-    /// Position, name and type of the columns it reads.
-    columns: Vec<(usize, DataType)>,
+    inputs: Vec<Input>,
+    /// Name and type of each.
     named: Vec<(String, DataType)>,
 }
 
@@ -70,26 +70,11 @@ impl Expression {
         expression: &Arc<dyn BatchExpression>,
         of: &Collection,
     ) -> Result<Expression> {
-        let columns = expression
-            .columns()
-            .iter()
-            .map(|&at| match of.columns.get(at) {
-                Some(column) => Ok((at, column)),
-                None => Err(Failure::internal(
-                    "an expression over a column that is not there",
-                )),
-            });
-        let columns = columns.collect::<Result<Vec<_>>>()?;
+        let inputs = expression.inputs();
         Ok(Expression {
             expression: expression.clone(),
-            named: columns
-                .iter()
-                .map(|(_, c)| (c.name.clone(), c.data_type))
-                .collect(),
-            columns: columns
-                .into_iter()
-                .map(|(at, c)| (at, c.data_type))
-                .collect(),
+            named: named(of, &inputs)?,
+            inputs,
         })
     }
 
@@ -99,8 +84,8 @@ impl Expression {
 
     /// Appends the columns of a row to a batch made by [`Expression::batch`].
     pub(super) fn push(&self, batch: &mut BatchBuilder, row: &RowView<'_>) -> Result<()> {
-        for (at, (column, data_type)) in self.columns.iter().enumerate() {
-            batch.push(at, row.column(*column, data_type)?)?;
+        for (at, (input, (_, data_type))) in self.inputs.iter().zip(&self.named).enumerate() {
+            batch.push_stored(at, input.stored(row)?, data_type)?;
         }
         batch.end_row();
         Ok(())
@@ -348,7 +333,7 @@ impl Part {
         rows: &BlockSet,
         found: &mut Found,
     ) -> Result<()> {
-        let mut columns = Columns::new(&self.collection, expression.expression.columns())?;
+        let mut columns = Columns::new(&self.collection, &expression.inputs)?;
         let rows_max = match expression.expression.is_light() {
             true => ROWS_MAX,
             false => EXPRESSION_ROWS_MAX,

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use nodedb_bridge::expression::Input;
 use nodedb_bridge::op::EngineRank;
 use nodedb_bridge::op::text::{Counted, Rank};
 use nodedb_bridge::plan::{
@@ -291,13 +292,13 @@ fn describe(source: &Source, part: Option<&Part>, collection: Option<&Collection
         }
         Source::Keys(_) | Source::KeyList(_) => "keys".to_owned(),
         Source::Expression(expression) => {
-            let name = |at: &usize| {
-                collection?
-                    .columns
-                    .get(*at)
-                    .map(|column| column.name.clone())
-            };
-            let names: Vec<_> = expression.columns().iter().filter_map(name).collect();
+            let name = |input: &Input| Some(collection?.columns.get(input.column)?.name.as_str());
+            let mut names = Vec::new();
+            for name in expression.inputs().iter().filter_map(name) {
+                if !names.contains(&name) {
+                    names.push(name);
+                }
+            }
             format!("filter on {}", names.join(", "))
         }
     }

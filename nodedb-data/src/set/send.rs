@@ -1,5 +1,6 @@
 //! Reads the rows that a query has found and sends them, in the order in which they are given.
 
+use nodedb_bridge::expression::Input;
 use nodedb_bridge::plan::OutputColumn;
 use nodedb_bridge::reply::Frame;
 use nodedb_types::limits::FRAME_BYTES_MAX;
@@ -46,10 +47,10 @@ impl<'a> Sender<'a> {
             None => Ok(None),
         };
         let plain = columns.iter().map(|column| match column {
-            OutputColumn::Column(at) => Some(*at),
+            OutputColumn::Column(at) => Some(Input::column(*at)),
             _ => None,
         });
-        let plain: Option<Vec<usize>> = plain.collect();
+        let plain: Option<Vec<Input>> = plain.collect();
         let plain = plain.filter(|columns| !columns.is_empty()).map(|columns| {
             let rows_max = FRAME_BYTES_MAX / 32 / columns.len();
             Columns::new(collection, &columns).map(|c| (c, rows_max.clamp(1, ROWS_MAX)))

@@ -26,13 +26,11 @@
 //! turn in which its row is given up.
 
 use std::cell::Cell;
-use std::hash::{BuildHasherDefault, Hasher};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::Lock;
 use nodedb_types::{CommitTs, Surrogate, TxnId};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::load::Loads;
 use crate::chunks::SplitMap;
@@ -246,38 +244,19 @@ pub struct FoundRow {
     pub owner: Option<Rc<Owner>>,
 }
 
-/// Hashes a key in one go, which for short ones is several times cheaper than in a stream.
-#[derive(Default)]
-pub struct KeyHasher(u64);
-
-impl Hasher for KeyHasher {
-    fn write(&mut self, bytes: &[u8]) {
-        self.0 = xxh3_64_with_seed(bytes, self.0);
-    }
-
-    /// The length, which stands before the bytes.
-    fn write_usize(&mut self, length: usize) {
-        self.0 ^= length as u64;
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
-}
-
 /// A transaction that holds a row beside others.
 type Holder = (Rc<Owner>, Lock);
 
 /// The claims on one table's keys.
 #[derive(Default)]
 pub struct Claims {
-    by_key: SplitMap<Arc<[u8]>, Vec<Claim>, BuildHasherDefault<KeyHasher>>,
+    by_key: SplitMap<Arc<[u8]>, Vec<Claim>>,
     /// Owners with claims here that were logged or prepared.
     owners: Vec<Rc<Owner>>,
     /// Ids of new rows.
     new_ids: RowSet,
     /// Rows that several transactions may hold.
-    shared: SplitMap<Arc<[u8]>, Vec<Holder>, BuildHasherDefault<KeyHasher>>,
+    shared: SplitMap<Arc<[u8]>, Vec<Holder>>,
     /// Keys of rows that are being loaded.
     pub loads: Loads,
 }

@@ -4,14 +4,13 @@
 //! claim is no more than a key in a set, and an id in another. Others find the key locked until the load
 //! has ended and all its rows are applied; nobody builds on one of them before.
 
-use std::hash::BuildHasherDefault;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_types::{CommitTs, Surrogate};
 
-use super::claim::{KeyHasher, Owner};
+use super::claim::Owner;
 use crate::chunks::{Chunks, SplitMap};
 use crate::set::RowSet;
 
@@ -20,7 +19,7 @@ use crate::set::RowSet;
 struct Keys {
     /// The keys that were above all others when they came.
     ascending: Chunks<Arc<[u8]>>,
-    others: SplitMap<Arc<[u8]>, (), BuildHasherDefault<KeyHasher>>,
+    others: SplitMap<Arc<[u8]>, ()>,
 }
 
 impl Keys {

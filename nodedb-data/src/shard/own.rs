@@ -9,7 +9,6 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::hash::BuildHasherDefault;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, ready};
@@ -17,7 +16,7 @@ use std::task::{Poll, ready};
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_types::{Collection, CommitTs, IndexId, Result, ShardId, Surrogate};
 
-use super::claim::{Claimed, KeyHasher, Newest};
+use super::claim::{Claimed, Newest};
 use super::table::Table;
 use crate::chunks::{Chunks, SplitMap};
 use crate::index::SharedIndex;
@@ -114,7 +113,7 @@ impl OwnRow {
 /// The rows that one transaction holds in one table.
 #[derive(Default)]
 pub struct OwnRows {
-    by_key: SplitMap<Arc<[u8]>, OwnRow, BuildHasherDefault<KeyHasher>>,
+    by_key: SplitMap<Arc<[u8]>, OwnRow>,
     /// Keys of the changed rows.
     by_id: BTreeMap<u32, Arc<[u8]>>,
     /// The changed rows. A view has the set as it was when its statement began.

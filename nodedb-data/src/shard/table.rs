@@ -126,6 +126,11 @@ impl Table {
         self.collection.borrow().clone()
     }
 
+    /// False where the keys of the rows are hidden ones.
+    pub fn has_key(&self) -> bool {
+        self.collection.borrow().has_key()
+    }
+
     /// Whether a row of the table has expired by `now_us`, microseconds since 1970.
     pub fn is_expired(&self, row: &[u8], now_us: i64) -> Result<bool> {
         self.collection.borrow().is_expired(row, now_us)
@@ -265,11 +270,7 @@ impl Table {
         let (keys, pages) = (self.keys.borrow(), self.pages.borrow());
         let before = entries.len();
         keys.scan(&pages, from, ascending, max, entries)?;
-        let Some(columns) = self
-            .columns
-            .as_ref()
-            .filter(|_| !self.collection().has_key())
-        else {
+        let Some(columns) = self.columns.as_ref().filter(|_| !self.has_key()) else {
             return Ok(());
         };
         let is_newest = |row| self.newest_location(row) == Location::COLUMNS;

@@ -81,9 +81,18 @@ impl Share {
         u64::from(self.space.extent_ids)
     }
 
+    /// Both numbers are powers of two, and a shift is many times faster than a division.
+    fn bits(&self) -> (u32, u32) {
+        (
+            self.space.extent_ids.trailing_zeros(),
+            self.shards.trailing_zeros(),
+        )
+    }
+
     /// Number of places.
     pub fn places(&self) -> u64 {
-        u64::from(self.space.extents / u32::from(self.shards)) * u64::from(self.space.extent_ids)
+        let (extent_bits, shard_bits) = self.bits();
+        u64::from(self.space.extents >> shard_bits) << extent_bits
     }
 
     /// Rows that can have an id: 0 names none.
@@ -93,20 +102,21 @@ impl Share {
 
     /// The id at a place; `None` for id 0, which names no row, and behind the last place.
     pub fn id(&self, place: u64) -> Option<Surrogate> {
-        let extent_ids = u64::from(self.space.extent_ids);
-        let extent = place / extent_ids * u64::from(self.shards) + u64::from(self.shard.0);
-        let id = u32::try_from(extent * extent_ids + place % extent_ids);
+        let (extent_bits, shard_bits) = self.bits();
+        let extent = place >> extent_bits << shard_bits | u64::from(self.shard.0);
+        let id = u32::try_from(extent << extent_bits | place & (self.extent_ids() - 1));
         let id = id.ok().filter(|_| place < self.places());
         id.and_then(Surrogate::new)
     }
 
     /// The place of an id; `None` for one that belongs to another shard or to no extent.
     pub fn place(&self, surrogate: Surrogate) -> Option<u64> {
-        let (id, shards) = (surrogate.get(), u32::from(self.shards));
-        let extent = id / self.space.extent_ids;
-        let is_own = extent < self.space.extents && extent % shards == u32::from(self.shard.0);
-        let before = u64::from(extent / shards) * u64::from(self.space.extent_ids);
-        is_own.then(|| before + u64::from(id % self.space.extent_ids))
+        let (id, (extent_bits, shard_bits)) = (surrogate.get(), self.bits());
+        let extent = id >> extent_bits;
+        let shard = extent & u32::from(self.shards - 1);
+        let is_own = extent < self.space.extents && shard == u32::from(self.shard.0);
+        let before = u64::from(extent >> shard_bits) << extent_bits;
+        is_own.then(|| before + u64::from(id & (self.space.extent_ids - 1)))
     }
 
     /// Whether the ids of [`CHUNK_IDS`] places, counted from the first, are neighbours.

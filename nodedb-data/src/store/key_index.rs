@@ -110,10 +110,16 @@ impl KeyIndex {
 
     /// Removes the key; gives its value.
     pub fn remove(&mut self, store: &mut PageStore, key: &[u8]) -> Result<Option<u32>, Missing> {
-        let (mut path, leaf) = self.descend(store, key)?;
-        let place = node::search(&store.read(leaf)?, key);
+        let (leaf, page) = self.leaf(store, key)?;
+        let (place, is_last) = (node::search(&page, key), node::count(&page) == 1);
+        drop(page);
         let Ok(slot) = place else {
             return Ok(None);
+        };
+        // The way down is only needed where the leaf becomes empty.
+        let mut path = match is_last {
+            true => self.descend(store, key)?.0,
+            false => Path::new(),
         };
         let (before, mut empty) = {
             let mut page = store.change(leaf);

@@ -14,6 +14,8 @@
 //! A cell is the key's length (2 bytes), a value (4 bytes: surrogate in a leaf, child page in an
 //! inner page, whose keys are those at or above the cell's key) and the key.
 
+use nodedb_types::simd::cache::prefetch;
+
 use super::page::{PAGE_BYTES, PAGE_BYTES_MIN, Page};
 
 const SLOTS_AT: usize = 16;
@@ -119,6 +121,10 @@ pub fn search(page: &Page, wanted: &[u8]) -> Result<usize, usize> {
     }
     while low < high {
         let middle = (low + high) / 2;
+        // One of these is compared next. Cells lie all over the page.
+        for next in [(low + middle) / 2, (middle + high) / 2] {
+            prefetch(&page[cell(page, next)..][..1]);
+        }
         match compare(key(page, middle), wanted) {
             std::cmp::Ordering::Less => low = middle + 1,
             std::cmp::Ordering::Greater => high = middle,

@@ -34,6 +34,7 @@
 use std::cell::Ref;
 use std::rc::Rc;
 
+use nodedb_types::simd::cache::prefetch;
 use nodedb_types::{ActorId, CollectionId, CommitTs, SchemaVersion, ShardId, Surrogate};
 
 use super::fill::{Fill, Fills};
@@ -46,6 +47,8 @@ const SEGMENT_BYTES: usize = 64 << 10;
 /// Whole words of 8 bytes, see [`super::condense`].
 pub(super) const HEADER_BYTES: usize = 56;
 const DELETED: u8 = 1;
+/// Bytes that a [`Reader`] has the processor load ahead for each version, at the most.
+const AHEAD_BYTES: usize = 512;
 
 /// Longest version, bytes.
 const VERSION_BYTES_MAX: usize =
@@ -129,6 +132,7 @@ pub struct Version<'a> {
 }
 
 impl<'a> Version<'a> {
+    #[inline]
     fn decode(bytes: &'a [u8]) -> Version<'a> {
         let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
         let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("4 bytes"));
@@ -209,6 +213,7 @@ pub struct Reader<'a> {
 
 impl Reader<'_> {
     /// As [`RowLog::read`].
+    #[inline]
     pub fn read(&mut self, location: Location) -> Result<Version<'_>, Missing> {
         let number = segment_of(location);
         if self
@@ -220,6 +225,12 @@ impl Reader<'_> {
         }
         let (_, segment) = self.segment.as_ref().expect("it was just read");
         let (at, len) = (location.offset(), location.bytes());
+        // Short versions ahead are prefetched whole. Behind a long one, only the start of the next is.
+        let ahead = match len < AHEAD_BYTES {
+            true => at + 2 * AHEAD_BYTES..at + 2 * AHEAD_BYTES + len,
+            false => at + len..at + len + AHEAD_BYTES,
+        };
+        prefetch(segment.0.get(ahead).unwrap_or_default());
         Ok(Version::decode(&segment.0[at..at + len]))
     }
 }

@@ -4,6 +4,7 @@
 //! read whose rows a [`Sink`] turns into staged rows.
 
 mod arbiter;
+mod assignment;
 mod conflict;
 mod document;
 mod instantiate;
@@ -25,7 +26,6 @@ use sqlparser::ast;
 use super::name::{NamedRelation, Scope, fold_case, schema_and_name};
 use super::permit::Relation;
 use super::policy::RowCheck;
-use super::row::row_of;
 use super::select::exact;
 use super::sequence::{is_default, overriding};
 use super::{Binder, Query, Template, type_of};
@@ -42,6 +42,7 @@ use crate::plan::{
 use crate::rel::{ColumnId, JoinKind, Rel, Scan};
 use crate::rules;
 pub use arbiter::{ARBITER, ARBITER_WHERE};
+use assignment::{single_assignments, with_generated};
 use conflict::Conflict;
 use document::Fields;
 pub use document::UNSET_FIELD;
@@ -91,6 +92,8 @@ enum WriteKind {
         others: Vec<(ColumnId, DataType)>,
         /// Nothing but the collection itself is read.
         alone: bool,
+        /// Set where the condition is nothing but one key, and the change needs only that row.
+        key: Option<rules::FixedKey>,
     },
     /// `commands`: what each clause does, by the number that the query gives in its last column.
     Merge {
@@ -232,11 +235,21 @@ impl Binder<'_> {
             WriteKind::Query { query, .. } | WriteKind::Merge { query, .. } => {
                 self.attach_extras(&mut query.rel);
             }
-            WriteKind::Change { rel, scan, .. } => {
+            WriteKind::Change {
+                rel,
+                scan,
+                assignments,
+                alone,
+                key,
+                ..
+            } => {
                 if let Some(extras) = self.extras.get(&scan.id) {
                     scan.extras.clone_from(extras);
                 }
                 self.attach_extras(rel);
+                let condition = instantiate::own_condition(rel, scan, assignments.as_deref());
+                let condition = condition.filter(|_| *alone);
+                *key = condition.and_then(|all| rules::FixedKey::of(scan, &all.conjuncts()));
             }
         }
         let command = template.command;
@@ -658,6 +671,7 @@ impl Binder<'_> {
             assignments,
             others: columns_of(&others),
             alone,
+            key: None,
         };
         let template = WriteTemplate {
             policies,
@@ -716,6 +730,7 @@ impl Binder<'_> {
             assignments,
             others: columns_of(&others),
             alone,
+            key: None,
         };
         let template = WriteTemplate {
             policies: Vec::new(),
@@ -776,55 +791,6 @@ impl Binder<'_> {
         let joined = self.scopes.last().map_or(&[][..], |s| &s.relations[1..]);
         Ok((rel, assignments, joined.to_vec()))
     }
-}
-
-/// Columns that a statement changes, with those that are generated from them.
-fn with_generated(
-    mut assigned: Vec<usize>,
-    generated: &[(usize, Expr)],
-    scan: &Scan,
-) -> Vec<usize> {
-    let given = assigned.len();
-    for (column, e) in generated {
-        let mut reads = e.columns().into_iter();
-        if reads.any(|(id, _)| {
-            scan.position(id)
-                .is_some_and(|c| assigned[..given].contains(&c))
-        }) {
-            assigned.push(*column);
-        }
-    }
-    assigned
-}
-
-/// `SET (a, b) = (x, y)` as one assignment each.
-fn single_assignments(list: &[ast::Assignment]) -> Result<Vec<(&ast::ObjectName, &ast::Expr)>> {
-    let mut single = Vec::new();
-    for assignment in list {
-        let names = match &assignment.target {
-            ast::AssignmentTarget::ColumnName(name) => {
-                single.push((name, &assignment.value));
-                continue;
-            }
-            ast::AssignmentTarget::Tuple(names) => names,
-        };
-        let Some(values) = row_of(&assignment.value) else {
-            return Err(match &assignment.value {
-                ast::Expr::Subquery(_) => Failure::unsupported("SET (columns) = (a query)"),
-                _ => Failure::unsupported(
-                    "a source for a multiple-column UPDATE item that is no row of values",
-                ),
-            });
-        };
-        if values.len() != names.len() {
-            return Err(Failure::new(
-                SqlState::SyntaxError,
-                "number of columns does not match number of values",
-            ));
-        }
-        single.extend(names.iter().zip(values));
-    }
-    Ok(single)
 }
 
 enum Source {

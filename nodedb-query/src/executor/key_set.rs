@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use arrow::array::types::{Int16Type, Int32Type, Int64Type};
 use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
 use nodedb_bridge::account::Charge;
-use nodedb_bridge::expression::{BatchExpression, Bounds};
+use nodedb_bridge::expression::{BatchExpression, Bounds, Input};
 use nodedb_types::{DataType, Result};
 
 const BITS_PER_KEY: usize = 128;
@@ -117,8 +117,8 @@ impl fmt::Debug for KeyTest {
 }
 
 impl BatchExpression for KeyTest {
-    fn columns(&self) -> &[usize] {
-        std::slice::from_ref(&self.bounds.column)
+    fn inputs(&self) -> Vec<Input> {
+        vec![Input::column(self.bounds.column)]
     }
 
     fn output(&self) -> DataType {

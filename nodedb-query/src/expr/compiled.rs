@@ -1,14 +1,17 @@
 //! Expressions as the cores receive them.
 
 use arrow::array::{ArrayRef, RecordBatch};
-use nodedb_bridge::expression::{BatchExpression, Bounds};
+use nodedb_bridge::expression::{BatchExpression, Bounds, Input};
+use nodedb_types::json::Path;
 use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::list::LIST_MAX;
 use super::types::is_lossless;
 use super::{ColumnId, CompareOp, Expr, eval};
 use crate::function::Kernel;
+use crate::function::document::FIELD;
 use crate::rel::Scan;
+use std::cell::RefCell;
 use std::fmt;
 use std::sync::Arc;
 
@@ -16,8 +19,8 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub(crate) struct Compiled {
     expr: Expr,
-    /// Positions of the collection's columns that the batch holds, in this order.
-    columns: Vec<usize>,
+    /// What the batch holds, in this order.
+    inputs: Vec<Input>,
     /// As SQL, for EXPLAIN.
     shown: String,
     /// Only where it is true matters.
@@ -40,23 +43,24 @@ impl Compiled {
             Some(column) => scan.collection.columns[column].name.clone(),
             None => format!("{id:?}"),
         });
-        let mut columns = Vec::new();
-        let expr = positioned(expr.clone().replace(&as_dates), &mut |id| {
-            let wanted = position(id)?;
-            Some(
-                columns
-                    .iter()
-                    .position(|c| *c == wanted)
-                    .unwrap_or_else(|| {
-                        columns.push(wanted);
-                        columns.len() - 1
-                    }),
-            )
-        })?;
+        let is_foreign = |e: &Expr| matches!(e, Expr::Column { id, .. } if position(*id).is_none());
+        if expr.any(is_foreign) {
+            return Err(Failure::internal(format!("{shown} reads another relation")));
+        }
+        let inputs = RefCell::new(Vec::new());
+        let expr = expr.clone().replace(&as_dates).replace(&|e| {
+            let (input, mut inputs) = (input_of(e, scan)?, inputs.borrow_mut());
+            let known = inputs.iter().position(|known| *known == input);
+            let at = known.unwrap_or_else(|| {
+                inputs.push(input);
+                inputs.len() - 1
+            });
+            Some(Expr::column(ColumnId(at as u32), e.data_type()))
+        });
         Ok(Compiled {
             is_light: is_light(&expr),
             expr,
-            columns,
+            inputs: inputs.into_inner(),
             shown,
             is_condition: false,
             bounds: Vec::new(),
@@ -72,13 +76,42 @@ impl Compiled {
         };
         let bounds = terms
             .iter()
-            .filter_map(|term| bounds(term, &compiled.columns));
+            .filter_map(|term| bounds(term, &compiled.inputs));
         Ok(Compiled {
             bounds: bounds.collect(),
             is_condition: true,
             ..compiled
         })
     }
+}
+
+/// A column, or a field with a constant path. A core finds such a field in the stored row. Columnar storage is
+/// faster with whole columns.
+fn input_of(expr: &Expr, scan: &Scan) -> Option<Input> {
+    let column = |e: &Expr| match e {
+        Expr::Column { id, .. } => scan.position(*id),
+        _ => None,
+    };
+    let Expr::Call {
+        function,
+        arguments,
+        ..
+    } = expr
+    else {
+        return column(expr).map(Input::column);
+    };
+    if function.name != FIELD || scan.collection.engine.has_columns() {
+        return None;
+    }
+    let (document, steps) = arguments.split_first()?;
+    let steps = steps.iter().map(|step| match step.constant()? {
+        Value::Text(step) => Some(step.as_str()),
+        _ => None,
+    });
+    Some(Input {
+        column: column(document)?,
+        path: Some(Arc::new(Path::new(steps.collect::<Option<Vec<_>>>()?))),
+    })
 }
 
 /// Whether the expression only compares and calculates, with values that are quick to do that with.
@@ -136,7 +169,7 @@ fn as_dates(e: &Expr) -> Option<Expr> {
 }
 
 /// What a comparison with a constant says of a column's values.
-fn bounds(term: &Expr, columns: &[usize]) -> Option<Bounds> {
+fn bounds(term: &Expr, inputs: &[Input]) -> Option<Bounds> {
     let Expr::Compare(op, left, right) = term else {
         return None;
     };
@@ -172,15 +205,15 @@ fn bounds(term: &Expr, columns: &[usize]) -> Option<Bounds> {
         CompareOp::GtEq => (constant, i64::MAX),
     };
     Some(Bounds {
-        column: columns[id.0 as usize],
+        column: inputs[id.0 as usize].column,
         least,
         largest,
     })
 }
 
 impl BatchExpression for Compiled {
-    fn columns(&self) -> &[usize] {
-        &self.columns
+    fn inputs(&self) -> Vec<Input> {
+        self.inputs.clone()
     }
 
     fn output(&self) -> DataType {

@@ -8,7 +8,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::builder::{rows_only, single};
 use super::list::ConstantSet;
-use super::{Expr, State, cast, eval};
+use super::{Expr, State, cast, eval, scalar};
 use crate::function::{Kernel, Volatility};
 use crate::plan::Environment;
 
@@ -199,8 +199,7 @@ pub(super) fn may_be_long(data_type: &DataType) -> bool {
 
 /// What the operands take, bytes, when all are constants.
 fn operand_bytes(e: &Expr) -> Option<usize> {
-    let children = e.children();
-    children.iter().map(|c| c.constant().map(bytes)).sum()
+    e.children().map(|c| c.constant().map(bytes)).sum()
 }
 
 /// What a value takes beside itself, bytes.
@@ -248,6 +247,9 @@ pub(crate) fn cast_constant(operand: Box<Expr>, to: DataType, explicit: bool) ->
 
 fn constant(e: Expr) -> Expr {
     let data_type = e.data_type();
+    if let Some(value) = scalar::value(&e, &|_| None) {
+        return Expr::Constant(value, data_type);
+    }
     let value = rows_only(1)
         .and_then(|batch| eval::evaluate(&e, &batch))
         .and_then(|array| single(&array, &data_type));

@@ -13,6 +13,7 @@ pub(crate) mod eval;
 pub(crate) mod fold;
 pub(crate) mod list;
 pub(crate) mod rewrite;
+pub(crate) mod scalar;
 pub(crate) mod types;
 
 use std::fmt;
@@ -163,6 +164,33 @@ pub(crate) enum Expr {
     Subquery(Box<Subquery>),
 }
 
+/// The operands of an expression by `&` or `&mut`. Every statement walks over its expressions, so this allocates nothing.
+macro_rules! operands {
+    ($expr:expr, $($by:tt)+) => {{
+        let (mut first, mut list, mut pairs, mut last) = (None, None, None, None);
+        match $expr {
+            Expr::Column { .. } | Expr::Constant(..) | Expr::Parameter(..) | Expr::Unknown(_) => {}
+            Expr::Call { arguments, .. }
+            | Expr::Volatile { arguments, .. }
+            | Expr::Access { arguments, .. } => list = Some(arguments),
+            Expr::Compare(_, l, r) | Expr::Same(l, r) | Expr::InArray(l, r) => {
+                (first, last) = (Some($($by)+ **l), Some($($by)+ **r));
+            }
+            Expr::And(terms) | Expr::Or(terms) | Expr::Coalesce(terms, _) => list = Some(terms),
+            Expr::Not(e) | Expr::IsNull(e) | Expr::InSet(e, _) | Expr::Cast { operand: e, .. } => {
+                first = Some($($by)+ **e);
+            }
+            Expr::InList(e, items) => (first, list) = (Some($($by)+ **e), Some(items)),
+            Expr::Case { branches, otherwise, .. } => {
+                (pairs, last) = (Some(branches), Some($($by)+ **otherwise));
+            }
+            Expr::Subquery(subquery) => first = ($($by)+ subquery.operand).into_iter().next(),
+        }
+        let pairs = pairs.into_iter().flatten().flat_map(|(condition, result)| [condition, result]);
+        first.into_iter().chain(list.into_iter().flatten()).chain(pairs).chain(last)
+    }};
+}
+
 impl Expr {
     pub(crate) fn data_type(&self) -> DataType {
         match self {
@@ -270,62 +298,12 @@ impl Expr {
     }
 
     /// Operands, in order; a subquery's own plan is not entered, its left operand is.
-    pub(crate) fn children(&self) -> Vec<&Expr> {
-        match self {
-            Expr::Column { .. } | Expr::Constant(..) | Expr::Parameter(..) | Expr::Unknown(_) => {
-                Vec::new()
-            }
-            Expr::Call { arguments, .. }
-            | Expr::Volatile { arguments, .. }
-            | Expr::Access { arguments, .. } => arguments.iter().collect(),
-            Expr::Compare(_, l, r) | Expr::Same(l, r) => vec![l, r],
-            Expr::InArray(operand, array) => vec![operand, array],
-            Expr::And(terms) | Expr::Or(terms) | Expr::Coalesce(terms, _) => terms.iter().collect(),
-            Expr::Not(e) | Expr::IsNull(e) | Expr::InSet(e, _) | Expr::Cast { operand: e, .. } => {
-                vec![e]
-            }
-            Expr::InList(e, list) => std::iter::once(&**e).chain(list).collect(),
-            Expr::Case {
-                branches,
-                otherwise,
-                ..
-            } => branches
-                .iter()
-                .flat_map(|(c, r)| [c, r])
-                .chain([&**otherwise])
-                .collect(),
-            Expr::Subquery(s) => s.operand.iter().collect(),
-        }
+    pub(crate) fn children(&self) -> impl Iterator<Item = &Expr> {
+        operands!(self, &)
     }
 
-    fn children_mut(&mut self) -> Vec<&mut Expr> {
-        match self {
-            Expr::Column { .. } | Expr::Constant(..) | Expr::Parameter(..) | Expr::Unknown(_) => {
-                Vec::new()
-            }
-            Expr::Call { arguments, .. }
-            | Expr::Volatile { arguments, .. }
-            | Expr::Access { arguments, .. } => arguments.iter_mut().collect(),
-            Expr::Compare(_, l, r) | Expr::Same(l, r) => vec![l, r],
-            Expr::InArray(operand, array) => vec![operand, array],
-            Expr::And(terms) | Expr::Or(terms) | Expr::Coalesce(terms, _) => {
-                terms.iter_mut().collect()
-            }
-            Expr::Not(e) | Expr::IsNull(e) | Expr::InSet(e, _) | Expr::Cast { operand: e, .. } => {
-                vec![e]
-            }
-            Expr::InList(e, list) => std::iter::once(&mut **e).chain(list).collect(),
-            Expr::Case {
-                branches,
-                otherwise,
-                ..
-            } => branches
-                .iter_mut()
-                .flat_map(|(c, r)| [c, r])
-                .chain([&mut **otherwise])
-                .collect(),
-            Expr::Subquery(s) => s.operand.iter_mut().collect(),
-        }
+    fn children_mut(&mut self) -> impl Iterator<Item = &mut Expr> {
+        operands!(self, &mut)
     }
 
     /// Rewrites the operands.

@@ -2,12 +2,13 @@
 
 use nodedb_bridge::expression::{Rewrite, RowRewrite, RowTest};
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
-use nodedb_types::row::{RowView, encode};
-use nodedb_types::{Collection, DataType, Result, Value};
+use nodedb_types::row::{RowView, ValueRef, encode};
+use nodedb_types::{Collection, DataType, Failure, Result};
+use std::cell::LazyCell;
 use std::sync::Arc;
 
 use super::checks::Checks;
-use super::{ColumnId, Expr, compiled::positioned, eval};
+use super::{ColumnId, Expr, compiled::positioned, eval, scalar};
 use crate::plan::types;
 
 /// `UPDATE … SET`, `DELETE` and `ON CONFLICT DO UPDATE` on one row. Columns of the expressions are
@@ -80,6 +81,22 @@ impl Change {
         Ok(self)
     }
 
+    /// The value that the expressions read at a position.
+    fn cell<'a>(
+        &self,
+        at: usize,
+        current: &RowView<'a>,
+        proposed: Option<&RowView<'a>>,
+    ) -> Result<ValueRef<'a>> {
+        let (row, column) = match self.reads[at].checked_sub(self.types.len()) {
+            None => (Some(current), self.reads[at]),
+            Some(column) => (proposed, column),
+        };
+        row.map_or(Ok(ValueRef::Null), |row| {
+            row.column(column, &self.types[column])
+        })
+    }
+
     fn input(
         &self,
         current: &RowView<'_>,
@@ -95,17 +112,8 @@ impl Change {
             .map(|r| (String::new(), self.types[r % width]))
             .collect();
         let mut builder = BatchBuilder::new(&fields);
-        for (i, read) in self.reads.iter().enumerate() {
-            let column = read % width;
-            let row = if *read < width {
-                Some(current)
-            } else {
-                proposed
-            };
-            match row {
-                Some(row) => builder.push(i, row.column(column, &self.types[column])?)?,
-                None => builder.push_value(i, &Value::Null)?,
-            }
+        for at in 0..self.reads.len() {
+            builder.push(at, self.cell(at, current, proposed)?)?;
         }
         builder.end_row();
         builder.finish()
@@ -127,14 +135,16 @@ impl RowRewrite for Change {
     fn rewrite(&self, current: &[u8], proposed: Option<&[u8]>) -> Result<Rewrite> {
         let view = RowView::new(current)?;
         let proposed = proposed.map(RowView::new).transpose()?;
-        let input = self.input(&view, proposed.as_ref())?;
+        // Most changes need no batch.
+        let input = LazyCell::new(|| self.input(&view, proposed.as_ref()));
+        let input = || (*input).as_ref().map_err(Failure::clone);
         if let Some(allowed) = &self.allowed
-            && !eval::holds(allowed, &input)?.value(0)
+            && !eval::holds(allowed, input()?)?.value(0)
         {
             return Err(self.checks.hidden());
         }
         if let Some(condition) = &self.condition
-            && !eval::holds(condition, &input)?.value(0)
+            && !eval::holds(condition, input()?)?.value(0)
         {
             return Ok(Rewrite::Keep);
         }
@@ -142,9 +152,17 @@ impl RowRewrite for Change {
             return Ok(Rewrite::Delete);
         };
         let mut values = view.to_values(&self.types)?;
+        let read = |id: ColumnId| {
+            let cell = self.cell(id.0 as usize, &view, proposed.as_ref());
+            cell.ok().map(|cell| cell.to_owned())
+        };
         for (column, e) in assignments {
-            let array = eval::evaluate(e, &input)?;
-            values[*column] = value_at(&array, 0, &self.types[*column])?;
+            let data_type = &self.types[*column];
+            let quick = scalar::value(e, &read).filter(|_| e.data_type() == *data_type);
+            values[*column] = match quick {
+                Some(value) => value,
+                None => value_at(&eval::evaluate(e, input()?)?, 0, data_type)?,
+            };
         }
         self.checks.complete(&mut values)?;
         encode(&values, &self.types).map(Rewrite::Replace)

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use arrow::array::types::{
     ArrowPrimitiveType, Decimal128Type, Float32Type, Float64Type, IntervalMonthDayNanoType,
 };
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Datum, Scalar, new_null_array};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BooleanArray, BooleanBuilder, Datum, Scalar, new_null_array,
+};
 use arrow::compute::kernels::cmp;
 use arrow::datatypes::{DataType as Arrow, IntervalUnit};
 use nodedb_types::arrow_map::{COMPARABLE_NUMERIC, OPEN_NUMERIC, comparable};
@@ -150,15 +152,15 @@ fn canonical_operand(e: &Evaluated) -> Evaluated {
 
 fn documents(op: CompareOp, l: &Evaluated, r: &Evaluated, rows: usize) -> Result<BooleanArray> {
     let (left, right) = (l.array.as_string::<i32>(), r.array.as_string::<i32>());
-    let mut results = Vec::with_capacity(rows);
+    let mut results = BooleanBuilder::with_capacity(rows);
     for row in 0..rows {
         let (a, b) = (l.at(row), r.at(row));
-        results.push(match left.is_valid(a) && right.is_valid(b) {
+        results.append_option(match left.is_valid(a) && right.is_valid(b) {
             true => Some(op.holds(json::order::compare(left.value(a), right.value(b))?)),
             false => None,
         });
     }
-    Ok(results.into())
+    Ok(results.finish())
 }
 
 fn by_value(

@@ -13,43 +13,69 @@ use nodedb_types::{Collection, DataType, Result, Value, key};
 use super::{bare_column, chain_of, output_positions, within};
 use crate::bind::Query;
 use crate::expr::fold::Given;
+use crate::expr::scalar::is_same_in_arrow;
 use crate::expr::{CompareOp, Expr};
 use crate::plan::{GetPlan, Projection, shard_of};
+use crate::rel::Scan;
 
 /// A read by key that lacks the key's value only.
 pub(crate) struct KeyRead {
     collection: Arc<Collection>,
-    /// A parameter or a constant for each column of the key, with the column's type.
-    key: Vec<(Expr, DataType)>,
+    key: FixedKey,
     output: Arc<[OutputColumn]>,
     projection: Arc<Projection>,
     /// Positions of the columns shown; `None` when not every one is the row's own value.
     shown: Option<Arc<[usize]>>,
 }
 
-/// Whether Arrow's form of a value gives back the very value. Open numerics lose trailing zeros
-/// there and intervals have another range.
-fn is_same_in_arrow(data_type: &DataType) -> bool {
-    match data_type {
-        // What is shown has blanks that the row has not.
-        DataType::Numeric(_) | DataType::Interval | DataType::Char(_) => false,
-        DataType::Bool
-        | DataType::Int2
-        | DataType::Int4
-        | DataType::Int8
-        | DataType::Float4
-        | DataType::Float8
-        | DataType::Text(_)
-        | DataType::Bytea
-        | DataType::Uuid
-        | DataType::Date
-        | DataType::Timestamp
-        | DataType::TimestampTz
-        | DataType::Jsonb
-        | DataType::Vector(_)
-        | DataType::Geometry(_)
-        | DataType::Geography(_)
-        | DataType::Array(_) => true,
+/// A whole key whose values are parameters or constants, each with the type of its column.
+pub(crate) struct FixedKey(Vec<(Expr, DataType)>);
+
+impl FixedKey {
+    /// The key that these conditions name, if they say nothing else.
+    pub(crate) fn of(scan: &Scan, conjuncts: &[Expr]) -> Option<FixedKey> {
+        let collection = &scan.collection;
+        if !collection.has_key() || conjuncts.len() != collection.key.len() {
+            return None;
+        }
+        let given = |position: &usize| {
+            let column = Some(scan.columns[*position]);
+            let value = conjuncts.iter().find_map(|e| match e {
+                Expr::Compare(CompareOp::Eq, l, r) if bare_column(l) == column => Some(&**r),
+                Expr::Compare(CompareOp::Eq, l, r) if bare_column(r) == column => Some(&**l),
+                _ => None,
+            })?;
+            let is_fixed = matches!(value, Expr::Parameter(..) | Expr::Constant(..));
+            is_fixed.then(|| (value.clone(), collection.columns[*position].data_type))
+        };
+        collection
+            .key
+            .iter()
+            .map(given)
+            .collect::<Option<_>>()
+            .map(FixedKey)
+    }
+
+    /// The bytes of the key. `None` when no row can have it, or a value cannot be compared as a key: the
+    /// rules in general find a plan then.
+    pub(crate) fn bytes(&self, parameters: &[Value]) -> Result<Option<Box<[u8]>>> {
+        let mut key = Vec::new();
+        for (given, column_type) in &self.0 {
+            let value = match given {
+                Expr::Parameter(index, data_type) => match parameters.get(*index) {
+                    Some(value) => value.clone().coerce(data_type)?,
+                    None => return Ok(None),
+                },
+                Expr::Constant(value, _) => value.clone(),
+                _ => return Ok(None),
+            };
+            let Some(Some(value)) = within(&value, column_type) else {
+                return Ok(None);
+            };
+            push_key(&mut key, &value)?;
+        }
+        key::check_length(&key)?;
+        Ok(Some(key.into_boxed_slice()))
     }
 }
 
@@ -63,21 +89,7 @@ impl KeyRead {
             && chain.limit.is_none()
             && chain.offset == 0
             && scan.extras.is_empty();
-        let collection = &scan.collection;
-        if !plain || !collection.has_key() || chain.conjuncts.len() != collection.key.len() {
-            return None;
-        }
-        let given = |position: &usize| {
-            let column = Some(scan.columns[*position]);
-            let value = chain.conjuncts.iter().find_map(|e| match e {
-                Expr::Compare(CompareOp::Eq, l, r) if bare_column(l) == column => Some(&**r),
-                Expr::Compare(CompareOp::Eq, l, r) if bare_column(r) == column => Some(&**l),
-                _ => None,
-            })?;
-            let is_fixed = matches!(value, Expr::Parameter(..) | Expr::Constant(..));
-            is_fixed.then(|| (value.clone(), collection.columns[*position].data_type))
-        };
-        let key = collection.key.iter().map(given).collect::<Option<_>>()?;
+        let key = FixedKey::of(scan, &chain.conjuncts).filter(|_| plain)?;
         let mut output = Vec::new();
         let mut positions = Vec::with_capacity(query.columns.len());
         let mut expressions = Vec::with_capacity(query.columns.len());
@@ -117,23 +129,9 @@ impl KeyRead {
         let Some(columns) = &self.shown else {
             return Ok(None);
         };
-        let mut key = Vec::new();
-        for (given, column_type) in &self.key {
-            let value = match given {
-                Expr::Parameter(index, data_type) => match parameters.get(*index) {
-                    Some(value) => value.clone().coerce(data_type)?,
-                    None => return Ok(None),
-                },
-                Expr::Constant(value, _) => value.clone(),
-                _ => return Ok(None),
-            };
-            let Some(Some(value)) = within(&value, column_type) else {
-                return Ok(None);
-            };
-            push_key(&mut key, &value)?;
-        }
-        key::check_length(&key)?;
-        let key = key.into_boxed_slice();
+        let Some(key) = self.key.bytes(parameters)? else {
+            return Ok(None);
+        };
         Ok(Some(GetRow {
             collection: self.collection.id,
             shard: self.collection.shard_of(&key, key_seed, shards),
@@ -146,7 +144,7 @@ impl KeyRead {
     /// rules in general have to find a plan.
     pub(crate) fn instantiate(&self, given: &Given<'_>) -> Result<Option<GetPlan>> {
         let mut key = Some(Vec::new());
-        for (e, column_type) in &self.key {
+        for (e, column_type) in &self.key.0 {
             let Some(value) = within(&given.value(e)?, column_type) else {
                 return Ok(None);
             };

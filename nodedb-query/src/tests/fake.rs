@@ -12,6 +12,7 @@ use arrow::datatypes::{DataType as Arrow, Field, Schema, i256};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::expression::Input;
 use nodedb_bridge::op::{EngineOp, ordered};
 use nodedb_bridge::plan::{
     Direction, Get, Grouping, Measure, OnConflict, Operand, Order, Output, OutputColumn, RowAction,
@@ -488,7 +489,7 @@ impl Db {
             found.extend(stored.iter().filter(|(k, _)| k[..] == key[..]).cloned());
         }
         if let Some(filter) = &get.filter {
-            let input = columns_of(&collection, &found, filter.columns())?;
+            let input = columns_of(&collection, &found, &filter.inputs())?;
             let mask = filter.evaluate(&input)?;
             let mask = mask.as_boolean().clone();
             let mut row = 0;
@@ -510,7 +511,7 @@ impl Db {
         for source in &query.sources {
             truths.push(match source {
                 Source::Expression(e) => {
-                    let mask = e.evaluate(&columns_of(&collection, &own, e.columns())?)?;
+                    let mask = e.evaluate(&columns_of(&collection, &own, &e.inputs())?)?;
                     let mask = mask.as_boolean();
                     (0..own.len())
                         .map(|i| mask.is_valid(i).then(|| mask.value(i)))
@@ -598,13 +599,20 @@ impl Db {
 fn columns_of(
     collection: &Collection,
     rows: &[(Vec<u8>, Vec<Value>)],
-    columns: &[usize],
+    inputs: &[Input],
 ) -> Result<RecordBatch> {
-    if columns.is_empty() {
-        return crate::expr::builder::rows_only(rows.len());
+    let types: Vec<DataType> = collection.columns.iter().map(|c| c.data_type).collect();
+    let fields = inputs.iter().map(|i| (String::new(), types[i.column]));
+    let mut builder = BatchBuilder::new(&fields.collect::<Vec<_>>());
+    for (_, values) in rows {
+        let stored = row::encode(values, &types)?;
+        let view = row::RowView::new(&stored)?;
+        for (at, input) in inputs.iter().enumerate() {
+            builder.push_stored(at, input.stored(&view)?, &types[input.column])?;
+        }
+        builder.end_row();
     }
-    let output_columns: Vec<_> = columns.iter().map(|c| OutputColumn::Column(*c)).collect();
-    output(collection, rows, &output_columns, &[], &[])
+    builder.finish()
 }
 
 /// Every row as a group of its own, which is as good as any other partial grouping.
@@ -614,8 +622,10 @@ fn groups_of(
     grouping: &Grouping,
 ) -> Result<RecordBatch> {
     let values = grouping.values.iter().map(|operand| match operand {
-        Operand::Column(at) => Ok(columns_of(collection, rows, &[*at])?.column(0).clone()),
-        Operand::Expression(e) => e.evaluate(&columns_of(collection, rows, e.columns())?),
+        Operand::Column(at) => Ok(columns_of(collection, rows, &[Input::column(*at)])?
+            .column(0)
+            .clone()),
+        Operand::Expression(e) => e.evaluate(&columns_of(collection, rows, &e.inputs())?),
     });
     let values = values.collect::<Result<Vec<ArrayRef>>>()?;
     let keys = grouping.keys.iter().map(|at| values[*at].clone());

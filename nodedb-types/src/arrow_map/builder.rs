@@ -9,7 +9,7 @@ use arrow::array::types::{
 use arrow::array::{
     ArrayBuilder, ArrayRef, BinaryBuilder, BooleanBuilder, FixedSizeBinaryBuilder,
     FixedSizeListBuilder, Float32Builder, ListBuilder, PrimitiveBuilder, RecordBatch,
-    RecordBatchOptions, StringBuilder,
+    RecordBatchOptions, StringArray,
 };
 use arrow::datatypes::{Field, Schema, SchemaRef};
 
@@ -17,7 +17,7 @@ use super::{NANOS_PER_MICRO, arrow_type, field, item};
 use crate::datetime::Interval;
 use crate::failure::{Failure, Result};
 use crate::numeric::NUMERIC_BYTES;
-use crate::row::ValueRef;
+use crate::row::{ValueRef, malformed};
 use crate::sqlstate::SqlState;
 use crate::value::{DataType, Value, one_nan_f32, one_nan_f64};
 
@@ -59,6 +59,7 @@ impl BatchBuilder {
 
     /// [`BatchBuilder::push`] of a column of a stored row, which is of the type `data_type`, as are the
     /// batch's cells. Its bytes are those that [`RowView::column_bytes`](crate::row::RowView) gives.
+    #[inline]
     pub fn push_stored(
         &mut self,
         column: usize,
@@ -75,6 +76,7 @@ impl BatchBuilder {
     }
 
     /// Closes the row.
+    #[inline]
     pub fn end_row(&mut self) {
         self.rows += 1;
     }
@@ -85,17 +87,19 @@ impl BatchBuilder {
     }
 
     /// About how many bytes the cells take in the batch.
+    #[inline]
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// The batch; the builder is empty afterwards and can be used again. XX000 when a column has
-    /// not one cell per row.
+    /// not one cell per row, XX001 when stored text is not UTF-8.
     pub fn finish(&mut self) -> Result<RecordBatch> {
-        let arrays: Vec<ArrayRef> = self.columns.iter_mut().map(ColumnBuilder::finish).collect();
+        let arrays: Vec<_> = self.columns.iter_mut().map(ColumnBuilder::finish).collect();
         let options = RecordBatchOptions::new().with_row_count(Some(self.rows));
         self.bytes = 0;
         self.rows = 0;
+        let arrays = arrays.into_iter().collect::<Result<_>>()?;
         RecordBatch::try_new_with_options(self.schema.clone(), arrays, &options)
             .map_err(|error| Failure::internal(format!("rows do not make a batch: {error}")))
     }
@@ -117,7 +121,8 @@ enum ColumnBuilder {
     /// With precision and scale.
     Decimal(PrimitiveBuilder<Decimal128Type>, u8, u8),
     OpenDecimal(FixedSizeBinaryBuilder),
-    Text(StringBuilder),
+    /// Stored bytes are checked to be UTF-8 together, when the array is made.
+    Text(BinaryBuilder),
     Bytes(BinaryBuilder),
     Uuid(FixedSizeBinaryBuilder),
     Date(PrimitiveBuilder<Date32Type>),
@@ -147,7 +152,7 @@ impl ColumnBuilder {
                 FixedSizeBinaryBuilder::with_capacity(ROWS, NUMERIC_BYTES as i32),
             ),
             DataType::Text(_) | DataType::Char(_) | DataType::Jsonb => {
-                ColumnBuilder::Text(StringBuilder::with_capacity(ROWS, BYTES))
+                ColumnBuilder::Text(BinaryBuilder::with_capacity(ROWS, BYTES))
             }
             DataType::Bytea
             | DataType::Geometry(_)
@@ -196,7 +201,7 @@ impl ColumnBuilder {
             ColumnBuilder::OpenDecimal(b) => {
                 null(b, FixedSizeBinaryBuilder::append_null, NUMERIC_BYTES)
             }
-            ColumnBuilder::Text(b) => null(b, StringBuilder::append_null, 4),
+            ColumnBuilder::Text(b) => null(b, BinaryBuilder::append_null, 4),
             ColumnBuilder::Bytes(b) => null(b, BinaryBuilder::append_null, 4),
             ColumnBuilder::Uuid(b) => null(b, FixedSizeBinaryBuilder::append_null, 16),
             ColumnBuilder::Date(b) => null(b, PrimitiveBuilder::append_null, 4),
@@ -206,6 +211,7 @@ impl ColumnBuilder {
     }
 
     /// Appends a cell from its stored bytes; gives the bytes it takes.
+    #[inline]
     fn push_stored(&mut self, stored: Option<&[u8]>, data_type: &DataType) -> Result<usize> {
         let Some(bytes) = stored else {
             return Ok(self.push_null());
@@ -219,6 +225,10 @@ impl ColumnBuilder {
             }
             (ColumnBuilder::Date(b), 4) => fixed(b, i32::from_le_bytes(array_of(bytes))),
             (ColumnBuilder::Timestamp(b), 8) => fixed(b, i64::from_le_bytes(array_of(bytes))),
+            (ColumnBuilder::Text(b), len) => {
+                b.append_value(bytes);
+                len + size_of::<i32>()
+            }
             (column, _) => column.push(ValueRef::read(bytes, data_type)?)?,
         })
     }
@@ -308,7 +318,7 @@ impl ColumnBuilder {
         }
     }
 
-    fn finish(&mut self) -> ArrayRef {
+    fn finish(&mut self) -> Result<ArrayRef> {
         let builder: &mut dyn ArrayBuilder = match self {
             ColumnBuilder::Bool(b) => b,
             ColumnBuilder::Int2(b) => b,
@@ -318,7 +328,7 @@ impl ColumnBuilder {
             ColumnBuilder::Float8(b) => b,
             ColumnBuilder::Decimal(b, ..) => b,
             ColumnBuilder::OpenDecimal(b) => b,
-            ColumnBuilder::Text(b) => b,
+            ColumnBuilder::Text(b) => return texts(b),
             ColumnBuilder::Bytes(b) => b,
             ColumnBuilder::Uuid(b) => b,
             ColumnBuilder::Date(b) => b,
@@ -327,7 +337,14 @@ impl ColumnBuilder {
             ColumnBuilder::Vector(b, _) => b,
             ColumnBuilder::OpenVector(b) => b,
         };
-        builder.finish()
+        Ok(builder.finish())
+    }
+}
+
+fn texts(builder: &mut BinaryBuilder) -> Result<ArrayRef> {
+    match StringArray::try_from_binary(builder.finish()) {
+        Ok(texts) => Ok(Arc::new(texts)),
+        Err(_) => Err(malformed("text that is not UTF-8")),
     }
 }
 
@@ -375,6 +392,20 @@ mod tests {
             .enumerate()
             .map(|(at, t)| (format!("c{at}"), *t))
             .collect()
+    }
+
+    #[test]
+    fn stored_text_that_is_not_utf8_is_refused() {
+        let text = DataType::Text(None);
+        let mut builder = BatchBuilder::new(&columns(&[text]));
+        // Together the two halves of a character are UTF-8.
+        for half in "é".as_bytes().chunks(1) {
+            builder.push_stored(0, Some(half), &text).unwrap();
+            builder.end_row();
+        }
+        let failure = builder.finish().unwrap_err();
+        assert_eq!(failure.code(), SqlState::DataCorrupted);
+        assert_eq!(builder.finish().unwrap().num_rows(), 0);
     }
 
     /// A value as its column would store it.

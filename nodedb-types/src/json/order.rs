@@ -32,22 +32,31 @@ pub const BELOW_NUMBERS: &str = "-";
 
 /// The order of two canonical texts.
 pub fn compare(a: &str, b: &str) -> Result<Ordering> {
-    if a == b {
-        return Ok(Ordering::Equal);
-    }
-    if let ([b'"', left @ .., b'"'], [b'"', right @ .., b'"']) = (a.as_bytes(), b.as_bytes())
-        && !left.contains(&b'\\')
-        && !right.contains(&b'\\')
-    {
-        return Ok(left.cmp(right));
-    }
-    if let (Ok(left), Ok(right)) = (a.parse::<i64>(), b.parse::<i64>()) {
-        return Ok(left.cmp(&right));
-    }
     // The bounds of a range over one kind of values are of other kinds.
     let by_kind = (kind(a), a != BELOW_NUMBERS).cmp(&(kind(b), b != BELOW_NUMBERS));
     if by_kind.is_ne() {
         return Ok(by_kind);
+    }
+    let is_plain = |string: &[u8]| string.iter().all(|byte| *byte != b'\\');
+    let is_natural = |number: &[u8]| number.iter().all(u8::is_ascii_digit);
+    match (a.as_bytes(), b.as_bytes()) {
+        ([b'"', left @ .., b'"'], [b'"', right @ .., b'"'])
+            if is_plain(left) && is_plain(right) =>
+        {
+            return Ok(left.iter().cmp(right));
+        }
+        // Canonical numbers have no zeros in front.
+        (left, right) if is_natural(left) && is_natural(right) => {
+            return Ok(left
+                .len()
+                .cmp(&right.len())
+                .then_with(|| left.iter().cmp(right)));
+        }
+        (left, right) if left == right => return Ok(Ordering::Equal),
+        _ => {}
+    }
+    if let (Ok(left), Ok(right)) = (a.parse::<i64>(), b.parse::<i64>()) {
+        return Ok(left.cmp(&right));
     }
     let (mut left, mut right) = (Vec::new(), Vec::new());
     encode(a, &mut left)?;
@@ -245,10 +254,13 @@ mod tests {
     use super::*;
     use crate::json::canonical;
 
+    fn text_of(text: &str) -> String {
+        canonical(text).unwrap_or_else(|_| text.to_owned())
+    }
+
     fn key(text: &str) -> Vec<u8> {
         let mut out = Vec::new();
-        let text = canonical(text).unwrap_or_else(|_| text.to_owned());
-        encode(&text, &mut out).unwrap();
+        encode(&text_of(text), &mut out).unwrap();
         out
     }
 
@@ -295,6 +307,9 @@ mod tests {
         for (at, smaller) in ascending.iter().enumerate() {
             for greater in &ascending[at + 1..] {
                 assert!(key(smaller) < key(greater), "{smaller} {greater}");
+                let [a, b] = [smaller, greater].map(|text| text_of(text));
+                assert_eq!(compare(&a, &b).unwrap(), Ordering::Less, "{a} {b}");
+                assert_eq!(compare(&b, &a).unwrap(), Ordering::Greater, "{a} {b}");
             }
             if *smaller == BELOW_NUMBERS {
                 continue;
@@ -312,6 +327,7 @@ mod tests {
             ("[1.50]", "[1.5]"),
         ] {
             assert_eq!(key(a), key(b), "{a} {b}");
+            assert!(compare(&text_of(a), &text_of(b)).unwrap().is_eq());
         }
     }
 

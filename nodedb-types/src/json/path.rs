@@ -4,6 +4,8 @@
 //! and `,`. So a search passes over the values before the wanted key and ends at the first longer key. What a path
 //! leads to is a piece of the text, and canonical itself.
 
+use std::ops::Range;
+
 use super::{Json, key_order, quote};
 
 /// A path: keys of objects and places in arrays.
@@ -40,7 +42,11 @@ impl Path {
 
     /// What the path leads to in a canonical text.
     pub fn find<'t>(&self, text: &'t str) -> Option<&'t str> {
-        let bytes = text.as_bytes();
+        text.get(self.span(text.as_bytes())?)
+    }
+
+    /// Where that is in the bytes of a canonical text.
+    pub fn span(&self, bytes: &[u8]) -> Option<Range<usize>> {
         let mut at = 0;
         for step in &self.steps {
             at = match bytes.get(at)? {
@@ -49,7 +55,7 @@ impl Path {
                 _ => return None,
             };
         }
-        text.get(at..end(bytes, at))
+        Some(at..end(bytes, at))
     }
 }
 

@@ -4,6 +4,7 @@
 //! safe functions only.
 
 pub mod bands;
+pub mod cache;
 pub mod code;
 pub mod distance;
 pub mod words;

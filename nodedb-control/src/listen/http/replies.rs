@@ -15,7 +15,7 @@ use std::time::Duration;
 use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::datatypes::Int64Type;
 use axum::http::StatusCode;
-use nodedb_bridge::expression::{BatchExpression, Rewrite, RowRewrite};
+use nodedb_bridge::expression::{BatchExpression, Input, Rewrite, RowRewrite};
 use nodedb_bridge::plan::Source;
 use nodedb_types::limits::{REPLY_BYTES_MAX, REPLY_KEY_BYTES_MAX};
 use nodedb_types::row::{RowView, ValueRef};
@@ -200,8 +200,8 @@ impl RowRewrite for Expired {
 }
 
 impl BatchExpression for Expired {
-    fn columns(&self) -> &[usize] {
-        &[CREATED]
+    fn inputs(&self) -> Vec<Input> {
+        vec![Input::column(CREATED)]
     }
 
     fn output(&self) -> DataType {

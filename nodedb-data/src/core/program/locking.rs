@@ -1,7 +1,6 @@
 //! Rows for programs that write: the newest versions, under locks.
 
 use std::collections::HashMap;
-use std::hash::BuildHasherDefault;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
@@ -12,17 +11,18 @@ use nodedb_types::{Failure, Result};
 use super::fetch;
 use super::list::listed;
 use super::rows::{ROW_UNITS, Read, Source, committed, written_now};
+use crate::chunks::KeyHasher;
 use crate::core::open::Writer;
 use crate::core::state::State;
 use crate::core::transaction::locked;
 use crate::core::write::{Plan, Planned, check_key, check_row};
-use crate::shard::claim::{Dependencies, Found, KeyHasher};
+use crate::shard::claim::{Dependencies, Found};
 use crate::shard::table::Table;
 
 /// Rows whose positions are noted in one piece (P2).
 const UNNOTED_MAX: usize = 1024;
 
-type Positions = HashMap<(*const Table, Arc<[u8]>), usize, BuildHasherDefault<KeyHasher>>;
+type Positions = HashMap<(*const Table, Arc<[u8]>), usize, KeyHasher>;
 
 /// For a request that commits by itself. Its plan holds the locks.
 pub struct Planning<'a> {

@@ -35,7 +35,7 @@ use crate::core::queue::Queue;
 use crate::core::reply::{Reply, cancelled};
 use crate::core::state::State;
 use crate::core::write::{check_key, check_row};
-use crate::shard::claim::{Dependencies, Found, FoundRow};
+use crate::shard::claim::{Dependencies, Found, FoundRow, Owner};
 use crate::shard::effect::{self, RowEffect};
 use crate::shard::fields::{Fields, malformed};
 use crate::shard::table::Table;
@@ -172,6 +172,19 @@ impl Loaded {
     }
 }
 
+/// Whether no row has the key, and nobody has claimed it.
+async fn is_free(table: &Table, key: &[u8], writer: &Rc<Owner>) -> Result<bool> {
+    let found = table.paged(|t| t.newest(key, writer)).await?;
+    let is_absent = matches!(
+        found,
+        Found::Row(FoundRow {
+            newest: None,
+            owner: None
+        })
+    );
+    Ok(is_absent && !table.claims.borrow().is_shared(key))
+}
+
 impl Transaction {
     /// Rows of a load that are logged under a number of their own.
     fn piece(id: TxnId, actor: ActorId, parts: Vec<Part>) -> Transaction {
@@ -268,13 +281,8 @@ impl State {
         check_key(&row.key)?;
         check_row(table, &row.row)?;
         let (owner, command) = (&writer.transaction().owner, writer.command());
-        let found = table.paged(|t| t.newest(&row.key, owner)).await?;
-        if let Found::Row(FoundRow {
-            newest: None,
-            owner: None,
-        }) = found
-            && !table.claims.borrow().is_shared(&row.key)
-        {
+        // No other row ever gets the same hidden key.
+        if !table.has_key() || is_free(table, &row.key, owner).await? {
             let claims = &table.claims;
             claims.borrow_mut().loads.claim(&row.key, owner, command);
             let surrogate = writer.take_id(table).await?;

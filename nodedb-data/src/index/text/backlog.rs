@@ -12,7 +12,7 @@ use std::rc::Rc;
 use super::analyze::{Analyzer, Positions};
 use super::corpus::Corpus;
 use super::document::{Document, Encoder};
-use super::words::Cursor;
+use super::words::{Cursor, TOKEN_BYTES_MAX};
 use crate::index::step::{Step, Stop};
 use crate::pace::Budget;
 
@@ -32,6 +32,8 @@ const POSITIONS_PER_UNIT: usize = 8;
 /// Occurrences sorted at once, and what that costs.
 const CHUNK: usize = 4096;
 const CHUNK_UNITS: u32 = 1000;
+/// Occurrences that a new chunk has room for.
+const CHUNK_MIN: usize = 256;
 
 #[derive(Default)]
 pub(super) struct Backlog {
@@ -105,7 +107,11 @@ impl Occurrences {
                     return CHUNK_UNITS;
                 }
             }
-            _ => self.chunks.push(vec![occurrence]),
+            _ => {
+                let mut chunk = Vec::with_capacity(CHUNK_MIN);
+                chunk.push(occurrence);
+                self.chunks.push(chunk);
+            }
         }
         0
     }
@@ -283,7 +289,7 @@ impl Reading {
 
     fn step(mut self, corpus: &mut Corpus, analyzer: &Analyzer, budget: &Budget) -> Task {
         let mut tail = corpus.tail();
-        let mut buffer = String::new();
+        let mut buffer = String::with_capacity(TOKEN_BYTES_MAX);
         while let Some(text) = self.columns.get(self.column) {
             let before = self.cursor.at();
             let mut units = TOKEN_UNITS;
@@ -311,8 +317,8 @@ impl Reading {
         Task::Link(Linking {
             surrogate: self.surrogate,
             columns: self.columns,
+            encoder: Encoder::with_capacity(self.occurrences.chunks.first().map_or(0, Vec::len)),
             occurrences: self.occurrences,
-            encoder: Encoder::default(),
             bytes: self.bytes,
         })
     }

@@ -181,6 +181,16 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
+    /// With room for so many positions.
+    pub(super) fn with_capacity(positions: usize) -> Encoder {
+        Encoder {
+            ids: Vec::with_capacity(positions),
+            ends: Vec::with_capacity(positions),
+            positions: Vec::with_capacity(2 * positions),
+            ..Encoder::default()
+        }
+    }
+
     /// Adds a position of a token; true when it is the token's first. Tokens come in ascending
     /// ids, the positions of each ascending.
     pub(super) fn push(&mut self, id: u32, position: u32) -> bool {

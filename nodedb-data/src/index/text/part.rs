@@ -117,7 +117,7 @@ impl Part {
             Body::Tail(tail) => tail.borrow().document(row).map(see),
             Body::Run(run) => {
                 let key = row.to_be_bytes();
-                if !last.as_mut().is_some_and(|last| last.move_to(&key)) {
+                if !last.as_mut().is_some_and(|last| last.advance_to(&key)) {
                     *last = run.table(Kind::Documents).get(&key)?;
                 }
                 last.as_ref().map(|record| see(record.value()))

@@ -6,6 +6,8 @@ use crate::set::RowSet;
 
 /// Up to this many rows are kept as a plain list.
 const FEW_MAX: usize = 32;
+/// Rows that a new list has room for.
+const FEW_MIN: usize = 8;
 
 #[derive(Clone, Debug)]
 pub(super) enum Rows {
@@ -51,7 +53,9 @@ impl Rows {
                 if only == surrogate {
                     return false;
                 }
-                *self = Rows::Few(vec![only.min(surrogate), only.max(surrogate)]);
+                let mut rows = Vec::with_capacity(FEW_MIN);
+                rows.extend([only.min(surrogate), only.max(surrogate)]);
+                *self = Rows::Few(rows);
                 true
             }
             Rows::Few(rows) if rows.is_empty() => {
@@ -59,10 +63,14 @@ impl Rows {
                 true
             }
             Rows::Few(rows) => {
-                let Err(at) = rows.binary_search(&surrogate) else {
+                // Rows mostly come in ascending order.
+                if rows.last().is_some_and(|last| *last < surrogate) {
+                    rows.push(surrogate);
+                } else if let Err(at) = rows.binary_search(&surrogate) {
+                    rows.insert(at, surrogate);
+                } else {
                     return false;
-                };
-                rows.insert(at, surrogate);
+                }
                 if rows.len() > FEW_MAX {
                     *self = Rows::Many(Box::new(rows.iter().copied().collect()));
                 }

@@ -30,10 +30,13 @@ pub(super) trait Place {
 /// the order of their texts.
 pub(super) fn head(text: impl AsRef<[u8]>) -> u64 {
     let text = text.as_ref();
-    let mut bytes = [0; 8];
-    let len = text.len().min(8);
-    bytes[..len].copy_from_slice(&text[..len]);
-    u64::from_be_bytes(bytes)
+    if let Some(bytes) = text.first_chunk() {
+        return u64::from_be_bytes(*bytes);
+    }
+    let placed = text.iter().zip((0..8).rev());
+    placed.fold(0, |head, (byte, place)| {
+        head | u64::from(*byte) << (8 * place)
+    })
 }
 
 impl<T: AsRef<str>> Sorted<T> {

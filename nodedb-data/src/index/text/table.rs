@@ -14,6 +14,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use nodedb_types::Result;
+use nodedb_types::simd::cache::prefetch;
 
 use super::sorted::head;
 use crate::index::image::malformed;
@@ -26,6 +27,8 @@ use crate::store::slots::PIECE_BYTES_MAX;
 const VALUE_BYTES_MAX: usize = PIECE_BYTES_MAX / 2;
 /// Bytes of a record beside its key and value.
 const RECORD_BYTES: usize = 2 + 4;
+/// Bytes that the processor loads ahead when a reader goes from record to record.
+const AHEAD_BYTES: usize = 768;
 
 #[derive(Default)]
 struct TablePage {
@@ -137,11 +140,17 @@ impl Record {
         }
     }
 
-    /// Becomes the record with a key, if that is in the same page.
-    pub(super) fn move_to(&mut self, key: &[u8]) -> bool {
-        let Ok(at) = self.page.search(key) else {
+    /// Becomes the record with a key, if that is in the same page and not before this one.
+    pub(super) fn advance_to(&mut self, key: &[u8]) -> bool {
+        let (page, wanted) = (&self.page, head(key));
+        let mut behind = self.at..page.heads.len();
+        let is_it = |at: &usize| page.heads[*at] == wanted && page.get(*at).0.iter().eq(key);
+        let Some(at) = behind.find(is_it) else {
             return false;
         };
+        // Readers search in the value, and often want the next record as well.
+        let start = at.checked_sub(1).map_or(0, |before| page.ends[before]) as usize;
+        prefetch(&page.bytes[start..page.bytes.len().min(start + AHEAD_BYTES)]);
         self.number = self.number - self.at as u32 + at as u32;
         self.at = at;
         true

@@ -4,8 +4,7 @@
 //! document is kept whole beside it. Ids of tokens that no document holds any more are given
 //! again: whoever remembers an id across turns can be wrong only about rows that changed since.
 
-use std::collections::hash_map::RandomState;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::rc::Rc;
 
@@ -14,10 +13,8 @@ use super::rows::Rows;
 
 use super::sorted::{Head, Place, Sorted};
 use super::stems::Stems;
-use crate::chunks::Chunks;
+use crate::chunks::{Chunks, SplitMap};
 
-/// Maps of the lookup. One grows by moving all it holds, so that must be little (P2).
-const LOOKUP_MAPS: usize = 64;
 /// Heap bytes of a token beside its text and rows: its places in the dictionary and among the stems.
 const TOKEN_BYTES: usize = 240;
 /// Heap bytes of a document beside its own.
@@ -25,7 +22,8 @@ const DOCUMENT_BYTES: usize = 40;
 
 #[derive(Default)]
 pub(super) struct Tail {
-    lookup: Lookup,
+    /// A token's id by its text.
+    lookup: SplitMap<Rc<str>, u32>,
     sorted: BTreeMap<Sorted<Rc<str>>, u32>,
     tokens: Chunks<Token>,
     /// Ids to give again.
@@ -44,24 +42,6 @@ struct Token {
     rows: Rows,
 }
 
-/// A token's id by its text.
-struct Lookup(Vec<HashMap<Rc<str>, u32, RandomState>>);
-
-impl Default for Lookup {
-    fn default() -> Lookup {
-        let state = RandomState::new();
-        Lookup(vec![HashMap::with_hasher(state); LOOKUP_MAPS])
-    }
-}
-
-impl Lookup {
-    fn map(&mut self, token: &str) -> &mut HashMap<Rc<str>, u32, RandomState> {
-        let mix = |sum: usize, byte: u8| sum.wrapping_mul(31).wrapping_add(usize::from(byte));
-        let sum = token.bytes().fold(0, mix);
-        &mut self.0[(sum ^ sum >> 6) % LOOKUP_MAPS]
-    }
-}
-
 /// For look-ups in the sorted map.
 fn place<'a>(head: &'a Head<'_>) -> &'a dyn Place {
     head
@@ -70,7 +50,7 @@ fn place<'a>(head: &'a Head<'_>) -> &'a dyn Place {
 impl Tail {
     /// The id of a token; true when the tail did not have it.
     pub(super) fn intern(&mut self, token: &str, analyzer: &Analyzer) -> (u32, bool) {
-        if let Some(id) = self.lookup.map(token).get(token) {
+        if let Some(id) = self.lookup.get(token) {
             return (*id, false);
         }
         let text: Rc<str> = token.into();
@@ -89,7 +69,7 @@ impl Tail {
             }
         };
         self.text_bytes += text.len();
-        self.lookup.map(token).insert(text.clone(), id);
+        self.lookup.insert(text.clone(), id);
         self.sorted.insert(Sorted::new(text), id);
         let stem = analyzer.stem(token);
         self.stems.push(&stem, id);
@@ -119,7 +99,7 @@ impl Tail {
             return false;
         }
         let text = std::mem::take(token).text;
-        self.lookup.map(&text).remove(&text);
+        self.lookup.remove(&text);
         self.sorted.remove(place(&Head::new(&text)));
         self.text_bytes -= text.len();
         self.free.push(id);
@@ -194,19 +174,18 @@ impl Tail {
     /// Drops some of what it holds, so that dropping it takes many turns. Gives what was dropped,
     /// 0 when nothing is left.
     pub(super) fn dismantle(&mut self, max: usize) -> usize {
+        // The texts stay in the other maps, so this frees little.
+        if self.lookup.drop_some() {
+            return max;
+        }
         let mut dropped = 0;
         for _ in 0..max {
             let document = self.documents.pop_first().is_some();
             let stem = self.stems.drop_one();
-            let token = self.sorted.pop_first();
-            if let Some((text, _)) = &token {
-                self.lookup.map(text.text()).remove(text.text());
-            }
+            let token = self.sorted.pop_first().is_some();
             let entry = self.tokens.pop().is_some();
-            dropped += usize::from(document)
-                + usize::from(stem)
-                + usize::from(token.is_some())
-                + usize::from(entry);
+            dropped +=
+                usize::from(document) + usize::from(stem) + usize::from(token) + usize::from(entry);
         }
         dropped
     }

@@ -16,7 +16,7 @@ use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch, RecordBa
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::{concat, filter_record_batch, take};
 use arrow::datatypes::{Field, Schema, SchemaRef};
-use nodedb_bridge::expression::{BatchExpression, Bounds};
+use nodedb_bridge::expression::{BatchExpression, Bounds, Input};
 use nodedb_bridge::plan::{Grouping, Operand, PartialAggregate};
 use nodedb_bridge::reply::Frame;
 use nodedb_types::arrow_map::{arrow_type, field};
@@ -53,23 +53,23 @@ enum Value {
     Computed(Computed),
 }
 
-/// Positions of the collection's columns that are read, each once.
+/// What is read of each row, each once.
 #[derive(Default)]
-struct Wanted(Vec<usize>);
+struct Wanted(Vec<Input>);
 
 impl Wanted {
-    fn place(&mut self, column: usize) -> usize {
-        let known = self.0.iter().position(|known| *known == column);
+    fn place(&mut self, input: Input) -> usize {
+        let known = self.0.iter().position(|known| *known == input);
         known.unwrap_or_else(|| {
-            self.0.push(column);
+            self.0.push(input);
             self.0.len() - 1
         })
     }
 
     fn computed(&mut self, expression: &Arc<dyn BatchExpression>) -> Computed {
-        let columns = expression.columns().iter();
+        let inputs = expression.inputs().into_iter();
         Computed {
-            columns: columns.map(|column| self.place(*column)).collect(),
+            columns: inputs.map(|input| self.place(input)).collect(),
             expression: expression.clone(),
         }
     }
@@ -144,7 +144,10 @@ impl<'a> Groups<'a> {
         let (mut values, mut types) = (Vec::new(), Vec::new());
         for operand in &grouping.values {
             let (value, data_type) = match operand {
-                Operand::Column(column) => (Value::Column(wanted.place(*column)), type_of(column)),
+                Operand::Column(column) => (
+                    Value::Column(wanted.place(Input::column(*column))),
+                    type_of(column),
+                ),
                 Operand::Expression(expression) => {
                     let computed = wanted.computed(expression);
                     (Value::Computed(computed), Some(expression.output()))

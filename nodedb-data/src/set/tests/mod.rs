@@ -15,7 +15,7 @@ use std::task::{Context as TaskContext, Poll, Waker};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::datatypes::{Int32Type, Int64Type};
 use nodedb_bridge::account::MemoryAccount;
-use nodedb_bridge::expression::BatchExpression;
+use nodedb_bridge::expression::{BatchExpression, Input};
 use nodedb_bridge::plan::{
     Direction, LeafReport, Order, Output, OutputColumn, SetExpr, SetQuery, Source,
 };
@@ -169,8 +169,8 @@ impl Divisible {
 }
 
 impl BatchExpression for Divisible {
-    fn columns(&self) -> &[usize] {
-        &[1]
+    fn inputs(&self) -> Vec<Input> {
+        vec![Input::column(1)]
     }
 
     fn output(&self) -> DataType {

@@ -40,6 +40,15 @@ const PADDING: usize = 8;
 const BITS_MAX: usize = 56;
 const DIVISORS: [u64; 3] = [1, 1_000, 1_000_000];
 
+/// A number divided by one of [`DIVISORS`]. A division by a constant is many times faster than by a variable.
+fn divided(number: u64, divisor: usize) -> u64 {
+    match divisor {
+        0 => number,
+        1 => number / DIVISORS[1],
+        _ => number / DIVISORS[2],
+    }
+}
+
 /// How numbers that are not negative are kept.
 #[derive(Clone, Copy)]
 struct Plan {
@@ -55,7 +64,7 @@ impl Plan {
         let divisor = [2, 1].into_iter().find(divides).unwrap_or(0);
         let mut lengths = [0; 65];
         for number in numbers {
-            lengths[64 - (number / DIVISORS[divisor]).leading_zeros() as usize] += 1;
+            lengths[64 - divided(*number, divisor).leading_zeros() as usize] += 1;
         }
         let mut plan = Plan {
             divisor,
@@ -84,7 +93,7 @@ impl Plan {
 
     /// Appends patches and bits.
     fn put(&self, numbers: &[u64], out: &mut Vec<u8>) {
-        let divided = || numbers.iter().map(|number| number / DIVISORS[self.divisor]);
+        let divided = || numbers.iter().map(|number| divided(*number, self.divisor));
         let is_long = |number: u64| self.bits < 64 && number >> self.bits != 0;
         let patches = divided().enumerate().filter(|(_, number)| is_long(*number));
         for (at, number) in patches {

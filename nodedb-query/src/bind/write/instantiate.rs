@@ -76,10 +76,21 @@ impl WriteTemplate {
                 assignments,
                 others,
                 alone,
+                key,
             } => {
-                let others = (!alone).then_some(&others[..]);
-                let change = (scan, assignments.as_deref(), others);
-                self.change(rel, change, checks, given)?
+                let assignments = assignments.as_ref().map(|list| fold_all(list, given));
+                let assignments = assignments.transpose()?;
+                let key = key.as_ref().map(|key| key.bytes(given.parameters));
+                match key.transpose()?.flatten() {
+                    Some(key) => {
+                        let change = self.rewrite(scan, None, assignments, checks)?;
+                        WriteSource::Keyed(vec![self.write_at(key, change, given)])
+                    }
+                    None => {
+                        let others = (!alone).then_some(&others[..]);
+                        self.change(rel, (scan, assignments.as_deref(), others), checks, given)?
+                    }
+                }
             }
         };
         Ok(Plan::Write(Box::new(WritePlan {
@@ -174,13 +185,12 @@ impl WriteTemplate {
         checks: &Arc<Checks>,
         given: &Given<'_>,
     ) -> Result<WriteSource> {
-        let assignments = assignments.map(|list| fold_all(list, given)).transpose()?;
         if others.is_none()
-            && let Some(writes) = self.by_key(rel, scan, assignments.as_deref(), checks, given)?
+            && let Some(writes) = self.by_key(rel, scan, assignments, checks, given)?
         {
             return Ok(WriteSource::Keyed(writes));
         }
-        let read = self.read(rel.clone(), scan, assignments.as_deref(), others);
+        let read = self.read(rel.clone(), scan, assignments, others);
         let kind = match assignments {
             Some(_) => SinkKind::Update,
             None => SinkKind::Delete,
@@ -200,47 +210,45 @@ impl WriteTemplate {
         checks: &Arc<Checks>,
         given: &Given<'_>,
     ) -> Result<Option<Vec<RowWrite>>> {
-        let Some(predicate) = conditions_of(rel) else {
+        let Some(predicate) = own_condition(rel, scan, assignments) else {
             return Ok(None);
         };
-        let own = |e: &Expr| {
-            !e.has_subquery()
-                && !e.any(|e| match e {
-                    Expr::Volatile { .. } | Expr::Access { .. } => true,
-                    Expr::Column { id, .. } => scan.position(*id).is_none(),
-                    _ => false,
-                })
-        };
-        let list = assignments.unwrap_or_default();
-        if !own(&predicate)
-            || list
-                .iter()
-                .any(|(c, e)| self.collection.is_key(*c) || !own(e))
-        {
-            return Ok(None);
-        }
         let conjuncts = given.fold(predicate)?.conjuncts();
         let Some((keys, rest)) = rules::keys_of(scan, conjuncts)? else {
             return Ok(None);
         };
         let condition = (!rest.is_empty()).then(|| Expr::all(rest));
+        let change = self.rewrite(scan, condition, assignments.map(<[_]>::to_vec), checks)?;
+        let writes = keys
+            .into_iter()
+            .map(|key| self.write_at(key, change.clone(), given));
+        distinct(&self.collection, writes.collect()).map(Some)
+    }
+
+    fn rewrite(
+        &self,
+        scan: &Scan,
+        condition: Option<Expr>,
+        assignments: Option<Vec<(usize, Expr)>>,
+        checks: &Arc<Checks>,
+    ) -> Result<Arc<dyn RowRewrite>> {
         let position = |id: ColumnId| scan.position(id);
-        let rewrite: Arc<dyn RowRewrite> = Arc::new(Change::new(
+        let change = Change::new(
             &self.collection,
             condition,
-            assignments.map(<[_]>::to_vec),
+            assignments,
             checks.clone(),
             &position,
-        )?);
-        let mut writes = Vec::with_capacity(keys.len());
-        for key in keys {
-            writes.push(RowWrite {
-                shard: shard_of(&self.collection, &key, given.environment),
-                key,
-                action: RowAction::Rewrite(rewrite.clone()),
-            });
+        )?;
+        Ok(Arc::new(change))
+    }
+
+    fn write_at(&self, key: Box<[u8]>, change: Arc<dyn RowRewrite>, given: &Given<'_>) -> RowWrite {
+        RowWrite {
+            shard: shard_of(&self.collection, &key, given.environment),
+            key,
+            action: RowAction::Rewrite(change),
         }
-        distinct(&self.collection, writes).map(Some)
     }
 
     /// The read behind an UPDATE or DELETE by predicate: which row version, and the row as it will
@@ -316,6 +324,25 @@ impl WriteTemplate {
         }
         Query { rel, columns }
     }
+}
+
+/// The condition of an UPDATE or DELETE that reads nothing but the rows that it changes, and leaves their keys alone.
+pub(super) fn own_condition(
+    rel: &Rel,
+    scan: &Scan,
+    assignments: Option<&[(usize, Expr)]>,
+) -> Option<Expr> {
+    let is_own = |e: &Expr| {
+        !e.has_subquery()
+            && !e.any(|e| match e {
+                Expr::Volatile { .. } | Expr::Access { .. } => true,
+                Expr::Column { id, .. } => scan.position(*id).is_none(),
+                _ => false,
+            })
+    };
+    let mut assignments = assignments.unwrap_or_default().iter();
+    let keeps_keys = assignments.all(|(column, e)| !scan.collection.is_key(*column) && is_own(e));
+    conditions_of(rel).filter(|condition| keeps_keys && is_own(condition))
 }
 
 /// All conditions of a scan that nothing else is done with, row policies in front.

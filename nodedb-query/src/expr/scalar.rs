@@ -1,0 +1,82 @@
+//! Simple expressions over one row, without arrays.
+//!
+//! A write by key computes one value, and making arrays of one row costs many times as much as `n + 1` does. This is
+//! a fast path: what it cannot do, and every failure, is left to [`super::eval`].
+
+use nodedb_types::{DataType, Value};
+
+use super::fold::may_be_long;
+use super::{ColumnId, Expr, cast};
+use crate::function::Kernel;
+
+/// Whether Arrow's form of a value gives back the very value. Open numerics lose trailing zeros
+/// there and intervals have another range.
+pub(crate) fn is_same_in_arrow(data_type: &DataType) -> bool {
+    match data_type {
+        // What is shown has blanks that the row has not.
+        DataType::Numeric(_) | DataType::Interval | DataType::Char(_) => false,
+        DataType::Bool
+        | DataType::Int2
+        | DataType::Int4
+        | DataType::Int8
+        | DataType::Float4
+        | DataType::Float8
+        | DataType::Text(_)
+        | DataType::Bytea
+        | DataType::Uuid
+        | DataType::Date
+        | DataType::Timestamp
+        | DataType::TimestampTz
+        | DataType::Jsonb
+        | DataType::Vector(_)
+        | DataType::Geometry(_)
+        | DataType::Geography(_)
+        | DataType::Array(_) => true,
+    }
+}
+
+/// The value that [`super::eval`] would give. `column` returns a column's value. `None`: use `eval`.
+pub(crate) fn value(expr: &Expr, column: &impl Fn(ColumnId) -> Option<Value>) -> Option<Value> {
+    if !is_same_in_arrow(&expr.data_type()) {
+        return None;
+    }
+    match expr {
+        Expr::Column { id, .. } => column(*id),
+        Expr::Constant(value, _) => Some(value.clone()),
+        Expr::Cast {
+            operand,
+            to,
+            explicit,
+        } => match value(operand, column)? {
+            value if operand.data_type() == *to => Some(value),
+            value => cast::cast(value, to, *explicit).ok(),
+        },
+        // Long results have limits that are checked over arrays.
+        Expr::Call {
+            function,
+            arguments,
+            returns,
+        } if function.strict && !may_be_long(returns) => {
+            let values = arguments.iter().map(|argument| value(argument, column));
+            let values = values.collect::<Option<Vec<Value>>>()?;
+            match (function.kernel, &values[..]) {
+                (_, values) if values.iter().any(Value::is_null) => None,
+                (Kernel::Row(kernel), values) => kernel(values).ok(),
+                (Kernel::Array(_), [left, right]) => integers(function.name, left, right),
+                _ => None,
+            }
+        }
+        _ => None,
+    }
+}
+
+/// The sum or the difference of two integers of one type.
+fn integers(operator: &str, left: &Value, right: &Value) -> Option<Value> {
+    match (operator, left, right) {
+        ("+", Value::Int4(left), Value::Int4(right)) => left.checked_add(*right).map(Value::Int4),
+        ("-", Value::Int4(left), Value::Int4(right)) => left.checked_sub(*right).map(Value::Int4),
+        ("+", Value::Int8(left), Value::Int8(right)) => left.checked_add(*right).map(Value::Int8),
+        ("-", Value::Int8(left), Value::Int8(right)) => left.checked_sub(*right).map(Value::Int8),
+        _ => None,
+    }
+}
