@@ -338,8 +338,9 @@ async fn a_full_disk_refuses_writes_and_loses_nothing() {
 
         let filler = Filler::start(&disk);
         Progress::wait(&load.progress.refused, STATEMENTS).await;
-        writers = load.end().await;
+        // Asked under load: a checkpoint can free space, and without writes the server then stays ready.
         until_ready(&server, false).await;
+        writers = load.end().await;
         check(&server, &mut writers).await;
         if round % 2 == 0 {
             // A kill under load, then a start without space.

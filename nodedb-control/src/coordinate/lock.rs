@@ -10,12 +10,13 @@ use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
 use futures::StreamExt;
 use nodedb_bridge::account::Charge;
-use nodedb_bridge::plan::{LockRow, LockRows, Locked};
+use nodedb_bridge::plan::{LockRow, LockRows, LockWaiting, Locked};
 use nodedb_bridge::request::Op;
 use nodedb_query::plan::{LockPlan, LockTarget};
 use nodedb_types::{CoreId, Failure, Result};
 
 use super::deadlock::unless_deadlocked;
+use super::lanes::{self, IN_TURN_ROWS_MAX};
 use super::open::{Command, Open};
 use super::{Done, relation};
 use crate::node::Counters;
@@ -139,21 +140,21 @@ async fn lock(
         part.0.push(at);
         part.1.push(row);
     }
-    let mut places = Vec::new();
-    let mut readers = Vec::new();
-    for (core, (at, rows)) in by_core {
-        places.push(at);
+    let cores: Vec<CoreId> = by_core.keys().copied().collect();
+    let (places, rows): (Vec<_>, Vec<_>) = by_core.into_values().unzip();
+    let statement = &statement;
+    let lanes = cores.into_iter().zip(rows).map(|(core, rows)| async move {
         let op = Op::Lock(LockRows {
             collection: target.collection.id,
             rows,
             lock: plan.lock,
             waiting: plan.waiting,
         });
-        readers.push(dispatcher.send(core, &statement, op).await);
-    }
-    let locked = readers.into_iter().map(|reader| dispatcher.locked(reader));
-    let locked = futures::future::try_join_all(locked);
-    let locked = unless_deadlocked(caller, command, locked).await?;
+        let reader = dispatcher.send(core, statement, op).await;
+        dispatcher.locked(reader).await
+    });
+    let in_turn = plan.waiting == LockWaiting::Wait && outcomes.len() <= IN_TURN_ROWS_MAX;
+    let locked = unless_deadlocked(caller, command, lanes::run(lanes, in_turn)).await?;
     for (at, found) in places
         .into_iter()
         .flatten()

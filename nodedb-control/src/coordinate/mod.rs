@@ -13,6 +13,7 @@ pub mod advisory;
 pub mod batch;
 pub mod deadlock;
 mod dependents;
+mod lanes;
 pub mod load;
 pub mod lock;
 pub mod open;

@@ -14,8 +14,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use arrow::array::{AsArray, RecordBatch, UInt32Array};
-use arrow::compute::{concat_batches, take_record_batch};
+use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::clock::SnapshotGuard;
 use nodedb_bridge::plan::{
@@ -32,6 +31,7 @@ use nodedb_types::{
 use super::advisory;
 use super::deadlock::unless_deadlocked;
 use super::dependents::{Deferred, settle_deferred};
+use super::lanes::{self, IN_TURN_ROWS_MAX, in_order};
 use super::reads::Reads;
 use super::relation::{self, Held};
 use super::transaction::{self, cut, staged_bytes};
@@ -84,6 +84,8 @@ pub struct Open {
     pub id: TxnId,
     worker: Rc<Worker>,
     isolation: Cell<Isolation>,
+    /// Rows are locked by core and key. Set for a statement that runs again after a deadlock.
+    sorts_locks: Cell<bool>,
     /// What all statements read at, from the first on, unless they read what is committed by then.
     snapshot: RefCell<Option<SnapshotGuard>>,
     /// The last statement's number.
@@ -163,6 +165,7 @@ impl Open {
             id: TxnId(clock.next().0),
             worker: worker.clone(),
             isolation: Cell::new(isolation),
+            sorts_locks: Cell::new(false),
             snapshot: RefCell::default(),
             last: Cell::new(0),
             reading: Rc::default(),
@@ -638,6 +641,7 @@ pub async fn write_alone(
     let mut tries = 0;
     loop {
         let open = Open::new(&caller.worker, caller.isolation);
+        open.sorts_locks.set(tries > 0);
         let command = open.command(caller.patience);
         let _within = caller.locks.owner.within(open.id);
         let mut caller = caller.clone();
@@ -714,7 +718,8 @@ async fn keyed(
     rows.iter().for_each(|row| command.open.write(row.shard));
     let core = dispatcher.core_of(rows[0].shard);
     let is_one = rows.iter().all(|row| dispatcher.core_of(row.shard) == core);
-    if !is_one || bytes > STAGE_CHUNK_BYTES_MAX || target.returning.is_some() {
+    let is_plain = target.returning.is_none() && !command.open.sorts_locks.get();
+    if !is_one || bytes > STAGE_CHUNK_BYTES_MAX || !is_plain {
         // Boxed, so that the future of the usual write stays small.
         return Box::pin(in_lanes(caller, command, &statement, target, rows)).await;
     }
@@ -746,6 +751,8 @@ async fn in_lanes(
     let mut by_core: BTreeMap<CoreId, Vec<RowWrite>> = BTreeMap::new();
     let mut order = Vec::new();
     let is_returning = target.returning.is_some();
+    let is_sorted = command.open.sorts_locks.get();
+    let in_turn = is_sorted || rows.len() <= IN_TURN_ROWS_MAX && rows.iter().any(RowWrite::reads);
     for row in rows {
         if is_returning {
             order.push(row.key.clone());
@@ -755,11 +762,14 @@ async fn in_lanes(
             .or_default()
             .push(row);
     }
-    let is_one = by_core.len() == 1;
+    for rows in by_core.values_mut().filter(|_| is_sorted) {
+        rows.sort_by(|a, b| a.key.cmp(&b.key));
+    }
+    let keeps_order = by_core.len() == 1 && !is_sorted;
     // Rows come back in the order in which they were given, which their keys tell.
     let returning = target.returning.as_ref().map(|returning| {
         let mut columns = returning.output.to_vec();
-        if !is_one {
+        if !keeps_order {
             columns.push(OutputColumn::Key);
         }
         columns.into()
@@ -780,14 +790,14 @@ async fn in_lanes(
         }
         Ok((batches, written))
     });
-    let lanes = futures::future::try_join_all(lanes);
+    let lanes = lanes::run(lanes, in_turn);
     let parts: Vec<(Vec<RecordBatch>, u64)> = unless_deadlocked(caller, command, lanes).await?;
     let affected = parts.iter().map(|(_, rows)| rows).sum();
     let mut batches: Vec<RecordBatch> = parts.into_iter().flat_map(|(b, _)| b).collect();
     let mut memory = Charge::new(caller.worker.node.account());
     let mut shown = Vec::new();
     if let Some(returning) = &target.returning {
-        if !is_one {
+        if !keeps_order {
             batches = in_order(&batches, &order)?;
         }
         for batch in &batches {
@@ -801,21 +811,6 @@ async fn in_lanes(
         returning: shown,
         memory: Some(memory),
     })
-}
-
-/// Puts rows whose last column is their key into the order of `keys`.
-fn in_order(batches: &[RecordBatch], keys: &[Box<[u8]>]) -> Result<Vec<RecordBatch>> {
-    let Some(first) = batches.first() else {
-        return Ok(Vec::new());
-    };
-    let internal = |error: arrow::error::ArrowError| Failure::internal(error.to_string());
-    let all = concat_batches(&first.schema(), batches).map_err(internal)?;
-    let place: BTreeMap<&[u8], usize> = keys.iter().enumerate().map(|(n, k)| (&**k, n)).collect();
-    let found = all.column(all.num_columns() - 1).as_binary::<i32>();
-    let mut rows: Vec<u32> = (0..all.num_rows() as u32).collect();
-    rows.sort_by_key(|row| place.get(found.value(*row as usize)));
-    let sorted = take_record_batch(&all, &UInt32Array::from(rows)).map_err(internal)?;
-    Ok(vec![sorted])
 }
 
 /// Writes rows of a system collection as part of the transaction; gives the number of those that
@@ -857,6 +852,9 @@ pub(super) async fn stage(
 ) -> Result<()> {
     let dispatcher = &caller.worker.dispatcher;
     let statement = caller.within_statement();
+    let is_sorted = command.open.sorts_locks.get();
+    let changes = |row: &StagedRow| row.expected != Expected::Absent;
+    let in_turn = is_sorted || rows.len() <= IN_TURN_ROWS_MAX && rows.iter().any(changes);
     // Deletions go first: a statement may give a key to another row than the one that had it.
     let (deleted, written): (Vec<_>, Vec<_>) = rows.into_iter().partition(|r| r.row.is_none());
     let mut by_core: BTreeMap<CoreId, Vec<StagedRow>> = BTreeMap::new();
@@ -866,6 +864,10 @@ pub(super) async fn stage(
             .entry(dispatcher.core_of(row.shard))
             .or_default()
             .push(row);
+    }
+    // The sort is stable, so the deletion of a key stays before its write.
+    for rows in by_core.values_mut().filter(|_| is_sorted) {
+        rows.sort_by(|a, b| a.key.cmp(&b.key));
     }
     let statement = &statement;
     let lanes = by_core.into_iter().map(|(core, rows)| async move {
@@ -880,7 +882,6 @@ pub(super) async fn stage(
         }
         Ok(())
     });
-    let all = futures::future::try_join_all(lanes);
-    unless_deadlocked(caller, command, all).await?;
+    unless_deadlocked(caller, command, lanes::run(lanes, in_turn)).await?;
     Ok(())
 }

@@ -10,6 +10,7 @@ use nodedb_bridge::request::Op;
 use nodedb_types::{CollectionId, CoreId, Failure, Result, SqlState};
 
 use super::deadlock::unless_deadlocked;
+use super::lanes::{self, IN_TURN_ROWS_MAX};
 use super::open::{Command, Open, try_again};
 use super::{UNLOCKED_TRIES, pause, relation};
 use crate::node::Counters;
@@ -230,7 +231,7 @@ async fn attempt(
         let answers = dispatcher.answers(reader).await?;
         Ok(places.into_iter().zip(answers).collect())
     });
-    let lanes = futures::future::try_join_all(lanes);
+    let lanes = lanes::run(lanes, programs.len() <= IN_TURN_ROWS_MAX);
     let lanes: Vec<Vec<(usize, Box<[u8]>)>> = unless_deadlocked(caller, command, lanes).await?;
     Ok(in_order(lanes))
 }

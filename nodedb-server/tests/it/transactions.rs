@@ -248,6 +248,74 @@ fn every_increment_counts_and_no_error_reaches_anybody() {
     }
 }
 
+/// Eight clients change the same twenty rows. `statement`: of a client, by its number.
+async fn change_together(node: &Node, statement: impl Fn(usize) -> String) {
+    const CLIENTS: usize = 8;
+    const TIMES: usize = 10;
+    let client = counters(node).await;
+    let work = (0..CLIENTS).map(|at| {
+        let sql = statement(at);
+        async move {
+            let client = connect(node).await;
+            for _ in 0..TIMES {
+                run(&client, &sql).await;
+            }
+        }
+    });
+    join_all(work).await;
+    let total = (CLIENTS * TIMES).to_string();
+    assert_eq!(rows(&client, "SELECT DISTINCT n FROM c").await, [total]);
+    run(&client, "DROP TABLE c").await;
+}
+
+#[test]
+fn statements_over_several_cores_do_not_deadlock() {
+    let by_keys = |mut ids: Vec<usize>, first: usize| {
+        ids.rotate_left(first);
+        let rows: Vec<String> = ids.iter().map(|id| format!("({id}, 0)")).collect();
+        let rows = rows.join(", ");
+        format!("INSERT INTO c VALUES {rows} ON CONFLICT (id) DO UPDATE SET n = c.n + 1")
+    };
+    let ids = || (1..=20).collect::<Vec<usize>>();
+    for cores in [1, 2, 4] {
+        let folder = Folder::new();
+        let node = open(&folder, cores);
+        block_on(async {
+            // In a transaction a deadlock would reach the client.
+            change_together(&node, |_| format!("BEGIN; {}; COMMIT", by_keys(ids(), 0))).await;
+            change_together(&node, |_| "BEGIN; UPDATE c SET n = n + 1; COMMIT".into()).await;
+            let locking =
+                "BEGIN; SELECT id FROM c ORDER BY id FOR UPDATE; UPDATE c SET n = n + 1; COMMIT";
+            change_together(&node, |_| locking.into()).await;
+            // Outside of one, statements also get through when each has its own order of rows.
+            change_together(&node, |at| by_keys(ids(), 2 * at)).await;
+        });
+        node.stop().expect("stops");
+    }
+}
+
+#[test]
+fn a_transaction_commits_after_a_statement_that_did_not_reach_all_cores() {
+    let folder = Folder::new();
+    let node = open(&folder, 4);
+    block_on(async {
+        let (a, b) = (counters(&node).await, connect(&node).await);
+        run(&a, "BEGIN; SELECT id FROM c WHERE id > 1 FOR UPDATE").await;
+        run(&b, "SET lock_timeout = '10ms'").await;
+        for blocked in ["UPDATE c SET n = 7", "SELECT id FROM c FOR UPDATE"] {
+            run(&b, "BEGIN; SAVEPOINT s").await;
+            assert_eq!(code(b.simple_query(blocked).await), "55P03");
+            run(
+                &b,
+                "ROLLBACK TO s; UPDATE c SET n = n + 1 WHERE id = 1; COMMIT",
+            )
+            .await;
+        }
+        assert_eq!(rows(&b, "SELECT id, n FROM c WHERE n > 0").await, ["1|2"]);
+    });
+    node.stop().expect("stops");
+}
+
 #[test]
 fn locks_are_waited_for_and_deadlocks_end() {
     let folder = Folder::new();
