@@ -130,7 +130,9 @@ pub const SEQUENCE_RESERVED_MIN: u64 = 32;
 pub const SEQUENCE_RESERVED_MAX: u64 = 1 << 16;
 /// Statements in the plan cache of a worker.
 pub const PLAN_CACHE_ENTRIES: usize = 1024;
-/// What they weigh together, bytes, about.
+/// Statements that were used once and whose hashes a worker keeps. A second use puts one into the cache.
+pub const PLAN_CACHE_SEEN_MAX: usize = 8 * PLAN_CACHE_ENTRIES;
+/// What the statements in the cache weigh together, bytes, about.
 pub const PLAN_CACHE_BYTES: usize = 64 << 20;
 /// What the heaviest of them weighs: a large `INSERT` of values, which comes once, drives out
 /// nothing.

@@ -4,17 +4,22 @@
 //! and search path.
 //! What is found was made for one version of the catalog and is made again when that has moved on.
 //! The cache belongs to a worker and is bounded in entries and in what they weigh, which no
-//! statement is charged for; the entry used longest ago goes first.
+//! statement is charged for; the entry used longest ago goes first. A statement is kept from its second
+//! use on, so statements that are used once take no memory and drive out no others (the doorkeeper of TinyLFU: Einziger,
+//! Friedman and Manes, 2017).
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::hash::BuildHasher;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_query::Bound;
 use nodedb_query::catalog::{CatalogType, ResultColumn, SessionInfo};
 use nodedb_types::datetime::TimeZone;
-use nodedb_types::limits::{PLAN_CACHE_BYTES, PLAN_CACHE_ENTRIES, PLAN_CACHE_ENTRY_BYTES_MAX};
+use nodedb_types::limits::{
+    PLAN_CACHE_BYTES, PLAN_CACHE_ENTRIES, PLAN_CACHE_ENTRY_BYTES_MAX, PLAN_CACHE_SEEN_MAX,
+};
 use nodedb_types::name::SearchPath;
 use nodedb_types::{DataType, RoleId};
 
@@ -111,13 +116,21 @@ struct Entries {
     by_key: HashMap<Key, Entry>,
     /// The sum of their weights.
     weight: usize,
+    /// Hashes of keys that were seen recently.
+    seen: HashSet<u64>,
 }
 
 impl Entries {
-    fn remove(&mut self, key: &Key) {
+    /// Whether a key is to be kept: it was seen recently. Removes its old entry.
+    fn admit(&mut self, key: &Key) -> bool {
         if let Some(entry) = self.by_key.remove(key) {
             self.weight -= entry.weight;
+            return true;
         }
+        if self.seen.len() >= PLAN_CACHE_SEEN_MAX {
+            self.seen.clear();
+        }
+        !self.seen.insert(self.by_key.hasher().hash_one(key))
     }
 
     /// Drops what was used longest ago until one more of this weight has room.
@@ -126,7 +139,7 @@ impl Entries {
             let Some(oldest) = self.by_key.values().map(|e| e.used.get()).min() else {
                 return;
             };
-            let Entries { by_key, weight } = self;
+            let Entries { by_key, weight, .. } = self;
             by_key.retain(|_, entry| {
                 let stays = entry.used.get() != oldest;
                 if !stays {
@@ -171,7 +184,7 @@ impl PlanCache {
         Some(entry.prepared.clone())
     }
 
-    /// Keeps a statement, unless it is too heavy for that.
+    /// Keeps a statement, unless this is its first use or it is too heavy.
     pub fn put(&self, text: Arc<str>, user: Arc<str>, prepared: &Rc<Prepared>) {
         let mut entries = self.entries.borrow_mut();
         let key = Key {
@@ -182,7 +195,9 @@ impl PlanCache {
             path: prepared.path.clone(),
             row_security: prepared.row_security,
         };
-        entries.remove(&key);
+        if !entries.admit(&key) {
+            return;
+        }
         let weight = key.text.len() + prepared.weight();
         if weight > PLAN_CACHE_ENTRY_BYTES_MAX {
             return;
@@ -209,6 +224,11 @@ mod tests {
     use crate::sql::parse;
 
     fn put(cache: &PlanCache, text: &str) {
+        put_once(cache, text);
+        put_once(cache, text);
+    }
+
+    fn put_once(cache: &PlanCache, text: &str) {
         let Ok(mut all) = parse::parse(text) else {
             panic!("{text} is not parsed");
         };
@@ -250,6 +270,18 @@ mod tests {
     }
 
     #[test]
+    fn statements_that_are_used_once_are_not_kept() {
+        let cache = PlanCache::default();
+        put(&cache, "SELECT 1");
+        for at in 0..PLAN_CACHE_SEEN_MAX + 10 {
+            put_once(&cache, &numbered(at, 4));
+        }
+        let entries = cache.entries.borrow();
+        assert_eq!(entries.by_key.len(), 1);
+        assert!(entries.seen.len() <= PLAN_CACHE_SEEN_MAX && has(&cache, "SELECT 1"));
+    }
+
+    #[test]
     fn entries_are_bounded_in_number() {
         let cache = PlanCache::default();
         for at in 0..=PLAN_CACHE_ENTRIES {
@@ -266,7 +298,7 @@ mod tests {
         let length = PLAN_CACHE_ENTRY_BYTES_MAX / (TREE_BYTES_PER_TEXT_BYTE + 2) / 2;
         for at in 0..100 {
             put(&cache, &numbered(at, length));
-            put(&cache, &numbered(at, length));
+            put_once(&cache, &numbered(at, length));
             let entries = cache.entries.borrow();
             let sum: usize = entries.by_key.values().map(|e| e.weight).sum();
             assert_eq!(sum, entries.weight);
