@@ -15,6 +15,7 @@ use nodedb_types::name::SearchPath;
 use nodedb_types::role::Role;
 use nodedb_types::schema::{Namespace, Stream, View};
 use nodedb_types::sequence::{Position, Sequence};
+use nodedb_types::value::Element;
 use nodedb_types::{
     Collection, CollectionId, DataType, Index, RelationName, Result, RoleId, SequenceId,
 };
@@ -267,6 +268,8 @@ pub struct ResultColumn {
 pub enum CatalogType {
     /// Four bytes without a sign; computed with as bigint.
     Oid,
+    /// `oid[]`; computed with as an array of bigints.
+    Oids,
     /// `"char"`, one byte; computed with as text.
     Char,
     /// An identifier; computed with as text.
@@ -283,6 +286,7 @@ impl CatalogType {
             22 => CatalogType::Numbers(DataType::Int2),
             26 => CatalogType::Oid,
             30 => CatalogType::Numbers(DataType::Int8),
+            1028 => CatalogType::Oids,
             _ => return None,
         })
     }
@@ -292,6 +296,7 @@ impl CatalogType {
             CatalogType::Char => 18,
             CatalogType::Name => 19,
             CatalogType::Oid => 26,
+            CatalogType::Oids => 1028,
             CatalogType::Numbers(DataType::Int2) => 22,
             CatalogType::Numbers(_) => 30,
         }
@@ -303,13 +308,14 @@ impl CatalogType {
             CatalogType::Char => 1,
             CatalogType::Name => 64,
             CatalogType::Oid => 4,
-            CatalogType::Numbers(_) => -1,
+            CatalogType::Oids | CatalogType::Numbers(_) => -1,
         }
     }
 
     pub fn computed_as(self) -> DataType {
         match self {
             CatalogType::Oid => DataType::Int8,
+            CatalogType::Oids => DataType::Array(Element::Int8),
             CatalogType::Char | CatalogType::Name | CatalogType::Numbers(_) => DataType::Text(None),
         }
     }

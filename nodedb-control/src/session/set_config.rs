@@ -37,7 +37,7 @@ impl Session {
         Ok(Execution::ready(columns, Tag::Rows("SELECT"), batches))
     }
 
-    /// Gives the new values.
+    /// Gives the values that were read, then the new ones.
     fn set_all(
         &mut self,
         set: &SetConfig,
@@ -45,8 +45,12 @@ impl Session {
         types: &[DataType],
     ) -> Result<Vec<Value>> {
         let mut shown = Vec::with_capacity(set.names.len());
-        for call in 0..set.names.len() {
-            let value = |at: usize| value_at(given.column(3 * call + at), 0, &types[at]);
+        for read in 0..set.reads {
+            shown.push(value_at(given.column(read), 0, &DataType::Text(None))?);
+        }
+        for call in 0..set.names.len() - set.reads {
+            let first = set.reads + 3 * call;
+            let value = |at: usize| value_at(given.column(first + at), 0, &types[at]);
             let (Value::Text(name), value, is_local) = (value(0)?, value(1)?, value(2)?) else {
                 let message = "SET requires parameter name";
                 return Err(Failure::new(SqlState::NullValueNotAllowed, message));

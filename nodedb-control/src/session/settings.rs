@@ -78,6 +78,7 @@ const TABLE: &[Definition] = &[
     setting("integer_datetimes", "on", true, None, "Timestamps are 64-bit integers."),
     setting("IntervalStyle", "postgres", true, Some(|v| only(v, &["postgres"], &["postgres_verbose", "sql_standard", "iso_8601"])), "Format of intervals."),
     setting("is_superuser", "on", true, None, "Whether the session's user is a superuser."),
+    setting("jit", "off", false, Some(|v| only(&on_or_off(v)?, &["off"], &["on"])), "Expressions are never compiled to machine code."),
     setting("lock_timeout", "0", false, Some(duration), "Longest wait for a lock."),
     setting("max_identifier_length", "63", false, None, "Longest name, bytes."),
     setting("password_encryption", "scram-sha-256", false, Some(|v| only(v, &["scram-sha-256"], &["md5"])), "How passwords are kept."),

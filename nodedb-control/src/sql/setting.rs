@@ -5,12 +5,14 @@ use sqlparser::ast::{self, Expr, FunctionArg, FunctionArgExpr, FunctionArguments
 use super::ddl::fold;
 use super::parse;
 
-/// Calls of `set_config` that are all that a query says.
+/// A query of only `set_config` calls, optionally after `current_setting` calls.
 #[derive(Debug, Clone)]
 pub struct SetConfig {
     /// What the columns are called, one for each call.
     pub names: Vec<String>,
-    /// A query for the arguments: text, text and bool of each call.
+    /// The number of `current_setting` calls.
+    pub reads: usize,
+    /// A query for the `current_setting` calls, then for text, text and bool of each `set_config` call.
     pub arguments: ast::Statement,
 }
 
@@ -22,49 +24,71 @@ pub(super) fn set_config(statement: &ast::Statement) -> Option<SetConfig> {
     let ast::SetExpr::Select(select) = &*query.body else {
         return None;
     };
-    let calls = select
-        .projection
-        .iter()
-        .map(call)
-        .collect::<Option<Vec<_>>>()?;
+    let items = select.projection.iter();
+    let read = |item| call(item, "current_setting");
+    let reads: Vec<Call<'_>> = items.clone().map_while(read).collect();
+    let set = |item| call(item, "set_config").filter(|call| call.arguments.len() == 3);
+    let calls = items.skip(reads.len()).map(set);
+    let calls: Vec<Call<'_>> = calls.collect::<Option<_>>()?;
+    if calls.is_empty() {
+        return None;
+    }
     // The same calls with nothing around them.
     let plain = select.projection.iter().map(ToString::to_string);
     let plain = format!("SELECT {}", plain.collect::<Vec<_>>().join(", "));
-    if calls.is_empty() || query.to_string() != plain {
+    if query.to_string() != plain {
         return None;
     }
-    let casts = calls.iter().map(|(_, [name, value, is_local])| {
-        format!("CAST(({name}) AS text), CAST(({value}) AS text), CAST(({is_local}) AS boolean)")
+    let casts = calls.iter().flat_map(|call| {
+        let typed = call.arguments.iter().zip(["text", "text", "boolean"]);
+        typed.map(|(argument, to)| format!("CAST(({argument}) AS {to})"))
     });
-    let arguments = format!("SELECT {}", casts.collect::<Vec<_>>().join(", "));
+    let values = reads.iter().map(|read| read.whole.to_string()).chain(casts);
+    let arguments = format!("SELECT {}", values.collect::<Vec<_>>().join(", "));
     Some(SetConfig {
-        names: calls.into_iter().map(|(name, _)| name).collect(),
+        reads: reads.len(),
+        names: reads
+            .into_iter()
+            .chain(calls)
+            .map(|call| call.name)
+            .collect(),
         arguments: parse::one(&arguments).ok()?,
     })
 }
 
-/// The column's name and the arguments of a call of `set_config`.
-fn call(item: &SelectItem) -> Option<(String, [&Expr; 3])> {
-    let (name, expression) = match item {
-        SelectItem::UnnamedExpr(expression) => ("set_config".to_owned(), expression),
+struct Call<'a> {
+    /// The column's name.
+    name: String,
+    whole: &'a Expr,
+    arguments: Vec<&'a Expr>,
+}
+
+/// Reads an item as a call of this function of the catalog.
+fn call<'a>(item: &'a SelectItem, of: &str) -> Option<Call<'a>> {
+    let (name, whole) = match item {
+        SelectItem::UnnamedExpr(expression) => (of.to_owned(), expression),
         SelectItem::ExprWithAlias { expr, alias } => (fold(alias).ok()?, expr),
         _ => return None,
     };
-    let Expr::Function(function) = expression else {
+    let Expr::Function(function) = whole else {
         return None;
     };
     let called = function.name.to_string().to_lowercase();
     let FunctionArguments::List(list) = &function.args else {
         return None;
     };
-    let mut arguments = list.args.iter().map(|argument| match argument {
+    if called.strip_prefix("pg_catalog.").unwrap_or(&called) != of {
+        return None;
+    }
+    let arguments = list.args.iter().map(|argument| match argument {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(expression)) => Some(expression),
         _ => None,
     });
-    let mut next = || arguments.next().flatten();
-    let three = [next()?, next()?, next()?];
-    let is_meant = ["set_config", "pg_catalog.set_config"].contains(&&*called);
-    (is_meant && list.args.len() == 3).then_some((name, three))
+    Some(Call {
+        name,
+        whole,
+        arguments: arguments.collect::<Option<_>>()?,
+    })
 }
 
 #[cfg(test)]
@@ -89,6 +113,8 @@ mod tests {
             "SELECT set_config('a.b', 'c', false) FROM t",
             "SELECT set_config('a.b', 'c', false) LIMIT 1",
             "SELECT 1, set_config('a.b', 'c', false)",
+            "SELECT set_config('a.b', 'c', false), current_setting('a.b')",
+            "SELECT current_setting('a.b')",
         ] {
             assert_eq!(names(text), None, "{text}");
         }

@@ -13,6 +13,7 @@ use sqlparser::tokenizer::Span;
 use super::name::{Scope, fold_case, schema_and_name};
 use super::select::{ordinal, sort_key};
 use super::{Binder, Clause, type_of};
+use crate::catalog::CatalogType;
 use crate::expr::Expr;
 use crate::expr::types::{is_integer, is_number, plain};
 use crate::function::resolve::{ambiguous, undefined};
@@ -333,6 +334,11 @@ impl Binder<'_> {
         self.grouping = grouping;
         let mut bound = bound.map_err(|f| self.at(f, span))?;
         let (id, returns) = (self.column_id(), bound.returns);
+        if let (AggregateKind::ArrayAgg, [value]) = (&bound.kind, &bound.arguments[..])
+            && self.shown_as(value) == Some(CatalogType::Oid)
+        {
+            self.catalog_types.insert(id, CatalogType::Oids);
+        }
         let outer = belongs_outside(&bound);
         let grouping = match outer {
             true => self.grouping_around(&mut bound),

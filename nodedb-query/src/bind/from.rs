@@ -505,11 +505,17 @@ impl Binder<'_> {
         let shown = columns
             .iter()
             .zip(names)
-            .map(|((id, data_type), (name, _))| {
+            .zip(start.columns.iter().zip(&step.columns))
+            .map(|(((id, data_type), (name, _)), ((_, first), (_, later)))| {
+                let shown_as = first
+                    .shown_as
+                    .filter(|shown| later.shown_as == Some(*shown));
+                self.catalog_types
+                    .extend(shown_as.map(|shown| (*id, shown)));
                 let column = ResultColumn {
                     name,
                     data_type: *data_type,
-                    shown_as: None,
+                    shown_as,
                 };
                 (*id, column)
             })

@@ -59,7 +59,7 @@ use crate::expr::fold::{Given, Preparation};
 use crate::expr::types::plain;
 use crate::expr::{Expr, Unknown};
 use crate::plan::{Command, Environment, Plan};
-use crate::rel::{ColumnId, Extra, Rel};
+use crate::rel::{ColumnId, Extra, Rel, SubqueryKind};
 use crate::rules;
 
 use aggregate::Grouping;
@@ -510,10 +510,27 @@ impl<'a> Binder<'a> {
             .collect()
     }
 
-    /// What clients see a plain column as.
+    /// What clients see a column as, also where a subquery or a CASE passes it on.
     fn shown_as(&self, e: &Expr) -> Option<CatalogType> {
         match e {
             Expr::Column { id, .. } => self.catalog_types.get(id).copied(),
+            Expr::Subquery(query) if query.kind == SubqueryKind::Scalar => {
+                self.catalog_types.get(&query.columns.first()?.0).copied()
+            }
+            Expr::Case {
+                branches,
+                otherwise,
+                ..
+            } => {
+                let values = branches
+                    .iter()
+                    .map(|(_, value)| value)
+                    .chain([&**otherwise]);
+                let values = values.filter(|value| value.constant() != Some(&Value::Null));
+                let mut shown = values.map(|value| self.shown_as(value));
+                let first = shown.next()??;
+                shown.all(|other| other == Some(first)).then_some(first)
+            }
             _ => None,
         }
     }

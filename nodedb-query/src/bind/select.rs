@@ -469,6 +469,7 @@ impl Binder<'_> {
             let is_field = self.is_field(&e);
             let id = self.place(&mut expressions, e);
             self.note_field(id, is_field);
+            self.catalog_types.extend(shown_as.map(|shown| (id, shown)));
             let column = ResultColumn {
                 name,
                 data_type,

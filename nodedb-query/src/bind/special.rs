@@ -8,6 +8,7 @@ use sqlparser::ast::{self, Spanned};
 
 use super::name::{fold_case, name_parts, schema_and_name};
 use super::{Binder, type_of};
+use crate::catalog::CatalogType;
 use crate::expr::types::{casts_explicitly, common_type};
 use crate::expr::{CompareOp, Expr, Unknown};
 use crate::function::resolve::undefined;
@@ -191,11 +192,13 @@ impl Binder<'_> {
             ast::DataType::Timestamp(Some(digits), _) => Some(*digits),
             _ => None,
         };
+        let shown = shown_type(to);
         let to = data_type(to)?;
         if let (DataType::Array(element), Some(items)) = (to, super::array::items_of(e)) {
             return self.array_of(items, element);
         }
         let bound = self.expr(e)?;
+        self.show_parameter(&bound, shown);
         if let Some(from) = type_of(&bound)
             && !self.is_field(&bound)
             && !casts_explicitly(from, to)
@@ -210,7 +213,15 @@ impl Binder<'_> {
             );
             return Err(self.at(failure, span));
         }
-        let cast = self.convert(bound, to, true)?;
+        let mut cast = self.convert(bound, to, true)?;
+        // A cast of a catalog's type to the type that it is computed as changes what clients see.
+        if self.shown_as(&cast).is_some_and(|seen| Some(seen) != shown) {
+            cast = Expr::Cast {
+                operand: Box::new(cast),
+                to,
+                explicit: true,
+            };
+        }
         match digits {
             // Microseconds are all that there is.
             None | Some(6..) => Ok(cast),
@@ -678,6 +689,19 @@ fn registered(declared: &ast::DataType) -> Option<String> {
             | "char"
     )
     .then_some(name)
+}
+
+/// What clients see `name` and `oid[]` as; `None` for other types.
+fn shown_type(declared: &ast::DataType) -> Option<CatalogType> {
+    match declared {
+        ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {
+            (registered(element)? == "oid").then_some(CatalogType::Oids)
+        }
+        ast::DataType::Custom(name, _) => {
+            (fold_case(name_parts(name).ok()?.last()?) == "name").then_some(CatalogType::Name)
+        }
+        _ => None,
+    }
 }
 
 /// The type whose name can be used as a function.

@@ -468,6 +468,7 @@ pub(crate) fn format_type(oid: i64, modifier: i32) -> String {
         (18, _) => "\"char\"".to_owned(),
         (19, _) => "name".to_owned(),
         (26, _) => "oid".to_owned(),
+        (1028, _) => "oid[]".to_owned(),
         (1043, _) if modifier > 4 => format!("character varying({})", modifier - 4),
         (1043, _) => "character varying".to_owned(),
         (1015, _) if modifier > 4 => format!("character varying({})[]", modifier - 4),

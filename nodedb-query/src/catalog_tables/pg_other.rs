@@ -312,7 +312,8 @@ fn types(_: &Snapshot) -> Vec<Row> {
     }
     rows.push(type_row(18, "char", PG_CATALOG_OID, 1, "S", (0, 0)));
     rows.push(type_row(19, "name", PG_CATALOG_OID, 64, "S", (0, 0)));
-    rows.push(type_row(26, "oid", PG_CATALOG_OID, 4, "N", (0, 0)));
+    rows.push(type_row(26, "oid", PG_CATALOG_OID, 4, "N", (0, 1028)));
+    rows.push(type_row(1028, "_oid", PG_CATALOG_OID, -1, "A", (26, 0)));
     rows.push(type_row(1042, "bpchar", PG_CATALOG_OID, -1, "S", (0, 0)));
     rows.push(type_row(
         1043,

@@ -161,6 +161,31 @@ fn drivers_find_types_in_the_catalog() {
             .expect("prepares");
         let row = client.query_one(&statement, &[&7u32]).await.expect("one");
         assert!(row.get::<_, bool>(0));
+        let casts = "SELECT min(oid::bigint), array_agg(oid::bigint), array_agg(oid)::bigint[],
+            (SELECT relkind FROM pg_class LIMIT 1)::text FROM pg_class WHERE relname::text = 'pg_class'";
+        let row = client.query_one(casts, &[]).await.expect("one");
+        assert_eq!(row.get::<_, i64>(0), 1259);
+        assert_eq!(row.get::<_, Vec<i64>>(1), [1259]);
+        assert_eq!(row.get::<_, Vec<i64>>(2), [1259]);
+        assert_eq!(row.get::<_, &str>(3).len(), 1);
+        // Drivers ask like this for types that they do not know.
+        let statement = client
+            .prepare(
+                "WITH RECURSIVE tree AS (
+                   SELECT oid, typelem, typtype FROM pg_type WHERE oid = ANY($1::oid[])
+                   UNION ALL SELECT t.oid, t.typelem, t.typtype FROM pg_type t JOIN tree ON t.oid = tree.typelem)
+                 SELECT typtype, CASE WHEN typelem > 0 THEN (SELECT array_agg(oid ORDER BY oid) FROM tree) END
+                 FROM tree ORDER BY oid DESC",
+            )
+            .await
+            .expect("prepares");
+        assert_eq!(statement.params(), [Type::OID_ARRAY]);
+        let rows = client.query(&statement, &[&vec![1007u32]]).await;
+        let rows = rows.expect("reads");
+        let found = rows.iter().map(|row| (row.get(0), row.get(1)));
+        let found: Vec<(i8, Option<Vec<u32>>)> = found.collect();
+        let base = b'b' as i8;
+        assert_eq!(found, [(base, Some(vec![23, 1007])), (base, None)]);
     });
     node.stop().expect("stops");
 }

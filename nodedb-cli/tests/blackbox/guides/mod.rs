@@ -32,7 +32,7 @@ const PROGRAMS: [(&str, &[&str]); 5] = [
     ("psql", &["--version"]),
     ("curl", &["--version"]),
     ("openssl", &["version"]),
-    ("python", &["-c", "import psycopg, sqlalchemy"]),
+    ("python", &["-c", "import asyncpg, psycopg, sqlalchemy"]),
     ("node", &["-e", "require('pg')"]),
 ];
 

@@ -55,6 +55,13 @@ pub fn decode_shown(
             let n = u32::from_be_bytes(fixed(bytes, data_type)?);
             Value::Int8(i64::from(n)).coerce(data_type)
         }
+        (Some(CatalogType::Oids), Format::Binary, Some(bytes)) => {
+            let oid = |bytes: &[u8]| {
+                let n = u32::from_be_bytes(fixed(bytes, data_type)?);
+                Ok(Value::Int8(i64::from(n)))
+            };
+            Value::Array(decode_array(bytes, Element::Int8, oid)?).coerce(data_type)
+        }
         (Some(CatalogType::Numbers(_)), Format::Binary, Some(_)) => {
             Err(Failure::unsupported("a binary parameter of this type"))
         }
@@ -145,12 +152,19 @@ pub fn decode_binary(bytes: &[u8], data_type: &DataType) -> Result<Value> {
             nodedb_types::geo::push_hex(bytes, &mut hex);
             return text::parse(&hex, data_type);
         }
-        DataType::Array(element) => Value::Array(decode_array(bytes, *element)?),
+        DataType::Array(element) => {
+            let item = |bytes: &[u8]| decode_binary(bytes, &DataType::from(*element));
+            Value::Array(decode_array(bytes, *element, item)?)
+        }
     };
     value.coerce(data_type)
 }
 
-fn decode_array(bytes: &[u8], element: Element) -> Result<value::Array> {
+fn decode_array(
+    bytes: &[u8],
+    element: Element,
+    item: impl Fn(&[u8]) -> Result<Value>,
+) -> Result<value::Array> {
     let bad = || {
         let message = "incorrect binary data format for an array";
         Failure::new(SqlState::InvalidBinaryRepresentation, message)
@@ -169,11 +183,11 @@ fn decode_array(bytes: &[u8], element: Element) -> Result<value::Array> {
         1 => word(take(8)?.get(..4).unwrap_or_default())?,
         _ => return Err(Failure::unsupported("an array of several dimensions")),
     };
-    let (data_type, mut items) = (DataType::from(element), Vec::new());
+    let mut items = Vec::new();
     for _ in 0..count {
         items.push(match usize::try_from(word(take(4)?)?) {
             Err(_) => Value::Null,
-            Ok(length) => decode_binary(take(length)?, &data_type)?,
+            Ok(length) => item(take(length)?)?,
         });
     }
     value::Array::new(element, &items)
@@ -309,6 +323,7 @@ fn fields(
         let format = format_of(form.formats, i);
         match (column.shown_as, format) {
             (Some(CatalogType::Oid), Format::Binary) => oid(out, array, row)?,
+            (Some(CatalogType::Oids), Format::Binary) => oids(out, array, row)?,
             (Some(CatalogType::Numbers(element)), Format::Binary) => {
                 numbers(out, array, row, element)?;
             }
@@ -349,26 +364,39 @@ fn oid(out: &mut BytesMut, array: &dyn Array, row: usize) -> Result<()> {
     Ok(())
 }
 
+/// An `oid[]` in its binary form, with its length in front.
+fn oids(out: &mut BytesMut, array: &dyn Array, row: usize) -> Result<()> {
+    match arrow_map::value_at(array, row, &CatalogType::Oids.computed_as())? {
+        Value::Array(oids) => integers(out, &oids.items()?, DataType::Int8, 1),
+        _ => out.put_i32(-1),
+    }
+    Ok(())
+}
+
 /// An `int2vector` or `oidvector` in its binary form, with its length in front.
 fn numbers(out: &mut BytesMut, array: &dyn Array, row: usize, element: DataType) -> Result<()> {
     let Value::Text(text) = arrow_map::value_at(array, row, &DataType::Text(None))? else {
         out.put_i32(-1);
         return Ok(());
     };
-    let is_oid = element == DataType::Int8;
-    let of = if is_oid { OID_OF_OIDS } else { element.oid() };
     let items = text.split_whitespace();
     let items = items.map(|n| text::parse(n, &element));
-    let items = items.collect::<Result<Vec<Value>>>()?;
+    integers(out, &items.collect::<Result<Vec<Value>>>()?, element, 0);
+    Ok(())
+}
+
+/// An array of a catalog table, with its length in front. Bigints are OIDs. `first`: the place of the first item.
+fn integers(out: &mut BytesMut, items: &[Value], element: DataType, first: i32) {
+    let is_oid = element == DataType::Int8;
+    let of = if is_oid { OID_OF_OIDS } else { element.oid() };
     let at = out.len();
     out.put_u32(0);
-    encode_items(out, &items, of, 0, |out, item| match item {
+    encode_items(out, items, of, first, |out, item| match item {
         Value::Int8(n) if is_oid => out.put_u32(*n as u32),
         item => encode_value(out, item),
     });
     let length = (out.len() - at - 4) as u32;
     out[at..at + 4].copy_from_slice(&length.to_be_bytes());
-    Ok(())
 }
 
 /// `of`: the OID of the elements' type; `first`: the place of the first one.
