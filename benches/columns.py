@@ -23,8 +23,8 @@ import psycopg
 
 from peer_postgres import NodeDb, Postgres, cpu_seconds
 
-# CPU time has ticks of 10 ms, so each question is asked as often in one measurement.
-TIMES = 5
+# CPU time has ticks of 10 ms, so a question is repeated for so many seconds in one measurement.
+SECONDS_MIN = 0.5
 COLUMNS = ("ts timestamp, qname text, qtype text, rcode text, resolver text, client_ip text, cached boolean, "
            "elapsed_ms double precision")
 QUESTIONS = [
@@ -85,10 +85,12 @@ class Duck:
 def measured(peer, text):
     """CPU seconds, seconds and the rows in their order."""
     cpu, began = peer.cpu(), time.monotonic()
-    for _ in range(TIMES):
+    times = 0
+    while time.monotonic() - began < SECONDS_MIN:
         rows = peer.ask(text)
+        times += 1
     took, cpu = time.monotonic() - began, peer.cpu() - cpu
-    return cpu / TIMES, took / TIMES, sorted(rows)
+    return cpu / times, took / times, sorted(rows)
 
 
 def are_same(rows, others):

@@ -50,7 +50,7 @@ impl Input {
     }
 
     /// The value in a row, in its stored form. `None` for NULL, and for a field that is missing or `null`.
-    #[inline]
+    #[inline(always)]
     pub fn stored<'a>(&self, row: &RowView<'a>) -> Result<Option<&'a [u8]>> {
         let stored = row.column_bytes(self.column)?;
         let (Some(path), Some(document)) = (&self.path, stored) else {

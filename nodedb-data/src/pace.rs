@@ -101,6 +101,7 @@ impl Budget {
     }
 
     /// Takes `units`; true when some are left, so the work may go on.
+    #[inline]
     pub fn spend(&self, units: u32) -> bool {
         let left = self.left.get();
         if units >= left {

@@ -262,12 +262,13 @@ impl Rest<'_> {
 
 fn escape(bytes: &[u8], out: &mut Vec<u8>) {
     out.reserve(bytes.len() + 2);
-    for piece in bytes.split_inclusive(|b| *b == 0) {
-        out.extend(piece);
-        if piece.ends_with(&[0]) {
-            out.push(0xff);
-        }
+    let mut rest = bytes;
+    while let Some(zero) = memchr::memchr(0, rest) {
+        out.extend_from_slice(&rest[..=zero]);
+        out.push(0xff);
+        rest = &rest[zero + 1..];
     }
+    out.extend_from_slice(rest);
     out.extend([0x00, 0x01]);
 }
 

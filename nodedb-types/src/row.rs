@@ -278,7 +278,7 @@ pub(crate) fn malformed(what: &str) -> Failure {
 impl<'a> RowView<'a> {
     /// Checks the header and that the data are as long as it says; XX001 otherwise. Single
     /// columns are checked when they are read.
-    #[inline]
+    #[inline(always)]
     pub fn new(row: &'a [u8]) -> Result<RowView<'a>> {
         let Some(([version, width, low, high], rest)) = row.split_first_chunk::<HEADER>() else {
             return Err(malformed("no header"));
@@ -318,25 +318,23 @@ impl<'a> RowView<'a> {
         self.columns
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn is_null(&self, column: usize) -> bool {
         column >= self.columns() || self.nulls[column / 8] >> (column % 8) & 1 == 1
     }
 
-    #[inline]
+    #[inline(always)]
     fn end(&self, column: usize) -> usize {
-        let bytes = &self.ends[column * self.width..];
-        match *bytes {
-            [a, b, ..] if self.width == NARROW => usize::from(u16::from_le_bytes([a, b])),
-            [a, b, c, d, ..] => u32::from_le_bytes([a, b, c, d]) as usize,
-            // `new` has checked that there are as many as columns.
-            _ => unreachable!("an end offset is whole"),
+        // `new` has checked that there are as many as columns.
+        match self.width {
+            NARROW => usize::from(u16::from_le_bytes(self.ends.as_chunks().0[column])),
+            _ => u32::from_le_bytes(self.ends.as_chunks().0[column]) as usize,
         }
     }
 
     /// The bytes of one column as the table above has them; None for NULL. XX001 when its
     /// offsets are out of bounds.
-    #[inline]
+    #[inline(always)]
     pub fn column_bytes(&self, column: usize) -> Result<Option<&'a [u8]>> {
         if self.is_null(column) {
             return Ok(None);

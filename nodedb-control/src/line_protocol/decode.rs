@@ -134,7 +134,7 @@ impl<'a> Lines<'a> {
             let passed = &self.text.as_bytes()[self.begin..self.at];
             self.line += match self.line {
                 0 => 1,
-                _ => passed.iter().filter(|byte| **byte == b'\n').count() as u64,
+                _ => memchr::memchr_iter(b'\n', passed).count() as u64,
             };
             self.begin = self.at;
             self.skip_spaces();
@@ -223,6 +223,7 @@ impl<'a> Lines<'a> {
     }
 
     /// Text up to a byte that ends it. `escaped`: what may follow `\`.
+    #[inline]
     fn name(&mut self, stops: &[bool; 256], escaped: &[u8]) -> Cow<'a, str> {
         let bytes = self.text.as_bytes();
         let (start, mut at, mut has_escapes) = (self.at, self.at, false);

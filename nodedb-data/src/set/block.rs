@@ -44,6 +44,14 @@ fn zeroed() -> Box<Words> {
         .expect("as long as it was made")
 }
 
+/// Words without most of the zeros at their end. The last block of a table is seldom full.
+fn used(words: &Words) -> &[u64] {
+    let (lines, _) = words.as_chunks::<32>();
+    let is_used = |line: &[u64; 32]| line.iter().fold(0, |any, word| any | word) != 0;
+    let lines = lines.iter().rposition(is_used).map_or(0, |last| last + 1);
+    &words[..lines * 32]
+}
+
 fn bit(low: u16) -> (usize, u64) {
     (usize::from(low) / 64, 1 << (low % 64))
 }
@@ -96,12 +104,12 @@ impl BlockSet {
 
     /// Brings words into the form that their cardinality asks for.
     fn from_words(words: Box<Words>) -> BlockSet {
-        let len = count_ones(&words[..]);
+        let len = count_ones(used(&words));
         if len as usize > SPARSE_MAX {
             return BlockSet(Form::Dense { words, len });
         }
         let mut list = Vec::with_capacity(len as usize);
-        list.extend(Bits::new(&words));
+        list.extend(Bits::new(&words).take(len as usize));
         BlockSet(Form::Sparse(list))
     }
 
@@ -314,13 +322,11 @@ impl BlockSet {
             (Form::Sparse(mine), Form::Sparse(theirs)) if is_comparable(mine, theirs) => {
                 keep(mine, theirs, true);
             }
-            (Form::Sparse(list), _) => list.retain(|&low| other.contains(low)),
-            (Form::Dense { .. }, Form::Sparse(list)) => {
-                let kept = list
-                    .iter()
-                    .copied()
-                    .filter(|&low| self.contains(low))
-                    .collect();
+            (Form::Sparse(list), Form::Sparse(_)) => list.retain(|&low| other.contains(low)),
+            (Form::Sparse(list), Form::Dense { words, .. }) => keep_set(list, words),
+            (Form::Dense { words, .. }, Form::Sparse(list)) => {
+                let mut kept = list.clone();
+                keep_set(&mut kept, words);
                 self.0 = Form::Sparse(kept);
             }
             (Form::Dense { words, .. }, Form::Dense { words: theirs, .. }) => {
@@ -361,7 +367,12 @@ impl BlockSet {
                 *self = merged;
             }
             (Form::Sparse(mine), Form::Sparse(theirs)) => {
-                *self = BlockSet::from_ascending(merge(mine, theirs));
+                // Sets that are added one after the other mostly ascend, so little has to be merged.
+                let before = mine.partition_point(|low| *low < theirs[0]);
+                let merged = merge(&mine[before..], theirs);
+                mine.truncate(before);
+                mine.extend_from_slice(&merged);
+                *self = BlockSet::from_ascending(std::mem::take(mine));
             }
         }
     }
@@ -445,6 +456,17 @@ fn keep(mine: &mut Vec<u16>, theirs: &[u16], shared: bool) {
         to += mine.len() - from;
     }
     mine.truncate(to);
+}
+
+/// Keeps the ids of a list whose bits are set.
+fn keep_set(list: &mut Vec<u16>, words: &Words) {
+    let (ids, mut kept) = (&mut list[..], 0);
+    for at in 0..ids.len() {
+        let (word, mask) = bit(ids[at]);
+        ids[kept] = ids[at];
+        kept += usize::from(words[word] & mask != 0);
+    }
+    list.truncate(kept);
 }
 
 /// Two ascending lists as one, without repeats.

@@ -31,6 +31,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::plan::Lock;
 use nodedb_types::{CommitTs, Surrogate, TxnId};
+use smallvec::{SmallVec, smallvec};
 
 use super::load::Loads;
 use crate::chunks::SplitMap;
@@ -250,7 +251,7 @@ type Holder = (Rc<Owner>, Lock);
 /// The claims on one table's keys.
 #[derive(Default)]
 pub struct Claims {
-    by_key: SplitMap<Arc<[u8]>, Vec<Claim>>,
+    by_key: SplitMap<Arc<[u8]>, SmallVec<[Claim; 1]>>,
     /// Owners with claims here that were logged or prepared.
     owners: Vec<Rc<Owner>>,
     /// Ids of new rows.
@@ -413,7 +414,7 @@ impl Claims {
             after,
         };
         let Some(claims) = self.by_key.get_mut(&**key) else {
-            self.by_key.insert(key.clone(), vec![claim(after)]);
+            self.by_key.insert(key.clone(), smallvec![claim(after)]);
             return;
         };
         match claims.last_mut() {

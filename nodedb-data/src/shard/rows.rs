@@ -6,7 +6,7 @@ use std::task::{Poll, ready};
 
 use nodedb_bridge::expression::Bounds;
 use nodedb_bridge::plan::Direction;
-use nodedb_types::{Collection, CommitTs, IndexId, Result, ShardId, Surrogate};
+use nodedb_types::{Collection, CommitTs, IndexId, Result, ShardId, Surrogate, row};
 
 use super::table::Table;
 use crate::index::SharedIndex;
@@ -241,7 +241,8 @@ impl Table {
         self.check_snapshot(snapshot)?;
         let (locations, log) = (self.locations.borrow(), self.log.borrow());
         let (mut finder, mut reader) = (locations.finder(), log.reader());
-        while let Some(id) = ids.get(*done) {
+        let added = self.added.borrow();
+        for id in ids.iter().skip(*done) {
             let surrogate = Surrogate::new(*id);
             let location = surrogate.map_or(Location::NONE, |surrogate| finder.get(surrogate));
             if location.is_none() || location.is_deletion() {
@@ -253,15 +254,20 @@ impl Table {
             if version.commit_ts > snapshot {
                 return Ok(Walk::Stopped);
             }
-            let goes_on = self.show(version, |version| {
-                see(Version {
-                    row: version.row,
-                    key: version.key,
-                    surrogate: version.surrogate,
-                    version: version.commit_ts,
-                    birth: version.birth,
-                })
-            })?;
+            let seen = Version {
+                row: version.row,
+                key: version.key,
+                surrogate: version.surrogate,
+                version: version.commit_ts,
+                birth: version.birth,
+            };
+            let goes_on = match &*added {
+                None => see(seen)?,
+                Some(added) => see(Version {
+                    row: &row::extended(seen.row, added),
+                    ..seen
+                })?,
+            };
             *done += 1;
             if !goes_on {
                 return Ok(Walk::Over);

@@ -7,6 +7,7 @@
 //! and B-trees that free only empty pages stay well filled under random deletes).
 
 use std::cell::Ref;
+use std::cmp::Ordering;
 use std::ops::Bound;
 
 use super::node;
@@ -22,22 +23,39 @@ pub type KeyEntry = (Box<[u8]>, u32);
 pub struct KeyIndex {
     root: PageId,
     len: usize,
+    /// Cleared before a leaf is split or emptied.
+    finger: Option<Finger>,
+}
+
+/// The leaf that was changed last. Loads and packing change neighbouring keys, which need no descent then.
+#[derive(Clone, Copy)]
+struct Finger {
+    leaf: PageId,
+    /// Keys above all others belong to it.
+    is_last: bool,
 }
 
 /// An entry on its way down: the page and the child taken.
 type Path = Vec<(PageId, usize)>;
+
+/// A leaf, what [`node::search`] finds there, and its number of cells.
+type Place = (PageId, Result<usize, usize>, usize);
 
 impl KeyIndex {
     pub fn new(store: &mut PageStore) -> KeyIndex {
         let empty = node::empty();
         let root = store.allocate(empty.len());
         store.replace(root, empty);
-        KeyIndex { root, len: 0 }
+        KeyIndex::at(root, 0)
     }
 
     /// The index in pages that are there already.
     pub fn at(root: PageId, len: usize) -> KeyIndex {
-        KeyIndex { root, len }
+        KeyIndex {
+            root,
+            len,
+            finger: None,
+        }
     }
 
     /// The root and the number of keys: what [`KeyIndex::at`] needs.
@@ -65,14 +83,36 @@ impl KeyIndex {
         &self,
         store: &'a PageStore,
         key: &[u8],
-    ) -> Result<(PageId, Ref<'a, Page>), Missing> {
-        let mut id = self.root;
-        let mut page = store.read(id)?;
+    ) -> Result<(Finger, Ref<'a, Page>), Missing> {
+        let (mut leaf, mut is_last) = (self.root, true);
+        let mut page = store.read(leaf)?;
         while node::level(&page) > 0 {
-            id = PageId(node::child(&page, node::child_slot(&page, key)));
-            page = store.read(id)?;
+            let slot = node::child_slot(&page, key);
+            is_last &= slot == node::count(&page);
+            leaf = PageId(node::child(&page, slot));
+            page = store.read(leaf)?;
         }
-        Ok((id, page))
+        Ok((Finger { leaf, is_last }, page))
+    }
+
+    /// Where a key that is to be changed stands or would stand.
+    fn place(&mut self, store: &PageStore, key: &[u8]) -> Result<Place, Missing> {
+        if let Some(finger) = self.finger
+            && let Ok(page) = store.read(finger.leaf)
+            && let cells @ 1.. = node::count(&page)
+        {
+            let slot = match node::compare(key, node::key(&page, 0)) {
+                Ordering::Less => None,
+                Ordering::Equal => Some(Ok(0)),
+                Ordering::Greater => Some(node::search(&page, key)),
+            };
+            if let Some(slot) = slot.filter(|slot| finger.is_last || *slot != Err(cells)) {
+                return Ok((finger.leaf, slot, cells));
+            }
+        }
+        let (finger, page) = self.leaf(store, key)?;
+        self.finger = Some(finger);
+        Ok((finger.leaf, node::search(&page, key), node::count(&page)))
     }
 
     /// Adds the key or replaces its value; gives the value that was there.
@@ -86,9 +126,7 @@ impl KeyIndex {
             key.len() <= node::KEY_MAX,
             "keys are bounded before they come here"
         );
-        let (leaf, page) = self.leaf(store, key)?;
-        let place = node::search(&page, key);
-        drop(page);
+        let (leaf, place, _) = self.place(store, key)?;
         match place {
             Ok(slot) => {
                 let mut page = store.change(leaf);
@@ -99,6 +137,7 @@ impl KeyIndex {
             Err(slot) => {
                 // The way down is only noted where the page is full and has to be split.
                 if !put(store, leaf, slot, key, value) {
+                    self.finger = None;
                     let (path, leaf) = self.descend(store, key)?;
                     self.insert_cell(store, path, leaf, slot, key, value);
                 }
@@ -110,17 +149,16 @@ impl KeyIndex {
 
     /// Removes the key; gives its value.
     pub fn remove(&mut self, store: &mut PageStore, key: &[u8]) -> Result<Option<u32>, Missing> {
-        let (leaf, page) = self.leaf(store, key)?;
-        let (place, is_last) = (node::search(&page, key), node::count(&page) == 1);
-        drop(page);
+        let (leaf, place, cells) = self.place(store, key)?;
         let Ok(slot) = place else {
             return Ok(None);
         };
         // The way down is only needed where the leaf becomes empty.
-        let mut path = match is_last {
-            true => self.descend(store, key)?.0,
-            false => Path::new(),
-        };
+        let mut path = Path::new();
+        if cells == 1 {
+            self.finger = None;
+            path = self.descend(store, key)?.0;
+        }
         let (before, mut empty) = {
             let mut page = store.change(leaf);
             let before = node::value(&page, slot);
@@ -405,6 +443,32 @@ mod tests {
             if !faults {
                 check_scans(&index, &store.borrow(), &model);
             }
+        }
+    }
+
+    /// Runs of neighbouring keys are changed without a descent, across splits and released leaves.
+    #[test]
+    fn runs_of_keys_equal_a_map() {
+        let mut store = store(false);
+        let mut index = KeyIndex::new(&mut store);
+        let mut model = BTreeMap::new();
+        let key = |n: u32| [&n.to_be_bytes()[..], &[0; 300]].concat();
+        for run in 0..300_u32 {
+            let first = run * 7919 % 2000;
+            for n in (first..first + 200).step_by(1 + run as usize % 3) {
+                let (found, wanted) = match run % 5 {
+                    1 | 3 => (index.remove(&mut store, &key(n)), model.remove(&key(n))),
+                    _ => (
+                        index.insert(&mut store, &key(n), run),
+                        model.insert(key(n), run),
+                    ),
+                };
+                assert_eq!(found.unwrap(), wanted);
+            }
+        }
+        check_scans(&index, &store, &model);
+        for (key, value) in &model {
+            assert_eq!(index.get(&store, key).unwrap(), Some(*value));
         }
     }
 

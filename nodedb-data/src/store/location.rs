@@ -92,7 +92,7 @@ pub struct Finder<'a> {
 
 impl Finder<'_> {
     /// As [`LocationTable::get`].
-    #[inline]
+    #[inline(always)]
     pub fn get(&mut self, surrogate: Surrogate) -> Location {
         let id = surrogate.get();
         if !self.ids.contains(&id) {

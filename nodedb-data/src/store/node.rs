@@ -26,6 +26,7 @@ pub const KEY_MAX: usize = nodedb_types::limits::KEY_BYTES_MAX;
 
 const _: () = assert!((KEY_MAX + CELL_HEADER + 2) * 4 <= PAGE_BYTES - SLOTS_AT);
 
+#[inline]
 fn get_u16(page: &Page, at: usize) -> usize {
     usize::from(u16::from_le_bytes([page[at], page[at + 1]]))
 }
@@ -81,10 +82,12 @@ pub fn set_first_child(page: &mut Page, child: u32) {
     page[12..16].copy_from_slice(&child.to_le_bytes());
 }
 
+#[inline]
 fn cell(page: &Page, slot: usize) -> usize {
     get_u16(page, SLOTS_AT + slot * 2)
 }
 
+#[inline]
 pub fn key(page: &Page, slot: usize) -> &[u8] {
     let at = cell(page, slot);
     &page[at + CELL_HEADER..at + CELL_HEADER + get_u16(page, at)]
@@ -100,7 +103,8 @@ pub fn set_value(page: &mut Page, slot: usize, value: u32) {
 }
 
 /// Compares two keys. They are short, so this is faster than a call of `memcmp`.
-fn compare(mut a: &[u8], mut b: &[u8]) -> std::cmp::Ordering {
+#[inline]
+pub fn compare(mut a: &[u8], mut b: &[u8]) -> std::cmp::Ordering {
     while let (Some((x, rest_a)), Some((y, rest_b))) =
         (a.split_first_chunk(), b.split_first_chunk())
     {

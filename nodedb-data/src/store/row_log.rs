@@ -132,7 +132,7 @@ pub struct Version<'a> {
 }
 
 impl<'a> Version<'a> {
-    #[inline]
+    #[inline(always)]
     fn decode(bytes: &'a [u8]) -> Version<'a> {
         let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
         let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("4 bytes"));
@@ -213,7 +213,7 @@ pub struct Reader<'a> {
 
 impl Reader<'_> {
     /// As [`RowLog::read`].
-    #[inline]
+    #[inline(always)]
     pub fn read(&mut self, location: Location) -> Result<Version<'_>, Missing> {
         let number = segment_of(location);
         if self
@@ -227,7 +227,7 @@ impl Reader<'_> {
         let (at, len) = (location.offset(), location.bytes());
         // Short versions ahead are prefetched whole. Behind a long one, only the start of the next is.
         let ahead = match len < AHEAD_BYTES {
-            true => at + 2 * AHEAD_BYTES..at + 2 * AHEAD_BYTES + len,
+            true => at + 4 * AHEAD_BYTES..at + 4 * AHEAD_BYTES + len,
             false => at + len..at + len + AHEAD_BYTES,
         };
         prefetch(segment.0.get(ahead).unwrap_or_default());

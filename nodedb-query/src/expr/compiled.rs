@@ -110,7 +110,9 @@ fn input_of(expr: &Expr, scan: &Scan) -> Option<Input> {
     });
     Some(Input {
         column: column(document)?,
-        path: Some(Arc::new(Path::new(steps.collect::<Option<Vec<_>>>()?))),
+        path: Some(Arc::new(
+            Path::new(steps.collect::<Option<Vec<_>>>()?).for_many(),
+        )),
     })
 }
 

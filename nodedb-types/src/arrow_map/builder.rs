@@ -59,7 +59,7 @@ impl BatchBuilder {
 
     /// [`BatchBuilder::push`] of a column of a stored row, which is of the type `data_type`, as are the
     /// batch's cells. Its bytes are those that [`RowView::column_bytes`](crate::row::RowView) gives.
-    #[inline]
+    #[inline(always)]
     pub fn push_stored(
         &mut self,
         column: usize,
@@ -211,7 +211,7 @@ impl ColumnBuilder {
     }
 
     /// Appends a cell from its stored bytes; gives the bytes it takes.
-    #[inline]
+    #[inline(always)]
     fn push_stored(&mut self, stored: Option<&[u8]>, data_type: &DataType) -> Result<usize> {
         let Some(bytes) = stored else {
             return Ok(self.push_null());

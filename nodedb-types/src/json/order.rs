@@ -37,13 +37,12 @@ pub fn compare(a: &str, b: &str) -> Result<Ordering> {
     if by_kind.is_ne() {
         return Ok(by_kind);
     }
-    let is_plain = |string: &[u8]| string.iter().all(|byte| *byte != b'\\');
     let is_natural = |number: &[u8]| number.iter().all(u8::is_ascii_digit);
     match (a.as_bytes(), b.as_bytes()) {
         ([b'"', left @ .., b'"'], [b'"', right @ .., b'"'])
-            if is_plain(left) && is_plain(right) =>
+            if let Some(order) = before_escapes(left, right) =>
         {
-            return Ok(left.iter().cmp(right));
+            return Ok(order);
         }
         // Canonical numbers have no zeros in front.
         (left, right) if is_natural(left) && is_natural(right) => {
@@ -64,7 +63,22 @@ pub fn compare(a: &str, b: &str) -> Result<Ordering> {
     Ok(left.cmp(&right))
 }
 
+/// The order of two strings without their quotes; `None` when an escape comes before they differ.
+#[inline]
+fn before_escapes(left: &[u8], right: &[u8]) -> Option<Ordering> {
+    for (a, b) in left.iter().zip(right) {
+        if *a == b'\\' || *b == b'\\' {
+            return None;
+        }
+        if a != b {
+            return Some(a.cmp(b));
+        }
+    }
+    Some(left.len().cmp(&right.len()))
+}
+
 /// The first of the bytes of a canonical text.
+#[inline]
 fn kind(text: &str) -> u8 {
     match text.as_bytes() {
         b"[]" => NOTHING,

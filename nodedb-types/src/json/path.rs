@@ -3,10 +3,18 @@
 //! Canonical text has the keys of an object in order, shorter ones first, and no blanks but one behind each `:`
 //! and `,`. So a search passes over the values before the wanted key and ends at the first longer key. What a path
 //! leads to is a piece of the text, and canonical itself.
+//!
+//! A path for many documents first looks for the text `"key": ` with SIMD instructions. That decides unless a brace
+//! comes before it, in which case the key may belong to another object.
 
 use std::ops::Range;
 
+use memchr::memmem::Finder;
+
 use super::{Json, key_order, quote};
+
+/// Bytes of an object in which the text of a key is looked for.
+const SEARCHED_BYTES_MAX: usize = 4096;
 
 /// A path: keys of objects and places in arrays.
 #[derive(Debug, Clone, PartialEq)]
@@ -14,7 +22,7 @@ pub struct Path {
     steps: Vec<Step>,
 }
 
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone)]
 struct Step {
     /// The key as it stands in the text.
     quoted: String,
@@ -22,6 +30,14 @@ struct Step {
     length: usize,
     /// What it means in an array: a place from the first on, or from the end if it is negative.
     place: Option<i32>,
+    /// Finds the quoted key with its colon.
+    finder: Option<Box<Finder<'static>>>,
+}
+
+impl PartialEq for Step {
+    fn eq(&self, other: &Step) -> bool {
+        self.quoted == other.quoted
+    }
 }
 
 impl Path {
@@ -33,11 +49,24 @@ impl Path {
                 quoted,
                 length: step.len(),
                 place: step.parse().ok(),
+                finder: None,
             }
         };
         Path {
             steps: steps.into_iter().map(step).collect(),
         }
+    }
+
+    /// The same path, prepared to be followed in many documents.
+    pub fn for_many(mut self) -> Path {
+        for step in &mut self.steps {
+            // These characters can follow a closing quote, so a search for such a key could match there.
+            if !step.quoted[1..].starts_with([',', ':', '}', ']']) {
+                let text = format!("{}: ", step.quoted);
+                step.finder = Some(Box::new(Finder::new(&text).into_owned()));
+            }
+        }
+        self
     }
 
     /// What the path leads to in a canonical text.
@@ -50,7 +79,7 @@ impl Path {
         let mut at = 0;
         for step in &self.steps {
             at = match bytes.get(at)? {
-                b'{' => member(bytes, at, step)?,
+                b'{' => searched(bytes, at, step).unwrap_or_else(|| member(bytes, at, step))?,
                 b'[' => element(bytes, at, step.place?)?,
                 _ => return None,
             };
@@ -99,6 +128,20 @@ pub fn with_member(object: &str, key: &str, value: Option<&str>) -> Option<Strin
     }
     out.push('}');
     Some(out)
+}
+
+/// The result of [`member`], found by searching for the text of the key. `None` when the search cannot tell.
+fn searched(bytes: &[u8], at: usize, step: &Step) -> Option<Option<usize>> {
+    let finder = step.finder.as_ref()?;
+    let rest = &bytes[at + 1..];
+    let Some(key) = finder.find(&rest[..rest.len().min(SEARCHED_BYTES_MAX)]) else {
+        return (rest.len() <= SEARCHED_BYTES_MAX).then_some(None);
+    };
+    let before = &rest[..key];
+    // A quote after anything else is an escaped one within another key.
+    let is_key = before.is_empty() || before.ends_with(b", ");
+    let is_own = is_key && memchr::memchr2(b'{', b'}', before).is_none();
+    is_own.then(|| Some(at + 1 + key + finder.needle().len()))
 }
 
 /// Where the value of a key begins, in the object that begins at `at`.
@@ -229,7 +272,22 @@ mod tests {
     fn found(text: &str, steps: &[&str]) -> Option<String> {
         let text = canonical(text).unwrap();
         let path = Path::new(steps.iter().copied());
-        path.find(&text).map(str::to_owned)
+        let found = path.find(&text);
+        assert_eq!(path.for_many().find(&text), found);
+        found.map(str::to_owned)
+    }
+
+    #[test]
+    fn text_that_looks_like_a_key_is_none() {
+        assert_eq!(found(r#"{"x\"a": 1}"#, &["a"]), None);
+        assert_eq!(found(r#"{"x, \"a": 1}"#, &["a"]), None);
+        assert_eq!(found(r#"{"x": ", \"a\": 1"}"#, &["a"]), None);
+        assert_eq!(found(r#"{"x": "y, ", ": z": 1}"#, &[", "]), None);
+        assert_eq!(found(r#"{"x": {"b": 0, "a": 1}}"#, &["a"]), None);
+        assert_eq!(found(r#"{"x": {"b": 0}, "yy": 1}"#, &["x", "yy"]), None);
+        let long = format!(r#"{{"a": "{}", "b": 2}}"#, "x".repeat(SEARCHED_BYTES_MAX));
+        assert_eq!(found(&long, &["b"]).as_deref(), Some("2"));
+        assert_eq!(found(&long, &["c"]), None);
     }
 
     #[test]
@@ -258,7 +316,7 @@ mod tests {
     }
 
     fn any_json() -> impl Strategy<Value = Json> {
-        let key = prop_oneof!["[a-c]{0,3}", "[\"\\\\é\n]{0,2}", "[0-3]"];
+        let key = prop_oneof!["[a-c]{0,3}", "[\"\\\\é\n]{0,2}", "[0-3]", "[a,: \"]{1,3}"];
         let leaf = prop_oneof![
             Just(Json::Null),
             any::<bool>().prop_map(Json::Bool),
@@ -325,7 +383,7 @@ mod tests {
         #[test]
         fn a_search_finds_what_a_walk_finds(
             document in any_json(),
-            steps in prop::collection::vec(prop_oneof!["[a-c]{0,3}", "-?[0-3]", "[\"\\\\é\n]{0,2}"], 0..4),
+            steps in prop::collection::vec(prop_oneof!["[a-c]{0,3}", "-?[0-3]", "[a,: \"]{1,3}", "[\"\\\\é\n]{0,2}"], 0..4),
         ) {
             let mut text = String::new();
             document.write(&mut text);
@@ -338,6 +396,7 @@ mod tests {
             });
             let path = Path::new(steps.iter().map(String::as_str));
             prop_assert_eq!(path.find(&text), wanted.as_deref());
+            prop_assert_eq!(path.for_many().find(&text), wanted.as_deref());
         }
     }
 }

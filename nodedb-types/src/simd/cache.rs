@@ -3,22 +3,24 @@
 /// Bytes of a cache line.
 const LINE_BYTES: usize = 64;
 
-/// Begins to load bytes that will be read soon. It does not wait for them.
+/// Begins to load items that will be read soon. It does not wait for them.
 #[inline]
-pub fn prefetch(bytes: &[u8]) {
-    for byte in bytes.iter().step_by(LINE_BYTES) {
-        prefetch_line(byte);
+pub fn prefetch<T>(items: &[T]) {
+    let mut at = 0;
+    while let Some(item) = items.get(at) {
+        prefetch_line(item);
+        at += LINE_BYTES.div_ceil(size_of::<T>().max(1));
     }
 }
 
 #[cfg(target_arch = "x86_64")]
 #[inline]
-fn prefetch_line(byte: &u8) {
+fn prefetch_line<T>(item: &T) {
     use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
     // SAFETY: every x86-64 processor has SSE, and the address is that of a reference.
-    unsafe { _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(byte).cast()) };
+    unsafe { _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(item).cast()) };
 }
 
 #[cfg(not(target_arch = "x86_64"))]
 #[inline]
-fn prefetch_line(_: &u8) {}
+fn prefetch_line<T>(_: &T) {}

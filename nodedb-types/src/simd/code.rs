@@ -35,19 +35,6 @@ fn portable(halves: &[u8], low: &[i8], high: &[i8]) -> i32 {
         .sum()
 }
 
-/// Tells the processor that these are read soon.
-#[inline]
-pub fn prefetch<T>(items: &[T]) {
-    #[cfg(target_arch = "x86_64")]
-    for line in items.chunks(64usize.div_ceil(size_of::<T>().max(1))) {
-        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        // SAFETY: a hint; the address is that of a live slice.
-        unsafe { _mm_prefetch::<_MM_HINT_T0>(line.as_ptr().cast()) };
-    }
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = items;
-}
-
 #[cfg(target_arch = "x86_64")]
 mod x86 {
     use std::arch::x86_64::*;
@@ -172,7 +159,7 @@ mod tests {
             };
             let want: i64 = (0..n).map(of).sum();
             for body in &bodies {
-                prefetch(&halves);
+                crate::simd::cache::prefetch(&halves);
                 assert_eq!(i64::from(body(&halves, &low, &high)), want, "{n}");
             }
         }

@@ -147,7 +147,12 @@ impl Run {
             let per_node = (self.len as f64 / nodes.len() as f64)
                 .min((1u64 << ((level + 1) * FANOUT_BITS)) as f64);
             let share = |bounds: &Bounds| boxes.iter().map(|b| bounds.share(b)).sum::<f64>();
-            nodes.iter().map(|bounds| share(bounds) * per_node).sum()
+            let meets = |bounds: &&Bounds| boxes.iter().any(|b| bounds.meets(b));
+            let parents = self.levels.get(level + 1).map_or(&[][..], Vec::as_slice);
+            let children = nodes.chunks(FANOUT).enumerate();
+            let near = children.filter(|(at, _)| parents.get(*at).is_none_or(|p| meets(&p)));
+            let met = near.flat_map(|(_, nodes)| nodes).filter(meets);
+            met.map(|bounds| share(bounds) * per_node).sum()
         };
         let levels = self.levels.iter().enumerate();
         let mut fine = levels.skip_while(|(_, nodes)| nodes.len() > ESTIMATE_NODES);

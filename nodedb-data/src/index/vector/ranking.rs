@@ -16,7 +16,7 @@ use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::rc::Rc;
 
-use nodedb_types::simd::code::prefetch;
+use nodedb_types::simd::cache::prefetch;
 use nodedb_types::vector::Probe;
 use nodedb_types::vector::code::{CodeProbe, Scale, half_bytes};
 

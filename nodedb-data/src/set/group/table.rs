@@ -5,6 +5,10 @@
 //! an arena, in the same form with longer lengths, and the number says where. So most groups are found
 //! without a look at anything but numbers. The table has open addressing; a slot has 32 bits of the hash
 //! and the group's number, so it grows without its keys.
+//!
+//! A large table is not in the processor's nearest caches. So rows are looked up some at a time, and their slots, keys
+//! and bytes are prefetched in stages (Chen, Ailamaki, Gibbons and Mowry, "Improving Hash Join Performance through
+//! Prefetching", 2004).
 
 use std::sync::Arc;
 
@@ -12,6 +16,7 @@ use arrow::array::types::Int32Type;
 use arrow::array::{Array, ArrayRef, AsArray, StringArray};
 use arrow::buffer::{Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow::datatypes::DataType as Arrow;
+use nodedb_types::simd::cache::prefetch;
 use nodedb_types::{Failure, Result};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -29,6 +34,13 @@ const TOO_LONG: u8 = u8::MAX;
 const SLOTS_MIN: usize = 1024;
 /// Slots that are moved to a larger table for a unit.
 const SLOTS_PER_UNIT: usize = 32;
+/// Rows that are looked up together.
+const LOOKUP_ROWS: usize = 32;
+/// Minimum number of groups for prefetching.
+const PREFETCHED_MIN: usize = 1024;
+/// In place of the group of a word: it was not seen yet, or is being looked up.
+const UNSEEN: u32 = u32::MAX;
+const PENDING: u32 = u32::MAX - 1;
 
 /// Groups by number, in the order in which they were met.
 pub(super) struct Table {
@@ -39,8 +51,19 @@ pub(super) struct Table {
     /// The keys of the batch at hand, and how many bytes of each are used.
     packed: Vec<u128>,
     used: Vec<u8>,
-    /// Where words are the only key: those of the last batch, and the group of each plus one.
+    /// The long keys of the rows that are looked up together, as the arena has them.
+    long: Vec<u8>,
+    /// Where words are the only key: those of the last batch, and the group of each. That of NULL comes last.
     words: Option<(ArrayRef, Vec<u32>)>,
+}
+
+/// The key of a row that is looked up.
+#[derive(Clone, Copy, Default)]
+struct Probe {
+    /// That of a long one says where it stands in [`Table::long`].
+    key: u128,
+    hash: u32,
+    row: u32,
 }
 
 /// A key column of a batch, as bytes.
@@ -115,10 +138,23 @@ impl Key {
 
 /// The first 16 bytes as a number.
 fn number(bytes: &[u8]) -> u128 {
-    let mut number = [0; 16];
-    let len = bytes.len().min(16);
-    number[..len].copy_from_slice(&bytes[..len]);
-    u128::from_le_bytes(number)
+    let bytes = &bytes[..bytes.len().min(16)];
+    // Two loads that overlap are faster than a copy of any length.
+    if let (Some(first), Some(last)) = (bytes.first_chunk(), bytes.last_chunk()) {
+        let [first, last] = [first, last].map(|word| u128::from(u64::from_le_bytes(*word)));
+        return first | last << (8 * (bytes.len() - 8));
+    }
+    let bytes = bytes.iter().rev();
+    bytes
+        .fold(0, |all, byte| all << 8 | u64::from(*byte))
+        .into()
+}
+
+/// The long key with this number, in the bytes that it refers to.
+fn long_key(bytes: &[u8], key: u128) -> &[u8] {
+    let rest = &bytes[(key ^ LONG) as usize..];
+    let len = rest.first_chunk().map_or(0, |len| u32::from_le_bytes(*len));
+    &rest[..len as usize]
 }
 
 /// What [`Table::pack`] makes of one row's keys.
@@ -168,6 +204,7 @@ impl Table {
             arena: Vec::new(),
             packed: Vec::new(),
             used: Vec::new(),
+            long: Vec::new(),
             words: None,
         }
     }
@@ -179,7 +216,10 @@ impl Table {
 
     /// Bytes on the heap.
     pub(super) fn bytes(&self) -> usize {
-        self.slots.capacity() * 8 + self.keys.capacity() * 16 + self.arena.capacity()
+        self.slots.capacity() * 8
+            + self.keys.capacity() * 16
+            + self.arena.capacity()
+            + self.long.capacity()
     }
 
     /// Makes room for so many more groups, a turn's work at a time.
@@ -221,15 +261,8 @@ impl Table {
         let keys = keys.iter().map(Key::new).collect::<Result<Vec<_>>>()?;
         self.pack(&keys, rows);
         let packed = std::mem::take(&mut self.packed);
-        let mut last = None;
-        for (row, key) in packed.iter().enumerate() {
-            let group = match last {
-                Some((known, group)) if known == *key && *key != LONG => group,
-                _ => self.group_of(*key, &keys, row, new),
-            };
-            last = Some((*key, group));
-            groups.push(group);
-        }
+        let rows = packed.iter().copied().enumerate();
+        self.look_up(&keys, rows, new, |_, group| groups.push(group));
         self.packed = packed;
         Ok(())
     }
@@ -244,65 +277,151 @@ impl Table {
         let words = texts.as_dictionary::<Int32Type>().values();
         let known = self.words.take();
         let known = known.filter(|(known, _)| Arc::ptr_eq(known, words));
-        let (words, mut known) = known.unwrap_or_else(|| (words.clone(), vec![0; words.len()]));
+        let unseen = || (words.clone(), vec![UNSEEN; words.len() + 1]);
+        let (words, mut known) = known.unwrap_or_else(unseen);
         let keys = [Key::new(texts)?];
         let numbers = texts.as_dictionary::<Int32Type>().keys().values();
-        for (row, word) in numbers.iter().enumerate() {
-            let is_null = keys[0].is_null(row);
-            let word = *word as usize;
-            if !is_null && known[word] != 0 {
-                groups.push(known[word] - 1);
-                continue;
+        let begun = groups.len();
+        groups.extend(numbers.iter().map(|word| *word as u32));
+        // The word of each row, until it is replaced by the group.
+        let found = &mut groups[begun..];
+        for nulls in keys[0].nulls.iter().map(|valid| !valid.inner()) {
+            for row in nulls.set_indices() {
+                found[row] = words.len() as u32;
             }
-            let group = self.group_of(packed(&keys, row), &keys, row, new);
-            if !is_null {
-                known[word] = group + 1;
-            }
-            groups.push(group);
+        }
+        let (mut firsts, mut count) = (vec![0; found.len()], 0);
+        for (row, word) in found.iter().enumerate() {
+            let group = &mut known[*word as usize];
+            firsts[count] = row;
+            count += usize::from(*group == UNSEEN);
+            *group = PENDING.min(*group);
+        }
+        let rows = firsts[..count]
+            .iter()
+            .map(|row| (*row, packed(&keys, *row)));
+        self.look_up(&keys, rows, new, |row, group| {
+            known[found[row] as usize] = group;
+        });
+        for word in found {
+            *word = known[*word as usize];
         }
         self.words = Some((words, known));
         Ok(())
     }
 
-    fn group_of(&mut self, mut key: u128, keys: &[Key], row: usize, new: &mut Vec<u32>) -> u32 {
-        let begun = self.arena.len();
-        let hash = match key {
-            LONG => {
-                self.write_long(keys, row);
-                key = LONG | begun as u128;
-                xxh3_64(&self.arena[begun..])
+    /// Shows `found` the group of each row, in their order. `rows`: each with the number of its keys.
+    fn look_up(
+        &mut self,
+        keys: &[Key],
+        mut rows: impl Iterator<Item = (usize, u128)>,
+        new: &mut Vec<u32>,
+        mut found: impl FnMut(usize, u32),
+    ) {
+        let mut all = [Probe::default(); LOOKUP_ROWS];
+        loop {
+            self.long.clear();
+            let mut count = 0;
+            for (probe, (row, key)) in all.iter_mut().zip(&mut rows) {
+                *probe = self.probe(keys, row, key);
+                count += 1;
             }
-            short => hash(short),
+            let some = &all[..count];
+            if self.len() >= PREFETCHED_MIN {
+                self.prefetch(some);
+            }
+            let mut last = None;
+            for probe in some {
+                let group = match last {
+                    Some((key, group)) if key == probe.key => group,
+                    _ => self.group_of(probe, new),
+                };
+                last = Some((probe.key, group));
+                found(probe.row as usize, group);
+            }
+            if count < LOOKUP_ROWS {
+                return;
+            }
+        }
+    }
+
+    #[inline(always)]
+    fn probe(&mut self, keys: &[Key], row: usize, key: u128) -> Probe {
+        let (key, hash) = match key {
+            LONG => {
+                let begun = self.long.len();
+                write_long(keys, row, &mut self.long);
+                (LONG | begun as u128, xxh3_64(&self.long[begun..]))
+            }
+            short => (short, hash(short)),
         };
+        Probe {
+            key,
+            hash: (hash >> 32) as u32,
+            row: row as u32,
+        }
+    }
+
+    /// Begins to load what [`Table::group_of`] will read.
+    fn prefetch(&self, some: &[Probe]) {
+        let at = |probe: &Probe| probe.hash as usize & (self.slots.len() - 1);
+        let group = |probe| (self.slots[at(probe)] as u32).saturating_sub(1) as usize;
+        for probe in some {
+            prefetch(&self.slots[at(probe)..][..1]);
+        }
+        for probe in some {
+            prefetch(&self.keys[group(probe)..][..1]);
+        }
+        for probe in some.iter().filter(|probe| probe.key & LONG != 0) {
+            let known = self.keys[group(probe)];
+            if known & LONG != 0 {
+                let rest = &self.arena[(known ^ LONG) as usize..];
+                // Most keys lie in the line of their start and the next one.
+                prefetch(&rest[..rest.len().min(65)]);
+            }
+        }
+    }
+
+    #[inline(always)]
+    fn group_of(&mut self, probe: &Probe, new: &mut Vec<u32>) -> u32 {
         let mask = self.slots.len() - 1;
-        let mut at = (hash >> 32) as usize & mask;
+        let mut at = probe.hash as usize & mask;
         loop {
             let slot = self.slots[at];
             if slot == 0 {
-                let group = self.keys.len() as u32;
-                self.keys.push(key);
-                self.slots[at] = hash >> 32 << 32 | u64::from(group + 1);
-                new.push(row as u32);
-                return group;
+                new.push(probe.row);
+                return self.begin_group(probe, at);
             }
             let group = slot as u32 - 1;
-            if slot >> 32 == hash >> 32 && self.is_key_of(key, group, begun) {
-                self.arena.truncate(begun);
+            if (slot >> 32) as u32 == probe.hash && self.is_key_of(probe.key, group) {
                 return group;
             }
             at = (at + 1) & mask;
         }
     }
 
-    /// Whether a group has the key. That of a long one stands at the end of the arena, from `begun` on.
-    fn is_key_of(&self, key: u128, group: u32, begun: usize) -> bool {
-        let known = self.keys[group as usize];
-        if key & LONG == 0 || known & LONG == 0 {
-            return key == known;
+    /// `at`: a free slot.
+    fn begin_group(&mut self, probe: &Probe, at: usize) -> u32 {
+        let mut key = probe.key;
+        if key & LONG != 0 {
+            let begun = self.arena.len();
+            self.arena.extend_from_slice(long_key(&self.long, key));
+            key = LONG | begun as u128;
         }
-        let own = &self.arena[begun..];
-        // It begins with its length, so no key is the beginning of another one.
-        self.arena[(known ^ LONG) as usize..].starts_with(own)
+        let group = self.keys.len() as u32;
+        self.keys.push(key);
+        self.slots[at] = u64::from(probe.hash) << 32 | u64::from(group + 1);
+        group
+    }
+
+    /// Whether a group has the key of a row that is looked up.
+    #[inline(always)]
+    fn is_key_of(&self, key: u128, group: u32) -> bool {
+        let known = self.keys[group as usize];
+        match key & known & LONG {
+            0 => key == known,
+            _ => long_key(&self.long, key) == long_key(&self.arena, known),
+        }
     }
 
     /// The number of each row's key; [`LONG`] for those that are too long for one.
@@ -383,23 +502,74 @@ impl Table {
             *used = end as u8;
         }
     }
+}
 
-    /// Appends a row's keys to the arena, after their length.
-    fn write_long(&mut self, keys: &[Key], row: usize) {
-        let begun = self.arena.len();
-        self.arena.extend([0; 4]);
-        for key in keys {
-            self.arena.push(u8::from(key.is_null(row)));
-            if key.is_null(row) {
-                continue;
-            }
-            let value = key.value(row);
-            if !matches!(key.bytes, Bytes::Fixed(..)) {
-                self.arena.extend((value.len() as u32).to_le_bytes());
-            }
-            self.arena.extend_from_slice(value);
+/// Appends a row's keys, after their length.
+fn write_long(keys: &[Key], row: usize, out: &mut Vec<u8>) {
+    let begun = out.len();
+    out.extend([0; 4]);
+    for key in keys {
+        out.push(u8::from(key.is_null(row)));
+        if key.is_null(row) {
+            continue;
         }
-        let len = (self.arena.len() - begun) as u32;
-        self.arena[begun..begun + 4].copy_from_slice(&len.to_le_bytes());
+        let value = key.value(row);
+        if !matches!(key.bytes, Bytes::Fixed(..)) {
+            out.extend((value.len() as u32).to_le_bytes());
+        }
+        out.extend_from_slice(value);
+    }
+    let len = (out.len() - begun) as u32;
+    out[begun..begun + 4].copy_from_slice(&len.to_le_bytes());
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashMap;
+
+    use arrow::array::{DictionaryArray, Int32Array};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Texts of all lengths around that of a short key, and NULL for 0.
+    fn text(number: i32) -> Option<String> {
+        (number > 0).then(|| format!("{number:0>0$}", number as usize % 40))
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(16))]
+
+        #[test]
+        fn groups_are_numbered_as_they_are_met(
+            batches in prop::collection::vec((any::<bool>(), prop::collection::vec(0..3000, 0..1500)), 1..6),
+        ) {
+            let all = (0..3000).map(|number| text(number).unwrap_or_default());
+            let words: ArrayRef = Arc::new(StringArray::from_iter_values(all));
+            let mut table = Table::new();
+            table.slots = vec![0; 8192];
+            let mut model = HashMap::new();
+            for (is_by_word, mut numbers) in batches {
+                numbers.extend([0, 7, 7, 0]);
+                let keys: ArrayRef = match is_by_word {
+                    true => {
+                        let numbers = numbers.iter().map(|n| Some(*n).filter(|n| *n > 0));
+                        Arc::new(DictionaryArray::new(numbers.collect::<Int32Array>(), words.clone()))
+                    }
+                    false => Arc::new(numbers.iter().map(|n| text(*n)).collect::<StringArray>()),
+                };
+                let (mut groups, mut new) = (Vec::new(), Vec::new());
+                table.find(&[keys], numbers.len(), &mut groups, &mut new).unwrap();
+                let mut wanted = (Vec::new(), Vec::new());
+                for (row, number) in numbers.iter().enumerate() {
+                    let next = model.len() as u32;
+                    wanted.0.push(*model.entry(*number).or_insert_with(|| {
+                        wanted.1.push(row as u32);
+                        next
+                    }));
+                }
+                prop_assert_eq!((groups, new), wanted);
+            }
+        }
     }
 }

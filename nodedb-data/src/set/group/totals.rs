@@ -3,6 +3,7 @@
 //! A batch is added column by column: first it is known which group each row belongs to, then each
 //! aggregate goes through the values of its own type in one loop.
 
+use std::hint::select_unpredictable;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -44,9 +45,14 @@ enum State {
 
 /// Shows the rows that count, ascending.
 fn each(rows: usize, counted: Option<&BooleanBuffer>, mut add: impl FnMut(usize)) {
-    match counted {
-        None => (0..rows).for_each(add),
-        Some(counted) => counted.set_indices().for_each(&mut add),
+    let Some(counted) = counted else {
+        for row in 0..rows {
+            add(row);
+        }
+        return;
+    };
+    for row in counted.set_indices() {
+        add(row);
     }
 }
 
@@ -378,17 +384,21 @@ impl Rows<'_> {
         greatest: bool,
         mut value: impl FnMut(usize) -> V,
     ) {
-        each(self.groups.len(), self.counted, |row| {
-            let (group, value) = (self.groups[row] as usize, value(row));
-            let is_better = match greatest {
-                true => value > best[group],
-                false => value < best[group],
-            };
-            if is_better || !self.known[group] {
-                best[group] = value;
-                self.known[group] = true;
-            }
-        });
+        each(
+            self.groups.len(),
+            self.counted,
+            #[inline(always)]
+            |row| {
+                let (group, value) = (self.groups[row] as usize, value(row));
+                let is_better = match greatest {
+                    true => value > best[group],
+                    false => value < best[group],
+                };
+                // With few rows in each group, a branch would often be mispredicted.
+                let is_first = !std::mem::replace(&mut self.known[group], true);
+                best[group] = select_unpredictable(is_better | is_first, value, best[group]);
+            },
+        );
     }
 
     /// Of open numerics.
