@@ -7,6 +7,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,14 +38,22 @@ impl Clock {
 
     /// A timestamp above every one given before.
     pub fn next(&self) -> CommitTs {
+        CommitTs(self.reserve(1).start)
+    }
+
+    /// So many neighbouring numbers, at least one, that are above every one given before. The clock runs ahead of
+    /// the time while more than 65,536 are taken in a millisecond.
+    pub fn reserve(&self, count: u64) -> Range<u64> {
+        debug_assert!(count > 0);
         let wall = self.time.unix_ms() << 16;
         let previous = self
             .last
             .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |last| {
-                Some(wall.max(last + 1))
+                Some(wall.max(last + 1) + count - 1)
             })
             .unwrap_or_else(|unchanged| unchanged);
-        CommitTs(wall.max(previous + 1))
+        let first = wall.max(previous + 1);
+        first..first + count
     }
 
     /// The last timestamp given: everything committed so far is at or below it.

@@ -13,6 +13,12 @@ use nodedb_types::{CollectionId, CommitTs, Failure, ShardId};
 pub trait Program: Send + Sync + Debug {
     /// Gives the answer for the client.
     fn run(&self, rows: &mut dyn ProgramRows) -> Result<Box<[u8]>, Stop>;
+
+    /// The key of a row of the first table that it will read. A hint: the core loads the rows of several programs
+    /// into the processor's cache at once.
+    fn first_key(&self) -> Option<&[u8]> {
+        None
+    }
 }
 
 /// Why a program has ended early.

@@ -149,7 +149,7 @@ impl Node {
             files: OnceLock::new(),
             tls: OnceLock::new(),
             // A row without a key is named by a timestamp, which no other row ever gets.
-            row_ids: Arc::new(move || ids.next().0),
+            row_ids: Arc::new(move |count| ids.reserve(count).start),
             clock,
             fatal,
         })

@@ -246,8 +246,16 @@ impl<K: Hash + Eq, V, S: BuildHasher + Clone> SplitMap<K, V, S> {
         K: Borrow<Q>,
         Q: Hash + Eq + ?Sized,
     {
+        Some(self.remove_entry(key)?.1)
+    }
+
+    pub fn remove_entry<Q>(&mut self, key: &Q) -> Option<(K, V)>
+    where
+        K: Borrow<Q>,
+        Q: Hash + Eq + ?Sized,
+    {
         let at = self.map(key)?;
-        let old = self.maps[at].remove(key)?;
+        let old = self.maps[at].remove_entry(key)?;
         self.len -= 1;
         if self.len == 0 {
             self.maps.truncate(1);

@@ -16,10 +16,10 @@ use nodedb_types::{Failure, Result, SqlState, limits};
 use serde::{Deserialize, Serialize};
 
 /// The format that this build reads and writes. 3: the manifest has a checksum, and the store packs
-/// what it writes.
-pub const FORMAT: u32 = 3;
-/// The format that this build converts: every collection has row ids of its own.
-pub const PREVIOUS: u32 = 2;
+/// what it writes. 4: columns have a form for short words.
+pub const FORMAT: u32 = 4;
+/// The oldest format that this build converts: every collection has row ids of its own.
+const OLDEST: u32 = 2;
 
 /// What a data directory was made as.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -253,7 +253,7 @@ fn sum_line(lines: &str) -> String {
     format!("crc32c = \"{:08x}\"\n", crc32c::crc32c(lines.as_bytes()))
 }
 
-/// Reads a manifest of this format or of the previous one, which has no checksum. `path` is for
+/// Reads a manifest of this format or of one that is converted; the oldest has no checksum. `path` is for
 /// messages. Fails with 55N01 for another format, with XX001 for a manifest that is damaged.
 pub(crate) fn read_manifest(path: &Path, text: &str) -> Result<Manifest> {
     let corrupt = |why: String| {
@@ -271,16 +271,18 @@ pub(crate) fn read_manifest(path: &Path, text: &str) -> Result<Manifest> {
         .map_err(|e: toml::de::Error| corrupt(e.message().to_owned()))?;
     // The format is looked at first: what else a newer one holds is its own business.
     match table.get("format").and_then(toml::Value::as_integer) {
-        Some(format) if format == i64::from(FORMAT) && sum.is_empty() => {
+        Some(format)
+            if (OLDEST + 1..=FORMAT).any(|own| i64::from(own) == format) && sum.is_empty() =>
+        {
             return Err(corrupt("its checksum is missing".to_owned()));
         }
-        Some(format) if [PREVIOUS, FORMAT].map(i64::from).contains(&format) => {}
+        Some(format) if (OLDEST.into()..=FORMAT.into()).contains(&format) => {}
         Some(format) => {
             return Err(Failure::new(
                 SqlState::FormatVersion,
                 format!(
                     "{} has format version {format}; this program reads version {FORMAT} and converts \
-                     version {PREVIOUS}",
+                     those from {OLDEST} on",
                     path.display()
                 ),
             )

@@ -91,8 +91,7 @@ pub fn encode_into(values: &[Value], types: &[DataType], row: &mut Vec<u8>) -> R
         } else {
             append(value, data_type, row)?;
         }
-        let end = (row.len() - data_at) as u32;
-        row[ends_at + at * width..][..width].copy_from_slice(&end.to_le_bytes()[..width]);
+        put_end(row, ends_at + at * width, width, data_at);
     }
     match row.len() <= ROW_BYTES_MAX {
         true => Ok(()),
@@ -136,9 +135,16 @@ pub fn of_cells(cells: &[Option<&[u8]>]) -> Result<Vec<u8>> {
 
 /// The same for a row that is to be stored: 54000 above [`ROW_BYTES_MAX`].
 pub fn encode_cells(cells: &[Option<&[u8]>]) -> Result<Vec<u8>> {
-    let row = of_cells(cells)?;
+    let mut row = Vec::new();
+    encode_cells_into(cells, &mut row)?;
+    Ok(row)
+}
+
+/// The same into memory that is used for one row after another; what it holds is replaced.
+pub fn encode_cells_into(cells: &[Option<&[u8]>], row: &mut Vec<u8>) -> Result<()> {
+    assemble(cells.len(), |at| Ok(cells[at]), row)?;
     match row.len() <= ROW_BYTES_MAX {
-        true => Ok(row),
+        true => Ok(()),
         false => Err(too_big(row.len())),
     }
 }
@@ -148,6 +154,16 @@ fn assembled<'a>(
     columns: usize,
     cell: impl Fn(usize) -> Result<Option<&'a [u8]>>,
 ) -> Result<Vec<u8>> {
+    let mut row = Vec::new();
+    assemble(columns, cell, &mut row)?;
+    Ok(row)
+}
+
+fn assemble<'a>(
+    columns: usize,
+    cell: impl Fn(usize) -> Result<Option<&'a [u8]>>,
+    row: &mut Vec<u8>,
+) -> Result<()> {
     let mut data = 0;
     for at in 0..columns {
         data += cell(at)?.map_or(0, <[u8]>::len);
@@ -155,19 +171,30 @@ fn assembled<'a>(
     let width = width_for(data);
     let ends_at = HEADER + columns.div_ceil(8);
     let data_at = ends_at + columns * width;
-    let mut row = Vec::with_capacity(data_at + data);
-    row.extend([VERSION, width as u8]);
-    row.extend((columns as u16).to_le_bytes());
+    row.clear();
+    row.reserve_exact(data_at + data);
+    let [low, high] = (columns as u16).to_le_bytes();
+    row.extend_from_slice(&[VERSION, width as u8, low, high]);
     row.resize(data_at, 0);
     for at in 0..columns {
         match cell(at)? {
             Some(bytes) => row.extend_from_slice(bytes),
             None => row[HEADER + at / 8] |= 1 << (at % 8),
         }
-        let end = (row.len() - data_at) as u32;
-        row[ends_at + at * width..][..width].copy_from_slice(&end.to_le_bytes()[..width]);
+        put_end(row, ends_at + at * width, width, data_at);
     }
-    Ok(row)
+    Ok(())
+}
+
+/// Writes the end offset of the column that was appended last.
+#[inline(always)]
+fn put_end(row: &mut [u8], at: usize, width: usize, data_at: usize) {
+    let end = row.len() - data_at;
+    // With constant lengths these are plain stores.
+    match width {
+        NARROW => row[at..at + NARROW].copy_from_slice(&(end as u16).to_le_bytes()),
+        _ => row[at..at + WIDE].copy_from_slice(&(end as u32).to_le_bytes()),
+    }
 }
 
 /// The width of an end offset for so many bytes of data.

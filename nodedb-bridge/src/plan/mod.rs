@@ -1,16 +1,18 @@
 //! Plans as cores receive them: set queries, writes, schema steps.
 
+mod row_list;
 mod schema_step;
 mod set_query;
 mod write;
 
+pub use row_list::{LoadRow, RowList};
 pub use schema_step::SchemaStep;
 pub use set_query::{
     Direction, Grouping, KeyList, LeafReport, Measure, Operand, Order, Output, OutputColumn,
     PartialAggregate, RankSpec, SetExpr, SetQuery, Source, SourceReport, TextStatistics,
 };
 pub use write::{
-    CommandNumber, Conclude, Decide, Expected, Get, GetRow, LoadRow, LoadRows, Lock, LockRow,
-    LockRows, LockWait, LockWaiting, Locked, OnConflict, Outcome, Prepare, RowAction, RowWrite,
-    StageRows, StagedRow, Undo, Validate, Within, WriteBatch, at_line,
+    CommandNumber, Conclude, Decide, Expected, Get, GetRow, LoadRows, Lock, LockRow, LockRows,
+    LockWait, LockWaiting, Locked, OnConflict, Outcome, Prepare, RowAction, RowWrite, StageRows,
+    StagedRow, Undo, Validate, Within, WriteBatch, at_line,
 };

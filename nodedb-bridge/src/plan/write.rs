@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use nodedb_types::{CollectionId, CommitTs, Failure, ShardId, Surrogate, TxnId};
 
+use super::RowList;
 use crate::expression::{BatchExpression, RowRewrite};
 use crate::plan::{OutputColumn, SetQuery};
 
@@ -214,16 +215,7 @@ pub struct LoadRows {
     /// The table that failures name.
     pub relation: Arc<str>,
     /// Each shard once.
-    pub shards: Vec<(ShardId, Vec<LoadRow>)>,
-}
-
-#[derive(Debug, Clone)]
-pub struct LoadRow {
-    pub key: Arc<[u8]>,
-    /// Encoded by `nodedb_types::row`.
-    pub row: Arc<[u8]>,
-    /// Where it stands in what the client has sent.
-    pub line: u64,
+    pub shards: Vec<(ShardId, RowList)>,
 }
 
 /// Says in which line of a COPY something is wrong.

@@ -12,8 +12,10 @@ use std::process::{Command, Output, Stdio};
 
 use crate::server::{Folder, Server};
 
-/// The format that this release converts.
-const PREVIOUS: &str = "2";
+/// The formats that this release converts. The oldest has no answers to the questions behind a mark.
+const PREVIOUS: &str = "3";
+const OLDEST: &str = "2";
+const MARK: &str = "-- Since format 3.";
 const CONVERTING: &str = "converting the data directory";
 const CONVERTED: &str = "the data directory is converted";
 
@@ -22,10 +24,10 @@ fn kept(name: &str) -> PathBuf {
     folder.join(name)
 }
 
-/// The folders `data` and `backup` of the previous format.
-fn previous() -> Folder {
+/// The folders `data` and `backup` of a format.
+fn written_in(format: &str) -> Folder {
     let folder = Folder::new("previous");
-    let archive = fs::File::open(kept(&format!("{PREVIOUS}.tar.zst"))).expect("the archive");
+    let archive = fs::File::open(kept(&format!("{format}.tar.zst"))).expect("the archive");
     let mut unpacked = zstd::Decoder::new(archive).expect("an archive");
     let mut tar = Command::new("tar")
         .args(["-x", "-C"])
@@ -72,8 +74,11 @@ fn text(path: &Path) -> &str {
 
 /// What the server answers to the questions.
 fn answers(server: &Server) -> String {
+    answers_to(server, &kept("questions.sql"))
+}
+
+fn answers_to(server: &Server, questions: &Path) -> String {
     let url = format!("ndb://{}", server.native);
-    let questions = kept("questions.sql");
     let output = ndb(&[
         "sql",
         "--url",
@@ -81,7 +86,7 @@ fn answers(server: &Server) -> String {
         "--format",
         "csv",
         "-f",
-        text(&questions),
+        text(questions),
     ]);
     String::from_utf8(output.stdout).expect("answers in UTF-8")
 }
@@ -100,6 +105,7 @@ async fn write(server: &Server) {
         "UPDATE people SET name = 'again ' || id WHERE id < 40",
         "DELETE FROM plain WHERE x > 150",
         "DELETE FROM people WHERE id = 5001",
+        "UPDATE measured SET host = 'moved' WHERE at % 1000 = 0",
     ] {
         client.simple_query(sql).await.expect(sql);
     }
@@ -131,7 +137,7 @@ async fn write(server: &Server) {
 
 #[tokio::test]
 async fn a_data_directory_of_the_previous_format_is_converted() {
-    let folder = previous();
+    let folder = written_in(PREVIOUS);
     let (data, log) = (folder.path().join("data"), folder.path().join("log"));
     let manifest = fs::read_to_string(data.join("manifest")).expect("the manifest");
     assert!(manifest.starts_with(&format!("format = {PREVIOUS}\n")));
@@ -160,10 +166,22 @@ async fn a_data_directory_of_the_previous_format_is_converted() {
     assert_eq!(said.matches(CONVERTED).count(), 2, "{said}");
 }
 
+#[test]
+fn a_data_directory_of_the_oldest_format_is_converted() {
+    let folder = written_in(OLDEST);
+    let path = |name: &str| folder.path().join(name);
+    let all = fs::read_to_string(kept("questions.sql")).expect("the questions");
+    let (questions, _) = all.split_once(MARK).expect("the mark");
+    fs::write(path("questions.sql"), questions).expect("a file");
+    let then = fs::read_to_string(kept(&format!("{OLDEST}.answers"))).expect("the answers");
+    let server = start(&path("data"), 2, &path("log"));
+    assert_eq!(answers_to(&server, &path("questions.sql")), then);
+}
+
 #[tokio::test]
 async fn a_conversion_that_was_killed_goes_on() {
     for kill in 0..3 {
-        let folder = previous();
+        let folder = written_in(PREVIOUS);
         let data = folder.path().join("data");
         // Behind them come that it is converted and that the server has started.
         let mut server = serve(&data, 2)
@@ -193,7 +211,7 @@ async fn a_conversion_that_was_killed_goes_on() {
 
 #[tokio::test]
 async fn a_backup_of_the_previous_format_is_restored_and_continued() {
-    let folder = previous();
+    let folder = written_in(PREVIOUS);
     let path = |name: &str| folder.path().join(name);
     let (backup, log) = (path("backup"), path("log"));
     ndb(&["check", text(&backup)]);

@@ -157,6 +157,61 @@ async fn many_points_of_many_writers_are_all_there() {
     );
 }
 
+/// Lines with the names of those before them take a shorter way. It must keep all rules of the table.
+#[tokio::test]
+async fn lines_that_are_alike_keep_the_rules_of_their_table() {
+    let folder = Folder::new("line_protocol_alike");
+    let start = Start {
+        cores: 2,
+        io: "auto",
+    };
+    let server = Server::start(folder.path(), start);
+    const LINES: i64 = 12_000;
+    for (table, host, more, has_rule) in [
+        ("plain", "TEXT", "", false),
+        ("defaults", "TEXT", ", more INT DEFAULT 7", false),
+        ("unique_n", "TEXT", ", UNIQUE (n)", false),
+        ("checked", "TEXT", ", CHECK (length(host) < 9)", true),
+        ("short", "VARCHAR(8)", "", true),
+    ] {
+        let create = format!(
+            "CREATE TABLE {table} (time TIMESTAMPTZ, host {host}, gone INT, n BIGINT NOT NULL, x FLOAT8, \
+             s TEXT, b BOOL{more}) WITH (engine = 'timeseries', time_column = 'time')"
+        );
+        rows(&server, &create).await;
+        rows(&server, &format!("ALTER TABLE {table} DROP COLUMN gone")).await;
+        let line = |n: i64| match n {
+            1000 => format!("{table},host=h n=1.5,x=1,s=\"a\",b=t {n}\n"),
+            2000 => format!("{table},host=h n=1i,x=1,s=\"a\",b=t 9223372036854775807\n"),
+            3000..3004 => format!("{table},host=h x=1 {n}\n"),
+            4000 => "# a comment\n".to_owned(),
+            9000 => format!("{table},host=far_too_long n=0i,x=0,s=\"a\\\"\",b=f {n}\n"),
+            9001 => format!("{table},host=far_too_long n=-1i,x=0,s=\"a\",b=f {n}\r\n"),
+            _ => format!(
+                "{table},host=h{} n={n}i,x={n}.5,s=\"s {n}\",b=t {n}\n",
+                n % 9
+            ),
+        };
+        let points: String = (1..=LINES).map(line).collect();
+        let reply = write(&server, "/write?precision=s", &points).await;
+        let said = reply.json()["error"].to_string();
+        let named = said.split("line ").filter_map(|part| {
+            let (number, _) = part.split_once(':')?;
+            number.parse::<i64>().ok()
+        });
+        let mut refused = vec![1000, 2000, 3000, 3001, 3002, 3003];
+        refused.extend([9000, 9001].into_iter().filter(|_| has_rule));
+        assert_eq!(named.collect::<Vec<_>>(), refused, "{table}: {said}");
+        let has_default = if table == "defaults" { "more = 7" } else { "b" };
+        let sql = format!(
+            "SELECT count(*), count(*) FILTER (WHERE host = 'h' || n % 9 AND x = n + 0.5 AND s = 's ' || n \
+             AND b AND time = to_timestamp(n) AND {has_default}) FROM {table}"
+        );
+        let expected = [LINES - 1 - refused.len() as i64, LINES - 9];
+        assert_eq!(rows(&server, &sql).await, serde_json::json!([expected]));
+    }
+}
+
 #[tokio::test]
 async fn points_come_over_tcp() {
     let folder = Folder::new("points_tcp");

@@ -73,12 +73,12 @@ async fn files_of_another_version_are_refused_by_name() {
                 let path = folder.path().join("manifest");
                 let text = std::fs::read_to_string(&path).expect("the manifest");
                 let (lines, _) = text.split_once("crc32c").expect("a checksum");
-                let other = lines.replace("format = 3", "format = 7");
+                let other = lines.replace("format = 4", "format = 7");
                 assert_ne!(lines, other);
                 std::fs::write(path, other).expect("the manifest");
                 refused(
                     folder.path(),
-                    "manifest has format version 7; this program reads version 3",
+                    "manifest has format version 7; this program reads version 4",
                 );
             }
             "log" => {
@@ -95,7 +95,7 @@ async fn files_of_another_version_are_refused_by_name() {
                 change_all(&folder.path().join("store"), "shard-", b"NDBSTORE", 8192, 2);
                 refused(
                     folder.path(),
-                    "has format version 10; this program reads version 4",
+                    "has format version 11; this program reads version 5",
                 );
             }
         }

@@ -1,4 +1,9 @@
 -- What the data directory holds in its checkpoints.
+CREATE TABLE measured (at INT, host TEXT, note TEXT, load DOUBLE PRECISION) WITH (engine = 'columnar');
+INSERT INTO measured
+SELECT i, 'host ' || i % 37, CASE WHEN i % 50 = 1 THEN repeat('n', i % 3 * 200) END, i % 1000 / 8.0
+FROM generate_series(1, 20000) AS g(i);
+
 CREATE TABLE people (
     id BIGINT PRIMARY KEY,
     name TEXT NOT NULL,
@@ -46,7 +51,6 @@ SELECT i, (i % 3)::SMALLINT, i % 700 + 1,
        TIMESTAMP '2024-02-29 12:00:00' + i * INTERVAL '1 hour',
        TIMESTAMPTZ '2024-02-29 12:00:00Z' + i * INTERVAL '1 minute', i * INTERVAL '1 day'
 FROM generate_series(1, 900) AS g(i);
-INSERT INTO events (what) SELECT 'event ' || i FROM generate_series(1, 20) AS g(i);
 INSERT INTO plain SELECT i, 'row ' || i FROM generate_series(1, 200) AS g(i);
 
 CREATE INDEX people_born ON people (born DESC, name);
@@ -63,3 +67,5 @@ CREATE VIEW adults AS SELECT id, name, level FROM people WHERE born < DATE '1955
 SELECT nextval('tickets'), nextval('tickets');
 DELETE FROM people WHERE id % 10 = 3;
 UPDATE notes SET body = 'a changed note' WHERE id % 50 = 0;
+-- These come last: a backup has the changes of streams only from its first segment of the log on.
+INSERT INTO events (what) SELECT 'event ' || i FROM generate_series(1, 20) AS g(i);

@@ -22,3 +22,7 @@ CHECK COLLECTION notes;
 CHECK COLLECTION events;
 CHECK COLLECTION plain;
 CHECK COLLECTION young;
+-- Since format 3.
+SELECT host, count(*), sum(at), sum(length(note)), sum(load) FROM measured GROUP BY host ORDER BY host;
+SELECT at, host, length(note), load FROM measured WHERE at IN (1, 11, 19901) ORDER BY at;
+CHECK COLLECTION measured;

@@ -8,11 +8,14 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use nodedb_bridge::plan::{LoadRow, LoadRows};
+use nodedb_bridge::plan::{LoadRow, LoadRows, RowList};
 use nodedb_bridge::reply::ReplyReader;
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_query::{NewRow, plan};
-use nodedb_types::{Collection, CollectionId, CoreId, Failure, Result, ShardId, SqlState, key};
+use nodedb_types::row::RowView;
+use nodedb_types::{
+    Collection, CollectionId, CoreId, DataType, Failure, Result, ShardId, SqlState, key,
+};
 
 use super::advisory::WithinTxn;
 use super::deadlock::unless_deadlocked;
@@ -31,7 +34,7 @@ const ROW_BYTES: usize = 64;
 /// its unique indexes.
 struct Target {
     collection: CollectionId,
-    shards: Vec<Vec<LoadRow>>,
+    shards: Vec<RowList>,
 }
 
 /// Rows on their way to one core.
@@ -50,6 +53,7 @@ pub struct Load {
     /// Until the end of a load with a transaction of its own.
     alone: Option<WithinTxn>,
     table: Arc<Collection>,
+    types: Vec<DataType>,
     relation: Arc<str>,
     dependents: NewRows,
     statement: Arc<Statement>,
@@ -81,7 +85,7 @@ impl Load {
         let entries = dependents.entries.iter().map(|entries| entries.collection);
         let target = |collection| Target {
             collection,
-            shards: vec![Vec::new(); usize::from(facts.shards)],
+            shards: vec![RowList::default(); usize::from(facts.shards)],
         };
         Ok(Some(Load {
             statement: caller.within_statement(),
@@ -89,6 +93,7 @@ impl Load {
             alone,
             relation: (&*table.name).into(),
             table: table.clone(),
+            types: table.columns.iter().map(|c| c.data_type).collect(),
             targets: [table.id].into_iter().chain(entries).map(target).collect(),
             dependents,
             lanes: (0..facts.cores).map(|_| Lane::default()).collect(),
@@ -103,28 +108,41 @@ impl Load {
 
     /// Adds a row; [`Load::send_full`] follows before very many.
     pub fn push(&mut self, row: NewRow<'_>, line: u64) -> Result<()> {
-        self.dependents.note(row.values)?;
-        for at in 0..self.dependents.entries.len() {
-            let Some((key, entry)) = self.dependents.entries[at].of(row.values, row.key)? else {
-                continue;
-            };
-            let facts = &self.caller.worker.node.facts;
-            let shard = key::shard_of(&key, facts.key_seed, facts.shards);
-            let (key, row) = (key.into(), entry.into());
-            self.put(at + 1, shard, LoadRow { key, row, line });
+        if !self.dependents.is_empty() {
+            self.push_dependents(row, line)?;
         }
-        let (key, encoded) = (row.key.into(), row.row.into());
-        let new = LoadRow {
-            key,
-            row: encoded,
-            line,
-        };
-        self.put(0, row.shard, new);
+        let NewRow {
+            shard, key, row, ..
+        } = row;
+        self.put(0, shard, LoadRow { key, row, line });
         self.rows += 1;
         Ok(())
     }
 
-    fn put(&mut self, target: usize, shard: ShardId, row: LoadRow) {
+    /// Notes what a row refers to, and adds its entries of unique indexes.
+    fn push_dependents(&mut self, row: NewRow<'_>, line: u64) -> Result<()> {
+        let decoded;
+        let values = match row.values {
+            Some(values) => values,
+            None => {
+                decoded = RowView::new(row.row)?.to_values(&self.types)?;
+                &decoded
+            }
+        };
+        self.dependents.note(values)?;
+        for at in 0..self.dependents.entries.len() {
+            let Some((key, entry)) = self.dependents.entries[at].of(values, row.key)? else {
+                continue;
+            };
+            let facts = &self.caller.worker.node.facts;
+            let shard = key::shard_of(&key, facts.key_seed, facts.shards);
+            let (key, row) = (&key[..], &entry[..]);
+            self.put(at + 1, shard, LoadRow { key, row, line });
+        }
+        Ok(())
+    }
+
+    fn put(&mut self, target: usize, shard: ShardId, row: LoadRow<'_>) {
         let core = self.core_of(shard);
         self.lanes[usize::from(core.0)].bytes += row.key.len() + row.row.len() + ROW_BYTES;
         self.targets[target].shards[usize::from(shard.0)].push(row);
@@ -159,7 +177,7 @@ impl Load {
                     continue;
                 }
                 // The next request will have about as many.
-                let next = Vec::with_capacity(rows.len());
+                let next = RowList::with_room_of(rows);
                 shards.push((id, std::mem::replace(rows, next)));
                 self.command.open.write(id);
             }

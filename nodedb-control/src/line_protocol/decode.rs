@@ -53,6 +53,8 @@ pub struct Lines<'a> {
     /// Where the line of the last point began, and its number from 1.
     begin: usize,
     line: u64,
+    /// Line feeds from there to `at`, once a line has been read.
+    feeds: u64,
 }
 
 type Result<T> = std::result::Result<T, SyntaxError>;
@@ -63,7 +65,7 @@ fn is_control(byte: u8) -> bool {
 
 /// Bytes at which a measurement, and a name or the value of a tag, may end: at `\` it depends on what follows.
 static OF_MEASUREMENT: [bool; 256] = stops(b", \\");
-static OF_NAME: [bool; 256] = stops(b",= \\");
+pub static OF_NAME: [bool; 256] = stops(b",= \\");
 
 const fn stops(special: &[u8]) -> [bool; 256] {
     let mut stops = [false; 256];
@@ -81,7 +83,8 @@ const fn stops(special: &[u8]) -> [bool; 256] {
     stops
 }
 
-fn ends_value(byte: u8) -> bool {
+#[inline]
+pub fn ends_value(byte: u8) -> bool {
     matches!(byte, b',' | b' ' | b'\n' | b'\r')
 }
 
@@ -92,6 +95,7 @@ impl<'a> Lines<'a> {
             at: 0,
             begin: 0,
             line: 0,
+            feeds: 1,
         }
     }
 
@@ -104,6 +108,23 @@ impl<'a> Lines<'a> {
     pub fn shown(&self) -> &'a str {
         let rest = &self.text[self.begin..];
         rest.lines().next().unwrap_or(rest)
+    }
+
+    /// The text behind the last line that was read.
+    pub fn rest(&self) -> &'a str {
+        &self.text[self.at..]
+    }
+
+    /// The number of the line that [`Lines::rest`] begins with.
+    pub fn next_line(&self) -> u64 {
+        self.line + self.feeds
+    }
+
+    /// Passes over that line, which the caller has read: so many bytes, with no line feed before the last one.
+    pub fn pass(&mut self, bytes: usize) {
+        (self.line, self.feeds) = (self.next_line(), 1);
+        self.begin = self.at;
+        self.at += bytes;
     }
 
     fn peek(&self) -> Option<u8> {
@@ -126,16 +147,14 @@ impl<'a> Lines<'a> {
         let rest = &self.text.as_bytes()[self.at..];
         let length = rest.iter().position(|byte| *byte == b'\n');
         self.at += length.map_or(rest.len(), |length| length + 1);
+        let passed = &self.text.as_bytes()[self.begin..self.at];
+        self.feeds = memchr::memchr_iter(b'\n', passed).count() as u64;
     }
 
     /// Reads the next point; `None` at the end of the text.
     pub fn next(&mut self, point: &mut Point<'a>) -> Option<Result<()>> {
         loop {
-            let passed = &self.text.as_bytes()[self.begin..self.at];
-            self.line += match self.line {
-                0 => 1,
-                _ => memchr::memchr_iter(b'\n', passed).count() as u64,
-            };
+            self.line = self.next_line();
             self.begin = self.at;
             self.skip_spaces();
             match self.peek() {
@@ -402,7 +421,8 @@ fn integer(written: &str) -> Option<i64> {
     written.parse().ok().filter(|_| is_plain)
 }
 
-fn value(written: &str) -> std::result::Result<Field<'static>, &'static str> {
+#[inline]
+pub fn value(written: &str) -> std::result::Result<Field<'static>, &'static str> {
     let number = |digits: &str| digits.bytes().all(|b| b.is_ascii_digit()) && !digits.is_empty();
     match written.as_bytes() {
         [] => Err("is missing"),

@@ -10,7 +10,8 @@
 //! | `true` | boolean | |
 //! | `"text"` | text | types that have a text form: timestamps, uuid, jsonb |
 //!
-//! 1. [`decode`] reads a line, [`rows`] finds the columns of its names and makes a row.
+//! 1. [`decode`] reads a line, [`rows`] finds the columns of its names and makes a row. Further lines with the same
+//!    names are read by a [`template`], and their values go into the row as bytes.
 //! 2. Where a table or a column is missing, what has been written is taken back, all that the text needs is created
 //!    with ordinary statements ([`define`]), and the text is read again from its start.
 //! 3. Rows take the way of those of a `COPY`. All rows of a text are one transaction.
@@ -20,6 +21,7 @@
 mod decode;
 mod define;
 mod rows;
+mod template;
 
 use std::collections::HashMap;
 

@@ -6,8 +6,10 @@ use nodedb_types::datetime::{check_timestamp, date_of_timestamp};
 use nodedb_types::name::RelationName;
 use nodedb_types::numeric::Numeric;
 use nodedb_types::{Collection, DataType, Engine, Failure, Result, SqlState, Value, text};
+use smallvec::{SmallVec, smallvec};
 
 use super::decode::{Field, Lines, Point};
+use super::template::{Plain, Template};
 use super::{Target, Unmade, Written};
 use crate::session::Session;
 use crate::session::copy::CopyIn;
@@ -15,6 +17,8 @@ use crate::sql::timeseries;
 
 /// Lines after which other sessions have their turn.
 const LINES_AT_A_TIME: u64 = 128;
+/// Columns of a row that need no allocation.
+const CELLS_INLINE: usize = 16;
 
 /// Writes rows of one table.
 struct Writer {
@@ -39,6 +43,9 @@ struct Layout {
     tags: usize,
     /// Their positions in the table.
     columns: Vec<usize>,
+    /// For further lines. It is made when a second line has these names, unless the table needs more than bytes.
+    template: Option<Template>,
+    lines: u64,
 }
 
 impl Layout {
@@ -78,15 +85,28 @@ pub(super) async fn write(
     let mut writers: Vec<Writer> = Vec::new();
     let (mut lines, mut point) = (Lines::new(text), Point::default());
     let (mut last, mut read) = (0, 0u64);
-    while let Some(decoded) = lines.next(&mut point) {
-        let line = lines.line();
-        read += 1;
-        if read.is_multiple_of(LINES_AT_A_TIME) {
+    loop {
+        if read >= LINES_AT_A_TIME {
+            read = 0;
             for writer in &mut writers {
                 writer.copy.flow().await?;
             }
             tokio::task::yield_now().await;
         }
+        if let Some(writer) = writers.get_mut(last) {
+            let most = LINES_AT_A_TIME - read;
+            let alike = writer.put_alike(&mut lines, target, now, most)?;
+            written.rows += alike;
+            read += alike;
+            if alike == most {
+                continue;
+            }
+        }
+        let Some(decoded) = lines.next(&mut point) else {
+            break;
+        };
+        let line = lines.line();
+        read += 1;
         let put = match decoded {
             Ok(()) => {
                 let found = writer(session, target, &point, &mut writers, last, unmade);
@@ -187,9 +207,8 @@ fn layout(
     let names = point.tags.iter().map(|(name, _)| name);
     let names = names.chain(point.fields.iter().map(|(name, _)| name));
     let mut layout = Layout {
-        names: Vec::new(),
         tags: point.tags.len(),
-        columns: Vec::new(),
+        ..Layout::default()
     };
     for (at, name) in names.enumerate() {
         let Some(column) = table.column(name) else {
@@ -254,6 +273,10 @@ impl Writer {
         now: i64,
         line: u64,
     ) -> std::result::Result<(), Unfit> {
+        self.layout.lines += 1;
+        if self.layout.lines == 2 && self.copy.takes_cells() {
+            self.layout.template = Template::of(point);
+        }
         let filled = self.fill(point, target, now);
         let pushed = match filled {
             Ok(()) => self.copy.push(&mut self.values, line)?,
@@ -263,6 +286,48 @@ impl Writer {
             self.values.fill(Value::Null);
             Unfit::Refused(failure.message().to_owned())
         })
+    }
+
+    /// Writes up to `most` of the next lines, as long as the template reads them and their values have the types of
+    /// their columns. Returns how many these are.
+    fn put_alike(
+        &mut self,
+        lines: &mut Lines<'_>,
+        target: &Target,
+        now: i64,
+        most: u64,
+    ) -> Result<u64> {
+        let Some(template) = &self.layout.template else {
+            return Ok(0);
+        };
+        let (columns, table) = (&self.layout.columns, &self.table);
+        let time_column = timeseries::time_column(table).unwrap_or_default();
+        if table.columns[time_column].data_type == DataType::Date {
+            return Ok(0);
+        }
+        let mut values = Vec::with_capacity(columns.len());
+        let mut numbers = vec![[0; 8]; columns.len()];
+        for done in 0..most {
+            let Some(line) = template.read(lines.rest(), &mut values) else {
+                return Ok(done);
+            };
+            let Ok(time) = time_of(line.time, target, now).map(i64::to_le_bytes) else {
+                return Ok(done);
+            };
+            let mut cells: SmallVec<[_; CELLS_INLINE]> = smallvec![None; table.columns.len()];
+            cells[time_column] = Some(&time[..]);
+            for ((value, number), column) in values.iter().zip(&mut numbers).zip(columns) {
+                cells[*column] = cell_of(*value, &table.columns[*column].data_type, number);
+                if cells[*column].is_none() {
+                    return Ok(done);
+                }
+            }
+            if !self.copy.push_cells(&cells, lines.next_line())? {
+                return Ok(done);
+            }
+            lines.pass(line.bytes);
+        }
+        Ok(most)
     }
 
     fn fill(&mut self, point: &mut Point<'_>, target: &Target, now: i64) -> Result<()> {
@@ -288,12 +353,7 @@ impl Writer {
                 self.values[place] = value(&self.table, *column, field)?;
             }
         }
-        let out_of_range = || Failure::new(SqlState::DatetimeOverflow, "timestamp out of range");
-        let time = match point.time {
-            Some(time) => target.precision.micros(time).ok_or_else(out_of_range)?,
-            None => now,
-        };
-        let time = check_timestamp(time)?;
+        let time = time_of(point.time, target, now)?;
         let time_column = timeseries::time_column(&self.table).unwrap_or_default();
         self.values[self.time] = match self.table.columns[time_column].data_type {
             DataType::Date => Value::Date(date_of_timestamp(time)),
@@ -302,6 +362,29 @@ impl Writer {
         };
         Ok(())
     }
+}
+
+/// The time of a point, microseconds since 1970.
+fn time_of(time: Option<i64>, target: &Target, now: i64) -> Result<i64> {
+    let out_of_range = || Failure::new(SqlState::DatetimeOverflow, "timestamp out of range");
+    check_timestamp(match time {
+        Some(time) => target.precision.micros(time).ok_or_else(out_of_range)?,
+        None => now,
+    })
+}
+
+/// The bytes that a row has for a value; `None` when the column needs a conversion or a check. Those of a number are
+/// put into `number`.
+fn cell_of<'a>(value: Plain<'a>, column: &DataType, number: &'a mut [u8; 8]) -> Option<&'a [u8]> {
+    *number = match (value, column) {
+        (Plain::Text(text), DataType::Text(None)) => return Some(text),
+        (Plain::Bool(true), DataType::Bool) => return Some(&[1]),
+        (Plain::Bool(false), DataType::Bool) => return Some(&[0]),
+        (Plain::Float(value), DataType::Float8) => value.to_le_bytes(),
+        (Plain::Integer(value), DataType::Int8) => value.to_le_bytes(),
+        _ => return None,
+    };
+    Some(number)
 }
 
 /// A field as a value of a column. Where the types do not fit, the failure is the name of the field's type.

@@ -16,11 +16,10 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
-use nodedb_bridge::plan::{LoadRow, OnConflict, RowAction, RowWrite, at_line};
+use nodedb_bridge::plan::{LoadRow, OnConflict, RowAction, RowList, RowWrite, at_line};
 use nodedb_query::catalog::{SessionInfo, Setting, qualified, quoted};
 use nodedb_query::plan::{Command, WritePlan, WriteSource};
 use nodedb_query::{BindContext, Bound, NewRow, RowMaker};
-use nodedb_types::row::RowView;
 use nodedb_types::schema::{AtCommit, DOCUMENT};
 use nodedb_types::{Collection, DataType, Failure, Result, ShardId, SqlState, Value};
 use sqlparser::ast;
@@ -49,10 +48,7 @@ pub struct CopyIn {
     values: Vec<Value>,
     maker: RowMaker,
     caller: Caller,
-    /// Rows that are held.
-    rows: Vec<(ShardId, LoadRow)>,
-    bytes: usize,
-    memory: Charge,
+    held: Held,
     /// Where rows go when there are many.
     load: Option<Load>,
     /// They are held, however many there are.
@@ -62,6 +58,47 @@ pub struct CopyIn {
     /// Of the session, for row policies.
     settings: Vec<Setting>,
     running: Running,
+}
+
+/// Rows that are not sent to the cores yet.
+struct Held {
+    rows: RowList,
+    shards: Vec<ShardId>,
+    /// Their memory, and how much of it is charged.
+    bytes: usize,
+    charged: usize,
+    memory: Charge,
+}
+
+impl Held {
+    /// Bytes that are charged at a time.
+    const CHARGE_BYTES: usize = 16 << 10;
+
+    fn new(worker: &Worker) -> Held {
+        Held {
+            rows: RowList::default(),
+            shards: Vec::new(),
+            bytes: 0,
+            charged: 0,
+            memory: Charge::new(worker.node.account()),
+        }
+    }
+
+    fn push(&mut self, made: NewRow<'_>, line: u64) -> Result<()> {
+        let NewRow { key, row, .. } = made;
+        self.bytes += key.len() + row.len() + RowList::ENTRY_BYTES + size_of::<ShardId>();
+        if self.bytes - self.charged >= Held::CHARGE_BYTES {
+            self.memory.add(self.bytes - self.charged)?;
+            self.charged = self.bytes;
+        }
+        self.rows.push(LoadRow { key, row, line });
+        self.shards.push(made.shard);
+        Ok(())
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (ShardId, LoadRow<'_>)> {
+        self.shards.iter().copied().zip(self.rows.iter())
+    }
 }
 
 /// A COPY that sends rows.
@@ -196,9 +233,7 @@ impl Session {
                 positions,
                 options,
             },
-            rows: Vec::new(),
-            bytes: 0,
-            memory: Charge::new(self.worker.node.account()),
+            held: Held::new(&self.worker),
             load: None,
             is_held: false,
         })
@@ -336,6 +371,24 @@ impl CopyIn {
         }
     }
 
+    /// Whether [`CopyIn::push_cells`] may be used.
+    pub fn takes_cells(&self) -> bool {
+        self.maker.takes_cells()
+    }
+
+    /// Adds a row from the bytes of all columns of the table ([`RowMaker::make_of_cells`]). False when it does not fit
+    /// the table: [`CopyIn::push`] says why.
+    pub fn push_cells(&mut self, cells: &[Option<&[u8]>], line: u64) -> Result<bool> {
+        let Some(made) = self.maker.make_of_cells(cells) else {
+            return Ok(false);
+        };
+        match &mut self.load {
+            Some(load) => load.push(made, line)?,
+            None => self.held.push(made, line)?,
+        }
+        self.check_size(0).map(|()| true)
+    }
+
     /// Sends rows on when there are many. To be called now and then between [`CopyIn::push`].
     pub async fn flow(&mut self) -> Result<()> {
         self.caller.limits.check()?;
@@ -344,7 +397,7 @@ impl CopyIn {
 
     async fn send_full(&mut self) -> Result<()> {
         let load_bytes_min = self.caller.worker.node.facts.load_bytes_min;
-        if self.load.is_none() && !self.is_held && self.bytes > load_bytes_min {
+        if self.load.is_none() && !self.is_held && self.held.bytes > load_bytes_min {
             self.begin_load().await?;
         }
         match &mut self.load {
@@ -367,19 +420,17 @@ impl CopyIn {
             self.is_held = true;
             return Ok(());
         };
-        let types: Vec<DataType> = table.columns.iter().map(|c| c.data_type).collect();
-        for (shard, held) in self.rows.drain(..) {
-            let values = RowView::new(&held.row)?.to_values(&types)?;
+        for (shard, held) in self.held.iter() {
             let row = NewRow {
                 shard,
-                key: &held.key,
-                row: &held.row,
-                values: &values,
+                key: held.key,
+                row: held.row,
+                values: None,
             };
             let pushed = load.push(row, held.line);
             pushed.map_err(|failure| at_line(failure, &table.name, held.line))?;
         }
-        self.memory = Charge::new(self.caller.worker.node.account());
+        self.held = Held::new(&self.caller.worker);
         self.load = Some(load);
         Ok(())
     }
@@ -407,23 +458,24 @@ impl CopyIn {
             return load.finish().await;
         }
         let collection = self.columns.collection.clone();
-        let mut keys = HashSet::with_capacity(self.rows.len());
-        for (_, row) in &self.rows {
-            if !keys.insert(&row.key) {
-                let duplicate = collection.duplicate_key(&row.key);
+        let mut keys = HashSet::with_capacity(self.held.rows.len());
+        for row in self.held.rows.iter() {
+            if !keys.insert(row.key) {
+                let duplicate = collection.duplicate_key(row.key);
                 return Err(at_line(duplicate, &collection.name, row.line));
             }
         }
         drop(keys);
-        let write = |(shard, row): (ShardId, LoadRow)| RowWrite {
+        let write = |(shard, row): (ShardId, LoadRow<'_>)| RowWrite {
             shard,
-            key: row.key.as_ref().into(),
+            key: row.key.into(),
             action: RowAction::Insert {
-                row: row.row.as_ref().into(),
+                row: row.row.into(),
                 on_conflict: OnConflict::Fail,
             },
         };
-        let rows: Vec<RowWrite> = self.rows.drain(..).map(write).collect();
+        let rows: Vec<RowWrite> = self.held.iter().map(write).collect();
+        self.held.rows = RowList::default();
         let done = loop {
             self.renew()?;
             let plan = |rows| WritePlan {
@@ -506,18 +558,10 @@ impl CopyIn {
 
     fn make_row(&mut self, line: u64) -> Result<()> {
         let made = self.maker.make(&mut self.values)?;
-        if let Some(load) = &mut self.load {
-            return load.push(made, line);
+        match &mut self.load {
+            Some(load) => load.push(made, line)?,
+            None => self.held.push(made, line)?,
         }
-        let row = LoadRow {
-            key: made.key.into(),
-            row: made.row.into(),
-            line,
-        };
-        let bytes = row.key.len() + row.row.len() + size_of::<(ShardId, LoadRow)>();
-        self.memory.add(bytes)?;
-        self.bytes += bytes;
-        self.rows.push((made.shard, row));
         self.check_size(0)
     }
 
@@ -526,7 +570,7 @@ impl CopyIn {
         let max = self.caller.worker.node.facts.statement_bytes_max;
         let held = match self.load {
             Some(_) => 0,
-            None => self.bytes,
+            None => self.held.bytes,
         };
         if held + more <= max {
             return Ok(());

@@ -126,6 +126,14 @@ impl State {
         }
     }
 
+    /// A load has ended and its rows are packed. Asks for a round if that releases much of the log.
+    pub fn checkpoint_after_load(&self) {
+        let log_bytes = self.wal().stats().bytes - self.checkpoint.log_bytes.get();
+        if log_bytes >= self.config.checkpoint_log_bytes / 8 {
+            self.want_checkpoint();
+        }
+    }
+
     /// Asks for a round.
     pub fn want_checkpoint(&self) {
         if self.latch.why().is_none() && !self.checkpoint.is_wanted.replace(true) {

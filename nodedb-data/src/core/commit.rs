@@ -20,9 +20,11 @@ use super::executor::{Signal, first_of};
 use super::latch::outcome_unknown;
 use super::state::State;
 use super::transaction::Transaction;
-use crate::shard::apply::Commit;
+use crate::shard::apply::{Commit, units_of};
 use crate::shard::claim::{Owner, Phase};
 use crate::shard::effect::RowEffect;
+use crate::shard::hints::PREFETCHED_MAX;
+use crate::shard::insert::{Inserts, Run};
 use crate::shard::schema_codec::SchemaRecord;
 use crate::shard::table::Table;
 use crate::wal::codec::{FRAME_HEADER_BYTES, RECORD_HEADER_BYTES};
@@ -39,6 +41,9 @@ const LAZY_FLUSH_NS: u64 = 5_000_000;
 const SPACE_AFTER_NS: u64 = 100_000_000;
 /// Checks after which the first core tries again to release the logs of older starts.
 const TRIES_PER_CHECKPOINT: u32 = 10;
+
+/// Units for copying a loaded row for its event.
+const EVENT_UNITS: u32 = 2;
 
 /// Most bytes of records in one append.
 pub const RECORDS_BYTES_MAX: usize = WAL_FRAME_BYTES_MAX - FRAME_HEADER_BYTES;
@@ -105,6 +110,19 @@ pub struct Part {
     pub table: Rc<Table>,
     pub schema: SchemaVersion,
     pub effects: Vec<RowEffect>,
+    /// New rows of a load. Only its pieces have them, and these have no other effects.
+    pub loaded: Vec<Inserts>,
+}
+
+impl Part {
+    pub fn new(table: Rc<Table>, schema: SchemaVersion) -> Part {
+        Part {
+            table,
+            schema,
+            effects: Vec::new(),
+            loaded: Vec::new(),
+        }
+    }
 }
 
 /// What is to happen once the records are durable.
@@ -481,41 +499,104 @@ impl State {
                 actor,
                 schema: part.schema,
             };
-            for effect in &part.effects {
-                let mut units = 1;
-                if !part.table.is_dropped() {
-                    self.indexes_ready(&part.table).await;
-                    units = self.apply_row(&part.table, effect, commit).await?;
-                    self.checkpoint.note_units(units);
+            let table = &*part.table;
+            for effects in part.effects.chunks(PREFETCHED_MAX) {
+                table.prefetch_effects(effects);
+                for effect in effects {
+                    let units = self.apply_row(table, effect, commit).await?;
+                    // In the same turn: the id of a new row counts once, here or there.
+                    table.claims.borrow_mut().remove(&effect.key, owner);
+                    self.spend_large(units).await;
                 }
-                // In the same turn: the id of a new row counts once, here or there.
-                let claims = &part.table.claims;
-                claims
-                    .borrow_mut()
-                    .applied(effect.surrogate, &effect.key, owner);
-                self.spend_large(units).await;
+            }
+            for run in part.loaded.iter().flat_map(Inserts::runs) {
+                self.apply_run(table, run, commit).await?;
             }
         }
+        let loaded = self.loaded_events(parts).await;
         owner.set_phase(Phase::Applied);
+        let mut copies = loaded.iter().peekable();
         for part in parts {
             part.table.claims.borrow_mut().leave(owner);
-            self.emit(part, commit_ts, actor, lsns);
+            let copy = copies.next_if(|copy| Rc::ptr_eq(&copy.table, &part.table));
+            self.emit(copy.unwrap_or(part), commit_ts, actor, lsns);
             self.upkeep.changed(&part.table);
+            if !part.loaded.is_empty() && part.table.has_columns() {
+                self.upkeep.loaded.notify();
+            }
         }
         self.leave(owner);
+        self.drop_parts(loaded).await;
         Ok(())
     }
 
+    /// The parts whose loaded rows become events, with these rows as effects. Copying them takes many turns (P2).
+    async fn loaded_events(&self, parts: &[Part]) -> Vec<Part> {
+        let mut copies = Vec::new();
+        let has_events = |part: &&Part| !part.loaded.is_empty() && part.table.emit.get().is_some();
+        for part in parts.iter().filter(has_events) {
+            let mut copy = Part::new(part.table.clone(), part.schema);
+            copy.effects.clone_from(&part.effects);
+            copy.effects
+                .reserve(part.loaded.iter().map(Inserts::count).sum());
+            for effect in part.loaded.iter().flat_map(Inserts::effects) {
+                let units = units_of(0, effect.after.len()) + EVENT_UNITS;
+                copy.effects.push(effect);
+                self.spend_large(units).await;
+            }
+            copies.push(copy);
+        }
+        copies
+    }
+
     /// Applies one effect in the turn in which everything that it needs is in memory and no check
-    /// holds the rows still.
+    /// holds the rows still. Returns the units that it took.
     async fn apply_row(&self, table: &Table, effect: &RowEffect, commit: Commit) -> Result<u32> {
+        if table.is_dropped() {
+            return Ok(1);
+        }
+        self.indexes_ready(table).await;
         loop {
             self.apply_allowed().await;
             match table.try_apply(effect, commit) {
-                Ok(applied) => return applied,
+                Ok(units) => return units.inspect(|units| self.checkpoint.note_units(*units)),
                 Err(missing) => missing.fetch().await?,
             }
         }
+    }
+
+    /// Applies new rows of a load: several at a time, unless the table has indexes.
+    async fn apply_run(&self, table: &Table, run: Run<'_>, commit: Commit) -> Result<()> {
+        let mut done = 0;
+        while let Some(rest) = run.part(done..run.ids.len()) {
+            if !table.is_indexed() {
+                self.indexes_ready(table).await;
+                self.apply_allowed().await;
+            }
+            let (rows, units) = if table.is_indexed() || table.is_dropped() {
+                let effect = rest.first_effect();
+                (1, self.apply_row(table, &effect, commit).await?)
+            } else {
+                match table.try_insert(rest, commit) {
+                    Ok(inserted) => {
+                        // A start replays them one by one.
+                        let replay_units = units_of(inserted.rows, inserted.bytes);
+                        self.checkpoint.note_units(replay_units);
+                        (inserted.rows, inserted.units)
+                    }
+                    Err(missing) => {
+                        missing.fetch().await?;
+                        continue;
+                    }
+                }
+            };
+            // In the same turn: the id of a new row counts once, here or there.
+            let ids = rest.ids.part(0..rows).expect("a row was applied");
+            table.claims.borrow_mut().loads.applied(ids);
+            done += rows;
+            self.spend_large(units).await;
+        }
+        Ok(())
     }
 
     fn emit(&self, part: &Part, commit_ts: CommitTs, actor: ActorId, lsns: &[(ShardId, Lsn)]) {

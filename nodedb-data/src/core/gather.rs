@@ -114,9 +114,8 @@ impl State {
         for row in rows {
             let at = tables.find(row.table()).expect("it was counted");
             let part = parts[at].get_or_insert_with(|| Part {
-                table: row.table().clone(),
-                schema: row.schema(),
                 effects: Vec::with_capacity(tables.list[at].1),
+                ..Part::new(row.table().clone(), row.schema())
             });
             part.effects.push(row.effect());
             if rows.len() > FEW {
@@ -162,6 +161,7 @@ impl State {
     pub async fn drop_parts(&self, parts: Vec<Part>) {
         for part in parts {
             self.drop_rows(part.effects).await;
+            self.drop_rows(part.loaded).await;
         }
     }
 }

@@ -119,6 +119,10 @@ impl State {
                 more.add(&part.table, effects);
                 self.spend(effects.len() as u32).await;
             }
+            for rows in &part.loaded {
+                more.add_new(&part.table, rows.count());
+                self.spend(1).await;
+            }
         }
         self.check_growth(more)
     }
@@ -146,13 +150,15 @@ impl Growth {
         if table.id.is_system() {
             return;
         }
-        let indexes = table.indexes().len();
-        for effect in effects {
-            let is_new = effect.op == EventOp::Insert;
-            self.has_rows |= is_new || indexes > 0 && effect.op == EventOp::Update;
-            if is_new {
-                self.bytes += indexes * ENTRY_BYTES;
-            }
+        let count = |op| effects.iter().filter(|effect| effect.op == op).count();
+        self.has_rows |= table.is_indexed() && count(EventOp::Update) > 0;
+        self.add_new(table, count(EventOp::Insert));
+    }
+
+    fn add_new(&mut self, table: &Table, rows: usize) {
+        if rows > 0 && !table.id.is_system() {
+            self.has_rows = true;
+            self.bytes += rows * table.indexes().len() * ENTRY_BYTES;
         }
     }
 }

@@ -180,6 +180,7 @@ impl Core {
             transactions: RefCell::default(),
             open: RefCell::default(),
             batches: queue::Queue::default(),
+            hints: Default::default(),
             lock_waits: open::LockWaits::default(),
             upkeep: upkeep::Upkeep::default(),
             loads_applied: Cell::new(0),

@@ -33,6 +33,7 @@ use crate::set::Rows;
 use crate::shard::claim::{Found, FoundRow, Newest, Phase};
 use crate::shard::own::{OwnRows, View};
 use crate::shard::table::Table;
+use crate::store::ids::IdRun;
 
 /// Units for deciding on a row and keeping it.
 const ROW_UNITS: u32 = 12;
@@ -626,10 +627,15 @@ impl Writer<'_> {
     }
 
     pub async fn take_id(&self, table: &Rc<Table>) -> Result<Surrogate> {
+        Ok(self.take_ids(table, 1).await?.first())
+    }
+
+    /// The same for up to `most` rows.
+    pub async fn take_ids(&self, table: &Rc<Table>, most: u32) -> Result<IdRun> {
         let state = self.state;
         loop {
-            match table.take_id() {
-                Ok(Some(id)) => return Ok(id),
+            match table.take_ids(most) {
+                Ok(Some(ids)) => return Ok(ids),
                 Ok(None) => state.spend(LOOK_UNITS).await,
                 Err(full) if !state.release_some(table).await => return Err(full),
                 Err(_) => {}

@@ -9,20 +9,23 @@ use std::rc::Rc;
 
 use nodedb_types::{CollectionId, CommitTs, Result, ShardId};
 
-use super::executor::next_turn;
+use super::executor::{first_of, next_turn};
 use super::state::State;
-use crate::pace::{ROW_READ, UNITS_PER_TURN};
-use crate::shard::pack::{Due, Packing, Step};
+use crate::pace::UNITS_PER_TURN;
+use crate::shard::Shard;
+use crate::shard::pack::{Due, Packing};
 use crate::shard::table::Table;
 use crate::store::columns::build::{BLOCK_BYTES_MAX, Encoder};
 
 /// Units of a turn after which the rest is left to others.
-const PIECE_UNITS: u32 = UNITS_PER_TURN / 4;
-/// Units for copying a row, and bytes of it that cost another.
+const PIECE_UNITS: u32 = UNITS_PER_TURN / 2;
+/// Units for a step of copying, and values and bytes of its rows that cost another.
 const COPY_UNITS: u32 = 10;
-const COPY_BYTES_PER_UNIT: usize = 64;
-/// Units for a row that changes over to its block.
+const COPY_CELLS_PER_UNIT: usize = 3;
+const COPY_BYTES_PER_UNIT: usize = 128;
+/// Units for a step in which rows change over to their block, and rows that cost another.
 const ADMIT_UNITS: u32 = 5;
+const ADMITTED_PER_UNIT: usize = 2;
 /// Rows of a column that are encoded for a unit.
 const ENCODED_PER_UNIT: usize = 16;
 
@@ -45,7 +48,10 @@ impl State {
                         oldest < self.clock.now() && last == Some((changes, Some(oldest)));
                     let is_quiet = last.is_some_and(|(known, _)| known == changes);
                     if !is_in_vain {
-                        self.pack_table(table, &extents, is_quiet).await;
+                        let has_packed = self.pack_table(table, &extents, is_quiet).await;
+                        if has_packed && is_quiet {
+                            self.checkpoint_after_load();
+                        }
                     }
                     if !table.touched_extents().0.is_empty() {
                         let tried_at = Some(oldest).filter(|_| is_quiet);
@@ -57,17 +63,35 @@ impl State {
                 changed.await;
             }
             let until = self.timers.now_ns() + self.config.pack_ns;
-            self.timers.until(Some(until)).await;
+            while self.timers.now_ns() < until
+                && first_of(self.upkeep.loaded.wait(), self.timers.until(Some(until))).await
+            {
+                self.pack_full_extents().await;
+            }
         }
     }
 
-    async fn pack_table(&self, table: &Table, extents: &[u32], is_quiet: bool) {
+    /// Packs what a load has filled between two looks. So fewer of its rows are in the row log when a checkpoint comes.
+    async fn pack_full_extents(&self) {
+        for table in self.shards.values().flat_map(Shard::tables) {
+            // Rows that a snapshot does not see yet would stay behind.
+            if table.has_columns() && !table.has_changed_since(self.snapshots.oldest()) {
+                let (extents, _) = table.touched_extents();
+                self.pack_table(&table, &extents, false).await;
+            }
+        }
+    }
+
+    /// True when something was due.
+    async fn pack_table(&self, table: &Table, extents: &[u32], is_quiet: bool) -> bool {
+        let mut was_due = false;
         for &extent in extents {
             let due = table.due(extent, is_quiet);
             self.spend(COPY_UNITS).await;
             if due == Due::Nothing && !is_quiet {
                 continue;
             }
+            was_due |= due != Due::Nothing;
             table.set_touched(extent, false);
             // What cannot be read or packed stays in the log. Reading such a row fails.
             let is_held_back = match due {
@@ -83,6 +107,7 @@ impl State {
                 table.set_touched(extent, true);
             }
         }
+        was_due
     }
 
     /// Packs the rows of an extent from a place on, or those behind its blocks. True when some have to
@@ -117,17 +142,19 @@ impl State {
     async fn copy(&self, table: &Table, packing: &mut Packing) -> Result<()> {
         let mut spent = 0;
         loop {
-            let units = match table.copy_next(packing, self.snapshots.oldest()) {
-                Ok(Ok(Step::Passed)) => ROW_READ,
-                Ok(Ok(Step::Copied(bytes))) => COPY_UNITS + (bytes / COPY_BYTES_PER_UNIT) as u32,
-                Ok(Ok(Step::Over)) => return Ok(()),
-                Ok(Err(failure)) => return Err(failure),
+            let step = match table.copy_some(packing, self.snapshots.oldest()) {
+                Ok(step) => step?,
                 Err(missing) => {
                     missing.fetch().await?;
                     continue;
                 }
             };
-            self.spend_piece(&mut spent, units).await;
+            let units = step.cells / COPY_CELLS_PER_UNIT + step.bytes / COPY_BYTES_PER_UNIT;
+            self.spend_piece(&mut spent, COPY_UNITS + units as u32)
+                .await;
+            if step.is_last {
+                return Ok(());
+            }
         }
     }
 
@@ -142,18 +169,17 @@ impl State {
     }
 
     async fn admit(&self, table: &Table, packing: &Packing, block: u32) -> Result<()> {
-        let mut spent = 0;
-        for &copied in packing.rows() {
-            let is_there = loop {
-                match table.admit(packing, block, copied) {
-                    Ok(is_there) => break is_there,
-                    Err(missing) => missing.fetch().await?,
+        let (mut rows, mut spent) = (packing.rows(), 0);
+        while !rows.is_empty() {
+            match table.admit_some(packing, block, rows) {
+                Ok(Some(done)) => {
+                    rows = &rows[done..];
+                    let units = ADMIT_UNITS + (done / ADMITTED_PER_UNIT) as u32;
+                    self.spend_piece(&mut spent, units).await;
                 }
-            };
-            if !is_there {
-                break;
+                Ok(None) => break,
+                Err(missing) => missing.fetch().await?,
             }
-            self.spend_piece(&mut spent, ADMIT_UNITS).await;
         }
         self.upkeep.released.notify();
         Ok(())

@@ -35,6 +35,7 @@ use crate::pace::{Budget, Turn, UNITS_PER_TURN};
 use crate::set::Host;
 use crate::shard::Shard;
 use crate::shard::claim::Owner;
+use crate::shard::hints::KeyHints;
 use crate::shard::table::Table;
 use crate::store::residency::Residency;
 use crate::wal::Wal;
@@ -77,6 +78,7 @@ pub struct State {
     pub open: RefCell<BTreeMap<TxnId, Rc<Transaction>>>,
     /// Batches of programs that are being planned.
     pub batches: Queue,
+    pub hints: KeyHints,
     pub lock_waits: LockWaits,
     pub upkeep: Upkeep,
     pub fixed_memory: FixedMemory,

@@ -10,6 +10,7 @@
 
 mod conclude;
 mod load;
+mod log;
 mod record;
 
 use std::cell::{Cell, RefCell};
@@ -38,21 +39,18 @@ use super::reply::Reply;
 use super::state::{State, stale_schema};
 use super::write::{check_key, check_row, row_effect};
 use crate::chunks::{Chunks, SplitMap};
-use crate::shard::claim::{
-    Claimed, Dependencies, DependencyState, Found, FoundRow, Newest, Owner, Phase,
-};
+use crate::shard::claim::{Claimed, Dependencies, Found, FoundRow, Newest, Owner, Phase};
 use crate::shard::effect::RowEffect;
+use crate::shard::insert::Inserts;
 use crate::shard::own::{OwnRows, Undone};
 use crate::shard::table::Table;
 use crate::wal::{ChainId, Position, RecordKind};
 use load::Loaded;
 pub use record::{PreparedAt, participants};
-use record::{fits_a_frame, fitting, put_participants};
+use record::{fits_a_frame, put_participants};
 
 /// Units for checking a staged row.
 const CHECK_UNITS: u32 = 10;
-/// Bytes that cost a unit to encode.
-const COPY_BYTES_PER_UNIT: usize = 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
@@ -461,6 +459,7 @@ impl State {
         statement: &Statement,
         prepare: &Prepare,
     ) -> Result<Option<CommitTs>> {
+        transaction.loaded.until_settled().await;
         self.latch.check()?;
         let (checked, reindexed) = match transaction.is_open {
             true => self.own_rows_of(transaction).await,
@@ -588,6 +587,10 @@ impl State {
                 }
                 self.spend(CHECK_UNITS).await;
             }
+            for (_, row) in part.loaded.iter().flat_map(Inserts::rows) {
+                check_row(&part.table, row.row)?;
+                self.spend(CHECK_UNITS).await;
+            }
         }
         Ok(())
     }
@@ -709,47 +712,6 @@ impl State {
         }
         self.drop_map(by_key).await;
         Ok(checked)
-    }
-
-    /// Appends the Prepare records, in as many frames as they need.
-    async fn log_prepare(
-        &self,
-        transaction: &Rc<Transaction>,
-        dependencies: &Dependencies,
-        parts: &[Part],
-        participants: &[ShardId],
-    ) -> Result<()> {
-        for part in parts {
-            let mut rest = &part.effects[..];
-            while !rest.is_empty() {
-                let taken = fitting(rest, participants.len());
-                let (now, later) = rest.split_at(taken);
-                rest = later;
-                let bytes = now.iter().map(RowEffect::encoded_bytes).sum::<usize>();
-                let overhead = 6 + 2 * participants.len();
-                let mut payload = Vec::with_capacity(overhead + bytes);
-                put_participants(&mut payload, participants);
-                self.encode(now, &mut payload).await;
-                self.spend(1).await;
-                let mut draft = Draft {
-                    txn: transaction.id,
-                    actor: transaction.actor,
-                    schema: part.schema,
-                    collection: part.table.id,
-                    ..Draft::new(RecordKind::Prepare, part.table.shard, payload)
-                };
-                let bytes = draft.bytes();
-                self.reserve(bytes).await?;
-                if dependencies.state() == DependencyState::Lost {
-                    return Err(locked());
-                }
-                draft.commit_ts = self.clock.now();
-                let ticket = self.append(&[draft], What::Prepared(transaction.clone()))?;
-                transaction.tickets.borrow_mut().push(ticket);
-                self.spend((bytes / COPY_BYTES_PER_UNIT) as u32 + 1).await;
-            }
-        }
-        Ok(())
     }
 
     /// The record that a transaction is committed; its timestamp is still to be set.

@@ -55,6 +55,8 @@ pub struct Upkeep {
     pub released: Signal,
     /// Rows changed in a table that stores columns.
     pub unpacked: Signal,
+    /// These were rows of a load.
+    pub loaded: Signal,
 }
 
 impl Upkeep {

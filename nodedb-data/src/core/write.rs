@@ -562,6 +562,9 @@ pub fn check_row(table: &Table, row: &[u8]) -> Result<()> {
         ));
     }
     let view = RowView::new(row)?;
+    if !table.is_indexed() {
+        return Ok(());
+    }
     table
         .indexes()
         .iter()

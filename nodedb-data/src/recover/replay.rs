@@ -118,9 +118,14 @@ impl<'a> Replay<'a> {
                     return self.apply(header, open.actor, &open.parts).await;
                 }
                 let transaction = Transaction::recovered(header.txn, open.actor, None, open.at);
-                let parts = state.read_back(&transaction).await?.into_iter();
-                let parts: Vec<_> = parts.map(|p| (p.table.id, p.schema, p.effects)).collect();
-                self.apply(header, open.actor, &parts).await
+                for part in state.read_back(&transaction).await? {
+                    let loaded = part.loaded.iter().map(|rows| rows.effects().collect());
+                    for effects in std::iter::once(part.effects).chain(loaded) {
+                        let parts = [(part.table.id, part.schema, effects)];
+                        self.apply(header, open.actor, &parts).await?;
+                    }
+                }
+                Ok(())
             }
             RecordKind::Abort => {
                 self.take(header);
@@ -239,9 +244,8 @@ impl<'a> Replay<'a> {
             for (collection, schema, effects) in prepared.parts {
                 if let Some(table) = state.shard(shard)?.table(collection) {
                     entry.parts.push(Part {
-                        table,
-                        schema,
                         effects,
+                        ..Part::new(table, schema)
                     });
                 }
             }

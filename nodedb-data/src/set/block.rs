@@ -387,12 +387,15 @@ impl BlockSet {
                 keep(mine, theirs, false);
             }
             (Form::Sparse(list), _) => list.retain(|&low| !other.contains(low)),
-            (Form::Dense { words, .. }, Form::Sparse(list)) => {
+            (Form::Dense { words, len }, Form::Sparse(list)) => {
                 for &low in list {
                     let (word, mask) = bit(low);
+                    *len -= u32::from(words[word] & mask != 0);
                     words[word] &= !mask;
                 }
-                self.normalise();
+                if *len as usize <= SPARSE_MAX {
+                    self.normalise();
+                }
             }
             (Form::Dense { words, .. }, Form::Dense { words: theirs, .. }) => {
                 for (mine, theirs) in words.iter_mut().zip(theirs.iter()) {

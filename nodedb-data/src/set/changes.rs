@@ -12,12 +12,13 @@ use nodedb_types::{CommitTs, Surrogate};
 use super::block::BlockSet;
 use super::row_set::RowSet;
 use crate::chunks::Chunks;
+use crate::store::ids::IdRun;
 
 /// A position in the order in which changes were recorded.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Mark(u64);
 
-/// A change of one row of a block.
+/// A change of neighbouring rows of a block, mostly of one.
 #[derive(Clone, Copy)]
 struct Change {
     commit: CommitTs,
@@ -25,7 +26,7 @@ struct Change {
     /// transactions over several shards may be applied after later ones.
     ceiling: CommitTs,
     mark: Mark,
-    low: u16,
+    ids: IdRun,
 }
 
 /// Above this many changes a block keeps only the newest of each row.
@@ -37,7 +38,7 @@ pub struct Changes {
     /// In the order of recording.
     blocks: BTreeMap<u16, Chunks<Change>>,
     /// All of them in the order of recording; positions count from `first`.
-    log: Chunks<(CommitTs, Surrogate)>,
+    log: Chunks<(CommitTs, IdRun)>,
     first: u64,
     /// No change above this is known, so most readers need not look.
     newest: CommitTs,
@@ -49,12 +50,17 @@ impl Changes {
     /// A row gets a version of `commit` (or ends then). Called before the first of its
     /// structures is touched.
     pub fn record(&mut self, commit: CommitTs, surrogate: Surrogate) {
+        self.record_run(commit, IdRun::one(surrogate));
+    }
+
+    /// The same for rows with neighbouring ids. They count as one change.
+    pub fn record_run(&mut self, commit: CommitTs, ids: IdRun) {
         let mark = self.mark();
-        self.log.push((commit, surrogate));
+        self.log.push((commit, ids));
         self.newest = self.newest.max(commit);
-        let block = self.blocks.entry(surrogate.block()).or_default();
-        push(block, commit, mark, surrogate.get() as u16);
-        // Each row stands there once afterwards, so this happens every so many changes at most.
+        let block = self.blocks.entry(ids.block()).or_default();
+        push(block, commit, mark, ids);
+        // Each change has a row of its own afterwards, so this happens every so many changes at most.
         if block.len() >= 2 * BLOCK_CHANGES {
             keep_newest(block);
         }
@@ -77,7 +83,7 @@ impl Changes {
         let above = changes
             .iter_from(begin)
             .filter(|change| change.commit > snapshot);
-        above.map(|change| change.low).collect()
+        above.flat_map(|change| change.ids.lows()).collect()
     }
 
     /// The first block at or above `from` with a row that has a version above `snapshot`.
@@ -101,7 +107,8 @@ impl Changes {
     pub fn after(&self, mark: Mark) -> RowSet {
         let skip = (mark.0.saturating_sub(self.first) as usize).min(self.log.len());
         let rows = self.log.iter_from(skip);
-        rows.map(|(_, surrogate)| surrogate.get()).collect()
+        let rows = rows.flat_map(|(_, ids)| ids.iter());
+        rows.map(Surrogate::get).collect()
     }
 
     /// How many changes it remembers.
@@ -119,8 +126,8 @@ impl Changes {
     pub fn trim(&mut self, oldest: CommitTs, max: usize) -> bool {
         for _ in 0..max {
             match self.log.front() {
-                Some((commit, surrogate)) if *commit <= oldest => {
-                    let block = surrogate.block();
+                Some((commit, ids)) if *commit <= oldest => {
+                    let block = ids.block();
                     self.floor = self.floor.max(*commit);
                     self.log.pop_front();
                     self.forget(block, Mark(self.first));
@@ -147,18 +154,18 @@ impl Changes {
 
     /// Bytes held on the heap, roughly.
     pub fn heap_bytes(&self) -> usize {
-        let each = size_of::<(CommitTs, Surrogate)>() + size_of::<Change>();
+        let each = size_of::<(CommitTs, IdRun)>() + size_of::<Change>();
         self.log.len() * each
     }
 }
 
-fn push(block: &mut Chunks<Change>, commit: CommitTs, mark: Mark, low: u16) {
+fn push(block: &mut Chunks<Change>, commit: CommitTs, mark: Mark, ids: IdRun) {
     let ceiling = block.back().map_or(commit, |last| last.ceiling.max(commit));
     block.push(Change {
         commit,
         ceiling,
         mark,
-        low,
+        ids,
     });
 }
 
@@ -168,12 +175,14 @@ fn keep_newest(block: &mut Chunks<Change>) {
     let mut seen = BlockSet::new();
     let mut kept = Vec::new();
     while let Some(change) = block.pop() {
-        if seen.insert(change.low) {
+        let before = seen.len();
+        change.ids.lows().for_each(|low| _ = seen.insert(low));
+        if seen.len() > before {
             kept.push(change);
         }
     }
     for change in kept.into_iter().rev() {
-        push(block, change.commit, change.mark, change.low);
+        push(block, change.commit, change.mark, change.ids);
     }
 }
 
@@ -228,7 +237,7 @@ mod tests {
     proptest! {
         #[test]
         fn equal_to_a_plain_list(
-            steps in prop::collection::vec((1u64..60, 1u32..9, 0u32..3), 1..80),
+            steps in prop::collection::vec((1u64..60, 1u32..9, 0u32..3, 0u16..3), 1..80),
             trims in prop::collection::vec((0u64..60, 0usize..20), 0..4),
             compact in any::<bool>(),
             mark in 0usize..80,
@@ -236,16 +245,16 @@ mod tests {
             let mut changes = Changes::default();
             let mut list: Vec<(u64, u32)> = Vec::new();
             let mut at = None;
-            for (n, (commit, low, block)) in steps.into_iter().enumerate() {
+            for (n, (commit, low, block, more)) in steps.into_iter().enumerate() {
                 if n == mark {
                     at = Some((changes.mark(), list.len()));
                 }
-                let id = block << 16 | low;
+                let ids = IdRun::new(row(block << 16 | low), more);
                 // Versions of one row ascend.
-                let newest = list.iter().filter(|(_, row)| *row == id).map(|(ts, _)| *ts).max();
+                let newest = list.iter().filter(|(_, id)| ids.iter().any(|own| own.get() == *id)).map(|(ts, _)| *ts).max();
                 let commit = commit.max(newest.unwrap_or(0) + 1);
-                changes.record(CommitTs(commit), row(id));
-                list.push((commit, id));
+                changes.record_run(CommitTs(commit), ids);
+                list.extend(ids.iter().map(|id| (commit, id.get())));
             }
             if let Some((mark, from)) = at {
                 let after: RowSet = list[from..].iter().map(|(_, id)| *id).collect();

@@ -109,6 +109,20 @@ impl RowSet {
         }
     }
 
+    /// Takes out ids of one block.
+    pub fn subtract_block(&mut self, block: u16, ids: &BlockSet) {
+        let Ok(at) = self.position(block) else {
+            return;
+        };
+        let set = &mut self.blocks[at].1;
+        let before = set.len();
+        set.subtract(ids);
+        self.len -= (before - set.len()) as u64;
+        if set.is_empty() {
+            self.blocks.remove(at);
+        }
+    }
+
     pub fn union(&mut self, other: &RowSet) {
         for (block, ids) in &other.blocks {
             self.union_block(*block, ids);

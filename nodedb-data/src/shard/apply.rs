@@ -37,6 +37,11 @@ const INDEX_BYTES_PER_UNIT: usize = 8;
 /// Giving a page's memory back costs as much as releasing so many rows.
 const ROWS_PER_PAGE: usize = 16;
 
+/// Units for applying so many rows one by one, with so many bytes together, without indexes.
+pub fn units_of(rows: usize, bytes: usize) -> u32 {
+    rows as u32 * ROW_UNITS + (bytes / COPY_BYTES_PER_UNIT) as u32
+}
+
 /// What a piece of releasing has come to.
 #[derive(Clone, Copy, Debug)]
 pub struct Released {
@@ -89,8 +94,7 @@ impl Table {
         });
         let indexes = self.indexes.borrow().len();
         let bytes = effect.after.len() + before.map_or(0, |b| b.len());
-        let units = ROW_UNITS
-            + (bytes / COPY_BYTES_PER_UNIT + indexes * bytes / INDEX_BYTES_PER_UNIT) as u32;
+        let units = units_of(1, bytes) + (indexes * bytes / INDEX_BYTES_PER_UNIT) as u32;
         Ok(indexed.map(|()| units))
     }
 

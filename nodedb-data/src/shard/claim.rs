@@ -268,16 +268,16 @@ impl Claims {
         self.new_ids.contains(id.get()) || self.loads.names(id)
     }
 
+    /// The first id above this one that a claim gives to a new row.
+    pub fn next_named(&self, after: Surrogate) -> Option<u32> {
+        let after = Some(after.get());
+        let own = self.new_ids.next_after(after);
+        own.into_iter().chain(self.loads.next_named(after)).min()
+    }
+
     /// How many ids claims give to new rows.
     pub fn new_ids(&self) -> u64 {
         self.new_ids.len() + self.loads.new_ids()
-    }
-
-    /// A row of the owner is applied: its id is in the location table from now on.
-    pub fn applied(&mut self, id: Surrogate, key: &[u8], owner: &Rc<Owner>) {
-        if !self.loads.applied(id) {
-            self.remove(key, owner);
-        }
     }
 
     /// What `writer` finds at the key.
@@ -433,18 +433,19 @@ impl Claims {
     /// Ends the owner's claim on the key.
     pub fn remove(&mut self, key: &[u8], owner: &Rc<Owner>) {
         owner.released.notify();
-        if let Some(claims) = self.by_key.get_mut(key) {
-            let new_ids = &mut self.new_ids;
-            claims.retain(|claim| {
-                let stays = !Rc::ptr_eq(&claim.owner, owner);
-                if !stays && let Some(id) = claim.after.new_id() {
-                    new_ids.remove(id.get());
-                }
-                stays
-            });
-            if claims.is_empty() {
-                self.by_key.remove(key);
+        // Most keys have one claim, and are looked up once then.
+        let Some((key, mut claims)) = self.by_key.remove_entry(key) else {
+            return;
+        };
+        claims.retain(|claim| {
+            let stays = !Rc::ptr_eq(&claim.owner, owner);
+            if !stays && let Some(id) = claim.after.new_id() {
+                self.new_ids.remove(id.get());
             }
+            stays
+        });
+        if !claims.is_empty() {
+            self.by_key.insert(key, claims);
         }
     }
 

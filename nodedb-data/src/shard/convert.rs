@@ -1,7 +1,7 @@
-//! The shards' files of the previous format version become files of this one.
+//! The shards' files of older format versions become files of this one.
 //!
-//! Version 4 reads every piece that version 3 has written; it only packs new ones (see
-//! [`crate::store::packed`]). So the pieces stay, and a file is converted by writing its root anew,
+//! Version 5 reads every piece that versions 3 and 4 have written. Version 4 has added packed pieces
+//! ([`crate::store::packed`]), version 5 a form for short words in columns. So the pieces stay, and a file is converted by writing its root anew,
 //! once over each of the two: the older one first, as a checkpoint does. Whenever that is cut off,
 //! there is a whole root of either version, and the next start goes on.
 

@@ -60,41 +60,88 @@ pub fn encode_count(effects: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(&(effects as u32).to_le_bytes());
 }
 
+/// An effect whose bytes stand elsewhere.
+#[derive(Clone, Copy)]
+pub struct EffectRef<'a> {
+    pub op: EventOp,
+    pub surrogate: Surrogate,
+    pub birth: Option<CommitTs>,
+    pub key: &'a [u8],
+    pub after: &'a [u8],
+    pub before: Option<&'a [u8]>,
+}
+
+impl EffectRef<'_> {
+    pub fn copied(self) -> RowEffect {
+        RowEffect {
+            op: self.op,
+            surrogate: self.surrogate,
+            birth: self.birth,
+            key: self.key.into(),
+            after: self.after.into(),
+            before: self.before.map(Into::into),
+        }
+    }
+
+    /// Appends it to a payload.
+    #[inline(always)]
+    pub fn encode(self, out: &mut Vec<u8>) {
+        let op = match self.op {
+            EventOp::Insert => 1,
+            EventOp::Update => 2,
+            EventOp::Delete => 3,
+        };
+        let mut head = [0; 19];
+        head[0] = op | self.before.map_or(0, |_| HAS_BEFORE);
+        head[1..5].copy_from_slice(&self.surrogate.get().to_le_bytes());
+        head[5..13].copy_from_slice(&self.birth.unwrap_or_default().0.to_le_bytes());
+        head[13..15].copy_from_slice(&(self.key.len() as u16).to_le_bytes());
+        head[15..].copy_from_slice(&(self.after.len() as u32).to_le_bytes());
+        out.extend_from_slice(&head);
+        if let Some(before) = self.before {
+            out.extend_from_slice(&(before.len() as u32).to_le_bytes());
+        }
+        out.extend_from_slice(self.key);
+        out.extend_from_slice(self.after);
+        if let Some(before) = self.before {
+            out.extend_from_slice(before);
+        }
+    }
+}
+
 /// Appends an effect to a payload.
 pub fn encode(effect: &RowEffect, out: &mut Vec<u8>) {
-    let op = match effect.op {
-        EventOp::Insert => 1,
-        EventOp::Update => 2,
-        EventOp::Delete => 3,
+    let effect = EffectRef {
+        op: effect.op,
+        surrogate: effect.surrogate,
+        birth: effect.birth,
+        key: &effect.key,
+        after: &effect.after,
+        before: effect.before.as_deref(),
     };
-    let flag = if effect.before.is_some() {
-        HAS_BEFORE
-    } else {
-        0
-    };
-    out.push(op | flag);
-    out.extend_from_slice(&effect.surrogate.get().to_le_bytes());
-    out.extend_from_slice(&effect.birth.unwrap_or_default().0.to_le_bytes());
-    out.extend_from_slice(&(effect.key.len() as u16).to_le_bytes());
-    out.extend_from_slice(&(effect.after.len() as u32).to_le_bytes());
-    if let Some(before) = &effect.before {
-        out.extend_from_slice(&(before.len() as u32).to_le_bytes());
-    }
-    out.extend_from_slice(&effect.key);
-    out.extend_from_slice(&effect.after);
-    if let Some(before) = &effect.before {
-        out.extend_from_slice(before);
+    effect.encode(out);
+}
+
+/// The effect that makes a new row.
+pub fn insert<'a>(surrogate: Surrogate, key: &'a [u8], row: &'a [u8]) -> EffectRef<'a> {
+    EffectRef {
+        op: EventOp::Insert,
+        surrogate,
+        birth: None,
+        key,
+        after: row,
+        before: None,
     }
 }
 
 /// Reads effects back.
 pub fn decode(fields: &mut Fields<'_>) -> Result<Vec<RowEffect>> {
     let count = fields.u32()?;
-    (0..count).map(|_| decode_one(fields)).collect()
+    (0..count).map(|_| Ok(read(fields)?.copied())).collect()
 }
 
 /// Reads one effect; their number stands before the first.
-pub fn decode_one(fields: &mut Fields<'_>) -> Result<RowEffect> {
+pub fn read<'a>(fields: &mut Fields<'a>) -> Result<EffectRef<'a>> {
     let kind = fields.u8()?;
     let op = match kind & !HAS_BEFORE {
         1 => EventOp::Insert,
@@ -113,16 +160,13 @@ pub fn decode_one(fields: &mut Fields<'_>) -> Result<RowEffect> {
     if key_len > KEY_BYTES_MAX || after_len.max(before_len.unwrap_or(0)) > ROW_BYTES_MAX {
         return Err(malformed("a row beyond the limits"));
     }
-    Ok(RowEffect {
+    Ok(EffectRef {
         op,
         surrogate,
         birth: (birth != 0).then_some(CommitTs(birth)),
-        key: fields.bytes(key_len)?.into(),
-        after: fields.bytes(after_len)?.into(),
-        before: before_len
-            .map(|n| fields.bytes(n))
-            .transpose()?
-            .map(Into::into),
+        key: fields.bytes(key_len)?,
+        after: fields.bytes(after_len)?,
+        before: before_len.map(|n| fields.bytes(n)).transpose()?,
     })
 }
 

@@ -432,10 +432,10 @@ pub async fn read_root(file: &StoreFile, database: u64) -> Result<Option<Root>> 
         if is_whole || newest.is_none() {
             let message = format!(
                 "the store of shard {} has format version {version}; this program reads version {} and \
-                 converts version {}",
+                 converts those from {} on",
                 file.shard,
                 manifest::VERSION,
-                manifest::PREVIOUS
+                manifest::OLDEST
             );
             return Err(Failure::new(SqlState::FormatVersion, message)
                 .with_hint("Open the data directory with the release that wrote it."));

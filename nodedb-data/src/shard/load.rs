@@ -4,8 +4,8 @@
 //! claim is no more than a key in a set, and an id in another. Others find the key locked until the load
 //! has ended and all its rows are applied; nobody builds on one of them before.
 
+use std::cmp::Ordering;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_types::{CommitTs, Surrogate};
@@ -13,39 +13,82 @@ use nodedb_types::{CommitTs, Surrogate};
 use super::claim::Owner;
 use crate::chunks::{Chunks, SplitMap};
 use crate::set::RowSet;
+use crate::store::ids::IdRun;
+use crate::store::node::compare;
+
+/// Keys of a [`KeyList`] at the most.
+const LIST_KEYS: usize = 256;
+
+/// Ascending keys, one behind the other.
+#[derive(Default)]
+struct KeyList {
+    bytes: Vec<u8>,
+    ends: Vec<u32>,
+}
+
+impl KeyList {
+    fn get(&self, at: usize) -> &[u8] {
+        let start = at.checked_sub(1).map_or(0, |before| self.ends[before]);
+        &self.bytes[start as usize..self.ends[at] as usize]
+    }
+
+    fn is_below(&self, key: &[u8]) -> bool {
+        let last = self.ends.len().checked_sub(1);
+        last.is_none_or(|last| compare(self.get(last), key).is_lt())
+    }
+
+    fn contains(&self, key: &[u8]) -> bool {
+        let (mut low, mut high) = (0, self.ends.len());
+        while low < high {
+            let middle = (low + high) / 2;
+            match compare(self.get(middle), key) {
+                Ordering::Less => low = middle + 1,
+                Ordering::Greater => high = middle,
+                Ordering::Equal => return true,
+            }
+        }
+        false
+    }
+}
 
 /// A set of keys. Those of a load often ascend, and then need no hash table.
 #[derive(Default)]
 struct Keys {
-    /// The keys that were above all others when they came.
-    ascending: Chunks<Arc<[u8]>>,
-    others: SplitMap<Arc<[u8]>, ()>,
+    /// The keys that were above all others when they came. The last list is empty only if there are none.
+    full: Chunks<KeyList>,
+    last: KeyList,
+    others: SplitMap<Box<[u8]>, ()>,
 }
 
 impl Keys {
-    fn is_above_all(&self, key: &[u8]) -> bool {
-        self.ascending.back().is_none_or(|last| **last < *key)
-    }
-
     fn contains(&self, key: &[u8]) -> bool {
-        if self.is_above_all(key) {
+        if self.last.is_below(key) {
             return false;
         }
-        let at = self.ascending.partition_point(|known| **known < *key);
-        *self.ascending[at] == *key || self.others.get(key).is_some()
+        let at = self.full.partition_point(|list| list.is_below(key));
+        let list = self.full.iter_from(at).next().unwrap_or(&self.last);
+        list.contains(key) || self.others.get(key).is_some()
     }
 
-    fn insert(&mut self, key: Arc<[u8]>) {
-        if self.is_above_all(&key) {
-            return self.ascending.push(key);
+    fn insert(&mut self, key: &[u8]) {
+        if !self.last.is_below(key) {
+            let before = self.others.insert(key.into(), ());
+            return assert!(before.is_none(), "a key is claimed once");
         }
-        let before = self.others.insert(key, ());
-        assert!(before.is_none(), "a key is claimed once");
+        if self.last.ends.len() == LIST_KEYS {
+            let next = KeyList {
+                bytes: Vec::with_capacity(self.last.bytes.len()),
+                ends: Vec::with_capacity(LIST_KEYS),
+            };
+            self.full.push(std::mem::replace(&mut self.last, next));
+        }
+        self.last.bytes.extend_from_slice(key);
+        self.last.ends.push(self.last.bytes.len() as u32);
     }
 
-    /// Drops some of the keys; false when there is none.
+    /// Drops some of the keys; false when there are only a few.
     fn drop_some(&mut self) -> bool {
-        self.others.drop_some() || self.ascending.drop_some()
+        self.others.drop_some() || self.full.drop_some()
     }
 }
 
@@ -85,7 +128,7 @@ impl Loads {
     }
 
     /// Claims a key that is free.
-    pub fn claim(&mut self, key: &Arc<[u8]>, owner: &Rc<Owner>, command: CommandNumber) {
+    pub fn claim(&mut self, key: &[u8], owner: &Rc<Owner>, command: CommandNumber) {
         let is_it = |load: &Load| load.command == command && Rc::ptr_eq(&load.owner, owner);
         let at = self.0.iter().position(is_it).unwrap_or_else(|| {
             self.0.push(Load {
@@ -96,14 +139,14 @@ impl Loads {
             });
             self.0.len() - 1
         });
-        self.0[at].keys.insert(key.clone());
+        self.0[at].keys.insert(key);
     }
 
-    /// Gives a row its id.
-    pub fn name(&mut self, id: Surrogate, owner: &Rc<Owner>, command: CommandNumber) {
+    /// Gives rows their ids.
+    pub fn name(&mut self, ids: IdRun, owner: &Rc<Owner>, command: CommandNumber) {
         let is_it = |load: &&mut Load| load.command == command && Rc::ptr_eq(&load.owner, owner);
         if let Some(load) = self.0.iter_mut().find(is_it) {
-            load.ids.insert(id.get());
+            load.ids.add_block(ids.block(), ids.to_set());
         }
     }
 
@@ -111,14 +154,24 @@ impl Loads {
         self.0.iter().any(|load| load.ids.contains(id.get()))
     }
 
+    /// The first id that a load has given to a row, above this one if there is one.
+    pub fn next_named(&self, after: Option<u32>) -> Option<u32> {
+        let next = |load: &Load| load.ids.next_after(after);
+        self.0.iter().filter_map(next).min()
+    }
+
     pub fn new_ids(&self) -> u64 {
         self.0.iter().map(|load| load.ids.len()).sum()
     }
 
-    /// The row with this id is applied, or its claim has become one of the usual kind. False when it is of
-    /// no load.
-    pub fn applied(&mut self, id: Surrogate) -> bool {
-        self.0.iter_mut().any(|load| load.ids.remove(id.get()))
+    /// The rows with these ids are applied, or their claims have become ones of the usual kind.
+    pub fn applied(&mut self, ids: IdRun) {
+        for load in &mut self.0 {
+            match ids.len() {
+                1 => _ = load.ids.remove(ids.first().get()),
+                _ => load.ids.subtract_block(ids.block(), &ids.to_set()),
+            }
+        }
     }
 
     /// Whether a reader of the key at `snapshot` has to wait.
@@ -152,10 +205,10 @@ mod tests {
     fn loaded_keys_are_locked_until_all_is_applied() {
         let mut claims = Claims::default();
         let (owner, other) = (Owner::new(Some(TxnId(7))), Owner::new(None));
-        let key: Arc<[u8]> = b"k"[..].into();
+        let key = *b"k";
         let id = Surrogate::new(3).unwrap();
         claims.loads.claim(&key, &owner, 1);
-        claims.loads.name(id, &owner, 1);
+        claims.loads.name(IdRun::one(id), &owner, 1);
         assert!(claims.names(id) && claims.new_ids() == 1);
         for phase in [
             Phase::Planning,
@@ -167,7 +220,7 @@ mod tests {
             assert_eq!(claims.holder(&key), Some(TxnId(7)));
         }
         assert!(claims.delay_key(&key, CommitTs(6)) && !claims.delay_key(&key, CommitTs(5)));
-        claims.applied(id, &key, &owner);
+        claims.loads.applied(IdRun::one(id));
         assert!(!claims.names(id));
         assert!(matches!(claims.find(&key, &other), Found::Locked));
         owner.set_phase(Phase::Applied);
@@ -180,8 +233,7 @@ mod tests {
     fn keys_are_found_in_whatever_order_they_came() {
         let mut keys = Keys::default();
         let all = (0..2000_u32).step_by(2).chain((1..3000).step_by(4).rev());
-        all.clone()
-            .for_each(|n| keys.insert(n.to_be_bytes().into()));
+        all.clone().for_each(|n| keys.insert(&n.to_be_bytes()));
         let mut wanted: Vec<u32> = all.collect();
         wanted.sort_unstable();
         let found = (0..4000_u32).filter(|n| keys.contains(&n.to_be_bytes()));

@@ -14,9 +14,9 @@ use crate::store::slots::{Piece, SLOT_BYTES};
 use crate::wal::{ChainId, Position};
 
 const MAGIC: [u8; 8] = *b"NDBSTORE";
-pub const VERSION: u32 = 4;
-/// The version that is read as well, and [converted](super::convert) at a start.
-pub const PREVIOUS: u32 = 3;
+pub const VERSION: u32 = 5;
+/// Versions from this one on are read as well, and [converted](super::convert) at a start.
+pub const OLDEST: u32 = 3;
 const ROOT_HEADER_BYTES: usize = 128;
 /// Most pieces of a manifest.
 const MANIFEST_PIECES_MAX: usize = (SLOT_BYTES - ROOT_HEADER_BYTES) / Piece::ENCODED;
@@ -93,9 +93,9 @@ impl Root {
         (!is_read(found.0)).then_some(found)
     }
 
-    /// A whole root of the previous version.
+    /// A whole root of an older version that is converted.
     pub fn is_previous(bytes: &[u8]) -> bool {
-        version(bytes) == Some((PREVIOUS, true))
+        matches!(version(bytes), Some((OLDEST..VERSION, true)))
     }
 
     fn fields(fields: &mut Fields<'_>) -> Result<Root> {
@@ -131,7 +131,7 @@ impl Root {
 }
 
 fn is_read(version: u32) -> bool {
-    matches!(version, PREVIOUS | VERSION)
+    matches!(version, OLDEST..=VERSION)
 }
 
 /// The version of a root, and whether its checksum holds. Roots of all versions begin with the magic,
@@ -386,7 +386,7 @@ fn table(fields: &mut Fields<'_>) -> Result<(u32, Piece)> {
 /// A root as the previous version has written it.
 #[cfg(test)]
 pub fn as_previous(root: &mut [u8]) {
-    root[8..12].copy_from_slice(&PREVIOUS.to_le_bytes());
+    root[8..12].copy_from_slice(&OLDEST.to_le_bytes());
     let crc = root_crc(root);
     root[12..16].copy_from_slice(&crc.to_le_bytes());
 }

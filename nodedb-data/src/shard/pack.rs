@@ -2,28 +2,38 @@
 //! when few are left of a block.
 //!
 //! The rows of an extent are copied over many turns, while others read and change them. The block is
-//! then put, empty, and its rows are *admitted* one by one: each is in the log before, in the block
+//! then put, empty, and its rows are *admitted* in steps: each is in the log before, in the block
 //! afterwards, and stays where it is if it has changed since it was copied. So a checkpoint may come
 //! between any two of them, and replay needs to know nothing of it (law W2).
 //!
 //! Only versions that every snapshot sees are packed: whoever reads the row then finds that one.
 //! `crate::core::pack` says when, and paces the work.
 
+use std::ops::Range;
 use std::sync::Arc;
 
+use nodedb_types::limits::ROW_BYTES_MAX;
 use nodedb_types::{Collection, CommitTs, Result, Surrogate};
+use smallvec::SmallVec;
 
 use super::table::{Held, Table};
 use crate::core::executor::Critical;
 use crate::store::columns::build::{BlockBuilder, Encoder};
+use crate::store::columns::column::PUSHED_MAX;
 use crate::store::columns::keys;
 use crate::store::residency::Missing;
-use crate::store::row_log::Location;
+use crate::store::row_log::{Location, Version};
 
 /// An extent with fewer rows in the log than this part of its ids is left alone.
 const ROWS_MIN_PART: u64 = 16;
 /// The same while rows of the table change all the time.
 const BUSY_ROWS_MIN_PART: u64 = 4;
+
+/// Values that are copied in one step, unless one row has more (P2).
+const COPIED_CELLS_MAX: usize = 1024;
+/// Rows that are admitted in one step at the most, and searches for their keys (P2).
+const ADMITTED_MAX: usize = 1024;
+const SEARCHES_MAX: usize = 32;
 
 /// What is to be done with an extent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,13 +74,12 @@ pub struct Packing {
 
 /// What a step of copying has come to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Step {
-    /// A place without a row that can be packed.
-    Passed,
-    /// A row of so many bytes.
-    Copied(usize),
+pub struct Step {
+    /// Values and bytes of the rows that were copied.
+    pub cells: usize,
+    pub bytes: usize,
     /// The block is full, or there are no more rows.
-    Over,
+    pub is_last: bool,
 }
 
 impl Packing {
@@ -90,7 +99,7 @@ impl Packing {
 
     /// The block, to be encoded; `None` without rows.
     pub fn encode(&mut self) -> Option<Encoder> {
-        let empty = BlockBuilder::new(&self.collection, 0);
+        let empty = BlockBuilder::new(&self.collection, 0, 0);
         let builder = std::mem::replace(&mut self.builder, empty);
         (builder.rows() > 0).then(|| builder.finish())
     }
@@ -111,6 +120,11 @@ impl Table {
     pub fn touched_extents(&self) -> (Vec<u32>, u64) {
         let columns = self.columns.as_ref().map(|columns| columns.borrow());
         columns.map_or_else(Default::default, |c| (c.touched(), c.changes()))
+    }
+
+    /// Whether a row has a version above the snapshot.
+    pub fn has_changed_since(&self, snapshot: CommitTs) -> bool {
+        self.changes.borrow().next_block(snapshot, 0).is_some()
     }
 
     /// The first place of an extent.
@@ -150,6 +164,8 @@ impl Table {
             true => rows_min,
             // Ids of the extent are being given out.
             false if (first..end).contains(&ids.next()) => return Due::Nothing,
+            // Rows that have ids of it are not applied yet.
+            false if self.is_loading(first..end) => return Due::Nothing,
             false => (extent_ids / BUSY_ROWS_MIN_PART).max(1),
         };
         let tail = locations.used_in(first + u64::from(fill.end)..end);
@@ -160,6 +176,16 @@ impl Table {
         }
     }
 
+    /// Whether a load has given one of these places, which are of one extent, to a row.
+    fn is_loading(&self, places: Range<u64>) -> bool {
+        let Some(last) = self.share().id(places.end - 1) else {
+            return false;
+        };
+        let first = last.get() - (places.end - 1 - places.start) as u32;
+        let named = self.claims.borrow().loads.next_named(first.checked_sub(1));
+        named.is_some_and(|id| id <= last.get())
+    }
+
     /// Begins to copy rows of an extent: all from a place on, or those behind its blocks.
     pub fn pack(&self, extent: u32, from: Option<u64>, rows_max: usize) -> Packing {
         let extent_ids = self.ids.borrow().share.extent_ids();
@@ -168,71 +194,105 @@ impl Table {
         let behind = || first_of_extent + u64::from(columns.borrow().fill(extent).end);
         let collection = self.collection();
         let first = from.unwrap_or_else(behind);
+        let end = first_of_extent + extent_ids;
+        let rows = self.locations.borrow().used_in(first..end);
         Packing {
             extent,
             first,
             next: first,
-            end: first_of_extent + extent_ids,
+            end,
             first_of_extent,
-            builder: BlockBuilder::new(&collection, rows_max),
+            builder: BlockBuilder::new(&collection, rows as usize, rows_max),
             collection,
             rows: Vec::new(),
             is_held_back: false,
         }
     }
 
-    /// Copies the row at the next place, if every snapshot from `oldest` on sees its newest version.
+    /// Copies some rows from the next place on, as far as every snapshot from `oldest` on sees their newest versions.
     /// Fails when a row cannot be packed, or the table has changed: nothing comes of it then.
-    pub fn copy_next(
+    pub fn copy_some(
         &self,
         packing: &mut Packing,
         oldest: CommitTs,
     ) -> Result<Result<Step>, Missing> {
-        if packing.next >= packing.end {
-            return Ok(Ok(Step::Over));
+        let share = self.share();
+        let (locations, log) = (self.locations.borrow(), self.log.borrow());
+        let mut finder = locations.finder();
+        let columns = self.columns.as_ref().expect("a table that stores columns");
+        let columns = columns.borrow();
+        let most = (COPIED_CELLS_MAX / (packing.collection.columns.len() + 1)).clamp(1, PUSHED_MAX);
+        let mut places = packing.next..packing.end.min(packing.next + most as u64);
+        // The rows of one step stand in one segment of the log.
+        let mut found: SmallVec<[(u64, Surrogate, Location); PUSHED_MAX]> = SmallVec::new();
+        for place in places.clone() {
+            let Some(id) = share.id(place) else { continue };
+            let (location, is_in_block) = (finder.get(id), columns.contains(id));
+            let is_elsewhere = |(_, _, first): &(_, _, Location)| !location.is_beside(*first);
+            match (location.is_none(), is_in_block) {
+                (true, false) => {}
+                _ if location.is_deletion() => {}
+                (false, true) => packing.is_held_back = true,
+                _ if found.first().is_some_and(is_elsewhere) => {
+                    places.end = place;
+                    break;
+                }
+                (true, true) => {
+                    let held = Held::Packed(Box::new(columns.read(id, &self.collection.borrow())?));
+                    let row = (place, Location::COLUMNS, self.version(&held, id));
+                    return Ok(self.copy(packing, [row].into_iter(), place + 1, oldest));
+                }
+                (false, false) => found.push((place, id, location)),
+            }
         }
-        let place = packing.next;
-        let Some(surrogate) = self.ids.borrow().share.id(place) else {
-            packing.next += 1;
-            return Ok(Ok(Step::Passed));
+        let segment = found.first().map(|(_, _, first)| log.segment(*first));
+        let Some(segment) = segment.transpose()? else {
+            return Ok(self.copy(packing, std::iter::empty(), places.end, oldest));
         };
-        let location = self.newest_location(surrogate);
-        let is_read_in_block = || {
-            let columns = self.columns.as_ref();
-            columns.is_some_and(|columns| columns.borrow().contains(surrogate))
-        };
-        if location.is_none() || location.is_deletion() {
-            packing.next += 1;
-            return Ok(Ok(Step::Passed));
-        }
-        if location != Location::COLUMNS && is_read_in_block() {
-            packing.is_held_back = true;
-            packing.next += 1;
-            return Ok(Ok(Step::Passed));
-        }
-        let at = (place - packing.first_of_extent) as u32;
-        let copied = self.latest(surrogate, |version| {
+        let rows = found.iter();
+        let rows = rows.map(|&(place, _, location)| (place, location, segment.version(location)));
+        Ok(self.copy(packing, rows, places.end, oldest))
+    }
+
+    /// Copies the versions that were found at the places up to `end`, as far as the block has room.
+    fn copy<'a>(
+        &self,
+        packing: &mut Packing,
+        found: impl Iterator<Item = (u64, Location, Version<'a>)>,
+        end: u64,
+        oldest: CommitTs,
+    ) -> Result<Step> {
+        let added = self.added.borrow();
+        let has_key = packing.collection.has_key();
+        let mut rows: SmallVec<[(u32, Version<'a>); PUSHED_MAX]> = SmallVec::new();
+        let (mut bytes, mut next) = (0, end);
+        for (place, from, version) in found {
             if version.commit_ts > oldest {
                 packing.is_held_back = true;
-                return Ok(Step::Passed);
+                continue;
             }
-            if !packing.builder.has_room(version.row.len()) {
-                return Ok(Step::Over);
+            let added_bytes = added.as_ref().map_or(0, |added| added.len());
+            let own = (version.row.len() + added_bytes).min(ROW_BYTES_MAX);
+            if !packing.builder.has_room(rows.len() + 1, bytes + own) {
+                next = place;
+                break;
             }
-            packing.builder.push(at, &version, &packing.collection)?;
-            let has_key = packing.collection.has_key();
+            bytes += own;
+            rows.push(((place - packing.first_of_extent) as u32, version));
             packing.rows.push(Copied {
-                surrogate,
-                from: location,
+                surrogate: version.surrogate,
+                from,
                 key: keys::number(version.key).filter(|_| !has_key),
             });
-            Ok(Step::Copied(version.row.len()))
-        })?;
-        let step = copied.unwrap_or(Ok(Step::Passed));
-        if !matches!(step, Ok(Step::Over)) {
-            packing.next += 1;
         }
-        Ok(step)
+        let builder = &mut packing.builder;
+        builder.push(&rows, added.as_deref(), &packing.collection)?;
+        packing.next = next;
+        Ok(Step {
+            cells: rows.len() * packing.collection.columns.len(),
+            bytes,
+            is_last: next == packing.end || next < end && rows.is_empty(),
+        })
     }
 
     /// Whether the rows that were copied still have the table's columns.
@@ -246,42 +306,67 @@ impl Table {
         columns.borrow_mut().put(packing.extent, encoded)
     }
 
-    /// From now on the row is read from the block, unless it has changed since it was copied. False when
-    /// the block is gone, because all its rows are.
-    pub fn admit(&self, packing: &Packing, block: u32, copied: Copied) -> Result<bool, Missing> {
-        let Copied {
-            surrogate,
-            from,
-            key,
-        } = copied;
+    /// From now on the first of some rows are read from the block, unless they have changed since they were copied.
+    /// Returns how many it has dealt with; `None` when the block is gone, because all its rows are.
+    pub fn admit_some(
+        &self,
+        packing: &Packing,
+        block: u32,
+        rows: &[Copied],
+    ) -> Result<Option<usize>, Missing> {
         let columns = self.columns.as_ref().expect("a table that stores columns");
         if !columns.borrow().holds_block(packing.extent, block) {
-            return Ok(false);
+            return Ok(None);
         }
-        if self.newest_location(surrogate) != from {
-            return Ok(true);
+        let first = rows[0];
+        if self.newest_location(first.surrogate) != first.from {
+            return Ok(Some(1));
         }
         let _whole = Critical;
-        let is_packed = from == Location::COLUMNS;
-        let has_entry = !is_packed || !columns.borrow().has_key_of(surrogate);
-        if let Some(key) = key.filter(|_| has_entry) {
-            let mut keys = self.keys.borrow_mut();
-            let removed = keys.remove(&mut self.pages.borrow_mut(), &keys::bytes(key))?;
-            assert_eq!(
-                removed,
-                Some(surrogate.get()),
-                "a row without a key in the columns has an entry"
-            );
+        if first.from == Location::COLUMNS {
+            if !columns.borrow().has_key_of(first.surrogate) {
+                self.remove_hidden_keys(&[first])?;
+            }
+            columns.borrow_mut().admit(first.surrogate, block);
+            return Ok(Some(1));
         }
-        columns.borrow_mut().admit(surrogate, block);
-        if is_packed {
-            return Ok(true);
+        // A segment goes in one step where that is possible, so the cleaner does not find it half empty.
+        let unchanged = {
+            let locations = self.locations.borrow();
+            let mut finder = locations.finder();
+            let rows = rows.iter().take(ADMITTED_MAX);
+            let rows = rows.take_while(|row| row.from.is_beside(first.from));
+            rows.take_while(|row| finder.get(row.surrogate) == row.from)
+                .count()
+        };
+        let rows = &rows[..self.remove_hidden_keys(&rows[..unchanged])?];
+        let ids = || rows.iter().map(|row| row.surrogate);
+        columns.borrow_mut().admit_new(packing.extent, block, ids());
+        let bytes = rows.iter().map(|row| row.from.bytes()).sum();
+        self.log.borrow_mut().discard(first.from, bytes);
+        let mut locations = self.locations.borrow_mut();
+        locations.set_all(ids().map(|id| (id, Location::NONE)));
+        Ok(Some(rows.len()))
+    }
+
+    /// Takes the hidden keys of the first rows out of the key index; returns the number of these rows, at least one.
+    fn remove_hidden_keys(&self, rows: &[Copied]) -> Result<usize, Missing> {
+        if rows[0].key.is_none() {
+            return Ok(rows.len());
         }
-        let mut log = self.log.borrow_mut();
-        log.supersede(from);
-        log.release(from);
-        self.locations.borrow_mut().set(surrogate, Location::NONE);
-        Ok(true)
+        let entries = |from: usize| {
+            let entry = |row: &Copied| Some((keys::bytes(row.key?), row.surrogate.get()));
+            rows[from..].iter().map_while(entry)
+        };
+        let (mut index, mut pages) = (self.keys.borrow_mut(), self.pages.borrow_mut());
+        let mut done = index.remove_some(&mut pages, entries(0))?;
+        for _ in 1..SEARCHES_MAX {
+            match index.remove_some(&mut pages, entries(done)) {
+                Ok(more @ 1..) => done += more,
+                Ok(0) | Err(_) => break,
+            }
+        }
+        Ok(done)
     }
 
     /// Drops the blocks of an extent that no row was admitted to.

@@ -21,7 +21,7 @@ use crate::index::{self, SharedIndex};
 use crate::set::{Changes, RowSet};
 use crate::store::columns::{self, Columns};
 use crate::store::history::History;
-use crate::store::ids::{Ids, Share};
+use crate::store::ids::{IdRun, Ids, Share};
 use crate::store::key_index::{KeyEntry, KeyIndex};
 use crate::store::location::LocationTable;
 use crate::store::page::PageStore;
@@ -185,6 +185,30 @@ impl Table {
         Ok(None)
     }
 
+    /// The same for up to `most` new rows, as far as neighbouring ids are free.
+    pub fn take_ids(&self, most: u32) -> Result<Option<IdRun>> {
+        let Some(first) = self.take_id()? else {
+            return Ok(None);
+        };
+        let mut ids = self.ids.borrow_mut();
+        let places = ids.following();
+        let places = places.start..places.end.min(places.start + u64::from(most) - 1);
+        let columns = self.columns.as_ref().map(RefCell::borrow);
+        if places.is_empty() || columns.is_some_and(|columns| columns.reach_beyond(first)) {
+            return Ok(Some(IdRun::one(first)));
+        }
+        let free = self.locations.borrow().free_from(places.clone());
+        let named = self.claims.borrow().next_named(first);
+        let more = named.map_or(free, |named| free.min(u64::from(named - first.get()) - 1));
+        ids.advance(places.start + more);
+        Ok(Some(IdRun::new(first, more as u16)))
+    }
+
+    /// The ids that its rows can have.
+    pub fn share(&self) -> Share {
+        self.ids.borrow().share
+    }
+
     fn is_full(&self) -> Failure {
         let name = &self.collection.borrow().name;
         let message = format!("collection \"{name}\" has as many rows as it can hold");
@@ -208,7 +232,11 @@ impl Table {
 
     /// The newest applied version of the row with this key, if it is alive.
     pub fn applied(&self, key: &[u8]) -> Result<Option<Newest>, Missing> {
-        let Some(surrogate) = self.surrogate_of(key)? else {
+        self.applied_row(self.surrogate_of(key)?)
+    }
+
+    fn applied_row(&self, alive: Option<Surrogate>) -> Result<Option<Newest>, Missing> {
+        let Some(surrogate) = alive else {
             return Ok(None);
         };
         let log = self.log.borrow();
@@ -225,9 +253,19 @@ impl Table {
 
     /// The row as `writer` finds it: [`Found::Applied`] is resolved to the applied row.
     pub fn newest(&self, key: &[u8], writer: &Rc<Owner>) -> Result<Found, Missing> {
+        self.newest_by(key, writer, || self.surrogate_of(key))
+    }
+
+    /// The same with another way to what [`Table::surrogate_of`] gives.
+    pub fn newest_by(
+        &self,
+        key: &[u8],
+        writer: &Rc<Owner>,
+        find: impl FnOnce() -> Result<Option<Surrogate>, Missing>,
+    ) -> Result<Found, Missing> {
         match self.claims.borrow().find(key, writer) {
             Found::Applied => Ok(Found::Row(FoundRow {
-                newest: self.applied(key)?,
+                newest: self.applied_row(find()?)?,
                 owner: None,
             })),
             found => Ok(found),

@@ -24,10 +24,12 @@
 //! arrays by id take memory for the rows that it has and not for those that it ever had. Nothing but
 //! speed depends on the cursor. A checkpoint holds it, and replay moves it along.
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use nodedb_types::limits::{CHUNK_IDS, EXTENT_IDS};
 use nodedb_types::{ShardId, Surrogate};
+
+use crate::set::BlockSet;
 
 /// How the ids of each collection are divided among the shards. Fixed for the life of a data
 /// directory.
@@ -130,6 +132,71 @@ impl Share {
     }
 }
 
+/// Neighbouring ids of one extent, at least one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct IdRun {
+    first: Surrogate,
+    /// Ids behind the first.
+    more: u16,
+}
+
+impl IdRun {
+    pub fn one(first: Surrogate) -> IdRun {
+        IdRun { first, more: 0 }
+    }
+
+    /// An id and so many behind it, all of one extent.
+    pub fn new(first: Surrogate, more: u16) -> IdRun {
+        assert!((first.get() as u16).checked_add(more).is_some());
+        IdRun { first, more }
+    }
+
+    pub fn first(self) -> Surrogate {
+        self.first
+    }
+
+    #[expect(clippy::len_without_is_empty, reason = "it is never empty")]
+    pub fn len(self) -> usize {
+        usize::from(self.more) + 1
+    }
+
+    pub fn iter(self) -> impl Iterator<Item = Surrogate> {
+        let id = move |at| Surrogate::new(self.first.get() + at).expect("above the first");
+        (0..u32::from(self.more) + 1).map(id)
+    }
+
+    pub fn block(self) -> u16 {
+        self.first.block()
+    }
+
+    /// The ids within their block.
+    pub fn lows(self) -> RangeInclusive<u16> {
+        let low = self.first.get() as u16;
+        low..=low + self.more
+    }
+
+    pub fn to_set(self) -> BlockSet {
+        BlockSet::range(*self.lows().start(), *self.lows().end())
+    }
+
+    /// The ids at these positions; `None` when there are none.
+    pub fn part(self, ids: Range<usize>) -> Option<IdRun> {
+        let more = ids.end.min(self.len()).checked_sub(ids.start + 1)?;
+        let first = Surrogate::new(self.first.get() + ids.start as u32)?;
+        Some(IdRun::new(first, more as u16))
+    }
+
+    /// Adds an id if it is the next one of the extent.
+    pub fn extend(&mut self, id: Surrogate, share: Share) -> bool {
+        let is_next = u64::from(id.get()) == u64::from(self.first.get()) + self.len() as u64;
+        let begins_extent = id
+            .get()
+            .is_multiple_of(share.space.extent_ids.min(EXTENT_IDS));
+        self.more += u16::from(is_next && !begins_extent);
+        is_next && !begins_extent
+    }
+}
+
 /// The cursor of one collection on one shard.
 #[derive(Clone, Copy, Debug)]
 pub struct Ids {
@@ -188,6 +255,12 @@ impl Ids {
         }
         let chunk = u64::from(CHUNK_IDS);
         self.next..self.end.min((self.next / chunk + 1) * chunk)
+    }
+
+    /// The places behind the one that was given last, as far as they are of its chunk and its extent.
+    pub fn following(&self) -> Range<u64> {
+        let together = u64::from(CHUNK_IDS).min(self.share.extent_ids());
+        self.next..self.end.min(self.next.next_multiple_of(together))
     }
 
     /// What is below this place is in use now, or was passed over.

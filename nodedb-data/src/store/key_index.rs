@@ -147,6 +147,94 @@ impl KeyIndex {
         }
     }
 
+    /// Adds the first of some new keys, and those that follow it directly in its leaf. Returns how many these are.
+    pub fn insert_some(
+        &mut self,
+        store: &mut PageStore,
+        entries: &[(&[u8], u32)],
+    ) -> Result<usize, Missing> {
+        let (first, value) = entries[0];
+        let replaced = self.insert(store, first, value)?;
+        assert!(replaced.is_none(), "a key is given to one row at a time");
+        let ascends = |pair: &[(&[u8], u32)]| node::compare(pair[0].0, pair[1].0).is_lt();
+        // The way down costs as much as some keys.
+        if !entries
+            .get(..4)
+            .is_some_and(|some| some.windows(2).all(ascends))
+        {
+            return Ok(1);
+        }
+        let Ok((leaf, mut slot, next)) = self.gap_behind(store, first) else {
+            return Ok(1);
+        };
+        let page = &mut *store.change(leaf);
+        let mut done = 1;
+        for pair in entries.windows(2) {
+            let (key, value) = pair[1];
+            let is_inside = next
+                .as_ref()
+                .is_none_or(|next| node::compare(key, next).is_lt());
+            let fits = ascends(pair) && is_inside && key.len() <= node::KEY_MAX;
+            if !fits || !node::insert(page, slot, key, value) {
+                break;
+            }
+            (slot, done) = (slot + 1, done + 1);
+        }
+        self.len += done - 1;
+        Ok(done)
+    }
+
+    /// The place behind a key that is there: its leaf, the next slot, and the least key that belongs further on.
+    fn gap_behind(
+        &self,
+        store: &PageStore,
+        key: &[u8],
+    ) -> Result<(PageId, usize, Option<Vec<u8>>), Missing> {
+        let (mut id, mut next) = (self.root, None);
+        loop {
+            let page = &*store.read(id)?;
+            let slot = node::child_slot(page, key);
+            if slot < node::count(page) {
+                next = Some(node::key(page, slot).to_vec());
+            }
+            if node::level(page) == 0 {
+                return Ok((id, slot, next));
+            }
+            id = PageId(node::child(page, slot));
+        }
+    }
+
+    /// Removes the first of some entries that are there, and those that follow it directly in its leaf. Returns how
+    /// many these are.
+    pub fn remove_some<K: AsRef<[u8]>>(
+        &mut self,
+        store: &mut PageStore,
+        mut entries: impl Iterator<Item = (K, u32)>,
+    ) -> Result<usize, Missing> {
+        let Some((first, value)) = entries.next() else {
+            return Ok(0);
+        };
+        let (leaf, place, cells) = self.place(store, first.as_ref())?;
+        let slot = place.expect("the entry is there");
+        if cells == 1 {
+            let removed = self.remove(store, first.as_ref())?;
+            assert_eq!(removed, Some(value), "the entry is there");
+            return Ok(1);
+        }
+        let page = &mut *store.change(leaf);
+        assert_eq!(node::value(page, slot), value, "the entry is there");
+        // The last cell of a leaf goes alone, with the leaf.
+        let slots = slot + 1..cells - usize::from(slot == 0);
+        let following = slots.zip(entries).take_while(|(slot, (key, value))| {
+            node::compare(node::key(page, *slot), key.as_ref()).is_eq()
+                && node::value(page, *slot) == *value
+        });
+        let done = 1 + following.count();
+        node::remove_all(page, slot..slot + done);
+        self.len -= done;
+        Ok(done)
+    }
+
     /// Removes the key; gives its value.
     pub fn remove(&mut self, store: &mut PageStore, key: &[u8]) -> Result<Option<u32>, Missing> {
         let (leaf, place, cells) = self.place(store, key)?;
@@ -469,6 +557,50 @@ mod tests {
         check_scans(&index, &store, &model);
         for (key, value) in &model {
             assert_eq!(index.get(&store, key).unwrap(), Some(*value));
+        }
+    }
+
+    /// Runs fill gaps between other keys and end at them.
+    #[test]
+    fn several_keys_at_a_time_equal_a_map() {
+        for faults in [false, true] {
+            let store = RefCell::new(store(faults));
+            let mut index = KeyIndex::new(&mut store.borrow_mut());
+            let mut model = BTreeMap::new();
+            let key = |n: u32| [&n.to_be_bytes()[..], &[0; 200]].concat();
+            let (mut calls, mut changed) = (0, 0);
+            for run in 0..200_u32 {
+                let (first, removes) = (run * 7919 % 3000, run % 3 == 1);
+                let numbers = (first..first + 300).step_by(1 + run as usize % 7 / 5);
+                let mut keys: Vec<Vec<u8>> = numbers.map(key).collect();
+                keys.swap(20, 20 + run as usize % 4);
+                keys.retain(|key| model.contains_key(key) == removes);
+                let value = |key| model.get(key).copied().unwrap_or(run);
+                let entries: Vec<(&[u8], u32)> = keys.iter().map(|k| (&k[..], value(k))).collect();
+                let mut rest = &entries[..];
+                while !rest.is_empty() {
+                    let done = retry(&store, |store| match removes {
+                        true => index.remove_some(store, rest.iter().copied()),
+                        false => index.insert_some(store, rest),
+                    });
+                    (rest, calls, changed) = (&rest[done..], calls + 1, changed + done);
+                }
+                for key in keys {
+                    match removes {
+                        true => model.remove(&key),
+                        false => model.insert(key, run),
+                    };
+                }
+                assert_eq!(index.len(), model.len());
+            }
+            for key in (0..3300).map(key) {
+                let found = retry(&store, |store| index.get(store, &key));
+                assert_eq!(found, model.get(&key).copied());
+            }
+            if !faults {
+                assert!(calls * 2 < changed, "{calls} calls for {changed} keys");
+                check_scans(&index, &store.borrow(), &model);
+            }
         }
     }
 

@@ -12,6 +12,7 @@ use std::rc::Rc;
 
 use nodedb_types::Surrogate;
 use nodedb_types::limits::CHUNK_IDS;
+use nodedb_types::simd::cache::prefetch;
 
 use super::ids::Share;
 use super::leaves::{Leaf, Leaves};
@@ -160,26 +161,62 @@ impl LocationTable {
     }
 
     pub fn set(&mut self, surrogate: Surrogate, location: Location) {
-        let place = self.split(surrogate);
-        let (number, slot) = place.expect("rows have ids of their shard");
-        if !self.chunks.contains(number) {
-            if location.is_none() {
-                return;
+        self.set_all([(surrogate, location)]);
+    }
+
+    /// Sets the locations of rows, of which neighbours are mostly in one chunk. Returns how many had one before.
+    pub fn set_all(&mut self, rows: impl IntoIterator<Item = (Surrogate, Location)>) -> usize {
+        let share = self.share;
+        let placed = |(surrogate, location)| {
+            let place = share.place(surrogate);
+            (
+                split(place.expect("rows have ids of their shard")),
+                location,
+            )
+        };
+        let mut rows = rows.into_iter().map(placed).peekable();
+        let mut replaced = 0;
+        while let Some(&((number, _), location)) = rows.peek() {
+            if !self.chunks.contains(number) {
+                if location.is_none() {
+                    rows.next();
+                    continue;
+                }
+                self.chunks.put(number, Chunk::default(), 0);
             }
-            self.chunks.put(number, Chunk::default(), 0);
+            let mut chunk = self.chunks.change(number);
+            let (memory, used) = (chunk.memory(), chunk.used);
+            while let Some(((_, slot), location)) = rows.next_if(|((own, _), _)| *own == number) {
+                replaced += usize::from(!chunk.set(slot, location).is_none());
+            }
+            self.used = self.used + chunk.used as u64 - used as u64;
+            let (is_empty, has_grown) = (chunk.used == 0, chunk.memory() != memory);
+            drop(chunk);
+            if is_empty {
+                self.chunks.remove(number);
+            } else if has_grown {
+                self.chunks.recharge(number);
+            }
         }
-        let mut chunk = self.chunks.change(number);
-        let before = chunk.memory();
-        let old = chunk.set(slot, location);
-        let (is_empty, after) = (chunk.used == 0, chunk.memory());
-        drop(chunk);
-        self.used += u64::from(!location.is_none());
-        self.used -= u64::from(!old.is_none());
-        if is_empty {
-            self.chunks.remove(number);
-        } else if before != after {
-            self.chunks.recharge(number);
+        replaced
+    }
+
+    /// Begins to load the location of a row into the processor's cache.
+    pub fn prefetch(&self, surrogate: Surrogate) {
+        if let Some((number, slot)) = self.split(surrogate)
+            && let Some(chunk) = self.chunks.peek(number)
+        {
+            prefetch(chunk.locations.get(slot..=slot).unwrap_or_default());
         }
+    }
+
+    /// How many of these places, which are of one chunk, name no version from the first one on.
+    pub fn free_from(&self, places: Range<u64>) -> u64 {
+        let Some(chunk) = self.chunks.peek(split(places.start).0) else {
+            return places.end - places.start;
+        };
+        let free = places.take_while(|&place| chunk.get(split(place).1).is_none());
+        free.count() as u64
     }
 
     /// The first of these places, which are of one chunk, whose id names no version.

@@ -25,7 +25,7 @@ pub mod ids;
 pub mod key_index;
 pub mod leaves;
 pub mod location;
-mod node;
+pub mod node;
 mod packed;
 pub mod page;
 pub mod residency;

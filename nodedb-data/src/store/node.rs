@@ -14,6 +14,8 @@
 //! A cell is the key's length (2 bytes), a value (4 bytes: surrogate in a leaf, child page in an
 //! inner page, whose keys are those at or above the cell's key) and the key.
 
+use std::ops::Range;
+
 use nodedb_types::simd::cache::prefetch;
 
 use super::page::{PAGE_BYTES, PAGE_BYTES_MIN, Page};
@@ -170,19 +172,25 @@ pub fn insert(page: &mut Page, slot: usize, new_key: &[u8], new_value: u32) -> b
     page[at + CELL_HEADER..at + need].copy_from_slice(new_key);
     set_u16(page, 8, at);
     let from = SLOTS_AT + slot * 2;
-    page.copy_within(from..SLOTS_AT + cells * 2, from + 2);
+    if slot < cells {
+        page.copy_within(from..SLOTS_AT + cells * 2, from + 2);
+    }
     set_u16(page, from, at);
     set_u16(page, 6, cells + 1);
     true
 }
 
 pub fn remove(page: &mut Page, slot: usize) {
+    remove_all(page, slot..slot + 1);
+}
+
+pub fn remove_all(page: &mut Page, slots: Range<usize>) {
     let cells = count(page);
-    let freed = CELL_HEADER + key(page, slot).len();
-    let from = SLOTS_AT + slot * 2;
-    page.copy_within(from + 2..SLOTS_AT + cells * 2, from);
-    set_u16(page, 6, cells - 1);
-    let dead = get_u16(page, 10) + freed;
+    let bytes = |slot| CELL_HEADER + get_u16(page, cell(page, slot));
+    let dead = get_u16(page, 10) + slots.clone().map(bytes).sum::<usize>();
+    let behind = SLOTS_AT + slots.end * 2..SLOTS_AT + cells * 2;
+    page.copy_within(behind, SLOTS_AT + slots.start * 2);
+    set_u16(page, 6, cells - slots.len());
     set_u16(page, 10, dead);
 }
 
@@ -208,9 +216,7 @@ pub fn split_off(page: &mut Page, from: usize, right: &mut Page) {
         let moved = insert(right, slot - from, key(page, slot), value(page, slot));
         assert!(moved, "half a page fits a page");
     }
-    for slot in (from..cells).rev() {
-        remove(page, slot);
-    }
+    remove_all(page, from..cells);
 }
 
 /// Where to split a full page so that both halves hold about as many bytes. A page that grows at

@@ -106,6 +106,11 @@ impl Location {
         self.0 as usize % (1 << LENGTH_BITS) * 8
     }
 
+    /// Whether both stand in one segment. The other one is somewhere.
+    pub fn is_beside(self, other: Location) -> bool {
+        self.0 >> SEGMENT_SHIFT == other.0 >> SEGMENT_SHIFT
+    }
+
     /// The version that stands there deletes its row.
     pub fn is_deletion(self) -> bool {
         self.0 & (1 << DELETED_BIT) != 0
@@ -154,20 +159,28 @@ impl<'a> Version<'a> {
         }
     }
 
+    /// Appends it with its padding.
+    #[inline(always)]
     fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.commit_ts.0.to_le_bytes());
-        out.extend_from_slice(&self.birth.0.to_le_bytes());
-        out.extend_from_slice(&self.older.0.to_le_bytes());
-        out.extend_from_slice(&self.surrogate.get().to_le_bytes());
-        out.extend_from_slice(&self.collection.0.to_le_bytes());
-        out.extend_from_slice(&self.schema.0.to_le_bytes());
-        out.extend_from_slice(&self.actor.0.to_le_bytes());
-        out.extend_from_slice(&(self.row.len() as u32).to_le_bytes());
-        out.extend_from_slice(&(self.key.len() as u16).to_le_bytes());
-        out.extend_from_slice(&self.shard.0.to_le_bytes());
-        out.extend_from_slice(&[if self.deleted { DELETED } else { 0 }, 0, 0, 0, 0, 0, 0, 0]);
+        let mut header = [0; HEADER_BYTES];
+        header[..8].copy_from_slice(&self.commit_ts.0.to_le_bytes());
+        header[8..16].copy_from_slice(&self.birth.0.to_le_bytes());
+        header[16..24].copy_from_slice(&self.older.0.to_le_bytes());
+        header[24..28].copy_from_slice(&self.surrogate.get().to_le_bytes());
+        header[28..32].copy_from_slice(&self.collection.0.to_le_bytes());
+        header[32..36].copy_from_slice(&self.schema.0.to_le_bytes());
+        header[36..40].copy_from_slice(&self.actor.0.to_le_bytes());
+        header[40..44].copy_from_slice(&(self.row.len() as u32).to_le_bytes());
+        header[44..46].copy_from_slice(&(self.key.len() as u16).to_le_bytes());
+        header[46..48].copy_from_slice(&self.shard.0.to_le_bytes());
+        header[48] = if self.deleted { DELETED } else { 0 };
+        let end = out.len() + self.stored_bytes();
+        out.extend_from_slice(&header);
         out.extend_from_slice(self.key);
         out.extend_from_slice(self.row);
+        while out.len() < end {
+            out.push(0);
+        }
     }
 
     /// Bytes that the version takes in the log.
@@ -179,6 +192,31 @@ impl<'a> Version<'a> {
 /// A run of versions.
 #[derive(Clone)]
 pub struct Segment(Vec<u8>);
+
+impl Segment {
+    /// Makes room for so many bytes more.
+    #[inline]
+    fn make_room(&mut self, bytes: usize) {
+        let (used, needed) = (self.0.len(), self.0.len() + bytes);
+        if self.0.capacity() < needed {
+            let wanted = needed.next_power_of_two().min(SEGMENT_BYTES);
+            self.0.reserve_exact(wanted.max(needed) - used);
+        }
+    }
+
+    /// The version at a location of this segment.
+    #[inline(always)]
+    pub fn version(&self, location: Location) -> Version<'_> {
+        let (at, len) = (location.offset(), location.bytes());
+        // Short versions ahead are prefetched whole. Behind a long one, only the start of the next is.
+        let ahead = match len < AHEAD_BYTES {
+            true => at + 4 * AHEAD_BYTES..at + 4 * AHEAD_BYTES + len,
+            false => at + len..at + len + AHEAD_BYTES,
+        };
+        prefetch(self.0.get(ahead).unwrap_or_default());
+        Version::decode(&self.0[at..at + len])
+    }
+}
 
 impl Leaf for Segment {
     const IS_SEGMENT: bool = true;
@@ -224,14 +262,7 @@ impl Reader<'_> {
             self.segment = Some((number, self.log.segments.read(number)?));
         }
         let (_, segment) = self.segment.as_ref().expect("it was just read");
-        let (at, len) = (location.offset(), location.bytes());
-        // Short versions ahead are prefetched whole. Behind a long one, only the start of the next is.
-        let ahead = match len < AHEAD_BYTES {
-            true => at + 4 * AHEAD_BYTES..at + 4 * AHEAD_BYTES + len,
-            false => at + len..at + len + AHEAD_BYTES,
-        };
-        prefetch(segment.0.get(ahead).unwrap_or_default());
-        Ok(Version::decode(&segment.0[at..at + len]))
+        Ok(segment.version(location))
     }
 }
 
@@ -283,12 +314,16 @@ impl RowLog {
 
     /// The segment that versions are appended to, with room for `len` bytes.
     fn open_segment(&mut self, len: usize) -> u32 {
+        let mut capacity = 0;
         if let Some(last) = self.last() {
             // One that is not in memory counts as full.
-            let used = self.segments.peek(last);
-            let used = used.map_or(SEGMENT_BYTES, |s| s.0.len());
-            if used + len <= SEGMENT_BYTES {
+            let used = self.segments.peek(last).map(|s| s.0.len());
+            if used.is_some_and(|used| used + len <= SEGMENT_BYTES) {
                 return last;
+            }
+            // A log that has filled a segment will fill the next one.
+            if used.is_some_and(|used| used > SEGMENT_BYTES / 2) && len < SEGMENT_BYTES / 8 {
+                capacity = SEGMENT_BYTES;
             }
             match self.fills.get(last).live {
                 0 => self.remove(last),
@@ -297,7 +332,8 @@ impl RowLog {
         }
         let number = self.next;
         self.next = number.checked_add(1).expect("segments have 32-bit numbers");
-        self.segments.put(number, Segment(Vec::new()), 0);
+        let segment = Segment(Vec::with_capacity(capacity));
+        self.segments.put(number, segment, 0);
         number
     }
 
@@ -319,32 +355,53 @@ impl RowLog {
         })
     }
 
+    /// Appends versions of which none deletes its row, and adds their locations to a list.
+    pub fn append_all<'a>(
+        &mut self,
+        versions: impl Iterator<Item = Version<'a>>,
+        locations: &mut Vec<Location>,
+    ) {
+        let mut versions = versions.peekable();
+        while let Some(first) = versions.peek() {
+            let number = self.open_segment(first.stored_bytes());
+            let mut segment = self.segments.change(number);
+            let begun = segment.0.len();
+            while let Some(version) = versions.next_if(|version| {
+                let used = segment.0.len();
+                used == begun || used + version.stored_bytes() <= SEGMENT_BYTES
+            }) {
+                debug_assert!(!version.deleted);
+                let (offset, len) = (segment.0.len(), version.stored_bytes());
+                segment.make_room(len);
+                version.encode(&mut segment.0);
+                locations.push(Location::new(number, offset, len, false));
+            }
+            let bytes = segment.0.len() - begun;
+            drop(segment);
+            self.count(number, bytes, false);
+        }
+    }
+
     /// Appends what `write` writes: a version of `len` bytes, padding included.
     fn put(&mut self, len: usize, deleted: bool, write: impl FnOnce(&mut Vec<u8>)) -> Location {
         let number = self.open_segment(len);
         let mut segment = self.segments.change(number);
-        let out = &mut segment.0;
-        let offset = out.len();
-        if out.capacity() < offset + len {
-            let wanted = (offset + len).next_power_of_two().min(SEGMENT_BYTES);
-            out.reserve_exact(wanted.max(offset + len) - offset);
-        }
-        write(out);
-        out.resize(offset + len, 0);
+        let offset = segment.0.len();
+        segment.make_room(len);
+        write(&mut segment.0);
         drop(segment);
-        self.segments.recharge(number);
-        let bytes = len as u32;
-        self.fills.add(
-            number,
-            Fill {
-                used: bytes,
-                live: bytes,
-            },
-        );
-        if !deleted {
-            self.add_current(number, len as i64);
-        }
+        self.count(number, len, deleted);
         Location::new(number, offset, len, deleted)
+    }
+
+    /// Counts bytes that were appended to a segment.
+    fn count(&mut self, number: u32, bytes: usize, deleted: bool) {
+        self.segments.recharge(number);
+        let (used, live) = (bytes as u32, bytes as u32);
+        self.fills.add(number, Fill { used, live });
+        if !deleted {
+            self.add_current(number, bytes as i64);
+        }
     }
 
     fn add_current(&mut self, number: u32, bytes: i64) {
@@ -365,6 +422,18 @@ impl RowLog {
         Ok(Held(Ref::map(segment, |s| &s.0[at..at + len])))
     }
 
+    /// The segment of such a location.
+    pub fn segment(&self, location: Location) -> Result<Ref<'_, Segment>, Missing> {
+        self.segments.read(segment_of(location))
+    }
+
+    /// Begins to load the start of such a version into the processor's cache, if it is in memory.
+    pub fn prefetch(&self, location: Location) {
+        if let Some(segment) = location.segment().and_then(|n| self.segments.peek(n)) {
+            prefetch(&segment.0[location.offset()..][..location.bytes().min(AHEAD_BYTES)]);
+        }
+    }
+
     /// For many versions, in the order of their rows.
     pub fn reader(&self) -> Reader<'_> {
         Reader {
@@ -375,7 +444,16 @@ impl RowLog {
 
     /// The version, which is not current, is not needed any more; its bytes go with their segment.
     pub fn release(&mut self, location: Location) {
-        let (number, len) = (segment_of(location), location.bytes());
+        self.release_bytes(segment_of(location), location.bytes());
+    }
+
+    /// Supersedes and releases current versions of one segment: one of them, and the bytes of all.
+    pub fn discard(&mut self, one: Location, bytes: usize) {
+        self.add_current(segment_of(one), -(bytes as i64));
+        self.release_bytes(segment_of(one), bytes);
+    }
+
+    fn release_bytes(&mut self, number: u32, len: usize) {
         if self.fills.release(number, len as u32) == 0 && self.last() != Some(number) {
             self.remove(number);
         }
@@ -410,8 +488,7 @@ impl RowLog {
     pub fn relocate(&mut self, location: Location) -> Result<Location, Missing> {
         let bytes = self.read(location)?.0.to_vec();
         let moved = self.put(bytes.len(), false, |out| out.extend_from_slice(&bytes));
-        self.supersede(location);
-        self.release(location);
+        self.discard(location, location.bytes());
         Ok(moved)
     }
 

@@ -66,6 +66,11 @@ impl Checks {
         }))
     }
 
+    /// Whether NOT NULL is all that is checked, and nothing is generated.
+    pub(crate) fn is_only_not_null(&self) -> bool {
+        self.generated.is_empty() && self.conditions.is_empty() && self.policies.is_empty()
+    }
+
     /// Columns of one row that the expressions read.
     fn input(&self, values: &[Value]) -> Result<RecordBatch> {
         if self.reads.is_empty() {

@@ -38,7 +38,7 @@ pub struct Environment {
     /// Seed of the key hash and number of shards, as the data directory's manifest says.
     pub key_seed: u64,
     pub shards: u16,
-    /// Gives hidden row ids: each call another one, never given before in this data directory.
+    /// Gives hidden row ids: each call others, never given before in this data directory.
     pub row_ids: RowIds,
     pub session: Arc<SessionInfo>,
     /// Those of the node.
@@ -49,8 +49,8 @@ pub struct Environment {
     pub written: Vec<Arc<dyn VirtualTable>>,
 }
 
-/// A source of hidden row ids; the commit clock is one.
-pub type RowIds = Arc<dyn Fn() -> u64 + Send + Sync>;
+/// A source of hidden row ids; the commit clock is one. It gives the first of so many neighbouring ones.
+pub type RowIds = Arc<dyn Fn(u64) -> u64 + Send + Sync>;
 
 /// A statement ready to run.
 pub enum Plan {

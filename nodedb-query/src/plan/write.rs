@@ -489,7 +489,7 @@ pub(crate) fn insert_row(
     on_conflict: OnConflict,
     environment: &Environment,
 ) -> Result<RowWrite> {
-    let hidden = || (environment.row_ids)().to_be_bytes().into();
+    let hidden = || (environment.row_ids)(1).to_be_bytes().into();
     let key = key_of(collection, &values)?.unwrap_or_else(hidden);
     Ok(RowWrite {
         shard: shard_of(collection, &key, environment),

@@ -268,7 +268,9 @@ impl Db {
             written: Vec::new(),
             key_seed: 9,
             shards: 4,
-            row_ids: Arc::new(move || ids.fetch_add(1, std::sync::atomic::Ordering::Relaxed)),
+            row_ids: Arc::new(move |count| {
+                ids.fetch_add(count, std::sync::atomic::Ordering::Relaxed)
+            }),
             session: self.session.clone(),
         }
     }

@@ -1,9 +1,9 @@
-//! A data directory of the previous format becomes one of this format when a server opens it.
+//! A data directory of an older format becomes one of this format when a server opens it.
 //!
 //! 1. The files of the shards are converted (`nodedb_data::shard::convert`). The log stays as it is.
 //! 2. The manifest is written in this format.
 //!
-//! Whenever that is cut off, the manifest has the previous format, and the next start does it again:
+//! Whenever that is cut off, the manifest has the older format, and the next start does it again:
 //! what is converted already stays.
 
 use nodedb_data::core::run::IoChoice;

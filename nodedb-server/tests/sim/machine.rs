@@ -161,7 +161,7 @@ impl Machine {
             statement_bytes_max: 16 << 20,
             statement_memory_max: 64 << 20,
             statements_memory_max: 256 << 20,
-            // Every COPY is a load, and each of its rows a request.
+            // Every COPY is a load, and each of its messages a request.
             load_bytes_min: 0,
             logging: Default::default(),
         };
@@ -348,6 +348,7 @@ impl Server {
         );
         Client {
             session: session.expect("a session"),
+            lines_at_a_time: 1,
             trace: self.trace.clone(),
         }
     }
@@ -376,6 +377,8 @@ impl Drop for Server {
 /// A session and its client in one.
 pub struct Client {
     session: Session,
+    /// Of the data of a COPY.
+    pub lines_at_a_time: usize,
     trace: Rc<RefCell<DefaultHasher>>,
 }
 
@@ -397,13 +400,14 @@ impl Client {
         answer
     }
 
-    /// A COPY whose data is sent line by line.
+    /// A COPY whose data is sent some lines at a time.
     async fn copy(&self, sql: &str, data: &str) -> Result<Execution, Failure> {
         let statement = self.session.parse(sql)?.remove(0);
         let copy = self.session.copy_in(&statement, value::decode_binary)?;
         let mut copy = copy.expect("a COPY");
-        for line in data.split_inclusive('\n') {
-            if let Err(failure) = copy.feed(line.as_bytes()).await {
+        let lines: Vec<&str> = data.split_inclusive('\n').collect();
+        for some in lines.chunks(self.lines_at_a_time) {
+            if let Err(failure) = copy.feed(some.concat().as_bytes()).await {
                 return Err(copy.give_up(failure).await);
             }
         }

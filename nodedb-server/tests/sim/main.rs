@@ -12,6 +12,7 @@
 //! | `streams` | change streams made and dropped, cut at every operation of the disk |
 //! | `disk` | the same script on a disk that fails or is full |
 //! | `churn` | rows that come and go until their ids return, with an index of each kind |
+//! | `loads` | loads of many rows beside one another, cut at random |
 //! | `packed` | the fast ways through packed rows against the plain ones |
 //! | `faults` | faults that are built in and must be noticed |
 //!
@@ -22,6 +23,7 @@ mod churn;
 mod crowd;
 mod disk;
 mod faults;
+mod loads;
 mod machine;
 mod models;
 mod packed;

@@ -105,6 +105,11 @@ impl NewRows {
         }))
     }
 
+    /// Whether nothing depends on the rows.
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty() && self.references.is_empty()
+    }
+
     /// Notes what the row refers to.
     pub fn note(&mut self, values: &[Value]) -> Result<()> {
         for referring in &mut self.references {

@@ -18,6 +18,7 @@ use crate::core::transaction::locked;
 use crate::core::write::{Plan, Planned, check_key, check_row};
 use crate::shard::claim::{Dependencies, Found};
 use crate::shard::table::Table;
+use crate::store::residency::Missing;
 
 /// Rows whose positions are noted in one piece (P2).
 const UNNOTED_MAX: usize = 1024;
@@ -48,6 +49,11 @@ impl<'a> Planning<'a> {
             may_wait: false,
             positions: Positions::default(),
         }
+    }
+
+    fn newest(&self, table: &Table, key: &[u8]) -> Result<Found, Missing> {
+        let find = || self.state.hints.surrogate_of(table, key);
+        table.newest_by(key, &self.plan.owner, find)
     }
 
     /// Locks a row that was found in this turn.
@@ -110,7 +116,7 @@ impl Source for Planning<'_> {
     type Handle = usize;
 
     fn try_read(&mut self, table: &Rc<Table>, key: &Arc<[u8]>) -> Poll<Result<Read<Self>>> {
-        match table.newest(key, &self.plan.owner) {
+        match self.newest(table, key) {
             Ok(found) => Poll::Ready(self.hold(table, key, found)),
             Err(_) => Poll::Pending,
         }
@@ -118,7 +124,7 @@ impl Source for Planning<'_> {
 
     async fn read(&mut self, table: &Rc<Table>, key: &Arc<[u8]>) -> Result<Read<Self>> {
         loop {
-            match table.newest(key, &self.plan.owner) {
+            match self.newest(table, key) {
                 Ok(found) => return self.hold(table, key, found),
                 Err(missing) => fetch(self.run, missing).await?,
             }

@@ -11,9 +11,11 @@ use std::task::Poll;
 
 use nodedb_bridge::program::{ListedRow, PlacedProgram, ProgramRow, ProgramRows, Run, Stop};
 use nodedb_types::{CollectionId, CommitTs, Failure, Result, ShardId};
+use smallvec::SmallVec;
 
 use crate::core::state::State;
 use crate::shard::claim::Newest;
+use crate::shard::hints::PREFETCHED_MAX;
 use crate::shard::table::Table;
 
 /// Units for running a program, and for reading a row.
@@ -88,10 +90,28 @@ pub async fn run_all(state: &State, run: &Run, source: &mut impl Source) -> Resu
         unlisted: None,
     };
     let mut answers = Vec::with_capacity(run.programs.len());
-    for placed in &run.programs {
-        answers.push(seen.run(placed).await?);
+    for programs in run.programs.chunks(PREFETCHED_MAX) {
+        if programs.len() > 1 {
+            prefetch_first_rows(state, run, programs);
+        }
+        for placed in programs {
+            answers.push(seen.run(placed).await?);
+        }
     }
     Ok(answers)
+}
+
+fn prefetch_first_rows(state: &State, run: &Run, programs: &[PlacedProgram]) {
+    let mut rows: SmallVec<[_; PREFETCHED_MAX]> = SmallVec::new();
+    for placed in programs {
+        if let Some((key, collection)) = placed.program.first_key().zip(run.collections.first())
+            && let Ok(table) = state.table(placed.shard, *collection)
+        {
+            rows.push((table, key));
+        }
+    }
+    let rows = rows.iter().map(|(table, key)| (&**table, *key));
+    state.hints.prefetch(rows);
 }
 
 impl<S: Source> Seen<'_, S> {

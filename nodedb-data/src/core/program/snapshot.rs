@@ -42,7 +42,8 @@ impl Snapshot<'_> {
             }
             _ => return Err(Obstacle::Unsettled),
         }
-        let Some(id) = table.surrogate_of(key).map_err(Obstacle::Missing)? else {
+        let found = self.state.hints.surrogate_of(table, key);
+        let Some(id) = found.map_err(Obstacle::Missing)? else {
             return Ok(None);
         };
         let mut from = Location::NONE;

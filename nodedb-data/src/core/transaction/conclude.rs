@@ -98,7 +98,12 @@ impl State {
     pub fn hold(&self, transaction: &Rc<Transaction>) {
         let owner = &transaction.owner;
         self.enter(owner);
-        for part in transaction.parts().iter() {
+        let mut parts = transaction.parts.borrow_mut();
+        for part in Rc::get_mut(&mut parts).expect("nothing has begun to apply them") {
+            // No load holds the claims of its rows any more, so they need claims of the usual kind.
+            for rows in std::mem::take(&mut part.loaded) {
+                part.effects.extend(rows.effects());
+            }
             let mut claims = part.table.claims.borrow_mut();
             claims.enter(owner);
             for effect in &part.effects {

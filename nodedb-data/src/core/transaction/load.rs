@@ -16,12 +16,12 @@
 //! does anything, the rows become rows of the usual kind ([`State::unpack`]), which must fit the memory.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use nodedb_bridge::event::EventOp;
 use nodedb_bridge::plan::{
-    CommandNumber, LoadRow, LoadRows, OnConflict, Outcome, RowAction, RowWrite, Within, at_line,
+    CommandNumber, LoadRow, LoadRows, OnConflict, Outcome, RowAction, RowList, RowWrite, Within,
+    at_line,
 };
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_types::{ActorId, CollectionId, Failure, IndexId, Result, ShardId, SqlState, TxnId};
@@ -36,10 +36,9 @@ use crate::core::reply::{Reply, cancelled};
 use crate::core::state::State;
 use crate::core::write::{check_key, check_row};
 use crate::shard::claim::{Dependencies, Found, FoundRow, Owner};
-use crate::shard::effect::{self, RowEffect};
-use crate::shard::fields::{Fields, malformed};
+use crate::shard::insert::{Inserts, RUN_ROWS_MAX};
 use crate::shard::table::Table;
-use crate::wal::{Chain, ChainReader, RecordKind};
+use crate::store::ids::IdRun;
 
 const _: () = assert!(ROW_BYTES <= OPEN_ROW_BYTES);
 
@@ -52,9 +51,6 @@ const ROW_BYTES: usize = 160;
 const KEY_BYTES: usize = 64;
 /// Units for dropping a part of a set of keys.
 const DROP_UNITS: u32 = 100;
-/// Bytes of a log record that are read without a pause.
-const READ_AT_ONCE: usize = 8 << 10;
-const BYTES_PER_UNIT: usize = 128;
 
 /// Tables with loaded rows, each with its newest index when the first row came.
 type LoadedTables = BTreeMap<(ShardId, CollectionId), (Rc<Table>, Option<IndexId>)>;
@@ -87,13 +83,11 @@ struct Size {
 }
 
 impl Size {
-    fn of(rows: &[LoadRow]) -> Size {
-        let keys = rows.iter().map(|row| row.key.len()).sum::<usize>();
-        let contents = rows.iter().map(|row| row.row.len()).sum::<usize>();
+    fn of(rows: &RowList) -> Size {
         Size {
             rows: rows.len(),
-            bytes: keys + contents,
-            keys,
+            bytes: rows.bytes(),
+            keys: rows.key_bytes(),
         }
     }
 
@@ -132,6 +126,14 @@ impl Loaded {
         self.tables.borrow().is_empty()
     }
 
+    /// Waits until no request loads or unpacks. A statement that has enough rows ends without waiting for all cores, so
+    /// its request may still be unpacking when the commit comes.
+    pub async fn until_settled(&self) {
+        if !self.is_empty() {
+            drop(self.queue.enter().await);
+        }
+    }
+
     /// The numbers that the log has for it.
     pub fn pieces(&self) -> Box<[TxnId]> {
         let pieces = self.pieces.borrow();
@@ -155,14 +157,11 @@ impl Loaded {
         tables.entry((table.shard, table.id)).or_insert_with(new);
     }
 
-    fn keep(&self, table: &Rc<Table>, mut effects: Vec<RowEffect>) {
+    fn keep(&self, table: &Rc<Table>, new: Inserts) {
         let mut rows = self.rows.borrow_mut();
-        let part = rows.entry((table.shard, table.id)).or_insert_with(|| Part {
-            table: table.clone(),
-            schema: table.collection().version,
-            effects: Vec::new(),
-        });
-        part.effects.append(&mut effects);
+        let empty = || Part::new(table.clone(), table.collection().version);
+        let part = rows.entry((table.shard, table.id)).or_insert_with(empty);
+        part.loaded.push(new);
     }
 
     /// Whether the rows that no piece has are enough for one of at least so many bytes.
@@ -185,6 +184,19 @@ async fn is_free(table: &Table, key: &[u8], writer: &Rc<Owner>) -> Result<bool> 
     Ok(is_absent && !table.claims.borrow().is_shared(key))
 }
 
+/// Writes a row in the usual way: the transaction has written its key before, or others have locked it.
+async fn write_alone(writer: &Writer<'_>, table: &Rc<Table>, row: LoadRow<'_>) -> Result<()> {
+    let write = RowWrite {
+        shard: table.shard,
+        key: row.key.into(),
+        action: RowAction::Insert {
+            row: row.row.into(),
+            on_conflict: OnConflict::Fail,
+        },
+    };
+    writer.write(table, &write, None).await.map(drop)
+}
+
 impl Transaction {
     /// Rows of a load that are logged under a number of their own.
     fn piece(id: TxnId, actor: ActorId, parts: Vec<Part>) -> Transaction {
@@ -197,11 +209,7 @@ impl Transaction {
     /// The same parts without their rows, which are in the log.
     fn without_rows(&self) -> Vec<Part> {
         let parts = self.parts();
-        let empty = |part: &Part| Part {
-            table: part.table.clone(),
-            schema: part.schema,
-            effects: Vec::new(),
-        };
+        let empty = |part: &Part| Part::new(part.table.clone(), part.schema);
         parts.iter().map(empty).collect()
     }
 }
@@ -232,8 +240,8 @@ impl State {
             self.await_earlier_loads(&transaction, reply).await?;
             transaction.charge(size.held())?;
             loaded.enter(&table);
-            let effects = self.claim_rows(&writer, &table, relation, rows).await?;
-            loaded.keep(&table, effects);
+            let claimed = self.claim_rows(&writer, &table, relation, rows).await?;
+            loaded.keep(&table, claimed);
             loaded.size.set(loaded.size.get().add(size));
         }
         // What all cores hold of rows that are not logged is a small part of what the statement may hold.
@@ -252,61 +260,46 @@ impl State {
         writer: &Writer<'_>,
         table: &Rc<Table>,
         relation: &str,
-        rows: Vec<LoadRow>,
-    ) -> Result<Vec<RowEffect>> {
-        let mut effects = Vec::with_capacity(rows.len());
-        for row in rows {
-            let line = row.line;
-            let effect = self.claim_row(writer, table, row).await;
-            let placed = |failure: Failure| match failure.code() {
-                SqlState::UniqueViolation | SqlState::ProgramLimitExceeded => {
-                    at_line(failure, relation, line)
-                }
-                _ => failure,
-            };
-            effects.extend(effect.map_err(placed)?);
-            self.spend(ROW_UNITS).await;
-        }
-        Ok(effects)
-    }
-
-    /// `None`: the key is one that the transaction has written before, or that others had locked. The row
-    /// is then written in the usual way.
-    async fn claim_row(
-        &self,
-        writer: &Writer<'_>,
-        table: &Rc<Table>,
-        row: LoadRow,
-    ) -> Result<Option<RowEffect>> {
-        check_key(&row.key)?;
-        check_row(table, &row.row)?;
-        let (owner, command) = (&writer.transaction().owner, writer.command());
-        // No other row ever gets the same hidden key.
-        if !table.has_key() || is_free(table, &row.key, owner).await? {
-            let claims = &table.claims;
-            claims.borrow_mut().loads.claim(&row.key, owner, command);
-            let surrogate = writer.take_id(table).await?;
-            let mut claims = table.claims.borrow_mut();
-            claims.loads.name(surrogate, owner, command);
-            return Ok(Some(RowEffect {
-                op: EventOp::Insert,
-                surrogate,
-                birth: None,
-                key: row.key,
-                after: row.row,
-                before: None,
-            }));
-        }
-        let write = RowWrite {
-            shard: table.shard,
-            key: row.key.as_ref().into(),
-            action: RowAction::Insert {
-                row: row.row.as_ref().into(),
-                on_conflict: OnConflict::Fail,
-            },
+        rows: RowList,
+    ) -> Result<Inserts> {
+        let placed = |failure: Failure, row: LoadRow<'_>| match failure.code() {
+            SqlState::UniqueViolation | SqlState::ProgramLimitExceeded => {
+                at_line(failure, relation, row.line)
+            }
+            _ => failure,
         };
-        writer.write(table, &write, None).await?;
-        Ok(None)
+        let (owner, command) = (&writer.transaction().owner, writer.command());
+        let has_key = table.has_key();
+        // The claimed rows, once there is one that is not.
+        let mut claimed: Option<RowList> = None;
+        for (at, row) in rows.iter().enumerate() {
+            let checked = check_key(row.key).and_then(|()| check_row(table, row.row));
+            checked.map_err(|failure| placed(failure, row))?;
+            // No other row ever gets the same hidden key.
+            if !has_key || is_free(table, row.key, owner).await? {
+                let claims = &table.claims;
+                claims.borrow_mut().loads.claim(row.key, owner, command);
+                claimed.iter_mut().for_each(|claimed| claimed.push(row));
+            } else {
+                let written = Box::pin(write_alone(writer, table, row)).await;
+                written.map_err(|failure| placed(failure, row))?;
+                claimed.get_or_insert_with(|| rows.iter().take(at).collect());
+            }
+            let is_cheap = !has_key && !table.is_indexed();
+            self.spend(if is_cheap { 1 } else { ROW_UNITS }).await;
+        }
+        let rows = claimed.unwrap_or(rows);
+        let (mut ids, mut named) = (Vec::new(), 0);
+        while named < rows.len() {
+            let most = (rows.len() - named).min(RUN_ROWS_MAX as usize);
+            let run = writer.take_ids(table, most as u32).await;
+            let run = run.map_err(|failure| placed(failure, rows.get(named)))?;
+            table.claims.borrow_mut().loads.name(run, owner, command);
+            named += run.len();
+            ids.push(run);
+            self.spend(ROW_UNITS + run.len() as u32 / 8).await;
+        }
+        Ok(Inserts::new(rows, ids))
     }
 
     /// Lets rows leave memory that are in the log, while the statement holds much of what it may, or little
@@ -415,61 +408,6 @@ impl State {
             true => Ok(Rc::new(self.read_back(piece).await?)),
             false => Ok(piece.parts()),
         }
-    }
-
-    /// Reads the rows of a prepared transaction from the log.
-    pub async fn read_back(&self, transaction: &Transaction) -> Result<Vec<Part>> {
-        let dir = self.config.data_dir.join("wal");
-        let prepared = transaction.prepared_at.borrow().clone();
-        let frames = prepared
-            .iter()
-            .flat_map(|p| p.frames.iter().map(|at| (p.chain, *at)));
-        let frames: BTreeSet<_> = frames.collect();
-        let mut parts: BTreeMap<(ShardId, CollectionId), Part> = BTreeMap::new();
-        for (id, at) in frames {
-            let chain = Chain {
-                id,
-                segments: Vec::new(),
-                end: None,
-            };
-            let database = self.config.database;
-            let mut reader = ChainReader::new(self.io.clone(), &dir, database, &chain, Some(at));
-            let frame = reader.next().await?;
-            reader.close().await?;
-            let frame = frame.filter(|frame| frame.position() == at);
-            let frame = frame.ok_or_else(|| malformed("rows of a transaction are gone"))?;
-            for record in frame.records() {
-                let header = &record.header;
-                let is_its = header.kind == RecordKind::Prepare && header.txn == transaction.id;
-                if !is_its || !prepared.iter().any(|p| p.shard == header.shard) {
-                    continue;
-                }
-                // A collection that was dropped meanwhile has no table.
-                let Some(table) = self.shard(header.shard)?.table(header.collection) else {
-                    continue;
-                };
-                let part = parts.entry((header.shard, header.collection));
-                let part = part.or_insert_with(|| Part {
-                    table,
-                    schema: header.schema_version,
-                    effects: Vec::new(),
-                });
-                let mut fields = Fields::new(record.payload);
-                super::participants(&mut fields)?;
-                let mut bytes = 0;
-                for _ in 0..fields.u32()? {
-                    let effect = effect::decode_one(&mut fields)?;
-                    bytes += effect.encoded_bytes();
-                    part.effects.push(effect);
-                    if bytes >= READ_AT_ONCE {
-                        self.spend((bytes / BYTES_PER_UNIT) as u32).await;
-                        bytes = 0;
-                    }
-                }
-                fields.end()?;
-            }
-        }
-        Ok(parts.into_values().collect())
     }
 
     /// Brings the rows of a committed transaction back into memory if they have left it.
@@ -663,7 +601,7 @@ impl State {
     ) {
         for part in parts {
             let own = transaction.enter_table(&part.table);
-            for effect in &part.effects {
+            for effect in part.loaded.iter().flat_map(Inserts::effects) {
                 {
                     let (key, id) = (&effect.key, effect.surrogate);
                     let mut rows = own.borrow_mut();
@@ -672,7 +610,7 @@ impl State {
                     if let Some(row) = rows.get(key) {
                         let mut claims = part.table.claims.borrow_mut();
                         // The id counts once.
-                        claims.loads.applied(id);
+                        claims.loads.applied(IdRun::one(id));
                         claims.put(key, &transaction.owner, row.claimed());
                     }
                 }

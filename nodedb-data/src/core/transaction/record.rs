@@ -90,10 +90,13 @@ pub(super) fn fits_a_frame(parts: &[Part], participants: usize) -> bool {
     })
 }
 
-/// How many of the effects fit one record.
-pub(super) fn fitting(effects: &[RowEffect], participants: usize) -> usize {
-    let overhead = crate::wal::codec::RECORD_HEADER_BYTES + 2 + participants * 2 + 4;
-    let mut room = RECORDS_BYTES_MAX - overhead;
+/// Bytes of effects that fit one Prepare record.
+pub(super) fn room_for_effects(participants: usize) -> usize {
+    RECORDS_BYTES_MAX - (crate::wal::codec::RECORD_HEADER_BYTES + 2 + participants * 2 + 4)
+}
+
+/// How many of the effects fit so many bytes; at least one.
+pub(super) fn fitting(effects: &[RowEffect], mut room: usize) -> usize {
     let fits = |effect: &&RowEffect| match room.checked_sub(effect.encoded_bytes()) {
         Some(left) => {
             room = left;

@@ -3,9 +3,10 @@
 use nodedb_types::limits::ROW_BYTES_MAX;
 use nodedb_types::row::RowView;
 use nodedb_types::{Collection, DataType, Result};
+use smallvec::SmallVec;
 
-use super::column::ColumnBuilder;
-use super::{DIRECTORY_BYTES, ENTRY_BYTES, HIDDEN_KEY_BYTES, KEY, OWN, Part, key_of, keys};
+use super::column::{ColumnBuilder, PUSHED_MAX};
+use super::{BIRTH, COMMIT, DIRECTORY_BYTES, ENTRY_BYTES, KEY, OWN, Part, key_of, keys};
 use crate::shard::fields::malformed;
 use crate::store::row_log::Version;
 use crate::store::slots::PIECE_BYTES_MAX;
@@ -23,7 +24,7 @@ pub const BLOCK_BYTES_MAX: usize = 2 << 20;
 const SHORT_BYTES: usize = 6 << 10;
 const FIRST_BYTES_MAX: usize = 256 << 10;
 
-const _: () = assert!(COLUMN_BYTES_MAX > ROW_BYTES_MAX && COLUMN_BYTES_MAX > ROWS_MAX * 9);
+const _: () = assert!(COLUMN_BYTES_MAX > ROW_BYTES_MAX + 7 && COLUMN_BYTES_MAX > ROWS_MAX * 9);
 
 /// A block that is being made.
 pub struct BlockBuilder {
@@ -40,18 +41,21 @@ pub struct BlockBuilder {
 }
 
 impl BlockBuilder {
-    /// For at most so many rows of this collection.
-    pub fn new(collection: &Collection, rows_max: usize) -> BlockBuilder {
+    /// For at most `rows_max` rows of this collection, of which about `rows` will come.
+    pub fn new(collection: &Collection, rows: usize, rows_max: usize) -> BlockBuilder {
         let own = [DataType::Int8; OWN];
         let types = own
             .iter()
             .chain(collection.columns.iter().map(|c| &c.data_type));
+        let rows_max = rows_max.min(ROWS_MAX);
+        let fitting = GATHERED_BYTES_MAX / size_of::<i64>() / (OWN + collection.columns.len());
+        let rows = rows.min(rows_max).min(fitting);
         BlockBuilder {
-            columns: types.map(ColumnBuilder::new).collect(),
+            columns: types.map(|t| ColumnBuilder::new(t, rows)).collect(),
             has_key: collection.has_key(),
-            places: Vec::new(),
+            places: Vec::with_capacity(rows),
             hidden_keys: None,
-            rows_max: rows_max.min(ROWS_MAX),
+            rows_max,
             largest: 0,
             gathered: 0,
         }
@@ -61,48 +65,65 @@ impl BlockBuilder {
         self.places.len()
     }
 
-    /// Whether there is room for another row of so many bytes.
-    pub fn has_room(&self, row_bytes: usize) -> bool {
-        self.rows() < self.rows_max
-            && self.largest + row_bytes < COLUMN_BYTES_MAX
-            && (self.rows() == 0 || self.gathered + row_bytes < GATHERED_BYTES_MAX)
+    /// Whether there is room for so many more rows, with so many bytes together.
+    pub fn has_room(&self, rows: usize, bytes: usize) -> bool {
+        let all = self.rows() + rows;
+        // A text takes up to 7 bytes beside its own.
+        all <= self.rows_max
+            && self.largest + bytes + 7 * rows < COLUMN_BYTES_MAX
+            && (all == 1 || self.gathered + bytes < GATHERED_BYTES_MAX)
     }
 
-    /// Appends the row at a place behind those before, counted from the extent's first. XX001 when it is
-    /// none of the collection; the block is of no use then.
+    /// Appends up to [`PUSHED_MAX`] rows at places behind those before, counted from the extent's first. `added` has
+    /// the columns that are younger than a row. XX001 when one is none of the collection; the block is of no use then.
     pub fn push(
         &mut self,
-        place: u32,
-        version: &Version<'_>,
+        rows: &[(u32, Version<'_>)],
+        added: Option<&[u8]>,
         collection: &Collection,
     ) -> Result<()> {
-        let view = RowView::new(version.row)?;
-        let (own, columns) = self.columns.split_at_mut(OWN);
-        if view.columns() > columns.len() {
-            return Err(malformed("a row with more columns than its table"));
-        }
-        let mut key = [0; HIDDEN_KEY_BYTES];
-        if self.has_key {
-            if key_of(version.row, collection)? != version.key {
-                return Err(malformed("a row with another key than its columns say"));
+        let added = added.map(RowView::new).transpose()?;
+        let mut views: SmallVec<[RowView<'_>; PUSHED_MAX]> = SmallVec::new();
+        for (place, version) in rows {
+            let view = RowView::new(version.row)?;
+            if OWN + view.columns() > self.columns.len() {
+                return Err(malformed("a row with more columns than its table"));
             }
-        } else {
-            let hidden = keys::number(version.key);
-            let hidden = hidden.ok_or_else(|| malformed("a hidden key that is no number"))?;
-            let (least, largest) = self.hidden_keys.unwrap_or((hidden, hidden));
-            self.hidden_keys = Some((least.min(hidden), largest.max(hidden)));
-            key = hidden.to_le_bytes();
+            views.push(view);
+            self.push_key(version, collection)?;
+            self.places.push(*place);
+            self.gathered += version.row.len();
         }
-        let times = [version.commit_ts, version.birth].map(|time| time.0.to_le_bytes());
-        for (column, value) in own.iter_mut().zip([times[0], times[1], key]) {
-            column.push(Some(&value))?;
-        }
-        self.gathered += version.row.len();
-        for (at, column) in columns.iter_mut().enumerate() {
-            column.push(view.column_bytes(at)?)?;
+        let versions = || rows.iter().map(|(_, version)| version);
+        self.columns[COMMIT].push_numbers(versions().map(|v| v.commit_ts.0 as i64));
+        self.columns[BIRTH].push_numbers(versions().map(|v| v.birth.0 as i64));
+        let mut cells = [None; PUSHED_MAX];
+        for (at, column) in self.columns[OWN..].iter_mut().enumerate() {
+            for (cell, view) in cells.iter_mut().zip(&views) {
+                *cell = match &added {
+                    Some(added) if at >= view.columns() => added.column_bytes(at)?,
+                    _ => view.column_bytes(at)?,
+                };
+            }
+            column.push(&cells[..views.len()])?;
             self.largest = self.largest.max(column.text_bytes_max());
         }
-        self.places.push(place);
+        Ok(())
+    }
+
+    /// Keeps a hidden key, and checks a declared one.
+    fn push_key(&mut self, version: &Version<'_>, collection: &Collection) -> Result<()> {
+        if self.has_key {
+            return match key_of(version.row, collection)? == version.key {
+                true => Ok(()),
+                false => Err(malformed("a row with another key than its columns say")),
+            };
+        }
+        let hidden = keys::number(version.key);
+        let hidden = hidden.ok_or_else(|| malformed("a hidden key that is no number"))?;
+        let (least, largest) = self.hidden_keys.unwrap_or((hidden, hidden));
+        self.hidden_keys = Some((least.min(hidden), largest.max(hidden)));
+        self.columns[KEY].push_numbers(std::iter::once(hidden));
         Ok(())
     }
 

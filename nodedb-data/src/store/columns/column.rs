@@ -6,7 +6,7 @@
 //! | at | size | field |
 //! |---:|---:|---|
 //! | 0 | 1 | form, see below |
-//! | 1 | 1 | bytes of a number |
+//! | 1 | 1 | bytes of a number; of texts 1 when all are shorter than 256 bytes |
 //! | 2 | 1 | digits behind the point of decimals |
 //! | 3 | 1 | 1 when there are NULLs |
 //! | 4 | 4 | number of values |
@@ -20,7 +20,7 @@
 //! |---|---|---|
 //! | 1 numbers | the values, the lowest byte first | |
 //! | 2 decimals | the values × 10^digits | exceptions: place (4) and bits (8), ascending |
-//! | 3 words | for each value the number of its word | the end of each word (4), then their bytes |
+//! | 3 words | for each value the number of its word | the [words](super::words) |
 //! | 4 texts | the values' lengths | where the bytes of every 64th begin (4), then all bytes |
 //!
 //! Decimals are floating-point numbers with few digits, as sensors and prices have them; a number that
@@ -30,12 +30,14 @@
 use std::ops::Range;
 
 use nodedb_types::{DataType, Result};
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::integers::{self, Integers, VECTOR};
+use super::words::{self, Words, WordsBuilder};
 use crate::shard::fields::malformed;
 
 const HEADER_BYTES: usize = 16;
+/// Values that are pushed at a time at the most.
+pub const PUSHED_MAX: usize = 32;
 
 /// Texts from one whose place is known to the next.
 const STRIDE: usize = 64;
@@ -91,75 +93,30 @@ fn number(bytes: &[u8]) -> Option<i64> {
     })
 }
 
-/// Different byte strings, numbered in the order in which they came.
-#[derive(Default)]
-struct Words {
-    bytes: Vec<u8>,
-    ends: Vec<u32>,
-    /// Numbers plus 1 by hash; a power of two of places, at most half of them taken.
-    places: Vec<u32>,
-}
-
-impl Words {
-    fn span(&self, word: usize) -> Range<usize> {
-        let start = word.checked_sub(1).map_or(0, |before| self.ends[before]);
-        start as usize..self.ends[word] as usize
-    }
-
-    fn get(&self, word: usize) -> &[u8] {
-        &self.bytes[self.span(word)]
-    }
-
-    /// The place where a word stands or would stand.
-    fn find(&self, bytes: &[u8]) -> usize {
-        let mask = self.places.len() - 1;
-        let mut place = xxh3_64(bytes) as usize & mask;
-        while let Some(word) = self.places[place].checked_sub(1) {
-            if self.get(word as usize) == bytes {
-                break;
-            }
-            place = (place + 1) & mask;
-        }
-        place
-    }
-
-    fn number_of(&mut self, bytes: &[u8]) -> i64 {
-        if self.places.len() <= self.ends.len() * 2 {
-            self.places = vec![0; (self.places.len() * 2).max(64)];
-            for word in 0..self.ends.len() {
-                let place = self.find(self.get(word));
-                self.places[place] = word as u32 + 1;
-            }
-        }
-        let place = self.find(bytes);
-        if self.places[place] == 0 {
-            self.bytes.extend_from_slice(bytes);
-            self.ends.push(self.bytes.len() as u32);
-            self.places[place] = self.ends.len() as u32;
-        }
-        i64::from(self.places[place]) - 1
-    }
-}
-
 /// Gathers the values of a column.
 pub struct ColumnBuilder {
     kind: Kind,
+    /// A bit for each value up to the last NULL.
     nulls: Vec<u8>,
-    has_nulls: bool,
     /// Numbers, the bits of floating-point numbers, or numbers of words. A NULL has that of the value
     /// before it.
     integers: Vec<i64>,
-    words: Words,
+    words: WordsBuilder,
+    /// Of the texts that the integers stand for, and of the last one.
+    text_bytes: usize,
+    last_text_bytes: usize,
 }
 
 impl ColumnBuilder {
-    pub fn new(data_type: &DataType) -> ColumnBuilder {
+    /// With room for so many values.
+    pub fn new(data_type: &DataType, rows: usize) -> ColumnBuilder {
         ColumnBuilder {
             kind: Kind::of(data_type),
             nulls: Vec::new(),
-            has_nulls: false,
-            integers: Vec::new(),
-            words: Words::default(),
+            integers: Vec::with_capacity(rows),
+            words: WordsBuilder::default(),
+            text_bytes: 0,
+            last_text_bytes: 0,
         }
     }
 
@@ -170,40 +127,69 @@ impl ColumnBuilder {
     /// Of texts at most so many bytes will be written, but for headers.
     pub fn text_bytes_max(&self) -> usize {
         match self.kind {
-            Kind::Text => self.rows() * 3 + self.words.bytes.len() + self.words.ends.len() * 4,
+            Kind::Text => self.rows() * 3 + self.words.bytes_max(),
             Kind::Number(_) | Kind::Float(_) => 0,
         }
     }
 
-    /// Appends a value, or NULL. XX001 when it is none of the column's type.
-    pub fn push(&mut self, value: Option<&[u8]>) -> Result<()> {
-        let before = self.integers.last().copied().unwrap_or(0);
-        let integer = match (value, self.kind) {
-            (None, _) => before,
-            (Some(bytes), Kind::Text) => self.words.number_of(bytes),
-            (Some(bytes), Kind::Number(width) | Kind::Float(width)) => number(bytes)
-                .filter(|_| bytes.len() == width)
-                .ok_or_else(|| malformed("a number of another length than its type's"))?,
+    /// Appends numbers of 8 bytes.
+    pub fn push_numbers(&mut self, numbers: impl Iterator<Item = i64>) {
+        debug_assert_eq!(self.kind, Kind::Number(8));
+        self.integers.extend(numbers);
+    }
+
+    /// Appends up to [`PUSHED_MAX`] values or NULLs. XX001 when one is none of the column's type.
+    pub fn push(&mut self, values: &[Option<&[u8]>]) -> Result<()> {
+        let (Kind::Number(width) | Kind::Float(width)) = self.kind else {
+            self.push_texts(values);
+            return Ok(());
         };
-        self.add(integer, value.is_none());
+        for value in values {
+            let Some(bytes) = value else {
+                self.push_null();
+                continue;
+            };
+            match number(bytes).filter(|_| bytes.len() == width) {
+                Some(number) => self.integers.push(number),
+                None => return Err(malformed("a number of another length than its type's")),
+            }
+        }
         Ok(())
     }
 
-    fn add(&mut self, integer: i64, is_null: bool) {
-        let at = self.rows();
-        if at.is_multiple_of(8) {
-            self.nulls.push(0);
+    fn push_texts(&mut self, values: &[Option<&[u8]>]) {
+        let mut hashes = [0; PUSHED_MAX];
+        for (hash, text) in hashes[..values.len()].iter_mut().zip(values) {
+            *hash = text.map_or(0, words::hash);
+            self.words.prefetch(*hash);
         }
-        self.nulls[at / 8] |= u8::from(is_null) << (at % 8);
-        self.has_nulls |= is_null;
-        self.integers.push(integer);
+        for (hash, text) in hashes.into_iter().zip(values) {
+            match text {
+                Some(text) => {
+                    self.integers.push(self.words.number_of(text, hash) as i64);
+                    self.last_text_bytes = text.len();
+                }
+                None => self.push_null(),
+            }
+            self.text_bytes += self.last_text_bytes;
+        }
+    }
+
+    fn push_null(&mut self) {
+        let at = self.rows();
+        self.nulls.resize(at / 8 + 1, 0);
+        self.nulls[at / 8] |= 1 << (at % 8);
+        let before = self.integers.last().copied();
+        self.integers.push(before.unwrap_or(0));
     }
 
     /// Appends the column.
-    pub fn finish(self, out: &mut Vec<u8>) {
+    pub fn finish(mut self, out: &mut Vec<u8>) {
         let header_at = out.len();
         out.resize(header_at + HEADER_BYTES, 0);
-        if self.has_nulls {
+        let has_nulls = !self.nulls.is_empty();
+        self.nulls.resize(self.rows().div_ceil(8), 0);
+        if has_nulls {
             out.extend_from_slice(&self.nulls);
         }
         let integers_at = out.len();
@@ -233,18 +219,13 @@ impl ColumnBuilder {
             },
             Kind::Text => {
                 let words = &self.words;
-                (width, digits, count) = (0, 0, words.ends.len());
-                let texts: usize = self.integers.iter().map(|w| self.text(*w).len()).sum();
+                (width, digits, count) = (usize::from(words.are_short()), 0, words.count());
                 let codes = self.rows() * count.max(1).ilog2() as usize / 8;
-                if words.bytes.len() + count * 4 + codes <= texts {
+                if words.encoded_bytes() + codes <= self.text_bytes {
                     form = Form::Words;
                     integers::encode(&self.integers, out);
                     ends_at = out.len();
-                    words
-                        .ends
-                        .iter()
-                        .for_each(|end| out.extend_from_slice(&end.to_le_bytes()));
-                    out.extend_from_slice(&words.bytes);
+                    words.encode(out);
                 } else {
                     form = Form::Texts;
                     ends_at = self.put_texts(out);
@@ -254,30 +235,17 @@ impl ColumnBuilder {
         let integers = (ends_at - integers_at) as u32;
         let len = self.rows() as u32;
         let header = &mut out[header_at..][..HEADER_BYTES];
-        header[..4].copy_from_slice(&[
-            form as u8,
-            width as u8,
-            digits as u8,
-            u8::from(self.has_nulls),
-        ]);
+        header[..4].copy_from_slice(&[form as u8, width as u8, digits as u8, u8::from(has_nulls)]);
         header[4..8].copy_from_slice(&len.to_le_bytes());
         header[8..12].copy_from_slice(&integers.to_le_bytes());
         header[12..].copy_from_slice(&(count as u32).to_le_bytes());
-    }
-
-    /// The word; nothing where there was none yet.
-    fn text(&self, word: i64) -> &[u8] {
-        match self.words.ends.is_empty() {
-            true => &[],
-            false => self.words.get(word as usize),
-        }
     }
 
     /// Appends each value's own bytes; gives the end of the lengths.
     fn put_texts(&self, out: &mut Vec<u8>) -> usize {
         let text = |at: usize| match is_set(&self.nulls, at) {
             true => &[][..],
-            false => self.text(self.integers[at]),
+            false => self.words.get(self.integers[at] as usize),
         };
         let lengths: Vec<i64> = (0..self.rows()).map(|at| text(at).len() as i64).collect();
         integers::encode(&lengths, out);
@@ -487,11 +455,13 @@ impl<'a> Column<'a> {
     }
 
     pub fn word(&self, word: usize) -> &'a [u8] {
-        let (ends, bytes) = self.rest.split_at(self.count * 4);
-        let start = word
-            .checked_sub(1)
-            .map_or(0, |before| u32_at(ends, before * 4));
-        &bytes[start..u32_at(ends, word * 4)]
+        self.all_words().get(word)
+    }
+
+    /// Of a column of words.
+    #[inline]
+    pub fn all_words(&self) -> Words<'a> {
+        Words::new(self.rest, self.count, self.width == 1)
     }
 
     /// Of a column of texts: shows those of neighbours, as long as `see` wants more.
@@ -548,7 +518,7 @@ mod tests {
 
     /// Brings values through a column; gives its bytes.
     fn check(data_type: DataType, values: &[Value]) -> usize {
-        let mut builder = ColumnBuilder::new(&data_type);
+        let mut builder = ColumnBuilder::new(&data_type, 0);
         let rows = values
             .iter()
             .map(|v| row::encode(std::slice::from_ref(v), &[data_type]));
@@ -557,7 +527,7 @@ mod tests {
         for row in &rows {
             let cell = row::RowView::new(row).unwrap().column_bytes(0).unwrap();
             places.push((builder.rows(), cell));
-            builder.push(cell).unwrap();
+            builder.push(&[cell]).unwrap();
         }
         let most = builder.text_bytes_max().max(builder.rows() * 8 * 9 / 8);
         let mut bytes = vec![9; 3];

@@ -33,6 +33,8 @@ pub const VECTOR: usize = 1024;
 const STRIDE: usize = 128;
 /// Where fewer than one of so many numbers of a vector are wanted, each is read alone.
 const READ_ALONE: usize = 32;
+/// Differences from one of a sample to the next. It is prime, so that it meets no period of the numbers.
+const SAMPLE_STEP: usize = 31;
 const HEADER_BYTES: usize = 32;
 const PATCH_BYTES: usize = 10;
 const PADDING: usize = 8;
@@ -40,13 +42,20 @@ const PADDING: usize = 8;
 const BITS_MAX: usize = 56;
 const DIVISORS: [u64; 3] = [1, 1_000, 1_000_000];
 
-/// A number divided by one of [`DIVISORS`]. A division by a constant is many times faster than by a variable.
-fn divided(number: u64, divisor: usize) -> u64 {
-    match divisor {
-        0 => number,
-        1 => number / DIVISORS[1],
-        _ => number / DIVISORS[2],
+/// Divides numbers by the largest of [`DIVISORS`] that leaves no remainder, and returns its position there.
+fn divide(numbers: &mut [u64]) -> usize {
+    // A division by a constant is many times faster than by a variable.
+    const THOUSAND: u64 = DIVISORS[1];
+    let mut divisor = 0;
+    while divisor < 2 && numbers.iter().all(|number| number % THOUSAND == 0) {
+        numbers.iter_mut().for_each(|number| *number /= THOUSAND);
+        divisor += 1;
     }
+    divisor
+}
+
+fn bits_of(number: u64) -> usize {
+    64 - number.leading_zeros() as usize
 }
 
 /// How numbers that are not negative are kept.
@@ -58,13 +67,20 @@ struct Plan {
 }
 
 impl Plan {
-    /// The one that takes the fewest bits.
-    fn of(numbers: &[u64]) -> Plan {
-        let divides = |n: &usize| numbers.iter().all(|number| number % DIVISORS[*n] == 0);
-        let divisor = [2, 1].into_iter().find(divides).unwrap_or(0);
-        let mut lengths = [0; 65];
-        for number in numbers {
-            lengths[64 - divided(*number, divisor).leading_zeros() as usize] += 1;
+    /// For numbers that are all zero.
+    const NOTHING: Plan = Plan {
+        divisor: 0,
+        bits: 0,
+        patches: 0,
+    };
+
+    /// The one that takes the fewest bits. The numbers are divided by its divisor.
+    fn of(numbers: &mut [u64]) -> Plan {
+        let divisor = divide(numbers);
+        // Neighbours mostly have one length. Counted in one place, each would wait for the one before.
+        let mut counts = [[0_u16; 65]; 4];
+        for (at, number) in numbers.iter().enumerate() {
+            counts[at % 4][bits_of(*number)] += 1;
         }
         let mut plan = Plan {
             divisor,
@@ -81,7 +97,7 @@ impl Plan {
             if bits <= BITS_MAX && candidate.size(numbers.len()) <= plan.size(numbers.len()) {
                 plan = candidate;
             }
-            longer += lengths[bits];
+            longer += usize::from(counts.iter().map(|counts| counts[bits]).sum::<u16>());
         }
         plan
     }
@@ -91,17 +107,16 @@ impl Plan {
         numbers * self.bits + self.patches * PATCH_BYTES * 8
     }
 
-    /// Appends patches and bits.
-    fn put(&self, numbers: &[u64], out: &mut Vec<u8>) {
-        let divided = || numbers.iter().map(|number| divided(*number, self.divisor));
-        let is_long = |number: u64| self.bits < 64 && number >> self.bits != 0;
-        let patches = divided().enumerate().filter(|(_, number)| is_long(*number));
-        for (at, number) in patches {
-            out.extend_from_slice(&(at as u16).to_le_bytes());
-            out.extend_from_slice(&number.to_le_bytes());
+    /// Appends patches and bits of the numbers that [`Plan::of`] has divided.
+    fn put(&self, numbers: &mut [u64], out: &mut Vec<u8>) {
+        if self.patches > 0 {
+            let all = numbers.iter_mut().enumerate();
+            for (at, number) in all.filter(|(_, number)| bits_of(**number) > self.bits) {
+                out.extend_from_slice(&(at as u16).to_le_bytes());
+                out.extend_from_slice(&std::mem::take(number).to_le_bytes());
+            }
         }
-        let short = divided().map(|number| if is_long(number) { 0 } else { number });
-        pack(short, self.bits, out);
+        pack(numbers.iter().copied(), self.bits, out);
     }
 }
 
@@ -131,30 +146,44 @@ pub fn encode(numbers: &[i64], out: &mut Vec<u8>) {
     let headers = numbers.len().div_ceil(VECTOR) * HEADER_BYTES;
     out.resize(headers_at + headers, 0);
     let vectors_at = out.len();
+    let (mut above, mut above_step) = ([0; VECTOR], [0; VECTOR]);
     for (n, vector) in numbers.chunks(VECTOR).enumerate() {
         let at = (out.len() - vectors_at) as u32;
-        let least = vector.iter().copied().min().unwrap_or(0);
-        let largest = vector.iter().copied().max().unwrap_or(0);
-        let steps = || vector.windows(2).map(|pair| pair[1].wrapping_sub(pair[0]));
-        let least_step = steps().min().unwrap_or(0);
-        let above: Vec<u64> = vector
-            .iter()
-            .map(|n| n.wrapping_sub(least) as u64)
-            .collect();
-        let above_step = steps().map(|step| step.wrapping_sub(least_step) as u64);
-        let above_step: Vec<u64> = std::iter::once(0).chain(above_step).collect();
-        let (plain, stepped) = (Plan::of(&above), Plan::of(&above_step));
-        let whole_bits = vector.len().div_ceil(STRIDE) * 64;
-        let is_stepped = stepped.size(vector.len()) + whole_bits < plain.size(vector.len());
-        let plan = if is_stepped {
+        let len = vector.len();
+        let (mut least, mut largest, mut least_step) = (vector[0], vector[0], i64::MAX);
+        for pair in vector.windows(2) {
+            (least, largest) = (least.min(pair[1]), largest.max(pair[1]));
+            least_step = least_step.min(pair[1].wrapping_sub(pair[0]));
+        }
+        let mut plain = Plan::NOTHING;
+        if least < largest {
+            for (above, number) in above.iter_mut().zip(vector) {
+                *above = number.wrapping_sub(least) as u64;
+            }
+            plain = Plan::of(&mut above[..len]);
+        }
+        let step = |pair: &[i64]| pair[1].wrapping_sub(pair[0]).wrapping_sub(least_step) as u64;
+        // Numbers in no order have differences as large as they are themselves. A sample shows that.
+        let is_short = |pair: &&[i64]| bits_of(step(pair) / DIVISORS[plain.divisor]) < plain.bits;
+        let sample = || vector.windows(2).step_by(SAMPLE_STEP);
+        let mut stepped = None;
+        if sample().filter(is_short).count() * 2 > sample().count() {
+            for (above, pair) in above_step[1..].iter_mut().zip(vector.windows(2)) {
+                *above = step(pair);
+            }
+            let whole_bits = len.div_ceil(STRIDE) * 64;
+            let is_smaller = |plan: &Plan| plan.size(len) + whole_bits < plain.size(len);
+            stepped = Some(Plan::of(&mut above_step[..len])).filter(is_smaller);
+        }
+        let (plan, is_stepped) = (stepped.unwrap_or(plain), stepped.is_some());
+        if is_stepped {
             let whole = vector.iter().step_by(STRIDE);
             whole.for_each(|number| out.extend_from_slice(&number.to_le_bytes()));
-            stepped.put(&above_step, out);
-            stepped
+            plan.put(&mut above_step[..len], out);
         } else {
-            plain.put(&above, out);
-            plain
-        };
+            plan.put(&mut above[..len], out);
+            least_step = 0;
+        }
         let header = &mut out[headers_at + n * HEADER_BYTES..][..HEADER_BYTES];
         header[..8].copy_from_slice(&least.to_le_bytes());
         header[8..16].copy_from_slice(&largest.to_le_bytes());

@@ -40,6 +40,7 @@ pub mod column;
 pub mod integers;
 pub mod keys;
 pub mod scan;
+mod words;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -414,6 +415,12 @@ impl Columns {
         blocks.any(|block| block.has_keys() && block.contains(place))
     }
 
+    /// Whether blocks of a row's extent have places behind the row's.
+    pub fn reach_beyond(&self, surrogate: Surrogate) -> bool {
+        let (extent, place) = self.own_place(surrogate);
+        self.fill(extent).end > place + 1
+    }
+
     /// Whether a block is there.
     pub fn holds_block(&self, extent: u32, leaf: u32) -> bool {
         let head = self.state.heads.peek(extent);
@@ -569,6 +576,18 @@ impl Columns {
         drop(head);
         if is_last {
             self.drop_block(extent, before);
+        }
+    }
+
+    /// The same for rows of one extent that are in no block yet.
+    pub fn admit_new(&mut self, extent: u32, leaf: u32, rows: impl Iterator<Item = Surrogate>) {
+        let mut head = self.state.heads.change(extent);
+        let block = head.0.iter_mut().find(|block| block.leaf == leaf);
+        let block = block.expect("the block is there");
+        let last_place = self.share.extent_ids() as u32 - 1;
+        for surrogate in rows {
+            block.insert(surrogate.get() & last_place);
+            self.newest += 1;
         }
     }
 

@@ -438,8 +438,9 @@ impl Column<'_> {
     /// The words of a column of texts, in the order of their numbers.
     fn dictionary(&self) -> Result<ArrayRef> {
         let (mut ends, mut bytes) = (vec![0], Vec::new());
+        let words = self.all_words();
         for word in 0..self.words() {
-            bytes.extend_from_slice(self.word(word));
+            bytes.extend_from_slice(words.get(word));
             ends.push(bytes.len() as i32);
         }
         let ends = OffsetBuffer::new(ScalarBuffer::from(ends));
@@ -487,9 +488,9 @@ impl Column<'_> {
     fn each_value<'s>(&'s self, rows: &Picked, mut see: impl FnMut(usize, &'s [u8]) -> bool) {
         match rows {
             _ if self.form() == Form::Words => {
-                let words = self.integers_of(rows).into_iter().enumerate();
-                let mut words = words.map(|(at, word)| (at, self.word(word as usize)));
-                words.all(|(at, word)| see(at, word));
+                let words = self.all_words();
+                let mut numbers = self.integers_of(rows).into_iter().enumerate();
+                numbers.all(|(at, number)| see(at, words.get(number as usize)));
             }
             Picked::Run(run) => {
                 let mut places = 0..;

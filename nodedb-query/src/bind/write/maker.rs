@@ -3,11 +3,16 @@
 //! What is the same for all rows is worked out once: the table's checks, constant defaults, the columns'
 //! types. A row costs little more than its encoding.
 
+use std::ops::Range;
+
 use nodedb_types::{ShardId, Value, key, row};
 
 use super::*;
 use crate::Bound;
 use crate::plan::{Environment, types};
+
+/// Hidden keys that are taken at a time: four times as many as before, up to so many.
+const IDS_AT_ONCE_MAX: u64 = 16 << 10;
 
 /// Where the value of a column comes from.
 enum Cell {
@@ -24,6 +29,9 @@ pub struct RowMaker {
     cells: Vec<Cell>,
     checks: Arc<Checks>,
     environment: Environment,
+    /// Hidden keys for the next rows, and how many were taken last.
+    ids: Range<u64>,
+    ids_taken: u64,
     /// Of the row that was made last.
     values: Vec<Value>,
     key: Vec<u8>,
@@ -37,8 +45,8 @@ pub struct NewRow<'a> {
     /// As in [`RowWrite`].
     pub key: &'a [u8],
     pub row: &'a [u8],
-    /// Of all columns.
-    pub values: &'a [Value],
+    /// Of all columns, unless it was made of their bytes.
+    pub values: Option<&'a [Value]>,
 }
 
 impl Bound {
@@ -82,6 +90,8 @@ impl WriteTemplate {
             cells,
             checks,
             environment,
+            ids: 0..0,
+            ids_taken: 0,
             values: Vec::new(),
             key: Vec::new(),
             row: Vec::new(),
@@ -90,7 +100,7 @@ impl WriteTemplate {
 }
 
 impl RowMaker {
-    /// Makes a row from the values of the parameters, which are taken.
+    /// Makes a row from the values of the parameters, which are taken: they are NULL afterwards.
     ///
     /// Fails with 23502, 22001, 22003 and the like when the row does not fit the collection.
     pub fn make(&mut self, given: &mut [Value]) -> Result<NewRow<'_>> {
@@ -98,7 +108,7 @@ impl RowMaker {
         let is_computed = |cell: &Cell| matches!(cell, Cell::Computed(_));
         if self.cells.iter().any(is_computed) {
             // Each row draws random values of its own.
-            self.environment.random_seed = (self.environment.row_ids)();
+            self.environment.random_seed = (self.environment.row_ids)(1);
             let all = Given::new(given, &self.environment);
             for cell in &self.cells {
                 let value = match cell {
@@ -108,6 +118,7 @@ impl RowMaker {
                 };
                 self.values.push(value);
             }
+            given.fill(Value::Null);
         } else {
             for (cell, data_type) in self.cells.iter().zip(&self.types) {
                 let value = match cell {
@@ -120,22 +131,62 @@ impl RowMaker {
             }
         }
         self.checks.complete(&mut self.values)?;
-        self.key.clear();
         if self.collection.has_key() {
+            self.key.clear();
             for column in &self.collection.key {
                 key::encode(&self.values[*column], &mut self.key)?;
             }
             key::check_length(&self.key)?;
         } else {
-            let id = (self.environment.row_ids)();
-            self.key.extend(id.to_be_bytes());
+            self.take_hidden_key();
         }
         row::encode_into(&self.values, &self.types, &mut self.row)?;
         Ok(NewRow {
+            values: Some(&self.values),
+            ..self.made()
+        })
+    }
+
+    /// Whether [`RowMaker::make_of_cells`] may be used: the collection has no declared key, nothing is computed or
+    /// checked but NOT NULL, and columns that are not given are NULL.
+    pub fn takes_cells(&self) -> bool {
+        let is_plain = |cell: &Cell| matches!(cell, Cell::Given(_) | Cell::Constant(Value::Null));
+        !self.collection.has_key()
+            && self.checks.is_only_not_null()
+            && self.cells.iter().all(is_plain)
+    }
+
+    /// Makes a row from the bytes of all columns of the collection, as `nodedb_types::row` has them. The caller has
+    /// checked that each fits its column's type. `None` when the row does not fit the collection:
+    /// [`RowMaker::make`] says why.
+    pub fn make_of_cells(&mut self, cells: &[Option<&[u8]>]) -> Option<NewRow<'_>> {
+        debug_assert!(self.takes_cells() && cells.len() == self.types.len());
+        let mut columns = self.collection.columns.iter().zip(cells);
+        if columns.any(|(column, cell)| cell.is_none() && column.not_null) {
+            return None;
+        }
+        row::encode_cells_into(cells, &mut self.row).ok()?;
+        self.take_hidden_key();
+        Some(self.made())
+    }
+
+    fn take_hidden_key(&mut self) {
+        if self.ids.is_empty() {
+            self.ids_taken = (self.ids_taken * 4).clamp(1, IDS_AT_ONCE_MAX);
+            let first = (self.environment.row_ids)(self.ids_taken);
+            self.ids = first..first + self.ids_taken;
+        }
+        self.key.clear();
+        self.key.extend_from_slice(&self.ids.start.to_be_bytes());
+        self.ids.start += 1;
+    }
+
+    fn made(&self) -> NewRow<'_> {
+        NewRow {
             shard: shard_of(&self.collection, &self.key, &self.environment),
             key: &self.key,
             row: &self.row,
-            values: &self.values,
-        })
+            values: None,
+        }
     }
 }

@@ -1,0 +1,184 @@
+//! New rows of a load, and how they are applied in runs.
+//!
+//! The rows of a run have neighbouring ids. Each structure of the table is entered once for a run, and not once for
+//! each row. The result is what [`Table::try_apply`] gives for one row after the other. The log has the same effects
+//! for both, so replay and change streams do not know of runs.
+
+use std::ops::Range;
+
+use nodedb_bridge::plan::{LoadRow, RowList};
+use nodedb_types::Surrogate;
+
+use super::apply::Commit;
+use super::effect::{self, RowEffect};
+use super::table::Table;
+use crate::core::executor::Critical;
+use crate::store::ids::IdRun;
+use crate::store::residency::Missing;
+use crate::store::row_log::{Location, Version};
+
+/// Rows of a run at the most, and bytes from which on it takes no more rows (P2).
+pub const RUN_ROWS_MAX: u32 = 128;
+const RUN_BYTES: usize = 32 << 10;
+/// The same for searches in the key index. Keys that do not ascend need one each.
+const SEARCHES_MAX: u32 = 24;
+/// Units for a run and for a search, beside one for each row; and bytes that cost another.
+const RUN_UNITS: u32 = 10;
+const SEARCH_UNITS: u32 = 5;
+const BYTES_PER_UNIT: usize = 256;
+
+/// New rows with their ids.
+pub struct Inserts {
+    rows: RowList,
+    /// In the order of the rows.
+    ids: Vec<IdRun>,
+}
+
+/// Rows of [`Inserts`] with neighbouring ids.
+#[derive(Clone, Copy)]
+pub struct Run<'a> {
+    rows: &'a RowList,
+    /// The position of the first one.
+    from: usize,
+    pub ids: IdRun,
+}
+
+impl Inserts {
+    /// `ids`: one for each row, in runs of at most [`RUN_ROWS_MAX`].
+    pub fn new(rows: RowList, ids: Vec<IdRun>) -> Inserts {
+        let count: usize = ids.iter().map(|ids| ids.len()).sum();
+        assert_eq!(count, rows.len(), "each row has an id");
+        Inserts { rows, ids }
+    }
+
+    pub fn count(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// Bytes of keys and contents.
+    pub fn bytes(&self) -> usize {
+        self.rows.bytes()
+    }
+
+    pub fn runs(&self) -> impl Iterator<Item = Run<'_>> {
+        let mut next = 0;
+        self.ids.iter().map(move |&ids| {
+            let from = next;
+            next += ids.len();
+            let rows = &self.rows;
+            Run { rows, from, ids }
+        })
+    }
+
+    pub fn rows(&self) -> impl Iterator<Item = (Surrogate, LoadRow<'_>)> {
+        self.runs().flat_map(Run::rows)
+    }
+
+    /// Copies of the rows, as effects.
+    pub fn effects(&self) -> impl Iterator<Item = RowEffect> {
+        let effect = |(id, row): (_, LoadRow<'_>)| effect::insert(id, row.key, row.row).copied();
+        self.rows().map(effect)
+    }
+}
+
+impl<'a> Run<'a> {
+    pub fn rows(self) -> impl Iterator<Item = (Surrogate, LoadRow<'a>)> {
+        let rows = (self.from..).map(move |at| self.rows.get(at));
+        self.ids.iter().zip(rows)
+    }
+
+    /// A copy of the first row, as an effect.
+    pub fn first_effect(self) -> RowEffect {
+        let row = self.rows.get(self.from);
+        effect::insert(self.ids.first(), row.key, row.row).copied()
+    }
+
+    /// The rows at these positions of the run; `None` when there are none.
+    pub fn part(self, rows: Range<usize>) -> Option<Run<'a>> {
+        Some(Run {
+            rows: self.rows,
+            from: self.from + rows.start,
+            ids: self.ids.part(rows)?,
+        })
+    }
+}
+
+/// The rows of a run that were applied.
+pub struct Inserted {
+    pub rows: usize,
+    /// Of their contents.
+    pub bytes: usize,
+    /// Of work that it took.
+    pub units: u32,
+}
+
+impl Table {
+    /// Applies the first rows of a run to a table without indexes: at least one, or none while a page is missing.
+    pub fn try_insert(&self, run: Run<'_>, commit: Commit) -> Result<Inserted, Missing> {
+        assert!(!self.is_indexed(), "indexes take one row at a time");
+        let _whole = Critical;
+        let (run, searches) = self.insert_keys(run)?;
+        // From here on nothing is missing. Nobody looks before this turn of the task is over.
+        self.changes
+            .borrow_mut()
+            .record_run(commit.commit_ts, run.ids);
+        let mut bytes = 0;
+        let versions = run.rows().map(|(surrogate, row)| {
+            bytes += row.row.len();
+            Version {
+                commit_ts: commit.commit_ts,
+                birth: commit.commit_ts,
+                older: Location::NONE,
+                surrogate,
+                collection: self.id,
+                schema: commit.schema,
+                actor: commit.actor,
+                shard: self.shard,
+                deleted: false,
+                key: row.key,
+                row: row.row,
+            }
+        });
+        let mut locations = Vec::with_capacity(run.ids.len());
+        self.log.borrow_mut().append_all(versions, &mut locations);
+        let located = run.ids.iter().zip(locations);
+        let replaced = self.locations.borrow_mut().set_all(located);
+        assert_eq!(replaced, 0, "an insert begins a row");
+        if let Some(columns) = &self.columns {
+            // The ids of a run are of one extent.
+            columns.borrow_mut().touch(run.ids.first());
+        }
+        let (block, ids) = (run.ids.block(), run.ids.to_set());
+        self.alive.borrow_mut().add_block(block, ids);
+        // An insert supersedes nothing, so one entry does for all.
+        let mut history = self.history.borrow_mut();
+        history.push(commit.commit_ts, run.ids.first(), Location::NONE, None);
+        let rows = run.ids.len();
+        let units = RUN_UNITS + searches * SEARCH_UNITS + (rows + bytes / BYTES_PER_UNIT) as u32;
+        Ok(Inserted { rows, bytes, units })
+    }
+
+    /// Brings the keys of the first rows into the key index, and returns these rows with the number of searches.
+    fn insert_keys<'a>(&self, run: Run<'a>) -> Result<(Run<'a>, u32), Missing> {
+        let mut entries = Vec::with_capacity(run.ids.len());
+        let mut bytes = 0;
+        for (surrogate, row) in run.rows() {
+            entries.push((row.key, surrogate.get()));
+            bytes += row.key.len() + row.row.len();
+            if bytes >= RUN_BYTES {
+                break;
+            }
+        }
+        let (mut keys, mut pages) = (self.keys.borrow_mut(), self.pages.borrow_mut());
+        let mut done = keys.insert_some(&mut pages, &entries)?;
+        let mut searches = 1;
+        while done < entries.len()
+            && searches < SEARCHES_MAX
+            && let Ok(more) = keys.insert_some(&mut pages, &entries[done..])
+        {
+            done += more;
+            searches += 1;
+        }
+        Ok((run.part(0..done).expect("a key was inserted"), searches))
+    }
+}
