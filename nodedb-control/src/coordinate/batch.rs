@@ -3,7 +3,9 @@
 //! A request and a commit cost several times as much as a short program. So clients share them:
 //!
 //! 1. The first client opens a batch and starts its task. The task runs after those that are ready already.
-//! 2. These add their programs, if they use the same tables in the same way.
+//! 2. These add their programs, if they use the same tables in the same way. While another such batch is on the cores,
+//!    the task waits for up to [`GATHER_NS`], and more clients join. So batches grow with the load, and a single client
+//!    never waits.
 //! 3. The task closes the batch and sends it. Programs that read see one snapshot, which is taken now. Programs that
 //!    write are one commit on each core.
 //! 4. If a request fails without an effect, each client sends its programs again by itself. So the error of one client
@@ -17,23 +19,31 @@ use futures::channel::oneshot;
 use nodedb_bridge::program::{PlacedProgram, Run};
 use nodedb_bridge::request::Op;
 use nodedb_types::{CoreId, Failure, Result, SqlState};
+use tokio::sync::Notify;
 
 use super::program::On;
 use super::relation;
+use crate::runtime::until;
 use crate::session::Caller;
 
 /// A batch takes no more clients from so many programs on, or from so many bytes of their requests.
 const PROGRAMS_MAX: usize = 512;
 const BYTES_MAX: usize = 128 << 10;
+/// How long a batch waits for another one, nanoseconds. That one may have programs that take long (P5).
+const GATHER_NS: u64 = 1_000_000;
 /// How long a batch waits for locks, nanoseconds.
 const WAIT_NS: u64 = 20_000_000;
 
 /// What has come of a program. `None`: it had no effect, and is to be sent again by itself.
 pub type Outcome = Option<Result<Box<[u8]>>>;
 
-/// The open batches of a worker.
+/// The batches of a worker.
 #[derive(Default)]
-pub struct Batches(RefCell<Vec<Rc<Batch>>>);
+pub struct Batches {
+    open: RefCell<Vec<Rc<Batch>>>,
+    /// Those that are on the cores.
+    sent: RefCell<Vec<Rc<Batch>>>,
+}
 
 /// What the programs of a batch have in common.
 #[derive(Clone, Copy)]
@@ -49,6 +59,21 @@ struct Batch {
     on: On,
     writes: bool,
     content: RefCell<Content>,
+    /// It is full, or a batch that it waits for has ended.
+    may_go: Notify,
+}
+
+/// Keeps a batch among those that are sent.
+struct Sent(Rc<Batch>);
+
+impl Drop for Sent {
+    fn drop(&mut self) {
+        let Batches { open, sent } = &self.0.caller.worker.batches;
+        sent.borrow_mut().retain(|sent| !Rc::ptr_eq(sent, &self.0));
+        for batch in open.borrow().iter() {
+            batch.may_go.notify_one();
+        }
+    }
 }
 
 #[derive(Default)]
@@ -57,6 +82,12 @@ struct Content {
     bytes: usize,
     /// In the order of their programs, each with the number of these.
     clients: Vec<(usize, oneshot::Sender<Vec<Outcome>>)>,
+}
+
+impl Content {
+    fn is_full(&self) -> bool {
+        self.programs.len() >= PROGRAMS_MAX || self.bytes >= BYTES_MAX
+    }
 }
 
 impl Batches {
@@ -69,7 +100,7 @@ impl Batches {
         bytes: usize,
         caller: impl FnOnce() -> Caller,
     ) -> impl Future<Output = Vec<Outcome>> {
-        let mut open = self.0.borrow_mut();
+        let mut open = self.open.borrow_mut();
         let found = open.iter().rposition(|batch| batch.takes(kind));
         let at = found.unwrap_or_else(|| {
             open.push(Batch::open(kind, caller()));
@@ -82,6 +113,9 @@ impl Batches {
         let (sender, outcomes) = oneshot::channel();
         let count = content.programs.len() - before;
         content.clients.push((count, sender));
+        if content.is_full() {
+            open[at].may_go.notify_one();
+        }
         let lost = move |_| vec![Some(Err(Failure::internal("the task of a batch failed"))); count];
         async move { outcomes.await.unwrap_or_else(lost) }
     }
@@ -92,32 +126,50 @@ impl Batch {
         let runtime = caller.worker.runtime.clone();
         caller.catalog_version = kind.catalog_version;
         caller.limits.cancel = Arc::default();
-        caller.limits.deadline_ns = Some(runtime.now_ns() + WAIT_NS);
         let batch = Rc::new(Batch {
             caller,
             on: kind.on.clone(),
             writes: kind.writes,
             content: RefCell::default(),
+            may_go: Notify::new(),
         });
         runtime.spawn(Box::pin(batch.clone().run()));
         batch
     }
 
+    fn is_like(&self, on: &On, writes: bool) -> bool {
+        self.writes == writes && self.on.collections == on.collections
+    }
+
     fn takes(&self, kind: Kind<'_>) -> bool {
-        let content = self.content.borrow();
-        self.writes == kind.writes
+        self.is_like(kind.on, kind.writes)
             && self.caller.catalog_version == kind.catalog_version
-            && self.on.collections == kind.on.collections
-            && content.programs.len() < PROGRAMS_MAX
-            && content.bytes < BYTES_MAX
+            && !self.content.borrow().is_full()
     }
 
     async fn run(self: Rc<Batch>) {
-        let Batches(open) = &self.caller.worker.batches;
+        let Batches { open, sent } = &self.caller.worker.batches;
+        let is_behind_another = || {
+            let sent = sent.borrow();
+            sent.iter().any(|sent| sent.is_like(&self.on, self.writes))
+        };
+        let runtime = &*self.caller.worker.runtime;
+        let gathered = async {
+            while is_behind_another() && !self.content.borrow().is_full() {
+                self.may_go.notified().await;
+            }
+        };
+        if is_behind_another() {
+            until(runtime, Some(runtime.now_ns() + GATHER_NS), gathered).await;
+        }
         open.borrow_mut().retain(|batch| !Rc::ptr_eq(batch, &self));
+        sent.borrow_mut().push(self.clone());
+        let on_cores = Sent(self.clone());
         let content = self.content.take();
         let count = content.programs.len();
         let outcomes = self.send(content.programs).await;
+        // The next batch goes before the clients of this one write their replies.
+        drop(on_cores);
         let mut outcomes = outcomes.unwrap_or_else(|_| vec![None; count]).into_iter();
         for (count, client) in content.clients {
             // The client may have gone.
@@ -127,7 +179,9 @@ impl Batch {
 
     /// Fails only before anything is sent.
     async fn send(&self, programs: Vec<PlacedProgram>) -> Result<Vec<Outcome>> {
-        let (caller, dispatcher) = (&self.caller, &self.caller.worker.dispatcher);
+        let mut caller = self.caller.clone();
+        caller.limits.deadline_ns = Some(caller.worker.runtime.now_ns() + WAIT_NS);
+        let (caller, dispatcher) = (&caller, &self.caller.worker.dispatcher);
         let mut shared = Vec::new();
         let (statement, _guard) = match self.writes {
             true => {

@@ -139,7 +139,9 @@ impl Activity {
         present.parameters = self.logging.parameters.then(|| parameters.clone());
         present.is_active = true;
         (present.statement_us, present.changed_us) = (now, now);
-        present.begun_ns = self.clock.time().monotonic_ns();
+        if self.logging.slow_ns.is_some() {
+            present.begun_ns = self.clock.time().monotonic_ns();
+        }
         drop(present);
         Running(self.clone())
     }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use nodedb_bridge::program::{ListedRow, Program, ProgramRow, ProgramRows, Stop};
 use nodedb_types::{Failure, SqlState};
+use smallvec::{SmallVec, smallvec};
 
-use super::keys::{Answer, Halt, ITEMS, Keys, Kind, SCORES, is_shortened, wrong_type};
+use super::keys::{Answer, Halt, ITEMS, Keys, Kind, SCORES, is_shortened, place, wrong_type};
 use super::reply::{OK, Reply, Version};
 use super::words::Call;
 use super::{generic, hashes, items, lists, sets, sorted, strings};
@@ -236,7 +237,8 @@ pub fn named(name: &[u8]) -> Option<&'static Command> {
     let lower = lower.get_mut(..name.len())?;
     lower.copy_from_slice(name);
     lower.make_ascii_lowercase();
-    let at = COMMANDS.binary_search_by(|command| command.name.as_bytes().cmp(lower));
+    // Most names differ in their first bytes, so this is faster than a call of `memcmp`.
+    let at = COMMANDS.binary_search_by(|command| command.name.bytes().cmp(lower.iter().copied()));
     at.ok().map(|at| &COMMANDS[at])
 }
 
@@ -251,20 +253,37 @@ pub fn fits(arity: i32, words: usize) -> bool {
 #[derive(Debug)]
 pub struct Step {
     run: Run,
+    /// Its second word is the key.
     call: Call,
+    /// The key bytes of the key's row; `None` when the key is too long.
+    place: Option<Vec<u8>>,
 }
+
+/// The programs of a request. Most have one.
+pub type Steps = SmallVec<[Arc<Step>; 1]>;
 
 impl Step {
     pub fn new(run: Function, call: Call) -> Arc<Step> {
-        let run = Run::Key(run);
-        Arc::new(Step { run, call })
+        Step::of(Run::Key(run), call)
+    }
+
+    fn of(run: Run, call: Call) -> Arc<Step> {
+        let place = place(call.word(1)).ok();
+        Arc::new(Step { run, call, place })
     }
 }
 
 impl Program for Step {
+    fn first_key(&self) -> Option<&[u8]> {
+        self.place.as_deref()
+    }
+
     fn run(&self, rows: &mut dyn ProgramRows) -> Result<Box<[u8]>, Stop> {
         let version = self.call.version;
-        let mut keys = Keys::new(rows);
+        let mut keys = Keys::new(
+            rows,
+            self.first_key().map(|place| (self.call.word(1), place)),
+        );
         let answer = match self.run {
             Run::Key(run) => run(&mut keys, &self.call),
             Run::Items(kind, run) => on_items(&mut keys, &self.call, kind, run),
@@ -324,9 +343,9 @@ fn on_items(keys: &mut Keys<'_>, call: &Call, kind: Kind, run: items::Function) 
     Ok(reply)
 }
 
-/// A request as programs: each with the name of its key.
+/// A request as programs.
 pub struct Unit {
-    pub steps: Vec<(Bytes, Arc<Step>)>,
+    pub steps: Steps,
     pub fold: Fold,
     pub writes: bool,
     /// It writes several keys, or may be too large for a program: others wait until it has ended.
@@ -342,16 +361,12 @@ impl Command {
     pub fn unit(&self, mut call: Call, bytes: usize) -> Option<Unit> {
         call.is_part = self.writes && self.step > 0 && call.len() > self.step + 1;
         let (version, words) = (call.version, call.words.clone());
-        let step = |call| {
-            let run = self.run;
-            Arc::new(Step { run, call })
-        };
-        let steps = match self.step {
-            0 => vec![(words[1].clone(), step(call))],
+        let steps: Steps = match self.step {
+            0 => smallvec![Step::of(self.run, call)],
             size if (words.len() - 1).is_multiple_of(size) => {
                 let part = |part: &[Bytes]| {
                     let own = std::iter::once(words[0].clone()).chain(part.iter().cloned());
-                    (part[0].clone(), step(call.with(own)))
+                    Step::of(self.run, call.with(own))
                 };
                 words[1..].chunks(size).map(part).collect()
             }
@@ -375,7 +390,7 @@ impl Command {
 
 impl Unit {
     /// Programs that are no request.
-    pub fn of(steps: Vec<(Bytes, Arc<Step>)>) -> Unit {
+    pub fn of(steps: Steps) -> Unit {
         Unit {
             steps,
             fold: Fold::Ok,

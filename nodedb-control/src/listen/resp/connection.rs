@@ -12,7 +12,7 @@ use super::database::{DATABASES, Databases, Group, Watched, error_of};
 use super::reply::{OK, Reply, Version};
 use super::request::Words;
 use super::together::{TRIES_MAX, is_in_the_way};
-use super::words::{Call, exact_integer, is, matches};
+use super::words::{Call, Seeds, exact_integer, is, matches};
 use super::{database, large, parts, scan, several, together};
 use crate::coordinate::batch::Outcome;
 use crate::listen::login::{self, Demand};
@@ -41,6 +41,7 @@ pub struct Client {
     has_refused: bool,
     watched: Vec<Watched>,
     is_closing: bool,
+    seeds: Seeds,
     /// What the log and `pg_stat_activity` show.
     shown: Arc<str>,
 }
@@ -130,6 +131,7 @@ impl Client {
             has_refused: false,
             watched: Vec::new(),
             is_closing: false,
+            seeds: Seeds::default(),
             shown: "RESP".into(),
         };
         let user = client.certified.clone().unwrap_or_else(|| OWNER.to_owned());
@@ -172,7 +174,7 @@ impl Client {
         Call {
             words: words.into(),
             version: self.version,
-            seed: self.worker.node.clock.next().0,
+            seed: self.seeds.take(&self.worker.node.clock),
             is_together,
             is_part: false,
         }

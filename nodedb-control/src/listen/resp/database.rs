@@ -9,7 +9,7 @@ use nodedb_types::{Failure, RelationName, Result, SqlState, Value};
 
 use super::command::{NoRows, Step, Unit};
 use super::generic;
-use super::keys::{DROPPED_COLUMNS, ITEM_COLUMNS, KEY_COLUMNS, SCORE_COLUMNS, place};
+use super::keys::{DROPPED_COLUMNS, ITEM_COLUMNS, KEY_COLUMNS, SCORE_COLUMNS};
 use super::reply::{Reply, Version};
 use super::words::Call;
 use crate::coordinate::batch::Outcome;
@@ -196,7 +196,7 @@ impl Databases {
     ) -> Result<Vec<Vec<Box<[u8]>>>> {
         let writes = units.iter().any(|unit| unit.writes);
         let steps = units.iter().flat_map(|unit| &unit.steps);
-        let steps: Vec<&(Bytes, Arc<Step>)> = steps.collect();
+        let steps: Vec<&Arc<Step>> = steps.collect();
         let answers = self.run_steps(session, database, &steps, command, writes);
         let mut answers = answers.await?.into_iter();
         let each = units.iter().map(|unit| {
@@ -216,7 +216,7 @@ impl Databases {
         mut found: Vec<Outcome>,
         command: &Arc<str>,
     ) -> Vec<Result<Box<[u8]>>> {
-        let steps: Vec<&(Bytes, Arc<Step>)> = units.iter().flat_map(|unit| &unit.steps).collect();
+        let steps: Vec<&Arc<Step>> = units.iter().flat_map(|unit| &unit.steps).collect();
         found.resize(steps.len(), None);
         let mut left: Vec<usize> = (0..steps.len()).filter(|at| found[*at].is_none()).collect();
         for _ in 0..TRIES_MAX {
@@ -255,7 +255,7 @@ impl Databases {
         &mut self,
         session: &mut Session,
         database: usize,
-        steps: &[&(Bytes, Arc<Step>)],
+        steps: &[&Arc<Step>],
         command: &Arc<str>,
         writes: bool,
     ) -> Result<Vec<Box<[u8]>>> {
@@ -266,7 +266,7 @@ impl Databases {
             };
             let Some(tables) = tables else {
                 let now_us = now_us(&session.worker.node.clock);
-                let none = |(_, step): &&(Bytes, Arc<Step>)| without_rows(&**step, now_us);
+                let none = |step: &&Arc<Step>| without_rows(&***step, now_us);
                 return steps.iter().map(none).collect();
             };
             let programs = steps.iter().map(|step| placed(session, &tables, step));
@@ -291,7 +291,7 @@ impl Databases {
         key: &Bytes,
         command: &Arc<str>,
     ) -> Result<u64> {
-        let step = (key.clone(), Step::new(generic::version, about(key, 0)));
+        let step = Step::new(generic::version, about(key, 0));
         // In a transaction it locks the key.
         let steps = [&step];
         let answers = self.run_steps(session, database, &steps, command, false);
@@ -311,7 +311,7 @@ impl Databases {
     ) -> Result<Option<(Vec<Unit>, Vec<Vec<Box<[u8]>>>)>> {
         let checks = watched.iter().map(|watched| {
             let call = about(&watched.key, watched.version);
-            (watched.key.clone(), Step::new(unchanged, call))
+            Step::new(unchanged, call)
         });
         let checks = Unit::of(checks.collect());
         units.insert(0, checks);
@@ -327,10 +327,10 @@ impl Databases {
     }
 }
 
-fn placed(session: &Session, tables: &Tables, (key, step): &(Bytes, Arc<Step>)) -> PlacedProgram {
+fn placed(session: &Session, tables: &Tables, step: &Arc<Step>) -> PlacedProgram {
     // The program itself refuses a key that is too long.
-    let place = place(key).unwrap_or_default();
-    session.placed(tables, &place, step.clone())
+    let place = step.first_key().unwrap_or_default();
+    session.placed(tables, place, step.clone())
 }
 
 /// Words that say a key and a version of it.

@@ -17,6 +17,7 @@
 //!
 //! All rows of a key are on one shard, so a command on a key is one program there.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use nodedb_bridge::program::{LISTED_MAX, ProgramRows, Stop};
@@ -248,11 +249,20 @@ fn place_of_item(name: &[u8], id: i64, item: &[u8]) -> Answer<Vec<u8>> {
 /// The rows of one shard, for the commands of one key.
 pub struct Keys<'a> {
     rows: &'a mut dyn ProgramRows,
+    /// The name of the command's key, and its [`place`].
+    own: Option<(&'a [u8], &'a [u8])>,
 }
 
 impl<'a> Keys<'a> {
-    pub fn new(rows: &'a mut dyn ProgramRows) -> Keys<'a> {
-        Keys { rows }
+    pub fn new(rows: &'a mut dyn ProgramRows, own: Option<(&'a [u8], &'a [u8])>) -> Keys<'a> {
+        Keys { rows, own }
+    }
+
+    fn place(&self, name: &[u8]) -> Answer<Cow<'a, [u8]>> {
+        match self.own {
+            Some((own, place)) if std::ptr::eq(own, name) || own == name => Ok(place.into()),
+            _ => Ok(place(name)?.into()),
+        }
     }
 
     pub fn now_ms(&self) -> i64 {
@@ -260,14 +270,14 @@ impl<'a> Keys<'a> {
     }
 
     pub fn find(&mut self, name: &[u8]) -> Answer<Option<Entry>> {
-        let found = self.rows.get(KEYS, &place(name)?)?;
+        let found = self.rows.get(KEYS, &self.place(name)?)?;
         let found = found.filter(|found| !found.is_expired);
         Ok(found.map(|found| Entry::decode(&found.row)).transpose()?)
     }
 
     /// The version of the key's row, for `WATCH`; 0 where there is none.
     pub fn version(&mut self, name: &[u8]) -> Answer<u64> {
-        let found = self.rows.get(KEYS, &place(name)?)?;
+        let found = self.rows.get(KEYS, &self.place(name)?)?;
         let found = found.filter(|found| !found.is_expired);
         Ok(found.map_or(0, |found| found.version.0))
     }
@@ -289,7 +299,7 @@ impl<'a> Keys<'a> {
             Ok(row) => row,
             Err(failure) => return too_big(failure),
         };
-        let place = place(name)?;
+        let place = self.place(name)?;
         self.drop_expired(name, &place)?;
         Ok(self.rows.put(KEYS, &place, Some(row))?)
     }
@@ -306,7 +316,7 @@ impl<'a> Keys<'a> {
     /// Deletes a key that has expired.
     pub fn collect(&mut self, name: &[u8]) -> Answer<()> {
         if self.find(name)?.is_none() {
-            let place = place(name)?;
+            let place = self.place(name)?;
             self.drop_expired(name, &place)?;
             self.rows.put(KEYS, &place, None)?;
         }
@@ -325,7 +335,7 @@ impl<'a> Keys<'a> {
             return Ok(());
         };
         self.drop_items(name, Some(&old))?;
-        Ok(self.rows.put(KEYS, &place(name)?, None)?)
+        Ok(self.rows.put(KEYS, &self.place(name)?, None)?)
     }
 
     /// Notes that items belong to nothing any more.
@@ -361,7 +371,7 @@ impl<'a> Keys<'a> {
     /// Writes a value whose number of items has changed; without any the key goes.
     pub fn save_counted(&mut self, name: &[u8], entry: &Entry) -> Answer<()> {
         match entry.length {
-            0 => Ok(self.rows.put(KEYS, &place(name)?, None)?),
+            0 => Ok(self.rows.put(KEYS, &self.place(name)?, None)?),
             _ => self.save(name, entry),
         }
     }

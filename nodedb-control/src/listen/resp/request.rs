@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
+use smallvec::SmallVec;
 
 /// Limits of one request.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +52,7 @@ struct Partial {
     /// Words that are still to come.
     left: usize,
     /// Where those before them stand in the buffer.
-    places: Vec<Range<usize>>,
+    places: SmallVec<[Range<usize>; 4]>,
     /// Where the next one begins.
     at: usize,
     /// Bytes that must be there before it is worth looking.
@@ -114,7 +115,8 @@ impl Parser {
         }
         let Partial { places, at, .. } = self.partial.take().unwrap_or_default();
         let whole = buffer.split_to(at).freeze();
-        Ok(Some(places.into_iter().map(|of| whole.slice(of)).collect()))
+        let words = places.iter().map(|of| whole.slice(of.clone()));
+        Ok(Some(words.collect()))
     }
 }
 
@@ -137,7 +139,7 @@ fn begun(buffer: &[u8], limits: Limits) -> Result<Option<Partial>, Broken> {
     }
     Ok(Some(Partial {
         left,
-        places: Vec::with_capacity(left.min(64)),
+        places: SmallVec::with_capacity(left.min(64)),
         at,
         needed: 0,
     }))
@@ -146,6 +148,15 @@ fn begun(buffer: &[u8], limits: Limits) -> Result<Option<Partial>, Broken> {
 /// The number on the line that begins at `at` with its type, and where the next line begins.
 fn number(buffer: &[u8], at: usize, what: &str) -> Result<Option<(i64, usize)>, Broken> {
     let rest = &buffer[at + 1..];
+    // Most have one digit or two.
+    let digit = |byte: &u8| i64::from(byte - b'0');
+    match rest {
+        [a @ b'0'..=b'9', b'\r', _, ..] => return Ok(Some((digit(a), at + 4))),
+        [a @ b'0'..=b'9', b @ b'0'..=b'9', b'\r', _, ..] => {
+            return Ok(Some((digit(a) * 10 + digit(b), at + 5)));
+        }
+        _ => {}
+    }
     let Some(end) = rest.iter().take(32).position(|byte| *byte == b'\r') else {
         return match rest.len() < 32 {
             true => Ok(None),

@@ -1,11 +1,31 @@
 //! The words of a request, read as what commands take them for.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use nodedb_bridge::clock::Clock;
 
 use super::keys::{Answer, fail};
 use super::reply::Version;
+
+/// The seeds of a client's requests: numbers of the commit clock, of which it takes some at a time.
+#[derive(Default)]
+pub struct Seeds(Cell<(u64, u64)>);
+
+impl Seeds {
+    const AT_ONCE: u64 = 64;
+
+    pub fn take(&self, clock: &Clock) -> u64 {
+        let (mut next, mut end) = self.0.get();
+        if next == end {
+            let more = clock.reserve(Seeds::AT_ONCE);
+            (next, end) = (more.start, more.end);
+        }
+        self.0.set((next + 1, end));
+        next
+    }
+}
 
 /// A request, and what its outcome depends on besides the rows.
 #[derive(Clone, Debug)]
