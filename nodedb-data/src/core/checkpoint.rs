@@ -37,6 +37,9 @@ const RETRY_NS: u64 = 100_000_000;
 /// With less log than this no checkpoint is made for want of space, bytes.
 const LOG_BYTES_MIN: u64 = 1 << 20;
 
+/// So many bytes of the files are worth a checkpoint that frees them.
+const SHELVED_BYTES_MIN: u64 = 1 << 20;
+
 /// The state of a core's checkpoints.
 #[derive(Default)]
 pub struct Checkpoint {
@@ -126,10 +129,11 @@ impl State {
         }
     }
 
-    /// A load has ended and its rows are packed. Asks for a round if that releases much of the log.
+    /// A load has ended and its rows are packed. Asks for a round if that releases much of the log or of the files.
     pub fn checkpoint_after_load(&self) {
         let log_bytes = self.wal().stats().bytes - self.checkpoint.log_bytes.get();
-        if log_bytes >= self.config.checkpoint_log_bytes / 8 {
+        let shelved: u64 = self.shards.values().map(Shard::shelved_bytes).sum();
+        if log_bytes >= self.config.checkpoint_log_bytes / 8 || shelved >= SHELVED_BYTES_MIN {
             self.want_checkpoint();
         }
     }
@@ -270,8 +274,9 @@ impl State {
             let from = self.needed_from();
             let frozen = self.freeze_between_commits(id).await?;
             let held = || self.covered.are_pieces_held();
+            let is_at_rest = || self.wal().stats().bytes == checkpoint.log_bytes.get();
             let written = shard
-                .write_checkpoint(frozen, &self.io, &dir, &self.budget, held)
+                .write_checkpoint(frozen, &self.io, &dir, &self.budget, held, is_at_rest)
                 .await?;
             // Engines may merge what was sealed for their images, and free what those shared.
             for table in shard.tables() {

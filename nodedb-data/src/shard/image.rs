@@ -161,6 +161,12 @@ impl Shard {
         file.as_ref().map_or((0, 0), |f| f.bytes())
     }
 
+    /// Bytes of its file that the next checkpoint frees.
+    pub fn shelved_bytes(&self) -> u64 {
+        let file = self.store.file.borrow();
+        file.as_ref().map_or(0, |file| file.shelved_bytes())
+    }
+
     /// The shard's file, made when there is none.
     async fn store_file(&self, io: &Rc<IoHandle>, dir: &Path) -> Result<Rc<StoreFile>> {
         if let Some(file) = &*self.store.file.borrow() {
@@ -219,7 +225,7 @@ impl Shard {
     /// Writes a frozen state of the shard; it is the shard's checkpoint when this returns. Gives
     /// the bytes written. On failure the last checkpoint counts as before: 53100 when the disk is
     /// full, 58030 when it failed. `held`: a backup reads what the checkpoints before it name, which
-    /// therefore stays until a later one.
+    /// therefore stays until a later one. `is_at_rest`: nothing has been logged for a while.
     pub async fn write_checkpoint(
         &self,
         frozen: FrozenShard,
@@ -227,6 +233,7 @@ impl Shard {
         dir: &Path,
         budget: &Budget,
         held: impl Fn() -> bool,
+        is_at_rest: impl Fn() -> bool,
     ) -> Result<u64> {
         let _writing = self.store.begin_writing().await;
         let file = self.store_file(io, dir).await?;
@@ -240,7 +247,7 @@ impl Shard {
             }
             Ok(bytes) => {
                 free(&file, &freed, budget).await;
-                file.give_back(budget).await;
+                file.give_back(budget, is_at_rest()).await;
                 Ok(bytes)
             }
             Err(failure) => {

@@ -14,7 +14,7 @@ use nodedb_types::{Failure, Result, ShardId, SqlState};
 
 use super::leaves::{ENTRY_BYTES, GROUP, Group, Kept, Leaf, Leaves, Place};
 use super::packed::{Packer, unpack, unpack_units};
-use super::slots::{PIECE_BYTES_MAX, Piece, SLOT_BYTES, Shelf, SlotMap, Stored};
+use super::slots::{PIECE_BYTES_MAX, Piece, SLOT_BYTES, Shelf, SlotMap, Stored, bytes_of};
 use crate::io::buf::round_up;
 use crate::io::{AlignedBuf, Create, FileId, IoError, IoErrorKind, IoHandle, OpenMode};
 use crate::pace::Budget;
@@ -26,6 +26,9 @@ const BYTES_PER_UNIT: usize = 512;
 
 /// Room is given back once so much of the file has become free: a quarter.
 const FREE_PART: u64 = 4;
+/// The same at rest, but not for fewer bytes than these.
+const FREE_PART_AT_REST: u64 = 32;
+const FREED_BYTES_MIN: u64 = 256 << 10;
 /// Slots of a run that is worth it. Tests do it with every run.
 const LONG_RUN: u32 = if cfg!(test) { 1 } else { 32 };
 
@@ -131,6 +134,8 @@ pub struct StoreFile {
     is_unsynced: Cell<bool>,
     /// Bytes that were free when room was given back.
     given_back: Cell<u64>,
+    /// Bytes that were freed since room was last given back at rest.
+    freed: Cell<u64>,
     /// First slots of the pieces that were written outside of a checkpoint, since the last one began.
     unnamed: RefCell<Option<BTreeSet<u32>>>,
 }
@@ -193,6 +198,7 @@ impl StoreFile {
             })),
             is_unsynced: Cell::new(false),
             given_back: Cell::new(0),
+            freed: Cell::new(0),
             unnamed: RefCell::default(),
         }
     }
@@ -266,19 +272,26 @@ impl StoreFile {
 
     /// Frees pieces that no durable root names any more.
     pub fn free(&self, pieces: &[Piece]) {
+        self.freed.update(|freed| freed + bytes_of(pieces));
         let mut slots = self.slots.borrow_mut();
         pieces.iter().for_each(|&p| slots.release(p));
     }
 
     /// Gives the room of long free runs back to the file system, once much more is free than when that was
-    /// done last.
-    pub async fn give_back(&self, budget: &Budget) {
+    /// done last. `is_at_rest`: nothing is being written that would soon use the room, so less is enough.
+    pub async fn give_back(&self, budget: &Budget, is_at_rest: bool) {
         let (end, free) = self.bytes();
         let free_before = self.given_back.get().min(free);
-        if free < end / FREE_PART || free - free_before < end / FREE_PART {
+        let enough_at_rest = (end / FREE_PART_AT_REST).max(FREED_BYTES_MIN);
+        let run_min = if is_at_rest && self.freed.get() >= enough_at_rest {
+            self.freed.set(0);
+            1
+        } else if free - free_before >= end / FREE_PART {
+            LONG_RUN
+        } else {
             self.given_back.set(free_before);
             return;
-        }
+        };
         self.given_back.set(free);
         let mut from = 0;
         loop {
@@ -288,7 +301,7 @@ impl StoreFile {
                 break;
             };
             from = first + len;
-            if len >= LONG_RUN {
+            if len >= run_min {
                 let bytes = |slots: u32| u64::from(slots) * SLOT_BYTES as u64;
                 let released = self.io.release(self.file, bytes(first), bytes(len)).await;
                 if released.is_err() {
@@ -301,6 +314,11 @@ impl StoreFile {
                 budget.turn().await;
             }
         }
+    }
+
+    /// Bytes that the next checkpoint frees.
+    pub fn shelved_bytes(&self) -> u64 {
+        self.shelf.bytes()
     }
 
     /// Bytes of the file up to its last piece, and how many of them are free.

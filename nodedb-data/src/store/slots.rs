@@ -93,6 +93,12 @@ impl Piece {
     }
 }
 
+/// Bytes of the slots that pieces take.
+pub fn bytes_of(pieces: &[Piece]) -> u64 {
+    let slots = pieces.iter().map(|piece| u64::from(piece.slots()));
+    slots.sum::<u64>() * SLOT_BYTES as u64
+}
+
 /// Pieces of a file that memory refers to no more.
 #[derive(Default)]
 pub struct Shelf {
@@ -111,6 +117,10 @@ impl Shelf {
     /// The file; none in tests that need none.
     pub fn file(&self) -> Option<&OpenFile> {
         self.file.as_ref()
+    }
+
+    pub fn bytes(&self) -> u64 {
+        bytes_of(&self.pieces.borrow())
     }
 
     pub fn take(&self) -> Vec<Piece> {
