@@ -1,8 +1,8 @@
 //! The orders of memory accesses on which waking rests: small protocols between two threads, each
 //! of which must not miss what the other has done.
 //!
-//! The tests run them in every interleaving that the memory model allows: this file is compiled a
-//! second time there, over the atomics of `loom`.
+//! The package in `loom/` runs them in every interleaving that the memory model allows: this file is
+//! compiled a second time there, over the atomics of `loom`.
 
 use super::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 

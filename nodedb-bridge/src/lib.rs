@@ -12,8 +12,6 @@ pub mod clock;
 pub mod event;
 pub mod expression;
 mod flag;
-#[cfg(test)]
-mod flag_tests;
 pub mod op;
 pub mod plan;
 pub mod port;

@@ -4,11 +4,7 @@ mod atomic {
     pub(super) use loom::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 }
 
-#[path = "flag.rs"]
-#[allow(
-    clippy::duplicate_mod,
-    reason = "here it is compiled over loom's atomics"
-)]
+#[path = "../src/flag.rs"]
 mod flag;
 
 use loom::sync::Arc;
