@@ -745,6 +745,7 @@ pub(crate) fn merge_keys(
     };
     let key = |place: &mut dyn FnMut(OutputColumn) -> usize, descending: bool| MergeKey {
         column: place(OutputColumn::Key),
+        data_type: DataType::Bytea,
         descending,
         nulls_first: false,
     };
@@ -765,6 +766,7 @@ pub(crate) fn merge_keys(
                 };
                 MergeKey {
                     column: place(OutputColumn::Column(*column)),
+                    data_type: scan.collection.columns[*column].data_type,
                     descending: order.descending,
                     nulls_first: order.nulls_first,
                 }
@@ -779,6 +781,7 @@ pub(crate) fn merge_keys(
             vec![
                 MergeKey {
                     column: place(OutputColumn::Score),
+                    data_type: DataType::Float8,
                     descending,
                     nulls_first: false,
                 },

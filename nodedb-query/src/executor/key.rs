@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use arrow::array::types::{Float32Type, Float64Type, Int32Type, Int64Type};
-use arrow::array::{Array, ArrayRef, AsArray, BinaryBuilder};
+use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::DataType as Arrow;
 use nodedb_types::arrow_map::{arrow_type, value_at};
 use nodedb_types::value::{one_nan_f32, one_nan_f64};
@@ -20,25 +20,7 @@ use crate::expr::builder::array_of;
 use crate::function::compare;
 use crate::rel::AggregateKind;
 
-/// The form in which equal values have equal bits and the order is SQL's.
-pub(super) fn of(array: &ArrayRef, data_type: &DataType) -> ArrayRef {
-    match data_type {
-        DataType::Array(_) | DataType::Jsonb => {
-            let mut keys = BinaryBuilder::with_capacity(array.len(), 0);
-            for row in 0..array.len() {
-                // What is no array or document cannot come from a builder of ours.
-                match value_at(array, row, data_type)
-                    .and_then(|value| nodedb_types::key::of(&value))
-                {
-                    Ok(key) if array.is_valid(row) => keys.append_value(key),
-                    _ => keys.append_null(),
-                }
-            }
-            Arc::new(keys.finish())
-        }
-        _ => compare::sortable(array),
-    }
-}
+pub(super) use crate::function::compare::key_form as of;
 
 pub(super) fn type_of_key(data_type: &DataType) -> Arrow {
     match data_type {

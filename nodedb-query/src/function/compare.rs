@@ -10,11 +10,12 @@ use arrow::array::types::{
     ArrowPrimitiveType, Decimal128Type, Float32Type, Float64Type, IntervalMonthDayNanoType,
 };
 use arrow::array::{
-    Array, ArrayRef, AsArray, BooleanArray, BooleanBuilder, Datum, Scalar, new_null_array,
+    Array, ArrayRef, AsArray, BinaryBuilder, BooleanArray, BooleanBuilder, Datum, Scalar,
+    new_null_array,
 };
 use arrow::compute::kernels::cmp;
 use arrow::datatypes::{DataType as Arrow, IntervalUnit};
-use nodedb_types::arrow_map::{COMPARABLE_NUMERIC, OPEN_NUMERIC, comparable};
+use nodedb_types::arrow_map::{COMPARABLE_NUMERIC, OPEN_NUMERIC, comparable, value_at};
 use nodedb_types::datetime::Interval;
 use nodedb_types::value::{one_nan_f32, one_nan_f64};
 use nodedb_types::{DataType, Failure, Result, Value, json};
@@ -103,6 +104,26 @@ pub(crate) fn sortable(array: &ArrayRef) -> ArrayRef {
             Err(_) => new_null_array(&COMPARABLE_NUMERIC, array.len()),
         },
         _ => canonical(array),
+    }
+}
+
+/// The form in which equal values have equal bits and the order is SQL's.
+pub(crate) fn key_form(array: &ArrayRef, data_type: &DataType) -> ArrayRef {
+    match data_type {
+        DataType::Array(_) | DataType::Jsonb => {
+            let mut keys = BinaryBuilder::with_capacity(array.len(), 0);
+            for row in 0..array.len() {
+                // What is no array or document cannot come from a builder of ours.
+                match value_at(array, row, data_type)
+                    .and_then(|value| nodedb_types::key::of(&value))
+                {
+                    Ok(key) if array.is_valid(row) => keys.append_value(key),
+                    _ => keys.append_null(),
+                }
+            }
+            Arc::new(keys.finish())
+        }
+        _ => sortable(array),
     }
 }
 

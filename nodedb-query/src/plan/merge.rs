@@ -1,16 +1,16 @@
 //! How the cores' ordered streams become one.
 //!
 //! The cores order as SQL does; keys are compared by Arrow in a form that it orders likewise
-//! ([`sortable`]: one NaN above all, -0 is 0, intervals by their length).
+//! ([`key_form`]: one NaN above all, -0 is 0, intervals by their length, jsonb and arrays by value).
 
 use std::cmp::Ordering;
 
 use arrow::array::{ArrayRef, DynComparator, RecordBatch, make_comparator};
 use arrow::compute::{SortColumn, SortOptions, lexsort_to_indices, take_record_batch};
 use arrow::row::{RowConverter, Rows, SortField};
-use nodedb_types::{Failure, Result};
+use nodedb_types::{DataType, Failure, Result};
 
-use crate::function::compare::sortable;
+use crate::function::compare::key_form;
 
 /// The order of a set query's rows, as sort keys over its output columns.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,11 +22,17 @@ pub struct Merge {
 pub struct MergeKey {
     /// Position in the output columns.
     pub column: usize,
+    /// The SQL type. Arrow alone cannot tell jsonb from text, and they sort differently.
+    pub data_type: DataType,
     pub descending: bool,
     pub nulls_first: bool,
 }
 
 impl MergeKey {
+    fn values(self, batch: &RecordBatch) -> ArrayRef {
+        key_form(batch.column(self.column), &self.data_type)
+    }
+
     fn options(self) -> SortOptions {
         SortOptions {
             descending: self.descending,
@@ -46,7 +52,7 @@ impl Merge {
             .keys
             .iter()
             .map(|key| SortColumn {
-                values: sortable(batch.column(key.column)),
+                values: key.values(batch),
                 options: Some(key.options()),
             })
             .collect();
@@ -123,7 +129,7 @@ impl Merge {
 
     fn keys_of(&self, batch: &RecordBatch) -> Keys {
         let keys = self.keys.iter();
-        keys.map(|key| sortable(batch.column(key.column))).collect()
+        keys.map(|key| key.values(batch)).collect()
     }
 
     /// Rows of few batches are compared where they stand, which is cheaper than to encode their
@@ -265,6 +271,7 @@ mod tests {
         let merge = Merge {
             keys: vec![MergeKey {
                 column: 0,
+                data_type: DataType::Int8,
                 descending: false,
                 nulls_first: false,
             }],
@@ -307,13 +314,14 @@ mod tests {
         let odd = [0.0, -0.0, f64::NAN, -f64::NAN, f64::INFINITY, -1.5, 2.5];
         let score = |i: usize| (i % 9 != 8).then(|| odd[i * 5 % 7] * (i % 3) as f64);
         for (descending, nulls_first) in [(false, false), (true, false), (false, true)] {
-            let key = |column| MergeKey {
+            let key = |column, data_type| MergeKey {
                 column,
+                data_type,
                 descending,
                 nulls_first,
             };
             let merge = Merge {
-                keys: vec![key(1), key(0)],
+                keys: vec![key(1, DataType::Float8), key(0, DataType::Text(None))],
             };
             let batch = |rows: &[usize]| {
                 let names: ArrayRef = Arc::new(StringArray::from_iter_values(
