@@ -335,6 +335,14 @@ pub(crate) struct AggregateCall {
     pub returns: DataType,
 }
 
+impl AggregateCall {
+    /// Its arguments, filter and sort keys.
+    pub(crate) fn expressions(&self) -> impl Iterator<Item = &Expr> {
+        let order = self.order.iter().map(|key| &key.expr);
+        self.arguments.iter().chain(&self.filter).chain(order)
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WindowKind {
     RowNumber,
@@ -573,15 +581,11 @@ impl Rel {
                 keys: groups,
                 aggregates,
                 ..
-            } => {
-                groups
-                    .iter()
-                    .map(|(_, e)| e)
-                    .chain(aggregates.iter().flat_map(|(_, a)| {
-                        a.arguments.iter().chain(&a.filter).chain(keys(&a.order))
-                    }))
-                    .collect()
-            }
+            } => groups
+                .iter()
+                .map(|(_, e)| e)
+                .chain(aggregates.iter().flat_map(|(_, a)| a.expressions()))
+                .collect(),
             Rel::Window { calls, .. } => calls.iter().flat_map(|(_, w)| w.expressions()).collect(),
             Rel::Expand { calls, .. } => calls.iter().flat_map(|(_, c)| &c.arguments).collect(),
             Rel::Sort { keys: order, .. } => keys(order).collect(),

@@ -182,7 +182,7 @@ pub(crate) fn chain_of(rel: &Rel) -> Option<Chain> {
             Some(chain)
         }
         Rel::Project { input, expressions } => {
-            let mut chain = chain_of(input)?;
+            let mut chain = chain_of(input).filter(|chain| !chain.is_volatile())?;
             let mut meaning = Vec::with_capacity(expressions.len());
             for (id, e) in expressions {
                 let e = chain.resolve(e.clone());
@@ -232,7 +232,9 @@ pub(crate) fn chain_of(rel: &Rel) -> Option<Chain> {
                 Some(e) => row_count(e, "OFFSET").ok()?.unwrap_or(0),
                 None => 0,
             };
-            Some(chain)
+            // Calls with effects also run for the rows that an offset skips.
+            let has_effects = chain.meaning.iter().any(|(_, e)| e.has_effects());
+            (chain.offset == 0 || !has_effects).then_some(chain)
         }
         Rel::Aggregate {
             input,
@@ -264,7 +266,17 @@ pub(crate) fn chain_of(rel: &Rel) -> Option<Chain> {
 impl Chain {
     /// Conditions may still be added.
     fn is_open(&self) -> bool {
-        self.order.is_empty() && self.limit.is_none() && self.offset == 0 && self.count.is_none()
+        self.order.is_empty()
+            && self.limit.is_none()
+            && self.offset == 0
+            && self.count.is_none()
+            && !self.is_volatile()
+    }
+
+    /// Whether a column above the scan is volatile. Its expression cannot replace references to it,
+    /// since it would be evaluated once for each of them.
+    fn is_volatile(&self) -> bool {
+        self.meaning.iter().any(|(_, e)| e.is_volatile())
     }
 
     fn is_never_null(&self, e: &Expr) -> bool {

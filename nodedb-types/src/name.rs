@@ -115,7 +115,7 @@ pub fn temporary_schema(session: u64) -> Arc<str> {
 /// Schemas in which a name without one is looked up, in this order.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct SearchPath {
-    /// That of the session's temporary tables, which goes before all others.
+    /// That of the session's temporary tables, which goes first unless `schemas` has `pg_temp`.
     pub temporary: Option<Arc<str>>,
     pub schemas: Vec<Arc<str>>,
     /// Names of other sessions' temporary tables are taken as well: nobody has typed them.
@@ -168,7 +168,12 @@ impl SearchPath {
             }
             Some(schema) => RelationName::new(schema, name),
             None => {
-                let all = self.temporary.iter().chain(&self.schemas);
+                let is_placed = self.schemas.iter().any(|name| &**name == OWN_TEMPORARY);
+                let named = self.schemas.iter().filter_map(|name| match &**name {
+                    OWN_TEMPORARY => own,
+                    name => Some(name),
+                });
+                let all = own.filter(|_| !is_placed).into_iter().chain(named);
                 let mut all = all.map(|schema| RelationName::new(schema, name));
                 let found = all.find(exists);
                 found.unwrap_or_else(|| RelationName::new(NOWHERE, name))

@@ -229,8 +229,11 @@ pub async fn create_as(
         return Ok((made, 0));
     }
     let mut insert = parse::one(&format!("INSERT INTO {} SELECT 1", qualified(&name)))?;
-    if let ast::Statement::Insert(insert) = &mut insert {
-        insert.source = Some(query);
+    if let ast::Statement::Insert(insert) = &mut insert
+        && let Some(source) = &mut insert.source
+    {
+        // In parentheses, VALUES is a query like any other and not a list of writes by key.
+        *source.body = ast::SetExpr::Query(query);
     }
     let catalog = changer.catalog();
     let new = catalog.require(&name)?.clone();

@@ -4,20 +4,22 @@
 //! the grouping on the way. Then what equals a grouping key is replaced by the key's column, and any
 //! column of the input that is left over is an error (42803).
 
+mod key;
+
 use std::convert::Infallible;
 
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
 use sqlparser::tokenizer::Span;
 
-use super::name::{Scope, fold_case, schema_and_name};
-use super::select::{ordinal, sort_key};
+use super::name::{Scope, schema_and_name};
+use super::select::sort_key;
 use super::{Binder, Clause, type_of};
 use crate::catalog::CatalogType;
 use crate::expr::Expr;
 use crate::expr::types::{is_integer, is_number, plain};
 use crate::function::resolve::{ambiguous, undefined};
-use crate::rel::{AggregateCall, AggregateKind, ColumnId, Rel, Scan};
+use crate::rel::{AggregateCall, AggregateKind, ColumnId, Rel, Scan, SetCall};
 
 /// Aggregate calls met so far, each a column.
 #[derive(Default, Clone)]
@@ -40,8 +42,10 @@ pub(super) struct Around {
 pub(super) struct Keys {
     pub keys: Vec<Expr>,
     pub sets: Option<Vec<Vec<usize>>>,
-    /// Keys that are marks of others, and the column of each.
+    /// Keys that have a column of their own although other expressions equal them, and that column.
     marks: Vec<(usize, ColumnId)>,
+    /// For each key, the item of the select list that it is.
+    items: Vec<Option<usize>>,
 }
 
 /// The aggregate of a name.
@@ -87,7 +91,7 @@ const CUBE_ELEMENTS_MAX: usize = 12;
 /// query's.
 fn belongs_outside(call: &AggregateCall) -> bool {
     let (mut own, mut outside) = (false, false);
-    for e in &call.arguments {
+    for e in call.expressions() {
         e.visit(&mut |part| match part {
             Expr::Column { outer, .. } => {
                 own |= !outer;
@@ -183,7 +187,8 @@ impl Binder<'_> {
     pub(super) fn group_by(
         &mut self,
         group_by: &ast::GroupByExpr,
-        projection: &[ast::SelectItem],
+        select_list: &mut [(String, Expr)],
+        set_calls: &[(ColumnId, SetCall)],
     ) -> Result<Option<Keys>> {
         let items = match group_by {
             ast::GroupByExpr::All(_) => return Err(Failure::unsupported("GROUP BY ALL")),
@@ -225,7 +230,7 @@ impl Binder<'_> {
             for choice in choices {
                 let positions = choice
                     .into_iter()
-                    .map(|e| self.group_key(e, projection, &mut keys.keys))
+                    .map(|e| self.group_key(e, select_list, set_calls, &mut keys))
                     .collect::<Result<Vec<_>>>()?;
                 for set in &sets {
                     let mut set = set.clone();
@@ -240,59 +245,8 @@ impl Binder<'_> {
         if !plain_group {
             keys.sets = Some(sets);
         }
+        self.separate_keys(&mut keys, select_list);
         Ok(Some(keys))
-    }
-
-    /// Position of a key: of an input column, an output column by name or number, or an expression.
-    fn group_key(
-        &mut self,
-        e: &ast::Expr,
-        projection: &[ast::SelectItem],
-        keys: &mut Vec<Expr>,
-    ) -> Result<usize> {
-        let output = |wanted: &str| {
-            projection.iter().find_map(|item| match item {
-                ast::SelectItem::ExprWithAlias { expr, alias } if fold_case(alias) == wanted => {
-                    Some(expr)
-                }
-                _ => None,
-            })
-        };
-        let key = if let Some(position) = ordinal(e) {
-            let item = usize::try_from(position)
-                .ok()
-                .and_then(|p| projection.get(p.wrapping_sub(1)));
-            match item {
-                Some(
-                    ast::SelectItem::UnnamedExpr(e)
-                    | ast::SelectItem::ExprWithAlias { expr: e, .. },
-                ) => self.typed(e)?,
-                Some(_) => return Err(Failure::unsupported("GROUP BY the position of a *")),
-                None => {
-                    let failure = Failure::new(
-                        SqlState::InvalidColumnReference,
-                        format!("GROUP BY position {position} is not in select list"),
-                    );
-                    return Err(self.at(failure, e.span()));
-                }
-            }
-        } else {
-            match e {
-                // A column of this query's own relations goes before a name of the select list, and
-                // that before a column of a query around.
-                ast::Expr::Identifier(ident) if !self.is_own_column(&fold_case(ident)) => {
-                    self.typed(output(&fold_case(ident)).unwrap_or(e))?
-                }
-                e => self.typed(e)?,
-            }
-        };
-        Ok(match keys.iter().position(|known| *known == key) {
-            Some(position) => position,
-            None => {
-                keys.push(key);
-                keys.len() - 1
-            }
-        })
     }
 
     /// `GROUPING(keys)`: a bit per key, set where the row's grouping set leaves the key out.
@@ -356,10 +310,9 @@ impl Binder<'_> {
             let failure = Failure::new(SqlState::GroupingError, message);
             return Err(self.at(failure, span));
         };
-        let known = grouping
-            .calls
-            .iter()
-            .find(|(_, known)| known.is_alike(&bound));
+        let known = grouping.calls.iter().find(|(_, known)| {
+            known.is_alike(&bound) && !bound.expressions().any(Expr::has_effects)
+        });
         let id = match known {
             Some((known, _)) => *known,
             None => {
@@ -378,7 +331,7 @@ impl Binder<'_> {
     /// sees it.
     fn grouping_around(&mut self, call: &mut AggregateCall) -> Option<&mut Grouping> {
         let mut used = Vec::new();
-        for e in &call.arguments {
+        for e in call.expressions() {
             used.extend(e.columns().into_iter().map(|(id, _)| id));
         }
         let has = |scope: &Scope| {

@@ -72,11 +72,7 @@ impl Binder<'_> {
             | "pg_database_size" => {
                 return self.constant_for(arguments, Value::Null, DataType::Int8);
             }
-            "current_schema" if arguments.is_empty() => {
-                let first = self.schemas(false).into_iter().next();
-                let first = first.map_or(Value::Null, Value::Text);
-                return Ok(Some(Expr::Constant(first, TEXT)));
-            }
+            "current_schema" if arguments.is_empty() => return Ok(Some(self.current_schema())),
             "current_schemas" => return self.current_schemas(arguments),
             "current_setting" => return self.current_setting(arguments),
             "nextval" | "currval" | "setval" => return self.sequence_call(name, arguments),
@@ -404,14 +400,31 @@ impl Binder<'_> {
     /// does not name.
     fn schemas(&self, implicit: bool) -> Vec<String> {
         let known = tables::namespace_names(&self.context.catalog);
-        let named = self.path.schemas.iter().map(|schema| schema.to_string());
+        let own = self.path.temporary.as_deref();
+        let is_named = |wanted: &str| self.path.schemas.iter().any(|name| **name == *wanted);
         let mut schemas: Vec<String> = Vec::new();
         if implicit {
-            schemas.extend(self.path.temporary.as_ref().map(|own| own.to_string()));
-            schemas.push(tables::PG_CATALOG.to_owned());
+            schemas.extend(own.filter(|_| !is_named(OWN_TEMPORARY)).map(str::to_owned));
+            if !is_named(tables::PG_CATALOG) {
+                schemas.push(tables::PG_CATALOG.to_owned());
+            }
         }
-        schemas.extend(named.filter(|name| known.iter().any(|(_, known)| known == name)));
+        for name in &self.path.schemas {
+            let found = match &**name {
+                OWN_TEMPORARY => own,
+                name => known.iter().any(|(_, known)| known == name).then_some(name),
+            };
+            if let Some(name) = found.filter(|name| !schemas.iter().any(|seen| seen == name)) {
+                schemas.push(name.to_owned());
+            }
+        }
         schemas
+    }
+
+    /// The first schema of the search path that exists.
+    pub(super) fn current_schema(&self) -> Expr {
+        let first = self.schemas(false).into_iter().next();
+        Expr::Constant(first.map_or(Value::Null, Value::Text), TEXT)
     }
 
     fn current_schemas(&mut self, arguments: &[&ast::Expr]) -> Result<Option<Expr>> {

@@ -6,6 +6,7 @@ use sqlparser::ast::{self, BinaryOperator, Spanned, UnaryOperator};
 use super::row::row_of;
 use super::{Binder, Clause, type_of};
 use crate::expr::types::{common_type, is_number};
+use crate::expr::volatile::Locals;
 use crate::expr::{CompareOp, Expr, Unknown};
 use crate::rel::SubqueryKind;
 
@@ -70,7 +71,7 @@ impl Binder<'_> {
                 if ident.quote_style.is_none()
                     && ident.value.eq_ignore_ascii_case("current_schema") =>
             {
-                self.call("current_schema", Vec::new(), ident.span)
+                Ok(self.current_schema())
             }
             E::Identifier(ident) => self.column(std::slice::from_ref(ident)),
             E::CompoundIdentifier(parts) => self.column(parts),
@@ -232,7 +233,9 @@ impl Binder<'_> {
                 conditions,
                 else_result,
                 ..
-            } => self.case(operand.as_deref(), conditions, else_result.as_deref()),
+            } => self.without_sets(|binder| {
+                binder.case(operand.as_deref(), conditions, else_result.as_deref())
+            }),
             E::Exists { subquery, negated } => {
                 let e = self.exists(subquery)?;
                 Ok(if *negated { e.negate() } else { e })
@@ -429,10 +432,23 @@ impl Binder<'_> {
     ) -> Result<Expr> {
         let mut tests = Vec::new();
         let mut results = Vec::new();
+        let mut locals = Locals::default();
+        // A volatile operand is evaluated once for all tests.
+        let shared = match operand.filter(|e| row_of(e).is_none() && conditions.len() > 1) {
+            Some(e) => Some(self.expr(e)?).filter(Expr::is_volatile),
+            None => None,
+        };
+        let shared = shared.map(|e| locals.share(e));
         for when in conditions {
-            tests.push(match operand {
-                Some(operand) => self.compare_ast(CompareOp::Eq, operand, &when.condition)?,
-                None => self.condition(&when.condition, "CASE/WHEN")?,
+            tests.push(match (operand, &shared) {
+                (_, Some(shared)) => {
+                    let value = self.expr(&when.condition)?;
+                    self.compare(CompareOp::Eq, shared.clone(), value)?
+                }
+                (Some(operand), None) => {
+                    self.compare_ast(CompareOp::Eq, operand, &when.condition)?
+                }
+                (None, None) => self.condition(&when.condition, "CASE/WHEN")?,
             });
             results.push(self.expr(&when.result)?);
         }
@@ -455,11 +471,12 @@ impl Binder<'_> {
                 .pop()
                 .unwrap_or(Expr::Constant(Value::Null, data_type)),
         );
-        Ok(Expr::Case {
+        let case = Expr::Case {
             branches: tests.into_iter().zip(results).collect(),
             otherwise,
             data_type,
-        })
+        };
+        Ok(locals.around(case.check_branches()?))
     }
 }
 

@@ -2,7 +2,6 @@
 
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use super::name::{NamedColumn, NamedRelation, Scope, fold_case, schema_and_name};
@@ -373,7 +372,7 @@ impl Binder<'_> {
         let cte = self.ctes[at].clone();
         self.relation_id()?;
         let was_named = std::mem::replace(&mut self.ctes[at].named, true);
-        let mut query = match &cte.body {
+        let query = match &cte.body {
             CteBody::Query(query) => {
                 let query = query.clone();
                 let hidden = self.ctes.split_off(cte.visible);
@@ -423,7 +422,7 @@ impl Binder<'_> {
                 }
             }
         };
-        if was_named && is_volatile(&mut query.rel) {
+        if was_named && query.rel.is_volatile() {
             return Err(Failure::unsupported(format!(
                 "WITH query \"{}\", which calls a volatile function, named more than once",
                 cte.name
@@ -589,16 +588,6 @@ impl Binder<'_> {
         })
         .collect()
     }
-}
-
-/// Whether two evaluations of a relation may differ within a statement.
-fn is_volatile(rel: &mut Rel) -> bool {
-    let mut found = false;
-    let Ok(()) = rel.map_expressions::<Infallible>(&mut |e| {
-        found |= matches!(e, Expr::Volatile { .. });
-        Ok(e)
-    });
-    found
 }
 
 /// 42P10 when the right side of a join that keeps its rows refers to the left, as for LATERAL.

@@ -2,6 +2,7 @@
 
 mod label;
 mod limit;
+mod output;
 mod subquery;
 
 pub(super) use label::output_name;
@@ -39,7 +40,8 @@ impl Binder<'_> {
             self.with(with)?;
         }
         self.into = into;
-        let bound = self.query_body(query).and_then(|bound| {
+        let bound = self.without_sets(|binder| binder.query_body(query));
+        let bound = bound.and_then(|bound| {
             self.check_unnamed(before)?;
             Ok(bound)
         });
@@ -359,7 +361,6 @@ impl Binder<'_> {
                 predicate,
             };
         }
-        let grouped = self.group_by(&select.group_by, &select.projection)?;
         self.grouping = Some(Grouping::default());
         self.windows = Some(Vec::new());
 
@@ -368,6 +369,7 @@ impl Binder<'_> {
         let items = self.select_list(&select.projection);
         let sets = std::mem::replace(&mut self.sets, around).unwrap_or_default();
         let mut items = items?;
+        let grouped = self.group_by(&select.group_by, &mut items, &sets)?;
         let having = match &select.having {
             Some(e) => {
                 let windows = self.windows.take();
@@ -439,6 +441,23 @@ impl Binder<'_> {
             };
         }
         let has_sets = !sets.is_empty();
+        if let Some(list) = &on {
+            output::check_distinct_on(list, &keys)?;
+        }
+        // As in PostgreSQL, rows are chosen before they are expanded if the order does not need the sets.
+        let is_set = |e: &Expr| e.columns().iter().any(|c| sets.iter().any(|s| s.0 == c.0));
+        let chooses_first = has_sets
+            && on.as_ref().is_some_and(|on| !on.iter().any(is_set))
+            && !keys.is_empty()
+            && !keys.iter().any(|key| is_set(&key.expr));
+        if chooses_first {
+            rel = Rel::Distinct {
+                input: Box::new(rel),
+                on: on.take(),
+                order: keys.clone(),
+            };
+        }
+        let is_distinct = is_distinct && !chooses_first;
         rel = expanded(rel, sets);
         if tail.limited
             && !tail.order.is_empty()
@@ -450,100 +469,6 @@ impl Binder<'_> {
             keys.extend(Self::key_order(&scan, &keys));
         }
         self.finish_select(rel, items, keys, is_distinct, on)
-    }
-
-    /// Projects, removes duplicates, sorts.
-    fn finish_select(
-        &mut self,
-        mut rel: Rel,
-        items: Vec<(String, Expr)>,
-        mut keys: Vec<SortKey>,
-        is_distinct: bool,
-        on: Option<Vec<Expr>>,
-    ) -> Result<Query> {
-        let mut expressions: Vec<(ColumnId, Expr)> = Vec::new();
-        let mut columns = Vec::new();
-        for (name, e) in items {
-            let data_type = e.data_type();
-            let shown_as = self.shown_as(&e);
-            let is_field = self.is_field(&e);
-            let id = self.place(&mut expressions, e);
-            self.note_field(id, is_field);
-            self.catalog_types.extend(shown_as.map(|shown| (id, shown)));
-            let column = ResultColumn {
-                name,
-                data_type,
-                shown_as,
-            };
-            columns.push((id, column));
-        }
-        let shown = expressions.len();
-        let mut on = on;
-        for e in keys
-            .iter_mut()
-            .map(|k| &mut k.expr)
-            .chain(on.iter_mut().flatten())
-        {
-            let taken = std::mem::replace(e, Expr::bool(true));
-            let data_type = taken.data_type();
-            let id = self.place(&mut expressions, taken);
-            *e = Expr::column(id, data_type);
-        }
-        if is_distinct && on.is_none() && expressions.len() > shown {
-            return Err(Failure::new(
-                SqlState::InvalidColumnReference,
-                "for SELECT DISTINCT, ORDER BY expressions must appear in select list",
-            ));
-        }
-        rel = Rel::Project {
-            input: Box::new(rel),
-            expressions,
-        };
-        if is_distinct {
-            if let Some(on) = &on
-                && keys.iter().zip(on).any(|(k, _)| !on.contains(&k.expr))
-            {
-                return Err(Failure::new(
-                    SqlState::InvalidColumnReference,
-                    "SELECT DISTINCT ON expressions must match initial ORDER BY expressions",
-                ));
-            }
-            rel = Rel::Distinct {
-                input: Box::new(rel),
-                on,
-                order: keys.clone(),
-            };
-        }
-        if !keys.is_empty() {
-            rel = Rel::Sort {
-                input: Box::new(rel),
-                keys,
-            };
-        }
-        Ok(Query { rel, columns })
-    }
-
-    /// The column that holds an expression, added to the list if it is not there yet.
-    fn place(&mut self, expressions: &mut Vec<(ColumnId, Expr)>, e: Expr) -> ColumnId {
-        if let Expr::Column {
-            id, outer: false, ..
-        } = &e
-        {
-            let id = *id;
-            if !expressions.iter().any(|(known, _)| *known == id) {
-                expressions.push((id, e));
-            }
-            return id;
-        }
-        if let Some((id, _)) = expressions
-            .iter()
-            .find(|(_, known)| *known == e && !is_volatile(known))
-        {
-            return *id;
-        }
-        let id = self.column_id();
-        expressions.push((id, e));
-        id
     }
 
     /// The select list, wildcards expanded; every type is settled.
@@ -586,7 +511,8 @@ impl Binder<'_> {
                     let called = own
                         .iter()
                         .filter(|r| r.is_called(schema.as_deref(), &relation));
-                    if called.count() > 1 {
+                    let called = called.count();
+                    if called > 1 {
                         let message = format!("table reference \"{relation}\" is ambiguous");
                         let failure = Failure::new(SqlState::AmbiguousAlias, message);
                         return Err(self.at(failure, span));
@@ -599,7 +525,12 @@ impl Binder<'_> {
                         return Err(self.at(failure, span));
                     };
                     for c in &found.columns {
-                        list.push((c.name.clone(), Expr::column(c.id, c.data_type)));
+                        let column = Expr::Column {
+                            id: c.id,
+                            data_type: c.data_type,
+                            outer: called == 0,
+                        };
+                        list.push((c.name.clone(), column));
                     }
                     let whole = span.union(&options.wildcard_token.0.span);
                     let columns = found.columns.clone();
@@ -778,10 +709,6 @@ fn is_null_literal(rel: &Rel, id: ColumnId) -> bool {
         projected(rel, id),
         Some(Expr::Constant(Value::Null, DataType::Text(None)))
     )
-}
-
-fn is_volatile(e: &Expr) -> bool {
-    e.any(|e| matches!(e, Expr::Volatile { .. }))
 }
 
 pub(super) fn unequal_columns(what: &str) -> Failure {

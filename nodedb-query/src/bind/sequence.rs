@@ -64,8 +64,26 @@ fn generated(message: String, column: &str) -> Failure {
 }
 
 /// Puts calls of sequences behind the order and the limit of their query, as PostgreSQL does: so values
-/// follow the order, and rows that are left out take none.
+/// follow the order, and rows beyond the limit take none. Rows that an offset skips do take values.
 pub(super) fn called_last(mut query: Query) -> Query {
+    if let Rel::Limit {
+        input,
+        limit,
+        offset: offset @ Some(_),
+    } = query.rel
+    {
+        query.rel = *input;
+        query = called_last(query);
+        query.rel = Rel::Limit {
+            input: Box::new(query.rel),
+            limit,
+            offset,
+        };
+        return query;
+    }
+    if matches!(query.rel, Rel::Distinct { .. }) {
+        return query;
+    }
     let mut used = Vec::new();
     let Some((input, expressions)) = select_list(&mut query.rel, &mut used) else {
         return query;
@@ -108,7 +126,11 @@ fn select_list<'a>(
 ) -> Option<(&'a Rel, &'a mut Vec<(ColumnId, Expr)>)> {
     let columns = rel.expressions().into_iter().flat_map(Expr::columns);
     used.extend(columns.map(|(id, _)| id));
+    let is_sort = matches!(rel, Rel::Sort { .. });
     let (Rel::Sort { input, .. }
+    | Rel::Distinct {
+        input, on: Some(_), ..
+    }
     | Rel::Limit { input, .. }
     | Rel::Filter { input, .. }
     | Rel::Window { input, .. }) = rel
@@ -117,6 +139,8 @@ fn select_list<'a>(
     };
     match &mut **input {
         Rel::Project { input, expressions } => Some((input, expressions)),
+        // Without an order, `DISTINCT ON` chooses among rows that are complete.
+        Rel::Distinct { .. } if !is_sort => None,
         other => select_list(other, used),
     }
 }

@@ -44,6 +44,14 @@ pub(super) fn expanded(rel: Rel, mut calls: Vec<(ColumnId, SetCall)>) -> Rel {
 }
 
 impl Binder<'_> {
+    /// Binds a part of a select list in which set-returning functions are not allowed.
+    pub(super) fn without_sets<T>(&mut self, f: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        let sets = self.sets.take();
+        let bound = f(self);
+        self.sets = sets;
+        bound
+    }
+
     /// A call in an expression: a column of what the select list is computed from.
     pub(super) fn set_call(&mut self, name: &str, call: &ast::Function) -> Result<Expr> {
         let span = call.name.span();

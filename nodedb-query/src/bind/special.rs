@@ -10,6 +10,7 @@ use super::name::{fold_case, name_parts, schema_and_name};
 use super::{Binder, type_of};
 use crate::catalog::CatalogType;
 use crate::expr::types::{casts_explicitly, common_type};
+use crate::expr::volatile::Locals;
 use crate::expr::{CompareOp, Expr, Unknown};
 use crate::function::resolve::undefined;
 use crate::function::set::is_set_function;
@@ -342,7 +343,7 @@ impl Binder<'_> {
             return Err(self.at(Failure::unsupported(format!("{name}()")), span));
         }
         if function.over.is_some() {
-            return self.window_call(&name, function);
+            return self.without_sets(|binder| binder.window_call(&name, function));
         }
         if name == "array"
             && let ast::FunctionArguments::Subquery(query) = &function.args
@@ -361,7 +362,7 @@ impl Binder<'_> {
             return self.grouping_call(function);
         }
         if super::aggregate::kind(&name).is_some() {
-            return self.aggregate_call(&name, function);
+            return self.without_sets(|binder| binder.aggregate_call(&name, function));
         }
         if let Some(call) = self.gap_call(&name, function)? {
             return Ok(call);
@@ -389,9 +390,9 @@ impl Binder<'_> {
         }
         match (name.as_str(), &arguments[..]) {
             ("coalesce", arguments) => {
-                let items = self.exprs(arguments)?;
+                let items = self.without_sets(|binder| binder.exprs(arguments))?;
                 let (items, data_type) = self.unified("COALESCE", items)?;
-                Ok(Expr::Coalesce(items, data_type))
+                Expr::Coalesce(items, data_type).check_branches()
             }
             ("nullif", [a, b]) => self.nullif(a, b),
             // The form is a word of the grammar.
@@ -476,15 +477,16 @@ impl Binder<'_> {
     }
 
     fn nullif(&mut self, a: &ast::Expr, b: &ast::Expr) -> Result<Expr> {
-        let first = self.typed(a)?;
+        let mut locals = Locals::default();
+        let first = locals.share(self.typed(a)?);
         let second = self.expr(b)?;
         let data_type = first.data_type();
         let equal = self.compare(CompareOp::Eq, first.clone(), second)?;
-        Ok(Expr::Case {
+        Ok(locals.around(Expr::Case {
             branches: vec![(equal, Expr::Constant(Value::Null, data_type))],
             otherwise: Box::new(first),
             data_type,
-        })
+        }))
     }
 
     /// GREATEST and LEAST: NULL only when every argument is.
@@ -496,11 +498,12 @@ impl Binder<'_> {
         } else {
             CompareOp::LtEq
         };
-        let mut items = items.into_iter();
+        let mut locals = Locals::default();
+        let mut items = items.into_iter().map(|e| locals.share(e));
         let first = items
             .next()
             .unwrap_or(Expr::Constant(Value::Null, data_type));
-        Ok(items.fold(first, |best, item| Expr::Case {
+        let best = items.fold(first, |best, item| Expr::Case {
             branches: vec![
                 (Expr::IsNull(Box::new(item.clone())), best.clone()),
                 (Expr::IsNull(Box::new(best.clone())), item.clone()),
@@ -511,7 +514,8 @@ impl Binder<'_> {
             ],
             otherwise: Box::new(item),
             data_type,
-        }))
+        });
+        Ok(locals.around(best))
     }
 
     /// `text_match` and the like: the index of the relation or column that is named answers.

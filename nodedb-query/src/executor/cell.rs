@@ -10,7 +10,7 @@ use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::compute::{concat_batches, filter_record_batch};
 use arrow::datatypes::{DataType as Arrow, Field, Schema, SchemaRef};
 use datafusion_common::Result;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt, stream};
 use nodedb_types::DataType;
 use nodedb_types::arrow_map::arrow_type;
 
@@ -141,5 +141,16 @@ pub(super) fn compute(input: Input, computed: Computed) -> Input {
                 std::future::ready(!is_empty)
             })
             .boxed())
+    })
+}
+
+/// The rows of an input, each as a batch of its own.
+pub(super) fn single_rows(input: Input) -> Input {
+    let schema = input.schema();
+    operator("Single Rows", vec![input], schema, |inputs, context| {
+        let rows = inputs[0].execute(0, context)?.map_ok(|batch| {
+            stream::iter((0..batch.num_rows()).map(move |row| Ok(batch.slice(row, 1))))
+        });
+        Ok(rows.try_flatten().boxed())
     })
 }

@@ -12,7 +12,7 @@ use futures::{StreamExt, stream};
 use nodedb_types::{DataType, Failure, Value};
 
 use super::RunContext;
-use super::cell::{Cell, Computed, Form, compute};
+use super::cell::{Cell, Computed, Form, compute, single_rows};
 use super::error::wrap;
 use super::expand::{self, expand};
 use super::grouping::{Keys, group};
@@ -32,7 +32,7 @@ use crate::expr::builder::{array_of, batch_of, result_schema, rows_only};
 use crate::expr::compiled::positioned;
 use crate::expr::{ColumnId, CompareOp, Expr};
 use crate::plan::Environment;
-use crate::planner::{Columns, Graph, Wanted, of_inputs, of_parts, visible};
+use crate::planner::{Columns, Graph, Wanted, of_inputs, of_parts, visible, with_effects};
 use crate::rel::{
     AggregateCall, JoinKind, Rel, Scan, SetCall, SetCallKind, SetKind, SortKey, WindowCall,
 };
@@ -113,6 +113,8 @@ pub(super) struct Physical {
     /// Parts that are made, with their columns.
     parts: Vec<Option<(Arc<SharedRows>, Columns)>>,
     working: Vec<(String, Arc<Working>)>,
+    /// A limit above may stop reading the operator that is being built before its end.
+    is_limited: bool,
 }
 
 impl Physical {
@@ -128,6 +130,7 @@ impl Physical {
             wanted: of_parts(&graph, &wanted),
             parts: graph.parts.iter().map(|_| None).collect(),
             working: Vec::new(),
+            is_limited: false,
             graph,
             context,
             environment,
@@ -147,6 +150,31 @@ impl Physical {
 
     /// The operator of a relation, which may leave out the rows that filters refuse.
     fn narrowed(&mut self, rel: &Rel, wanted: &Wanted, filters: &[KeyFilter]) -> Result<Built> {
+        let above = self.is_limited;
+        self.is_limited = match rel {
+            Rel::Limit {
+                limit: Some(_),
+                input,
+                ..
+            } => !matches!(**input, Rel::Sort { .. }),
+            Rel::Sort { .. } | Rel::Aggregate { .. } => false,
+            _ => above,
+        };
+        let built = self.operator(rel, &with_effects(rel, wanted), filters);
+        self.is_limited = above;
+        built
+    }
+
+    /// The input of expressions. Under a limit, calls with effects get one row at a time, so that they
+    /// do not run for rows that the limit never reads.
+    fn input_of<'e>(&self, mut input: Built, list: impl IntoIterator<Item = &'e Expr>) -> Built {
+        if self.is_limited && list.into_iter().any(Expr::has_effects) {
+            input.rows = single_rows(input.rows);
+        }
+        input
+    }
+
+    fn operator(&mut self, rel: &Rel, wanted: &Wanted, filters: &[KeyFilter]) -> Result<Built> {
         if let Some(built) = self.whole(rel)? {
             return Ok(built);
         }
@@ -163,7 +191,8 @@ impl Physical {
                     );
                 }
                 let input = self.narrowed(input, inner, &below(rel, input, filters))?;
-                input.filtered(Some(predicate.clone()))
+                self.input_of(input, [predicate])
+                    .filtered(Some(predicate.clone()))
             }
             Rel::Project { input, expressions } => {
                 let input = self.narrowed(
@@ -172,6 +201,7 @@ impl Physical {
                     &below(rel, input, filters),
                 )?;
                 let shown = expressions.iter().filter(|(id, _)| wanted.contains(id));
+                let input = self.input_of(input, expressions.iter().map(|(_, e)| e));
                 input.project(&shown.cloned().collect::<Vec<_>>())
             }
             Rel::Join {
@@ -475,7 +505,7 @@ impl Physical {
             &self.environment,
         )
         .map_err(wrap)?;
-        let built = Built { rows, columns };
+        let built = self.input_of(Built { rows, columns }, &rest);
         built.filtered((!rest.is_empty()).then(|| Expr::all(rest)))
     }
 

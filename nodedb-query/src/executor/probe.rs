@@ -10,7 +10,7 @@
 //! columns outside, and `IN (SELECT …)`, are joined, and fail the statement whether or not a row
 //! needs them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::StreamExt;
 use nodedb_types::arrow_map::value_at;
@@ -229,11 +229,15 @@ pub(super) async fn settle(
 ) -> Result<()> {
     loop {
         // By what they are: one that stands in several places has one value.
-        let mut innermost: BTreeMap<String, Subquery> = BTreeMap::new();
+        let mut seen = BTreeSet::new();
+        // In the order of the statement, which matters to calls with effects.
+        let mut innermost: Vec<(String, Subquery)> = Vec::new();
         replace(&mut query.rel, &mut |subquery, _| {
             if !has_inner(subquery) {
                 let shown = format!("{subquery:?}");
-                innermost.entry(shown).or_insert_with(|| subquery.clone());
+                if seen.insert(shown.clone()) {
+                    innermost.push((shown, subquery.clone()));
+                }
             }
             None
         })?;

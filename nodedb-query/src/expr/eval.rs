@@ -18,7 +18,7 @@ use nodedb_types::{DataType, Failure, Result, Value};
 use super::builder::array_of;
 use super::fold::{bytes, may_be_long};
 use super::list::ConstantSet;
-use super::{CompareOp, Expr, cast};
+use super::{CompareOp, Expr, cast, volatile};
 use crate::function::compare::with_one_nan;
 use crate::function::{Kernel, check_size, decimal};
 
@@ -99,6 +99,11 @@ pub(crate) fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
             array: array_of(data_type, [value])?,
             scalar: true,
         },
+        Expr::Call {
+            function,
+            arguments,
+            ..
+        } if volatile::is_let(function) => volatile::eval_let(arguments, batch)?,
         Expr::Call {
             function,
             arguments,
@@ -393,13 +398,16 @@ fn junction(terms: &[Expr], batch: &RecordBatch, kind: Junction) -> Result<Evalu
     let mut result: Option<BooleanArray> = None;
     for term in terms {
         let mut next = |batch: &RecordBatch| evaluate(term, batch);
-        let value = match (&result, next(batch)) {
-            (_, Ok(value)) => value,
-            (None, Err(failure)) => return Err(failure),
-            (Some(so_far), Err(_)) => {
-                let open: BooleanArray = (0..rows).map(|row| Some(is_open(so_far, row))).collect();
-                where_true(&open, batch, &mut next)?
-            }
+        let value = match &result {
+            None => next(batch)?,
+            // A term with effects runs only for the rows that are still undecided.
+            Some(so_far) => match (!term.has_effects()).then(|| next(batch)) {
+                Some(Ok(value)) => value,
+                None | Some(Err(_)) => {
+                    let open = (0..rows).map(|row| Some(is_open(so_far, row)));
+                    where_true(&open.collect(), batch, &mut next)?
+                }
+            },
         };
         let value = value.as_boolean();
         result = Some(match result {

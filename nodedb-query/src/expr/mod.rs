@@ -15,6 +15,7 @@ pub(crate) mod list;
 pub(crate) mod rewrite;
 pub(crate) mod scalar;
 pub(crate) mod types;
+pub(crate) mod volatile;
 
 use std::fmt;
 use std::sync::Arc;

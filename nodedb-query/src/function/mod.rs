@@ -180,6 +180,15 @@ impl Function {
         matches!(self.kernel, Kernel::Sequence(_)) || self.takes_locks()
     }
 
+    /// Whether a call changes something beyond the statement's result.
+    pub(crate) fn has_effects(&self) -> bool {
+        match self.kernel {
+            Kernel::Sequence(_) => matches!(self.name, "nextval" | "setval"),
+            Kernel::Lock(_) | Kernel::Session(_) => true,
+            _ => false,
+        }
+    }
+
     pub(crate) fn takes_locks(&self) -> bool {
         matches!(self.kernel, Kernel::Lock(_))
     }

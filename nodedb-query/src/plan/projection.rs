@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use crate::catalog::ResultColumn;
 use crate::expr::builder::{batch_of, result_schema};
+use crate::expr::fold::Given;
 use crate::expr::{Expr, eval};
 
 /// Computes result columns from the columns of a leaf's batches.
@@ -28,6 +29,16 @@ impl Projection {
             columns,
             expressions,
         }
+    }
+
+    /// The same with parameters and stable calls such as `now()` replaced by their values.
+    pub(crate) fn folded(&self, given: &Given<'_>) -> Result<Projection> {
+        let expressions = self.expressions.iter().map(|e| given.fold(e.clone()));
+        Ok(Projection {
+            columns: self.columns.clone(),
+            schema: self.schema.clone(),
+            expressions: expressions.collect::<Result<_>>()?,
+        })
     }
 
     pub fn columns(&self) -> &[ResultColumn] {

@@ -1,5 +1,6 @@
 //! Which columns an operator needs of its inputs.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use super::graph::{Graph, visible};
@@ -12,8 +13,21 @@ fn add(e: &Expr, wanted: &mut Wanted) {
     wanted.extend(e.columns().into_iter().map(|(id, _)| id));
 }
 
+/// `wanted` and the operator's columns that have effects: these are computed even if nobody reads them.
+/// Only projections have such columns ([`super::operands`]).
+pub(crate) fn with_effects<'w>(rel: &Rel, wanted: &'w Wanted) -> Cow<'w, Wanted> {
+    let mut all = Cow::Borrowed(wanted);
+    if let Rel::Project { expressions, .. } = rel {
+        for (id, _) in expressions.iter().filter(|(_, e)| e.has_effects()) {
+            all.to_mut().insert(*id);
+        }
+    }
+    all
+}
+
 /// What each input of an operator must give so that the operator gives `wanted`.
 pub(crate) fn of_inputs(rel: &Rel, wanted: &Wanted) -> Vec<Wanted> {
+    let wanted = &*with_effects(rel, wanted);
     match rel {
         Rel::Project { expressions, .. } => {
             let mut inner = Wanted::new();

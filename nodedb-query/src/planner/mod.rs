@@ -4,7 +4,8 @@
 //! 1. [`flatten`]: subqueries inside expressions become joins.
 //! 2. [`unnest`]: joins whose right side refers to their left become ordinary ones, so that no query
 //!    is refused for its shape.
-//! 3. [`sets`]: set operations and `DISTINCT ON` in terms of other operators.
+//! 3. [`sets`]: set operations and `DISTINCT ON` in terms of other operators; [`operands`]: what
+//!    groupings and windows evaluate for which rows.
 //! 4. [`place`]: conditions move down, inner joins get their [`order`] by [`size`].
 //!
 //! The result is a [`Graph`]: a tree beside which lie the parts that several operators read.
@@ -16,6 +17,7 @@ mod demand;
 mod domain;
 mod flatten;
 mod graph;
+mod operands;
 mod order;
 mod place;
 mod pull;
@@ -30,7 +32,7 @@ use nodedb_types::{Failure, Result, SqlState};
 use crate::expr::Expr;
 use crate::rel::Rel;
 
-pub(crate) use demand::{Wanted, of_inputs, of_parts};
+pub(crate) use demand::{Wanted, of_inputs, of_parts, with_effects};
 pub(crate) use graph::{Columns, Graph, visible};
 pub(crate) use size::Sizes;
 

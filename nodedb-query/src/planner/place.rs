@@ -28,10 +28,6 @@ fn used(graph: &Graph, e: &Expr) -> Named {
     used
 }
 
-fn is_volatile(e: &Expr) -> bool {
-    e.any(|e| matches!(e, Expr::Volatile { .. }))
-}
-
 /// Whether everything that a condition refers to is among these columns.
 fn is_within(graph: &Graph, e: &Expr, columns: &Columns) -> bool {
     let known = |id| columns.iter().any(|(c, _)| *c == id);
@@ -42,12 +38,12 @@ fn is_within(graph: &Graph, e: &Expr, columns: &Columns) -> bool {
 fn sided(graph: &Graph, terms: Vec<Expr>, side: &Columns) -> (Vec<Expr>, Vec<Expr>) {
     terms
         .into_iter()
-        .partition(|e| !is_volatile(e) && is_within(graph, e, side))
+        .partition(|e| !e.is_volatile() && is_within(graph, e, side))
 }
 
 /// `(a AND b) OR (a AND c)` as `a`, `b OR c`.
 fn factored(e: Expr) -> Vec<Expr> {
-    let Expr::Or(branches) = &e else {
+    let (Expr::Or(branches), false) = (&e, e.is_volatile()) else {
         return vec![e];
     };
     let branches: Vec<Vec<Expr>> = branches.iter().map(|b| b.clone().conjuncts()).collect();
@@ -76,17 +72,22 @@ fn place(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
         Rel::Filter { input, predicate } => {
             let mut all = predicate.conjuncts();
             all.extend(conditions);
-            if all.iter().any(is_volatile) {
-                let input = place(graph, *input, Vec::new());
-                return filter(input, all);
-            }
-            place(graph, *input, all)
+            let Some(first) = all.iter().position(Expr::is_volatile) else {
+                return place(graph, *input, all);
+            };
+            // A later condition that may fail keeps its place: the volatile one may be its guard.
+            let (safe, here) = all
+                .split_off(first)
+                .into_iter()
+                .partition::<Vec<_>, _>(|e| !e.may_fail());
+            all.extend(safe);
+            filter(place(graph, *input, all), here)
         }
         Rel::Project { input, expressions } => {
             let (down, here): (Vec<Expr>, Vec<Expr>) = conditions.into_iter().partition(|e| {
                 used(graph, e).into_keys().all(|id| {
                     let found = expressions.iter().find(|(known, _)| *known == id);
-                    found.is_some_and(|(_, e)| !is_volatile(e))
+                    found.is_some_and(|(_, e)| !e.is_volatile())
                 })
             });
             let meaning = |part: &Expr| match part {
@@ -239,7 +240,7 @@ fn outer(
     let drops = |missing: &Columns| {
         conditions
             .iter()
-            .any(|e| !is_volatile(e) && is_never_true_of_nulls(e, missing))
+            .any(|e| !e.is_volatile() && is_never_true_of_nulls(e, missing))
     };
     let kind = match kind {
         JoinKind::Left if drops(&of_right) => JoinKind::Inner,
@@ -317,7 +318,8 @@ fn inner(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
     gather(rel, &mut relations, &mut terms);
     terms.extend(conditions);
     let terms: Vec<Expr> = terms.into_iter().flat_map(factored).collect();
-    let (volatile, mut terms): (Vec<Expr>, Vec<Expr>) = terms.into_iter().partition(is_volatile);
+    let (volatile, mut terms): (Vec<Expr>, Vec<Expr>) =
+        terms.into_iter().partition(Expr::is_volatile);
     let mut placed = Vec::with_capacity(relations.len());
     for relation in relations {
         let columns = visible(&relation);
@@ -361,7 +363,7 @@ fn gather(rel: Rel, relations: &mut Vec<Rel>, terms: &mut Vec<Expr>) {
             gather(*right, relations, terms);
             terms.extend(on.conjuncts());
         }
-        Rel::Filter { input, predicate } if !is_volatile(&predicate) => {
+        Rel::Filter { input, predicate } if !predicate.is_volatile() => {
             gather(*input, relations, terms);
             terms.extend(predicate.conjuncts());
         }

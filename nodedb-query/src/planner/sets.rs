@@ -31,6 +31,7 @@ fn rewrite(graph: &mut Graph, mut rel: Rel) -> Rel {
         let input = std::mem::replace(slot, one_row());
         *slot = rewrite(graph, input);
     }
+    super::operands::prepare(graph, &mut rel);
     match rel {
         Rel::SetOperation {
             kind,

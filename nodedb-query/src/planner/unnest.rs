@@ -45,7 +45,7 @@ fn rewrite(graph: &mut Graph, mut rel: Rel) -> Result<Rel> {
         let input = std::mem::replace(slot, one_row());
         *slot = rewrite(graph, input)?;
     }
-    let outer = match &rel {
+    let mut outer = match &rel {
         Rel::Join { left, right, .. } | Rel::Mark { left, right, .. } => {
             let free = graph.free(right);
             let mut outer = visible(left);
@@ -56,6 +56,18 @@ fn rewrite(graph: &mut Graph, mut rel: Rel) -> Result<Rel> {
     };
     if outer.is_empty() {
         return Ok(rel);
+    }
+    if let Rel::Join { left, right, .. } | Rel::Mark { left, right, .. } = &mut rel
+        && right.is_volatile()
+    {
+        // Equal rows on the left each need an evaluation of their own, so the domain has their numbers.
+        let number = graph.fresh();
+        **left = Rel::Window {
+            input: Box::new(std::mem::replace(&mut **left, one_row())),
+            calls: vec![(number, row_number(Vec::new(), Vec::new()))],
+        };
+        outer.push((number, DataType::Int8));
+        return by_domain(graph, rel, &outer);
     }
     match pull::simple(graph, rel, &outer) {
         Pulled::Done(rel) => Ok(rel),

@@ -98,7 +98,7 @@ impl Binder<'_> {
                 format!("argument of {what} must not contain variables"),
             ));
         }
-        if is_volatile(&bound) {
+        if bound.any(|e| matches!(e, Expr::Volatile { .. })) {
             return Err(Failure::unsupported(format!(
                 "a volatile function as the argument of {what}"
             )));

@@ -64,7 +64,8 @@ impl Binder<'_> {
     }
 
     pub(in crate::bind) fn exists(&mut self, query: &ast::Query) -> Result<Expr> {
-        let query = self.inner(query)?;
+        let mut query = self.inner(query)?;
+        drop_effects(&mut query.rel);
         Ok(subquery(SubqueryKind::Exists, query, None))
     }
 
@@ -110,6 +111,19 @@ impl Binder<'_> {
         let to = inner.data_type();
         self.cast_output(&mut query, &[to])?;
         Ok(subquery(kind, query, Some(operand)))
+    }
+}
+
+/// `EXISTS` does not evaluate the select list of its query.
+fn drop_effects(rel: &mut Rel) {
+    match rel {
+        Rel::Sort { input, .. } | Rel::Limit { input, .. } => drop_effects(input),
+        Rel::Project { expressions, .. } => {
+            for (_, e) in expressions.iter_mut().filter(|(_, e)| e.is_volatile()) {
+                *e = Expr::Constant(Value::Null, e.data_type());
+            }
+        }
+        _ => {}
     }
 }
 

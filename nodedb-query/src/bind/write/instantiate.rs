@@ -60,14 +60,14 @@ impl WriteTemplate {
                 };
                 WriteSource::Read {
                     read: Box::new(rules::plan_query(query.clone(), given)?),
-                    sink: self.sink(kind, checks, given),
+                    sink: self.sink(kind, checks, given)?,
                 }
             }
             WriteKind::Merge { query, commands } => {
                 let commands = commands.clone();
                 WriteSource::Read {
                     read: Box::new(rules::plan_query(query.clone(), given)?),
-                    sink: self.sink(SinkKind::Merge { commands }, checks, given),
+                    sink: self.sink(SinkKind::Merge { commands }, checks, given)?,
                 }
             }
             WriteKind::Change {
@@ -96,7 +96,7 @@ impl WriteTemplate {
         Ok(Plan::Write(Box::new(WritePlan {
             command: self.command,
             collection: self.collection.clone(),
-            returning: self.returning.clone(),
+            returning: self.returning(given)?,
             source,
             watched: self.watched.clone(),
             arbiters,
@@ -120,15 +120,26 @@ impl WriteTemplate {
         Checks::new(of, generated, conditions, policies, &position)
     }
 
-    fn sink(&self, kind: SinkKind, checks: &Arc<Checks>, given: &Given<'_>) -> Arc<Sink> {
-        Arc::new(Sink {
+    fn sink(&self, kind: SinkKind, checks: &Arc<Checks>, given: &Given<'_>) -> Result<Arc<Sink>> {
+        Ok(Arc::new(Sink {
             collection: self.collection.clone(),
             kind,
-            returning: self.returning.clone(),
+            returning: self.returning(given)?,
             checks: checks.clone(),
             environment: given.environment.clone(),
             watched: self.watched.clone(),
-        })
+        }))
+    }
+
+    /// `RETURNING` for one execution.
+    fn returning(&self, given: &Given<'_>) -> Result<Option<Arc<Returning>>> {
+        match &self.returning {
+            Some(returning) if !returning.projection.is_plain() => Ok(Some(Arc::new(Returning {
+                output: returning.output.clone(),
+                projection: Arc::new(returning.projection.folded(given)?),
+            }))),
+            plain => Ok(plain.clone()),
+        }
     }
 
     /// What is done at a row with the same primary key, and at one with the same values in a unique index.
@@ -197,7 +208,7 @@ impl WriteTemplate {
         };
         Ok(WriteSource::Read {
             read: Box::new(rules::plan_query(read, given)?),
-            sink: self.sink(kind, checks, given),
+            sink: self.sink(kind, checks, given)?,
         })
     }
 

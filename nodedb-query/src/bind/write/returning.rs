@@ -9,7 +9,6 @@ use sqlparser::ast;
 use crate::bind::Binder;
 use crate::bind::name::{NamedRelation, Scope};
 use crate::catalog::ResultColumn;
-use crate::expr::Expr;
 use crate::expr::compiled::positioned;
 use crate::plan::{Projection, Returning};
 use crate::rel::{ColumnId, Scan};
@@ -39,11 +38,9 @@ impl Binder<'_> {
         let mut columns = Vec::new();
         let mut expressions = Vec::new();
         for (name, e) in list? {
-            if e.has_subquery()
-                || e.any(|e| matches!(e, Expr::Parameter(..) | Expr::Volatile { .. }))
-            {
+            if e.has_subquery() || e.is_volatile() {
                 return Err(Failure::unsupported(
-                    "a subquery, parameter or volatile function in RETURNING",
+                    "a subquery or volatile function in RETURNING",
                 ));
             }
             columns.push(ResultColumn {

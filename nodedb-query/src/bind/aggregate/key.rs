@@ -1,0 +1,129 @@
+//! The keys of a GROUP BY, and the items of the select list that they name.
+//!
+//! A key is identified by its item, not only by its expression: `SELECT g a, g b … GROUP BY a, ROLLUP (b)`
+//! has two keys, and one of them is NULL in the total row.
+
+use super::*;
+use crate::bind::name::fold_case;
+use crate::bind::select::ordinal;
+
+impl Binder<'_> {
+    /// Adds a key unless it is there; returns its position.
+    pub(super) fn group_key(
+        &mut self,
+        e: &ast::Expr,
+        select_list: &[(String, Expr)],
+        set_calls: &[(ColumnId, SetCall)],
+        keys: &mut Keys,
+    ) -> Result<usize> {
+        let (key, item) = match self.named_item(e, select_list)? {
+            Some(at) => (select_list[at].1.clone(), Some(at)),
+            None => {
+                let key = self.typed(e)?;
+                let item = select_list.iter().position(|(_, item)| *item == key);
+                (key, item)
+            }
+        };
+        self.check_key(&key, set_calls)
+            .map_err(|f| self.at(f, e.span()))?;
+        let mut known = keys.keys.iter().zip(&keys.items);
+        let found = known.position(|(known, of)| *of == item && *known == key);
+        Ok(found.unwrap_or_else(|| {
+            keys.keys.push(key);
+            keys.items.push(item);
+            keys.keys.len() - 1
+        }))
+    }
+
+    /// The item that a term of GROUP BY names by its position or its name.
+    fn named_item(&self, e: &ast::Expr, select_list: &[(String, Expr)]) -> Result<Option<usize>> {
+        let failed = |state, message| Err(self.at(Failure::new(state, message), e.span()));
+        if let Some(position) = ordinal(e) {
+            return match usize::try_from(position) {
+                Ok(n) if (1..=select_list.len()).contains(&n) => Ok(Some(n - 1)),
+                _ => failed(
+                    SqlState::InvalidColumnReference,
+                    format!("GROUP BY position {position} is not in select list"),
+                ),
+            };
+        }
+        let ast::Expr::Identifier(ident) = e else {
+            return Ok(None);
+        };
+        // An input column goes before an output name, and that before a column of an outer query.
+        let name = fold_case(ident);
+        if self.is_own_column(&name) {
+            return Ok(None);
+        }
+        let mut named = (0..select_list.len()).filter(|at| select_list[*at].0 == name);
+        let Some(first) = named.next() else {
+            return Ok(None);
+        };
+        if named.any(|other| select_list[other].1 != select_list[first].1) {
+            let message = format!("GROUP BY \"{name}\" is ambiguous");
+            return failed(SqlState::AmbiguousColumn, message);
+        }
+        // Any name may be a field of a document, which then goes before an aggregate of that name.
+        let relations = self.scopes.last().map_or(&[][..], |s| &s.relations[..]);
+        let has_fields = relations.iter().any(|r| r.document.is_some());
+        let is_field = has_fields && self.check_key(&select_list[first].1, &[]).is_err();
+        Ok((!is_field).then_some(first))
+    }
+
+    /// Refuses a key that is computed after the grouping.
+    fn check_key(&self, key: &Expr, set_calls: &[(ColumnId, SetCall)]) -> Result<()> {
+        let mut used = key.columns();
+        key.visit(&mut |part| {
+            if let Expr::Subquery(subquery) = part {
+                used.extend(subquery.rel.outer_columns());
+            }
+        });
+        let is_used = |id: &ColumnId| used.iter().any(|(column, _)| column == id);
+        let mut grouping = self.grouping.iter();
+        let has_aggregate = grouping.any(|grouping| {
+            grouping.calls.iter().any(|(id, _)| is_used(id))
+                || grouping.asked.iter().any(|(id, _)| is_used(id))
+        });
+        let mut filled = self.gaps.iter().flat_map(|gaps| gaps.columns());
+        if has_aggregate || filled.any(|id| is_used(&id)) {
+            let message = "aggregate functions are not allowed in GROUP BY";
+            return Err(Failure::new(SqlState::GroupingError, message));
+        }
+        if self.windows.iter().flatten().any(|(id, _)| is_used(id)) {
+            let message = "window functions are not allowed in GROUP BY";
+            return Err(Failure::new(SqlState::WindowingError, message));
+        }
+        if set_calls.iter().any(|(id, _)| is_used(id)) {
+            let failure = Failure::unsupported("a set-returning function in GROUP BY");
+            return Err(failure.with_hint("Call it in FROM."));
+        }
+        Ok(())
+    }
+
+    /// Gives a column of its own to each key that its item would not find by comparing expressions:
+    /// a constant, or a key that equals an earlier one.
+    pub(super) fn separate_keys(&mut self, keys: &mut Keys, select_list: &mut [(String, Expr)]) {
+        let Some(sets) = &keys.sets else {
+            let mut distinct: Vec<Expr> = Vec::new();
+            for key in std::mem::take(&mut keys.keys) {
+                if !distinct.contains(&key) {
+                    distinct.push(key);
+                }
+            }
+            keys.keys = distinct;
+            return;
+        };
+        if keys.keys.is_empty() && sets.len() > 1 {
+            // The executor tells grouping sets apart only if there is a key. No set has this one.
+            keys.keys.push(Expr::bool(true));
+        }
+        for (position, (key, item)) in keys.keys.iter().zip(&keys.items).enumerate() {
+            let is_hidden = key.constant().is_some() || keys.keys[..position].contains(key);
+            if let Some(item) = item.filter(|_| is_hidden) {
+                let id = self.column_id();
+                keys.marks.push((position, id));
+                select_list[item].1 = Expr::column(id, key.data_type());
+            }
+        }
+    }
+}

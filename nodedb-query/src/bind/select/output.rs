@@ -1,0 +1,110 @@
+//! The end of a SELECT: its select list, DISTINCT and ORDER BY as operators.
+
+use super::*;
+
+/// Fails with 42P10 unless the order begins with the expressions of `DISTINCT ON`.
+pub(super) fn check_distinct_on(on: &[Expr], keys: &[SortKey]) -> Result<()> {
+    let leading = keys.iter().take_while(|key| on.contains(&key.expr)).count();
+    let is_leading = |e: &Expr| keys[..leading].iter().any(|key| key.expr == *e);
+    if leading == keys.len() || on.iter().all(is_leading) {
+        return Ok(());
+    }
+    Err(Failure::new(
+        SqlState::InvalidColumnReference,
+        "SELECT DISTINCT ON expressions must match initial ORDER BY expressions",
+    ))
+}
+
+impl Binder<'_> {
+    /// Projects, removes duplicates, sorts.
+    pub(super) fn finish_select(
+        &mut self,
+        mut rel: Rel,
+        items: Vec<(String, Expr)>,
+        mut keys: Vec<SortKey>,
+        is_distinct: bool,
+        on: Option<Vec<Expr>>,
+    ) -> Result<Query> {
+        let mut expressions: Vec<(ColumnId, Expr)> = Vec::new();
+        let mut columns = Vec::new();
+        for (name, e) in items {
+            let data_type = e.data_type();
+            let shown_as = self.shown_as(&e);
+            let is_field = self.is_field(&e);
+            let id = self.place(&mut expressions, e, false);
+            self.note_field(id, is_field);
+            self.catalog_types.extend(shown_as.map(|shown| (id, shown)));
+            let column = ResultColumn {
+                name,
+                data_type,
+                shown_as,
+            };
+            columns.push((id, column));
+        }
+        let shown = expressions.len();
+        let mut on = on;
+        for e in keys
+            .iter_mut()
+            .map(|k| &mut k.expr)
+            .chain(on.iter_mut().flatten())
+        {
+            let taken = std::mem::replace(e, Expr::bool(true));
+            let data_type = taken.data_type();
+            let id = self.place(&mut expressions, taken, true);
+            *e = Expr::column(id, data_type);
+        }
+        if is_distinct && on.is_none() && expressions.len() > shown {
+            return Err(Failure::new(
+                SqlState::InvalidColumnReference,
+                "for SELECT DISTINCT, ORDER BY expressions must appear in select list",
+            ));
+        }
+        rel = Rel::Project {
+            input: Box::new(rel),
+            expressions,
+        };
+        if is_distinct {
+            rel = Rel::Distinct {
+                input: Box::new(rel),
+                on,
+                order: keys.clone(),
+            };
+        }
+        if !keys.is_empty() {
+            rel = Rel::Sort {
+                input: Box::new(rel),
+                keys,
+            };
+        }
+        Ok(Query { rel, columns })
+    }
+
+    /// The column that holds an expression, added to the list if it is not there yet. A volatile
+    /// expression is evaluated for each item that has it, but a sort key shares the value of its item.
+    fn place(
+        &mut self,
+        expressions: &mut Vec<(ColumnId, Expr)>,
+        e: Expr,
+        is_key: bool,
+    ) -> ColumnId {
+        if let Expr::Column {
+            id, outer: false, ..
+        } = &e
+        {
+            let id = *id;
+            if !expressions.iter().any(|(known, _)| *known == id) {
+                expressions.push((id, e));
+            }
+            return id;
+        }
+        if let Some((id, _)) = expressions
+            .iter()
+            .find(|(_, known)| *known == e && (is_key || !known.is_volatile()))
+        {
+            return *id;
+        }
+        let id = self.column_id();
+        expressions.push((id, e));
+        id
+    }
+}
