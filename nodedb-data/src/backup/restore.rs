@@ -4,10 +4,13 @@
 //! records that say nothing, and outcomes of later transactions into aborts. They keep their places
 //! and LSNs, so whoever reads the log needs to know nothing of it.
 //!
+//! Log from before the checkpoints is restored too, as far as change streams keep it.
+//!
 //! The restored database has an id of its own: from here on its history is another one, and neither
 //! its logs nor its backups are to be taken for those of the node that the backup is of.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::rc::Rc;
 
@@ -19,8 +22,8 @@ use super::damaged;
 use super::file::{self, NewFile, Reader, compare};
 use super::make::put_root;
 use crate::io::{Create, FileId, IoHandle, OpenMode};
-use crate::shard::manifest::Root;
-use crate::store::file::{open_dir as open_store, path as shard_path};
+use crate::shard::manifest::{Manifest, Root};
+use crate::store::file::{OpenFile, open_dir as open_store, path as shard_path};
 use crate::store::slots::SLOT_BYTES;
 use crate::wal::codec::revise_frame;
 use crate::wal::{ChainId, Position, RecordHeader, RecordKind, open_dir as open_wal, segment_name};
@@ -32,7 +35,7 @@ pub struct Backup<'a> {
     contents: Contents,
 }
 
-/// Where a start begins to read the log, and which shard's checkpoints say so.
+/// Where the restored part of each chain begins.
 type Needed = BTreeMap<ChainId, Position>;
 
 impl<'a> Backup<'a> {
@@ -86,12 +89,18 @@ impl<'a> Backup<'a> {
         let base = self.base_for(until)?;
         let store = open_store(self.io, data_dir).await?;
         let mut needed = Needed::new();
+        let mut retention_bytes = 0;
         for shard in (0..shards).map(ShardId) {
             let to = shard_path(&store, shard);
             let root = self.restore_shard(base, shard, &to, database).await?;
             let from = needed.entry(root.chain).or_insert(root.from);
             *from = root.from.min(*from);
+            // Every collection has a table in every shard.
+            if shard == ShardId::CATALOG {
+                retention_bytes = self.stream_retention(&to, &root).await?;
+            }
         }
+        self.add_stream_log(base, retention_bytes, &mut needed);
         self.io.sync_dir(store).await?;
         let wal = open_wal(self.io, data_dir).await?;
         self.restore_log(base, &needed, &wal, database, until)
@@ -153,6 +162,48 @@ impl<'a> Backup<'a> {
         root.ok_or_else(|| damaged(&path, "the file is empty"))
     }
 
+    /// The most bytes of log that a change stream keeps at the checkpoint of a restored shard.
+    async fn stream_retention(&self, path: &Path, root: &Root) -> Result<u64> {
+        let file = OpenFile::open(self.io, path, root.shard).await?;
+        let mut bytes = Vec::new();
+        for &piece in &root.manifest {
+            bytes.extend_from_slice(&file.read(piece).await?[..piece.bytes as usize]);
+        }
+        file.close().await?;
+        let tables = Manifest::decode(&bytes)?.tables;
+        let kept = tables.iter().filter_map(|table| table.emit).max();
+        Ok(kept.map_or(0, NonZeroU64::get))
+    }
+
+    /// Extends `needed` back over the newest `retention_bytes` of log before the checkpoints. As in
+    /// a running node, a segment is left out only if that much certainly came after it: in its own
+    /// chain, or in chains of later starts.
+    fn add_stream_log(&self, base: Base, retention_bytes: u64, needed: &mut Needed) {
+        let epoch = needed.keys().map(|chain| chain.epoch).max();
+        let mut segments: BTreeMap<(ChainId, u32), u64> = BTreeMap::new();
+        for (&name, sum) in &self.contents.files {
+            if let Name::Log { run, chain, from } = name
+                && run == base.run
+                && Some(chain.epoch) <= epoch
+                && needed
+                    .get(&chain)
+                    .is_none_or(|first| from.segment() < first.segment())
+            {
+                *segments.entry((chain, from.segment())).or_default() += sum.bytes;
+            }
+        }
+        let mut kept: BTreeMap<ChainId, u64> = BTreeMap::new();
+        for (&(chain, segment), bytes) in segments.iter().rev() {
+            let later = kept
+                .iter()
+                .filter(|(id, _)| **id == chain || id.epoch > chain.epoch);
+            if later.map(|(_, bytes)| bytes).sum::<u64>() < retention_bytes {
+                *kept.entry(chain).or_default() += bytes;
+                needed.insert(chain, Position::new(segment, 0));
+            }
+        }
+    }
+
     async fn restore_log(
         &self,
         base: Base,
@@ -167,7 +218,7 @@ impl<'a> Backup<'a> {
             let Name::Log { run, chain, from } = name else {
                 continue;
             };
-            // Chains of later starts are needed whole, those of earlier ones not at all.
+            // Chains of later starts are needed whole, other chains only if they are listed.
             let first = needed.get(&chain).map(|from| from.segment());
             let is_later = needed.keys().all(|known| known.epoch < chain.epoch);
             let is_needed = is_later || first.is_some_and(|first| from.segment() >= first);
