@@ -75,6 +75,9 @@ pub struct Bounds {
 pub trait RowTest: Send + Sync + Debug {
     /// `row`: encoded by `nodedb_types::row`. Fails with the SQLSTATE of what cannot be evaluated.
     fn holds(&self, row: &[u8]) -> Result<bool>;
+
+    /// Positions of the columns that the condition reads.
+    fn columns(&self) -> &[usize];
 }
 
 /// What a write by key does with the row it finds, under that key's lock.

@@ -15,7 +15,6 @@ use std::sync::atomic::AtomicBool;
 use std::task::{Context, Poll};
 
 use futures::channel::{mpsc, oneshot};
-use nodedb_types::schema::Stream;
 use nodedb_types::{
     Collection, CollectionId, CommitTs, DataType, Failure, Lsn, Result, ShardId, SqlState,
 };
@@ -54,6 +53,8 @@ pub struct LogQuery {
     /// Only commits below this, all of which are final: their cores have published that their
     /// logs hold them.
     pub before: CommitTs,
+    /// The read ends before this commit, if that is earlier: the table was changed there.
+    pub until: CommitTs,
     /// The newest bytes of log that are kept; what lies before them is gone for this reader.
     pub retention_bytes: u64,
     /// About how many bytes of rows one page may hold; it holds at least one record's.
@@ -64,8 +65,10 @@ pub struct LogQuery {
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct LogPage {
     pub batches: Vec<EventBatch>,
-    /// Where to go on. `None`: everything before [`LogQuery::before`] has been read.
+    /// Where to go on. `None`: everything that the query asks for has been read.
     pub next: Option<EventPosition>,
+    /// The oldest commit that is kept, at most [`LogQuery::before`].
+    pub oldest: CommitTs,
     /// The log is still being looked through and nothing was read yet: ask the same again.
     pub again: bool,
     /// Bytes of log that were read for this page, for limiting the rate.
@@ -90,10 +93,11 @@ pub type OpenEventLog = Box<dyn Fn() -> Result<Box<dyn EventLog>> + Send>;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StreamEvent {
     pub commit_ts: CommitTs,
-    /// `insert`, `update` or `delete`.
+    /// `insert`, `update`, `delete`, or the name of a [`TableEvent`].
     pub op: &'static str,
-    /// The key column as a JSON object; for a row without one, the hidden id as a number.
-    pub key: String,
+    /// The key columns as a JSON object; for a row without a key, the hidden id as a number.
+    /// `None` for a [`TableEvent`].
+    pub key: Option<String>,
     /// The whole row before, as canonical JSON; `None` for an insert.
     pub before: Option<String>,
     /// The whole row after; `None` for a delete.
@@ -109,20 +113,57 @@ pub const STREAM_COLUMNS: [(&str, DataType); 5] = [
     ("after", DataType::Jsonb),
 ];
 
+/// An event about the whole table. It comes before the row events of its commit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TableEvent {
+    /// The table is empty.
+    Truncate,
+    /// Rows have changed without row events, so a reader must read the table again.
+    Reset,
+}
+
+impl TableEvent {
+    pub const ALL: [TableEvent; 2] = [TableEvent::Truncate, TableEvent::Reset];
+
+    /// The value of the column `op`.
+    pub fn name(self) -> &'static str {
+        match self {
+            TableEvent::Truncate => "truncate",
+            TableEvent::Reset => "reset",
+        }
+    }
+}
+
+/// A stream's table between two schema changes, as one reader may see it.
+#[derive(Clone, Debug)]
+pub struct TableVersion {
+    /// Its first commit. It ends where the next version begins.
+    pub since: CommitTs,
+    /// The event of that commit; `None` at the beginning of the stream.
+    pub event: Option<TableEvent>,
+    /// The collection that held the rows, with the columns that it had.
+    pub collection: Arc<Collection>,
+    /// Positions of the columns that events show.
+    pub columns: Arc<[usize]>,
+    /// Fields that are removed from documents.
+    pub hidden_fields: Arc<[String]>,
+    /// Rows that the reader sees; `None`: all. A row that becomes visible is shown as an insert,
+    /// one that becomes invisible as a delete.
+    pub seen: Option<Arc<dyn RowTest>>,
+}
+
 /// How a stream is read.
 #[derive(Clone, Debug)]
 pub struct StreamRequest {
-    pub stream: Arc<Stream>,
-    /// The collection that the stream is over.
-    pub collection: Arc<Collection>,
+    /// Oldest first; at least one. The read does not go back before the first.
+    pub versions: Vec<TableVersion>,
+    /// Bytes of log that the stream keeps.
+    pub retention_bytes: u64,
     /// From this commit on, itself included. `None`: from the oldest that is kept.
     pub since: Option<CommitTs>,
     /// Go on with what is committed later; otherwise the rows end with what was committed when
     /// the read began.
     pub follow: bool,
-    /// Rows that the reader sees; `None`: all. One that comes in sight is inserted for it, one that goes out of
-    /// sight deleted.
-    pub seen: Option<Arc<dyn RowTest>>,
 }
 
 /// The event plane as control sees it.
@@ -138,6 +179,9 @@ pub struct StreamRows {
     pieces: mpsc::Receiver<Piece>,
     /// The end or a failure was seen.
     over: bool,
+    /// Events of this commit and later ones are discarded.
+    end: CommitTs,
+    end_sender: Option<oneshot::Sender<CommitTs>>,
     /// Dropped with the rows, which tells the plane at once.
     _open: oneshot::Sender<()>,
 }
@@ -148,7 +192,10 @@ enum Piece {
 }
 
 /// The plane's end of [`StreamRows`].
-pub struct StreamSender(mpsc::Sender<Piece>);
+pub struct StreamSender {
+    pieces: mpsc::Sender<Piece>,
+    end: Option<oneshot::Receiver<CommitTs>>,
+}
 
 /// Ready once the rows have been dropped.
 pub struct ReaderGone(oneshot::Receiver<()>);
@@ -157,15 +204,31 @@ pub struct ReaderGone(oneshot::Receiver<()>);
 pub fn stream_rows() -> (StreamSender, ReaderGone, StreamRows) {
     let (tx, rx) = mpsc::channel(0);
     let (open, gone) = oneshot::channel();
+    let (end_sender, end) = oneshot::channel();
+    let sender = StreamSender {
+        pieces: tx,
+        end: Some(end),
+    };
     let rows = StreamRows {
         pieces: rx,
         over: false,
+        end: CommitTs(u64::MAX),
+        end_sender: Some(end_sender),
         _open: open,
     };
-    (StreamSender(tx), ReaderGone(gone), rows)
+    (sender, ReaderGone(gone), rows)
 }
 
 impl StreamRows {
+    /// Ends the read before this commit. Only the first call has an effect.
+    pub fn end_before(&mut self, end: CommitTs) {
+        if let Some(sender) = self.end_sender.take() {
+            self.end = end;
+            // The plane may have finished the read already.
+            let _ = sender.send(end);
+        }
+    }
+
     /// The next piece; `None` at the end of a read that does not follow. A failure is the last;
     /// 57P01 when the plane stopped before the end.
     pub async fn next(&mut self) -> Option<Result<Vec<StreamEvent>>> {
@@ -179,7 +242,10 @@ impl StreamRows {
         }
         let piece = std::task::ready!(futures::Stream::poll_next(Pin::new(&mut self.pieces), cx));
         Poll::Ready(match piece {
-            Some(Piece::Events(Ok(events))) => Some(Ok(events)),
+            Some(Piece::Events(Ok(mut events))) => {
+                events.retain(|event| event.commit_ts < self.end);
+                Some(Ok(events))
+            }
             Some(Piece::Events(Err(failure))) => {
                 self.over = true;
                 Some(Err(failure))
@@ -198,6 +264,18 @@ impl StreamRows {
 }
 
 impl StreamSender {
+    /// Waits until the reader calls [`StreamRows::end_before`]. Completes at most once.
+    pub async fn end_requested(&mut self) -> CommitTs {
+        if let Some(end) = &mut self.end {
+            let end = end.await;
+            self.end = None;
+            if let Ok(end) = end {
+                return end;
+            }
+        }
+        std::future::pending().await
+    }
+
     /// Hands over a piece when there is room. False: the reader has gone.
     pub async fn send(&mut self, piece: Result<Vec<StreamEvent>>) -> bool {
         self.put(Piece::Events(piece)).await
@@ -209,8 +287,8 @@ impl StreamSender {
     }
 
     async fn put(&mut self, piece: Piece) -> bool {
-        let ready = poll_fn(|cx| self.0.poll_ready(cx)).await;
-        ready.is_ok() && self.0.start_send(piece).is_ok()
+        let ready = poll_fn(|cx| self.pieces.poll_ready(cx)).await;
+        ready.is_ok() && self.pieces.start_send(piece).is_ok()
     }
 }
 

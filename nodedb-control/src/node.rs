@@ -17,7 +17,7 @@ use nodedb_types::{
 };
 
 use crate::catalog::job::Jobs;
-use crate::catalog::{Published, audit};
+use crate::catalog::{Published, audit, stream_history};
 use crate::coordinate::advisory::Advisory;
 use crate::coordinate::batch::Batches;
 use crate::coordinate::deadlock::Victims;
@@ -77,6 +77,7 @@ pub struct Node {
     pub row_ids: RowIds,
     /// Serves change streams; plugged in by whoever runs the event plane.
     pub streams: OnceLock<Arc<dyn StreamReader>>,
+    pub stream_commits: stream_history::Commits,
     /// Makes backups; plugged in by whoever has the node's files.
     pub backups: OnceLock<Box<dyn Backups>>,
     /// Reads files as tables; plugged in by whoever knows their formats.
@@ -145,6 +146,7 @@ impl Node {
             shutdown: Shutdown::default(),
             executor,
             streams: OnceLock::new(),
+            stream_commits: stream_history::Commits::default(),
             backups: OnceLock::new(),
             files: OnceLock::new(),
             tls: OnceLock::new(),

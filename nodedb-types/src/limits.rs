@@ -101,6 +101,9 @@ pub const CORE_BUFFER_BYTES: usize = 16 << 20;
 pub const INDEX_BYTES_MIN: usize = 4 << 20;
 /// Change streams keep this much of the log by default, bytes.
 pub const STREAM_RETENTION_BYTES: u64 = 1 << 30;
+/// `truncate` and `reset` events that a change stream keeps. The catalog holds a table definition
+/// for each of them in memory. Events before the oldest one are not kept.
+pub const STREAM_TABLE_EVENTS_MAX: usize = 1024;
 /// Reads of change streams that are open at a time. One that waits for news holds next to nothing;
 /// one whose client has stalled holds three pieces of about [`STREAM_PAGE_BYTES`].
 pub const STREAM_READERS_MAX: usize = 1024;

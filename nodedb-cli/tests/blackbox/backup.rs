@@ -390,3 +390,46 @@ async fn a_changed_bit_is_found_wherever_it_is() {
     let (good, said) = check_files(&restored);
     assert!(!good && said.contains("shard-001.data: slot"), "{said}");
 }
+
+#[tokio::test]
+async fn a_restored_stream_has_the_events_before_the_newest_base() {
+    let folder = Folder::new("backup-streams");
+    let (data, target) = (folder.path().join("data"), folder.path().join("backup"));
+    let start = |data: &Path, cores| Server::start(data, Start { cores, io: "auto" });
+    let fill = "INSERT INTO t SELECT repeat('x', 100000) FROM generate_series(1, 40)";
+    let server = start(&data, 2);
+    let client = server.connect().await;
+    run(
+        &client,
+        &["CREATE TABLE t (v TEXT)", "CREATE CHANGE STREAM s ON t"],
+    )
+    .await;
+    let first = back_up(&client, &target).await;
+    run(&client, &[fill, "TRUNCATE t"]).await;
+    server.kill();
+    let server = start(&data, 1);
+    let client = server.connect().await;
+    run(&client, &[fill, "ALTER TABLE t ADD n SERIAL"]).await;
+    back_up(&client, &target).await;
+    let read = format!(
+        "SELECT commit_ts, op, key FROM STREAM s SINCE {}",
+        first + 1
+    );
+    let events = texts(&client, &read).await;
+    assert_eq!(events.len(), 82);
+    server.kill();
+    assert!(
+        files(&target)
+            .iter()
+            .any(|name| name.contains("base-000002"))
+    );
+    // To the end, and to the commit of the TRUNCATE.
+    for (count, to) in [(82, None), (41, events[40][0].as_ref())] {
+        let restored = folder.path().join(format!("restored-{count}"));
+        let done = restore(&target, &restored, to);
+        assert!(done.status.success(), "{}", text(&done.stderr));
+        let server = start(&restored, 4);
+        assert_eq!(texts(&server.connect().await, &read).await, events[..count]);
+        server.kill();
+    }
+}

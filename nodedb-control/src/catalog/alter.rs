@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::plan::SchemaStep;
+use nodedb_bridge::port::TableEvent;
 use nodedb_query::catalog::{Files, qualified, quoted};
 use nodedb_query::{BindContext, denied};
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
@@ -23,7 +24,7 @@ use super::pending::Change;
 use super::snapshot::SessionCatalog;
 use super::stop::Stop;
 use super::view::{self, Altering};
-use super::{Snapshot, columns, comment, policy, rename, rewrite, store, system};
+use super::{Snapshot, columns, comment, policy, rename, rewrite, store, stream_history, system};
 use crate::coordinate::first_row;
 use crate::sql::{alter, constraint, ddl, key_value, options, timeseries};
 
@@ -254,6 +255,9 @@ impl Changer {
         self.write(system::COLLECTIONS, vec![row]).await?;
         if let Some(old) = self.catalog().collection_by_id(changed.id) {
             self.redefine(old.of_cores(), changed.of_cores()).await?;
+            if !stream_history::has_same_columns(old, &changed) {
+                stream_history::record(self, old.id, old.id, TableEvent::Reset).await?;
+            }
         }
         self.note(Change::ChangeCollection(Arc::new(changed)));
         Ok(())

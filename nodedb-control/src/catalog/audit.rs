@@ -242,6 +242,7 @@ fn object(change: &Change, before: &Snapshot) -> Option<String> {
         Change::DropRole(name) => format!("role {name}"),
         Change::FillCollection(_)
         | Change::Redefine(_)
+        | Change::Stream(_)
         | Change::MakeHidden(_)
         | Change::DropHidden(_) => return None,
     })

@@ -16,7 +16,7 @@ use nodedb_types::{CollectionId, CoreId, Failure, IndexId, RelationName, Result,
 
 use super::change::{emit_step, sweep};
 use super::snapshot::Snapshot;
-use super::{audit, namespace, role, sequence, store, system};
+use super::{audit, namespace, role, sequence, store, stream_history, system};
 use crate::node::Worker;
 use crate::sql::serial;
 
@@ -107,6 +107,7 @@ async fn read(worker: &Worker) -> Result<Snapshot> {
     }
     let sequences = sequence::read(worker, exists).await?;
     let mut catalog = Snapshot::new(collections, indexes, streams);
+    catalog = stream_history::load(worker, catalog).await?;
     for row in store::scan(worker, system::VIEWS).await? {
         let view = system::read_view(&row)?;
         match view.name.is_temporary() {

@@ -9,6 +9,7 @@
 //! asks for it stops a change that still waits for its turn or builds ([`Stop`]).
 //!
 //! Change streams are made and dropped outside of clients' transactions: their one row is the commit point.
+//! Both wait for a transaction that changes the table, so such a transaction knows all of its streams.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -29,7 +30,7 @@ use super::entries::fill;
 use super::job::Job;
 use super::pending::Change;
 use super::stop::Stop;
-use super::{Snapshot, boot, computed, namespace, sequence, store, system, view};
+use super::{Snapshot, boot, computed, namespace, sequence, store, stream_history, system, view};
 use crate::coordinate::open::{self, Command};
 use crate::coordinate::relation;
 use crate::dispatch::collect::{broken_off, unexpected};
@@ -679,6 +680,30 @@ pub(super) fn references_by<'a>(
     })
 }
 
+/// Locks the table that `find` returns against schema changes. After a lock wait it is looked up again.
+async fn share_table(
+    by: &By,
+    find: impl Fn(&Snapshot) -> Option<CollectionId>,
+    stop: &mut Stop,
+) -> Result<Option<relation::Held>> {
+    let node = &by.caller.worker.node;
+    while let Some(id) = find(&node.catalog.load()) {
+        let held = stop.unless(relation::share(&by.caller, id)).await??;
+        let now = node.catalog.load();
+        if let Some(table) = now.collection_by_id(id).filter(|_| find(&now) == Some(id)) {
+            if table
+                .access
+                .is_owned_by(&now.authority(by.caller.info.role))
+            {
+                return Ok(held);
+            }
+            let message = format!("must be owner of table {}", table.name);
+            return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+        }
+    }
+    Ok(None)
+}
+
 pub async fn create_stream(
     by: &By,
     name: String,
@@ -688,6 +713,8 @@ pub async fn create_stream(
     stop: &mut Stop,
 ) -> Result<Outcome> {
     let worker = &by.caller.worker;
+    let table = |catalog: &Snapshot| catalog.collection(collection).map(|table| table.id);
+    let held = share_table(by, table, stop).await?;
     let _lock = stop.unless(worker.node.changes.lock()).await?;
     let now = worker.node.catalog.load();
     if now.stream(&name).is_some() {
@@ -695,6 +722,8 @@ pub async fn create_stream(
         return exists(failure, if_not_exists);
     }
     let collection = now.require(collection)?.clone();
+    // Without the lock: the table was created after the statement had begun.
+    let _held = held.ok_or_else(dropped)?;
     if collection.name.is_temporary() {
         return Err(Failure::unsupported("a change stream of a temporary table"));
     }
@@ -726,9 +755,15 @@ pub async fn create_stream(
 
 pub async fn drop_stream(by: &By, name: &str, if_exists: bool, stop: &mut Stop) -> Result<Outcome> {
     let worker = &by.caller.worker;
+    let table = |catalog: &Snapshot| catalog.stream(name).map(|stream| stream.collection);
+    let held = share_table(by, table, stop).await?;
     let _lock = stop.unless(worker.node.changes.lock()).await?;
     let now = worker.node.catalog.load();
-    let Some(stream) = now.stream(name).cloned() else {
+    let is_locked = |stream: &&Arc<Stream>| {
+        held.as_ref()
+            .is_some_and(|held| held.is_for(stream.collection, false))
+    };
+    let Some(stream) = now.stream(name).filter(is_locked).cloned() else {
         return missing(SqlState::UndefinedObject, "change stream", name, if_exists);
     };
     let id = Value::Int8(i64::from(stream.id.0));
@@ -740,6 +775,7 @@ pub async fn drop_stream(by: &By, name: &str, if_exists: bool, stop: &mut Stop) 
     let retention_bytes = others.map(|s| s.retention_bytes).max();
     worker.node.catalog.change(|now| now.without_stream(name));
     sweep(worker, emit_step(stream.collection, retention_bytes)).await;
+    stream_history::delete(worker, stream.id, &now.history(stream.id)).await;
     Ok(Outcome::Done)
 }
 

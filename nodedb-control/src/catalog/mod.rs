@@ -32,6 +32,7 @@ pub mod sequence;
 pub mod snapshot;
 pub mod stop;
 pub mod store;
+pub mod stream_history;
 pub mod system;
 pub mod view;
 

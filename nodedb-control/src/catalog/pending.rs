@@ -10,9 +10,10 @@ use std::sync::Arc;
 use nodedb_bridge::plan::{CommandNumber, SchemaStep};
 use nodedb_types::role::{Right, Role};
 use nodedb_types::schema::{Namespace, View};
-use nodedb_types::{Collection, CollectionId, Index, IndexId, RelationName};
+use nodedb_types::{Collection, CollectionId, CommitTs, Index, IndexId, RelationName};
 
 use super::snapshot::NodeSequence;
+use super::stream_history::{self, PendingEvent};
 use super::{Snapshot, change};
 use crate::node::{Node, Worker};
 use crate::sequence::Values;
@@ -29,6 +30,8 @@ pub enum Change {
     /// A collection that has no name: the entries of a unique index, or rows that are copied.
     MakeHidden(CollectionId),
     DropHidden(CollectionId),
+    /// The table of a change stream was truncated, rewritten or given other columns.
+    Stream(PendingEvent),
     MakeIndex(Arc<Index>),
     /// Another name for one.
     ChangeIndex(Arc<Index>),
@@ -75,6 +78,7 @@ impl Change {
             | Change::MakeHidden(_)
             | Change::DropHidden(_)
             | Change::FillCollection(_) => to.clone(),
+            Change::Stream(event) => to.with_stream(event.stream.clone()),
             Change::DropCollection(id) => to.without_collection(*id),
             Change::MakeIndex(index) | Change::ChangeIndex(index) => to.with_index(index.clone()),
             Change::DropIndex(id) => to.without_index(*id),
@@ -174,14 +178,29 @@ impl Pending {
         filled.collect()
     }
 
+    /// The event that each change stream gets with the commit.
+    pub fn stream_events(&self) -> Vec<PendingEvent> {
+        let mut events: Vec<PendingEvent> = Vec::new();
+        for (_, change) in self.changes.borrow().iter() {
+            if let Change::Stream(event) = change {
+                events.retain(|earlier| earlier.stream.id != event.stream.id);
+                events.push(event.clone());
+            }
+        }
+        events
+    }
+
     /// Publishes them; gives what is left of them.
-    pub fn commit(&self, node: &Node) -> Vec<Leftover> {
+    pub fn commit(&self, node: &Node, commit_ts: CommitTs) -> Vec<Leftover> {
         if self.is_empty() {
             return Vec::new();
         }
         let at = node.clock.now();
         let filled = self.filled();
-        let next = |now: &Snapshot| self.applied(now).with_filled(&filled, at);
+        let next = |now: &Snapshot| {
+            let next = self.applied(now).with_filled(&filled, at);
+            stream_history::with_committed(next, self.stream_events(), commit_ts)
+        };
         node.catalog.change(next);
         let changes = self.changes.take();
         let is_role = |change: &Change| matches!(change, Change::MakeRole(_) | Change::DropRole(_));

@@ -74,14 +74,6 @@ pub async fn preview(
         if foreseen.failing > 0 {
             lines.push(format!("        Fails for: {}", foreseen.failing));
         }
-        if foreseen.effect == Effect::Written
-            && let Some(stream) = catalog.streams_of(collection.id).next()
-        {
-            let name = &stream.name;
-            lines.push(format!(
-                "        Refused: change stream {name} shows the rows"
-            ));
-        }
     }
     Ok(lines)
 }

@@ -4,7 +4,7 @@
 //! old one's readers. The transaction's commit puts it under the old one's name, so a million rows need no
 //! more memory than a few, and a crash or a rollback leaves nothing behind. A transaction whose snapshot is
 //! older than that commit can see neither the old rows nor all of the new ones, so it cannot use the table
-//! any more (40001).
+//! any more (40001). Change streams move to the new collection ([`stream_history`]).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use arrow::array::AsArray;
 use arrow::datatypes::Int64Type;
 use futures::StreamExt;
 use nodedb_bridge::plan::SchemaStep;
+use nodedb_bridge::port::TableEvent;
 use nodedb_query::catalog::Setting;
 use nodedb_query::catalog::{qualified, quoted};
 use nodedb_query::denied;
@@ -29,7 +30,7 @@ use super::entries::{not_unique, write_alone};
 use super::job::Job;
 use super::pending::Change;
 use super::stop::Stop;
-use super::{Snapshot, boot, comment, sequence, store, system};
+use super::{Snapshot, boot, comment, sequence, store, stream_history, system};
 use crate::coordinate::{first_row, plan_over};
 use crate::session::read;
 use crate::sql::{parse, timeseries};
@@ -58,14 +59,6 @@ pub async fn replace(
 ) -> Result<()> {
     timeseries::check(&new)?;
     let catalog = changer.catalog();
-    if let Some(stream) = catalog.streams_of(old.id).next() {
-        let message = format!(
-            "rewriting table \"{}\", which has a change stream",
-            old.name
-        );
-        return Err(Failure::unsupported(message)
-            .with_detail(format!("Change stream {} shows its rows.", stream.name)));
-    }
     if values.is_some() {
         check_snapshot(changer)?;
     }
@@ -99,6 +92,11 @@ pub async fn replace(
         job.finish(filled.as_ref().map(|_| ()));
         filled?;
     }
+    let event = match values {
+        Some(_) => TableEvent::Reset,
+        None => TableEvent::Truncate,
+    };
+    stream_history::record(changer, old.id, new.id, event).await?;
     put_in_place(changer, &catalog, old, &new, stop).await
 }
 

@@ -14,12 +14,15 @@ use nodedb_types::schema::{Namespace, Reference, Stream, View};
 use nodedb_types::sequence::Sequence;
 use nodedb_types::{
     Collection, CollectionId, CommitTs, Failure, Index, IndexId, NamespaceId, RelationName, Result,
-    RoleId, SequenceId, SqlState,
+    RoleId, SequenceId, SqlState, StreamId,
 };
 use sqlparser::ast;
+use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
 
 use super::activity::{ActivityTable, EncryptionTable};
 use super::audit;
+use super::stream_history::History;
 use crate::sequence::Values;
 use crate::session::registry::Registry;
 use crate::sql::{ddl, parse};
@@ -67,6 +70,8 @@ pub struct Objects {
     key_names: BTreeSet<RelationName>,
     indexes: BTreeMap<RelationName, Arc<Index>>,
     streams: BTreeMap<String, Arc<Stream>>,
+    /// Of the streams whose table has changed.
+    histories: BTreeMap<StreamId, History>,
     sequences: BTreeMap<RelationName, NodeSequence>,
     sequence_names: HashMap<SequenceId, RelationName>,
     views: BTreeMap<RelationName, Arc<View>>,
@@ -383,6 +388,9 @@ impl Snapshot {
         next.referring.remove(&id);
         next.filled.remove(&id);
         next.indexes.retain(|_, index| index.collection != id);
+        for stream in self.streams_of(id) {
+            next.histories.remove(&stream.id);
+        }
         next.streams.retain(|_, stream| stream.collection != id);
         next
     }
@@ -425,8 +433,21 @@ impl Snapshot {
     #[must_use]
     pub fn without_stream(&self, name: &str) -> Snapshot {
         let mut next = self.next();
-        next.streams.remove(name);
+        if let Some(stream) = next.streams.remove(name) {
+            next.histories.remove(&stream.id);
+        }
         next
+    }
+
+    #[must_use]
+    pub fn with_history(mut self, stream: StreamId, history: History) -> Snapshot {
+        self.histories.insert(stream, history);
+        self
+    }
+
+    /// The committed changes of a stream's table.
+    pub fn history(&self, stream: StreamId) -> History {
+        self.histories.get(&stream).cloned().unwrap_or_default()
     }
 
     /// With a new sequence, or another definition of one.
@@ -597,6 +618,7 @@ impl Snapshot {
 pub struct Published {
     newest: RwLock<Arc<Snapshot>>,
     version: AtomicU64,
+    changed: Notify,
 }
 
 impl Published {
@@ -610,6 +632,11 @@ impl Published {
         self.version.load(Ordering::Acquire)
     }
 
+    /// Completes with the first change after this call.
+    pub fn changed(&self) -> Notified<'_> {
+        self.changed.notified()
+    }
+
     /// Replaces the newest snapshot by what `next` makes of it.
     pub fn change(&self, next: impl FnOnce(&Snapshot) -> Snapshot) {
         let mut newest = self.newest.write().unwrap_or_else(PoisonError::into_inner);
@@ -617,6 +644,8 @@ impl Published {
         let version = snapshot.version;
         *newest = Arc::new(snapshot);
         self.version.store(version, Ordering::Release);
+        drop(newest);
+        self.changed.notify_waiters();
     }
 }
 

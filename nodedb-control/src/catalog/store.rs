@@ -142,6 +142,13 @@ pub async fn scan(worker: &Worker, id: CollectionId) -> Result<Vec<Vec<Value>>> 
     read(worker, id, None, width, None).await
 }
 
+/// Every row, with the timestamp of the commit that wrote it as one more value at its end.
+pub async fn scan_with_commits(worker: &Worker, id: CollectionId) -> Result<Vec<Vec<Value>>> {
+    let mut columns = first_columns(id, usize::MAX);
+    columns.push((OutputColumn::Version, DataType::Int8));
+    read_columns(worker, id, None, &columns, None).await
+}
+
 /// The row with this key, as of now.
 pub async fn get(worker: &Worker, id: CollectionId, key: &Value) -> Result<Option<Vec<Value>>> {
     let keys = [(ShardId::CATALOG, key::of(key)?.into())];
@@ -166,9 +173,23 @@ pub async fn read(
     width: usize,
     limit: Option<u64>,
 ) -> Result<Vec<Vec<Value>>> {
+    read_columns(worker, id, condition, &first_columns(id, width), limit).await
+}
+
+fn first_columns(id: CollectionId, width: usize) -> Vec<(OutputColumn, DataType)> {
+    let types = system::collection(id).types().into_iter().take(width);
+    (0..width).map(OutputColumn::Column).zip(types).collect()
+}
+
+async fn read_columns(
+    worker: &Worker,
+    id: CollectionId,
+    condition: Option<Source>,
+    columns: &[(OutputColumn, DataType)],
+    limit: Option<u64>,
+) -> Result<Vec<Vec<Value>>> {
     let snapshot = worker.slot.acquire();
     let statement = worker.system_statement(snapshot.snapshot());
-    let collection = system::collection(id);
     let query = SetQuery {
         collection: id,
         shard: Some(ShardId::CATALOG),
@@ -178,7 +199,7 @@ pub async fn read(
         sources: condition.into_iter().collect(),
         order: Order::Key(Direction::Ascending),
         limit,
-        output: Output::Rows((0..width).map(OutputColumn::Column).collect()),
+        output: Output::Rows(columns.iter().map(|(column, _)| column.clone()).collect()),
         explain: false,
     };
     let core = worker.dispatcher.core_of(ShardId::CATALOG);
@@ -186,15 +207,15 @@ pub async fn read(
     let reader = worker.dispatcher.send(core, &statement, op).await;
     let mut rows = Vec::new();
     for batch in worker.dispatcher.batches(reader).await? {
-        if batch.num_columns() != width {
+        if batch.num_columns() != columns.len() {
             return Err(Failure::internal(
                 "a scan gave other columns than asked for",
             ));
         }
         for row in 0..batch.num_rows() {
-            let cells = collection.columns.iter().zip(batch.columns());
+            let cells = columns.iter().zip(batch.columns());
             let values = cells
-                .map(|(column, array)| arrow_map::value_at(array, row, &column.data_type))
+                .map(|((_, data_type), array)| arrow_map::value_at(array, row, data_type))
                 .collect::<Result<Vec<_>>>()?;
             rows.push(values);
         }

@@ -13,6 +13,7 @@
 //! | 9 | sys.schemas | id | name, definition as jsonb ([`super::namespace`]) |
 //! | 10 | sys.roles | name | id, definition as jsonb ([`super::role`]) |
 //! | 11 | sys.audit | number | who has changed what, and the hash that chains the rows ([`super::audit`]) |
+//! | 12 | sys.stream_history | stream and number | event, and the table's row of sys.collections before it ([`super::stream_history`]) |
 //! | 16 | sys.replies | what a client names its request by | when, hash of the request, reply |
 //!
 //! Types are stored in the stable spelling of `DataType::spelling`. Every row is on shard 0,
@@ -30,7 +31,7 @@ use nodedb_types::{
 };
 use serde_json::{Value as Json, json};
 
-use super::{access, audit, comment};
+use super::{access, audit, comment, stream_history};
 
 pub const COLLECTIONS: CollectionId = CollectionId(1);
 pub const INDEXES: CollectionId = CollectionId(2);
@@ -46,6 +47,7 @@ pub const VIEWS: CollectionId = CollectionId(8);
 pub const NAMESPACES: CollectionId = CollectionId(9);
 pub const ROLES: CollectionId = CollectionId(10);
 pub const AUDIT: CollectionId = CollectionId(11);
+pub const STREAM_HISTORY: CollectionId = CollectionId(12);
 /// Replies over HTTP that are kept for the case that the request comes again.
 pub const REPLIES: CollectionId = CollectionId(16);
 
@@ -174,6 +176,11 @@ pub fn all() -> Vec<Arc<Collection>> {
             ],
         ),
         table(AUDIT, "sys.audit", &audit::COLUMNS),
+        table(
+            STREAM_HISTORY,
+            "sys.stream_history",
+            &stream_history::COLUMNS,
+        ),
         table(
             REPLIES,
             "sys.replies",

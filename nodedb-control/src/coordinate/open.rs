@@ -37,7 +37,7 @@ use super::relation::{self, Held};
 use super::transaction::{self, cut, staged_bytes};
 use super::{Done, Drained, Target, check_size, dependents, drain, pause, write_bytes};
 use crate::catalog::pending::{Leftover, Pending};
-use crate::catalog::{Snapshot, audit};
+use crate::catalog::{Snapshot, audit, stream_history};
 use crate::node::{Counters, Worker};
 use crate::session::Caller;
 use crate::sql::transaction::Isolation;
@@ -399,11 +399,13 @@ impl Open {
         let check = self.validate();
         let task = async move {
             let is_small = open.written.get() <= SMALL_ROWS_MAX;
+            let announced = stream_history::announce(&open.worker.node, &open.schema);
             let committed = transaction::end(by, open.id, shards, check, is_small).await;
             let steps = match &committed {
-                Ok(()) => open.schema.commit(&open.worker.node),
+                Ok(commit_ts) => open.schema.commit(&open.worker.node, *commit_ts),
                 Err(_) => open.schema.undo(0),
             };
+            drop(announced);
             sweep(&open.worker, steps).await;
             open.worker.node.victims.remove(open.id);
             // Whoever waits for one of them finds the catalog changed.
@@ -411,7 +413,7 @@ impl Open {
             if committed.is_ok() && open.is_audited.get() {
                 audit::seal_soon(&open.worker);
             }
-            committed
+            committed.map(drop)
         };
         super::unhindered(caller, Box::pin(task)).await
     }

@@ -19,7 +19,7 @@ use nodedb_bridge::plan::{
 };
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_types::limits::{LOAD_PIECES_MAX, STAGE_CHUNK_BYTES_MAX};
-use nodedb_types::{CollectionId, CoreId, Failure, Result, ShardId, SqlState, TxnId};
+use nodedb_types::{CollectionId, CommitTs, CoreId, Failure, Result, ShardId, SqlState, TxnId};
 
 use crate::dispatch::Dispatcher;
 use crate::dispatch::collect::Vote;
@@ -59,20 +59,21 @@ pub(super) async fn commit(
     let txn = TxnId(caller.worker.node.clock.next().0);
     let transaction = Transaction::new(&caller, txn, shards);
     match transaction.stage(collection, rows).await {
-        Ok(()) => transaction.finish(&caller, None).await,
+        Ok(()) => transaction.finish(&caller, None).await.map(drop),
         Err(failure) => transaction.abort(&caller, failure).await,
     }
 }
 
 /// Commits an open transaction, whose rows the cores have. `shards`: ascending. `check`: what a
 /// serializable one has read. `is_small`: one core after the other logs it as fast as all at once.
+/// Returns the commit timestamp.
 pub(super) async fn end(
     caller: Caller,
     txn: TxnId,
     shards: Vec<ShardId>,
     check: Option<Validate>,
     is_small: bool,
-) -> Result<()> {
+) -> Result<CommitTs> {
     let mut transaction = Transaction::new(&caller, txn, shards);
     transaction.last_decides = is_small && check.is_none();
     transaction.finish(&caller, check).await
@@ -99,7 +100,7 @@ impl Transaction {
     }
 
     /// Prepares, decides and tells.
-    async fn finish(mut self, caller: &Caller, check: Option<Validate>) -> Result<()> {
+    async fn finish(mut self, caller: &Caller, check: Option<Validate>) -> Result<CommitTs> {
         // The last moment at which a client that went away, or ran out of time, stops it.
         if let Err(failure) = caller.limits.check() {
             return self.abort(caller, failure).await;
@@ -111,7 +112,7 @@ impl Transaction {
                 if !self.cores.is_empty() {
                     self.conclude_later(caller, Outcome::Committed(commit_ts));
                 }
-                return Ok(());
+                return Ok(commit_ts);
             }
             Err(failure) if failure.code() == SqlState::StatementCompletionUnknown => {
                 (caller.worker.node.fatal)(&failure);
@@ -139,7 +140,7 @@ impl Transaction {
             return Err(failure);
         }
         self.conclude_later(caller, Outcome::Committed(commit_ts));
-        Ok(())
+        Ok(commit_ts)
     }
 
     /// Brings every row to its core; one chunk a core is under way at a time.
@@ -222,12 +223,7 @@ impl Transaction {
     }
 
     /// Asks every core whether what was read is still so at the commit.
-    async fn validate(
-        &self,
-        caller: &Caller,
-        check: Validate,
-        commit_ts: nodedb_types::CommitTs,
-    ) -> Result<()> {
+    async fn validate(&self, caller: &Caller, check: Validate, commit_ts: CommitTs) -> Result<()> {
         let deadline_ns = caller.limits.deadline_ns;
         let statement =
             caller
@@ -240,7 +236,7 @@ impl Transaction {
         self.dispatcher.all_done(readers).await
     }
 
-    async fn decide(&self, commit_ts: nodedb_types::CommitTs, pieces: Vec<TxnId>) -> Result<()> {
+    async fn decide(&self, commit_ts: CommitTs, pieces: Vec<TxnId>) -> Result<()> {
         let core = self.dispatcher.core_of(self.shards[0]);
         let op = Op::Decide(Decide {
             txn: self.txn,
@@ -254,7 +250,7 @@ impl Transaction {
 
     /// Aborts and gives the failure that was the reason. While the disk is full a participant that
     /// has voted cannot log the outcome; the statement's end does not wait for that.
-    async fn abort(self, caller: &Caller, why: Failure) -> Result<()> {
+    async fn abort<T>(self, caller: &Caller, why: Failure) -> Result<T> {
         match why.code() {
             SqlState::DiskFull => self.conclude_later(caller, Outcome::Aborted),
             _ => Box::pin(self.conclude(Outcome::Aborted)).await,

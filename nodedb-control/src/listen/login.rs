@@ -339,8 +339,7 @@ pub async fn with_token(node: &Node, token: &str, origin: Origin) -> Result<Arc<
     let role = access_token::role_of(token).and_then(|id| catalog.role_by_id(id));
     let (hash, now) = (access_token::hash(token), now_us(&node.clock));
     if let Some(role) = &role
-        && role.valid_until.is_none_or(|until| now < until)
-        && role.tokens.iter().any(|known| known.fits(&hash, now))
+        && has_token(role, &hash, now)
     {
         // Without a delay, because nobody can guess a token.
         return check(role).map(|()| role.clone());
@@ -352,6 +351,59 @@ pub async fn with_token(node: &Node, token: &str, origin: Origin) -> Result<Arc<
         SqlState::InvalidPassword,
         "token authentication failed",
     ))
+}
+
+/// A login that a long response depends on.
+pub struct Admitted {
+    /// As it was at the login.
+    pub role: Arc<Role>,
+    pub origin: Origin,
+    /// The user that the client's certificate names.
+    pub certified: Option<Arc<str>>,
+    /// Hash of the access token, if the client sent one.
+    pub token: Option<[u8; 32]>,
+}
+
+impl Admitted {
+    /// Fails with 28000 if the same credentials would be refused now.
+    pub fn check(&self, node: &Node) -> Result<()> {
+        let role = match &self.token {
+            Some(hash) => {
+                let (role, now) = (
+                    node.catalog.load().role_by_id(self.role.id),
+                    now_us(&node.clock),
+                );
+                role.filter(|role| has_token(role, hash, now))
+            }
+            None => match demand(
+                node,
+                &self.role.name,
+                self.origin,
+                self.certified.as_deref(),
+            )? {
+                Demand::Nothing(role) => Some(role),
+                Demand::Password(asked) => asked
+                    .role
+                    .filter(|role| role.password == self.role.password),
+            },
+        };
+        match role.filter(|role| role.id == self.role.id) {
+            Some(role) => check(&role),
+            None => Err(Failure::new(
+                SqlState::InvalidAuthorization,
+                format!(
+                    "credentials of role \"{}\" are no longer valid",
+                    self.role.name
+                ),
+            )),
+        }
+    }
+}
+
+/// Whether the role is valid and has a valid access token with this hash.
+fn has_token(role: &Role, hash: &[u8; 32], now_us: i64) -> bool {
+    role.valid_until.is_none_or(|until| now_us < until)
+        && role.tokens.iter().any(|known| known.fits(hash, now_us))
 }
 
 /// The superuser, for whoever has [`Logins::pass`].

@@ -7,9 +7,8 @@ use std::sync::Arc;
 
 use nodedb_bridge::expression::RowTest;
 use nodedb_query::{BindContext, denied};
-use nodedb_types::access::{Authority, ObjectKind, Part, Privilege, Privileges};
+use nodedb_types::access::{Authority, ObjectKind, Privilege, Privileges};
 use nodedb_types::role::Role;
-use nodedb_types::schema::Stream;
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::{self, LockTableMode};
 
@@ -29,16 +28,6 @@ pub(super) fn may_connect(catalog: &Snapshot, role: &Role) -> Result<()> {
             let failure = denied("database", &format!("\"{DATABASE}\""));
             Err(failure.with_detail("User does not have CONNECT privilege."))
         }
-    }
-}
-
-/// Fails with 42501 unless somebody may read a change stream.
-pub fn may_follow(who: &Authority, stream: &Stream, of: &Collection) -> Result<()> {
-    let whole = of.access.allows(ObjectKind::Table, who);
-    let single = of.access.allows_part(Part::Stream(stream.id), who);
-    match whole.and(single).has(Privilege::Select) {
-        true => Ok(()),
-        false => Err(denied("change stream", &stream.name)),
     }
 }
 

@@ -2,20 +2,21 @@
 //!
 //! It never waits for what is still to come: the rows end with what was committed when the read
 //! began. The two numbers may be parameters; one that is NULL is as if it were not there.
+//!
+//! [`reader`] opens reads, also those that are pushed; [`visibility`] decides what a role sees.
+
+pub mod reader;
+mod visibility;
 
 use std::sync::Arc;
 
 use futures::StreamExt;
-use nodedb_bridge::port::{STREAM_COLUMNS, StreamEvent, StreamRequest, StreamRows};
+use nodedb_bridge::port::{STREAM_COLUMNS, StreamEvent};
 use nodedb_query::catalog::{ResultColumn, similar};
-use nodedb_types::access::{Authority, Policies};
 use nodedb_types::schema::Stream;
-use nodedb_types::{
-    Collection, CommitTs, DataType, Failure, Result, RoleId, SqlState, StreamId, Value,
-};
+use nodedb_types::{Collection, CommitTs, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
-use super::authority::may_follow;
 use super::cancel::Limits;
 use super::execution::{Execution, Tag};
 use super::{Session, utility};
@@ -109,80 +110,13 @@ pub fn list(node: &Node) -> Vec<(Arc<Stream>, Arc<Collection>)> {
     catalog.all_streams().filter_map(with_collection).collect()
 }
 
-/// A stream and its collection, by the stream's name. 42704 when there is none.
-fn find(node: &Node, name: &str) -> Result<(Arc<Stream>, Arc<Collection>)> {
-    let catalog = node.catalog.load();
-    let stream = catalog.stream(name).ok_or_else(|| {
-        let failure = Failure::new(
-            SqlState::UndefinedObject,
-            format!("change stream \"{name}\" does not exist"),
-        );
-        let names = catalog.all_streams().map(|s| s.name.as_str());
-        match similar(name, names) {
-            Some(similar) => failure.with_hint(format!("did you mean \"{similar}\"?")),
-            None => failure,
-        }
-    })?;
-    let collection = catalog
-        .collection_by_id(stream.collection)
-        .ok_or_else(|| Failure::internal("a change stream without its collection"))?;
-    Ok((stream.clone(), collection.clone()))
-}
-
-/// The stream that has this name now, and what decides which of its rows are seen. 42704 when there is none, 42501
-/// when it is not for the role.
-pub fn state_of(node: &Node, role: RoleId, name: &str) -> Result<(StreamId, Policies, Authority)> {
-    let (stream, collection) = find(node, name)?;
-    let who = node.catalog.load().authority(role);
-    may_follow(&who, &stream, &collection)?;
-    Ok((stream.id, collection.policies.clone(), who))
-}
-
-/// Begins to read a stream by its name. 42704 when there is none, 42501 when it is not for the role, 55000 for a
-/// position that no commit has had yet, as after a return to an older copy of the data.
-pub fn open(
-    session: &Session,
-    name: &str,
-    since: Option<CommitTs>,
-    follow: bool,
-) -> Result<StreamRows> {
-    let node = &session.worker.node;
-    let (stream, collection) = find(node, name)?;
-    let who = session.who();
-    may_follow(&who, &stream, &collection)?;
-    let seen = session.rows_seen(&collection)?;
-    let newest = node.clock.now();
-    if let Some(since) = since
-        && since.0 > newest.0.saturating_add(1)
-    {
-        return Err(Failure::new(
-            SqlState::ObjectNotInPrerequisiteState,
-            format!("position {since} is ahead of everything committed"),
-        )
-        .with_detail(format!("the newest position is {newest}")));
-    }
-    let reader = node.streams.get().ok_or_else(|| {
-        Failure::new(
-            SqlState::CannotConnectNow,
-            "change streams are not served by this node",
-        )
-    })?;
-    reader.open(StreamRequest {
-        stream,
-        collection,
-        since,
-        follow,
-        seen,
-    })
-}
-
 /// The row of an event, in the order of [`STREAM_COLUMNS`].
 fn row(event: StreamEvent) -> [Value; STREAM_COLUMNS.len()] {
     let json = |text: Option<String>| text.map_or(Value::Null, Value::Jsonb);
     [
         Value::Int8(event.commit_ts.0 as i64),
         Value::Text(event.op.to_owned()),
-        Value::Jsonb(event.key),
+        json(event.key),
         json(event.before),
         json(event.after),
     ]
@@ -201,7 +135,8 @@ pub(super) async fn read(
     };
     let since = number(&read.since, "SINCE")?;
     let limit = number(&read.limit, "LIMIT")?;
-    let rows = open(session, &name, since.map(CommitTs), false)?;
+    let opened = reader::committed(session, &name, since.map(CommitTs));
+    let rows = limits.guard(opened).await??;
     let (shown, chosen) = (columns(read)?, chosen(read)?);
     let state = (rows, limit.unwrap_or(u64::MAX));
     let columns = shown.clone();

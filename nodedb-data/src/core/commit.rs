@@ -601,7 +601,8 @@ impl State {
 
     fn emit(&self, part: &Part, commit_ts: CommitTs, actor: ActorId, lsns: &[(ShardId, Lsn)]) {
         let table = &part.table;
-        if table.emit.get().is_none() || table.id.is_system() || table.is_dropped() {
+        // Also for a dropped table: after a rewrite its stream continues with another collection.
+        if table.emit.get().is_none() || table.id.is_system() {
             return;
         }
         let lsn = lsns.iter().find(|(shard, _)| *shard == table.shard);

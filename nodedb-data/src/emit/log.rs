@@ -131,10 +131,15 @@ impl LogReader {
             Some(from) => from.max(EventPosition::at(query.since)),
             None => EventPosition::at(kept.max(query.since)),
         };
+        let query = &LogQuery {
+            before: query.before.min(query.until),
+            ..query.clone()
+        };
         let mut cursor = self.cursor(query, start);
         let (final_below, bytes_read) = self.read_ahead(&mut cursor, query).await?;
         let mut page = self.give(&mut cursor, query, final_below).await?;
         page.bytes_read += bytes_read;
+        page.oldest = kept;
         self.keep(cursor);
         Ok(page)
     }

@@ -7,6 +7,9 @@
 //! A page of the log is held by those only who have a turn, until they have sent what they read
 //! back. One whose reader takes nothing while others wait for a turn forgets what it has not sent
 //! and reads that again later, from the part of the commit where it stopped. Waiting for news needs none.
+//!
+//! The request lists the versions of the table. Each is read from its own collection, with its own
+//! columns, and begins with its `truncate` or `reset` event. These events are in no log.
 
 mod render;
 
@@ -16,10 +19,10 @@ use std::sync::Arc;
 use futures::future::{Either, select};
 use nodedb_bridge::event::EventBatch;
 use nodedb_bridge::port::{
-    EventPosition, LogQuery, ReaderGone, StreamEvent, StreamRequest, StreamSender,
+    EventPosition, LogQuery, ReaderGone, StreamEvent, StreamRequest, StreamSender, TableVersion,
 };
 use nodedb_types::limits::{STREAM_LOG_PAGE_BYTES, STREAM_PAGE_BYTES};
-use nodedb_types::{CollectionId, CommitTs, Result};
+use nodedb_types::{CommitTs, Result};
 
 use crate::bus::{Next, position};
 use crate::plane::{Shared, Turn};
@@ -35,7 +38,21 @@ pub async fn serve(
     let work = async move {
         let mut reader = Reader::new(&shared, &request);
         loop {
-            match reader.next().await {
+            let next = {
+                let end = std::pin::pin!(to.end_requested());
+                match select(end, std::pin::pin!(reader.next())).await {
+                    Either::Left((end, _)) => Either::Left(end),
+                    Either::Right((next, _)) => Either::Right(next),
+                }
+            };
+            let next = match next {
+                Either::Left(end) => {
+                    reader.before = reader.before.min(end);
+                    continue;
+                }
+                Either::Right(next) => next,
+            };
+            match next {
                 Ok(Some(piece)) if piece.is_empty() => {}
                 Ok(Some(piece)) => {
                     let mut sent = std::pin::pin!(to.send(Ok(piece)));
@@ -67,10 +84,14 @@ pub async fn serve(
 
 struct Reader<'a> {
     shared: &'a Shared,
-    collection: CollectionId,
+    /// The version of the table that is being read, and the later ones.
+    versions: &'a [TableVersion],
+    /// For the version that is being read.
     render: Render,
+    /// The event with which that version begins, until it is sent or skipped.
+    table_event: Option<StreamEvent>,
     retention_bytes: u64,
-    /// The first commit of the stream.
+    /// The first commit that may be read.
     first: CommitTs,
     /// The next event wanted; `None`: the oldest kept.
     at: Option<EventPosition>,
@@ -86,16 +107,17 @@ struct Reader<'a> {
     turn: Option<Turn>,
 }
 
-impl Reader<'_> {
-    fn new<'a>(shared: &'a Shared, request: &StreamRequest) -> Reader<'a> {
-        let stream = &request.stream;
-        let first = CommitTs(stream.created.0 + 1);
+impl<'a> Reader<'a> {
+    fn new(shared: &'a Shared, request: &'a StreamRequest) -> Reader<'a> {
+        let version = &request.versions[0];
+        let first = version.since;
         let now = shared.bus.borrow().now();
         Reader {
             shared,
-            collection: stream.collection,
-            render: Render::new(&request.collection, request.seen.clone()),
-            retention_bytes: stream.retention_bytes,
+            versions: &request.versions,
+            render: Render::new(version),
+            table_event: render::table_event(version),
+            retention_bytes: request.retention_bytes,
             first,
             at: request
                 .since
@@ -112,7 +134,7 @@ impl Reader<'_> {
         }
     }
 
-    /// The next piece, which may be empty; `None` at the end.
+    /// The next piece, which may be empty; `None` at the end. Dropping the future loses nothing.
     async fn next(&mut self) -> Result<Option<Vec<StreamEvent>>> {
         if !self.ready.is_empty() {
             return self.render().map(Some);
@@ -123,17 +145,26 @@ impl Reader<'_> {
         if from.commit_ts >= self.before {
             return Ok(None);
         }
+        self.seek(from.commit_ts);
         // Taken before the look, so that news in between is not missed.
         let news = self.shared.news.notified();
-        let next =
-            self.shared
-                .bus
-                .borrow()
-                .next(self.collection, from, self.before, STREAM_PAGE_BYTES);
+        let (collection, until) = (self.versions[0].collection.id, self.until());
+        let next = {
+            let bus = self.shared.bus.borrow();
+            match bus.next(collection, from, until, STREAM_PAGE_BYTES) {
+                // The log tells what is kept only up to `before`, so that spans all versions.
+                Next::Log { .. } => bus.next(collection, from, self.before, STREAM_PAGE_BYTES),
+                next => next,
+            }
+        };
         match next {
-            // What was committed before this read began may be in the rings still.
-            Next::Wait if self.shared.drain() => {}
-            Next::Wait => news.await,
+            Next::Wait => {
+                // What was committed before this read began may be in the rings still.
+                if !self.shared.drain() {
+                    news.await;
+                }
+                return Ok(Some(Vec::new()));
+            }
             Next::Window(batches, next) => {
                 self.ready.extend(batches.into_iter().map(|b| (b, 0)));
                 self.at = Some(next);
@@ -142,22 +173,52 @@ impl Reader<'_> {
                 let turn = self.shared.turn().await;
                 let (page, turn) = self.shared.log.page(self.query(before), turn).await?;
                 self.turn = Some(turn);
+                if page.again {
+                    return Ok(Some(Vec::new()));
+                }
+                if self.at.is_none() && page.oldest > self.first {
+                    // The beginning of this version is not kept, and perhaps none of it.
+                    self.table_event = None;
+                    if page.oldest >= until {
+                        self.first = page.oldest;
+                        return Ok(Some(Vec::new()));
+                    }
+                }
                 let batches = page.batches.into_iter().map(|b| (Arc::new(b), 0));
                 self.ready.extend(batches);
-                if !page.again {
-                    self.at = Some(page.next.unwrap_or(EventPosition::at(before)));
-                }
+                self.at = Some(page.next.unwrap_or(EventPosition::at(before.min(until))));
             }
         }
         self.render().map(Some)
     }
 
+    /// Moves on to the version of the table that a commit belongs to.
+    fn seek(&mut self, commit_ts: CommitTs) {
+        let passed = self.versions[1..].partition_point(|next| next.since <= commit_ts);
+        if passed > 0 {
+            self.versions = &self.versions[passed..];
+            let version = &self.versions[0];
+            self.render = Render::new(version);
+            self.table_event = render::table_event(version);
+            self.first = self.first.max(version.since);
+        }
+        self.table_event
+            .take_if(|event| event.commit_ts < commit_ts);
+    }
+
+    /// Where the version that is being read ends, or the read itself.
+    fn until(&self) -> CommitTs {
+        let next = self.versions.get(1);
+        next.map_or(self.before, |next| next.since.min(self.before))
+    }
+
     fn query(&self, before: CommitTs) -> LogQuery {
         LogQuery {
-            collection: self.collection,
+            collection: self.versions[0].collection.id,
             from: self.at,
             since: self.first,
             before,
+            until: self.until(),
             retention_bytes: self.retention_bytes,
             bytes_max: STREAM_LOG_PAGE_BYTES,
         }
@@ -177,7 +238,7 @@ impl Reader<'_> {
 
     /// Takes about a page from what is ready.
     fn render(&mut self) -> Result<Vec<StreamEvent>> {
-        let mut piece = Vec::new();
+        let mut piece = Vec::from_iter(self.table_event.take());
         let mut bytes = 0;
         while bytes < STREAM_PAGE_BYTES
             && let Some((batch, next)) = self.ready.front_mut()
@@ -187,7 +248,7 @@ impl Reader<'_> {
                 continue;
             };
             *next += 1;
-            if event.collection == self.collection {
+            if event.collection == self.versions[0].collection.id {
                 let place = position(batch);
                 if self.taken.0 != place {
                     (self.taken, self.passed) = ((place, 0), 0);
@@ -201,7 +262,7 @@ impl Reader<'_> {
                     continue;
                 };
                 let image = |image: &Option<String>| image.as_ref().map_or(0, String::len);
-                bytes += made.key.len() + image(&made.before) + image(&made.after);
+                bytes += image(&made.key) + image(&made.before) + image(&made.after);
                 piece.push(made);
             }
         }

@@ -4,29 +4,45 @@ use std::sync::Arc;
 
 use nodedb_bridge::event::{EventOp, WriteEvent};
 use nodedb_bridge::expression::RowTest;
-use nodedb_bridge::port::StreamEvent;
+use nodedb_bridge::port::{StreamEvent, TableVersion};
 use nodedb_types::row::RowView;
-use nodedb_types::{Collection, DataType, Failure, Result, SqlState, json, key};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, json, key};
 
-/// Turns changes of one collection into rows of a stream.
+/// The event with which a version of the table begins.
+pub fn table_event(version: &TableVersion) -> Option<StreamEvent> {
+    Some(StreamEvent {
+        commit_ts: version.since,
+        op: version.event?.name(),
+        key: None,
+        before: None,
+        after: None,
+    })
+}
+
+/// Turns changes of one version of a table into rows of a stream.
 pub struct Render {
     names: Vec<String>,
-    /// Positions of the columns that there are.
-    shown: Vec<usize>,
+    /// Positions of the columns that the reader sees.
+    shown: Arc<[usize]>,
     types: Vec<DataType>,
     key: Vec<usize>,
+    /// Position of the column with the fields of a document.
+    document: Option<usize>,
+    hidden_fields: Arc<[String]>,
     seen: Option<Arc<dyn RowTest>>,
 }
 
 impl Render {
-    /// `seen`: the rows that are shown, if not all.
-    pub fn new(collection: &Collection, seen: Option<Arc<dyn RowTest>>) -> Render {
+    pub fn new(version: &TableVersion) -> Render {
+        let collection = &version.collection;
         Render {
             names: collection.columns.iter().map(|c| c.name.clone()).collect(),
-            shown: collection.shown().map(|(at, _)| at).collect(),
+            shown: version.columns.clone(),
             types: collection.types(),
             key: collection.key.clone(),
-            seen,
+            document: collection.document(),
+            hidden_fields: version.hidden_fields.clone(),
+            seen: version.seen.clone(),
         }
     }
 
@@ -47,7 +63,7 @@ impl Render {
                 EventOp::Update => "update",
                 EventOp::Delete => "delete",
             },
-            key: self.key(event)?,
+            key: Some(self.key(event)?),
             before,
             after,
         }))
@@ -65,7 +81,14 @@ impl Render {
     }
 
     fn row(&self, bytes: &[u8]) -> Result<String> {
-        let values = RowView::new(bytes)?.to_values(&self.types)?;
+        let mut values = RowView::new(bytes)?.to_values(&self.types)?;
+        if let Some(Value::Jsonb(document)) = self.document.map(|at| &mut values[at]) {
+            for field in self.hidden_fields.iter() {
+                if let Some(rest) = json::with_member(document, field, None) {
+                    *document = rest;
+                }
+            }
+        }
         let shown = self.shown.iter();
         Ok(json::object(
             shown.map(|at| (self.names[*at].as_str(), &values[*at])),
@@ -91,8 +114,11 @@ impl Render {
                 }
             });
         }
-        let names = self.key.iter().map(|at| self.names[*at].as_str());
-        Ok(json::object(names.zip(&values)))
+        let columns = self.key.iter().zip(&values);
+        let shown = columns.filter(|(at, _)| self.shown.contains(at));
+        Ok(json::object(
+            shown.map(|(at, value)| (self.names[*at].as_str(), value)),
+        ))
     }
 }
 

@@ -21,7 +21,14 @@ fn rows_show_what_changed() {
     let rows = all(&mut open(&plane, None, false).unwrap()).unwrap();
     let shown: Vec<_> = rows
         .iter()
-        .map(|e| (e.op, &*e.key, e.before.as_deref(), e.after.as_deref()))
+        .map(|e| {
+            (
+                e.op,
+                e.key.as_deref().unwrap(),
+                e.before.as_deref(),
+                e.after.as_deref(),
+            )
+        })
         .collect();
     assert_eq!(
         shown,

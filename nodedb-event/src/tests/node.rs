@@ -9,13 +9,12 @@ use nodedb_bridge::clock::{Clock, TimeSource};
 use nodedb_bridge::event::{Emitted, EventBatch, EventOp, WriteEvent};
 use nodedb_bridge::port::{
     EventLog, EventPosition, LogPage, LogQuery, OpenEventLog, StreamEvent, StreamReader,
-    StreamRequest, StreamRows,
+    StreamRequest, StreamRows, TableVersion,
 };
 use nodedb_bridge::wiring::{CoreEnds, Depths, EventEnds, wire};
-use nodedb_types::schema::Stream;
 use nodedb_types::{
     ActorId, Collection, CollectionId, Column, CommitTs, DataType, Engine, Failure, Lsn, Result,
-    SchemaVersion, ShardId, SqlState, StreamId, Surrogate, Value, key, row,
+    SchemaVersion, ShardId, SqlState, Surrogate, Value, key, row,
 };
 
 use crate::EventPlane;
@@ -108,8 +107,12 @@ impl EventLog for Log {
             return Err(Failure::new(SqlState::ObjectNotInPrerequisiteState, "gone"));
         }
         let batches = self.batches.lock().unwrap();
-        let mut page = LogPage::default();
-        for (place, batch) in batches.range(from..EventPosition::at(query.before)) {
+        let mut page = LogPage {
+            oldest: oldest.min(query.before),
+            ..LogPage::default()
+        };
+        let end = EventPosition::at(query.before.min(query.until));
+        for (place, batch) in batches.range(from..end.max(from)) {
             if page.batches.len() == PAGE_PARTS {
                 page.next = Some(*place);
                 break;
@@ -262,19 +265,19 @@ pub fn open(plane: &EventPlane, since: Option<u64>, follow: bool) -> Result<Stre
 
 /// A read of the stream of [`COLLECTION`].
 pub fn request(since: Option<u64>, follow: bool) -> StreamRequest {
-    let stream = Arc::new(Stream {
-        id: StreamId(1),
-        name: "s".into(),
-        collection: COLLECTION,
-        created: CommitTs(0),
-        retention_bytes: 1 << 30,
-    });
-    StreamRequest {
-        stream,
+    let version = TableVersion {
+        since: CommitTs(1),
+        event: None,
         collection: collection(),
+        columns: [0, 1].into(),
+        hidden_fields: Arc::default(),
+        seen: None,
+    };
+    StreamRequest {
+        versions: vec![version],
+        retention_bytes: 1 << 30,
         since: since.map(CommitTs),
         follow,
-        seen: None,
     }
 }
 
@@ -310,6 +313,9 @@ pub fn some(rows: &mut StreamRows, count: usize) -> Vec<StreamEvent> {
 }
 
 pub fn ids(events: &[StreamEvent]) -> Vec<i64> {
-    let id = |e: &StreamEvent| e.key["{\"id\": ".len()..e.key.len() - 1].parse().unwrap();
+    let id = |e: &StreamEvent| {
+        let key = e.key.as_deref().unwrap();
+        key["{\"id\": ".len()..key.len() - 1].parse().unwrap()
+    };
     events.iter().map(id).collect()
 }

@@ -129,6 +129,10 @@ impl RowTest for Change {
             None => Ok(true),
         }
     }
+
+    fn columns(&self) -> &[usize] {
+        &self.reads
+    }
 }
 
 impl RowRewrite for Change {

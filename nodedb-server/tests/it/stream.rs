@@ -238,3 +238,126 @@ fn what_retention_has_dropped_is_refused_with_the_oldest_position() {
     });
     node.stop().expect("stops");
 }
+
+#[test]
+fn table_events_are_pushed_and_read_back_after_a_restart() {
+    let folder = Folder::new();
+    let node = open(&folder, 2);
+    let before = block_on(async {
+        let client = connect(&node).await;
+        run(&client, "CREATE TABLE t (id int PRIMARY KEY)").await;
+        run(&client, "CREATE CHANGE STREAM s ON t").await;
+        let mut events = Events::open(&node, "s", "");
+        for sql in [
+            "INSERT INTO t VALUES (1)",
+            "BEGIN; TRUNCATE t; INSERT INTO t VALUES (2); COMMIT",
+            "BEGIN; ALTER TABLE t ADD a int; INSERT INTO t VALUES (3, 3); COMMIT",
+            "ALTER TABLE t ALTER a TYPE text",
+            "DELETE FROM t WHERE id = 3",
+        ] {
+            run(&client, sql).await;
+        }
+        let all = rows(&client, "SELECT * FROM STREAM s").await;
+        let ops: Vec<&str> = all.iter().map(|row| &*row[1]).collect();
+        assert_eq!(
+            ops.join(" "),
+            "insert truncate insert reset insert reset delete"
+        );
+        assert_eq!(all[1][0], all[2][0], "one commit");
+        for row in &all {
+            let [ts, op, key, before, after] =
+                [0, 1, 2, 3, 4].map(|at| row[at].replace('-', "null"));
+            let expected = format!(
+                r#"{{"commit_ts":{ts},"op":"{op}","key":{key},"before":{before},"after":{after}}}"#
+            );
+            assert_eq!(events.next().1, expected);
+        }
+        all
+    });
+    node.stop().expect("stops");
+    let node = open(&folder, 1);
+    block_on(async {
+        let client = connect(&node).await;
+        assert_eq!(rows(&client, "SELECT * FROM STREAM s").await, before);
+        let commit: u64 = before[1][0].parse().expect("a number");
+        for (since, skipped) in [(commit, 1), (commit + 1, 3)] {
+            let sql = format!("SELECT * FROM STREAM s SINCE {since}");
+            assert_eq!(rows(&client, &sql).await, before[skipped..]);
+        }
+    });
+    node.stop().expect("stops");
+}
+
+#[test]
+fn table_events_go_with_the_log_around_them() {
+    let folder = Folder::new();
+    let node = open(&folder, 2);
+    block_on(async {
+        let client = connect(&node).await;
+        run(&client, "CREATE TABLE t (id int PRIMARY KEY, s text)").await;
+        run(
+            &client,
+            "CREATE CHANGE STREAM s ON t WITH (retention_bytes = 1000000)",
+        )
+        .await;
+        for count in [1, 1, 40] {
+            run(&client, "TRUNCATE t").await;
+            for id in 0..count {
+                run(
+                    &client,
+                    &format!("INSERT INTO t VALUES ({id}, repeat('f', 100000))"),
+                )
+                .await;
+            }
+        }
+        run(&client, "TRUNCATE t").await;
+        // An earlier `truncate` would claim that the rows after it are complete.
+        let mut ops = rows(&client, "SELECT op FROM STREAM s").await.concat();
+        ops.dedup();
+        assert_eq!(ops, ["insert", "truncate"]);
+    });
+    node.stop().expect("stops");
+}
+
+#[test]
+fn a_pushed_stream_ends_with_the_login_or_the_privileges() {
+    let folder = Folder::new();
+    let node = open(&folder, 2);
+    block_on(async {
+        let client = connect(&node).await;
+        run(
+            &client,
+            "CREATE ROLE readers; CREATE SCHEMA a; CREATE TABLE a.t (id int)",
+        )
+        .await;
+        run(&client, "CREATE CHANGE STREAM s ON a.t").await;
+        let changes = [
+            ("ALTER ROLE eve NOLOGIN", "28000"),
+            ("DROP ROLE eve", "28000"),
+            ("DROP TOKEN pushed FOR eve", "28000"),
+            ("ALTER ROLE eve VALID UNTIL '2001-01-01'", "28000"),
+            ("REVOKE readers FROM eve", "42501"),
+            ("REVOKE SELECT ON a.t FROM readers", "42501"),
+            ("REVOKE USAGE ON SCHEMA a FROM readers", "42501"),
+            ("REVOKE CONNECT ON DATABASE nodedb FROM PUBLIC", "42501"),
+            ("ALTER TABLE a.t ENABLE ROW LEVEL SECURITY", "42501"),
+            ("DROP CHANGE STREAM s", "42704"),
+        ];
+        for (change, sqlstate) in changes {
+            let prepare = "DROP ROLE IF EXISTS eve; CREATE USER eve; GRANT readers TO eve; \
+                GRANT CONNECT ON DATABASE nodedb TO PUBLIC; \
+                GRANT USAGE ON SCHEMA a TO readers; GRANT SELECT ON a.t TO readers";
+            run(&client, prepare).await;
+            let token = rows(&client, "CREATE TOKEN pushed FOR eve VALID FOR '1 day'").await;
+            let header = format!("Authorization: Bearer {}\r\n", token[0][0]);
+            let mut events = Events::open(&node, "s", &header);
+            run(&client, change).await;
+            let (_, last) = events.next();
+            assert!(
+                last.contains(&format!("\"{sqlstate}\"")),
+                "{change}: {last}"
+            );
+        }
+    });
+    node.stop().expect("stops");
+}

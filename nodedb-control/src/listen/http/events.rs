@@ -4,6 +4,9 @@
 //! The id of an event is its commit timestamp. A client that comes back with `Last-Event-ID` gets
 //! that commit again, whole, and what follows; one that comes for the first time begins with the
 //! oldest that is kept, or with `?since=`. A comment every 15 seconds keeps the connection alive.
+//!
+//! The login and the privileges are checked again before anything is sent, and whenever the catalog
+//! changes. If they no longer hold, the response ends with an `error` event.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,16 +18,20 @@ use axum::extract::{ConnectInfo, Path, RawQuery, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures::channel::oneshot;
-use nodedb_bridge::port::{StreamEvent, StreamRows};
+use nodedb_bridge::port::StreamEvent;
 use nodedb_types::role::Role;
-use nodedb_types::{CommitTs, Failure, Result, SqlState};
+use nodedb_types::{CommitTs, Failure, Result, SqlState, access_token};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
-use super::{Server, body, failed, problem};
+use super::listener::Certified;
+use super::{Credentials, Server, body, failed, problem};
+use crate::listen::login::Admitted;
 use crate::node::Worker;
 use crate::session::activity::Origin;
+use crate::session::stream::reader::Follower;
 use crate::session::{Session, stream};
-use crate::shutdown::{FAREWELL, Shutdown, Stage, stopping, terminated};
+use crate::shutdown::{FAREWELL, Stage, stopping, terminated};
 
 /// Silence before a comment is sent.
 const HEARTBEAT: Duration = Duration::from_secs(15);
@@ -67,6 +74,7 @@ pub(super) async fn events(
     State(server): State<Server>,
     ConnectInfo(origin): ConnectInfo<Origin>,
     Extension(role): Extension<Arc<Role>>,
+    Extension(Certified(certified)): Extension<Certified>,
     Path(name): Path<String>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
@@ -75,25 +83,30 @@ pub(super) async fn events(
         Ok(since) => since,
         Err(failure) => return failed(&failure),
     };
+    let credentials = headers.get(header::AUTHORIZATION);
+    let token = match credentials.and_then(|header| Credentials::read(header.as_bytes())) {
+        Some(Credentials::Token(token)) => Some(access_token::hash(&token)),
+        _ => None,
+    };
+    let login = Admitted {
+        role,
+        origin,
+        certified,
+        token,
+    };
     let (begun_tx, begun) = oneshot::channel::<Result<()>>();
     let (pieces_tx, pieces) = mpsc::channel::<Bytes>(WAITING);
     let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
         Box::pin(async move {
-            let session = Session::new(&worker, origin, &role, [], Vec::new());
-            match session.and_then(|session| stream::open(&session, &name, since, true)) {
+            let session = Session::new(&worker, origin, &login.role, [], Vec::new());
+            match session.and_then(|session| Follower::open(session, &name, since)) {
                 Err(failure) => {
                     // The client may be gone.
                     let _ = begun_tx.send(Err(failure));
                 }
-                Ok(rows) => {
-                    let opened = stream::state_of(&worker.node, role.id, &name);
-                    let is_there = || match stream::state_of(&worker.node, role.id, &name) {
-                        Ok(now) if Ok(&now) == opened.as_ref() => Ok(()),
-                        Ok(_) => Err(dropped(&name)),
-                        Err(failure) => Err(failure),
-                    };
+                Ok(follower) => {
                     if begun_tx.send(Ok(())).is_ok() {
-                        send(rows, is_there, &pieces_tx, &worker.node.shutdown).await;
+                        send(follower, &login, &pieces_tx, &worker).await;
                     }
                 }
             }
@@ -147,34 +160,28 @@ fn since(query: &str, headers: &HeaderMap) -> Result<Option<CommitTs>> {
     }
 }
 
-/// Another stream has the name now, or other rows of it are seen.
-fn dropped(name: &str) -> Failure {
-    Failure::new(
-        SqlState::UndefinedObject,
-        format!("change stream \"{name}\" was dropped, or its readers' rights have changed"),
-    )
-}
-
-/// Sends events until the client goes, or until there is something wrong, of which `is_there` is asked each time.
+/// Sends events until the client disconnects or something fails.
 async fn send(
-    mut rows: StreamRows,
-    is_there: impl Fn() -> Result<()>,
+    mut follower: Follower,
+    login: &Admitted,
     pieces: &mpsc::Sender<Bytes>,
-    shutdown: &Shutdown,
+    worker: &Worker,
 ) {
+    let (node, shutdown) = (&worker.node, &worker.node.shutdown);
+    let mut last_sent = Instant::now();
     loop {
+        // reason: a silent connection gets a heartbeat.
+        let heartbeat = tokio::time::sleep_until(last_sent + HEARTBEAT);
         let next = tokio::select! {
-            () = shutdown.reached(Stage::Stopping) => Ok(Some(Err(terminated()))),
-            next = tokio::time::timeout(HEARTBEAT, rows.next()) => next,
+            () = shutdown.reached(Stage::Stopping) => Err(terminated()),
+            next = follower.next(heartbeat) => next,
             () = pieces.closed() => return,
         };
-        let text = match next {
-            Err(_) => is_there().map(|()| ":\n\n".to_owned()),
-            Ok(None) => return,
-            Ok(Some(events)) => {
-                let events = is_there().and(events);
-                events.map(|events| events.iter().map(event).collect())
-            }
+        let text = match login.check(node).and(next) {
+            Ok(events) if !events.is_empty() => Ok(events.iter().map(event).collect()),
+            Ok(_) if last_sent.elapsed() < HEARTBEAT => continue,
+            Ok(_) => Ok(":\n\n".to_owned()),
+            Err(failure) => Err(failure),
         };
         let text = match text {
             Ok(text) => text,
@@ -195,6 +202,7 @@ async fn send(
         if !sent {
             return;
         }
+        last_sent = Instant::now();
     }
 }
 
@@ -205,7 +213,7 @@ fn event(event: &StreamEvent) -> String {
         "id: {id}\ndata: {{\"commit_ts\":{id},\"op\":\"{op}\",\"key\":{key},\"before\":{before},\"after\":{after}}}\n\n",
         id = event.commit_ts,
         op = event.op,
-        key = event.key,
+        key = event.key.clone().unwrap_or_else(null),
         before = event.before.clone().unwrap_or_else(null),
         after = event.after.clone().unwrap_or_else(null),
     )
@@ -220,7 +228,7 @@ mod tests {
         let text = event(&StreamEvent {
             commit_ts: CommitTs(7),
             op: "insert",
-            key: "{\"id\": 1}".into(),
+            key: Some("{\"id\": 1}".into()),
             before: None,
             after: Some("{\"id\": 1, \"a\": \"x\\ny\"}".into()),
         });

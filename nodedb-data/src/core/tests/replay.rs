@@ -71,6 +71,7 @@ fn query(node: &mut Node, since: CommitTs, bytes_max: usize) -> LogQuery {
         from: None,
         since,
         before: CommitTs(node.shared.clock.now().0 + 1),
+        until: CommitTs(u64::MAX),
         retention_bytes: u64::MAX,
         bytes_max,
     }

@@ -1,0 +1,221 @@
+//! Reads of change streams: those that end, and those that follow new commits.
+//!
+//! A read of the event plane knows the versions of the table that existed when it was opened. When
+//! the table changes, a [`Follower`] ends that read before the change and opens the next one there,
+//! so privileges are checked and policies are bound for the new definition.
+
+use std::sync::Arc;
+
+use nodedb_bridge::port::{StreamEvent, StreamRequest, StreamRows};
+use nodedb_query::catalog::similar;
+use nodedb_types::access::{Authority, Policy};
+use nodedb_types::schema::Stream;
+use nodedb_types::{Collection, CommitTs, Failure, Result, SqlState, StreamId};
+
+use super::visibility;
+use crate::catalog::Snapshot;
+use crate::catalog::stream_history::{FIRST_NUMBER, History, next_number};
+use crate::session::{Session, authority};
+use crate::shutdown;
+
+/// A stream that the session's role may read, as one catalog snapshot has it.
+struct Found {
+    stream: Arc<Stream>,
+    table: Arc<Collection>,
+    history: History,
+    who: Arc<Authority>,
+}
+
+impl Found {
+    /// Fails with 42704 if there is no such stream, and with 42501 if the role may not read it.
+    fn new(session: &Session, catalog: &Snapshot, name: &str) -> Result<Found> {
+        let stream = catalog.stream(name).ok_or_else(|| {
+            let message = format!("change stream \"{name}\" does not exist");
+            let failure = Failure::new(SqlState::UndefinedObject, message);
+            match similar(name, catalog.all_streams().map(|s| s.name.as_str())) {
+                Some(similar) => failure.with_hint(format!("did you mean \"{similar}\"?")),
+                None => failure,
+            }
+        })?;
+        let table = catalog.collection_by_id(stream.collection);
+        let table = table.ok_or_else(|| Failure::internal("a change stream without its table"))?;
+        let who = session.who();
+        visibility::check_privileges(catalog, &who, stream, table)?;
+        Ok(Found {
+            stream: stream.clone(),
+            table: table.clone(),
+            history: catalog.history(stream.id),
+            who,
+        })
+    }
+
+    /// The row policies that restrict the role; `None` if it sees all rows.
+    fn policies(&self) -> Option<&[Policy]> {
+        let policies = &self.table.policies;
+        let is_guarded = policies.hold_for(&self.table.access, &self.who);
+        is_guarded.then_some(&policies.all)
+    }
+
+    /// Fails with 55000 if the history does not go back to this commit.
+    fn check_kept(&self, since: CommitTs) -> Result<()> {
+        match self.history.first() {
+            Some(oldest) if oldest.number > FIRST_NUMBER && since < oldest.commit_ts => {
+                let message = "the stream's events that far back are not kept any more";
+                Err(
+                    Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+                        .with_detail(format!("The oldest position is {}.", oldest.commit_ts)),
+                )
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Opens a read of the event plane. Fails with 55000 for a position that no commit has had
+    /// yet, as after a return to an older copy of the data.
+    fn open(&self, session: &Session, since: Option<CommitTs>, follow: bool) -> Result<StreamRows> {
+        let node = &session.worker.node;
+        let seen = session.rows_seen(&self.table)?;
+        if let Some(since) = since {
+            let newest = node.clock.now();
+            if since.0 > newest.0.saturating_add(1) {
+                let message = format!("position {since} is ahead of everything committed");
+                return Err(
+                    Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+                        .with_detail(format!("the newest position is {newest}")),
+                );
+            }
+            self.check_kept(since)?;
+        }
+        let reader = node.streams.get().ok_or_else(|| {
+            let message = "change streams are not served by this node";
+            Failure::new(SqlState::CannotConnectNow, message)
+        })?;
+        let versions = visibility::versions(
+            &self.who,
+            &self.stream,
+            &self.table,
+            &self.history,
+            seen.as_ref(),
+            since.unwrap_or_default(),
+        );
+        reader.open(StreamRequest {
+            versions,
+            retention_bytes: self.stream.retention_bytes,
+            since,
+            follow,
+        })
+    }
+}
+
+/// Opens a read of the events that are committed by now.
+pub async fn committed(
+    session: &Session,
+    name: &str,
+    since: Option<CommitTs>,
+) -> Result<StreamRows> {
+    let node = &session.worker.node;
+    let now = node.clock.now();
+    let id = node.catalog.load().stream(name).map(|stream| stream.id);
+    if let Some(id) = id {
+        node.stream_commits.published(id, now).await;
+    }
+    let found = Found::new(session, &node.catalog.load(), name)?;
+    let mut rows = found.open(session, since, false)?;
+    rows.end_before(CommitTs(now.0 + 1));
+    Ok(rows)
+}
+
+/// A read that continues with later commits.
+pub struct Follower {
+    session: Session,
+    /// The stream as it was when `rows` was opened.
+    opened: Found,
+    since: Option<CommitTs>,
+    rows: StreamRows,
+    /// The version of the catalog that was checked last.
+    checked: u64,
+    /// The commit before which `rows` ends, once the table has changed.
+    end: Option<CommitTs>,
+}
+
+impl Follower {
+    pub fn open(session: Session, name: &str, since: Option<CommitTs>) -> Result<Follower> {
+        let catalog = session.worker.node.catalog.load();
+        let opened = Found::new(&session, &catalog, name)?;
+        Ok(Follower {
+            rows: opened.open(&session, since, true)?,
+            session,
+            opened,
+            since,
+            checked: catalog.version(),
+            end: None,
+        })
+    }
+
+    /// The next events. Returns none when `timeout` completes or the catalog changes. Fails when
+    /// the stream is dropped, the session is terminated, or the role may no longer see the same.
+    pub async fn next(&mut self, timeout: impl Future<Output = ()>) -> Result<Vec<StreamEvent>> {
+        let node = self.session.worker.node.clone();
+        let changed = node.catalog.changed();
+        let mut piece = Some(Ok(Vec::new()));
+        if node.catalog.version() == self.checked {
+            tokio::select! {
+                biased;
+                () = self.session.cancel().terminated() => return Err(shutdown::terminated()),
+                next = self.rows.next() => piece = next,
+                () = changed => {}
+                () = timeout => {}
+            }
+        }
+        let id = self.opened.stream.id;
+        node.stream_commits.published(id, node.clock.now()).await;
+        let catalog = node.catalog.load();
+        let Some(events) = piece else {
+            self.opened = self.check(&catalog, id)?;
+            self.since = self.since.max(self.end.take());
+            self.rows = self.opened.open(&self.session, self.since, true)?;
+            return Ok(Vec::new());
+        };
+        if catalog.version() != self.checked {
+            let now = self.check(&catalog, id)?;
+            self.end_at_change(&now)?;
+        }
+        let mut events = events?;
+        events.retain(|event| self.end.is_none_or(|end| event.commit_ts < end));
+        Ok(events)
+    }
+
+    /// The stream as it is now. Fails unless the role may still see what it saw.
+    fn check(&mut self, catalog: &Snapshot, id: StreamId) -> Result<Found> {
+        let name = &self.opened.stream.name;
+        if catalog.stream(name).is_none_or(|stream| stream.id != id) {
+            let message = format!("change stream \"{name}\" was dropped");
+            return Err(Failure::new(SqlState::UndefinedObject, message));
+        }
+        let role = catalog.role_by_id(self.opened.who.role);
+        authority::may_connect(catalog, &*role.ok_or_else(shutdown::terminated)?)?;
+        let now = Found::new(&self.session, catalog, name)?;
+        if now.who != self.opened.who || now.policies() != self.opened.policies() {
+            let message =
+                format!("privileges or row policies for change stream \"{name}\" have changed");
+            return Err(Failure::new(SqlState::InsufficientPrivilege, message)
+                .with_hint("Read the table again, then open the stream again."));
+        }
+        self.checked = catalog.version();
+        Ok(now)
+    }
+
+    /// Ends the open read before the first change of the table that it does not know.
+    fn end_at_change(&mut self, now: &Found) -> Result<()> {
+        let unknown = next_number(&self.opened.history);
+        let change = now.history.iter().find(|entry| entry.number >= unknown);
+        if let Some(change) = change.filter(|_| self.end.is_none()) {
+            if change.number > unknown {
+                now.check_kept(CommitTs(0))?;
+            }
+            self.end = Some(change.commit_ts);
+            self.rows.end_before(change.commit_ts);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,156 @@
+//! What a role may see of a change stream.
+//!
+//! Reading a stream takes the privileges of `SELECT *` on its table, or a grant on the stream. The
+//! present privileges and row policies apply to old events too, with two additions:
+//!
+//! * A dropped column is shown only to roles that could read all of it when it was dropped.
+//! * If a policy reads a column that an old version of the table lacks, or has with another type,
+//!   no row of that version is shown.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use nodedb_bridge::expression::RowTest;
+use nodedb_bridge::port::TableVersion;
+use nodedb_query::denied;
+use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
+use nodedb_types::schema::Stream;
+use nodedb_types::{Collection, CommitTs, Result};
+
+use crate::catalog::Snapshot;
+use crate::catalog::stream_history::{Entry, FIRST_NUMBER};
+
+/// Fails with 42501 unless the role may read the stream.
+pub fn check_privileges(
+    catalog: &Snapshot,
+    who: &Authority,
+    stream: &Stream,
+    table: &Collection,
+) -> Result<()> {
+    let name = table.name.schema();
+    if let Some(schema) = catalog.schema(name)
+        && !schema
+            .access
+            .allows(ObjectKind::Schema, who)
+            .has(Privilege::Usage)
+    {
+        return Err(denied("schema", name));
+    }
+    let may = |column| may_read(who, stream, table, Part::Column(column));
+    // A table may have no columns.
+    let by_columns = table.kept().next().is_some() && table.kept().all(may);
+    match by_columns || may_read(who, stream, table, Part::Stream(stream.id)) {
+        true => Ok(()),
+        false => Err(denied("change stream", &stream.name)),
+    }
+}
+
+/// Whether the role has SELECT on the table, on the stream or on this part of the table.
+fn may_read(who: &Authority, stream: &Stream, table: &Collection, part: Part) -> bool {
+    let access = &table.access;
+    let parts = [part, Part::Stream(stream.id)];
+    access.allows(ObjectKind::Table, who).has(Privilege::Select)
+        || parts
+            .iter()
+            .any(|part| access.allows_part(*part, who).has(Privilege::Select))
+}
+
+/// The versions of the table that the stream keeps from `since` on, oldest first. `seen`: the row
+/// policies, bound to the present definition.
+pub fn versions(
+    who: &Authority,
+    stream: &Stream,
+    table: &Arc<Collection>,
+    history: &[Entry],
+    seen: Option<&Arc<dyn RowTest>>,
+    since: CommitTs,
+) -> Vec<TableVersion> {
+    let mut columns = Columns::default();
+    let mut versions: Vec<TableVersion> = Vec::new();
+    // Newest first: the last version that has a column decides whether it is shown.
+    for at in (0..=history.len()).rev() {
+        let ended_by = history.get(at);
+        let begun_by = at.checked_sub(1).map(|previous| &history[previous]);
+        if begun_by.is_none() && ended_by.is_some_and(|entry| entry.number > FIRST_NUMBER) {
+            break;
+        }
+        let collection = ended_by.map_or(table, |entry| &entry.before);
+        let is_guarded = collection.policies.hold_for(&collection.access, who);
+        let shown = columns.shown(collection, |column| {
+            ended_by.is_none()
+                || !is_guarded && may_read(who, stream, collection, Part::Column(column))
+        });
+        let hidden_fields = columns.hidden_names.iter().cloned().collect();
+        let newer = versions.last();
+        let version = TableVersion {
+            since: begun_by.map_or(CommitTs(stream.created.0 + 1), |entry| entry.commit_ts),
+            event: begun_by.map(|entry| entry.event),
+            collection: collection.clone(),
+            columns: shared(shown, newer.map(|newer| &newer.columns)),
+            hidden_fields: shared(hidden_fields, newer.map(|newer| &newer.hidden_fields)),
+            seen: seen.map(|seen| applied_to(seen, table, collection)),
+        };
+        let is_oldest = version.since <= since;
+        versions.push(version);
+        if is_oldest {
+            break;
+        }
+    }
+    versions.reverse();
+    versions
+}
+
+/// The decisions about columns that newer versions have made.
+#[derive(Default)]
+struct Columns {
+    /// By position; positions are never reused.
+    is_shown: BTreeMap<usize, bool>,
+    /// Names of columns that are not shown. Older documents may have their values as fields.
+    hidden_names: BTreeSet<String>,
+}
+
+impl Columns {
+    /// The columns that are shown of a version. `may_read` decides for those that no newer one has.
+    fn shown(&mut self, table: &Collection, may_read: impl Fn(usize) -> bool) -> Vec<usize> {
+        let mut shown = Vec::new();
+        for at in table.kept() {
+            if *self.is_shown.entry(at).or_insert_with(|| may_read(at)) {
+                shown.push(at);
+            } else if table.document().is_some() {
+                self.hidden_names.insert(table.columns[at].name.clone());
+            }
+        }
+        shown
+    }
+}
+
+/// Reuses an equal list: a table that is often truncated has many equal versions.
+fn shared<T: PartialEq>(items: Vec<T>, known: Option<&Arc<[T]>>) -> Arc<[T]> {
+    match known {
+        Some(known) if known[..] == items[..] => known.clone(),
+        _ => items.into(),
+    }
+}
+
+/// A test that was bound to `present`, for rows of `old`.
+fn applied_to(test: &Arc<dyn RowTest>, present: &Collection, old: &Collection) -> Arc<dyn RowTest> {
+    let data_type = |table: &Collection, at: usize| table.columns.get(at).map(|c| c.data_type);
+    let is_same = |at: &usize| data_type(old, *at) == data_type(present, *at);
+    match test.columns().iter().all(is_same) {
+        true => test.clone(),
+        false => Arc::new(NoRows),
+    }
+}
+
+#[derive(Debug)]
+struct NoRows;
+
+impl RowTest for NoRows {
+    fn holds(&self, _row: &[u8]) -> Result<bool> {
+        Ok(false)
+    }
+
+    fn columns(&self) -> &[usize] {
+        &[]
+    }
+}
