@@ -35,6 +35,7 @@ pub use bind::{
     denied, is_default_volatile, numeric_digits, policy_condition, reads_of, rows_seen, type_over,
     view_of, view_types, writes,
 };
+pub use bind::{Resolution, policy_resolutions, view_resolutions};
 pub use executor::{
     Executor, ExecutorConfig, LeafItem, LeafRun, LeafStream, Leaves, Outline, RelationalPlan,
     Reports, RowStream, RunContext, TemporaryFiles, TemporaryFilesConfig, run_inline,

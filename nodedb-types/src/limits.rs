@@ -7,6 +7,9 @@ pub const SHARDS_MAX: u16 = 256;
 
 /// Largest encoded row, bytes. Below it a row fits a frame of the WAL beside its before image.
 pub const ROW_BYTES_MAX: usize = 480 << 10;
+/// Largest default that `ADD COLUMN` gives to existing rows without rewriting them, bytes. A rewrite checks that each
+/// row stays within [`ROW_BYTES_MAX`]; small defaults skip it, so that adding a column takes constant time.
+pub const ADDED_DEFAULT_BYTES_MAX: usize = 256;
 /// Largest reply frame, bytes, unless it holds a single row.
 pub const FRAME_BYTES_MAX: usize = 256 << 10;
 /// Largest WAL frame, bytes: the records of one statement for one core.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use tokio_postgres::Client;
 
 use super::{Dump, Row, access, ask, literal, quoted};
@@ -79,6 +79,10 @@ const VIEWS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relna
      FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid \
      JOIN pg_namespace n ON n.oid = c.relnamespace \
      WHERE c.relkind = 'v' AND c.relpersistence = 'p' ORDER BY c.oid, a.attnum";
+/// Kind, name, and the view or the policy's table.
+const SHADOWED: &str = "SELECT s.kind, quote_ident(s.name), quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
+     FROM pg_catalog.ndb_shadowed_definitions s JOIN pg_class c ON c.oid = s.relid \
+     JOIN pg_namespace n ON n.oid = c.relnamespace ORDER BY 1, 3, 2";
 const CONSTRAINTS: &str = "SELECT conrelid, contype, quote_ident(conname), \
      pg_get_constraintdef(oid), conindid, confrelid FROM pg_constraint \
      ORDER BY conrelid, contype DESC, conname";
@@ -125,6 +129,7 @@ impl Schema {
         if dump.postgres {
             all.leave_out_foreign();
         }
+        all.refuse_shadowed(&ask(client, SHADOWED).await?)?;
         let name = |sequence: &Row| sequence.text(0).to_owned();
         let mut before = String::new();
         for schema in ask(client, SCHEMAS).await? {
@@ -162,6 +167,24 @@ impl Definitions {
         tables
             .chain(others.map(|other| other.text(0)))
             .any(|known| known == name)
+    }
+
+    /// Fails if the text of a view or a policy in the dump would have another meaning when it is loaded.
+    fn refuse_shadowed(&self, shadowed: &[Row]) -> Result<()> {
+        let dumped = shadowed.iter().filter(|row| self.has(row.text(2)));
+        let describe = |row: &Row| match row.text(0) {
+            "view" => format!("view {}", row.text(2)),
+            kind => format!("{kind} {} on {}", row.text(1), row.text(2)),
+        };
+        let names: Vec<String> = dumped.map(describe).collect();
+        if !names.is_empty() {
+            bail!(
+                "cannot dump {}: a column that was added later would change the meaning\n  \
+                 create each again, with qualified column names and without NATURAL JOIN",
+                names.join(", ")
+            );
+        }
+        Ok(())
     }
 
     /// Keeps what PostgreSQL knows without extensions.

@@ -25,6 +25,8 @@ const SCHEMA: &[&str] = &[
     "CREATE INDEX v_p ON v USING rtree (p)",
     "CREATE INDEX u_n ON u (n DESC, code)",
     "CREATE TABLE nokey (x INT, y TEXT)",
+    "CREATE TABLE bare ()",
+    "INSERT INTO bare DEFAULT VALUES",
     "CREATE TABLE made (id INT, low TEXT GENERATED ALWAYS AS (lower(name)) STORED, name TEXT)",
     "CREATE UNIQUE INDEX ON made (lower(name), (id + 1)) INCLUDE (name) WHERE (id > 0)",
     "INSERT INTO made VALUES (1, DEFAULT, 'One')",
@@ -97,7 +99,7 @@ async fn a_dump_is_loaded_to_the_last_byte() {
     assert!(done.status.success(), "{}", text(&done.stderr));
     let done = ndb(&to, "load", &first);
     assert!(done.status.success(), "{}", text(&done.stderr));
-    assert_eq!(text(&done.stdout), "36 rows loaded\n");
+    assert_eq!(text(&done.stdout), "37 rows loaded\n");
     assert!(ndb(&to, "dump", &second).status.success());
     let [one, two] = [&first, &second].map(|path| std::fs::read_to_string(path).expect("a dump"));
     // Rows come in no particular order.
@@ -230,6 +232,32 @@ async fn owners_and_privileges_are_dumped() {
         words.iter().all(|word| !without.contains(word)),
         "{without}"
     );
+}
+
+#[tokio::test]
+async fn a_definition_that_would_change_its_meaning_is_not_dumped() {
+    let folder = Folder::new("dump-shadowed");
+    let start = Start {
+        cores: 1,
+        io: "auto",
+    };
+    let server = Server::start(&folder.path().join("data"), start);
+    let client = server.connect().await;
+    let file = folder.path().join("1.sql");
+    let schema = "CREATE TABLE pages (id INT, team INT); CREATE TABLE members (of_team INT); \
+         CREATE VIEW bare AS SELECT id FROM pages WHERE EXISTS (SELECT FROM members WHERE of_team = team); \
+         CREATE VIEW exact AS SELECT id FROM pages p WHERE EXISTS (SELECT FROM members WHERE of_team = p.team); \
+         CREATE VIEW joined AS SELECT id FROM pages NATURAL JOIN members; \
+         CREATE POLICY own ON pages USING (EXISTS (SELECT FROM members WHERE of_team = team)); \
+         ALTER TABLE members ADD since DATE";
+    client.simple_query(schema).await.expect(schema);
+    assert!(ndb(&server, "dump", &file).status.success());
+    let capture = "ALTER TABLE members ADD team INT";
+    client.simple_query(capture).await.expect(capture);
+    let done = ndb(&server, "dump", &file);
+    let said = text(&done.stderr);
+    let names = "cannot dump policy own on public.pages, view public.bare, view public.joined:";
+    assert!(!done.status.success() && said.contains(names), "{said}");
 }
 
 fn first_difference(one: &str, two: &str) -> Option<(String, String)> {

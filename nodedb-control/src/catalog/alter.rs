@@ -15,12 +15,13 @@ use nodedb_query::{BindContext, denied};
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::failure::Object;
-use nodedb_types::schema::{Check, Reference};
+use nodedb_types::schema::{Check, EXPIRES_AT, Reference};
 use nodedb_types::{Collection, Failure, Index, RelationName, Result, SqlState};
 use sqlparser::ast::{AlterTableOperation, DropBehavior, RenameTableNameKind, TableConstraint};
 
 use super::change::{self, Changer, Outcome, everywhere};
 use super::pending::Change;
+use super::readers::{NewName, Readers};
 use super::snapshot::SessionCatalog;
 use super::stop::Stop;
 use super::view::{self, Altering};
@@ -50,26 +51,66 @@ pub async fn alter(
         AlterTableOperation::AlterColumn { .. } => Altering::Type,
         _ => Altering::Other,
     };
+    let cascade = matches!(altering, Altering::Column { cascade: true, .. });
+    let owns = |found: &Collection| changer.owns(&found.access, "table", table);
+    let mut collection = changer.table(table, owns, stop).await?;
+    changer.command.open.check_settled(collection.id)?;
+    if ends_expiry(&collection, &operation)? {
+        // Expired rows that are still stored would become visible again. A rewrite copies only the others.
+        let (same, all) = (
+            Collection::clone(&collection),
+            rewrite::same(&collection, collection.kept()),
+        );
+        rewrite::replace(changer, &collection, same, Some(&all), stop).await?;
+        collection = changer.catalog().require(table)?.clone();
+    }
     let broken = changer.broken_policies();
-    let outcome = carry_out(changer, table, operation, stop).await?;
-    let notices = view::settle(changer, table, altering).await?;
-    changer.settle_policies(&broken, false, stop).await?;
-    Ok(match outcome {
-        Outcome::Done => Outcome::noted(notices),
-        Outcome::Noted(more) => Outcome::noted(more.into_iter().chain(notices).collect()),
-        Outcome::Skipped(notice) => Outcome::Skipped(notice),
+    let readers = Readers::of(changer, &collection, new_name(&operation)?);
+    let mut notices = match carry_out(changer, collection, operation, stop).await? {
+        Outcome::Done => Vec::new(),
+        Outcome::Noted(notices) => notices,
+        skipped @ Outcome::Skipped(_) => return Ok(skipped),
+    };
+    notices.extend(view::settle(changer, table, &readers, altering).await?);
+    notices.extend(changer.settle_policies(&broken, cascade, stop).await?);
+    let changed = readers.changed_policies(changer);
+    let dropped = changer.drop_dependent_policies(changed, cascade, stop);
+    notices.extend(dropped.await?);
+    Ok(Outcome::noted(notices))
+}
+
+/// The name that an operation gives to a column.
+fn new_name(operation: &AlterTableOperation) -> Result<Option<NewName>> {
+    Ok(match operation {
+        AlterTableOperation::AddColumn { column_def, .. } => {
+            Some(NewName::Added(ddl::fold(&column_def.name)?))
+        }
+        AlterTableOperation::RenameColumn {
+            new_column_name, ..
+        } => Some(NewName::Renamed(ddl::fold(new_column_name)?)),
+        _ => None,
     })
+}
+
+/// Whether an operation drops or renames the column by which rows expire.
+pub(super) fn ends_expiry(table: &Collection, operation: &AlterTableOperation) -> Result<bool> {
+    let column = match operation {
+        AlterTableOperation::DropColumn { column_names, .. } => column_names.first(),
+        AlterTableOperation::RenameColumn {
+            old_column_name, ..
+        } => Some(old_column_name),
+        _ => None,
+    };
+    let column = column.map(ddl::fold).transpose()?;
+    Ok(table.expiry().is_some() && column.as_deref() == Some(EXPIRES_AT))
 }
 
 async fn carry_out(
     changer: &Changer,
-    table: &RelationName,
+    collection: Arc<Collection>,
     operation: AlterTableOperation,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let owns = |found: &Collection| changer.owns(&found.access, "table", table);
-    let collection = changer.table(table, owns, stop).await?;
-    changer.command.open.check_settled(collection.id)?;
     let catalog = changer.catalog();
     let is_cascade = |behavior| behavior == Some(DropBehavior::Cascade);
     match operation {
@@ -134,6 +175,7 @@ async fn carry_out(
             columns::refuse_document(&collection, &old)?;
             columns::refuse_document(&collection, &new)?;
             let at = columns::require(&collection, &old)?;
+            columns::refuse_field(changer, &collection, &new).await?;
             rename::column(changer, &collection, at, new).await
         }
         AlterTableOperation::RenameTable {
@@ -241,16 +283,24 @@ impl Changer {
         self.bind(|context| nodedb_query::check_definitions(&changed, context))
     }
 
-    /// Another definition of a collection.
-    pub(super) async fn replace(&self, mut changed: Collection) -> Result<()> {
-        timeseries::check(&changed)?;
-        comment::prune(&mut changed);
+    /// Fails unless the engine of an existing collection supports its changed definition. Removes options that the
+    /// change has made void.
+    pub(super) fn fit_to_engine(&self, changed: &mut Collection) -> Result<()> {
+        timeseries::check(changed)?;
+        key_value::drop_void_ttl(changed);
         let catalog = self.catalog();
         let indexes = catalog.indexes_of(changed.id);
-        key_value::check_constraints(&changed, indexes.map(|index| &**index))?;
+        key_value::check_constraints(changed, indexes.map(|index| &**index))?;
         if catalog.references_to(changed.id).next().is_some() {
-            key_value::check_referred(&changed)?;
+            key_value::check_referred(changed)?;
         }
+        Ok(())
+    }
+
+    /// Another definition of a collection.
+    pub(super) async fn replace(&self, mut changed: Collection) -> Result<()> {
+        self.fit_to_engine(&mut changed)?;
+        comment::prune(&mut changed);
         let row = store::row_replace(system::COLLECTIONS, &system::collection_row(&changed)?)?;
         self.write(system::COLLECTIONS, vec![row]).await?;
         if let Some(old) = self.catalog().collection_by_id(changed.id) {

@@ -2,8 +2,8 @@
 //!
 //! A column that is added or dropped changes no row. Positions of columns never change: a dropped one keeps
 //! its own, and rows from before a column was added have its default by the collection's definition
-//! ([`Collection::added`]). Only a default that differs from row to row, and another type, need all rows
-//! written again ([`rewrite`]).
+//! ([`Collection::added`]). Only a default that differs from row to row or is large, and another type, need all
+//! rows written again ([`rewrite`]).
 
 use std::sync::Arc;
 
@@ -12,9 +12,13 @@ use nodedb_query::catalog::{qualified, quoted};
 use nodedb_query::{Reads, casts_on_assignment};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::failure::Object;
-use nodedb_types::schema::{DOCUMENT, Reference};
+use nodedb_types::limits::ADDED_DEFAULT_BYTES_MAX;
+use nodedb_types::schema::{Check, DOCUMENT, Reference};
 use nodedb_types::{Collection, Column, DataType, Failure, Result, SqlState, Value, row};
-use sqlparser::ast::{AlterColumnOperation, ColumnDef, DataType as SqlType, Expr};
+use sqlparser::ast::{
+    AlterColumnOperation, BinaryOperator, ColumnDef, DataType as SqlType, Expr, Ident,
+    Value as SqlValue,
+};
 
 use super::alter::{change_key, enforce, holds, refers, unrefer};
 use super::change::{self, Changer, Outcome, exists, missing};
@@ -32,6 +36,31 @@ pub fn refuse_document(collection: &Collection, name: &str) -> Result<()> {
             "changing the column \"{DOCUMENT}\" of a collection of documents"
         ))),
         false => Ok(()),
+    }
+}
+
+/// Fails with 42701 if a document of the collection has a field of this name, which a column would hide.
+pub async fn refuse_field(changer: &Changer, collection: &Collection, name: &str) -> Result<()> {
+    if collection.document().is_none() || collection.column(name).is_some() {
+        return Ok(());
+    }
+    let field = Expr::BinaryOp {
+        left: Box::new(Expr::Identifier(Ident::new(DOCUMENT))),
+        op: BinaryOperator::Arrow,
+        right: Box::new(Expr::value(SqlValue::EscapedStringLiteral(name.to_owned()))),
+    };
+    let absent = Check {
+        name: name.to_owned(),
+        condition: Expr::IsNull(Box::new(Expr::Nested(Box::new(field)))).to_string(),
+    };
+    match holds(changer, collection, &absent).await {
+        Err(failure) if failure.code() == SqlState::CheckViolation => {
+            let table = &collection.name;
+            let message = format!("field \"{name}\" of relation \"{table}\" already exists");
+            Err(Failure::new(SqlState::DuplicateColumn, message)
+                .with_hint("Remove the field from all documents first, or choose another name."))
+        }
+        other => other,
     }
 }
 
@@ -86,6 +115,8 @@ pub async fn add(
         // Documents may have a field of its name, which becomes its value.
         || changed.document().is_some()
         || is_written && changed.columns[at].default.is_some()
+        // Old rows may not have room for it, which only writing them shows.
+        || is_default_large(changer, &changed, at).await?
     {
         let all = rewrite::same(collection, collection.kept());
         rewrite::replace(changer, collection, changed, Some(&all), stop).await?;
@@ -111,7 +142,11 @@ pub async fn add(
     let mut indexes = added.indexes;
     let all = indexes.iter_mut();
     all.for_each(|index| index.collection = now.id);
-    enforce(changer, now, indexes, added.references, stop).await?;
+    // A rewrite has given the table another id.
+    let mut references = added.references;
+    let to_itself = references.iter_mut().filter(|r| r.to == collection.id);
+    to_itself.for_each(|reference| reference.to = now.id);
+    enforce(changer, now, indexes, references, stop).await?;
     Ok(Outcome::Done)
 }
 
@@ -151,6 +186,12 @@ async fn default_value(changer: &Changer, collection: &Collection, at: usize) ->
     }
 }
 
+async fn is_default_large(changer: &Changer, collection: &Collection, at: usize) -> Result<bool> {
+    let value = default_value(changer, collection, at).await?;
+    let encoded = row::encode(&[value], &[collection.columns[at].data_type])?;
+    Ok(encoded.len() > ADDED_DEFAULT_BYTES_MAX)
+}
+
 /// What rows from before columns were added have in them, with one more.
 fn with_value(collection: &Collection, at: usize, value: Value) -> Result<Arc<[u8]>> {
     let types = collection.types();
@@ -185,6 +226,11 @@ pub async fn drop(
         let what = format!("column \"{name}\" of relation");
         return missing(SqlState::UndefinedColumn, &what, table, if_exists);
     };
+    if collection.document().is_some() && collection.shown().count() == 1 {
+        // A collection that is defined without columns gets a key, so no definition describes the result.
+        let what = "dropping the last column of a collection of documents";
+        return Err(Failure::unsupported(what));
+    }
     let reads = |of| changer.bind(|context| nodedb_query::reads_of(of, context));
     let computed = |reads: &Reads| -> Vec<usize> {
         let computed = reads.generated.iter();

@@ -15,7 +15,7 @@ use nodedb_types::{
 };
 
 use super::change::Changer;
-use crate::coordinate::cut_writes;
+use crate::coordinate::{cut_writes, put_hidden};
 use crate::dispatch::collect::{broken_off, unexpected};
 use crate::node::Worker;
 use crate::session::read;
@@ -40,13 +40,19 @@ pub async fn fill(changer: &Changer, collection: &Collection, index: &Index) -> 
     });
     let caller = changer.reader();
     let (statement, _guard) = caller.snapshot();
-    let worker = &caller.worker;
+    let (worker, command) = (&caller.worker, &changer.command);
+    let mut own = changer.caller.clone();
+    own.command = Some(command.clone());
     for mut reader in read::ask(&caller, &statement, &query).await {
         loop {
             match reader.next().await {
                 Some(Frame::Batch(batch)) => {
                     let writes = writes(worker, &entries, &batch)?;
-                    let written = write_alone(worker, entries.id, writes).await;
+                    // A transaction with one snapshot would not see entries that are committed beside it.
+                    let written = match command.within.keeps_snapshot {
+                        true => put_hidden(&own, command, entries.id, writes).await,
+                        false => write_alone(worker, entries.id, writes).await,
+                    };
                     written.map_err(|failure| not_unique(&index.name, failure))?;
                 }
                 Some(Frame::End(_)) => break,

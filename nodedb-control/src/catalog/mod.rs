@@ -4,7 +4,7 @@
 //! part of a transaction, its session's or its own ([`change`], [`pending`]); what a crash leaves on the
 //! cores without a row is dropped at the next start ([`boot`]). `ALTER TABLE` is in [`alter`], with
 //! columns in [`columns`] and names in [`rename`]; [`computed`] are the columns behind indexes over expressions; where every row changes, [`rewrite`] puts another
-//! collection in the place of the old one. Views are in [`view`], schemas in [`namespace`], comments in [`comment`], roles in [`role`] and [`access_token`], privileges in [`grant`], owners in [`owner`]. [`activity`] is the one table that shows sessions, [`audit`] the log of who has changed what.
+//! collection in the place of the old one. Views are in [`view`], what an `ALTER TABLE` does to their meaning in [`readers`], schemas in [`namespace`], comments in [`comment`], roles in [`role`] and [`access_token`], privileges in [`grant`], owners in [`owner`]. [`activity`] is the one table that shows sessions, [`audit`] the log of who has changed what.
 
 mod access;
 pub mod access_token;
@@ -25,6 +25,7 @@ mod owner;
 pub mod pending;
 pub mod policy;
 pub mod preview;
+mod readers;
 pub mod rename;
 pub mod rewrite;
 pub mod role;

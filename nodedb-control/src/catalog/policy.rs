@@ -50,19 +50,25 @@ impl Changer {
         cascade: bool,
         stop: &mut Stop,
     ) -> Result<Vec<Failure>> {
+        let mut broken = self.broken_policies();
+        broken.retain(|policy| !before.contains(policy));
+        self.drop_dependent_policies(broken, cascade, stop).await
+    }
+
+    /// Drops policies that depend on what has changed if `cascade`; else fails with 2BP01.
+    pub(super) async fn drop_dependent_policies(
+        &self,
+        policies: Vec<(RelationName, String)>,
+        cascade: bool,
+        stop: &mut Stop,
+    ) -> Result<Vec<Failure>> {
         let mut notices = Vec::new();
-        for (table, policy) in self.broken_policies() {
-            if before
-                .iter()
-                .any(|known| *known == (table.clone(), policy.clone()))
-            {
-                continue;
-            }
+        for (table, policy) in policies {
             let what = format!("policy {policy} on table {table}");
             if !cascade {
                 let message = "cannot do this because other objects depend on it";
                 return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
-                    .with_detail(format!("{what} would not be understood any more."))
+                    .with_detail(format!("{what} would lose its meaning."))
                     .with_hint("Drop the policy first, and make it again afterwards."));
             }
             let held = comment::held(self, &table, "table", stop).await?;

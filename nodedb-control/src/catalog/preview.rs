@@ -111,6 +111,9 @@ struct Looked<'a> {
 impl Looked<'_> {
     async fn operation(&self, operation: &AlterTableOperation) -> Result<Foreseen> {
         let collection = self.collection;
+        if super::alter::ends_expiry(collection, operation)? {
+            return Ok(Foreseen::of(Effect::Written));
+        }
         match operation {
             AlterTableOperation::AddColumn { column_def, .. } => self.added(column_def).await,
             AlterTableOperation::AddConstraint { constraint, .. } => {

@@ -33,7 +33,7 @@ use super::stop::Stop;
 use super::{Snapshot, boot, comment, sequence, store, stream_history, system};
 use crate::coordinate::{first_row, plan_over};
 use crate::session::read;
-use crate::sql::{parse, timeseries};
+use crate::sql::parse;
 
 /// The old collection's name while its rows are read, which no statement can say.
 const SOURCE: &str = "........old........";
@@ -57,7 +57,7 @@ pub async fn replace(
     values: Option<&Values>,
     stop: &mut Stop,
 ) -> Result<()> {
-    timeseries::check(&new)?;
+    changer.fit_to_engine(&mut new)?;
     let catalog = changer.catalog();
     if values.is_some() {
         check_snapshot(changer)?;

@@ -366,7 +366,7 @@ pub fn read_collection(row: &[Value]) -> Result<Collection> {
             })
         })
         .collect::<Result<Vec<_>>>()?;
-    Ok(Collection {
+    let mut collection = Collection {
         id: CollectionId(integer(id)? as u32),
         name: RelationName::from_spelling(text(name)?),
         engine,
@@ -383,7 +383,10 @@ pub fn read_collection(row: &[Value]) -> Result<Collection> {
         checks,
         references,
         comments,
-    })
+    };
+    // Earlier versions kept the option when its column was changed.
+    crate::sql::key_value::drop_void_ttl(&mut collection);
+    Ok(collection)
 }
 
 /// What pairs of hexadecimal digits say.

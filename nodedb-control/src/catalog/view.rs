@@ -1,7 +1,8 @@
 //! Views, and what of a table may not change because of them.
 //!
 //! A view keeps the text of its query, which is bound wherever the view is named. So an `ALTER TABLE` binds the
-//! views of its table again: what would give them other columns is refused, or drops them with `CASCADE`.
+//! views of its table again: what would give them other columns or another meaning is refused,
+//! or drops them with `CASCADE`.
 
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlSta
 
 use super::change::{Changer, Outcome, duplicate, missing, needed};
 use super::pending::Change;
+use super::readers::Readers;
 use super::stop::Stop;
 use super::{Snapshot, boot, store, system};
 
@@ -191,9 +193,10 @@ pub enum Altering {
 }
 
 /// Looks after the views of a table that has just changed. `before`: the table's name until then.
-pub async fn settle(
+pub(super) async fn settle(
     changer: &Changer,
     before: &RelationName,
+    meanings: &Readers,
     altering: Altering,
 ) -> Result<Vec<Failure>> {
     let mut notices = Vec::new();
@@ -205,12 +208,15 @@ pub async fn settle(
             });
             let known = view.columns.iter().map(|(_, data_type)| *data_type);
             types.map_or(true, |types| !types.into_iter().eq(known))
+                || meanings.is_view_changed(changer, view)
         };
         let Some(view) = readers(&catalog, before).find(is_broken) else {
             return Ok(notices);
         };
         let refused = |what: &str| {
-            Err(Failure::unsupported(what).with_detail(format!("View {} reads it.", view.name)))
+            Err(Failure::unsupported(what)
+                .with_detail(format!("View {} reads it.", view.name))
+                .with_hint("Drop the view first, and create it again afterwards."))
         };
         match &altering {
             Altering::Column { name, cascade } => {

@@ -348,7 +348,7 @@ async fn enter(caller: &Caller, command: &Command, step: &Step, index: &Index) -
 }
 
 /// Writes rows of a hidden collection by their keys.
-async fn put(
+pub(crate) async fn put(
     caller: &Caller,
     command: &Command,
     collection: CollectionId,

@@ -26,6 +26,7 @@ mod transaction;
 use std::rc::Rc;
 use std::sync::Arc;
 
+pub(crate) use dependents::put as put_hidden;
 pub(crate) use dependents::{
     first_row, first_row_as, not_present, plan_over, run_text, set_constraints,
 };

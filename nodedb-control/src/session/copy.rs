@@ -254,12 +254,14 @@ fn bind_insert(
         .map(|p| quoted(&collection.columns[*p].name))
         .collect();
     let values: Vec<String> = (1..=columns.len()).map(|n| format!("${n}")).collect();
-    let text = format!(
-        "INSERT INTO {} ({}) OVERRIDING SYSTEM VALUE VALUES ({})",
-        qualified(&collection.name),
-        columns.join(", "),
-        values.join(", ")
-    );
+    let rows = match columns.join(", ") {
+        none if none.is_empty() => "DEFAULT VALUES".to_owned(),
+        columns => format!(
+            "({columns}) OVERRIDING SYSTEM VALUE VALUES ({})",
+            values.join(", ")
+        ),
+    };
+    let text = format!("INSERT INTO {} {rows}", qualified(&collection.name));
     let parsed = parse::parse(&text)?.remove(0);
     let parse::Statement::Sql(statement) = &parsed.statement else {
         return Err(Failure::internal("an INSERT parsed as something else"));

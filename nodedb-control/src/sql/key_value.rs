@@ -90,6 +90,16 @@ pub fn change(collection: &mut Collection, names: &[String]) -> Result<()> {
     apply(collection, false)
 }
 
+/// Removes the option `ttl` if it no longer describes the default of `expires_at`: the column was dropped or renamed,
+/// or has another type or default. A table that is created with the option would get that default again.
+pub fn drop_void_ttl(collection: &mut Collection) {
+    let default = collection.expiry();
+    let default = default.and_then(|at| collection.columns[at].default.clone());
+    let is_void = |ttl: &str| default_of(ttl).ok() != default;
+    let options = &mut collection.options;
+    options.retain(|(name, value)| name != TTL || !is_void(value));
+}
+
 /// Fails with 0A000 for constraints that a row would still break when it has expired.
 pub fn check_constraints<'a>(
     collection: &Collection,

@@ -146,6 +146,7 @@ impl Binder<'_> {
             return Ok(None);
         };
         self.names(found.column);
+        self.record_column(depth, found.column, found.steps.first());
         let of = Expr::Column {
             id: found.column,
             data_type: DataType::Jsonb,

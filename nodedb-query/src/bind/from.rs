@@ -182,6 +182,7 @@ impl Binder<'_> {
         (right, right_scope): (Rel, Scope),
         names: &[String],
     ) -> Result<(Rel, Scope)> {
+        self.record_join(names.len());
         let mut terms = Vec::new();
         let mut merged = Vec::new();
         let mut hidden = Vec::new();

@@ -26,6 +26,7 @@ mod operator;
 mod permit;
 mod policy;
 mod relation;
+mod resolution;
 mod row;
 mod select;
 mod sequence;
@@ -74,6 +75,8 @@ use permit::Permitted;
 pub use permit::denied;
 pub(crate) use policy::RowCheck;
 pub use policy::rows_seen;
+pub use resolution::{Resolution, policy_resolutions, view_resolutions};
+pub(crate) use resolution::{is_policy_shadowed, is_view_shadowed};
 pub use row::{SYMMETRIC, USING_ALIAS};
 pub use sequence::{OVERRIDING_SYSTEM, OVERRIDING_USER};
 pub use special::{data_type, digits as numeric_digits};
@@ -414,6 +417,8 @@ pub(crate) struct Binder<'a> {
     /// Where names without a schema are looked up.
     path: Arc<SearchPath>,
     exact: view::Exact,
+    /// What each name has resolved to, if the caller asks for that.
+    resolutions: Option<Vec<Resolution>>,
     /// What is bound becomes the text of a view.
     defines_view: bool,
     depth: usize,
@@ -465,6 +470,7 @@ impl<'a> Binder<'a> {
             reads: Vec::new(),
             path: context.session.path.clone(),
             exact: view::Exact::new(),
+            resolutions: None,
             defines_view: false,
             depth: 0,
             readings: Vec::new(),

@@ -204,6 +204,7 @@ impl Binder<'_> {
                     };
                     let id = column.id;
                     self.names(id);
+                    self.record_column(depth, id, None);
                     return Ok(found);
                 }
                 _ => {

@@ -270,7 +270,10 @@ impl Binder<'_> {
         let mut relation = named(collection.name.to_string(), shown.collect(), alias)?;
         relation.schema = alias.is_none().then(|| collection.name.schema().to_owned());
         relation.document = collection.document().map(|at| columns[at].id);
+        // Names in index expressions are not part of the text that is bound.
+        let resolutions = self.resolutions.take();
         scan.computed = self.computed_of(&collection, &columns)?;
+        self.resolutions = resolutions;
         relation.scan = Some(Arc::new(scan.clone()));
         Ok((Rel::Scan(scan), relation))
     }

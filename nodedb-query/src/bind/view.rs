@@ -118,7 +118,7 @@ impl Binder<'_> {
     }
 
     /// A view's query sees nothing of the statement that names the view.
-    fn query_of_view(&mut self, view: &Arc<View>) -> Result<Query> {
+    pub(super) fn query_of_view(&mut self, view: &Arc<View>) -> Result<Query> {
         let query = self.context.catalog.query(&view.query)?;
         let ctes = std::mem::take(&mut self.ctes);
         let reads = std::mem::take(&mut self.reads);

@@ -16,6 +16,7 @@ mod pg_other;
 mod privilege;
 mod schema;
 mod sequence;
+mod shadowed;
 
 use std::sync::Arc;
 
@@ -83,6 +84,7 @@ static TABLES: &[&[Table]] = &[
     schema::TABLES,
     granted::TABLES,
     sequence::TABLES,
+    shadowed::TABLES,
 ];
 
 impl Table {

@@ -95,6 +95,10 @@ impl Columns {
                 return Ok(false);
             }
         }
+        // An empty line is one empty field, or the row of a table without columns.
+        if self.positions.is_empty() && row.is_empty() {
+            return Ok(true);
+        }
         if fields.len() > self.positions.len() {
             return Err(bad("extra data after last expected column"));
         }

@@ -1,0 +1,126 @@
+//! What the names in the text of a view or a row policy resolve to.
+//!
+//! Both are stored as text and bound again for each use, so a schema change can give a name another meaning without
+//! making the text invalid. Binding the text before and after the change, and comparing the lists of resolutions,
+//! detects that.
+
+use std::sync::Arc;
+
+use nodedb_types::access::Condition;
+use nodedb_types::schema::View;
+use nodedb_types::{Collection, RelationName, Result};
+
+use super::name::Scope;
+use super::{BindContext, Binder};
+use crate::rel::ColumnId;
+
+/// The meaning of one name. Equal meanings compare equal across schema changes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Resolution {
+    /// A column; `position` is its position in the table, if the relation is a table.
+    Column {
+        origin: Origin,
+        position: Option<usize>,
+    },
+    /// A top-level field of a document, or the whole document if `name` is `None`.
+    Field {
+        origin: Origin,
+        /// `None` for a policy's own table and for the sides of an `ASOF JOIN`.
+        table: Option<RelationName>,
+        name: Option<String>,
+    },
+    /// A `NATURAL` or `USING` join on this many columns.
+    Join(usize),
+}
+
+/// The `FROM` item that provides a name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Origin {
+    /// Query levels between the name and the item.
+    depth: usize,
+    /// `None` for a column that a join has merged.
+    item: Option<usize>,
+}
+
+/// The resolutions of a view's query, in binding order. Fails if the query no longer binds.
+pub fn view_resolutions(view: &Arc<View>, context: &BindContext<'_>) -> Result<Vec<Resolution>> {
+    let mut binder = Binder::recording(context);
+    binder.query_of_view(view)?;
+    Ok(binder.resolutions.unwrap_or_default())
+}
+
+/// The resolutions of a policy's condition, in binding order. Fails if the condition no longer binds.
+pub fn policy_resolutions(
+    table: &Arc<Collection>,
+    condition: &Condition,
+    context: &BindContext<'_>,
+) -> Result<Vec<Resolution>> {
+    let mut binder = Binder::recording(context);
+    let (scan, _) = binder.scan_of(table)?;
+    binder.policy(table, &scan.columns, condition)?;
+    Ok(binder.resolutions.unwrap_or_default())
+}
+
+/// Whether creating the view again from its text would give it another meaning. A stored view does not see columns
+/// that were added after it; a new one does.
+pub(crate) fn is_view_shadowed(view: &Arc<View>, context: &BindContext<'_>) -> bool {
+    let new = Arc::new(View {
+        reads: Vec::new(),
+        ..View::clone(view)
+    });
+    view_resolutions(view, context).ok() != view_resolutions(&new, context).ok()
+}
+
+/// The same for the condition of a policy.
+pub(crate) fn is_policy_shadowed(
+    table: &Arc<Collection>,
+    condition: &Condition,
+    context: &BindContext<'_>,
+) -> bool {
+    let resolve = |condition| policy_resolutions(table, condition, context).ok();
+    resolve(condition) != resolve(&Condition::of(&condition.text))
+}
+
+impl<'a> Binder<'a> {
+    fn recording(context: &'a BindContext<'a>) -> Binder<'a> {
+        let mut binder = Binder::new(context, &[]);
+        // The conditions that policies and expiry add to a scan are not part of the text.
+        binder.defines_view = true;
+        binder.resolutions = Some(Vec::new());
+        binder
+    }
+
+    /// Records that a name resolved to `column`, `depth` query levels up. `field`: the first step into the column.
+    pub(super) fn record_column(&mut self, depth: usize, column: ColumnId, field: Option<&String>) {
+        if let Some(resolutions) = &mut self.resolutions {
+            let scope = &self.scopes[self.scopes.len() - 1 - depth];
+            resolutions.push(resolution(scope, depth, column, field));
+        }
+    }
+
+    pub(super) fn record_join(&mut self, columns: usize) {
+        if let Some(resolutions) = &mut self.resolutions {
+            resolutions.push(Resolution::Join(columns));
+        }
+    }
+}
+
+fn resolution(scope: &Scope, depth: usize, column: ColumnId, field: Option<&String>) -> Resolution {
+    let item = scope.relations.iter().position(|relation| {
+        relation.document == Some(column) || relation.columns.iter().any(|c| c.id == column)
+    });
+    let origin = Origin { depth, item };
+    let relation = item.map(|at| &scope.relations[at]);
+    let scan = relation.and_then(|relation| relation.scan.as_ref());
+    match relation.is_some_and(|relation| relation.document == Some(column)) {
+        true => Resolution::Field {
+            origin,
+            table: scan.map(|scan| scan.collection.name.clone()),
+            name: field.cloned(),
+        },
+        false => Resolution::Column {
+            origin,
+            position: scan.and_then(|scan| scan.position(column)),
+        },
+    }
+}
