@@ -1,4 +1,4 @@
-//! The long forms of the loops that CI runs short: kills, crash points, full disks, crowds.
+//! The long forms of the loops that CI runs short: kills, crash points, full disks, crowds, combinations.
 //!
 //! Each is the same test with its number raised through the environment; what is set already is
 //! left as it is, so that a single figure can be changed.
@@ -18,6 +18,9 @@ const LOOPS: &[(&str, &str, &str)] = &[
     ("blackbox", "NODEDB_TEST_EVENTS", "1000000"),
 ];
 
+/// Step of `.ci/run`, what is raised, and the number. These need PostgreSQL or Python, which that script provides.
+const STEPS: &[(&str, &str, &str)] = &[("combinations", "NODEDB_TEST_COMBINATIONS", "1000")];
+
 /// Runs every loop in its long form; false when one of them fails.
 pub fn run(workspace: &Path) -> anyhow::Result<bool> {
     let mut all = true;
@@ -30,6 +33,16 @@ pub fn run(workspace: &Path) -> anyhow::Result<bool> {
             .current_dir(workspace)
             .status()
             .context("cannot run cargo")?;
+        all &= status.success();
+    }
+    for (step, name, number) in STEPS {
+        let number = std::env::var(name).unwrap_or_else(|_| (*number).to_owned());
+        println!("== {step}: {name}={number}");
+        let status = Command::new(workspace.join(".ci/run"))
+            .args(["build", step])
+            .env(name, number)
+            .status()
+            .context("cannot run .ci/run")?;
         all &= status.success();
     }
     Ok(all)

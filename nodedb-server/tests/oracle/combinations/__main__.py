@@ -1,0 +1,98 @@
+"""The command line. Run it in the parent directory: python -m combinations --ndb BINARY --ref ADDRESS"""
+
+import argparse
+import contextlib
+import os
+import shlex
+import sys
+import tempfile
+import time
+from collections import Counter
+
+from psycopg.conninfo import make_conninfo
+
+import combinations
+
+from .connection import GUEST, OWNER, Connection, Difference, quote
+from .node import Node
+from .rounds import Round, cores_of
+from .schema import MODEL, RELATIONS
+
+
+def parse_arguments():
+    left_out = "Left out:\n" + "\n".join(f"  * {entry}" for entry in combinations.LEFT_OUT)
+    parser = argparse.ArgumentParser(prog="python -m combinations", description=combinations.__doc__, epilog=left_out,
+                                     formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--ndb", required=True, type=os.path.abspath, help="the binary")
+    parser.add_argument("--ref", required=True, help="a superuser's connection string for PostgreSQL 15, locale C.UTF-8")
+    parser.add_argument("--seed", type=int, default=int(time.time()), help="default: a new one")
+    parser.add_argument("--first", type=int, default=0, help="the number of the first round")
+    parser.add_argument("--rounds", type=int, default=100)
+    parser.add_argument("--statements", type=int, default=45, help="random statements in a round")
+    parser.add_argument("--failures", type=int, default=5, help="stop after this many failed rounds")
+    parser.add_argument("--verbose", action="store_true", help="also count each kind of statement and each refusal")
+    return parser.parse_args()
+
+
+@contextlib.contextmanager
+def reference_database(address):
+    """A connection to a new database in PostgreSQL."""
+    admin, name = Connection(address), f"combinations_{os.getpid()}"
+    for role in (OWNER, GUEST):
+        # Another run may be using it.
+        admin.run(f"CREATE ROLE {quote(role)}")
+    admin.must(f"CREATE DATABASE {name}")
+    try:
+        reference = Connection(make_conninfo(address, dbname=name))
+        reference.must(f"SET synchronous_commit = off; SET jit = off; {MODEL} PREPARE relations AS {RELATIONS}")
+        yield reference
+    finally:
+        admin.must(f"DROP DATABASE {name} WITH (FORCE)")
+        admin.run(f"DROP ROLE {quote(OWNER)}, {quote(GUEST)}")
+
+
+def report(arguments, number, round_, difference):
+    replay = [sys.executable, "-m", "combinations", "--ndb", arguments.ndb, "--ref", arguments.ref, "--seed", arguments.seed,
+              "--statements", arguments.statements, "--first", number, "--rounds", 1]
+    print(f"\nround {number} of seed {arguments.seed}:\n    " + "\n    ".join(round_.history))
+    print(f"difference in round {number}: {difference}")
+    print(f"replay: cd {shlex.quote(os.getcwd())} && {shlex.join(map(str, replay))}", flush=True)
+
+
+def main():
+    arguments, started = parse_arguments(), time.monotonic()
+    done, failed, refusals = Counter(), Counter(), Counter()
+    passed = failures = 0
+    with (tempfile.TemporaryDirectory(prefix="combinations-") as folder, reference_database(arguments.ref) as reference,
+          contextlib.ExitStack() as servers):
+        node = None
+        for number in range(arguments.first, arguments.first + arguments.rounds):
+            if not node:
+                node = servers.enter_context(Node(arguments.ndb, f"{folder}/node-{number}", cores_of(number)))
+                node.plant_secrets()
+            round_ = Round(node, reference, arguments.seed, number)
+            try:
+                round_.run(arguments.statements)
+                passed += 1
+            except Difference as difference:
+                failures += 1
+                report(arguments, number, round_, difference)
+                # The next round must not inherit the damage.
+                reference.end("ROLLBACK")
+                servers.close()
+                node = None
+            done, failed, refusals = done + round_.done, failed + round_.failed, refusals + round_.refusals
+            if failures == arguments.failures:
+                break
+    if arguments.verbose:
+        for kind in sorted(done + failed):
+            print(f"{done[kind]:6} done {failed[kind]:6} failed  {kind}")
+        for message, count in refusals.most_common():
+            print(f"{count:6} refused  {message}")
+    print(f"seed {arguments.seed}: {done.total()} statements done, {failed.total()} failed or refused, "
+          f"in {time.monotonic() - started:.0f} s")
+    print(f"combinations: {passed} passed {failures} failed")
+    return failures > 0
+
+
+sys.exit(main())

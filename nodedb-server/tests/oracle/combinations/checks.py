@@ -1,0 +1,160 @@
+"""What must hold at the end of a round."""
+
+import os
+import shutil
+from dataclasses import dataclass
+from typing import Callable
+
+from . import attacks, queries, writes
+from .connection import GUEST, SUPERUSER, Difference
+from .draw import Statement
+from .node import ROLES, Node
+from .statements import attempt
+
+RELATIONS = ("FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace {} "
+             "WHERE n.nspname NOT IN ('pg_catalog', 'information_schema', 'vault') AND c.relpersistence = 'p'")
+ATTRIBUTES = RELATIONS.format("JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped")
+CONSTRAINTS = RELATIONS.format("JOIN pg_constraint k ON k.conrelid = c.oid")
+# What a copy of the database must have in its catalog.
+CATALOG = [
+    "SELECT n.nspname, c.relname, c.relkind, c.reloptions::text, c.relacl::text, pg_get_userbyid(c.relowner), "
+    "c.relrowsecurity, c.relforcerowsecurity " + RELATIONS.format(""),
+    "SELECT c.relname, a.attname, format_type(a.atttypid, a.atttypmod), a.attnotnull, a.attidentity, a.attgenerated, "
+    "a.attacl::text, col_description(c.oid, a.attnum) " + ATTRIBUTES,
+    "SELECT table_name, column_name, column_default FROM information_schema.columns WHERE column_default IS NOT NULL",
+    "SELECT c.relname, k.conname, pg_get_constraintdef(k.oid) " + CONSTRAINTS,
+    "SELECT indexdef FROM pg_indexes",
+    "SELECT * FROM pg_policies",
+    "SELECT name, collection, retention_bytes FROM ndb_streams",
+]
+
+
+def agree(what, sql, expected, found):
+    if expected.outcome() != found.outcome():
+        raise Difference(f"{sql}\n  expected: {expected}\n  {what}: {found}")
+
+
+def reads(round_):
+    """Each table and view as the superuser and as the guest."""
+    relations = round_.schema.tables + round_.schema.views
+    everything = [(relation.select(), SUPERUSER) for relation in relations]
+    return everything + [(r.select(columns), GUEST) for r in relations if (columns := round_.draw.columns(r))]
+
+
+def samples(round_, makers):
+    return [statement for make in makers if (statement := attempt(round_.draw, make))]
+
+
+def same_as_postgres(round_):
+    for sql, role in reads(round_):
+        round_.compare(Statement(sql), role)
+
+
+def same_without_indexes(round_):
+    node = round_.node.connection
+    for table in round_.schema.tables:
+        if problems := node.must(f"CHECK COLLECTION {table.sql}"):
+            raise Difference(f"CHECK COLLECTION {table.sql} finds {problems}")
+    # A text search needs its index. PostgreSQL is its oracle.
+    indexes = [t.beside(name) for t in round_.schema.tables for name, _ in t.indexes if not name.startswith("fulltext")]
+    answers = [(query.sql, round_.compare(query, SUPERUSER)) for query in samples(round_, queries.QUERIES)]
+    if indexes:
+        node.must(f"BEGIN; DROP INDEX {', '.join(indexes)} CASCADE")
+        for sql, answer in answers:
+            if not answer.code:
+                agree("without indexes", sql, answer, node.run(sql))
+        node.end("ROLLBACK")
+
+
+def same_from_streams(round_):
+    round_.follow_streams()
+
+
+class Fingerprint:
+    """What a server answers, and which writes it accepts. A copy of the server must do the same."""
+
+    def __init__(self, round_):
+        self._reads = [(sql, SUPERUSER) for sql in CATALOG] + reads(round_)
+        self._reads += [(query.sql, SUPERUSER) for query in samples(round_, queries.QUERIES)]
+        self._reads += [(f"CHECK COLLECTION {table.sql}", SUPERUSER) for table in round_.schema.tables]
+        self._writes = [write.sql for write in samples(round_, [writes.insert, writes.update, writes.delete] * 2)]
+        self._sequences = [f"SELECT last_value FROM {sequence.sql}" for sequence in round_.schema.sequences]
+        self._answers = list(self._ask(round_.node.connection))
+        self._positions = self._read_positions(round_.node.connection)
+
+    def _ask(self, connection):
+        for sql, role in self._reads:
+            yield sql, connection.run(sql, role)
+        for sql in self._writes:
+            connection.must("BEGIN")
+            yield sql, connection.run(sql)
+            connection.end("ROLLBACK")
+
+    def _read_positions(self, connection):
+        return [int(connection.must(sql)[0][0]) for sql in self._sequences]
+
+    def check(self, what, node):
+        for (sql, expected), (_, found) in zip(self._answers, self._ask(node.connection), strict=True):
+            agree(what, sql, expected, found)
+        # A sequence may skip values, but never repeats one.
+        for sql, expected, found in zip(self._sequences, self._positions, self._read_positions(node.connection)):
+            if found < expected:
+                raise Difference(f"{sql}\n  expected: at least {expected}\n  {what}: {found}")
+
+
+def same_after_dump(round_):
+    node, file = round_.node, f"{round_.node.directory}.sql"
+    fingerprint = round_.fingerprint()
+    if error := node.command("dump", file, "--url", node.url):
+        if "a column that was added later" not in error:
+            raise Difference(f"ndb dump fails: {error}")
+        round_.refusals["ndb dump: a later column captures a name"] += 1
+        return
+    with Node(node.ndb, f"{node.directory}-loaded", round_.draw.randint(1, 3)) as copy:
+        copy.connection.must(ROLES)
+        if error := node.command("load", file, "--url", copy.url):
+            with open(file) as dump:
+                raise Difference(f"ndb load fails: {error}\n{dump.read()}")
+        fingerprint.check("after dump and load", copy)
+    os.remove(file)
+
+
+def same_after_restore(round_):
+    node, restored = round_.node, f"{round_.node.directory}-restored"
+    fingerprint = round_.fingerprint()
+    round_.back_up()
+    if error := node.command("restore", round_.backup, "--data-dir", restored):
+        raise Difference(f"ndb restore fails: {error}")
+    shutil.rmtree(round_.backup)
+    with Node(node.ndb, restored, round_.draw.randint(1, 3)) as copy:
+        fingerprint.check("after backup and restore", copy)
+
+
+def same_after_kill(round_):
+    node, fingerprint = round_.node, round_.fingerprint()
+    # The kill interrupts a transaction, which must leave nothing behind.
+    node.connection.must("BEGIN")
+    for write in samples(round_, [writes.insert]):
+        node.connection.run(write.sql)
+    node.kill()
+    node.start(round_.next_cores)
+    fingerprint.check("after kill -9", node)
+    round_.follow_streams()
+
+
+@dataclass
+class Check:
+    run: Callable
+    # It starts a server, so only some rounds run it.
+    is_slow: bool = False
+
+
+CHECKS = [
+    Check(same_as_postgres),
+    Check(same_without_indexes),
+    Check(same_from_streams),
+    Check(attacks.attack),
+    Check(same_after_dump, is_slow=True),
+    Check(same_after_restore, is_slow=True),
+    Check(same_after_kill, is_slow=True),
+]

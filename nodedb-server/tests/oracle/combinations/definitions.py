@@ -1,0 +1,267 @@
+"""Statements that create, change and drop objects. Each function returns SQL or a `Statement`."""
+
+from .connection import GUEST, literal, quote
+from .draw import Statement, listed
+from .schema import ENGINES, EXPIRY_COLUMN, FIELDS, SECRET, SECRET_COLUMN, TYPES, Column
+
+ACTIONS = ["NO ACTION", "RESTRICT", "CASCADE", "CASCADE", "SET NULL", "SET DEFAULT"]
+
+
+def mark(table, name, comment):
+    return f"COMMENT ON COLUMN {table.sql}.{quote(name)} IS {comment and literal(comment) or 'NULL'};"
+
+
+def column_definition(draw, column):
+    text = f"{column.sql} {column.type}"
+    if draw.chance(0.3):
+        text += f" DEFAULT {draw.value(column, 0)}" + draw.maybe(" NOT NULL", 0.3)
+    return text
+
+
+def create_table(draw):
+    table = draw.new_relation(draw.choice(ENGINES))
+    columns = [Column(name, draw.type()) for name in draw.names(draw.randint(2, 5))]
+    columns[0].type = draw.choice(["integer", "integer", "text"])
+    items = [column_definition(draw, column) for column in columns]
+    options, modelled = [f"engine = '{table.kind}'"], []
+    model = f"COMMENT ON TABLE {table.sql} IS '{table.kind}';"
+    if table.kind != "document" and draw.chance(0.5):
+        items.append(f"{SECRET_COLUMN} text DEFAULT '{SECRET}'")
+    if draw.chance(0.7):
+        key = [c for c in columns[: draw.choice([1, 1, 2])] if TYPES[c.type].is_ordered]
+        items.append(f"PRIMARY KEY ({listed(key)})")
+    if table.kind == "document":
+        modelled = [f"{quote(name)} {type_}" for name, type_ in FIELDS.items()]
+        model += "".join(mark(table, name, "field") for name in FIELDS)
+        if draw.chance(0.5):
+            items.append("document jsonb")
+    elif table.kind == "kv" and draw.chance(0.7):
+        options.append("ttl = '1 day'")
+        modelled = [f"{EXPIRY_COLUMN} timestamptz DEFAULT now()"]
+        model += mark(table, EXPIRY_COLUMN, "volatile")
+    elif table.kind == "timeseries" and draw.chance(0.7):
+        name = draw.numbered("at")
+        items.insert(0, f"{quote(name)} timestamptz NOT NULL DEFAULT now()")
+        options.append(f"time_column = {literal(name)}, retention = '10 years'")
+        model += mark(table, name, "volatile")
+    portable = [item for item in items if item != "document jsonb"] + modelled
+    return Statement(
+        f"CREATE TABLE {table.sql} ({', '.join(items)}) WITH ({', '.join(options)})",
+        f"CREATE TABLE {table.sql} ({', '.join(portable)})",
+        model,
+    )
+
+
+def create_table_as(draw):
+    source, table = draw.table(), draw.new_relation(draw.choice(["document_strict", "columnar"]))
+    # CREATE TABLE AS does not keep the precision of a numeric column.
+    columns = draw.some([c for c in draw.columns(source, fields=False) if not c.type.startswith("numeric")], 3)
+    query = f"AS SELECT {listed(columns)} FROM {source.sql} WHERE {draw.condition(source)}"
+    return Statement(
+        f"CREATE TABLE {table.sql} WITH (engine = '{table.kind}') {query}",
+        f"CREATE TABLE {table.sql} {query}",
+        f"COMMENT ON TABLE {table.sql} IS '{table.kind}'",
+    )
+
+
+def drop_table(draw):
+    return f"DROP TABLE {draw.table().sql} CASCADE"
+
+
+def rename_table(draw):
+    return f"ALTER TABLE {draw.table().sql} RENAME TO {quote(draw.new_name(draw.schema.tables + draw.schema.views))}"
+
+
+def truncate(draw):
+    return f"TRUNCATE {draw.table().sql}{draw.maybe(' RESTART IDENTITY')}{draw.maybe(' CASCADE')}"
+
+
+def add_column(draw):
+    table = draw.table()
+    return f"ALTER TABLE {table.sql} ADD {column_definition(draw, Column(draw.new_name(table.columns), draw.type()))}"
+
+
+def add_serial_column(draw):
+    table = draw.table()
+    name, type_ = draw.new_name(table.columns), draw.choice(["serial", "integer GENERATED ALWAYS AS IDENTITY"])
+    return Statement(f"ALTER TABLE {table.sql} ADD {quote(name)} {type_}", model=mark(table, name, "volatile"))
+
+
+def add_generated_column(draw):
+    table = draw.table()
+    source = draw.pick(c for c in draw.columns(table, fields=False, written=True) if TYPES[c.type].function)
+    value = TYPES[source.type].function.format(source.sql)
+    return f"ALTER TABLE {table.sql} ADD {quote(draw.new_name(table.columns))} {source.type} GENERATED ALWAYS AS ({value}) STORED"
+
+
+def require_field(draw):
+    table = draw.table("document")
+    field = draw.pick(c for c in table.columns if c.is_field)
+    return Statement(f"ALTER COLLECTION {table.sql} REQUIRE {field.sql} {field.type}", mark(table, field.name, None))
+
+
+def drop_column(draw):
+    table = draw.table()
+    column = draw.pick(c for c in table.columns if not c.is_field)
+    return f"ALTER TABLE {table.sql} DROP COLUMN {column.sql}{draw.maybe(' CASCADE')}"
+
+
+def rename_column(draw):
+    table = draw.table()
+    column = draw.pick(c for c in table.columns if not c.is_field and c.name != SECRET_COLUMN)
+    return f"ALTER TABLE {table.sql} RENAME COLUMN {column.sql} TO {quote(draw.new_name(table.columns))}"
+
+
+def change_type(draw):
+    table = draw.table()
+    column = draw.column(table, fields=False, written=True)
+    type_ = draw.pick(TYPES[column.type].casts)
+    return f"ALTER TABLE {table.sql} ALTER {column.sql} TYPE {type_}{draw.maybe(f' USING {column.sql}::{type_}', 0.7)}"
+
+
+def change_column(draw):
+    table = draw.table()
+    column = draw.column(table, fields=False, written=True)
+    change = draw.choice([f"SET DEFAULT {draw.value(column, 0)}", "DROP DEFAULT", "SET NOT NULL", "DROP NOT NULL"])
+    return f"ALTER TABLE {table.sql} ALTER {column.sql} {change}"
+
+
+def add_constraint(draw, table, definition):
+    return f"ALTER TABLE {table.sql} ADD CONSTRAINT {quote(draw.numbered('constraint'))} {definition}"
+
+
+def add_check(draw):
+    table = draw.table()
+    return add_constraint(draw, table, f"CHECK ({draw.condition(table)} OR {draw.condition(table)})")
+
+
+def add_key(draw):
+    table = draw.table()
+    columns = draw.some(draw.columns(table, fields=False, ordered=True), 2)
+    return add_constraint(draw, table, f"{draw.choice(['UNIQUE', 'UNIQUE', 'PRIMARY KEY'])} ({listed(columns)})")
+
+
+def add_foreign_key(draw):
+    table, parent = draw.table(), draw.table()
+    key = draw.pick(parent.keys())
+    columns = [draw.matching(column, table) for column in key]
+    timing = draw.choice(["", "", " DEFERRABLE", " DEFERRABLE INITIALLY DEFERRED"])
+    return add_constraint(draw, table, f"FOREIGN KEY ({listed(columns)}) REFERENCES {parent.sql} ({listed(key)}) "
+                                       f"ON DELETE {draw.choice(ACTIONS)} ON UPDATE {draw.choice(ACTIONS)}{timing}")
+
+
+def add_referring_column(draw):
+    """Unlike a foreign key over existing values, this one nearly always holds."""
+    table, parent = draw.table(), draw.table()
+    (key,) = draw.pick(key for key in parent.keys() if len(key) == 1)
+    return (f"ALTER TABLE {table.sql} ADD {quote(draw.new_name(table.columns))} {key.type} "
+            f"CONSTRAINT {quote(draw.numbered('constraint'))} REFERENCES {parent.sql} ({key.sql}) "
+            f"ON DELETE {draw.choice(ACTIONS)} ON UPDATE {draw.choice(ACTIONS)}"
+            + draw.maybe(" DEFERRABLE INITIALLY DEFERRED", 0.3))
+
+
+def drop_constraint(draw):
+    table = draw.table()
+    return f"ALTER TABLE {table.sql} DROP CONSTRAINT {quote(draw.pick(table.constraints)[0])}{draw.maybe(' CASCADE')}"
+
+
+def create_ordered_index(draw):
+    table = draw.table()
+    items = []
+    for column in draw.some(draw.columns(table, ordered=True), 2):
+        function = TYPES[column.type].function if not column.is_field and draw.chance(0.4) else None
+        items.append((function or "{}").format(column.sql) + draw.choice(["", "", " DESC", " NULLS FIRST"]))
+    where = draw.maybe(f" WHERE {draw.condition(table)}", 0.3)
+    return f"CREATE {draw.maybe('UNIQUE ', 0.25)}INDEX {quote(draw.numbered('btree'))} ON {table.sql} ({', '.join(items)}){where}"
+
+
+def create_engine_index(draw):
+    """A text, spatial or vector index. Its name starts with its method."""
+    methods = {"text": ("fulltext", ""), "geometry": ("rtree", ""), "vector(3)": ("hnsw", " vector_l2_ops")}
+    table = draw.table()
+    column = draw.pick(c for c in draw.columns(table, fields=False) if c.type in methods)
+    method, operators = methods[column.type]
+    start = f"CREATE INDEX {quote(draw.numbered(method))} ON {table.sql}"
+    return Statement(f"{start} USING {method} ({column.sql}{operators})", f"{start} ({column.sql})")
+
+
+def drop_index(draw):
+    table = draw.table()
+    return f"DROP INDEX {table.beside(draw.pick(table.indexes)[0])}"
+
+
+def create_sequence(draw):
+    name = draw.new_relation("sequence").beside(draw.numbered("sequence"))
+    return f"CREATE SEQUENCE {name} START {draw.randint(1, 5)} INCREMENT {draw.randint(1, 3)}"
+
+
+def create_view(draw):
+    view, source = draw.new_relation("view"), draw.pick(draw.schema.tables + draw.schema.views)
+    columns = draw.some(draw.columns(source, fields=False), 3)
+    is_plain = source.kind != "document" and all(column.is_free for column in source.columns)
+    shown = "*" if is_plain and draw.chance(0.4) else listed(columns)
+    where = draw.subquery(source) if draw.chance(0.3) else draw.condition(source)
+    return f"CREATE VIEW {view.sql} AS SELECT {shown} FROM {source.sql} WHERE {where}"
+
+
+def create_join_view(draw):
+    view, left, right = draw.new_relation("view"), draw.table(), draw.table()
+    key = draw.column(left, fields=False, ordered=True)
+    shown = f"l.{key.sql}, r.{draw.column(right, fields=False).sql} AS other"
+    on = f"l.{key.sql} = r.{draw.matching(key, right).sql}"
+    return f"CREATE VIEW {view.sql} AS SELECT {shown} FROM {left.sql} l {draw.maybe('LEFT ')}JOIN {right.sql} r ON {on}"
+
+
+def drop_view(draw):
+    return f"DROP VIEW {draw.pick(draw.schema.views).sql}{draw.maybe(' CASCADE')}"
+
+
+def create_policy(draw):
+    table, command = draw.table(), draw.choice(["ALL", "ALL", "SELECT", "INSERT", "UPDATE", "DELETE"])
+    condition = draw.subquery(table) if command == "SELECT" and draw.chance(0.6) else draw.condition(table)
+    return (f"CREATE POLICY {quote(draw.numbered('policy'))} ON {table.sql}{draw.maybe(' AS RESTRICTIVE', 0.2)} "
+            f"FOR {command}{draw.maybe(f' TO {quote(GUEST)}')} {'WITH CHECK' if command == 'INSERT' else 'USING'} ({condition})")
+
+
+def drop_policy(draw):
+    table = draw.table()
+    return f"DROP POLICY {quote(draw.pick(table.policies))} ON {table.sql}"
+
+
+def switch_row_security(draw):
+    table = draw.pick(t for t in draw.schema.tables if t.policies)
+    return f"ALTER TABLE {table.sql} {draw.choice(['ENABLE'] * 4 + ['DISABLE', 'FORCE'])} ROW LEVEL SECURITY"
+
+
+def grant(draw):
+    """The guest never gets the right to read the secret column."""
+    relation = draw.pick(draw.schema.tables + draw.schema.views)
+    if relation.kind == "view":
+        return f"GRANT SELECT ON {relation.sql} TO {quote(GUEST)}"
+    select = "SELECT"
+    # The model cannot grant the fields of documents as one column.
+    if relation.column(SECRET_COLUMN) or relation.kind != "document" and draw.chance(0.2):
+        select += f" ({listed(draw.some(draw.columns(relation), 9))})"
+    return f"GRANT {select}, INSERT, UPDATE, DELETE ON {relation.sql} TO {quote(GUEST)}"
+
+
+def revoke(draw):
+    return f"REVOKE {draw.choice(['SELECT', 'UPDATE', 'ALL'])} ON {draw.table().sql} FROM {quote(GUEST)}"
+
+
+def create_stream(draw):
+    return Statement(f"CREATE CHANGE STREAM {quote(draw.numbered('stream'))} ON {draw.table().sql}", "")
+
+
+def drop_stream(draw):
+    return Statement(f"DROP CHANGE STREAM {quote(draw.pick(draw.schema.streams))}", "")
+
+
+def comment(draw):
+    table = draw.table()
+    return Statement(f"COMMENT ON COLUMN {table.sql}.{draw.column(table, fields=False).sql} IS {literal(draw.numbered(''))}", "")
+
+
+def preview(draw):
+    change = draw.choice([add_check, add_key, add_foreign_key, add_column, change_type, change_column])
+    return Statement(f"EXPLAIN {change(draw)}", "", may_fail=True)

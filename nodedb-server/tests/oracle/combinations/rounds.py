@@ -1,0 +1,200 @@
+"""One round: random statements and transactions on both servers, then the checks."""
+
+import re
+import shutil
+from collections import Counter
+
+from .attacks import keep_secret
+from .checks import CHECKS, Fingerprint
+from .connection import GUEST, OWNER, Answer, Difference, literal, quote
+from .draw import Draw
+from .schema import SCHEMAS, Schema
+from .statements import OPENING, attempt, kind_of, random_kind
+from .streams import Follower
+
+SLOW_EVERY = 10
+CORES = [2, 1, 3, 4]
+
+# Errors with which NodeDB may refuse what PostgreSQL accepts: SQLSTATE and a pattern of the message.
+REFUSALS = [
+    ("0A000", ""),
+    ("25001", "CHANGE STREAM"),
+    ("2BP01", "would lose its meaning"),
+    ("42703", "the time column"),
+]
+# Errors with which PostgreSQL refuses what NodeDB may accept. The statement is skipped.
+REFERENCE_REFUSALS = ["0A000", "55006"]
+
+CLEAN_UP = [
+    f"DROP OWNED BY {quote(OWNER)} CASCADE",
+    f"GRANT CREATE ON SCHEMA public TO {quote(OWNER)}",
+    f"CREATE SCHEMA {quote(SCHEMAS[1])} AUTHORIZATION {quote(OWNER)}",
+    f"GRANT USAGE ON SCHEMA {quote(SCHEMAS[1])} TO {quote(GUEST)}",
+]
+
+
+def cores_of(number):
+    return CORES[number // SLOW_EVERY % len(CORES)]
+
+
+def is_refusal(answer):
+    return any(answer.code == code and re.search(pattern, answer.message) for code, pattern in REFUSALS)
+
+
+class Round:
+    """Its statements depend only on the seed and its number, so it can be replayed alone."""
+
+    def __init__(self, node, reference, seed, number):
+        self.node, self.reference = node, reference
+        self.draw = Draw(f"{seed} {number}")
+        self.is_slow = number % SLOW_EVERY == SLOW_EVERY - 1
+        self.next_cores = cores_of(number + 1)
+        self.backup = f"{node.directory}-backup"
+        self.history = []
+        # How often each kind of statement has succeeded, and how often it has failed.
+        self.done, self.failed, self.refusals = Counter(), Counter(), Counter()
+        # None outside of a transaction.
+        self._savepoints = None
+        self._followers = {}
+        self._has_unread_events = False
+        self._fingerprint = None
+
+    @property
+    def schema(self):
+        return self.draw.schema
+
+    def log(self, sql, note=None):
+        self.history.append(f"{sql};" + (f"  -- {note}" if note else ""))
+
+    def run(self, statements):
+        for sql in CLEAN_UP:
+            self.node.connection.must(sql)
+            self.reference.must(sql)
+        self._read_schema()
+        for make in OPENING:
+            self._step(kind_of(make), OWNER)
+        if self.is_slow:
+            # The backup at the end of the round adds the log to this one.
+            shutil.rmtree(self.backup, ignore_errors=True)
+            self.back_up()
+        while self.done.total() + self.failed.total() < statements:
+            self._steer_transaction()
+            kind = random_kind(self.draw)
+            self._step(kind, self.draw.choice(kind.roles))
+        if self._savepoints is not None:
+            self._end("COMMIT")
+        for check in CHECKS:
+            if self.is_slow or not check.is_slow:
+                check.run(self)
+
+    def back_up(self):
+        self.node.connection.must(f"BACKUP TO {literal(self.backup)}")
+
+    def fingerprint(self):
+        self._fingerprint = self._fingerprint or Fingerprint(self)
+        return self._fingerprint
+
+    def follow_streams(self):
+        for name, table in self.schema.streams.items():
+            self._followers.setdefault(name, Follower(name)).check(self.node.connection, table)
+        self._has_unread_events = False
+
+    def compare(self, statement, role):
+        """Runs a statement on both servers and returns NodeDB's answer. What one of them refuses, neither keeps."""
+        is_alone = self._savepoints is None
+        expected = None
+        if statement.reference != "":
+            if is_alone:
+                self.reference.must("BEGIN")
+            text = (statement.reference or statement.sql).replace("vector(3)", '"vector(3)"')
+            expected = self.reference.run(text, role, statement.data)
+        if expected and expected.code in REFERENCE_REFUSALS:
+            found = Answer(code="0A000", message="PostgreSQL refuses it")
+        else:
+            found = self.node.connection.run(statement.sql, role, statement.data)
+        notes = [role == GUEST and "as the guest", statement.data and repr(statement.data), found.code]
+        self.log(statement.sql, ", ".join(filter(None, notes)))
+        if role == GUEST:
+            keep_secret(statement.sql, found)
+        if is_refusal(found):
+            self.refusals[re.sub(r'".*"|\n.*', "", found.message.removeprefix("ERROR:  "))] += 1
+        if expected is None:
+            is_denied = role == GUEST and found.code == "42501"
+            if found.code and not (statement.may_fail or is_denied or is_refusal(found)):
+                raise Difference(f"{statement.sql}\n  fails: {found}")
+            return found
+        if statement.model and not expected.code:
+            self.reference.must(statement.model, role)
+        if is_alone:
+            ended = self.reference.end("ROLLBACK" if is_refusal(found) else "COMMIT")
+            expected = ended if ended.code else expected
+        if not is_refusal(found):
+            self._agree(statement.sql, found, expected)
+        return found
+
+    def _agree(self, sql, found, expected):
+        if found.outcome() != expected.outcome():
+            raise Difference(f"{sql}\n  NodeDB: {found}\n  PostgreSQL: {expected}")
+
+    def _read_schema(self):
+        self.draw.schema = Schema(self.reference, self.node.connection)
+
+    def _step(self, kind, role):
+        statement = attempt(self.draw, kind.make)
+        if not statement:
+            return
+        is_alone = self._savepoints is None
+        # A schema change may reset a stream, and the events before the reset would go unchecked.
+        if is_alone and kind.changes_schema and self._has_unread_events:
+            self.follow_streams()
+        if not is_alone and self.draw.chance(0.6):
+            self._savepoints.append(quote(self.draw.numbered("savepoint")))
+            self._on_both(f"SAVEPOINT {self._savepoints[-1]}")
+        answer = self.compare(statement, role)
+        (self.failed if answer.code else self.done)[kind.make.__name__] += 1
+        if answer.code and not is_alone:
+            self._roll_back(len(self._savepoints) - 1)
+        elif not answer.code and kind.changes_schema:
+            self._read_schema()
+            if is_alone:
+                self.follow_streams()
+        elif not answer.code:
+            self._has_unread_events = True
+
+    def _steer_transaction(self):
+        """Sometimes begins or ends a transaction, or goes back to a savepoint."""
+        draw = self.draw
+        if self._savepoints is None:
+            if draw.chance(0.1):
+                self._on_both("BEGIN" + draw.choice(["", "", "", " ISOLATION LEVEL SERIALIZABLE"]))
+                self._savepoints = []
+        elif draw.chance(0.15):
+            self._end(draw.choice(["COMMIT", "COMMIT", "COMMIT", "ROLLBACK"]))
+        elif self._savepoints and draw.chance(0.1):
+            self._roll_back(draw.randrange(len(self._savepoints)))
+        elif self._savepoints and draw.chance(0.05):
+            self._on_both(f"RELEASE {self._savepoints.pop()}")
+        elif draw.chance(0.08):
+            if self._on_both(f"SET CONSTRAINTS ALL {draw.choice(['DEFERRED', 'IMMEDIATE'])}").code:
+                self._roll_back(len(self._savepoints) - 1)
+
+    def _roll_back(self, savepoint):
+        """Goes back to a savepoint, or ends the transaction if the index is -1."""
+        if savepoint < 0:
+            self._end("ROLLBACK")
+            return
+        del self._savepoints[savepoint + 1:]
+        self._on_both(f"ROLLBACK TO {self._savepoints[-1]}")
+        self._read_schema()
+
+    def _end(self, sql):
+        self._on_both(sql)
+        self._savepoints = None
+        self._read_schema()
+        self.follow_streams()
+
+    def _on_both(self, sql):
+        found, expected = self.node.connection.end(sql), self.reference.end(sql)
+        self.log(sql, found.code)
+        self._agree(sql, found, expected)
+        return found

@@ -1,0 +1,166 @@
+"""Names, types, and the schema of a round as PostgreSQL's catalog has it.
+
+PostgreSQL models what it lacks. Every engine is a plain table whose comment names the engine. The fields of documents
+are typed columns with the comment "field". Vectors and geometries are domains over text, and their indexes are
+B-trees. An expired row is deleted. The catalog is transactional, so the model follows every rollback.
+"""
+
+import json
+from dataclasses import dataclass, field
+from functools import cached_property
+
+from .connection import quote
+
+NAMES = [
+    "a", "b", "c", "user", "select", "from", "order", "table", "null", "true", "default", "current_date", "check",
+    "time", "key", "value", "excluded", "two words", 'dou"ble', "it's", "Mixed", "größe", "名前", "dot.ted", "semi;colon",
+    "back\\slash", "--dash", "$1", "1st", "a=b, c", "(x)",
+]
+SCHEMAS = ["public", 'Other "schema"']
+ENGINES = ["document_strict", "document", "kv", "columnar", "timeseries"]
+# Fields of documents. No column gets one of these names, except by REQUIRE.
+FIELDS = {"size": "integer", "group": "text", "is hidden": "boolean"}
+
+SECRET = "MARKEDSECRET"
+SECRET_COLUMN = "secret"
+EXPIRY_COLUMN = "expires_at"
+WORDS = ["red", "green", "blue"]
+
+
+@dataclass
+class Type:
+    # As text input, from a small set so that rows meet in keys and conditions.
+    values: list
+    weight: int = 1
+    # It can be a key, be compared and be sorted.
+    is_ordered: bool = True
+    # Types that ALTER COLUMN TYPE may try.
+    casts: tuple = ("text",)
+    # An immutable expression over a column, with the column's type.
+    function: str | None = None
+    # The value as both servers print it.
+    shown: str = "{}"
+
+
+TEXTS = ["red", "red green", "Blue", "green blue", "", "it's", "a\\b\t\"c\"", "größe", "1", "2"]
+TYPES = {
+    "integer": Type([str(n) for n in range(-1, 9)], 6, casts=("bigint", "text", "numeric(8,2)"), function="abs({})"),
+    "bigint": Type(["0", "1", "2", "3", "5000000000"], 2, casts=("integer", "text"), function="({} % 3)"),
+    "numeric(8,2)": Type(["0", "1.5", "2", "-3.25"], casts=("integer", "text"), function="abs({})"),
+    "double precision": Type(["0", "0.1", "-2.5", "1e+300", "NaN"]),
+    "text": Type(TEXTS, 6, casts=("character varying(12)", "integer"), function="lower({})"),
+    "character varying(12)": Type(TEXTS),
+    "boolean": Type(["true", "false"], function="(NOT {})"),
+    "date": Type(["2024-02-29", "2024-03-01", "1999-12-31"], function="({} + 1)"),
+    "timestamp with time zone": Type(["2024-02-29 12:00:00+00", "2025-01-01 00:00:00.5+00"], casts=("date",)),
+    "jsonb": Type(['{"k": 1}', "[1, null]", '"red"'], is_ordered=False),
+    "integer[]": Type(["{}", "{1,2}", "{NULL,3}"], is_ordered=False),
+    "vector(3)": Type(["[1,0,0]", "[0,1,0]", "[1,2,3]", "[0.5,0.5,0]"], 2, is_ordered=False, casts=()),
+    "geometry": Type(["POINT(0 0)", "POINT(1 2)", "POINT(5 5)", "LINESTRING(0 0,3 3)"], 2, is_ordered=False, casts=(),
+                     shown="ST_AsText({})"),
+}
+
+MODEL = """
+    CREATE DOMAIN "vector(3)" AS text;
+    CREATE DOMAIN geometry AS text;
+    CREATE FUNCTION st_astext(geometry) RETURNS text LANGUAGE sql AS 'SELECT $1';
+"""
+
+
+@dataclass
+class Column:
+    name: str
+    type: str
+    is_field: bool = False
+    is_required: bool = False
+    is_generated: bool = False
+    # Its values come from a sequence or the clock, so they differ between the servers.
+    is_volatile: bool = False
+
+    @property
+    def sql(self):
+        return quote(self.name)
+
+    @property
+    def is_free(self):
+        """Random statements may read and change it."""
+        return not self.is_volatile and self.name != SECRET_COLUMN
+
+    def shown(self):
+        if self.is_volatile:
+            return f"{self.sql} IS NULL"
+        return f"{self.sql}::{self.type}" if self.is_field else TYPES[self.type].shown.format(self.sql)
+
+
+@dataclass
+class Relation:
+    schema: str
+    name: str
+    # An engine, "view" or "sequence".
+    kind: str
+    columns: list = field(default_factory=list)
+    # Name, kind (p, u, c, f) and column names.
+    constraints: list = field(default_factory=list)
+    # Name and the name of the first column, if that is no expression.
+    indexes: list = field(default_factory=list)
+    policies: list = field(default_factory=list)
+
+    @property
+    def sql(self):
+        return self.beside(self.name)
+
+    def beside(self, name):
+        """A name in the relation's schema."""
+        return quote(name) if self.schema == "public" else f"{quote(self.schema)}.{quote(name)}"
+
+    def column(self, name):
+        return next((column for column in self.columns if column.name == name), None)
+
+    def keys(self):
+        """The column lists of the primary key and the unique constraints."""
+        return [[self.column(name) for name in names] for _, kind, names in self.constraints if kind in "pu"]
+
+    def select(self, columns=None):
+        return f"SELECT {', '.join(column.shown() for column in columns or self.columns) or 1} FROM {self.sql}"
+
+
+RELATIONS = """
+    SELECT json_build_array(n.nspname, c.relname,
+        CASE c.relkind WHEN 'v' THEN 'view' WHEN 'S' THEN 'sequence' ELSE obj_description(c.oid, 'pg_class') END,
+        array(SELECT json_build_array(attname, btrim(format_type(atttypid, atttypmod), '"'),
+                  col_description(c.oid, attnum) IS NOT DISTINCT FROM 'field', attnotnull, attgenerated <> '',
+                  col_description(c.oid, attnum) IS NOT DISTINCT FROM 'volatile')
+              FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum),
+        array(SELECT json_build_array(conname, contype,
+                  array(SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND attnum = ANY (conkey) ORDER BY attnum))
+              FROM pg_constraint WHERE conrelid = c.oid ORDER BY conname),
+        array(SELECT json_build_array(i.relname,
+                  (SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND attnum = indkey[0]))
+              FROM pg_index JOIN pg_class i ON i.oid = indexrelid WHERE indrelid = c.oid
+                  AND NOT EXISTS (SELECT FROM pg_constraint WHERE conindid = i.oid AND contype <> 'f') ORDER BY i.relname),
+        array(SELECT polname FROM pg_policy WHERE polrelid = c.oid ORDER BY 1))
+    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+    WHERE c.oid >= 16384 AND (c.relkind IN ('r', 'v') OR c.relkind = 'S' AND c.relname LIKE 'sequence %')
+    ORDER BY n.nspname, c.relname
+"""
+
+
+class Schema:
+    """The relations that exist now, and the change streams, which only NodeDB has."""
+
+    def __init__(self, reference, node):
+        relations = []
+        for (row,) in reference.must("EXECUTE relations"):
+            schema, name, kind, columns, *rest = json.loads(row)
+            relations.append(Relation(schema, name, kind, [Column(*column) for column in columns], *rest))
+        self.tables = [r for r in relations if r.kind in ENGINES]
+        self.views = [r for r in relations if r.kind == "view"]
+        self.sequences = [r for r in relations if r.kind == "sequence"]
+        self._node = node
+
+    @cached_property
+    def streams(self):
+        """The table of each stream, by the stream's name."""
+        tables = {t.name if t.schema == "public" else f"{t.schema}.{t.name}": t for t in self.tables}
+        rows = self._node.must("SHOW STREAMS")
+        return {name: tables[table] for name, table, *_ in rows if table in tables}

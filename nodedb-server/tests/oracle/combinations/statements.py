@@ -1,0 +1,94 @@
+"""The table of statements that rounds are made of."""
+
+from dataclasses import dataclass
+from typing import Callable
+
+from . import definitions, queries, writes
+from .connection import GUEST, OWNER
+from .draw import NothingFits, Statement
+
+
+@dataclass
+class Kind:
+    make: Callable
+    weight: float
+    roles: tuple = (OWNER,)
+
+    @property
+    def changes_schema(self):
+        return self.make.__module__ == definitions.__name__
+
+
+BOTH = (OWNER, OWNER, GUEST)
+
+STATEMENTS = [
+    Kind(definitions.create_table, 1),
+    Kind(definitions.create_table_as, 0.5),
+    Kind(definitions.drop_table, 0.3),
+    Kind(definitions.rename_table, 1),
+    Kind(definitions.truncate, 0.7),
+    Kind(definitions.add_column, 2),
+    Kind(definitions.add_serial_column, 0.7),
+    Kind(definitions.add_generated_column, 1),
+    Kind(definitions.require_field, 2),
+    Kind(definitions.drop_column, 2),
+    Kind(definitions.rename_column, 2),
+    Kind(definitions.change_type, 2),
+    Kind(definitions.change_column, 1.5),
+    Kind(definitions.add_check, 1.5),
+    Kind(definitions.add_key, 1.5),
+    Kind(definitions.add_foreign_key, 2),
+    Kind(definitions.add_referring_column, 3),
+    Kind(definitions.drop_constraint, 1),
+    Kind(definitions.create_ordered_index, 3),
+    Kind(definitions.create_engine_index, 3),
+    Kind(definitions.drop_index, 0.7),
+    Kind(definitions.create_sequence, 0.4),
+    Kind(definitions.create_view, 3),
+    Kind(definitions.create_join_view, 1),
+    Kind(definitions.drop_view, 0.4),
+    Kind(definitions.create_policy, 2.5),
+    Kind(definitions.drop_policy, 0.4),
+    Kind(definitions.switch_row_security, 5),
+    Kind(definitions.grant, 2),
+    Kind(definitions.revoke, 0.3),
+    Kind(definitions.create_stream, 1),
+    Kind(definitions.drop_stream, 0.2),
+    Kind(definitions.comment, 0.4),
+    Kind(definitions.preview, 1, BOTH),
+    Kind(writes.insert, 10, BOTH),
+    Kind(writes.insert_select, 2, BOTH),
+    Kind(writes.upsert, 3, BOTH),
+    Kind(writes.copy, 1.5, BOTH),
+    Kind(writes.update, 8, BOTH),
+    Kind(writes.delete, 3, BOTH),
+    Kind(writes.merge, 1.5, BOTH),
+    Kind(writes.expire, 3),
+    Kind(writes.use_sequence, 2),
+    Kind(queries.query, 5, (OWNER, GUEST)),
+]
+
+# Every round starts with these, so that the others have something to work on.
+OPENING = [
+    *[definitions.create_table] * 3,
+    *[writes.insert] * 4,
+    *[definitions.grant] * 2,
+    definitions.create_stream,
+]
+
+
+def attempt(draw, make):
+    """A statement, or None if the schema has nothing for it."""
+    try:
+        made = make(draw)
+    except NothingFits:
+        return None
+    return Statement(made) if isinstance(made, str) else made
+
+
+def kind_of(make):
+    return next(kind for kind in STATEMENTS if kind.make is make)
+
+
+def random_kind(draw):
+    return draw.choices(STATEMENTS, [kind.weight for kind in STATEMENTS])[0]

@@ -1,0 +1,86 @@
+"""Statements that change rows or sequences. Their results do not depend on the order of rows."""
+
+from .connection import literal
+from .draw import Statement, listed
+from .schema import EXPIRY_COLUMN
+
+
+def targets(draw, table, **wanted):
+    columns = draw.columns(table, written=True, **wanted)
+    return [c for c in columns if c.is_required or draw.chance(0.8)] or [draw.pick(columns)]
+
+
+def row(draw, columns):
+    return "(" + ", ".join(draw.value(column) for column in columns) + ")"
+
+
+def returning(draw, table):
+    return draw.maybe(f" RETURNING {draw.column(table).shown()}", 0.3)
+
+
+def insert(draw, table=None):
+    table = table or draw.table()
+    columns = targets(draw, table)
+    rows = ", ".join(row(draw, columns) for _ in range(draw.randint(1, 6)))
+    conflict = draw.maybe(" ON CONFLICT DO NOTHING", 0.8)
+    return f"INSERT INTO {table.sql} ({listed(columns)}) VALUES {rows}{conflict}{returning(draw, table)}"
+
+
+def insert_select(draw):
+    table, source = draw.table(), draw.pick(draw.schema.tables + draw.schema.views)
+    columns = draw.some(draw.columns(table, fields=False, ordered=True, written=True), 2)
+    values = [draw.matching(column, source) for column in columns]
+    return f"INSERT INTO {table.sql} ({listed(columns)}) SELECT {listed(values)} FROM {source.sql} WHERE {draw.condition(source)}"
+
+
+def upsert(draw):
+    table = draw.table()
+    key, columns = draw.pick(table.keys()), targets(draw, table)
+    changed = draw.column(table, written=True)
+    # A table that is itself named "excluded" needs an alias.
+    return (f"INSERT INTO {table.sql} AS t ({listed(columns)}) VALUES {row(draw, columns)} ON CONFLICT ({listed(key)}) "
+            f"DO UPDATE SET {changed.sql} = excluded.{changed.sql}{returning(draw, table)}")
+
+
+def copy(draw):
+    table = draw.table()
+    columns = targets(draw, table, fields=False)
+
+    def cell(column):
+        text = draw.text(column)
+        return "\\N" if text is None else text.replace("\\", "\\\\").replace("\t", "\\t")
+
+    lines = ["\t".join(map(cell, columns)) + "\n" for _ in range(draw.randint(1, 3))]
+    return Statement(f"COPY {table.sql} ({listed(columns)}) FROM STDIN", data="".join(lines))
+
+
+def update(draw):
+    table = draw.table()
+    changes = ", ".join(f"{c.sql} = {draw.value(c)}" for c in draw.some(draw.columns(table, written=True), 2))
+    return f"UPDATE {table.sql} SET {changes} WHERE {draw.condition(table)}{returning(draw, table)}"
+
+
+def delete(draw):
+    table = draw.table()
+    where = draw.subquery(table) if draw.chance(0.2) else draw.condition(table)
+    return f"DELETE FROM {table.sql} WHERE {where}{returning(draw, table)}"
+
+
+def merge(draw):
+    table = draw.table()
+    key, changed = draw.column(table, fields=False, ordered=True, written=True), draw.column(table, fields=False, written=True)
+    action = draw.choice(["DELETE", f"UPDATE SET {changed.sql} = {draw.value(changed)}"])
+    return (f"MERGE INTO {table.sql} t USING (SELECT ({draw.value(key, 0)})::{key.type} AS k) s ON t.{key.sql} = s.k "
+            f"WHEN MATCHED THEN {action} WHEN NOT MATCHED THEN INSERT ({key.sql}) VALUES (s.k)")
+
+
+def expire(draw):
+    table = draw.pick(t for t in draw.schema.tables if t.column(EXPIRY_COLUMN))
+    where = draw.condition(table)
+    return Statement(f"UPDATE {table.sql} SET {EXPIRY_COLUMN} = '2001-01-01' WHERE {where}",
+                     f"DELETE FROM {table.sql} WHERE {where}")
+
+
+def use_sequence(draw):
+    name = literal(draw.pick(draw.schema.sequences).sql)
+    return draw.choice([f"SELECT nextval({name})", f"SELECT setval({name}, {draw.randint(1, 50)})"])
