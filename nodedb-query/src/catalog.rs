@@ -276,6 +276,34 @@ pub enum CatalogType {
     Name,
     /// `int2vector` and `oidvector`: integers with spaces between them; computed with as text.
     Numbers(DataType),
+    /// An object identifier; computed with as bigint. A statement's result has the name instead.
+    Registered(Registry),
+}
+
+/// What an object identifier type such as `regclass` identifies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Registry {
+    Relation,
+    Type,
+    Schema,
+    Role,
+}
+
+impl Registry {
+    pub(crate) const fn type_name(self) -> &'static str {
+        match self {
+            Registry::Relation => "regclass",
+            Registry::Type => "regtype",
+            Registry::Schema => "regnamespace",
+            Registry::Role => "regrole",
+        }
+    }
+
+    pub(crate) fn named(type_name: &str) -> Option<Registry> {
+        use Registry::{Relation, Role, Schema, Type};
+        let mut all = [Relation, Type, Schema, Role].into_iter();
+        all.find(|registry| registry.type_name() == type_name)
+    }
 }
 
 impl CatalogType {
@@ -299,6 +327,7 @@ impl CatalogType {
             CatalogType::Oids => 1028,
             CatalogType::Numbers(DataType::Int2) => 22,
             CatalogType::Numbers(_) => 30,
+            CatalogType::Registered(_) => self.computed_as().oid(),
         }
     }
 
@@ -308,13 +337,14 @@ impl CatalogType {
             CatalogType::Char => 1,
             CatalogType::Name => 64,
             CatalogType::Oid => 4,
+            CatalogType::Registered(_) => self.computed_as().typlen(),
             CatalogType::Oids | CatalogType::Numbers(_) => -1,
         }
     }
 
     pub fn computed_as(self) -> DataType {
         match self {
-            CatalogType::Oid => DataType::Int8,
+            CatalogType::Oid | CatalogType::Registered(_) => DataType::Int8,
             CatalogType::Oids => DataType::Array(Element::Int8),
             CatalogType::Char | CatalogType::Name | CatalogType::Numbers(_) => DataType::Text(None),
         }

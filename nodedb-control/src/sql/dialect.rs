@@ -24,7 +24,7 @@
 
 use std::any::TypeId;
 
-use sqlparser::ast::{BinaryOperator, ColumnOption, Expr, UnaryOperator};
+use sqlparser::ast::{BinaryOperator, CastKind, ColumnOption, Expr, UnaryOperator};
 use sqlparser::dialect::{Dialect, PostgreSqlDialect, Precedence};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
@@ -161,6 +161,7 @@ impl Dialect for NodeDialect {
             Token::AtSign => (UnaryOperator::PGAbs, other),
             Token::PGSquareRoot => (UnaryOperator::PGSquareRoot, other),
             Token::PGCubeRoot => (UnaryOperator::PGCubeRoot, other),
+            token if is_word(token, "interval") => return rounded_interval(parser),
             _ => return None,
         };
         parser.advance_token();
@@ -234,6 +235,23 @@ fn level(e: &Expr) -> Option<u8> {
         _ => return None,
     };
     Some(POSTGRES.prec_value(precedence))
+}
+
+/// `INTERVAL (digits) 'text'` as a cast: sqlparser drops the digits.
+fn rounded_interval(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+    let ahead = [1, 2, 3].map(|n| &parser.peek_nth_token_ref(n).token);
+    let [Token::LParen, Token::Number(..), Token::RParen] = ahead else {
+        return None;
+    };
+    Some(parser.parse_data_type().and_then(|data_type| {
+        Ok(Expr::Cast {
+            kind: CastKind::Cast,
+            expr: Box::new(Expr::Value(parser.parse_value()?)),
+            data_type,
+            format: None,
+            array: false,
+        })
+    }))
 }
 
 #[cfg(test)]

@@ -128,6 +128,7 @@ pub fn parse(text: &str) -> Result<Vec<Parsed>> {
     let tokens =
         tokenize(text).map_err(|e| syntax(text, &e.message, position(text, e.location), None))?;
     limits::check_shape(&tokens)?;
+    check_numbers(text, &tokens)?;
     let tokens = respell(tokens);
     let mut starts = LineStarts::new(text);
     let mut parser = Parser::new(&DIALECT)
@@ -164,6 +165,26 @@ pub fn parse(text: &str) -> Result<Vec<Parsed>> {
             statement,
         });
     }
+}
+
+/// 42601 for a word that touches a number: `10k` would otherwise be read as `10 AS k`.
+fn check_numbers(text: &str, tokens: &[TokenWithSpan]) -> Result<()> {
+    let is_junk = |pair: &&[TokenWithSpan]| match (&pair[0].token, &pair[1].token) {
+        (Token::Number(..), Token::Word(word)) => {
+            word.quote_style.is_none() && pair[0].span.end == pair[1].span.start
+        }
+        _ => false,
+    };
+    let Some(pair) = tokens.windows(2).find(is_junk) else {
+        return Ok(());
+    };
+    let message = "trailing junk after numeric literal";
+    Err(syntax(
+        text,
+        message,
+        position(text, pair[0].span.start),
+        None,
+    ))
 }
 
 /// A statement as others may see it: what stands behind the word `password` is left out where the statement may

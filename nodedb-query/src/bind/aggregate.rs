@@ -402,7 +402,13 @@ impl Binder<'_> {
                     kind = AggregateKind::CountStar;
                 }
                 ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(e)) => {
-                    arguments.push(self.expr(e)?);
+                    let bound = self.expr(e)?;
+                    arguments.push(match kind {
+                        AggregateKind::ArrayAgg
+                        | AggregateKind::JsonbAgg
+                        | AggregateKind::JsonbObjectAgg => self.as_name(bound)?,
+                        _ => bound,
+                    });
                 }
                 _ => return Err(Failure::unsupported("this argument of an aggregate")),
             }

@@ -82,6 +82,9 @@ impl Binder<'_> {
         let mut arguments = Vec::with_capacity(items.len());
         for item in items {
             let item = self.expr(item)?;
+            if let Some(inner @ DataType::Array(_)) = type_of(&item) {
+                of(inner)?;
+            }
             arguments.push(self.convert(item, element.into(), true)?);
         }
         Ok(Expr::Call {
@@ -103,6 +106,21 @@ impl Binder<'_> {
         Ok((self.convert(texts, of(element)?, true)?, 0))
     }
 
+    /// A subscript of jsonb as a step of a path: the value decides whether it is a key or a position.
+    fn json_step(&mut self, step: Expr) -> Result<Expr> {
+        match type_of(&step).map(plain) {
+            None | Some(DataType::Text(_) | DataType::Int2 | DataType::Int4) => {
+                self.convert(step, DataType::Text(None), true)
+            }
+            Some(_) if self.is_field(&step) => self.convert(step, DataType::Text(None), true),
+            Some(other) => {
+                let message = format!("subscript type {} is not supported", other.plain_name());
+                Err(Failure::new(SqlState::DatatypeMismatch, message)
+                    .with_hint("Cast the subscript to integer or text."))
+            }
+        }
+    }
+
     /// `array[n]`, `array[from:to]`, and `document['member']`.
     pub(super) fn subscript(
         &mut self,
@@ -115,6 +133,10 @@ impl Binder<'_> {
             Some(parts) => self.array_operand(&ast::Expr::CompoundIdentifier(parts))?,
             None => self.array_operand(root)?,
         };
+        let is_array = matches!(type_of(&value), Some(DataType::Array(_)));
+        if is_array && matches!(chain, [_, ast::AccessExpr::Subscript(_), ..]) {
+            return Err(Failure::unsupported("a subscript of several dimensions"));
+        }
         for access in chain {
             let is_field = self.is_field(&value);
             let subscript = match access {
@@ -142,8 +164,9 @@ impl Binder<'_> {
             };
             value = match subscript {
                 ast::Subscript::Index { index } if type_of(&value) == Some(DataType::Jsonb) => {
-                    let member = self.expr(index)?;
-                    self.call("->", vec![value, member], span)?
+                    let step = self.expr(index)?;
+                    let step = self.json_step(step).map_err(|f| self.at(f, span))?;
+                    self.call("jsonb_extract_path", vec![value, step], span)?
                 }
                 ast::Subscript::Index { index } => {
                     let place = place(self, Some(index), first)?;

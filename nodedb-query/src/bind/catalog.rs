@@ -1,4 +1,4 @@
-//! Catalog lookups: `regclass` and its like, `pg_get_indexdef` and other functions whose values
+//! Catalog lookups: `pg_get_indexdef` and other functions whose values
 //! are known once the catalog is.
 //!
 //! A lookup by a column becomes a CASE over the catalog's entries, so nothing below the binder needs
@@ -13,9 +13,9 @@ use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
 use super::{Binder, type_of};
-use crate::catalog::CatalogType;
+use crate::catalog::Registry;
 use crate::catalog_tables::{self as tables, AccessLookup};
-use crate::expr::{CompareOp, Expr, Unknown};
+use crate::expr::{CompareOp, Expr};
 use crate::function::resolve::undefined;
 use crate::function::{Function, Kernel, array};
 
@@ -84,17 +84,12 @@ impl Binder<'_> {
             | "has_sequence_privilege"
             | "has_schema_privilege"
             | "has_database_privilege" => return self.privilege_call(name, arguments).map(Some),
-            "to_regclass" => {
-                let [e] = arguments else {
+            "to_regclass" | "to_regtype" | "to_regnamespace" | "to_regrole" => {
+                let (Some(registry), [e]) = (Registry::named(&name[3..]), arguments) else {
                     return Ok(None);
                 };
-                return self.lookup_name(e, false).map(Some);
-            }
-            "to_regtype" => {
-                let [e] = arguments else {
-                    return Ok(None);
-                };
-                return self.lookup_type(e).map(Some);
+                let bound = self.expr(e)?;
+                return self.registered(bound, registry, false).map(Some);
             }
             _ => return Ok(None),
         };
@@ -239,97 +234,6 @@ impl Binder<'_> {
         Some(Arc::new(lookup))
     }
 
-    /// `'name'::regrole` is a role's OID, `oid::regrole` its name.
-    fn registered_role(&mut self, e: &ast::Expr) -> Result<Expr> {
-        let bound = match self.expr(e)? {
-            // A driver sends the name as text.
-            parameter @ Expr::Unknown(Unknown::Parameter(_)) => self.coerce(parameter, TEXT)?,
-            bound => bound,
-        };
-        let catalog = &self.context.catalog;
-        if let Expr::Unknown(Unknown::Text(text, _)) = &bound {
-            let named = text.trim().parse().ok();
-            let named = named.or_else(|| tables::role_called(catalog, text));
-            return named
-                .map(|oid| Expr::Constant(Value::Int8(oid), DataType::Int8))
-                .ok_or_else(|| {
-                    let message = format!("role \"{text}\" does not exist");
-                    Failure::new(SqlState::UndefinedObject, message)
-                });
-        }
-        let names = tables::role_names(catalog).into_iter();
-        let names = names.map(|(oid, name)| (oid, tables::quoted(&name)));
-        let names: Vec<(i64, String)> = names.collect();
-        if !matches!(type_of(&bound), Some(DataType::Text(_))) {
-            let oid = self.coerce(bound, DataType::Int8)?;
-            return Ok(oid_text(oid, names));
-        }
-        let branches = names.into_iter().map(|(oid, name)| {
-            let name = Box::new(Expr::Constant(Value::Text(name), TEXT));
-            let test = Expr::Compare(CompareOp::Eq, Box::new(bound.clone()), name);
-            (test, Expr::Constant(Value::Int8(oid), DataType::Int8))
-        });
-        Ok(Expr::Case {
-            branches: branches.collect(),
-            otherwise: Box::new(null(DataType::Int8)),
-            data_type: DataType::Int8,
-        })
-    }
-
-    /// A cast to a reg* type or another name of the catalog's own.
-    pub(super) fn registered_cast(&mut self, e: &ast::Expr, name: &str) -> Result<Expr> {
-        match name {
-            "regclass" => self.lookup_name(e, true),
-            "oid" => {
-                let bound = self.expr(e)?;
-                self.show_parameter(&bound, Some(CatalogType::Oid));
-                self.convert(bound, DataType::Int8, true)
-            }
-            "regtype" => {
-                let bound = self.expr(e)?;
-                match bound {
-                    Expr::Unknown(Unknown::Text(text, _)) => tables::type_oid(&text)
-                        .map(|oid| Expr::Constant(Value::Int8(oid), DataType::Int8))
-                        .ok_or_else(|| {
-                            Failure::new(
-                                SqlState::UndefinedObject,
-                                format!("type \"{text}\" does not exist"),
-                            )
-                        }),
-                    bound => {
-                        let oid = self.coerce(bound, DataType::Int8)?;
-                        let minus = Expr::Constant(Value::Int4(-1), DataType::Int4);
-                        self.call("format_type", vec![oid, minus], Span::empty())
-                    }
-                }
-            }
-            "regnamespace" => {
-                let bound = self.expr(e)?;
-                if let Expr::Unknown(Unknown::Text(text, _)) = &bound {
-                    return tables::namespace_called(&self.context.catalog, text)
-                        .map(|oid| Expr::Constant(Value::Int8(oid), DataType::Int8))
-                        .ok_or_else(|| {
-                            Failure::new(
-                                SqlState::UndefinedObject,
-                                format!("schema \"{text}\" does not exist"),
-                            )
-                        });
-                }
-                let oid = self.coerce(bound, DataType::Int8)?;
-                Ok(oid_text(
-                    oid,
-                    tables::namespace_names(&self.context.catalog),
-                ))
-            }
-            "regrole" => self.registered_role(e),
-            // Functions and plain names show as they are.
-            _ => {
-                let bound = self.expr(e)?;
-                self.convert(bound, TEXT, true)
-            }
-        }
-    }
-
     /// The OID of the relation that a literal names, or is. `position`: its own in the statement.
     pub(super) fn relation_oid(&self, text: &str, position: u32) -> Result<i64> {
         if let Ok(oid) = text.trim().parse() {
@@ -363,7 +267,7 @@ impl Binder<'_> {
     }
 
     /// Every relation, and whether its name alone means it.
-    fn visible_names(&self) -> Vec<(i64, RelationName, bool)> {
+    pub(super) fn visible_names(&self) -> Vec<(i64, RelationName, bool)> {
         let names = tables::relation_names(&self.context.catalog);
         let known: HashSet<RelationName> = names.iter().map(|(_, name)| name.clone()).collect();
         let visible = |name: &RelationName| {
@@ -454,85 +358,6 @@ impl Binder<'_> {
             _ => Ok(()),
         }
     }
-
-    /// The OID of the type that a text names; NULL for none.
-    fn lookup_type(&mut self, e: &ast::Expr) -> Result<Expr> {
-        let name = self.expr(e)?;
-        let name = self.coerce(name, TEXT)?;
-        let is_name = |known: &str| {
-            let known = Expr::Constant(Value::Text(known.to_owned()), TEXT);
-            Expr::Compare(CompareOp::Eq, Box::new(name.clone()), Box::new(known))
-        };
-        let known = tables::type_names().into_iter();
-        let branches = known.map(|(oid, known)| {
-            (
-                is_name(known),
-                Expr::Constant(Value::Int8(oid), DataType::Int8),
-            )
-        });
-        Ok(Expr::Case {
-            branches: branches.collect(),
-            otherwise: Box::new(null(DataType::Int8)),
-            data_type: DataType::Int8,
-        })
-    }
-
-    /// `'name'::regclass` is a relation's OID, `oid::regclass` its name.
-    fn lookup_name(&mut self, e: &ast::Expr, must_exist: bool) -> Result<Expr> {
-        let bound = match self.expr(e)? {
-            // A driver sends the name as text.
-            parameter @ Expr::Unknown(Unknown::Parameter(_)) => self.coerce(parameter, TEXT)?,
-            bound => bound,
-        };
-        match bound {
-            Expr::Unknown(Unknown::Text(text, position)) => {
-                let is_missing = |failure: &Failure| {
-                    let codes = [SqlState::UndefinedTable, SqlState::InvalidSchemaName];
-                    codes.contains(&failure.code())
-                };
-                match self.relation_oid(&text, position) {
-                    Ok(oid) => Ok(Expr::Constant(Value::Int8(oid), DataType::Int8)),
-                    Err(failure) if !must_exist && is_missing(&failure) => Ok(null(DataType::Int8)),
-                    Err(failure) => Err(failure),
-                }
-            }
-            bound => match type_of(&bound) {
-                Some(DataType::Text(_)) => {
-                    let is_called = |name: String| {
-                        Expr::Compare(
-                            CompareOp::Eq,
-                            Box::new(bound.clone()),
-                            Box::new(Expr::Constant(Value::Text(name), TEXT)),
-                        )
-                    };
-                    let names = self.visible_names().into_iter();
-                    let entries = names.map(|(oid, name, is_visible)| {
-                        let full = is_called(tables::qualified(&name));
-                        let test = match is_visible {
-                            true => Expr::Or(vec![is_called(name.to_string()), full]),
-                            false => full,
-                        };
-                        (test, Expr::Constant(Value::Int8(oid), DataType::Int8))
-                    });
-                    let entries = entries.collect();
-                    Ok(Expr::Case {
-                        branches: entries,
-                        otherwise: Box::new(null(DataType::Int8)),
-                        data_type: DataType::Int8,
-                    })
-                }
-                _ => {
-                    let oid = self.coerce(bound, DataType::Int8)?;
-                    let names = self.visible_names().into_iter();
-                    let shown = names.map(|(oid, name, is_visible)| match is_visible {
-                        true => (oid, name.to_string()),
-                        false => (oid, tables::qualified(&name)),
-                    });
-                    Ok(oid_text(oid, shown.collect()))
-                }
-            },
-        }
-    }
 }
 
 fn null(data_type: DataType) -> Expr {
@@ -566,18 +391,4 @@ fn case_of(
         otherwise: Box::new(otherwise),
         data_type,
     }
-}
-
-/// The name behind an OID; the number itself where there is none.
-fn oid_text(oid: Expr, names: Vec<(i64, String)>) -> Expr {
-    let number = Expr::Cast {
-        operand: Box::new(oid.clone()),
-        to: TEXT,
-        explicit: true,
-    };
-    let entries = names
-        .into_iter()
-        .map(|(oid, name)| (oid, Value::Text(name)))
-        .collect();
-    case_of(oid, entries, TEXT, number)
 }

@@ -1,8 +1,10 @@
-//! `INTERVAL 'text' field TO field`: which unit bare numbers are of, and what is cut off.
+//! Fields and precision of interval literals and casts: which unit bare numbers are of, and what is cut off.
 
-use nodedb_types::datetime::Interval;
-use nodedb_types::{Failure, Result, SqlState};
-use sqlparser::ast::DateTimeField;
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use sqlparser::ast::{self, DateTimeField, IntervalFields, Spanned};
+
+use super::Binder;
+use crate::expr::{Expr, Unknown};
 
 /// Fields from the largest to the smallest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,7 +30,7 @@ impl Field {
     }
 }
 
-pub(super) fn field(field: &DateTimeField) -> Result<Field> {
+fn field(field: &DateTimeField) -> Result<Field> {
     Ok(match field {
         DateTimeField::Year => Field::Year,
         DateTimeField::Month => Field::Month,
@@ -51,7 +53,7 @@ fn is_number(text: &str) -> bool {
 
 /// The text with its last bare number given the unit of the last field.
 /// Fails with 42601 for fields that are no range.
-pub(super) fn spelled(text: &str, first: Field, last: Field) -> Result<String> {
+fn spelled(text: &str, first: Field, last: Field) -> Result<String> {
     let is_range = match (first, last) {
         (a, b) if a == b => true,
         (Field::Year, Field::Month) => true,
@@ -72,7 +74,7 @@ pub(super) fn spelled(text: &str, first: Field, last: Field) -> Result<String> {
     // A day and an hour: a bare number stands for each.
     if is_number(end) {
         let before = match before.trim() {
-            days if is_number(days) && first == Field::Day => format!("{days} days "),
+            days if is_number(days) && last == Field::Hour => format!("{days} days "),
             _ => before,
         };
         return Ok(format!("{before}{end} {}", last.name()));
@@ -82,37 +84,78 @@ pub(super) fn spelled(text: &str, first: Field, last: Field) -> Result<String> {
     if is_short && first == Field::Minute && last == Field::Second {
         let (sign, digits) = match end.strip_prefix('-') {
             Some(rest) => ("-", rest),
-            None => ("", end),
+            None => ("", end.trim_start_matches('+')),
         };
         return Ok(format!("{before}{sign}00:{digits}"));
     }
     Ok(trimmed.to_owned())
 }
 
-/// Without what is smaller than the last field.
-pub(super) fn cut(i: Interval, last: Field) -> Interval {
-    let whole = |unit: i64| i.micros / unit * unit;
-    match last {
-        Field::Year => Interval {
-            months: i.months / 12 * 12,
-            days: 0,
-            micros: 0,
-        },
-        Field::Month => Interval {
-            months: i.months,
-            days: 0,
-            micros: 0,
-        },
-        Field::Day => Interval { micros: 0, ..i },
-        Field::Hour => Interval {
-            micros: whole(3_600_000_000),
-            ..i
-        },
-        Field::Minute => Interval {
-            micros: whole(60_000_000),
-            ..i
-        },
-        Field::Second => i,
+/// The first and the last field.
+pub(super) fn range(fields: IntervalFields) -> (Field, Field) {
+    use Field::{Day, Hour, Minute, Month, Second, Year};
+    match fields {
+        IntervalFields::Year => (Year, Year),
+        IntervalFields::Month => (Month, Month),
+        IntervalFields::Day => (Day, Day),
+        IntervalFields::Hour => (Hour, Hour),
+        IntervalFields::Minute => (Minute, Minute),
+        IntervalFields::Second => (Second, Second),
+        IntervalFields::YearToMonth => (Year, Month),
+        IntervalFields::DayToHour => (Day, Hour),
+        IntervalFields::DayToMinute => (Day, Minute),
+        IntervalFields::DayToSecond => (Day, Second),
+        IntervalFields::HourToMinute => (Hour, Minute),
+        IntervalFields::HourToSecond => (Hour, Second),
+        IntervalFields::MinuteToSecond => (Minute, Second),
+    }
+}
+
+impl Binder<'_> {
+    /// `INTERVAL 'text' field TO field`.
+    pub(super) fn interval(&mut self, interval: &ast::Interval) -> Result<Expr> {
+        match &*interval.value {
+            ast::Expr::Value(value) => super::expression::string_value(&value.value)?,
+            _ => return Err(Failure::unsupported("INTERVAL of an expression")),
+        };
+        let first = interval.leading_field.as_ref().map(field).transpose()?;
+        let last = interval.last_field.as_ref().map(field).transpose()?;
+        let digits = match (first, interval.leading_precision) {
+            (Some(Field::Second), digits) => digits,
+            (_, None) => interval.fractional_seconds_precision,
+            (_, Some(_)) => {
+                let message = "syntax error at or near \"(\"";
+                return Err(Failure::new(SqlState::SyntaxError, message));
+            }
+        };
+        self.interval_cast(&interval.value, first.zip(last.or(first)), digits)
+    }
+
+    /// A cast that drops what is smaller than the last field and rounds to `digits` of a second.
+    pub(super) fn interval_cast(
+        &mut self,
+        e: &ast::Expr,
+        fields: Option<(Field, Field)>,
+        digits: Option<u64>,
+    ) -> Result<Expr> {
+        let span = e.span();
+        let bound = match (self.expr(e)?, fields) {
+            (Expr::Unknown(Unknown::Text(text, position)), Some((first, last))) => {
+                Expr::Unknown(Unknown::Text(spelled(&text, first, last)?, position))
+            }
+            (bound, _) => bound,
+        };
+        self.check_cast(&bound, DataType::Interval, span)?;
+        let mut value = self.convert(bound, DataType::Interval, true)?;
+        if let Some((_, last)) = fields.filter(|(_, last)| *last != Field::Second) {
+            let unit = Expr::Constant(last.name().into(), DataType::Text(None));
+            value = self.call("date_trunc", vec![unit, value], span)?;
+        }
+        if let Some(digits @ 0..6) = digits {
+            let digits = Expr::Constant(Value::Int4(digits as i32), DataType::Int4);
+            value = self.call("interval_digits", vec![value, digits], span)?;
+        }
+        Ok(value)
     }
 }
 

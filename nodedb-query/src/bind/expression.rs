@@ -77,16 +77,7 @@ impl Binder<'_> {
             E::CompoundIdentifier(parts) => self.column(parts),
             E::Nested(inner) => self.expr(inner),
             E::Value(value) => self.literal(value),
-            E::TypedString(typed) => {
-                let data_type = super::special::data_type(&typed.data_type)?;
-                let text = string_value(&typed.value.value)?;
-                let position = self.position(typed.value.span).unwrap_or(0);
-                self.convert(
-                    Expr::Unknown(Unknown::Text(text, position)),
-                    data_type,
-                    true,
-                )
-            }
+            E::TypedString(typed) => self.cast(&E::Value(typed.value.clone()), &typed.data_type),
             E::Interval(interval) => self.interval(interval),
             E::BinaryOp { left, op, right } => self.binary(left, op, right),
             E::UnaryOp { op, expr } => self.unary(*op, expr),
@@ -300,7 +291,10 @@ impl Binder<'_> {
             }
             UnaryOperator::BitwiseNot => self.function_of("~", &[e], e.span()),
             UnaryOperator::PGAbs => self.function_of("abs", &[e], e.span()),
-            UnaryOperator::PGSquareRoot => self.function_of("sqrt", &[e], e.span()),
+            UnaryOperator::PGSquareRoot => {
+                let float = self.cast(e, &ast::DataType::Float8)?;
+                self.call("sqrt", vec![float], e.span())
+            }
             UnaryOperator::PGCubeRoot => self.function_of("cbrt", &[e], e.span()),
             other => Err(Failure::unsupported(format!("the operator {other}"))),
         }
@@ -344,7 +338,10 @@ impl Binder<'_> {
         let operand = self.expr(e)?;
         let items = list
             .iter()
-            .map(|item| self.expr(item))
+            .map(|item| {
+                let item = self.expr(item)?;
+                self.beside_registered(item, &operand)
+            })
             .collect::<Result<Vec<_>>>()?;
         if self.is_field(&operand)
             && let Some(list) = self.field_in(&operand, &items)?

@@ -69,6 +69,7 @@ impl Binder<'_> {
             (limit, offset) = (l, o);
             query.rel = *input;
         }
+        let mut query = self.show_names(query)?;
         let mut carried = Carried {
             names: &names,
             scans: Vec::new(),

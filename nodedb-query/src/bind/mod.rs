@@ -25,6 +25,7 @@ mod name;
 mod operator;
 mod permit;
 mod policy;
+mod registry;
 mod relation;
 mod resolution;
 mod row;
@@ -55,7 +56,7 @@ use nodedb_types::{
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
-use crate::catalog::{Catalog, CatalogType, ResultColumn, SessionInfo, VirtualTable};
+use crate::catalog::{Catalog, CatalogType, Registry, ResultColumn, SessionInfo, VirtualTable};
 use crate::expr::fold::{Given, Preparation};
 use crate::expr::types::plain;
 use crate::expr::{Expr, Unknown};
@@ -146,7 +147,7 @@ pub fn bind(
         }
         ast::Statement::Query(query) => {
             let query = binder.query(query)?;
-            let (template, columns) = binder.read_template(query);
+            let (template, columns) = binder.read_template(query)?;
             (Command::Select, template, columns)
         }
         statement => binder.write(statement)?,
@@ -482,14 +483,15 @@ impl<'a> Binder<'a> {
     }
 
     /// What a query is kept as, and the columns that it shows.
-    fn read_template(&mut self, mut query: Query) -> (Template, Vec<ResultColumn>) {
+    fn read_template(&mut self, query: Query) -> Result<(Template, Vec<ResultColumn>)> {
+        let mut query = self.show_names(query)?;
         self.attach_extras(&mut query.rel);
         let columns = query.columns.iter().map(|(_, c)| c.clone()).collect();
         let key_read = rules::KeyRead::of(&query);
         let mut preparation = Preparation::default();
         let fold = &mut |e| Ok::<_, Infallible>(preparation.fold_node(e));
         let Ok(()) = query.rel.map_expressions(fold);
-        (Template::Query(Box::new(query), key_read), columns)
+        Ok((Template::Query(Box::new(query), key_read), columns))
     }
 
     /// The type of each parameter. 42P18 for one that has none, 42P08 for one that was used before its
@@ -528,17 +530,23 @@ impl<'a> Binder<'a> {
                 otherwise,
                 ..
             } => {
-                let values = branches
-                    .iter()
-                    .map(|(_, value)| value)
-                    .chain([&**otherwise]);
-                let values = values.filter(|value| value.constant() != Some(&Value::Null));
-                let mut shown = values.map(|value| self.shown_as(value));
-                let first = shown.next()??;
-                shown.all(|other| other == Some(first)).then_some(first)
+                let values = branches.iter().map(|(_, value)| value);
+                self.shown_in_common(&mut values.chain([&**otherwise]))
+            }
+            Expr::Coalesce(values, _) => self.shown_in_common(&mut values.iter()),
+            Expr::Call { function, .. } => {
+                Registry::named(function.name).map(CatalogType::Registered)
             }
             _ => None,
         }
+    }
+
+    /// What clients see all of these as, NULLs apart.
+    fn shown_in_common(&self, values: &mut dyn Iterator<Item = &Expr>) -> Option<CatalogType> {
+        let values = values.filter(|value| value.constant() != Some(&Value::Null));
+        let mut shown = values.map(|value| self.shown_as(value));
+        let first = shown.next()??;
+        shown.all(|other| other == Some(first)).then_some(first)
     }
 
     /// A parameter without a type takes that of what it stands beside, in a client's eyes too.
@@ -671,6 +679,10 @@ impl<'a> Binder<'a> {
                 explicit,
             }),
             e if e.data_type() == to => Ok(e),
+            e if plain(to) == DataType::Text(None) && self.registry_of(&e).is_some() => {
+                let name = self.as_name(e)?;
+                self.convert(name, to, explicit)
+            }
             e if self.is_field(&e) => match explicit {
                 true => self.field_into(e, to, true),
                 false => self.field_as(e, to),

@@ -9,7 +9,7 @@ use sqlparser::tokenizer::Span;
 use super::row::row_of;
 use super::{Binder, type_of};
 use crate::expr::types::{common_type, comparison_type, plain};
-use crate::expr::{CompareOp, Expr};
+use crate::expr::{CompareOp, Expr, Unknown};
 use crate::function::Volatility;
 use crate::function::compare::is_ordered;
 use crate::function::resolve::{resolve, undefined};
@@ -90,6 +90,8 @@ impl Binder<'_> {
         if self.is_field(&l) != self.is_field(&r) {
             return self.beside_field(l, r);
         }
+        let l = self.beside_registered(l, &r)?;
+        let r = self.beside_registered(r, &l)?;
         self.show_parameter(&l, self.shown_as(&r));
         self.show_parameter(&r, self.shown_as(&l));
         // A literal beside a `CHAR` has no blanks at its end either.
@@ -161,6 +163,12 @@ impl Binder<'_> {
 
     /// A call of the best overload, arguments cast to what it declares.
     pub(super) fn call(&mut self, name: &str, arguments: Vec<Expr>, span: Span) -> Result<Expr> {
+        if let ("pg_typeof", [e]) = (name, &arguments[..])
+            && !e.is_volatile()
+        {
+            return self.type_name(e);
+        }
+        let arguments = self.named_arguments(name, arguments)?;
         let arguments = self.field_arguments(name, arguments)?;
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
         let resolved = resolve(name, &types).map_err(|f| self.at(f, span))?;
@@ -202,6 +210,16 @@ impl Binder<'_> {
             arguments,
             returns,
         })
+    }
+
+    /// `pg_typeof`: a NULL has the type of its expression too.
+    fn type_name(&mut self, e: &Expr) -> Result<Expr> {
+        let name = match (self.registry_of(e), e) {
+            (Some(registry), _) => registry.type_name(),
+            (None, Expr::Unknown(Unknown::Null | Unknown::Text(..))) => "unknown",
+            (None, e) => self.settled(e.clone())?.data_type().plain_name(),
+        };
+        Ok(Expr::Constant(name.into(), DataType::Text(None)))
     }
 
     pub(super) fn like(

@@ -67,6 +67,9 @@ impl Binder<'_> {
         if l.len() != r.len() {
             return Err(unequal());
         }
+        if l.is_empty() {
+            return Err(Failure::unsupported("comparing rows of zero length"));
+        }
         match op {
             CompareOp::Eq | CompareOp::NotEq => {
                 let terms = l

@@ -295,7 +295,10 @@ impl Binder<'_> {
         let mut columns = Vec::new();
         for i in 0..width {
             let data_type = common_type("VALUES", rows.iter().map(|r: &Vec<Expr>| type_of(&r[i])))?;
-            columns.push((self.column_id(), data_type));
+            let id = self.column_id();
+            let shown = self.shown_in_common(&mut rows.iter().map(|row| &row[i]));
+            self.catalog_types.extend(shown.map(|shown| (id, shown)));
+            columns.push((id, data_type));
         }
         for row in &mut rows {
             for (e, (_, data_type)) in row.iter_mut().zip(&columns) {
@@ -310,7 +313,7 @@ impl Binder<'_> {
                 let column = ResultColumn {
                     name: format!("column{}", i + 1),
                     data_type: *data_type,
-                    shown_as: None,
+                    shown_as: self.catalog_types.get(id).copied(),
                 };
                 (*id, column)
             })
@@ -406,6 +409,7 @@ impl Binder<'_> {
             let mut known: Vec<ColumnId> = above.chain(sets.iter().map(|(id, _)| *id)).collect();
             let mut gaps = self.gaps.take();
             known.extend(gaps.iter().flat_map(|gaps| gaps.columns()));
+            let registries: Vec<_> = items.iter().map(|(_, e)| self.registry_of(e)).collect();
             let mut every: Vec<&mut Expr> = items.iter_mut().map(|(_, e)| e).collect();
             let mut having = having;
             every.extend(keys.iter_mut().map(|k| &mut k.expr));
@@ -418,6 +422,7 @@ impl Binder<'_> {
                 every.extend(call.expressions_mut());
             }
             rel = self.aggregate(rel, grouped.unwrap_or_default(), aggregates, every, &known)?;
+            self.keep_registries(&items, registries);
             if let Some(predicate) = having {
                 rel = Rel::Filter {
                     input: Box::new(rel),

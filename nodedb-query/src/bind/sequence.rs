@@ -233,7 +233,7 @@ impl Binder<'_> {
                 Expr::Constant(Value::Int8(oid), DataType::Int8)
             }
             Expr::Unknown(unknown) => self.coerce(Expr::Unknown(unknown), DataType::Text(None))?,
-            other => other,
+            other => super::registry::unmarked(other),
         };
         if let Expr::Constant(Value::Int8(oid), _) = &sequence
             && tables::sequence_of_oid(*oid).is_none()

@@ -5,13 +5,14 @@ use nodedb_bridge::op::text::{self, TextFunction};
 use nodedb_types::geo::Kind;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, limits};
 use sqlparser::ast::{self, Spanned};
+use sqlparser::tokenizer::Span;
 
 use super::name::{fold_case, name_parts, schema_and_name};
 use super::{Binder, type_of};
 use crate::catalog::CatalogType;
 use crate::expr::types::{casts_explicitly, common_type};
 use crate::expr::volatile::Locals;
-use crate::expr::{CompareOp, Expr, Unknown};
+use crate::expr::{CompareOp, Expr};
 use crate::function::resolve::undefined;
 use crate::function::set::is_set_function;
 use crate::function::{absent, overloads};
@@ -45,7 +46,7 @@ pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
             DataType::Timestamp
         }
         T::Timestamp(..) => DataType::TimestampTz,
-        T::Interval { .. } => DataType::Interval,
+        T::Interval { fields: None, .. } => DataType::Interval,
         T::JSONB => DataType::Jsonb,
         T::JSON => {
             return Err(Failure::unsupported("the type json").with_hint("use jsonb"));
@@ -188,6 +189,11 @@ impl Binder<'_> {
         if let Some(name) = registered(to) {
             return self.registered_cast(e, &name);
         }
+        if let ast::DataType::Interval { fields, precision } = to
+            && (fields.is_some() || precision.is_some())
+        {
+            return self.interval_cast(e, fields.map(super::duration::range), *precision);
+        }
         let span = e.span();
         let digits = match to {
             ast::DataType::Timestamp(Some(digits), _) => Some(*digits),
@@ -200,8 +206,33 @@ impl Binder<'_> {
         }
         let bound = self.expr(e)?;
         self.show_parameter(&bound, shown);
-        if let Some(from) = type_of(&bound)
-            && !self.is_field(&bound)
+        self.check_cast(&bound, to, span)?;
+        let mut cast = self.convert(bound, to, true)?;
+        // A cast of a catalog's type to the type that it is computed as changes what clients see.
+        if self.shown_as(&cast).is_some_and(|seen| Some(seen) != shown) {
+            cast = Expr::Cast {
+                operand: Box::new(cast),
+                to,
+                explicit: true,
+            };
+        }
+        if shown == Some(CatalogType::Name) && self.shown_as(&cast) != shown {
+            return self.call("name", vec![cast], span);
+        }
+        match digits {
+            // Microseconds are all that there is.
+            None | Some(6..) => Ok(cast),
+            Some(digits) => {
+                let digits = Expr::Constant(Value::Int4(digits as i32), DataType::Int4);
+                self.call("timestamp_digits", vec![cast, digits], span)
+            }
+        }
+    }
+
+    /// 42846 if there is no such cast.
+    pub(super) fn check_cast(&self, bound: &Expr, to: DataType, span: Span) -> Result<()> {
+        if let Some(from) = type_of(bound)
+            && !self.is_field(bound)
             && !casts_explicitly(from, to)
         {
             let failure = Failure::new(
@@ -214,53 +245,7 @@ impl Binder<'_> {
             );
             return Err(self.at(failure, span));
         }
-        let mut cast = self.convert(bound, to, true)?;
-        // A cast of a catalog's type to the type that it is computed as changes what clients see.
-        if self.shown_as(&cast).is_some_and(|seen| Some(seen) != shown) {
-            cast = Expr::Cast {
-                operand: Box::new(cast),
-                to,
-                explicit: true,
-            };
-        }
-        match digits {
-            // Microseconds are all that there is.
-            None | Some(6..) => Ok(cast),
-            Some(digits) => {
-                let digits = Expr::Constant(Value::Int4(digits as i32), DataType::Int4);
-                self.call("timestamp_digits", vec![cast, digits], span)
-            }
-        }
-    }
-
-    pub(super) fn interval(&mut self, interval: &ast::Interval) -> Result<Expr> {
-        let text = match &*interval.value {
-            ast::Expr::Value(value) => super::expression::string_value(&value.value)?,
-            _ => return Err(Failure::unsupported("INTERVAL of an expression")),
-        };
-        let position = self.position(interval.value.span()).unwrap_or(0);
-        let Some(first) = &interval.leading_field else {
-            let text = Expr::Unknown(Unknown::Text(text, position));
-            return self.convert(text, DataType::Interval, true);
-        };
-        let last = interval.last_field.as_ref().unwrap_or(first);
-        let (first, last) = (
-            super::duration::field(first)?,
-            super::duration::field(last)?,
-        );
-        let spelled = super::duration::spelled(&text, first, last)?;
-        let value =
-            nodedb_types::text::parse(&spelled, &DataType::Interval).map_err(
-                |f| match position {
-                    0 => f,
-                    position => f.at(position),
-                },
-            )?;
-        let Value::Interval(value) = value else {
-            return Err(Failure::internal("an interval of another type"));
-        };
-        let cut = super::duration::cut(value, last);
-        Ok(Expr::Constant(Value::Interval(cut), DataType::Interval))
+        Ok(())
     }
 
     pub(super) fn extract(&mut self, field: &ast::DateTimeField, e: &ast::Expr) -> Result<Expr> {

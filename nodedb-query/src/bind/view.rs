@@ -26,6 +26,7 @@ pub fn view_of(
     let mut binder = Binder::new(context, &[]);
     binder.defines_view = true;
     let bound = binder.query(&context.catalog.query(query)?)?;
+    let bound = binder.show_names(bound)?;
     if !binder.parameters.is_empty() {
         let message = "there is no parameter $1";
         return Err(Failure::new(SqlState::UndefinedParameter, message));
@@ -85,6 +86,7 @@ pub fn view_types(view: &Arc<View>, context: &BindContext<'_>) -> Result<Vec<Dat
     let mut binder = Binder::new(context, &[]);
     binder.defines_view = true;
     let bound = binder.query_of_view(view)?;
+    let bound = binder.show_names(bound)?;
     Ok(bound.columns.iter().map(|(_, c)| c.data_type).collect())
 }
 

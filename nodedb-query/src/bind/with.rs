@@ -103,7 +103,7 @@ impl Binder<'_> {
                 let mut plain = query.clone();
                 plain.with = None;
                 let bound = self.query(&plain)?;
-                let (template, columns) = self.read_template(bound);
+                let (template, columns) = self.read_template(bound)?;
                 (Command::Select, template, columns)
             }
         };

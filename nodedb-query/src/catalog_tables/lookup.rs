@@ -72,15 +72,6 @@ pub(crate) fn policy_oid(collection: &Collection, at: usize) -> i64 {
     POLICY_OIDS + i64::from(collection.id.0) * CHECKS_MAX + at as i64
 }
 
-/// A name without its schema and quotes.
-pub(crate) fn bare_name(text: &str) -> String {
-    let last = text.rsplit('.').next().unwrap_or(text);
-    match last.strip_prefix('"').and_then(|t| t.strip_suffix('"')) {
-        Some(quoted) => quoted.replace("\"\"", "\""),
-        None => last.to_lowercase(),
-    }
-}
-
 /// Names with a separator between them, in quotes or folded to lower case, as in `public."T"`. `None` for a text
 /// that is something else.
 pub fn names_in(text: &str, separator: char) -> Option<Vec<String>> {
@@ -397,20 +388,6 @@ pub(crate) fn role_names(catalog: &Arc<dyn Catalog>) -> Vec<(i64, String)> {
         .collect()
 }
 
-/// The OID of the role that a text names.
-pub(crate) fn role_called(catalog: &Arc<dyn Catalog>, text: &str) -> Option<i64> {
-    let wanted = bare_name(text);
-    let mut names = role_names(catalog).into_iter();
-    names.find(|(_, n)| *n == wanted).map(|(oid, _)| oid)
-}
-
-/// The OID of the schema that a text names.
-pub(crate) fn namespace_called(catalog: &Arc<dyn Catalog>, text: &str) -> Option<i64> {
-    let wanted = bare_name(text);
-    let mut names = namespace_names(catalog).into_iter();
-    names.find(|(_, n)| *n == wanted).map(|(oid, _)| oid)
-}
-
 /// The OID of the schema that a relation is in.
 pub(super) fn namespace_of(catalog: &Arc<dyn Catalog>, name: &RelationName) -> i64 {
     if name.schema() == PUBLIC {
@@ -443,21 +420,37 @@ pub(crate) const TYPES: &[DataType] = &[
     DataType::Geography(None),
 ];
 
-/// Every name that a type has, with its OID.
-pub(crate) fn type_names() -> Vec<(i64, &'static str)> {
-    let both = |t: &DataType| {
-        let names = [t.catalog_name(), t.plain_name()];
-        names.map(|name| (i64::from(t.oid()), name))
-    };
-    let arrays = TYPES.iter().filter_map(|t| Element::of(*t));
-    let arrays: Vec<DataType> = arrays.map(DataType::Array).collect();
-    TYPES.iter().chain(&arrays).flat_map(both).collect()
-}
+/// Names of types besides those of [`TYPES`], with the OID of the type.
+const TYPE_ALIASES: &[(&str, i64)] = &[
+    ("int", 23),
+    ("int[]", 1007),
+    ("float", 701),
+    ("float[]", 1022),
+    ("decimal", 1700),
+    ("decimal[]", 1231),
+    ("varchar", 1043),
+    ("varchar[]", 1015),
+    ("character varying", 1043),
+    ("character varying[]", 1015),
+    ("_varchar", 1015),
+    ("bpchar", 1042),
+    ("char", 1042),
+    ("character", 1042),
+    ("name", 19),
+    ("oid", 26),
+    ("oid[]", 1028),
+];
 
-pub(crate) fn type_oid(name: &str) -> Option<i64> {
-    let wanted = bare_name(name);
-    let found = type_names().into_iter().find(|(_, name)| *name == wanted);
-    found.map(|(oid, _)| oid)
+/// Every name that a type has, with its OID.
+pub(crate) fn type_names() -> Vec<(i64, String)> {
+    let aliases = TYPE_ALIASES.iter();
+    let mut names: Vec<(i64, String)> = aliases.map(|(n, oid)| (*oid, (*n).to_owned())).collect();
+    let arrays = TYPES.iter().filter_map(|t| Element::of(*t));
+    for t in TYPES.iter().copied().chain(arrays.map(DataType::Array)) {
+        let spellings = [t.catalog_name().to_owned(), t.name(), t.spelling()];
+        names.extend(spellings.map(|name| (i64::from(t.oid()), name)));
+    }
+    names
 }
 
 /// A type's name for its OID and modifier, `???` for an unknown one, as PostgreSQL prints it.

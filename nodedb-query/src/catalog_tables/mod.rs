@@ -29,8 +29,7 @@ use crate::catalog::{Catalog, CatalogType, ResultColumn, SessionInfo, VirtualTab
 pub(crate) use description::descriptions;
 pub(crate) use lookup::{
     INFORMATION_SCHEMA, PG_CATALOG, constraint_definitions, format_type, index_columns,
-    index_definitions, namespace_called, namespace_names, relation_names, role_called, role_names,
-    type_names, type_oid, view_definitions,
+    index_definitions, namespace_names, relation_names, role_names, type_names, view_definitions,
 };
 pub use lookup::{index_definition, names_in, no_relation, qualified, quoted, relation_name};
 pub(crate) use privilege::{AccessLookup, Relation};

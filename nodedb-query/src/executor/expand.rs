@@ -35,7 +35,11 @@ impl Call {
     fn values(&self, row: &[Value]) -> nodedb_types::Result<Vec<Value>> {
         match self.kind {
             SetCallKind::Series => Series::new(self.returns, row)?.values(VALUES_MAX),
-            SetCallKind::Function(_) if row.iter().any(Value::is_null) => Ok(Vec::new()),
+            SetCallKind::Function(function)
+                if function.is_strict && row.iter().any(Value::is_null) =>
+            {
+                Ok(Vec::new())
+            }
             SetCallKind::Function(function) => (function.kernel)(row),
         }
     }

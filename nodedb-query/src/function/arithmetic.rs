@@ -23,6 +23,10 @@ pub(crate) fn out_of_range(data_type: &str) -> Failure {
     )
 }
 
+pub(super) fn underflow() -> Failure {
+    Failure::new(SqlState::NumericOutOfRange, "value out of range: underflow")
+}
+
 pub(crate) fn division_by_zero() -> Failure {
     Failure::new(SqlState::DivisionByZero, "division by zero")
 }
@@ -122,10 +126,7 @@ macro_rules! float {
                     ));
                 }
                 if result == 0.0 && !$zero(x, y) {
-                    return Err(Failure::new(
-                        SqlState::NumericOutOfRange,
-                        "value out of range: underflow",
-                    ));
+                    return Err(underflow());
                 }
                 Ok(result)
             })
@@ -150,6 +151,9 @@ macro_rules! float_divide {
                         SqlState::NumericOutOfRange,
                         "value out of range: overflow",
                     ));
+                }
+                if result == 0.0 && x != 0.0 && !y.is_infinite() {
+                    return Err(underflow());
                 }
                 Ok(result)
             })

@@ -280,7 +280,7 @@ fn to_text(array: &Array, separator: &str, null: Option<&str>) -> Result<Value> 
 }
 
 /// Parts between separators: characters without one, the whole text when it is empty.
-pub(super) fn parts(text: &str, separator: Option<&str>) -> Vec<String> {
+fn parts(text: &str, separator: Option<&str>) -> Vec<String> {
     match separator {
         _ if text.is_empty() => Vec::new(),
         None => text.chars().map(String::from).collect(),
@@ -289,7 +289,7 @@ pub(super) fn parts(text: &str, separator: Option<&str>) -> Vec<String> {
     }
 }
 
-fn of_text(values: &[Value]) -> Result<Value> {
+pub(super) fn of_text(values: &[Value]) -> Result<Value> {
     let (Some(Value::Text(text)), Some(separator)) = (values.first(), values.get(1)) else {
         return Ok(Value::Null);
     };

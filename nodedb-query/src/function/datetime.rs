@@ -13,6 +13,7 @@ use nodedb_types::datetime::{
 use nodedb_types::numeric::Numeric;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
+use super::arithmetic::divide_numeric;
 use super::{
     DATE, FLOAT8, Function, INT4, INTERVAL, NUMERIC_TYPE, TEXT, TIMESTAMP, TIMESTAMPTZ, arguments,
     array, row, stable,
@@ -23,6 +24,9 @@ const DAY_US: i64 = 86_400_000_000;
 const HOUR_US: i64 = 3_600_000_000;
 const MINUTE_US: i64 = 60_000_000;
 const SECOND_US: i64 = 1_000_000;
+pub(super) const JULIAN_DAY_OF_1970: i64 = 2_440_588;
+/// 2000-01-01, from which PostgreSQL counts time.
+const YEAR_2000_US: i64 = 10_957 * DAY_US;
 
 fn overflow(what: &str) -> Failure {
     Failure::new(SqlState::DatetimeOverflow, format!("{what} out of range"))
@@ -37,11 +41,17 @@ pub(crate) fn add_interval(micros: i64, interval: Interval, sign: i64) -> Result
     let (year, month) = (months.div_euclid(12), months.rem_euclid(12) as u32 + 1);
     let day = day.min(days_in_month(year, month));
     let days = days_from_civil(year, month, day) + sign * i64::from(interval.days);
-    days.checked_mul(DAY_US)
-        .and_then(|us| us.checked_add(time))
-        .and_then(|us| us.checked_add(interval.micros.checked_mul(sign)?))
+    let start = timestamp_at(days, time)?;
+    (interval.micros.checked_mul(sign))
+        .and_then(|us| us.checked_add(start))
         .ok_or_else(|| overflow("timestamp"))
         .and_then(check_timestamp)
+}
+
+/// The timestamp of a day since 1970 and a time of that day; 22008 where there is none.
+pub(super) fn timestamp_at(days: i64, time: i64) -> Result<i64> {
+    let micros = days.checked_mul(DAY_US).and_then(|us| us.checked_add(time));
+    check_timestamp(micros.ok_or_else(|| overflow("timestamp"))?)
 }
 
 fn add_days(date: i32, days: i64) -> Result<Value> {
@@ -76,30 +86,26 @@ fn combine(a: Interval, b: Interval, sign: i32) -> Result<Value> {
     }
 }
 
-/// Fractions of months become days of thirty, those of days time (timestamp.c, interval_mul).
-fn scaled(a: Interval, factor: f64) -> Result<Value> {
-    let months = f64::from(a.months) * factor;
-    let days = f64::from(a.days) * factor;
-    if !months.is_finite() || months.abs() > f64::from(i32::MAX) || days.abs() > f64::from(i32::MAX)
-    {
-        return Err(overflow("interval"));
-    }
-    let month_days = (months - months.trunc()) * 30.0;
-    let month_days = (month_days * 1e6).round() / 1e6;
-    let rest = (days - days.trunc()) + (month_days - month_days.trunc());
-    let rest_us = (rest * 86_400.0 * 1e6).round() / 1e6 * SECOND_US as f64;
-    let micros = a.micros as f64 * factor + rest_us;
-    if !micros.is_finite() || micros.abs() > i64::MAX as f64 {
+/// Applies `scale` to each part. Fractions of months become days of thirty, those of days time.
+fn scaled(a: Interval, scale: impl Fn(f64) -> f64) -> Result<Value> {
+    let to_micros = |x: f64| (x * 1e6).round_ties_even() / 1e6;
+    let (months, days) = (scale(a.months.into()), scale(a.days.into()));
+    let month_days = to_micros(months.fract() * 30.0);
+    let seconds = to_micros((days.fract() + month_days - month_days.trunc()) * 86_400.0);
+    let days = days.trunc() + month_days.trunc() + (seconds / 86_400.0).trunc();
+    let micros = (scale(a.micros as f64) + seconds % 86_400.0 * 1e6).round_ties_even();
+    let fits = |x: f64, bits: i32| (-(2f64.powi(bits))..2f64.powi(bits)).contains(&x.trunc());
+    if !(fits(months, 31) && fits(days, 31) && fits(micros, 63)) {
         return Err(overflow("interval"));
     }
     Ok(Value::Interval(Interval {
-        months: months.trunc() as i32,
-        days: days.trunc() as i32 + month_days.trunc() as i32,
-        micros: micros.round_ties_even() as i64,
+        months: months as i32,
+        days: days as i32,
+        micros: micros as i64,
     }))
 }
 
-fn unknown_unit(unit: &str, of: &str) -> Failure {
+pub(super) fn unknown_unit(unit: &str, of: &str) -> Failure {
     Failure::new(
         SqlState::InvalidParameterValue,
         format!("unit \"{unit}\" not recognized for type {of}"),
@@ -134,9 +140,9 @@ fn extract_timestamp(unit: &str, micros: i64, of: &str) -> Result<Value> {
     let time = micros.rem_euclid(DAY_US);
     let (year, month, day) = civil_from_days(days);
     // There is no year 0: 1 BC is -1.
-    let shown_year = if year > 0 { year } else { year - 1 };
+    let shown = |year: i64| if year > 0 { year } else { year - 1 };
     match unit {
-        "year" | "years" => whole(shown_year),
+        "year" | "years" => whole(shown(year)),
         "month" | "months" => whole(i64::from(month)),
         "day" | "days" => whole(i64::from(day)),
         "hour" | "hours" => whole(time / HOUR_US),
@@ -149,7 +155,7 @@ fn extract_timestamp(unit: &str, micros: i64, of: &str) -> Result<Value> {
         "isodow" => whole((days + 3).rem_euclid(7) + 1),
         "doy" => whole(days - days_from_civil(year, 1, 1) + 1),
         "week" => whole(iso_week(days).1),
-        "isoyear" => whole(iso_week(days).0),
+        "isoyear" => whole(shown(iso_week(days).0)),
         "quarter" => whole((i64::from(month) - 1) / 3 + 1),
         "decade" => whole(year.div_euclid(10)),
         "century" => whole(if year > 0 {
@@ -162,11 +168,9 @@ fn extract_timestamp(unit: &str, micros: i64, of: &str) -> Result<Value> {
         } else {
             -((999 - (year - 1)) / 1000)
         }),
-        "julian" => decimal(
-            (i128::from(days) + 2_440_588) * 1_000_000
-                + i128::from(time) * 1_000_000 / i128::from(DAY_US),
-            6,
-        ),
+        "julian" => divide_numeric(Numeric::from_i64(time), Numeric::from_i64(DAY_US))?
+            .checked_add(Numeric::from_i64(days + JULIAN_DAY_OF_1970))
+            .map(Value::Numeric),
         "timezone" | "timezone_hour" | "timezone_minute" if of.ends_with("with time zone") => {
             whole(0)
         }
@@ -204,7 +208,11 @@ fn extract_date(unit: &str, date: i32) -> Result<Value> {
             format!("unit \"{unit}\" not supported for type date"),
         ));
     }
-    extract_timestamp(unit, timestamp_of_date(date)?, "date")
+    match unit {
+        "epoch" => whole(i64::from(date) * (DAY_US / SECOND_US)),
+        "julian" => whole(i64::from(date) + JULIAN_DAY_OF_1970),
+        _ => extract_timestamp(unit, timestamp_of_date(date)?, "date"),
+    }
 }
 
 fn extract_interval(unit: &str, i: Interval) -> Result<Value> {
@@ -215,6 +223,7 @@ fn extract_interval(unit: &str, i: Interval) -> Result<Value> {
         "quarter" => whole(i64::from(i.months % 12 / 3 + 1)),
         "decade" => whole(i64::from(i.months / 120)),
         "century" => whole(i64::from(i.months / 1200)),
+        "millennium" => whole(i64::from(i.months / 12_000)),
         "day" | "days" => whole(i64::from(i.days)),
         "hour" | "hours" => whole(time / HOUR_US),
         "minute" | "minutes" => whole(time % HOUR_US / MINUTE_US),
@@ -250,7 +259,7 @@ pub(super) fn truncate(unit: &str, micros: i64) -> Result<i64> {
 fn truncate_date(unit: &str, days: i64) -> Result<i64> {
     let (year, month, _) = civil_from_days(days);
     let start = |year: i64, month: u32| days_from_civil(year, month, 1) * DAY_US;
-    Ok(match unit {
+    check_timestamp(match unit {
         "month" | "months" => start(year, month),
         "quarter" => start(year, (month - 1) / 3 * 3 + 1),
         "year" | "years" => start(year, 1),
@@ -321,13 +330,19 @@ pub(super) fn truncate_by<C: Fn(&str, i64) -> Result<i64>>(
 }
 
 /// The nearest time with so many digits of a second, halves away from zero.
-fn rounded(micros: i64, digits: i32) -> Result<i64> {
+pub(super) fn rounded(micros: i64, digits: i32) -> Result<i64> {
     let step = 10i64.pow(6u32.saturating_sub(digits.clamp(0, 6) as u32));
     let half = if micros < 0 { -(step / 2) } else { step / 2 };
     let moved = micros
         .checked_add(half)
         .ok_or_else(|| Failure::new(SqlState::DatetimeOverflow, "timestamp out of range"))?;
     Ok(moved / step * step)
+}
+
+/// [`rounded`] for a timestamp: halves go away from the year 2000, as in PostgreSQL.
+fn rounded_timestamp(micros: i64, digits: i32) -> Result<i64> {
+    let rounded = rounded(micros - YEAR_2000_US, digits)?.checked_add(YEAR_2000_US);
+    rounded.ok_or_else(|| overflow("timestamp"))
 }
 
 /// Years, months and days between two timestamps, as a person counts them.
@@ -525,21 +540,21 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "*",
         &[INTERVAL, FLOAT8],
         IV,
-        |v| arguments!(v, Value::Interval(a), Value::Float8(x) => scaled(*a, *x)),
+        |v| arguments!(v, Value::Interval(a), Value::Float8(x) => scaled(*a, |part| part * x)),
         "multiple",
     ),
     row(
         "*",
         &[FLOAT8, INTERVAL],
         IV,
-        |v| arguments!(v, Value::Float8(x), Value::Interval(a) => scaled(*a, *x)),
+        |v| arguments!(v, Value::Float8(x), Value::Interval(a) => scaled(*a, |part| part * x)),
         "multiple",
     ),
     row(
         "/",
         &[INTERVAL, FLOAT8],
         IV,
-        |v| arguments!(v, Value::Interval(a), Value::Float8(x) => if *x == 0.0 { Err(super::arithmetic::division_by_zero()) } else { scaled(*a, 1.0 / *x) }),
+        |v| arguments!(v, Value::Interval(a), Value::Float8(x) => if *x == 0.0 { Err(super::arithmetic::division_by_zero()) } else { scaled(*a, |part| part / x) }),
         "part",
     ),
     row(
@@ -602,14 +617,14 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "timestamp_digits",
         &[TIMESTAMP, INT4],
         TS,
-        |v| arguments!(v, Value::Timestamp(t), Value::Int4(n) => rounded(*t, *n).map(Value::Timestamp)),
+        |v| arguments!(v, Value::Timestamp(t), Value::Int4(n) => rounded_timestamp(*t, *n).map(Value::Timestamp)),
         "rounded to so many digits of a second, as `timestamp(n)` does",
     ),
     row(
         "timestamp_digits",
         &[TIMESTAMPTZ, INT4],
         TZ,
-        |v| arguments!(v, Value::TimestampTz(t), Value::Int4(n) => rounded(*t, *n).map(Value::TimestampTz)),
+        |v| arguments!(v, Value::TimestampTz(t), Value::Int4(n) => rounded_timestamp(*t, *n).map(Value::TimestampTz)),
         "rounded to so many digits of a second, as `timestamptz(n)` does",
     ),
     array(

@@ -1,8 +1,9 @@
 //! Intervals and timestamps made of their parts, and intervals brought into the usual ranges.
 
-use nodedb_types::datetime::{Interval, TimeZone, check_timestamp, days_from_civil, days_in_month};
+use nodedb_types::datetime::{Interval, TimeZone, days_from_civil, days_in_month};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
+use super::datetime::{rounded, timestamp_at, unknown_unit};
 use super::{DATE, FLOAT8, Function, INT4, INTERVAL, TEXT, TIMESTAMP, TIMESTAMPTZ, arguments, row};
 
 const DAY_US: i64 = 86_400_000_000;
@@ -68,6 +69,66 @@ fn justify_interval(i: Interval) -> Result<Interval> {
     made(months, days, micros)
 }
 
+/// Without the parts that are smaller than a unit.
+fn truncate(unit: &str, i: Interval) -> Result<Interval> {
+    let months = |step: i32| made((i.months / step * step).into(), 0, 0);
+    let micros = |step: i64| made(i.months.into(), i.days.into(), i.micros / step * step);
+    let unit = unit.to_lowercase();
+    match unit.strip_suffix('s').unwrap_or(&unit) {
+        "millennium" => months(12_000),
+        "century" => months(1_200),
+        "decade" => months(120),
+        "year" => months(12),
+        "quarter" => months(3),
+        "month" => months(1),
+        "day" => Ok(Interval { micros: 0, ..i }),
+        "hour" => micros(3_600_000_000),
+        "minute" => micros(60_000_000),
+        "second" => micros(1_000_000),
+        "millisecond" => micros(1_000),
+        "microsecond" => Ok(i),
+        _ => Err(unknown_unit(&unit, "interval")),
+    }
+}
+
+/// The zone of `make_timestamptz`. An offset counts to the east, as in a timestamp's text.
+fn zone_of(text: &str) -> Result<TimeZone> {
+    if !text.starts_with(|c: char| c.is_ascii_digit() || c == '+' || c == '-') {
+        return TimeZone::of_operand(text);
+    }
+    let invalid = |message: String| Failure::new(SqlState::InvalidParameterValue, message);
+    let syntax = || {
+        invalid(format!(
+            "invalid input syntax for type numeric time zone: \"{text}\""
+        ))
+    };
+    let digits = text.strip_prefix(['+', '-']).ok_or_else(syntax)?;
+    let number = |part: &str| match part {
+        "" => Ok(0),
+        _ => part.parse::<u16>().map(i32::from).map_err(|_| syntax()),
+    };
+    let parts = digits
+        .splitn(4, ':')
+        .map(number)
+        .collect::<Result<Vec<_>>>()?;
+    let (hours, minutes, seconds) = match parts[..] {
+        [packed] if digits.len() > 2 => (packed / 100, packed % 100, 0),
+        [hours] => (hours, 0, 0),
+        [hours, minutes] => (hours, minutes, 0),
+        [hours, minutes, seconds] => (hours, minutes, seconds),
+        _ => return Err(syntax()),
+    };
+    if hours > 15 || minutes > 59 || seconds > 59 {
+        return Err(invalid(format!(
+            "numeric time zone \"{text}\" out of range"
+        )));
+    }
+    let sign = if text.starts_with('-') { -1 } else { 1 };
+    Ok(TimeZone::of_offset(
+        sign * (hours * 3600 + minutes * 60 + seconds),
+    ))
+}
+
 fn make_timestamp(date: [i32; 3], hour: i32, minute: i32, second: f64) -> Result<i64> {
     let [year, month, day] = date;
     let bad_date = || {
@@ -94,8 +155,8 @@ fn make_timestamp(date: [i32; 3], hour: i32, minute: i32, second: f64) -> Result
         return Err(bad_time());
     }
     let time = (i64::from(hour) * 60 + i64::from(minute)) * 60_000_000;
-    let micros = time + (second * 1e6).round() as i64;
-    check_timestamp(days_from_civil(civil, m, d) * DAY_US + micros)
+    let micros = time + (second * 1e6).round_ties_even() as i64;
+    timestamp_at(days_from_civil(civil, m, d), micros)
 }
 
 /// Years, months, weeks, days, hours, minutes and seconds; those left out are zero.
@@ -112,8 +173,9 @@ fn make_interval(values: &[Value]) -> Result<Value> {
     if !micros.is_finite() || micros.abs() > 9e18 {
         return Err(overflow("interval"));
     }
-    let micros = ((part(4) * 60 + part(5)) * 60_000_000)
-        .checked_add(micros as i64)
+    let micros = (part(4) * 60 + part(5))
+        .checked_mul(60_000_000)
+        .and_then(|whole| whole.checked_add(micros as i64))
         .ok_or_else(|| overflow("interval"))?;
     made(part(0) * 12 + part(1), part(2) * 7 + part(3), micros).map(Value::Interval)
 }
@@ -178,8 +240,22 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "make_timestamptz",
         &[INT4, INT4, INT4, INT4, INT4, FLOAT8, TEXT],
         DataType::TimestampTz,
-        |v| arguments!(v, Value::Int4(y), Value::Int4(m), Value::Int4(d), Value::Int4(h), Value::Int4(n), Value::Float8(s), Value::Text(z) => TimeZone::of_operand(z)?.moment(make_timestamp([*y, *m, *d], *h, *n, *s)?).map(Value::TimestampTz)),
+        |v| arguments!(v, Value::Int4(y), Value::Int4(m), Value::Int4(d), Value::Int4(h), Value::Int4(n), Value::Float8(s), Value::Text(z) => zone_of(z)?.moment(make_timestamp([*y, *m, *d], *h, *n, *s)?).map(Value::TimestampTz)),
         "a moment of its parts in a time zone",
+    ),
+    row(
+        "date_trunc",
+        &[TEXT, INTERVAL],
+        IV,
+        |v| arguments!(v, Value::Text(unit), Value::Interval(i) => truncate(unit, *i).map(Value::Interval)),
+        "without the parts that are smaller than the unit",
+    ),
+    row(
+        "interval_digits",
+        &[INTERVAL, INT4],
+        IV,
+        |v| arguments!(v, Value::Interval(i), Value::Int4(n) => Ok(Value::Interval(Interval { micros: rounded(i.micros, *n)?, ..*i }))),
+        "rounded to so many digits of a second, as `interval(n)` does",
     ),
     make_interval!(),
     make_interval!(INT4),

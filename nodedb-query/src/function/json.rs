@@ -50,8 +50,8 @@ fn element(j: &Json, index: i32) -> Option<&Json> {
 
 /// `{a,2,b}`: a path of members and elements.
 fn along<'j>(j: &'j Json, path: &Array) -> Result<Option<&'j Json>> {
-    let steps = path_steps(path)?;
-    Ok(walk(j, steps.iter().map(String::as_str)))
+    let steps: Option<Vec<String>> = path_steps(path)?.into_iter().collect();
+    Ok(steps.and_then(|steps| walk(j, steps.iter().map(String::as_str))))
 }
 
 fn walk<'j, 's>(j: &'j Json, mut steps: impl Iterator<Item = &'s str>) -> Option<&'j Json> {
@@ -77,12 +77,12 @@ fn extract(values: &[Value], shown: fn(&Json) -> Value) -> Result<Value> {
 }
 
 /// The steps of a path, an array of text.
-pub(super) fn path_steps(path: &Array) -> Result<Vec<String>> {
+pub(super) fn path_steps(path: &Array) -> Result<Vec<Option<String>>> {
     let steps = path.items()?.into_iter();
     Ok(steps
         .map(|step| match step {
-            Value::Text(step) => step,
-            _ => "NULL".to_owned(),
+            Value::Text(step) => Some(step),
+            _ => None,
         })
         .collect())
 }
@@ -212,6 +212,23 @@ fn to_jsonb(values: &[Value]) -> Result<Value> {
     nodedb_types::json::canonical(&out).map(Value::Jsonb)
 }
 
+/// A value as the key of a member: its text in JSON.
+fn key_of(value: &Value) -> Result<String> {
+    if let Value::Text(key) = value {
+        return Ok(key.clone());
+    }
+    let mut text = String::new();
+    nodedb_types::json::write_value(value, &mut text);
+    match Json::parse(&text)? {
+        Json::String(key) => Ok(key),
+        Json::Array(_) | Json::Object(_) => Err(Failure::new(
+            SqlState::InvalidParameterValue,
+            "key value must be scalar, not array, composite, or json",
+        )),
+        _ => Ok(text),
+    }
+}
+
 fn build_object(values: &[Value]) -> Result<Value> {
     if values.len() % 2 == 1 {
         return Err(Failure::new(
@@ -230,9 +247,7 @@ fn build_object(values: &[Value]) -> Result<Value> {
         if i > 0 {
             out.push_str(", ");
         }
-        let mut key = String::new();
-        nodedb_types::text::format(&pair[0], &mut key);
-        nodedb_types::json::quote(&key, &mut out);
+        nodedb_types::json::quote(&key_of(&pair[0])?, &mut out);
         out.push_str(": ");
         nodedb_types::json::write_value(&pair[1], &mut out);
     }

@@ -29,6 +29,11 @@ fn place(index: i64, length: usize) -> i64 {
     }
 }
 
+/// NULL is no key.
+fn listed_keys(keys: &Array) -> Result<Vec<String>> {
+    Ok(path_steps(keys)?.into_iter().flatten().collect())
+}
+
 fn without_keys(j: &str, keys: &[String]) -> Result<Value> {
     let mut j = Json::parse(j)?;
     match &mut j {
@@ -77,7 +82,7 @@ fn is_container(j: &Json) -> bool {
 }
 
 /// Follows a path and edits where it ends; a path that leads nowhere changes nothing.
-fn edit(j: &mut Json, path: &[String], position: usize, what: &Edit<'_>) -> Result<()> {
+fn edit(j: &mut Json, path: &[Option<String>], position: usize, what: &Edit<'_>) -> Result<()> {
     let adds = !matches!(what, Edit::Remove | Edit::Set { create: false, .. });
     if position == 0 && !adds && *j == Json::Array(Vec::new()) {
         // Nor is the path looked at.
@@ -86,6 +91,10 @@ fn edit(j: &mut Json, path: &[String], position: usize, what: &Edit<'_>) -> Resu
     let Some(step) = path.get(position) else {
         return Ok(());
     };
+    let step = step.as_ref().ok_or_else(|| {
+        let message = format!("path element at position {} is null", position + 1);
+        Failure::new(SqlState::NullValueNotAllowed, message)
+    })?;
     let last = position + 1 == path.len();
     match j {
         Json::Object(members) => {
@@ -257,7 +266,7 @@ pub(crate) fn equality_key(canonical: &str) -> String {
 
 fn keys(j: &str, keys: &Array, all: bool) -> Result<Value> {
     let j = Json::parse(j)?;
-    let keys = path_steps(keys)?;
+    let keys = listed_keys(keys)?;
     let mut found = keys.iter().map(|key| has_key(&j, key));
     Ok(Value::Bool(if all {
         found.all(|f| f)
@@ -299,7 +308,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "-",
         &[JSONB, TEXTS],
         J,
-        |v| arguments!(v, Value::Jsonb(j), Value::Array(k) => without_keys(j, &path_steps(k)?)),
+        |v| arguments!(v, Value::Jsonb(j), Value::Array(k) => without_keys(j, &listed_keys(k)?)),
         "without several keys",
     ),
     row(

@@ -2,8 +2,9 @@
 
 use nodedb_types::numeric::Numeric;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use num_bigint::BigInt;
 
-use super::arithmetic::{division_by_zero, out_of_range};
+use super::arithmetic::{division_by_zero, out_of_range, underflow};
 use super::{
     FLOAT4, FLOAT8, Function, INT2, INT4, INT8, Kernel, NUMERIC, NUMERIC_TYPE, Returns, arguments,
     row,
@@ -50,18 +51,16 @@ fn round_to(n: Numeric, scale: i32) -> Result<Numeric> {
         let scale = scale.min(38) as u8;
         return n.rescale(38, scale);
     }
-    let unit = 10i128
-        .checked_pow(scale.unsigned_abs())
-        .ok_or_else(|| out_of_range("numeric"))
-        .or(Ok::<i128, Failure>(i128::MAX))?;
-    let whole = n.rescale(38, 0)?.unscaled();
-    let half = unit / 2;
-    let rounded = if whole >= 0 {
-        (whole + half) / unit * unit
-    } else {
-        (whole - half) / unit * unit
+    let Some(unit) = 10i128.checked_pow(scale.unsigned_abs()) else {
+        return Ok(Numeric::ZERO);
     };
-    Numeric::new(rounded, 0)
+    // The fraction cannot lift a number to the half of a unit, so it is cut and not rounded.
+    let whole = truncate_to(n, 0)?.unscaled();
+    let is_up = (whole % unit).abs() >= unit / 2;
+    Numeric::new(
+        (whole / unit + i128::from(is_up) * whole.signum()) * unit,
+        0,
+    )
 }
 
 fn truncate_to(n: Numeric, scale: i32) -> Result<Numeric> {
@@ -98,19 +97,44 @@ fn ceiling(n: Numeric) -> Result<Numeric> {
     Ok(cut)
 }
 
-fn power(x: f64, y: f64) -> Result<Value> {
-    if x == 0.0 && y < 0.0 {
+/// 2201F for a power that is no real number.
+pub(super) fn check_power(base: f64, exponent: f64, is_whole: bool) -> Result<()> {
+    if base == 0.0 && exponent < 0.0 {
         return Err(no_power("zero raised to a negative power is undefined"));
     }
-    if x < 0.0 && y.fract() != 0.0 {
+    if base < 0.0 && !is_whole {
         return Err(no_power(
             "a negative number raised to a non-integer power yields a complex result",
         ));
     }
-    finite(x.powf(y))
+    Ok(())
 }
 
-fn logarithm(x: f64, f: fn(f64) -> f64) -> Result<Value> {
+/// The result of finite operands, which can be neither infinite nor zero.
+fn finite_nonzero(value: f64) -> Result<Value> {
+    if value == 0.0 {
+        return Err(underflow());
+    }
+    finite(value)
+}
+
+fn power(x: f64, y: f64) -> Result<Value> {
+    check_power(x, y, y.is_nan() || y.floor() == y)?;
+    match x != 0.0 && x.is_finite() && y.is_finite() {
+        true => finite_nonzero(x.powf(y)),
+        false => Ok(Value::Float8(x.powf(y))),
+    }
+}
+
+fn exponential(x: f64) -> Result<Value> {
+    match x.is_finite() {
+        true => finite_nonzero(x.exp()),
+        false => Ok(Value::Float8(x.exp())),
+    }
+}
+
+/// 2201E for a number that has no logarithm.
+pub(super) fn check_logarithm(x: f64) -> Result<()> {
     if x == 0.0 {
         return Err(Failure::new(
             SqlState::InvalidLogarithmArgument,
@@ -123,7 +147,11 @@ fn logarithm(x: f64, f: fn(f64) -> f64) -> Result<Value> {
             "cannot take logarithm of a negative number",
         ));
     }
-    Ok(Value::Float8(f(x)))
+    Ok(())
+}
+
+fn logarithm(x: f64, f: fn(f64) -> f64) -> Result<Value> {
+    check_logarithm(x).map(|()| Value::Float8(f(x)))
 }
 
 fn square_root(x: f64) -> Result<Value> {
@@ -189,18 +217,10 @@ fn factorial(n: i64) -> Result<Value> {
     Numeric::new(product, 0).map(Value::Numeric)
 }
 
-/// Logarithm to a base, computed in double precision.
-fn based_logarithm(base: Numeric, x: Numeric) -> Result<Value> {
-    let (Value::Float8(above), Value::Float8(below)) = (
-        logarithm(x.to_f64(), f64::ln)?,
-        logarithm(base.to_f64(), f64::ln)?,
-    ) else {
-        return Ok(Value::Null);
-    };
-    if below == 0.0 {
-        return Err(division_by_zero());
-    }
-    Numeric::from_f64(above / below).map(Value::Numeric)
+/// The quotient towards zero. Rounding it first could reach the next integer.
+fn whole_quotient(x: Numeric, y: Numeric) -> Result<Value> {
+    let quotient = x.to_decimal256().checked_div(y.to_decimal256());
+    Numeric::from_decimal256(quotient.ok_or_else(division_by_zero)?, 0).map(Value::Numeric)
 }
 
 /// SplitMix64: a well mixed number from a counter (Steele, Lea, Flood 2014).
@@ -314,7 +334,11 @@ pub(super) static FUNCTIONS: &[Function] = &[
     float!("ceiling", f64::ceil, "nearest whole number not below"),
     float!(
         "sign",
-        |x| if x == 0.0 { 0.0 } else { x.signum() },
+        |x| if x == 0.0 || x.is_nan() {
+            0.0
+        } else {
+            x.signum()
+        },
         "-1, 0 or 1"
     ),
     row(
@@ -325,7 +349,13 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "square root",
     ),
     float!("cbrt", f64::cbrt, "cube root"),
-    float!("exp", f64::exp, "e to a power"),
+    row(
+        "exp",
+        &[FLOAT8],
+        F8,
+        |v| arguments!(v, Value::Float8(x) => exponential(*x)),
+        "e to a power",
+    ),
     row(
         "ln",
         &[FLOAT8],
@@ -372,7 +402,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "div",
         &[NUMERIC, NUMERIC],
         NUMERIC_TYPE,
-        |v| arguments!(v, Value::Numeric(x), Value::Numeric(y) => super::arithmetic::divide_numeric(*x, *y).and_then(|q| truncate_to(q, 0)).map(Value::Numeric)),
+        |v| arguments!(v, Value::Numeric(x), Value::Numeric(y) => whole_quotient(*x, *y)),
         "whole part of a quotient",
     ),
     row(
@@ -424,13 +454,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, Value::Int8(n) => factorial(*n)),
         "product of the numbers up to this one",
     ),
-    row(
-        "log",
-        &[NUMERIC, NUMERIC],
-        NUMERIC_TYPE,
-        |v| arguments!(v, Value::Numeric(base), Value::Numeric(x) => based_logarithm(*base, *x)),
-        "logarithm to a base",
-    ),
     Function::new(
         "sign",
         &[NUMERIC],
@@ -479,7 +502,14 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "width_bucket",
         &[FLOAT8, FLOAT8, FLOAT8, INT4],
         DataType::Int4,
-        |v| arguments!(v, Value::Float8(x), Value::Float8(low), Value::Float8(high), Value::Int4(n) => bucket(*x, *low, *high, *n)),
+        |v| arguments!(v, Value::Float8(x), Value::Float8(low), Value::Float8(high), Value::Int4(n) => float_bucket(*x, *low, *high, *n)),
+        "number of the equal bucket",
+    ),
+    row(
+        "width_bucket",
+        &[NUMERIC, NUMERIC, NUMERIC, INT4],
+        DataType::Int4,
+        |v| arguments!(v, Value::Numeric(x), Value::Numeric(low), Value::Numeric(high), Value::Int4(n) => exact_bucket(*x, *low, *high, *n)),
         "number of the equal bucket",
     ),
     Function::new(
@@ -498,34 +528,53 @@ pub(super) static FUNCTIONS: &[Function] = &[
     ),
 ];
 
-fn bucket(x: f64, low: f64, high: f64, count: i32) -> Result<Value> {
-    let refused = |what| Err(Failure::new(SqlState::InvalidWidthBucketArgument, what));
-    if count <= 0 {
-        return refused("count must be greater than zero");
-    }
+fn no_bucket(message: &str) -> Failure {
+    Failure::new(SqlState::InvalidWidthBucketArgument, message)
+}
+
+fn float_bucket(x: f64, low: f64, high: f64, count: i32) -> Result<Value> {
     if x.is_nan() || low.is_nan() || high.is_nan() {
-        return refused("operand, lower bound, and upper bound cannot be NaN");
+        return Err(no_bucket(
+            "operand, lower bound, and upper bound cannot be NaN",
+        ));
     }
     if low.is_infinite() || high.is_infinite() {
-        return refused("lower and upper bounds must be finite");
+        return Err(no_bucket("lower and upper bounds must be finite"));
+    }
+    let place = f64::from(count) * (x - low) / (high - low);
+    bucket([x, low, high], count, || place as i32)
+}
+
+fn exact_bucket(x: Numeric, low: Numeric, high: Numeric, count: i32) -> Result<Value> {
+    bucket([x, low, high], count, || {
+        let from_low = |n: Numeric| {
+            let distance = n.to_decimal256().wrapping_sub(low.to_decimal256());
+            BigInt::from_signed_bytes_le(&distance.to_le_bytes())
+        };
+        i32::try_from(from_low(x) * count / from_low(high)).unwrap_or(count)
+    })
+}
+
+/// `place`: the bucket, from 0, of an operand between the bounds.
+fn bucket<T: PartialOrd>(
+    [x, low, high]: [T; 3],
+    count: i32,
+    place: impl Fn() -> i32,
+) -> Result<Value> {
+    if count <= 0 {
+        return Err(no_bucket("count must be greater than zero"));
     }
     if low == high {
-        return refused("lower bound cannot equal upper bound");
+        return Err(no_bucket("lower bound cannot equal upper bound"));
     }
     // Bounds may fall as well as rise.
     let is_before = if low < high { x < low } else { x > low };
     let is_behind = if low < high { x >= high } else { x <= high };
-    if is_before {
-        return Ok(Value::Int4(0));
-    }
-    if is_behind {
-        return match count.checked_add(1) {
-            Some(last) => Ok(Value::Int4(last)),
-            None => Err(out_of_range("integer")),
-        };
-    }
-    let place = (x - low) / (high - low) * f64::from(count);
-    Ok(Value::Int4((place as i32).min(count - 1) + 1))
+    as_int4(Some(match (is_before, is_behind) {
+        (true, _) => 0,
+        (_, true) => i128::from(count) + 1,
+        _ => i128::from(place().min(count - 1)) + 1,
+    }))
 }
 
 fn random_uuid(n: u64) -> Value {

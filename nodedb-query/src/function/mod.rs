@@ -25,9 +25,12 @@ mod number_template;
 mod patch;
 mod pattern;
 mod place;
+mod posix;
+mod power;
 mod privilege;
 mod quote;
 mod regexp;
+pub(crate) mod registry;
 pub(crate) mod resolve;
 pub(crate) mod root;
 mod sequence;
@@ -304,6 +307,7 @@ pub(crate) fn check_size(bytes: usize) -> Result<()> {
 static TABLES: &[&[Function]] = &[
     arithmetic::FUNCTIONS,
     math::FUNCTIONS,
+    power::FUNCTIONS,
     trigonometry::FUNCTIONS,
     string::FUNCTIONS,
     quote::FUNCTIONS,
@@ -328,6 +332,7 @@ static TABLES: &[&[Function]] = &[
     place::FUNCTIONS,
     array::FUNCTIONS,
     system::FUNCTIONS,
+    registry::FUNCTIONS,
     privilege::FUNCTIONS,
     sequence::FUNCTIONS,
     advisory::FUNCTIONS,

@@ -2,11 +2,13 @@
 //! `G`), signs (`S` `MI` `PL` `SG` `PR`), `V`, `EEEE`, `RN`, `TH`, `L`, `FM`, quoted text. The locale is
 //! "C": no currency symbol, a comma between groups.
 
-use nodedb_types::numeric::Numeric;
+use nodedb_types::numeric::{DIGITS_MAX, Numeric};
 use nodedb_types::{Failure, Result, SqlState, Value};
 
-use super::template::ordinal_ending;
-use super::{Argument, FLOAT8, Function, INT4, INT8, NUMERIC, TEXT, TEXT_TYPE, arguments, row};
+use super::template::{literal, ordinal_ending};
+use super::{
+    Argument, FLOAT4, FLOAT8, Function, INT4, INT8, NUMERIC, TEXT, TEXT_TYPE, arguments, row,
+};
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Part<'t> {
@@ -40,6 +42,8 @@ struct Template<'t> {
     /// Place of the first `0` before the point; of the last one behind it.
     first_zero: Option<usize>,
     last_zero: usize,
+    /// A float keeps its sign when it is rounded to zero.
+    is_negative_float: bool,
 }
 
 fn wrong(what: &str) -> Failure {
@@ -50,12 +54,6 @@ fn parse(template: &str) -> Result<Template<'_>> {
     let mut t = Template::default();
     let (mut rest, mut seen_point, mut seen_shift) = (template, false, false);
     while !rest.is_empty() {
-        if let Some(quoted) = rest.strip_prefix('"') {
-            let end = quoted.find('"').unwrap_or(quoted.len());
-            t.parts.push(Part::Text(&quoted[..end]));
-            rest = quoted.get(end + 1..).unwrap_or("");
-            continue;
-        }
         let is = |word: &str| {
             rest.get(..word.len())
                 .is_some_and(|head| head.eq_ignore_ascii_case(word))
@@ -93,8 +91,8 @@ fn parse(template: &str) -> Result<Template<'_>> {
             () if is("9") => (Part::Nine, 1),
             () if is("0") => (Part::Zero, 1),
             () => {
-                let length = rest.chars().next().map_or(1, char::len_utf8);
-                (Part::Text(&rest[..length]), length)
+                rest = literal(rest, |text| t.parts.push(Part::Text(text)));
+                continue;
             }
         };
         match part {
@@ -129,6 +127,11 @@ fn parse(template: &str) -> Result<Template<'_>> {
     if has(&[Part::Sign]) && (has(&signs) || t.is_bracketed) {
         return Err(wrong(
             "cannot use \"S\" and \"PL\"/\"MI\"/\"SG\"/\"PR\" together",
+        ));
+    }
+    if t.is_bracketed && has(&signs) {
+        return Err(wrong(
+            "cannot use \"PR\" and \"S\"/\"PL\"/\"MI\"/\"SG\" together",
         ));
     }
     Ok(t)
@@ -300,7 +303,7 @@ impl Printer<'_> {
         let t = self.template;
         let from_end = t.before - place;
         let forced = t.first_zero.is_some_and(|first| place >= first)
-            || (from_end == 0 && self.whole.is_empty() && t.behind == 0 && !self.has_point());
+            || (from_end == 0 && self.whole.is_empty() && self.fraction_places() == 0);
         if self.overflows {
             self.start();
             self.out.push('#');
@@ -316,16 +319,22 @@ impl Printer<'_> {
         }
     }
 
-    fn has_point(&self) -> bool {
-        self.template.parts.contains(&Part::Point)
+    /// Digits that are shown behind the point.
+    fn fraction_places(&self) -> usize {
+        let t = self.template;
+        match t.is_bare {
+            true => self.fraction.trim_end_matches('0').len().max(t.last_zero),
+            false => t.behind,
+        }
     }
 
     fn fraction_place(&mut self, place: usize) {
         let t = self.template;
-        let significant = self.fraction.trim_end_matches('0').len().max(t.last_zero);
-        if self.overflows {
+        if place > t.behind {
+            // A float has no more digits.
+        } else if self.overflows {
             self.out.push('#');
-        } else if !t.is_bare || place <= significant {
+        } else if place <= self.fraction_places() {
             let at = place - 1;
             self.out.push_str(&self.fraction[at..=at]);
         }
@@ -346,7 +355,11 @@ impl Printer<'_> {
                 }
                 Part::Point => {
                     self.start();
-                    self.out.push('.');
+                    self.out.push_str(if t.behind > 0 || self.overflows {
+                        "."
+                    } else {
+                        ""
+                    });
                     behind = true;
                 }
                 Part::Group if self.started => self.out.push(','),
@@ -362,7 +375,7 @@ impl Printer<'_> {
                 Part::Ordinal(upper) => {
                     let n = self.whole.parse::<i64>().unwrap_or(0);
                     let ending = ordinal_ending(n);
-                    match (self.is_negative, upper) {
+                    match (self.is_negative || self.overflows || behind, upper) {
                         (true, _) => {}
                         (false, true) => self.out.push_str(&ending.to_uppercase()),
                         (false, false) => self.out.push_str(ending),
@@ -393,32 +406,51 @@ impl Printer<'_> {
 
 fn to_char(number: Numeric, template: &str) -> Result<Value> {
     super::template::check_template(template)?;
-    let t = parse(template)?;
+    print(number, &parse(template)?)
+}
+
+/// A float is rounded in binary, and shows no more digits than its type has.
+fn float_to_char(number: f64, digits_max: usize, template: &str) -> Result<Value> {
+    super::template::check_template(template)?;
+    let mut t = parse(template)?;
+    if !number.is_finite() {
+        return Err(Failure::unsupported("to_char of NaN or infinity"));
+    }
+    if t.exponent {
+        return print(
+            Numeric::parse(&format!(
+                "{number:.*e}",
+                t.behind.min(usize::from(DIGITS_MAX))
+            ))?,
+            &t,
+        );
+    }
+    let shifted = number * 10f64.powi(std::mem::take(&mut t.shift) as i32);
+    t.is_negative_float = number.is_sign_negative();
+    let whole_digits = format!("{:.0}", shifted.abs()).len();
+    t.behind = t.behind.min(digits_max.saturating_sub(whole_digits));
+    print(Numeric::parse(&format!("{shifted:.*}", t.behind))?, &t)
+}
+
+fn print(number: Numeric, t: &Template<'_>) -> Result<Value> {
     if let Some(upper) = t.roman {
         return Ok(Value::Text(roman(number, upper, t.is_bare)));
     }
     if t.exponent {
-        return scientific(number, &t).map(Value::Text);
+        return scientific(number, t).map(Value::Text);
     }
     let (whole, fraction) = digits(number, t.shift, t.behind)?;
     let is_zero = whole.is_empty() && fraction.bytes().all(|b| b == b'0');
     let printer = Printer {
-        overflows: whole.len() > t.before,
-        is_negative: number.unscaled() < 0 && !is_zero,
-        template: &t,
+        overflows: whole.len().max(1) > t.before,
+        is_negative: t.is_negative_float || number.unscaled() < 0 && !is_zero,
+        template: t,
         whole,
         fraction,
         out: String::new(),
         started: false,
     };
     Ok(Value::Text(printer.print()))
-}
-
-fn of_float(number: f64) -> Result<Numeric> {
-    match number.is_finite() {
-        true => Numeric::from_f64(number),
-        false => Err(Failure::unsupported("to_char of NaN or infinity")),
-    }
 }
 
 const fn line(argument: &'static [Argument], kernel: fn(&[Value]) -> Result<Value>) -> Function {
@@ -446,7 +478,11 @@ pub(super) static FUNCTIONS: &[Function] = &[
     ),
     line(
         &[FLOAT8, TEXT],
-        |v| arguments!(v, Value::Float8(n), Value::Text(p) => to_char(of_float(*n)?, p)),
+        |v| arguments!(v, Value::Float8(n), Value::Text(p) => float_to_char(*n, f64::DIGITS as usize, p)),
+    ),
+    line(
+        &[FLOAT4, TEXT],
+        |v| arguments!(v, Value::Float4(n), Value::Text(p) => float_to_char(f64::from(*n), f32::DIGITS as usize, p)),
     ),
 ];
 

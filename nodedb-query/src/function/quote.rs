@@ -301,11 +301,9 @@ fn place<'t>(text: &'t str, arguments: &[Value], next: &mut usize) -> Result<(Pl
         };
         let index = match position {
             Some(n) => usize::try_from(n - 1).unwrap_or(usize::MAX),
-            None => {
-                *next += 1;
-                *next - 1
-            }
+            None => *next,
         };
+        *next = index.saturating_add(1);
         place.width = match arguments.get(index) {
             Some(Value::Null) => 0,
             Some(Value::Int2(n)) => i64::from(*n),

@@ -1,53 +1,28 @@
 //! `regexp_*` functions and SQL's own patterns (SIMILAR TO), which become regular expressions.
 //!
-//! Positions count characters from 1. A flag that changes what a regular expression means and that
-//! the library has no word for is refused.
+//! Positions count characters from 1.
+
+use std::ops::Range;
 
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
-use regex::Regex;
 
 use super::array::{TEXTS, made};
 use super::pattern::{escape_of, with_regex};
-use super::{Function, INT4, TEXT, TEXT_TYPE, row};
+use super::posix::{Groups, Options, Pattern};
+use super::{Function, INT4, TEXT, TEXT_TYPE, check_size, row};
 
-/// What flags say; `g` only where all matches may be asked for.
-struct Flags {
-    fold: bool,
-    prefix: &'static str,
-}
-
-fn flags_of(flags: &str) -> Result<Flags> {
-    let mut parsed = Flags {
-        fold: false,
-        prefix: "",
-    };
+/// A function that allows the flag `g` removes it first.
+fn with<T>(pattern: &str, flags: &str, f: impl FnOnce(&Pattern) -> Result<T>) -> Result<T> {
+    let mut options = Options::default();
     for flag in flags.chars() {
-        match flag {
-            'i' => parsed.fold = true,
-            'c' => parsed.fold = false,
-            's' => parsed.prefix = "",
-            // Dots stop at line ends, ^ and $ match there.
-            'n' | 'm' => parsed.prefix = "(?m-s)",
-            'p' => parsed.prefix = "(?-s)",
-            'w' => parsed.prefix = "(?m)",
-            'x' => parsed.prefix = "(?x)",
-            other => {
-                return Err(Failure::new(
-                    SqlState::InvalidParameterValue,
-                    format!("invalid regular expression option: \"{other}\""),
-                ));
-            }
+        if !options.set(flag)? {
+            return Err(Failure::new(
+                SqlState::InvalidParameterValue,
+                format!("invalid regular expression option: \"{flag}\""),
+            ));
         }
     }
-    Ok(parsed)
-}
-
-fn with<T>(pattern: &str, flags: &str, f: impl FnOnce(&Regex) -> T) -> Result<T> {
-    let flags = flags_of(flags)?;
-    match flags.prefix {
-        "" => with_regex(pattern, flags.fold, f),
-        prefix => with_regex(&format!("{prefix}{pattern}"), flags.fold, f),
-    }
+    with_regex(pattern, options, f)
 }
 
 fn positive(n: i32, what: &str) -> Result<usize> {
@@ -69,26 +44,108 @@ fn not_negative(n: i32, what: &str) -> Result<usize> {
     })
 }
 
-/// The byte where a character position begins; the end when it lies behind.
+/// The byte where a character position begins. No match begins at a position beyond the end.
 fn byte_at(text: &str, position: usize) -> usize {
-    text.char_indices()
-        .nth(position - 1)
-        .map_or(text.len(), |(at, _)| at)
+    let mut starts = text.char_indices().map(|(at, _)| at).chain([text.len()]);
+    starts.nth(position - 1).unwrap_or(usize::MAX)
 }
 
-/// Start, end in bytes of match number `number` from a position on, or of its group.
-fn find(
-    text: &str,
-    from: usize,
-    number: usize,
-    group: usize,
-    regex: &Regex,
-) -> Option<(usize, usize)> {
-    let captures = regex
-        .captures_iter(text)
-        .filter(|c| c.get(0).is_some_and(|m| m.start() >= from))
-        .nth(number - 1)?;
-    captures.get(group).map(|m| (m.start(), m.end()))
+/// The bytes of the match that the arguments ask for, or of one of its groups.
+fn find(at: &Place<'_>, group: usize, regex: &Pattern) -> Result<Option<Range<usize>>> {
+    let mut matches = regex.matches(at.text, byte_at(at.text, at.start))?;
+    for _ in 1..at.number {
+        if matches.next_match()?.is_none() {
+            return Ok(None);
+        }
+    }
+    let Some(found) = matches.next_match()? else {
+        return Ok(None);
+    };
+    let groups = matches.groups(found)?;
+    // A pattern without groups is its own first group.
+    let group = if (group, groups.len()) == (1, 1) {
+        0
+    } else {
+        group
+    };
+    Ok(groups.get(group).cloned().flatten())
+}
+
+fn text_of(text: &str, found: Option<Range<usize>>) -> Value {
+    found.map_or(Value::Null, |found| Value::Text(text[found].to_owned()))
+}
+
+/// The first match, or its first group when the pattern has one.
+pub(super) fn first_match(text: &str, pattern: &str) -> Result<Value> {
+    let groups = with(pattern, "", |r| r.first(text))?.unwrap_or_default();
+    let found = groups.get(1).or(groups.first());
+    Ok(text_of(text, found.cloned().flatten()))
+}
+
+/// `regexp_replace(text, pattern, replacement [, start [, n]] [, flags])`. An `n` of 0 means all matches.
+fn replace(values: &[Value]) -> Result<Value> {
+    let [
+        Value::Text(text),
+        Value::Text(pattern),
+        Value::Text(new),
+        rest @ ..,
+    ] = values
+    else {
+        return Err(super::wrong_arguments(values));
+    };
+    let flags = text_at(rest, rest.len().saturating_sub(1));
+    let start = match rest.first() {
+        Some(Value::Int4(start)) => positive(*start, "start")?,
+        _ => 1,
+    };
+    let wanted = match rest.get(1) {
+        Some(Value::Int4(n)) => not_negative(*n, "n")?,
+        _ => usize::from(!flags.contains('g')),
+    };
+    with(pattern, &flags.replace('g', ""), |r| {
+        let mut matches = r.matches(text, byte_at(text, start))?;
+        let (mut out, mut end, mut number) = (String::new(), 0, 0);
+        while let Some(found) = matches.next_match()? {
+            number += 1;
+            if number < wanted {
+                continue;
+            }
+            out.push_str(&text[end..found.start]);
+            end = found.end;
+            let groups = match new.contains('\\') {
+                true => matches.groups(found)?,
+                false => Groups::new(),
+            };
+            expand(new, text, &groups, &mut out)?;
+            if number == wanted {
+                break;
+            }
+        }
+        out.push_str(&text[end..]);
+        Ok(Value::Text(out))
+    })
+}
+
+/// Appends a replacement in which `\1` to `\9` are groups, `\&` is the match and `\\` is a backslash.
+fn expand(replacement: &str, text: &str, groups: &Groups, out: &mut String) -> Result<()> {
+    let mut push = |piece: &str| check_size(out.len() + piece.len()).map(|()| out.push_str(piece));
+    let group = |number: u8| {
+        let found = groups.get(usize::from(number)).cloned().flatten();
+        found.map_or("", |found| &text[found])
+    };
+    let mut rest = replacement;
+    while let Some((before, after)) = rest.split_once('\\') {
+        let (piece, length) = match after.as_bytes() {
+            [digit @ b'1'..=b'9', ..] => (group(digit - b'0'), 1),
+            [b'&', ..] => (group(0), 1),
+            [b'\\', ..] => ("\\", 1),
+            _ => ("\\", 0),
+        };
+        push(before)?;
+        push(piece)?;
+        rest = &after[length..];
+    }
+    push(rest)
 }
 
 /// Arguments that may be left out, with what they are then.
@@ -135,8 +192,11 @@ fn count(values: &[Value]) -> Result<Value> {
     };
     let from = byte_at(text, start);
     with(pattern, text_at(rest, 1), |r| {
-        let found = r.find_iter(text).filter(|m| m.start() >= from).count();
-        Value::Int4(i32::try_from(found).unwrap_or(i32::MAX))
+        let (mut matches, mut found) = (r.matches(text, from)?, 0);
+        while matches.next_match()?.is_some() {
+            found += 1;
+        }
+        Ok(Value::Int4(found))
     })
 }
 
@@ -144,7 +204,9 @@ fn is_like(values: &[Value]) -> Result<Value> {
     let [Value::Text(text), Value::Text(pattern), rest @ ..] = values else {
         return Err(super::wrong_arguments(values));
     };
-    with(pattern, text_at(rest, 0), |r| Value::Bool(r.is_match(text)))
+    with(pattern, text_at(rest, 0), |r| {
+        Ok(Value::Bool(r.is_match(text)))
+    })
 }
 
 fn group_of(rest: &[Value], at: usize) -> Result<usize> {
@@ -158,11 +220,8 @@ fn group_of(rest: &[Value], at: usize) -> Result<usize> {
 fn substr(values: &[Value]) -> Result<Value> {
     let at = place(values)?;
     let group = group_of(at.rest, 3)?;
-    let from = byte_at(at.text, at.start);
     with(at.pattern, text_at(at.rest, 2), |r| {
-        find(at.text, from, at.number, group, r).map_or(Value::Null, |(start, end)| {
-            Value::Text(at.text[start..end].to_owned())
-        })
+        Ok(text_of(at.text, find(&at, group, r)?))
     })
 }
 
@@ -181,14 +240,12 @@ fn instr(values: &[Value]) -> Result<Value> {
         Some(_) => return Err(super::wrong_arguments(values)),
     };
     let group = group_of(at.rest, 4)?;
-    let from = byte_at(at.text, at.start);
     with(at.pattern, text_at(at.rest, 3), |r| {
-        let found = find(at.text, from, at.number, group, r);
-        let position = found.map_or(0, |(start, end)| {
-            let byte = if past { end } else { start };
+        let position = find(&at, group, r)?.map_or(0, |found| {
+            let byte = if past { found.end } else { found.start };
             at.text[..byte].chars().count() + 1
         });
-        Value::Int4(i32::try_from(position).unwrap_or(i32::MAX))
+        Ok(Value::Int4(i32::try_from(position).unwrap_or(i32::MAX)))
     })
 }
 
@@ -201,28 +258,25 @@ pub(super) fn split(values: &[Value]) -> Result<Vec<Value>> {
     with(pattern, text_at(rest, 0), |r| {
         let mut parts = Vec::new();
         let mut from = 0;
-        for found in r.find_iter(text) {
-            let is_empty = found.start() == found.end();
-            if is_empty && (found.start() == from || found.start() == text.len()) {
+        let mut matches = r.matches(text, 0)?;
+        while let Some(found) = matches.next_match()? {
+            if found.is_empty() && (found.start == from || found.start == text.len()) {
                 continue;
             }
-            parts.push(Value::Text(text[from..found.start()].to_owned()));
-            from = found.end();
+            parts.push(Value::Text(text[from..found.start].to_owned()));
+            from = found.end;
         }
         parts.push(Value::Text(text[from..].to_owned()));
-        parts
+        Ok(parts)
     })
 }
 
 /// What a match has captured: its groups, or all of it where there are none.
-fn captured(captures: &regex::Captures<'_>) -> Result<Value> {
-    let first = usize::from(captures.len() > 1);
-    let groups = captures.iter().skip(first);
-    let groups = groups.map(|group| {
-        let text = group.map(|group| Value::Text(group.as_str().to_owned()));
-        text.unwrap_or(Value::Null)
-    });
-    made(&groups.collect::<Vec<_>>(), &TEXTS)
+fn captured(text: &str, groups: Groups) -> Result<Value> {
+    let first = usize::from(groups.len() > 1);
+    let groups = groups.into_iter().skip(first);
+    let texts: Vec<Value> = groups.map(|group| text_of(text, group)).collect();
+    made(&texts, &TEXTS)
 }
 
 /// `regexp_match(text, pattern [, flags])`.
@@ -236,10 +290,8 @@ fn match_of(values: &[Value]) -> Result<Value> {
         return Err(Failure::new(SqlState::InvalidParameterValue, message)
             .with_hint("Use the regexp_matches function instead."));
     }
-    with(pattern, flags, |r| {
-        let found = r.captures(text);
-        found.map_or(Ok(Value::Null), |found| captured(&found))
-    })?
+    let found = with(pattern, flags, |r| r.first(text))?;
+    found.map_or(Ok(Value::Null), |groups| captured(text, groups))
 }
 
 /// `regexp_matches(text, pattern [, flags])`: the first match, or each with `g`.
@@ -250,9 +302,14 @@ pub(super) fn matches_of(values: &[Value]) -> Result<Vec<Value>> {
     let flags = text_at(rest, 0);
     let most = if flags.contains('g') { usize::MAX } else { 1 };
     with(pattern, &flags.replace('g', ""), |r| {
-        let found = r.captures_iter(text).take(most);
-        found.map(|found| captured(&found)).collect()
-    })?
+        let (mut matches, mut rows) = (r.matches(text, 0)?, Vec::new());
+        while rows.len() < most
+            && let Some(found) = matches.next_match()?
+        {
+            rows.push(captured(text, matches.groups(found)?)?);
+        }
+        Ok(rows)
+    })
 }
 
 fn split_to_array(values: &[Value]) -> Result<Value> {
@@ -270,15 +327,15 @@ fn bad_escape() -> Failure {
 fn similar(pattern: &str, escape: char) -> Result<String> {
     let mut source = String::from("^(?:");
     let mut separators = 0;
-    let mut in_class = false;
+    // Brackets that are open: a class may hold one such as `[:alpha:]`.
+    let mut brackets = 0;
     let mut chars = pattern.chars().peekable();
-    let mut buffer = [0u8; 4];
     while let Some(c) = chars.next() {
         if c == escape && escape != '\0' {
             let Some(next) = chars.next() else {
                 return Err(bad_escape());
             };
-            if next == '"' && !in_class {
+            if next == '"' && brackets == 0 {
                 separators += 1;
                 match separators {
                     // What stands before matches as little as it can.
@@ -292,31 +349,28 @@ fn similar(pattern: &str, escape: char) -> Result<String> {
                     }
                 }
             } else {
-                source.push_str(&regex::escape(next.encode_utf8(&mut buffer)));
+                source.extend(['\\', next]);
             }
             continue;
         }
         match c {
-            _ if in_class => {
-                in_class = c != ']';
-                if c == '\\' {
-                    source.push('\\');
-                }
+            '\\' => source.push_str(r"\\"),
+            _ if brackets > 0 => {
+                brackets += i32::from(c == '[' && matches!(chars.peek(), Some(':' | '.' | '=')));
+                brackets -= i32::from(c == ']');
                 source.push(c);
             }
             '[' => {
-                in_class = true;
+                brackets = 1;
                 source.push('[');
-                if chars.peek() == Some(&'^') {
-                    chars.next();
-                    source.push('^');
-                }
+                source.extend(chars.next_if_eq(&'^'));
+                source.extend(chars.next_if_eq(&']'));
             }
             '%' => source.push_str(".*"),
             '_' => source.push('.'),
             // A group of the pattern captures nothing.
             '(' => source.push_str("(?:"),
-            '\\' | '.' | '^' | '$' => {
+            '.' | '^' | '$' => {
                 source.push('\\');
                 source.push(c);
             }
@@ -342,13 +396,48 @@ fn similar_substring(values: &[Value]) -> Result<Value> {
         return Err(super::wrong_arguments(values));
     };
     let source = similar(pattern, escape_of(escape)?)?;
-    super::pattern::first_match(text, &source)
+    first_match(text, &source)
 }
 
 const B: DataType = DataType::Bool;
 const I: DataType = DataType::Int4;
 
 pub(super) static FUNCTIONS: &[Function] = &[
+    row(
+        "regexp_replace",
+        &[TEXT, TEXT, TEXT],
+        TEXT_TYPE,
+        replace,
+        "the first match replaced",
+    ),
+    row(
+        "regexp_replace",
+        &[TEXT, TEXT, TEXT, TEXT],
+        TEXT_TYPE,
+        replace,
+        "matches replaced, with flags",
+    ),
+    row(
+        "regexp_replace",
+        &[TEXT, TEXT, TEXT, INT4],
+        TEXT_TYPE,
+        replace,
+        "the first match from a position on replaced",
+    ),
+    row(
+        "regexp_replace",
+        &[TEXT, TEXT, TEXT, INT4, INT4],
+        TEXT_TYPE,
+        replace,
+        "a match by number replaced",
+    ),
+    row(
+        "regexp_replace",
+        &[TEXT, TEXT, TEXT, INT4, INT4, TEXT],
+        TEXT_TYPE,
+        replace,
+        "a match by number replaced, with flags",
+    ),
     row(
         "regexp_match",
         &[TEXT, TEXT],
@@ -516,7 +605,7 @@ mod tests {
         assert_eq!(similar("a.c", '\\').unwrap(), r"^(?:a\.c)$");
         assert_eq!(similar("(b|c)%", '\\').unwrap(), "^(?:(?:b|c).*)$");
         assert_eq!(similar("[^_%]", '\\').unwrap(), "^(?:[^_%])$");
-        assert_eq!(similar("a#%b", '#').unwrap(), "^(?:a%b)$");
+        assert_eq!(similar("a#%b", '#').unwrap(), r"^(?:a\%b)$");
         assert!(similar("a#", '#').is_err());
     }
 

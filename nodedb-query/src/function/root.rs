@@ -4,7 +4,7 @@ use arrow::datatypes::i256;
 use nodedb_types::numeric::Numeric;
 use nodedb_types::{Failure, Result, SqlState, Value};
 
-fn too_wide() -> Failure {
+pub(super) fn too_wide() -> Failure {
     Failure::new(
         SqlState::NumericOutOfRange,
         "value overflows numeric format",

@@ -15,7 +15,8 @@ pub(crate) struct SetFunction {
     pub name: &'static str,
     pub arguments: &'static [DataType],
     pub returns: DataType,
-    /// Of arguments of which none is NULL.
+    /// A NULL argument gives no rows, and the kernel is not called.
+    pub is_strict: bool,
     pub kernel: fn(&[Value]) -> Result<Vec<Value>>,
 }
 
@@ -67,7 +68,10 @@ static FUNCTIONS: &[SetFunction] = &[
     ),
     set("regexp_split_to_table", &[T, T], T, super::regexp::split),
     set("regexp_split_to_table", &[T, T, T], T, super::regexp::split),
-    set("string_to_table", &[T, T], T, string_to_table),
+    SetFunction {
+        is_strict: false,
+        ..set("string_to_table", &[T, T], T, string_to_table)
+    },
     // The binder tells the type of the elements.
     set(
         "unnest",
@@ -108,6 +112,7 @@ const fn set(
         name,
         arguments,
         returns,
+        is_strict: true,
         kernel,
     }
 }
@@ -172,10 +177,10 @@ fn subscripts(values: &[Value]) -> Result<Vec<Value>> {
     })
 }
 
-/// Parts between separators; an empty separator leaves the text whole.
+/// The elements of `string_to_array`.
 fn string_to_table(values: &[Value]) -> Result<Vec<Value>> {
-    arguments!(values, Value::Text(text), Value::Text(separator) => {
-        let parts = super::array::parts(text, Some(separator)).into_iter();
-        Ok(parts.map(Value::Text).collect())
-    })
+    match super::array::of_text(values)? {
+        Value::Array(parts) => parts.items(),
+        _ => Ok(Vec::new()),
+    }
 }

@@ -304,7 +304,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "substring",
         &[TEXT, TEXT],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Text(p) => super::pattern::first_match(s, p)),
+        |v| arguments!(v, Value::Text(s), Value::Text(p) => super::regexp::first_match(s, p)),
         "what a regular expression matches first",
     ),
     row(

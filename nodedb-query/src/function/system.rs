@@ -99,10 +99,14 @@ fn row_count(values: &[Value], state: SqlState, what: &str) -> Result<Value> {
 
 fn size_pretty(bytes: i64) -> String {
     const UNITS: [&str; 6] = ["bytes", "kB", "MB", "GB", "TB", "PB"];
-    let (mut value, mut unit) = (bytes, 0);
-    while value.abs() >= 10 * 1024 && unit + 1 < UNITS.len() {
-        value = (value + value.signum() * 512) / 1024;
+    if bytes.unsigned_abs() < 10 * 1024 {
+        return format!("{bytes} {}", UNITS[0]);
+    }
+    // Counted in halves of the unit, so that there is only one rounding.
+    let (mut halves, mut unit) = (bytes / 512, 1);
+    while halves.abs() >= 20 * 1024 - 1 && unit + 1 < UNITS.len() {
+        halves /= 1024;
         unit += 1;
     }
-    format!("{value} {}", UNITS[unit])
+    format!("{} {}", (halves + halves.signum()) / 2, UNITS[unit])
 }

@@ -5,14 +5,16 @@
 //! stand for themselves; text in double quotes does so always. `FM` before a keyword takes its padding
 //! away, `TH` behind it adds an English ordinal.
 
-use nodedb_types::datetime::{
-    DAY_US, Interval, TimeZone, check_timestamp, civil_from_days, days_from_civil, days_in_month,
-};
+mod input;
+
+use nodedb_types::datetime::{DAY_US, Interval, TimeZone, civil_from_days, days_from_civil};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
+use super::datetime::JULIAN_DAY_OF_1970;
 use super::{
     Argument, Function, INTERVAL, TEXT, TEXT_TYPE, TIMESTAMP, TIMESTAMPTZ, arguments, row,
 };
+use input::read;
 
 const HOUR_US: i64 = 3_600_000_000;
 const MINUTE_US: i64 = 60_000_000;
@@ -55,6 +57,8 @@ const KEYWORDS: &[&str] = &[
 
 enum Part<'t> {
     Text(&'t str),
+    /// A blank or a punctuation mark outside quotes.
+    Separator(char),
     Field {
         /// As [`KEYWORDS`] spells it.
         keyword: &'static str,
@@ -81,33 +85,47 @@ fn fits(text: &str, keyword: &str) -> bool {
     written == keyword || written == keyword.to_lowercase() || is_name && capitalised()
 }
 
+fn is_separator(c: char) -> bool {
+    c.is_ascii_whitespace() || c.is_ascii_punctuation()
+}
+
+/// Gives `push` each character of the quoted text that a template begins with, or else its first character.
+/// Returns the rest. A backslash escapes any character within quotes, and a quote outside them.
+pub(super) fn literal<'t>(template: &'t str, mut push: impl FnMut(&'t str)) -> &'t str {
+    let mut take = |text: &'t str| {
+        let (first, rest) = text.split_at(text.chars().next().map_or(0, char::len_utf8));
+        push(first);
+        rest
+    };
+    let Some(mut rest) = template.strip_prefix('"') else {
+        return take(&template[usize::from(template.starts_with("\\\""))..]);
+    };
+    while !rest.is_empty() && !rest.starts_with('"') {
+        rest = take(&rest[usize::from(rest.starts_with('\\') && rest.len() > 1)..]);
+    }
+    rest.get(1..).unwrap_or("")
+}
+
 fn parts(template: &str) -> Vec<Part<'_>> {
     let mut all = Vec::new();
     let mut rest = template;
     while !rest.is_empty() {
-        if let Some(quoted) = rest.strip_prefix('"') {
-            let end = quoted.find('"').unwrap_or(quoted.len());
-            all.push(Part::Text(&quoted[..end]));
-            rest = quoted.get(end + 1..).unwrap_or("");
-            continue;
-        }
         let mut at = rest;
         let mut is_filled = true;
         while starts_with(at, "FM") || starts_with(at, "FX") || starts_with(at, "TM") {
-            is_filled &= !starts_with(at, "FM");
+            is_filled &= starts_with(at, "FX");
             at = &at[2..];
         }
         let Some(keyword) = KEYWORDS.iter().find(|k| fits(at, k)) else {
-            let length = rest.chars().next().map_or(1, char::len_utf8);
-            // A prefix alone stands for nothing.
-            let skipped = rest.len() - at.len();
-            match skipped {
-                0 => {
-                    all.push(Part::Text(&rest[..length]));
-                    rest = &rest[length..];
-                }
-                _ => rest = at,
-            }
+            let is_quoted = rest.starts_with('"');
+            rest = match rest.len() - at.len() {
+                0 => literal(rest, |text| match text.chars().next() {
+                    Some(c) if !is_quoted && is_separator(c) => all.push(Part::Separator(c)),
+                    _ => all.push(Part::Text(text)),
+                }),
+                // A prefix alone stands for nothing.
+                _ => at,
+            };
             continue;
         };
         let written = &at[..keyword.len()];
@@ -229,7 +247,8 @@ impl Moment {
         let days = self.days()?;
         let thursday = days - (days + 3).rem_euclid(7) + 3;
         let (year, _, _) = civil_from_days(thursday);
-        Ok((year, (thursday - days_from_civil(year, 1, 1)) / 7 + 1))
+        let week = (thursday - days_from_civil(year, 1, 1)) / 7 + 1;
+        Ok((if year > 0 { year } else { 1 - year }, week))
     }
 
     /// As years are printed: there is no year 0, 1 BC is the one before 1.
@@ -281,9 +300,11 @@ fn field(m: &Moment, keyword: &str, written: &str, is_filled: bool) -> Result<St
             padded((m.iso_week()?.1 - 1) * 7 + monday + 1, 3)
         }
         "CC" => match m.year {
+            year if m.date.is_none() => padded(year / 100, 2),
             1.. => padded((m.year - 1) / 100 + 1, 2),
             year => padded(year / 100 - 1, 2),
         },
+        "Q" if m.month == 0 => String::new(),
         "Q" => padded((m.month - 1) / 3 + 1, 1),
         "MM" => padded(m.month, 2),
         "MONTH" => {
@@ -294,10 +315,12 @@ fn field(m: &Moment, keyword: &str, written: &str, is_filled: bool) -> Result<St
             m.days()?;
             cased(&MONTHS[month][..3], written)
         }
-        "RM" => match m.month {
-            0 => String::new(),
-            _ => {
-                let roman = ROMAN_MONTHS[month];
+        "RM" => match (m.month, m.year) {
+            (0, 0) => String::new(),
+            // The months of a negative interval count back from December.
+            (month, year) => {
+                let is_positive = month > 0 || month == 0 && year > 0;
+                let roman = ROMAN_MONTHS[(month - i64::from(is_positive)).rem_euclid(12) as usize];
                 let shown = match written.starts_with('r') {
                     true => roman.to_lowercase(),
                     false => roman.to_owned(),
@@ -315,7 +338,7 @@ fn field(m: &Moment, keyword: &str, written: &str, is_filled: bool) -> Result<St
         "D" => padded(m.weekday()? as i64 + 1, 1),
         "DAY" => name(DAYS[m.weekday()?], written, 9, is_filled),
         "DY" => cased(&DAYS[m.weekday()?][..3], written),
-        "J" => padded(m.days()? + 2_440_588, 1),
+        "J" => padded(m.days()? + JULIAN_DAY_OF_1970, 1),
         "HH24" => padded(m.hour, 2),
         "HH12" | "HH" => padded(m.hour12(), 2),
         "MI" => padded(m.minute, 2),
@@ -354,7 +377,7 @@ fn field(m: &Moment, keyword: &str, written: &str, is_filled: bool) -> Result<St
             }
         }
         "TZ" => match (&m.zone, written.starts_with('t')) {
-            (None, _) => String::new(),
+            (None, _) => m.days().map(|_| String::new())?,
             (Some(zone), true) => zone.abbreviation.to_lowercase(),
             (Some(zone), false) => zone.abbreviation.clone(),
         },
@@ -362,10 +385,12 @@ fn field(m: &Moment, keyword: &str, written: &str, is_filled: bool) -> Result<St
             let seconds = m.zone.as_ref().map_or(0, |zone| zone.seconds);
             let sign = if seconds < 0 { '-' } else { '+' };
             let (hours, minutes) = (seconds.abs() / 3600, seconds.abs() / 60 % 60);
+            m.days()?;
             match (keyword, minutes) {
                 ("TZM", _) => format!("{minutes:02}"),
-                ("TZH", _) | (_, 0) => format!("{sign}{hours:02}"),
-                _ => format!("{sign}{hours:02}:{minutes:02}"),
+                ("TZH", _) => format!("{sign}{hours:02}"),
+                (_, 0) => format!("{sign}{}", padded(hours.into(), 2)),
+                _ => format!("{sign}{}:{minutes:02}", padded(hours.into(), 2)),
             }
         }
         other => return Err(Failure::internal(format!("the template keyword {other}"))),
@@ -392,6 +417,7 @@ fn print(template: &str, moment: &Moment) -> Result<Value> {
     for part in parts(template) {
         match part {
             Part::Text(text) => out.push_str(text),
+            Part::Separator(c) => out.push(c),
             Part::Field {
                 keyword,
                 written,
@@ -400,8 +426,8 @@ fn print(template: &str, moment: &Moment) -> Result<Value> {
             } => {
                 let shown = field(moment, keyword, written, is_filled)?;
                 out.push_str(&shown);
-                if let (Some(th), Ok(n)) = (ordinal, shown.trim().parse::<i64>()) {
-                    let ending = ordinal_ending(n);
+                if let (Some(th), Ok(n)) = (ordinal, shown.replace(',', "").parse::<i64>()) {
+                    let ending = ordinal_ending(n.abs());
                     match th.starts_with('T') {
                         true => out.push_str(&ending.to_uppercase()),
                         false => out.push_str(ending),
@@ -411,191 +437,6 @@ fn print(template: &str, moment: &Moment) -> Result<Value> {
         }
     }
     Ok(Value::Text(out))
-}
-
-/// Reads text by a template into microseconds since 1970.
-fn read(text: &str, template: &str) -> Result<i64> {
-    check_template(template)?;
-    let mut rest = text.trim_start();
-    let (mut year, mut month, mut day) = (1i64, 1u32, 1u32);
-    let (mut hour, mut minute, mut second, mut micros) = (0i64, 0i64, 0i64, 0i64);
-    let mut afternoon: Option<bool> = None;
-    let mut before_christ = false;
-    let mut day_of_year: Option<i64> = None;
-    let parts = parts(template);
-    for (i, part) in parts.iter().enumerate() {
-        let (keyword, is_filled) = match part {
-            Part::Text(literal) => {
-                // Any separator stands for any other; blanks may be left out.
-                for expected in literal.chars() {
-                    match rest.chars().next() {
-                        Some(c) if c == expected || !c.is_alphanumeric() => {
-                            rest = &rest[c.len_utf8()..];
-                        }
-                        Some(c) if expected.is_alphanumeric() => rest = &rest[c.len_utf8()..],
-                        _ => {}
-                    }
-                }
-                continue;
-            }
-            Part::Field {
-                keyword, is_filled, ..
-            } => (*keyword, *is_filled),
-        };
-        rest = rest.trim_start();
-        // A field that another follows at once takes no more digits than it has.
-        let next_is_field = matches!(parts.get(i + 1), Some(Part::Field { .. }));
-        let mut number = |width: usize| -> Result<i64> {
-            let limit = if next_is_field && is_filled {
-                width
-            } else {
-                width.max(9)
-            };
-            let digits = rest
-                .chars()
-                .take(limit)
-                .take_while(char::is_ascii_digit)
-                .count();
-            let digits = if next_is_field || width == 4 {
-                digits
-            } else {
-                digits.min(width)
-            };
-            let taken = &rest[..digits];
-            let n = taken
-                .parse::<i64>()
-                .map_err(|_| invalid(rest, keyword, width))?;
-            rest = &rest[digits..];
-            Ok(n)
-        };
-        match keyword {
-            "YYYY" | "IYYY" => year = number(4)?,
-            "YYY" => year = 2000 + number(3)?,
-            "YY" => {
-                let two = number(2)?;
-                year = if two < 70 { 2000 + two } else { 1900 + two };
-            }
-            "Y" => year = 2020 + number(1)?,
-            "MM" => month = number(2)? as u32,
-            "DD" => day = number(2)? as u32,
-            "DDD" => day_of_year = Some(number(3)?),
-            "HH24" => hour = number(2)?,
-            "HH12" | "HH" => {
-                hour = number(2)?;
-                if !(1..=12).contains(&hour) {
-                    return Err(Failure::new(
-                        SqlState::DatetimeFormat,
-                        format!("hour \"{hour}\" is invalid for the 12-hour clock"),
-                    )
-                    .with_hint("Use the 24-hour clock, or give an hour between 1 and 12."));
-                }
-            }
-            "MI" => minute = number(2)?,
-            "SS" => second = number(2)?,
-            "SSSS" | "SSSSS" => second = number(5)?,
-            "MS" | "US" | "FF1" | "FF2" | "FF3" | "FF4" | "FF5" | "FF6" => {
-                let width = match keyword {
-                    "MS" => 3,
-                    "US" => 6,
-                    other => other[2..].parse().unwrap_or(6),
-                };
-                let digits: String = rest
-                    .chars()
-                    .take(width)
-                    .take_while(char::is_ascii_digit)
-                    .collect();
-                rest = &rest[digits.len()..];
-                micros = format!("{digits:0<6}").parse().unwrap_or(0);
-            }
-            "MONTH" | "MON" => {
-                let found = MONTHS
-                    .iter()
-                    .position(|m| starts_with(rest, if keyword == "MON" { &m[..3] } else { m }));
-                let at = found.ok_or_else(|| unknown(rest, keyword))?;
-                month = at as u32 + 1;
-                let length = if keyword == "MON" {
-                    3
-                } else {
-                    MONTHS[at].len()
-                };
-                rest = &rest[length..];
-            }
-            "DAY" | "DY" => {
-                let name_of = |d: &'static str| if keyword == "DY" { &d[..3] } else { d };
-                let found = DAYS.iter().find(|d| starts_with(rest, name_of(d)));
-                let day = found.ok_or_else(|| unknown(rest, keyword))?;
-                rest = &rest[name_of(day).len()..];
-            }
-            "AM" | "PM" | "A.M." | "P.M." => {
-                let length = keyword.len();
-                let given = rest.get(..length).unwrap_or(rest);
-                afternoon = match given.chars().next() {
-                    Some('a' | 'A') => Some(false),
-                    Some('p' | 'P') => Some(true),
-                    _ => return Err(unknown(rest, keyword)),
-                };
-                rest = &rest[given.len()..];
-            }
-            "AD" | "BC" | "A.D." | "B.C." => {
-                let given = rest.get(..keyword.len()).unwrap_or(rest);
-                before_christ = given.starts_with(['b', 'B']);
-                rest = &rest[given.len()..];
-            }
-            other => {
-                return Err(Failure::unsupported(format!(
-                    "the keyword {other} in a template to read by"
-                )));
-            }
-        }
-    }
-    if let Some(afternoon) = afternoon {
-        hour = hour % 12 + if afternoon { 12 } else { 0 };
-    }
-    if before_christ {
-        year = 1 - year;
-    }
-    let out_of_range = || {
-        Failure::new(
-            SqlState::DatetimeOverflow,
-            format!("date/time field value out of range: \"{text}\""),
-        )
-    };
-    if !(1..=12).contains(&month)
-        || day == 0
-        || day > days_in_month(year, month)
-        || !(0..24).contains(&hour)
-        || minute > 59
-        || second >= 86_400
-        || (second > 59 && (hour, minute) != (0, 0))
-        || !(-4713..=294_276).contains(&year)
-    {
-        return Err(out_of_range());
-    }
-    let days = match day_of_year {
-        Some(n) if (1..=366).contains(&n) => days_from_civil(year, 1, 1) + n - 1,
-        Some(_) => return Err(out_of_range()),
-        None => days_from_civil(year, month, day),
-    };
-    let time = hour * HOUR_US + minute * MINUTE_US + second * SECOND_US + micros;
-    check_timestamp(days * DAY_US + time)
-}
-
-fn invalid(rest: &str, keyword: &str, width: usize) -> Failure {
-    let shown: String = rest.chars().take(width).collect();
-    Failure::new(
-        SqlState::DatetimeFormat,
-        format!("invalid value \"{shown}\" for \"{keyword}\""),
-    )
-    .with_detail("Value must be an integer.")
-}
-
-fn unknown(rest: &str, keyword: &str) -> Failure {
-    let word: String = rest.chars().take_while(|c| c.is_alphanumeric()).collect();
-    Failure::new(
-        SqlState::DatetimeFormat,
-        format!("invalid value \"{word}\" for \"{keyword}\""),
-    )
-    .with_detail("The given value did not match any of the allowed values for this field.")
 }
 
 /// A moment as a template has it in a time zone.

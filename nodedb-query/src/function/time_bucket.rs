@@ -325,6 +325,7 @@ fn filled(values: &[Value]) -> Result<Vec<Value>> {
 
 /// What `time_bucket_gapfill` calls for each row. Its types are those of the call.
 pub(crate) static FILLED: SetFunction = SetFunction {
+    is_strict: true,
     name: "time_bucket_gapfill",
     arguments: &[],
     returns: DataType::TimestampTz,

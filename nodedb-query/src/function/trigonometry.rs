@@ -83,11 +83,17 @@ pub(super) static FUNCTIONS: &[Function] = &[
     inside!("cot", is_finite, |x| 1.0 / x.tan(), "cotangent"),
     inside!("sind", is_finite, sine_of_degrees, "sine of degrees"),
     inside!("cosd", is_finite, cosine_of_degrees, "cosine of degrees"),
-    inside!("tand", is_finite, tangent_of_degrees, "tangent of degrees"),
+    // Adding zero turns -0 into 0.
+    inside!(
+        "tand",
+        is_finite,
+        |x| tangent_of_degrees(x) + 0.0,
+        "tangent of degrees"
+    ),
     inside!(
         "cotd",
         is_finite,
-        |x| 1.0 / tangent_of_degrees(x),
+        |x| 1.0 / tangent_of_degrees(x) + 0.0,
         "cotangent of degrees"
     ),
     inside!("asin", up_to_one, f64::asin, "inverse sine"),

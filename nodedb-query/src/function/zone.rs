@@ -274,7 +274,7 @@ pub(crate) fn shown_for(function: &Function) -> Option<&'static str> {
     let is_any = |a: &Argument| matches!(a, Argument::Any | Argument::Array);
     let takes_any = function.arguments.iter().any(is_any);
     match function.returns {
-        _ if !takes_any || function.name == "pg_typeof" => None,
+        _ if !takes_any => None,
         Is(DataType::Text(_)) => Some("session_text"),
         Is(DataType::Jsonb) => Some("session_json"),
         _ => None,

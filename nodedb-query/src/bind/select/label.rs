@@ -63,6 +63,7 @@ fn strong_name(e: &ast::Expr) -> Option<String> {
 fn type_label(declared: &ast::DataType) -> String {
     match crate::bind::special::data_type(declared) {
         Ok(data_type) => data_type.catalog_name().to_owned(),
+        Err(_) if matches!(declared, ast::DataType::Interval { .. }) => "interval".to_owned(),
         Err(_) => declared.to_string().to_lowercase(),
     }
 }

@@ -38,6 +38,7 @@ impl Binder<'_> {
         let mut columns = Vec::new();
         let mut expressions = Vec::new();
         for (name, e) in list? {
+            let e = self.as_name(e)?;
             if e.has_subquery() || e.is_volatile() {
                 return Err(Failure::unsupported(
                     "a subquery or volatile function in RETURNING",
