@@ -1,8 +1,8 @@
 //! Settings: flags, then `NODEDB_*`, then a TOML file, then defaults.
 //!
 //! All of them stand in one table, [`SETTINGS`], from which the names of flags, variables and file
-//! keys follow. An unknown key is an error with a suggestion; `NODEDB_TEST_*` and `NODEDB_TOKEN`, which clients
-//! use, are no settings.
+//! keys follow. An unknown key is an error with a suggestion. An unknown variable is only a warning, because
+//! other programs set variables too. `NODEDB_TEST_*` and `NODEDB_TOKEN`, which clients use, are no settings.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -76,6 +76,8 @@ pub struct Config {
     pub logging: Logging,
     /// What was set, in this order, for the log.
     pub given: Vec<(&'static str, String)>,
+    /// `NODEDB_*` variables that were ignored, each with the variable that may have been meant.
+    pub ignored: Vec<(String, Option<String>)>,
 }
 
 /// Every setting there is.
@@ -389,6 +391,7 @@ impl Default for Config {
             log: LogConfig::default(),
             logging: Logging::default(),
             given: Vec::new(),
+            ignored: Vec::new(),
         }
     }
 }
@@ -433,8 +436,20 @@ impl Config {
             let Some(name) = variable.strip_prefix("NODEDB_") else {
                 continue;
             };
-            if !name.starts_with("TEST_") && name != "TOKEN" {
-                config.set(&name.to_ascii_lowercase(), &value, "the environment")?;
+            if name.starts_with("TEST_") || name == "TOKEN" {
+                continue;
+            }
+            let name = name.to_ascii_lowercase();
+            let mut names = SETTINGS.iter().map(|setting| setting.name);
+            // For a service named nodedb-http, Kubernetes sets NODEDB_HTTP_PORT=tcp://10.0.0.1:6480.
+            if value.starts_with("tcp://") {
+                config.ignored.push((variable, None));
+            } else if names.clone().any(|known| known == name) {
+                config.set(&name, &value, "the environment")?;
+            } else {
+                let near = similar(&name, &mut names);
+                let near = near.map(|near| format!("NODEDB_{}", near.to_ascii_uppercase()));
+                config.ignored.push((variable, near));
             }
         }
         for (name, value) in flags {
@@ -503,7 +518,7 @@ mod tests {
 
     #[test]
     fn unknown_keys_have_a_suggestion() {
-        let failure = Config::load(None, pairs(&[("NODEDB_PGPORT", "1")]), pairs(&[])).unwrap_err();
+        let failure = Config::default().set("pgport", "1", "x").unwrap_err();
         assert_eq!(failure.hint(), Some("did you mean \"pg_port\"?"));
         let failure = Config::default().set("quux", "1", "x").unwrap_err();
         assert_eq!(failure.hint(), None);
@@ -512,6 +527,23 @@ mod tests {
             failure.message(),
             "cores in c.toml: \"x\" is not a number in range"
         );
+    }
+
+    #[test]
+    fn variables_of_other_programs_are_ignored() {
+        let environment = [
+            ("NODEDB_PGPORT", "1"),
+            ("NODEDB_SERVICE_HOST", "10.0.0.1"),
+            ("NODEDB_HTTP_PORT", "tcp://10.0.0.1:6480"),
+        ];
+        let config = Config::load(None, pairs(&environment), pairs(&[])).unwrap();
+        assert!(config.given.is_empty());
+        let meant: Vec<_> = config
+            .ignored
+            .iter()
+            .map(|(_, near)| near.as_deref())
+            .collect();
+        assert_eq!(meant, [Some("NODEDB_PG_PORT"), None, None]);
     }
 
     #[test]

@@ -287,6 +287,13 @@ fn log_start(config: &Config, layout: &Layout, addresses: Addresses) {
         settings = settings.join(", "),
         "the server has started"
     );
+    for (variable, similar) in &config.ignored {
+        tracing::warn!(
+            variable,
+            similar,
+            "an environment variable is not a setting and was ignored"
+        );
+    }
     let (pg, http, native) = (addresses.pg, addresses.http, addresses.native);
     tracing::info!(
         "connect with psql -h {} -p {} -U nodedb -d nodedb, ndb sql --url ndb://{}, or http://{}",

@@ -378,6 +378,8 @@ pub struct Authority {
     pub is_superuser: bool,
     /// Row policies do not hold for it.
     pub bypasses_policies: bool,
+    /// Tables that an internal statement reads and writes whole: neither their privileges nor their policies apply.
+    pub unrestricted_tables: Vec<RelationName>,
     /// Its own, those whose rights it has inherited, and [`RoleId::PUBLIC`]; ascending.
     roles: Vec<RoleId>,
 }
@@ -392,11 +394,12 @@ impl Authority {
             role,
             is_superuser: false,
             bypasses_policies: false,
+            unrestricted_tables: Vec::new(),
             roles,
         }
     }
 
-    /// The node's own, for what no client has asked for.
+    /// The node's own. It resolves the names and types of definitions; no statement runs with it (S2).
     pub fn of_node() -> Authority {
         Authority {
             is_superuser: true,

@@ -26,7 +26,8 @@ use super::snapshot::SessionCatalog;
 use super::stop::Stop;
 use super::view::{self, Altering};
 use super::{Snapshot, columns, comment, policy, rename, rewrite, store, stream_history, system};
-use crate::coordinate::first_row;
+use crate::coordinate::RunAs;
+use crate::session::Caller;
 use crate::sql::{alter, constraint, ddl, key_value, options, timeseries};
 
 /// Carries out one operation on a table, and looks after its views.
@@ -54,7 +55,13 @@ pub async fn alter(
     let cascade = matches!(altering, Altering::Column { cascade: true, .. });
     let owns = |found: &Collection| changer.owns(&found.access, "table", table);
     let mut collection = changer.table(table, owns, stop).await?;
-    changer.command.open.check_settled(collection.id)?;
+    // A deferred check finds its table and columns by their ids, and its constraint by the name.
+    if !matches!(
+        operation,
+        AlterTableOperation::RenameColumn { .. } | AlterTableOperation::RenameTable { .. }
+    ) {
+        changer.command.open.check_settled(collection.id)?;
+    }
     if ends_expiry(&collection, &operation)? {
         // Expired rows that are still stored would become visible again. A rewrite copies only the others.
         let (same, all) = (
@@ -243,8 +250,22 @@ impl Changer {
         }
     }
 
-    /// Calls `bind` with what expressions of definitions are bound in. They have all rights, and so cannot read
-    /// files: whoever defines them may not be allowed to.
+    /// The rights of a statement that validates the rows of a table which the role owns.
+    pub(super) fn validating(&self, table: &RelationName) -> RunAs {
+        RunAs::role_of(&self.caller).with_table(table)
+    }
+
+    /// The first row of such a statement, over the newest committed rows.
+    pub(super) async fn first_row(
+        &self,
+        table: &RelationName,
+        text: &str,
+    ) -> Result<Option<RecordBatch>> {
+        self.validating(table).first_row(&self.reader(), text).await
+    }
+
+    /// Calls `bind` with the context in which definitions are checked. It resolves every name but reads no file, and
+    /// nothing that is bound in it may be run.
     pub(super) fn bind<T>(&self, bind: impl FnOnce(&BindContext<'_>) -> Result<T>) -> Result<T> {
         self.bind_with(Authority::of_node(), None, bind)
     }
@@ -359,7 +380,7 @@ pub(super) async fn holds(changer: &Changer, of: &Collection, check: &Check) -> 
     let (table, name) = (&of.name, &check.name);
     let (from, condition) = (qualified(table), &check.condition);
     let broken = format!("SELECT 1 FROM {from} WHERE NOT ({condition}) LIMIT 1");
-    if first_row(&changer.reader(), &broken).await?.is_none() {
+    if changer.first_row(table, &broken).await?.is_none() {
         return Ok(());
     }
     let message =
@@ -454,7 +475,7 @@ pub(super) async fn refers(
     let catalog = changer.catalog();
     let to = catalog.collection_by_id(reference.to);
     let to = to.ok_or_else(|| Failure::internal("a foreign key refers to no collection"))?;
-    let Some(row) = first_row(&changer.reader(), &orphan(of, to, reference)).await? else {
+    let Some(row) = first_orphan(&changer.reader(), of, to, reference).await? else {
         return Ok(());
     };
     let value = |(at, column): (usize, &usize)| {
@@ -466,12 +487,19 @@ pub(super) async fn refers(
     Err(crate::coordinate::not_present(of, reference, to, &values))
 }
 
-/// A query for a foreign key that refers to nothing.
-pub fn orphan(of: &Collection, to: &Collection, reference: &Reference) -> String {
+/// The foreign key's values in a row that refers to nothing, if there is one.
+pub async fn first_orphan(
+    caller: &Caller,
+    of: &Collection,
+    to: &Collection,
+    reference: &Reference,
+) -> Result<Option<RecordBatch>> {
     let columns = reference.columns.iter();
     let columns: Vec<String> = columns.map(|at| quoted(&of.columns[*at].name)).collect();
     let rows = orphans(of, &qualified(&of.name), reference, to);
-    format!("SELECT {} {rows} LIMIT 1", columns.join(", "))
+    let text = format!("SELECT {} {rows} LIMIT 1", columns.join(", "));
+    let run_as = RunAs::owner_of(of).with_table(&to.name);
+    run_as.first_row(caller, &text).await
 }
 
 /// Drops the foreign keys that `is_meant` of them, which are in the way of `what`; fails unless `cascade`.

@@ -25,7 +25,6 @@ use super::change::{self, Changer, Outcome, exists, missing};
 use super::rewrite::{self, Values};
 use super::sequence;
 use super::stop::Stop;
-use crate::coordinate::{first_row, first_row_as};
 use crate::sql::arbiter::{DROP_EXPRESSION, DROP_EXPRESSION_IF_EXISTS};
 use crate::sql::{alter, constraint, ddl};
 
@@ -125,7 +124,7 @@ pub async fn add(
         let column = &changed.columns[at];
         if value.is_null() && column.not_null {
             let any = format!("SELECT 1 FROM {} LIMIT 1", qualified(table));
-            if first_row(&changer.reader(), &any).await?.is_some() {
+            if changer.first_row(table, &any).await?.is_some() {
                 return Err(has_nulls(collection, &column.name));
             }
         }
@@ -180,7 +179,7 @@ async fn default_value(changer: &Changer, collection: &Collection, at: usize) ->
         return Ok(Value::Null);
     };
     let text = format!("SELECT CAST(({default}) AS {})", column.data_type.name());
-    match first_row_as(&changer.reader(), changer.who(), &text).await? {
+    match changer.first_row(&collection.name, &text).await? {
         Some(row) => value_at(RecordBatch::column(&row, 0), 0, &column.data_type),
         None => Err(Failure::internal("an expression without a value")),
     }
@@ -345,7 +344,7 @@ pub async fn alter(
             column.not_null = true;
             let (from, column) = (qualified(table), quoted(&name));
             let nulls = format!("SELECT 1 FROM {from} WHERE {column} IS NULL LIMIT 1");
-            if first_row(&changer.reader(), &nulls).await?.is_some() {
+            if changer.first_row(table, &nulls).await?.is_some() {
                 return Err(has_nulls(collection, &name));
             }
         }
@@ -433,7 +432,7 @@ async fn set_type(
             "SELECT {using} FROM {} LIMIT 0",
             qualified(&collection.name)
         );
-        first_row(&changer.reader(), &text).await?;
+        changer.first_row(&collection.name, &text).await?;
     }
     let is_integer = matches!(to, DataType::Int2 | DataType::Int4 | DataType::Int8);
     if collection.columns[at].identity.is_some() && !is_integer {

@@ -103,8 +103,15 @@ fn say(changer: &Changer, of: &Arc<Collection>, policy: &mut Policy, said: Said)
         let message = "WITH CHECK cannot be applied to SELECT or DELETE";
         return Err(Failure::new(SqlState::SyntaxError, message));
     }
-    let condition =
-        |text: String| changer.bind(|context| nodedb_query::policy_condition(of, &text, context));
+    let condition = |text: String| {
+        let condition =
+            changer.bind(|context| nodedb_query::policy_condition(of, &text, context))?;
+        // A view over the table does not check these schemas again.
+        for (read, _) in &condition.reads {
+            changer.catalog().check_uses(Some(read.schema()))?;
+        }
+        Ok::<_, Failure>(condition)
+    };
     if let Some(text) = said.using {
         policy.using = Some(condition(text)?);
     }

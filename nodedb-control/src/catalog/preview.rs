@@ -1,6 +1,7 @@
 //! `EXPLAIN ALTER TABLE`: what each operation would do to the rows, and for how many it would fail.
 //!
-//! Nothing is changed and nobody waits. Each operation is looked at by itself, against the table as it is.
+//! Nothing is changed and nobody waits. Each operation is looked at by itself, against the table as it is. Its
+//! expressions pass the same checks as in the real statement, and run with the same rights.
 
 use std::sync::Arc;
 
@@ -9,7 +10,6 @@ use arrow::datatypes::Int64Type;
 use futures::StreamExt;
 use nodedb_query::Trial;
 use nodedb_query::catalog::{qualified, quoted};
-use nodedb_types::access::Authority;
 use nodedb_types::schema::Reference;
 use nodedb_types::{Collection, Failure, RelationName, Result};
 use sqlparser::ast::{
@@ -20,10 +20,10 @@ use sqlparser::ast::{
 use super::alter::orphans;
 use super::change::Changer;
 use super::columns::require;
-use crate::coordinate::{first_row, plan_over};
+use crate::coordinate::RunAs;
 use crate::session::read;
 use crate::sql::arbiter::{DROP_EXPRESSION, DROP_EXPRESSION_IF_EXISTS};
-use crate::sql::{alter, constraint, ddl, parse};
+use crate::sql::{alter, constraint, ddl};
 
 /// What becomes of the rows.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -54,7 +54,12 @@ pub async fn preview(
     let catalog = changer.catalog();
     let collection = catalog.require(table)?;
     let from = qualified(table);
-    let total = count(changer, &format!("SELECT count(*) FROM {from}")).await?;
+    let total = count(
+        changer,
+        &trial(changer, collection),
+        &format!("SELECT count(*) FROM {from}"),
+    )
+    .await?;
     let mut lines = vec![format!("Alter Table on {table}")];
     for operation in operations {
         let of = Looked {
@@ -93,8 +98,13 @@ fn drops_expression(operation: &AlterColumnOperation) -> bool {
         if [DROP_EXPRESSION, DROP_EXPRESSION_IF_EXISTS].contains(&&*value.value))
 }
 
-async fn count(changer: &Changer, text: &str) -> Result<u64> {
-    let row = first_row(&changer.reader(), text).await?;
+/// The rights of the preview's queries.
+fn trial(changer: &Changer, table: &Collection) -> RunAs {
+    changer.validating(&table.name).trial()
+}
+
+async fn count(changer: &Changer, run_as: &RunAs, text: &str) -> Result<u64> {
+    let row = run_as.first_row(&changer.reader(), text).await?;
     let number = row.map(|row| row.column(0).as_primitive::<Int64Type>().value(0));
     Ok(number.unwrap_or(0) as u64)
 }
@@ -156,7 +166,7 @@ impl Looked<'_> {
     /// Rows that satisfy a condition.
     async fn rows_where(&self, condition: &str) -> Result<u64> {
         let text = format!("SELECT count(*) FROM {} WHERE {condition}", self.from);
-        count(self.changer, &text).await
+        count(self.changer, &trial(self.changer, self.collection), &text).await
     }
 
     async fn nulls(&self, columns: &[usize]) -> Result<u64> {
@@ -175,15 +185,17 @@ impl Looked<'_> {
             known.join(" AND "),
             names.join(", ")
         );
-        count(self.changer, &text).await
+        count(self.changer, &trial(self.changer, self.collection), &text).await
     }
 
     async fn without_parent(&self, reference: &Reference) -> Result<u64> {
         let catalog = self.changer.catalog();
         let to = catalog.collection_by_id(reference.to);
         let to = to.ok_or_else(|| Failure::internal("a foreign key refers to no collection"))?;
+        self.changer.may_refer(to, &reference.to_columns)?;
+        let run_as = trial(self.changer, self.collection).with_table(&to.name);
         let rows = orphans(self.collection, self.from, reference, to);
-        count(self.changer, &format!("SELECT count(*) {rows}")).await
+        count(self.changer, &run_as, &format!("SELECT count(*) {rows}")).await
     }
 
     async fn constraint(&self, added: &TableConstraint) -> Result<Foreseen> {
@@ -191,6 +203,9 @@ impl Looked<'_> {
         let failing = match added {
             TableConstraint::Check(check) => {
                 let check = ddl::check_of(collection, check)?;
+                let mut changed = Collection::clone(collection);
+                changed.checks.push(check.clone());
+                self.changer.check_definitions(&changed)?;
                 self.rows_where(&format!("NOT ({})", check.condition))
                     .await?
             }
@@ -301,8 +316,11 @@ impl Looked<'_> {
             Some(using) => using.to_string(),
             None => quoted(&collection.columns[at].name),
         };
-        let trial =
-            changer.bind(|context| Trial::new(collection, &changed, at, &value, context))?;
+        changer.bind(|context| nodedb_query::check_transform(collection, &value, context))?;
+        let run_as = trial(changer, collection);
+        let environment = run_as.environment(changer.catalog(), &mut changer.reader(), true)?;
+        let trial = changer
+            .bind(|context| Trial::new(collection, &changed, at, &value, context, &environment))?;
         Ok(Foreseen {
             effect: Effect::Written,
             failing: self.tried(&trial).await?,
@@ -311,24 +329,14 @@ impl Looked<'_> {
 
     /// Tries an expression on every row.
     async fn tried(&self, trial: &Trial) -> Result<u64> {
-        if trial.reads.is_empty() {
-            return Ok(0);
-        }
-        let columns = self.names(&trial.reads).join(", ");
-        let select = parse::one(&format!("SELECT {columns} FROM {}", self.from))?;
+        let columns = match trial.reads.is_empty() {
+            true => "1".to_owned(),
+            false => self.names(&trial.reads).join(", "),
+        };
+        let select = format!("SELECT {columns} FROM {}", self.from);
         let mut caller = self.changer.reader();
-        let command = caller.command.clone();
-        let command = command.ok_or_else(|| Failure::internal("a query without a transaction"))?;
-        let catalog = self.changer.catalog();
-        let plan = plan_over(
-            Authority::of_node(),
-            Vec::new(),
-            catalog,
-            &mut caller,
-            &command,
-            &select,
-            Vec::new(),
-        )?;
+        let run_as = self.changer.validating(&self.collection.name);
+        let plan = run_as.plan(&mut caller, &select, Vec::new())?;
         let mut failing = 0;
         let limits = caller.limits.clone();
         let mut batches = read::start(caller, plan).await?;

@@ -14,11 +14,10 @@ use arrow::datatypes::Int64Type;
 use futures::StreamExt;
 use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::port::TableEvent;
-use nodedb_query::catalog::Setting;
 use nodedb_query::catalog::{qualified, quoted};
 use nodedb_query::denied;
 use nodedb_query::plan::{Folded, Plan, WriteSource};
-use nodedb_types::access::{Access, Authority, ObjectKind, Privilege};
+use nodedb_types::access::{Access, ObjectKind, Privilege};
 use nodedb_types::failure::Object;
 use nodedb_types::{
     Collection, CollectionId, Failure, Index, IndexId, RelationName, Result, SqlState, Value,
@@ -31,7 +30,7 @@ use super::job::Job;
 use super::pending::Change;
 use super::stop::Stop;
 use super::{Snapshot, boot, comment, sequence, store, stream_history, system};
-use crate::coordinate::{first_row, plan_over};
+use crate::coordinate::RunAs;
 use crate::session::read;
 use crate::sql::parse;
 
@@ -109,7 +108,7 @@ async fn fill(
     job: &Job,
 ) -> Result<()> {
     let count = format!("SELECT count(*) FROM {}", qualified(&old.name));
-    let counted = first_row(&changer.reader(), &count).await?;
+    let counted = changer.first_row(&old.name, &count).await?;
     let total = counted.map_or(0, |row| row.column(0).as_primitive::<Int64Type>().value(0));
     // The role may read and write all of the table for this. Whatever else an expression needs is its own matter.
     let own = Access::of(changer.caller.info.role);
@@ -146,17 +145,9 @@ async fn fill(
         quoted(&old.name),
     );
     let insert = parse::one(&text)?;
-    copy(
-        changer,
-        changer.who(),
-        Vec::new(),
-        catalog,
-        &insert,
-        new,
-        |done| {
-            job.report(0, done, done.max(total as u64));
-        },
-    )
+    copy(changer, catalog, &insert, new, |done| {
+        job.report(0, done, done.max(total as u64));
+    })
     .await
     .map(drop)
 }
@@ -165,25 +156,13 @@ async fn fill(
 /// own; gives their number.
 async fn copy(
     changer: &Changer,
-    who: Authority,
-    settings: Vec<Setting>,
     catalog: Arc<Snapshot>,
     insert: &ast::Statement,
     new: &Collection,
     report: impl Fn(u64),
 ) -> Result<u64> {
     let mut caller = changer.reader();
-    let command = changer.command.again().at_newest();
-    caller.command = Some(command.clone());
-    let planned = plan_over(
-        who,
-        settings,
-        catalog,
-        &mut caller,
-        &command,
-        insert,
-        Vec::new(),
-    );
+    let planned = RunAs::role_of(&caller).plan_over(catalog, &mut caller, insert, Vec::new());
     let Plan::Write(plan) = planned? else {
         return Err(Failure::internal("a write became a read"));
     };
@@ -210,7 +189,6 @@ pub async fn create_as(
     changer: &Changer,
     collection: Collection,
     query: Box<ast::Query>,
-    settings: Vec<Setting>,
     if_not_exists: bool,
     stop: &mut Stop,
 ) -> Result<(Outcome, u64)> {
@@ -237,15 +215,7 @@ pub async fn create_as(
     let new = catalog.require(&name)?.clone();
     changer.note(Change::FillCollection(new.id));
     // Its query reads what the role may read.
-    let copied = copy(
-        changer,
-        changer.who(),
-        settings,
-        catalog,
-        &insert,
-        &new,
-        |_| {},
-    );
+    let copied = copy(changer, catalog, &insert, &new, |_| {});
     Ok((made, stop.unless(copied).await??))
 }
 

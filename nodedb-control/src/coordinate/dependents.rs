@@ -23,13 +23,10 @@ use nodedb_bridge::plan::{
     RowWrite, WriteBatch,
 };
 use nodedb_bridge::request::Op;
-use nodedb_query::BindContext;
-use nodedb_query::catalog::Setting;
 use nodedb_query::catalog::{qualified, quoted};
 use nodedb_query::plan::{
     Arbiters, Change, Plan, Staged, Staging, Taken, Watched, WritePlan, WriteSource,
 };
-use nodedb_types::access::Authority;
 use nodedb_types::failure::Object;
 use nodedb_types::schema::{Reference, ReferenceAction};
 use nodedb_types::{
@@ -39,19 +36,15 @@ use nodedb_types::{
 pub(crate) use deferred::{Deferred, set_constraints, settle_deferred};
 pub(super) use new::NewRows;
 
-use sqlparser::ast;
-
 use super::deadlock::unless_deadlocked;
+use super::lock::lock_rows;
 use super::open::{self, Command};
 use super::relation;
 use super::transaction::cut;
-use super::{Done, Drained, Target, check_size, done_of, drain, existing, write_bytes};
-use crate::catalog::snapshot::SessionCatalog;
+use super::{Done, Drained, RunAs, Target, check_size, done_of, drain, existing, write_bytes};
 use crate::catalog::{Snapshot, audit, store};
-use crate::sequence::calls::Calls;
 use crate::session::activity::now_us;
 use crate::session::{Caller, read};
-use crate::sql::parse;
 
 /// Keys that one statement about the rows of a foreign key names.
 const KEYS_AT_A_TIME: usize = 256;
@@ -110,6 +103,7 @@ pub(super) async fn rows(
     let (staged, done, changes) = match drained {
         Drained::Writes(writes) => {
             let staged = decided(caller, &target, &watched, plan.arbiters, writes).await?;
+            lock_unchanged(caller, command, &target, staged.unchanged).await?;
             let done = done_of(caller, staged.affected, staged.returning)?;
             (staged.rows, done, staged.changes)
         }
@@ -127,6 +121,30 @@ pub(super) async fn rows(
         Box::pin(written).await?;
     }
     Ok((done, step(changes)))
+}
+
+/// Locks the rows that an upsert has left unchanged. If one has a newer version, the statement runs again and tests
+/// its condition on that version.
+async fn lock_unchanged(
+    caller: &Caller,
+    command: &Command,
+    target: &Target,
+    rows: Vec<LockRow>,
+) -> Result<()> {
+    if rows.is_empty() {
+        return Ok(());
+    }
+    let all = LockRows {
+        collection: target.collection.id,
+        rows,
+        lock: Lock::NoKeyUpdate,
+        waiting: LockWaiting::Wait,
+    };
+    let locked = Box::pin(lock_rows(caller, command, all)).await?;
+    match locked.contains(&Locked::Changed) {
+        true => Err(open::changed_meanwhile().retryable()),
+        false => Ok(()),
+    }
 }
 
 /// Decides on writes by key from the rows that are there.
@@ -262,7 +280,7 @@ pub(super) async fn settle(
         }
     }
     for one in checks {
-        if let Some(now) = command.open.deferred.put_off(command, one) {
+        if let Some(now) = command.open.deferred.put_off(command, one)? {
             check(caller, command, now).await?;
         }
     }
@@ -591,13 +609,7 @@ async fn follow(
         }
         let condition = rows.is_one_of(keys.iter().map(|key| &key.before));
         text.push_str(&format!(" WHERE {condition}"));
-        let Plan::Write(plan) = plan(
-            Authority::of_node(),
-            &mut caller,
-            &command,
-            &text,
-            rows.parameters,
-        )?
+        let Plan::Write(plan) = RunAs::owner_of(of).plan(&mut caller, &text, rows.parameters)?
         else {
             return Err(Failure::internal("a write became a read"));
         };
@@ -613,106 +625,6 @@ fn newest(caller: &Caller, command: &Command) -> (Caller, Command) {
     let mut caller = caller.clone();
     caller.command = Some(command.clone());
     (caller, command)
-}
-
-fn first(found: Vec<RecordBatch>) -> Option<RecordBatch> {
-    found.into_iter().find(|batch| batch.num_rows() > 0)
-}
-
-/// The first row that a query gives in the caller's transaction.
-pub(crate) async fn first_row(caller: &Caller, text: &str) -> Result<Option<RecordBatch>> {
-    first_row_as(caller, Authority::of_node(), text).await
-}
-
-/// The same with the rights of somebody, for what a statement says.
-pub(crate) async fn first_row_as(
-    caller: &Caller,
-    who: Authority,
-    text: &str,
-) -> Result<Option<RecordBatch>> {
-    let mut caller = caller.clone();
-    let Some(command) = caller.command.clone() else {
-        return Err(Failure::internal("a query without a transaction"));
-    };
-    let plan = plan(who, &mut caller, &command, text, Vec::new())?;
-    Ok(first(read::collect(caller, plan).await?))
-}
-
-/// Runs a write in a transaction.
-pub(crate) async fn run_text(caller: &Caller, command: &Command, text: &str) -> Result<()> {
-    let write = || {
-        let mut caller = caller.clone();
-        match plan(Authority::of_node(), &mut caller, command, text, Vec::new())? {
-            Plan::Write(write) => Ok((caller, *write)),
-            _ => Err(Failure::internal("a write became a read")),
-        }
-    };
-    let (planned, first) = write()?;
-    super::write(&planned, first, || write().map(|(_, again)| again)).await?;
-    Ok(())
-}
-
-/// Plans a statement, which the caller runs next.
-fn plan(
-    who: Authority,
-    caller: &mut Caller,
-    command: &Command,
-    text: &str,
-    parameters: Vec<Value>,
-) -> Result<Plan> {
-    let statement = parse::one(text)?;
-    plan_over(
-        who,
-        Vec::new(),
-        command.open.catalog(),
-        caller,
-        command,
-        &statement,
-        parameters,
-    )
-}
-
-/// The same of a syntax tree, over another catalog than the transaction's, and with the rights of somebody.
-pub(crate) fn plan_over(
-    who: Authority,
-    settings: Vec<Setting>,
-    catalog: Arc<Snapshot>,
-    caller: &mut Caller,
-    command: &Command,
-    statement: &ast::Statement,
-    parameters: Vec<Value>,
-) -> Result<Plan> {
-    let own = (!who.is_superuser).then(|| Arc::new(who.clone()));
-    let context = BindContext {
-        catalog: Arc::new(SessionCatalog {
-            snapshot: catalog.clone(),
-            settings,
-            sessions: caller.worker.node.sessions.clone(),
-            files: caller.worker.node.files.get().cloned(),
-            who: Arc::new(who),
-        }),
-        session: &caller.info,
-        text: "",
-    };
-    let types: Vec<_> = parameters.iter().map(Value::data_type_hint).collect();
-    let bound = nodedb_query::bind(statement, &types, &context)?;
-    caller.pins = bound.pins().clone();
-    let mut environment = caller.worker.environment(&caller.info);
-    environment.now_us = command.open.now_us;
-    if bound.calls_sequences() {
-        // Of a default: the session has not called it.
-        let calls = Calls::new(
-            catalog,
-            Arc::default(),
-            caller.locks.clone(),
-            own,
-            false,
-            false,
-        );
-        environment.sequences = Some(calls.clone());
-        caller.sequences = Some(calls);
-    }
-    bound.instantiate(&parameters, &environment)
 }
 
 async fn check(caller: &Caller, command: &Command, check: Check) -> Result<()> {
@@ -835,7 +747,7 @@ async fn unused(
     reference: &Reference,
     keys: Vec<Vec<Value>>,
 ) -> Result<()> {
-    let (mut caller, command) = newest(caller, command);
+    let (caller, _) = newest(caller, command);
     for keys in keys.chunks(KEYS_AT_A_TIME) {
         let mut rows = Referring {
             of,
@@ -851,14 +763,10 @@ async fn unused(
             columns.join(", "),
             qualified(&of.name)
         );
-        let plan = plan(
-            Authority::of_node(),
-            &mut caller,
-            &command,
-            &text,
-            rows.parameters,
-        )?;
-        let Some(batch) = first(read::collect(caller.clone(), plan).await?) else {
+        let found = RunAs::owner_of(of)
+            .query(&caller, &text, rows.parameters)
+            .await?;
+        let Some(batch) = found.iter().find(|batch| batch.num_rows() > 0) else {
             continue;
         };
         let mut key = Vec::new();

@@ -12,7 +12,7 @@ use futures::StreamExt;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{LockRow, LockRows, LockWaiting, Locked};
 use nodedb_bridge::request::Op;
-use nodedb_query::plan::{LockPlan, LockTarget};
+use nodedb_query::plan::LockPlan;
 use nodedb_types::{CoreId, Failure, Result};
 
 use super::deadlock::unless_deadlocked;
@@ -106,7 +106,17 @@ async fn hold(
         held[from..from + count].fill(true);
         for target in &plan.targets {
             let rows = target.rows(batch, from, count)?;
-            let outcomes = lock(caller, command, plan, target, rows).await?;
+            let outcomes = lock_rows(
+                caller,
+                command,
+                LockRows {
+                    collection: target.collection.id,
+                    rows,
+                    lock: plan.lock,
+                    waiting: plan.waiting,
+                },
+            )
+            .await?;
             for (at, outcome) in outcomes.into_iter().enumerate() {
                 match outcome {
                     Locked::Held => {}
@@ -123,13 +133,17 @@ async fn hold(
 }
 
 /// Asks each core for its rows; gives the outcomes in the rows' order.
-async fn lock(
+pub(super) async fn lock_rows(
     caller: &Caller,
     command: &Command,
-    plan: &LockPlan,
-    target: &LockTarget,
-    rows: Vec<LockRow>,
+    all: LockRows,
 ) -> Result<Vec<Locked>> {
+    let LockRows {
+        collection,
+        rows,
+        lock,
+        waiting,
+    } = all;
     let dispatcher = &caller.worker.dispatcher;
     let statement = caller.within_statement();
     let mut outcomes = vec![Locked::Skipped; rows.len()];
@@ -145,15 +159,15 @@ async fn lock(
     let statement = &statement;
     let lanes = cores.into_iter().zip(rows).map(|(core, rows)| async move {
         let op = Op::Lock(LockRows {
-            collection: target.collection.id,
+            collection,
             rows,
-            lock: plan.lock,
-            waiting: plan.waiting,
+            lock,
+            waiting,
         });
         let reader = dispatcher.send(core, statement, op).await;
         dispatcher.locked(reader).await
     });
-    let in_turn = plan.waiting == LockWaiting::Wait && outcomes.len() <= IN_TURN_ROWS_MAX;
+    let in_turn = waiting == LockWaiting::Wait && outcomes.len() <= IN_TURN_ROWS_MAX;
     let locked = unless_deadlocked(caller, command, lanes::run(lanes, in_turn)).await?;
     for (at, found) in places
         .into_iter()

@@ -13,6 +13,7 @@ pub mod advisory;
 pub mod batch;
 pub mod deadlock;
 mod dependents;
+mod internal;
 mod lanes;
 pub mod load;
 pub mod lock;
@@ -27,9 +28,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 pub(crate) use dependents::put as put_hidden;
-pub(crate) use dependents::{
-    first_row, first_row_as, not_present, plan_over, run_text, set_constraints,
-};
+pub(crate) use dependents::{not_present, set_constraints};
+pub(crate) use internal::RunAs;
 
 use arrow::array::RecordBatch;
 use futures::StreamExt;
@@ -83,7 +83,11 @@ pub async fn write(
     // Only transactions write several collections, count how long they wait for a lock, and remember what
     // they read. The audit log is another collection.
     let is_watched = !first.watched.is_empty();
+    // Only the core that owns a row can wait for its lock, and one plain row goes straight to that core.
+    let is_one_row = matches!(&first.source, WriteSource::Keyed(rows) if rows.len() == 1);
+    let needs_locks = first.is_conditional_upsert && !(is_one_row && first.returning.is_none());
     if is_watched
+        || needs_locks
         || first.collection.is_audited
         || caller.patience.lock_timeout_ns.is_some()
         || caller.isolation == Isolation::Serializable

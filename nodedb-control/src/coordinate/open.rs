@@ -104,8 +104,8 @@ pub struct Open {
     pub schema: Pending,
     pub deferred: Deferred,
     reads: Reads,
-    /// Collections that it writes or changes.
-    relations: RefCell<Vec<Held>>,
+    /// Its table locks, by the statement that has taken them.
+    relations: RefCell<Vec<(CommandNumber, Held)>>,
     /// Its advisory locks, by the statement that has taken them. They go with it.
     advisory: RefCell<Vec<(CommandNumber, advisory::Held)>>,
     /// It has rows of the audit log.
@@ -200,11 +200,11 @@ impl Open {
         let relations = self.relations.borrow();
         relations
             .iter()
-            .any(|held| held.is_for(collection, is_alone))
+            .any(|(_, held)| held.is_for(collection, is_alone))
     }
 
-    pub(super) fn keep_relation(&self, held: Held) {
-        self.relations.borrow_mut().push(held);
+    pub(super) fn keep_relation(&self, command: CommandNumber, held: Held) {
+        self.relations.borrow_mut().push((command, held));
     }
 
     /// Keeps advisory locks that its last statement has taken.
@@ -223,16 +223,23 @@ impl Open {
         self.isolation.get()
     }
 
-    /// Fails with 25001 once a statement has run.
+    /// The number of its last statement; 0 before the first.
+    pub fn last_command(&self) -> CommandNumber {
+        self.last.get()
+    }
+
+    /// Fails with 25001 once a statement has run, and after a savepoint.
     pub fn set_isolation(&self, isolation: Isolation) -> Result<()> {
-        if isolation != self.isolation() && self.last.get() > 0 {
-            return Err(Failure::new(
-                SqlState::ActiveTransaction,
-                "SET TRANSACTION ISOLATION LEVEL must be called before any query",
-            ));
-        }
-        self.isolation.set(isolation);
-        Ok(())
+        let rule = match isolation == self.isolation() {
+            false if self.last_command() > 0 => "must be called before any query",
+            false if self.has_savepoints() => "must not be called in a subtransaction",
+            _ => {
+                self.isolation.set(isolation);
+                return Ok(());
+            }
+        };
+        let message = format!("SET TRANSACTION ISOLATION LEVEL {rule}");
+        Err(Failure::new(SqlState::ActiveTransaction, message))
     }
 
     /// Begins its next statement.
@@ -329,8 +336,8 @@ impl Open {
         Ok(())
     }
 
-    /// Takes back what was done since the savepoint, which stays.
-    pub async fn roll_back_to(&self, name: &str) -> Result<()> {
+    /// Takes back what was done since the savepoint, which stays. Returns the number of the first statement after it.
+    pub async fn roll_back_to(&self, name: &str) -> Result<CommandNumber> {
         let at = self.find(name)?;
         let from = {
             let mut savepoints = self.savepoints.borrow_mut();
@@ -341,7 +348,7 @@ impl Open {
         self.undo(from, false).await?;
         // It may have given way in a deadlock, and holds other locks still.
         self.worker.node.victims.remove(self.id);
-        Ok(())
+        Ok(from)
     }
 
     pub fn has_savepoints(&self) -> bool {
@@ -374,6 +381,12 @@ impl Open {
             .borrow_mut()
             .retain(|(taken, _)| *taken < from);
         sweep(&self.worker, self.schema.undo(from)).await;
+        if !keeps_locks {
+            // Last, so that the next holder finds the table as it was.
+            self.relations
+                .borrow_mut()
+                .retain(|(taken, _)| *taken < from);
+        }
         Ok(())
     }
 
@@ -552,6 +565,27 @@ impl Command {
         }
     }
 
+    /// The error for a key that another transaction has inserted since the snapshot. It is 40001 where 23505 would
+    /// contradict what the statement says or the transaction has seen: the statement has an `ON CONFLICT` on one of
+    /// `arbiters`, or a serializable transaction has read the table without that row.
+    pub(super) fn unseen_duplicate(&self, failure: Failure, arbiters: &[String]) -> Failure {
+        let object = failure.object();
+        let is_arbiter = object
+            .constraint
+            .as_ref()
+            .is_some_and(|name| arbiters.contains(name));
+        let catalog = self.open.catalog();
+        let table = object
+            .table
+            .as_ref()
+            .and_then(|name| catalog.collection(name));
+        let is_read = table.is_some_and(|table| self.open.reads.has_read(table.id));
+        match is_arbiter || is_read {
+            true => changed_meanwhile(),
+            false => failure.without_retry(),
+        }
+    }
+
     /// The statement that runs in its place, at a new snapshot.
     pub(crate) fn again(&self) -> Command {
         self.open.command(self.patience)
@@ -559,12 +593,17 @@ impl Command {
 }
 
 /// Of a row that a transaction which reads at one snapshot does not see as it is now.
-fn changed_meanwhile() -> Failure {
+pub(super) fn changed_meanwhile() -> Failure {
     Failure::new(
         SqlState::SerializationFailure,
         "could not serialize access due to concurrent update",
     )
     .without_retry()
+}
+
+/// Whether a write has failed on a key whose row the transaction's snapshot does not show.
+pub(super) fn is_unseen_duplicate(failure: &Failure) -> bool {
+    failure.code() == SqlState::UniqueViolation && failure.retry()
 }
 
 /// Runs a write of an open transaction. `again` makes the plan anew for another try.
@@ -591,15 +630,8 @@ pub async fn write(
     loop {
         caller.limits.check()?;
         let failure = match attempt(&caller, &command, plan).await {
-            // The snapshot does not show the row that has the key.
-            Err(failure) if failure.code() == SqlState::UniqueViolation && failure.retry() => {
-                let constraint = &failure.object().constraint;
-                return Err(
-                    match constraint.as_ref().is_some_and(|c| arbiters.contains(c)) {
-                        true => changed_meanwhile(),
-                        false => failure.without_retry(),
-                    },
-                );
+            Err(failure) if is_unseen_duplicate(&failure) => {
+                return Err(command.unseen_duplicate(failure, &arbiters));
             }
             Err(failure) if failure.retry() || came_between(&failure) => failure,
             other => return other,

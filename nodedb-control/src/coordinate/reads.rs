@@ -67,6 +67,14 @@ impl Reads {
         }
     }
 
+    /// Whether any read was of this collection.
+    pub fn has_read(&self, collection: CollectionId) -> bool {
+        let all = self.0.borrow();
+        all.whole.contains(&collection)
+            || all.keys.contains_key(&collection)
+            || all.sets.iter().any(|query| query.collection == collection)
+    }
+
     /// All of it as sets of rows. `shards`: of the data directory.
     pub fn take(&self, shards: u16) -> Vec<Arc<SetQuery>> {
         let all = self.0.take();

@@ -1,5 +1,5 @@
 //! Locks of whole collections: statements that write one share it, and whoever changes what holds for
-//! its rows has it alone, until its transaction has ended.
+//! its rows has it alone, until its transaction has ended or is rolled back to an earlier savepoint.
 //!
 //! A statement is planned before it shares a collection. It looks then whether the catalog is still the one
 //! that it was planned for, so no write goes by rules that have changed. Who waits to have a collection
@@ -271,7 +271,7 @@ pub async fn share(caller: &Caller, collection: CollectionId) -> Result<Option<H
     };
     match command {
         Some(command) => {
-            command.open.keep_relation(held);
+            command.open.keep_relation(command.within.command, held);
             Ok(None)
         }
         None => Ok(Some(held)),
@@ -317,7 +317,7 @@ pub async fn take(caller: &Caller, command: &Command, collection: CollectionId) 
             true,
         );
         let held = unless_deadlocked(caller, command, patient(caller, entered)).await?;
-        command.open.keep_relation(held);
+        command.open.keep_relation(command.within.command, held);
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use nodedb_query::catalog::VirtualTable;
 use nodedb_query::plan::Plan;
 use nodedb_types::{CollectionId, Failure, Result, SqlState};
 
-use super::open::{CONFLICT_TRIES, Command, Open, try_again};
+use super::open::{CONFLICT_TRIES, Command, Open, is_unseen_duplicate, try_again};
 use super::{Done, dependents, pause, relation};
 use crate::node::Counters;
 use crate::session::{Caller, read};
@@ -74,11 +74,11 @@ async fn within(caller: &Caller, command: &Command, parts: &impl Parts) -> Resul
     let (mut tries, mut conflicts) = (0, 0);
     loop {
         caller.limits.check()?;
-        let mut takes_conflicts = false;
-        let done = attempt(&caller, &command, parts, &mut takes_conflicts).await;
+        let mut arbiters = Vec::new();
+        let done = attempt(&caller, &command, parts, &mut arbiters).await;
         // An ON CONFLICT may meet a key that has come since its snapshot.
         let came_between = |failure: &Failure| {
-            takes_conflicts
+            !arbiters.is_empty()
                 && !command.within.keeps_snapshot
                 && failure.code() == SqlState::UniqueViolation
         };
@@ -86,6 +86,9 @@ async fn within(caller: &Caller, command: &Command, parts: &impl Parts) -> Resul
             Err(failure) if came_between(&failure) && conflicts < CONFLICT_TRIES => {
                 conflicts += 1;
                 failure
+            }
+            Err(failure) if is_unseen_duplicate(&failure) => {
+                return Err(command.unseen_duplicate(failure, &arbiters));
             }
             Err(failure) if failure.retry() => failure,
             other => return other,
@@ -100,7 +103,7 @@ async fn attempt(
     caller: &Caller,
     command: &Command,
     parts: &impl Parts,
-    takes_conflicts: &mut bool,
+    arbiters: &mut Vec<String>,
 ) -> Result<Done> {
     let command = &command.clone().at_one_snapshot();
     let mut caller = caller.clone();
@@ -116,7 +119,7 @@ async fn attempt(
         let plan = parts.plan(at, &written)?;
         let done = match plan {
             Plan::Write(plan) => {
-                *takes_conflicts |= plan.takes_conflicts();
+                arbiters.extend(plan.takes_conflicts_of());
                 caller.settle_sequences().await?;
                 let (done, step) = Box::pin(dependents::rows(caller, command, *plan)).await?;
                 steps.push_back(step);

@@ -11,7 +11,7 @@ use nodedb_query::catalog::{
     sequence_of_oid,
 };
 use nodedb_query::denied;
-use nodedb_types::access::{Authority, ObjectKind, Privilege};
+use nodedb_types::access::{Authority, ObjectKind, Part, Privilege, Privileges};
 use nodedb_types::sequence::{Position, Sequence};
 use nodedb_types::{Failure, Result, SequenceId, SqlState};
 
@@ -110,6 +110,21 @@ impl Calls {
             true => Ok(()),
             false => Err(denied("sequence", &sequence.name)),
         }
+    }
+
+    /// Whether the sequence belongs to an identity column of a table that the role may write. That needs no privilege
+    /// on the sequence.
+    fn may_fill_identity(&self, sequence: &Sequence) -> bool {
+        let owner = sequence.owner.filter(|owner| owner.is_identity);
+        let table = owner.and_then(|owner| self.catalog.collection_by_id(owner.collection));
+        let (Some(table), Some(who)) = (table, &self.who) else {
+            return false;
+        };
+        let columns = table
+            .shown()
+            .map(|(at, _)| table.access.allows_part(Part::Column(at), who));
+        let may = columns.fold(table.access.allows(ObjectKind::Table, who), Privileges::and);
+        may.has(Privilege::Insert) || may.has(Privilege::Update)
     }
 
     fn check_writable(&self, what: &str) -> Result<()> {
@@ -244,9 +259,7 @@ impl Sequences for Calls {
     fn next(&self, sequence: SequenceRef<'_>) -> Result<i64> {
         self.check_writable("nextval()")?;
         let sequence = self.find(sequence)?;
-        // Whoever may insert rows may have the values of an identity column.
-        let owner = sequence.definition.owner;
-        if !owner.is_some_and(|owner| owner.is_identity) {
+        if !self.may_fill_identity(&sequence.definition) {
             let any = [Privilege::Usage, Privilege::Update];
             self.check_may(&sequence.definition, &any)?;
         }

@@ -3,6 +3,7 @@
 //! Queries and writes are checked where they are bound, schema changes where they find what they change. Here is
 //! `SET ROLE`, and what is left: statements that concern the whole node.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::expression::RowTest;
@@ -12,9 +13,11 @@ use nodedb_types::role::Role;
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::{self, LockTableMode};
 
+use super::activity::Origin;
 use super::{DATABASE, Session};
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
+use crate::node::Worker;
 use crate::sql::ddl;
 use crate::sql::parse::Statement;
 
@@ -31,6 +34,23 @@ pub(super) fn may_connect(catalog: &Snapshot, role: &Role) -> Result<()> {
     }
 }
 
+/// A failure as a role may see it: without the values of rows if policies hide some rows from it, or if it may not read
+/// the whole table.
+pub(super) fn redacted(catalog: &Snapshot, role: RoleId, failure: Failure) -> Failure {
+    let (Some(table), Some(_)) = (&failure.object().table, failure.detail()) else {
+        return failure;
+    };
+    let who = catalog.authority(role);
+    let hides = |of: &Arc<Collection>| {
+        let may = of.access.allows(ObjectKind::Table, &who);
+        of.policies.hold_for(&of.access, &who) || !may.has(Privilege::Select)
+    };
+    match catalog.collection(table).is_some_and(hides) {
+        true => failure.without_detail(),
+        false => failure,
+    }
+}
+
 /// No role has this id: it may do what everybody may.
 const NOBODY: RoleId = RoleId(u32::MAX);
 
@@ -40,6 +60,23 @@ fn not_owner(kind: &str, name: &str) -> Failure {
 }
 
 impl Session {
+    /// A session for the node's own maintenance. It has all rights on tables and none on sequences, because a user may
+    /// replace a table by a view that calls them (S2).
+    pub(crate) fn of_node(worker: &Rc<Worker>, origin: Origin) -> Result<Session> {
+        let owner = worker.node.catalog.load().owner();
+        let mut session = Session::new(worker, origin, &owner, [], Vec::new())?;
+        session.is_of_node = true;
+        Ok(session)
+    }
+
+    /// The rights with which statements call sequences; `None`: they may call every one.
+    pub(super) fn sequence_rights(&self) -> Option<Arc<Authority>> {
+        match self.is_of_node {
+            true => Some(Arc::new(Authority::new(NOBODY, []))),
+            false => Some(self.who()).filter(|who| !who.is_superuser),
+        }
+    }
+
     /// With whose rights the next statement runs.
     pub(crate) fn who(&self) -> Arc<Authority> {
         Arc::new(self.catalog().authority(self.info.role))

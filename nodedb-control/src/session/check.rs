@@ -16,10 +16,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::cancel::Limits;
 use super::execution::{Execution, Tag};
-use super::plans::Kind;
 use super::{Caller, Session, read, utility};
 use crate::catalog::{alter, audit};
+use crate::coordinate::open::Open;
 use crate::dispatch::collect::{broken_off, unexpected};
+use crate::sql::transaction::Isolation;
 
 /// Values with the keys of their rows, in any order.
 #[derive(Default, PartialEq, Eq)]
@@ -137,8 +138,12 @@ impl Session {
         for reference in &collection.references {
             let to = catalog.collection_by_id(reference.to);
             let to = to.ok_or_else(|| Failure::internal("a foreign key to no collection"))?;
-            let orphan = alter::orphan(collection, to, reference);
-            if self.has_rows(&orphan, limits).await? {
+            let mut reader = self.caller([].into(), limits);
+            let alone =
+                || Open::new(&self.worker, Isolation::ReadCommitted).command(caller.patience);
+            reader.command.get_or_insert_with(alone);
+            let orphan = alter::first_orphan(&reader, collection, to, reference);
+            if limits.guard(orphan).await??.is_some() {
                 let what = format!("a row refers to no row of {}", to.name);
                 problems.push(problem(&reference.name, what));
             }
@@ -162,17 +167,6 @@ impl Session {
         let columns = audit_columns();
         let batches = utility::rows(&columns, vec![row])?;
         Ok(Execution::ready(columns, Tag::Rows("CHECK"), batches))
-    }
-
-    async fn has_rows(&self, query: &str, limits: &Limits) -> Result<bool> {
-        let prepared = self.prepare_text(query, &[])?;
-        let Some(Kind::Bound(bound)) = prepared.as_ref().map(|prepared| &prepared.kind) else {
-            return Err(Failure::internal("a query that is none"));
-        };
-        let parameters = Arc::default();
-        let run = self.run_bound(bound, None, &parameters, limits, None);
-        let found = run.await?.collect().await?;
-        Ok(found.iter().any(|batch| batch.num_rows() > 0))
     }
 }
 

@@ -25,8 +25,9 @@ use nodedb_types::{Collection, DataType, Failure, Result, ShardId, SqlState, Val
 use sqlparser::ast;
 
 use super::activity::Running;
+use super::authority::redacted;
 use super::execution::{Execution, Tag};
-use super::{Caller, Session, discreet};
+use super::{Caller, Session};
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::coordinate;
@@ -442,7 +443,7 @@ impl CopyIn {
         let written = self.write().await;
         let written = written.inspect_err(|f| self.running.failed(f));
         let (node, role) = (&self.caller.worker.node, self.caller.info.role);
-        let rows = written.map_err(|f| discreet(node, role, f))?;
+        let rows = written.map_err(|f| redacted(&node.catalog.load(), role, f))?;
         Ok(Execution::done(Tag::Changed("COPY", rows)))
     }
 
@@ -487,6 +488,7 @@ impl CopyIn {
                 source: WriteSource::Keyed(rows),
                 watched: self.watched.clone(),
                 arbiters: None,
+                is_conditional_upsert: false,
             };
             let again = || Ok(plan(rows.clone()));
             match coordinate::write(&self.caller, plan(rows.clone()), again).await {

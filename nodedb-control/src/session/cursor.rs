@@ -10,9 +10,10 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
+use nodedb_bridge::plan::CommandNumber;
 use nodedb_query::catalog::ResultColumn;
 use nodedb_types::limits::PREPARED_PER_SESSION_MAX;
-use nodedb_types::{Failure, Result, SqlState, TxnId, Value};
+use nodedb_types::{Failure, Result, SqlState, Value};
 use sqlparser::ast::Ident;
 
 use super::Session;
@@ -40,8 +41,8 @@ pub(super) struct Cursor {
     position: u64,
     scrolls: bool,
     is_held: bool,
-    /// The transaction that has declared it, until that has committed.
-    txn: Option<TxnId>,
+    /// The statement that has declared it, until its transaction has committed.
+    declared_in: Option<CommandNumber>,
 }
 
 /// Rows that a FETCH gives: from one to another, which comes first when it goes backward.
@@ -180,9 +181,15 @@ impl Named {
     /// A transaction has ended; `undoes`: nothing of it has happened.
     pub fn end_transaction(&mut self, undoes: bool) {
         self.cursors.retain(|_, cursor| {
-            let is_new = cursor.txn.take().is_some();
+            let is_new = cursor.declared_in.take().is_some();
             cursor.is_held && !(undoes && is_new)
         });
+    }
+
+    /// Closes the cursors that statements from this number on have declared.
+    pub fn undo(&mut self, from: CommandNumber) {
+        self.cursors
+            .retain(|_, cursor| cursor.declared_in.is_none_or(|at| at < from));
     }
 
     pub fn forget_all(&mut self) {
@@ -270,8 +277,7 @@ impl Session {
         limits: &Limits,
     ) -> Result<Execution> {
         let name = fold(name)?;
-        let txn = self.transaction().map(|open| open.id);
-        if txn.is_none() && !is_held {
+        if self.transaction().is_none() && !is_held {
             return Err(Failure::new(
                 SqlState::NoActiveTransaction,
                 "DECLARE CURSOR can only be used in transaction blocks",
@@ -283,9 +289,7 @@ impl Session {
                 "DECLARE CURSOR must not contain data-modifying statements in WITH",
             ));
         }
-        // One of a savepoint that was rolled back is gone.
-        let known = self.named.cursors.get(&name);
-        if known.is_some_and(|cursor| !cursor.execution.is_over()) {
+        if self.named.cursors.contains_key(&name) {
             let message = format!("cursor \"{name}\" already exists");
             return Err(Failure::new(SqlState::DuplicateCursor, message));
         }
@@ -306,7 +310,7 @@ impl Session {
             position: 0,
             scrolls,
             is_held,
-            txn,
+            declared_in: self.transaction().map(|open| open.last_command()),
         };
         if is_held {
             limits.guard(cursor.read_to(None, self)).await??;

@@ -152,13 +152,6 @@ impl Execution {
         self
     }
 
-    /// Whether what it reads was taken back.
-    pub fn is_over(&self) -> bool {
-        self.cursor
-            .as_ref()
-            .is_some_and(|cursor| cursor.check().is_err())
-    }
-
     /// The only row, for those who read encoded rows themselves: `None` when the rows come in
     /// batches, or when there are no more.
     pub fn take_row(&mut self) -> Option<Box<[u8]>> {

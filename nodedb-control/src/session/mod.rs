@@ -64,13 +64,12 @@ use nodedb_bridge::plan::GetRow;
 use nodedb_query::catalog::{ResultColumn, SessionInfo};
 use nodedb_query::plan::{self, Environment, Plan, WritePlan};
 use nodedb_query::{BindContext, Bound};
-use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::limits::STATEMENT_RETRIES_MAX;
 use nodedb_types::name::SearchPath;
 use nodedb_types::role::Role;
 use nodedb_types::{
-    Collection, CollectionId, DataType, Failure, Result, RoleId, SchemaVersion, SqlState, Value,
+    CollectionId, DataType, Failure, Result, RoleId, SchemaVersion, SqlState, Value,
 };
 use sqlparser::ast;
 
@@ -80,12 +79,13 @@ use crate::coordinate;
 use crate::coordinate::advisory::Mine;
 use crate::coordinate::open::{Command, Patience};
 use crate::coordinate::reads::Reads;
-use crate::node::{Counters, Node, Worker};
+use crate::node::{Counters, Worker};
 use crate::sequence::calls::{Calls, Remembered};
 use crate::sql::cursor::CursorStatement;
 use crate::sql::parse::{self, Parsed, Statement};
 use crate::sql::transaction::Isolation;
 use activity::{Activity, Origin};
+use authority::redacted;
 use cancel::Limits;
 use execution::{Execution, Tag};
 use plans::{Kind, Prepared};
@@ -100,6 +100,8 @@ pub struct Session {
     pub settings: Settings,
     /// One up with every change of them.
     settings_version: u64,
+    /// A copy of them for internal statements.
+    shared_settings: Rc<Settings>,
     pub(crate) info: Arc<SessionInfo>,
     /// Whose rights count: that of the login, or the one that `SET ROLE` has named.
     role: Arc<str>,
@@ -116,6 +118,8 @@ pub struct Session {
     named: cursor::Named,
     /// There may be a temporary table for which commits do something.
     at_commit: bool,
+    /// The node has opened it for its own maintenance.
+    is_of_node: bool,
 }
 
 impl Session {
@@ -149,6 +153,7 @@ impl Session {
         let locks = Mine::new(node.clone(), place.id);
         let mut session = Session {
             worker: worker.clone(),
+            shared_settings: Rc::new(settings.clone()),
             settings,
             settings_version: 0,
             info: Arc::new(info),
@@ -162,6 +167,7 @@ impl Session {
             locks,
             named: cursor::Named::default(),
             at_commit: false,
+            is_of_node: false,
         };
         session.settings_changed();
         session.check_role()?;
@@ -192,6 +198,7 @@ impl Session {
         }
         let application = self.settings.get("application_name").unwrap_or_default();
         self.place.activity.set_application(&application);
+        self.shared_settings = Rc::new(self.settings.clone());
     }
 
     /// Looks names up where the settings say, and before that among these temporary tables.
@@ -453,7 +460,7 @@ impl Session {
             Err(failure) => {
                 Counters::add(&self.worker.node.counters.failures, 1);
                 running.failed(&failure);
-                Err(discreet(&self.worker.node, self.info.role, failure))
+                Err(redacted(&self.catalog(), self.info.role, failure))
             }
         }
     }
@@ -607,7 +614,7 @@ impl Session {
         match plan {
             Plan::Write(write) => {
                 let tag = write.command;
-                self.check_writable(word(tag))?;
+                self.check_may_write(&write)?;
                 let again = || {
                     if let Some(calls) = &sequences {
                         calls.give_back();
@@ -660,7 +667,7 @@ impl Session {
                     return Err(Failure::unsupported(what));
                 }
                 Plan::Write(write) => {
-                    self.check_writable(word(write.command))?;
+                    self.check_may_write(&write)?;
                     let command = write.command;
                     let again = || written_again(again()?);
                     let done = coordinate::write(&caller, *write, again).await;
@@ -737,7 +744,7 @@ impl Session {
         bound.calls_sequences().then(|| {
             let session = self.sequences.clone();
             let locks = self.locks.clone();
-            let who = Some(self.who()).filter(|who| !who.is_superuser);
+            let who = self.sequence_rights();
             Calls::new(
                 self.catalog(),
                 session,
@@ -765,6 +772,7 @@ impl Session {
         Caller {
             worker: self.worker.clone(),
             info: self.info.clone(),
+            settings: self.shared_settings.clone(),
             session: self.place.id,
             limits: limits.clone(),
             pins,
@@ -795,6 +803,7 @@ struct RowRead {
 pub struct Caller {
     pub worker: Rc<Worker>,
     pub info: Arc<SessionInfo>,
+    pub settings: Rc<Settings>,
     pub session: nodedb_types::SessionId,
     pub limits: Limits,
     pub pins: Pins,
@@ -841,23 +850,6 @@ impl Caller {
             command.map(|command| command.within.clone()),
         );
         (statement, guard)
-    }
-}
-
-/// A failure as a role may see it: without the values of rows where policies hide some, or columns are not for it.
-fn discreet(node: &Node, role: RoleId, failure: Failure) -> Failure {
-    let (Some(table), Some(_)) = (&failure.object().table, failure.detail()) else {
-        return failure;
-    };
-    let catalog = node.catalog.load();
-    let who = catalog.authority(role);
-    let hides = |of: &Arc<Collection>| {
-        let may = of.access.allows(ObjectKind::Table, &who);
-        of.policies.hold_for(&of.access, &who) || !may.has(Privilege::Select)
-    };
-    match catalog.collection(table).is_some_and(hides) {
-        true => failure.without_detail(),
-        false => failure,
     }
 }
 

@@ -71,8 +71,7 @@ async fn clean(worker: &Rc<Worker>, table: &Collection) -> Result<()> {
     };
     let (name, column) = (qualified(&table.name), quoted(&table.columns[time].name));
     let data_type = table.columns[time].data_type;
-    let role = worker.node.catalog.load().owner();
-    let mut session = Session::new(worker, Origin::default(), &role, [], Vec::new())?;
+    let mut session = Session::of_node(worker, Origin::default())?;
     // One moment for all statements, and for rows that come meanwhile.
     let mut oldest = format!("now() - {}", literal(&Value::Interval(kept)));
     if let Some(period) = timeseries::period(table)? {

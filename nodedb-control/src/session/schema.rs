@@ -265,12 +265,11 @@ impl Session {
             ddl::collection_as(plain, shown, &self.catalog())?,
             create.if_not_exists,
         );
-        let settings = self.settings.all_and_own();
         let rows = Rc::new(Cell::new(0));
         let counted = rows.clone();
         let task = move |changer, mut stop| async move {
             let stop = &mut stop;
-            let made = rewrite::create_as(&changer, collection, query, settings, skip, stop);
+            let made = rewrite::create_as(&changer, collection, query, skip, stop);
             let (made, rows) = made.await?;
             counted.set(rows);
             Ok(made)

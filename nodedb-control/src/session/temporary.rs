@@ -16,8 +16,8 @@ use super::Session;
 use super::cancel::{Cancel, Limits};
 use crate::catalog::change::{self, Changer};
 use crate::catalog::{namespace, rewrite, stop};
+use crate::coordinate::RunAs;
 use crate::coordinate::open::{Open, Patience};
-use crate::coordinate::run_text;
 use crate::sql::ddl;
 use crate::sql::transaction::Isolation;
 
@@ -125,7 +125,10 @@ impl Session {
         let together = emptied.iter().any(is_referred);
         for name in emptied.iter().filter(|_| !together) {
             let text = format!("DELETE FROM {}", qualified(name));
-            run_text(&caller, &command, &text).await?;
+            RunAs::role_of(&caller)
+                .with_table(name)
+                .write(&caller, &text)
+                .await?;
         }
         if !together && dropped.is_empty() {
             return Ok(());

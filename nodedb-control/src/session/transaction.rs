@@ -7,11 +7,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use nodedb_bridge::plan::RowWrite;
+use nodedb_query::plan::WritePlan;
 use nodedb_types::schema::ReferenceTiming;
 use nodedb_types::{CollectionId, Failure, Result, SqlState};
 
 use super::Session;
 use super::activity::Protocol;
+use super::authority::redacted;
 use super::cancel::Limits;
 use super::execution::{Execution, Tag};
 use super::settings::Settings;
@@ -47,6 +49,7 @@ struct Savepoint {
     settings: Settings,
     /// As in [`Block`].
     local: Vec<(String, String)>,
+    is_read_only: bool,
 }
 
 /// What a session that is ready for a message is told to be in.
@@ -209,6 +212,14 @@ impl Session {
         }
     }
 
+    /// The same for a write. A read-only transaction may write its temporary tables.
+    pub(super) fn check_may_write(&self, write: &WritePlan) -> Result<()> {
+        match write.collection.name.is_temporary() {
+            true => Ok(()),
+            false => self.check_writable(super::word(write.command)),
+        }
+    }
+
     fn begin(&mut self, modes: Modes) {
         let isolation = modes.isolation.unwrap_or(self.settings.isolation());
         let read_only = self.settings.is_read_only();
@@ -273,6 +284,9 @@ impl Session {
             }
             None => Ok(()),
         };
+        // A deferred foreign key fails here, with the values of a row.
+        let committed =
+            committed.map_err(|failure| redacted(&self.catalog(), self.info.role, failure));
         self.leave(committed.is_err());
         committed
     }
@@ -361,6 +375,7 @@ impl Session {
                     name: name.clone(),
                     settings: self.settings.clone(),
                     local: self.block.local.clone(),
+                    is_read_only: self.block.is_read_only,
                 };
                 self.block.savepoints.push(savepoint);
                 "SAVEPOINT"
@@ -368,8 +383,12 @@ impl Session {
             Control::Release(name) => {
                 self.block_for("RELEASE SAVEPOINT")?.release(name)?;
                 let savepoints = &mut self.block.savepoints;
-                let at = savepoints.iter().rposition(|s| s.name == *name);
-                savepoints.truncate(at.unwrap_or_default());
+                if let Some(at) = savepoints.iter().rposition(|s| s.name == *name) {
+                    // As in PostgreSQL, an access mode ends with the savepoint after which it was set.
+                    self.block.is_read_only = savepoints[at].is_read_only;
+                    savepoints.truncate(at);
+                    self.show_modes();
+                }
                 "RELEASE"
             }
             Control::RollbackTo(name) => {
@@ -380,20 +399,23 @@ impl Session {
                     ));
                 }
                 let open = self.block_for("ROLLBACK TO SAVEPOINT")?.clone();
-                Box::pin(open.roll_back_to(name)).await?;
+                let from = Box::pin(open.roll_back_to(name)).await?;
+                self.named.undo(from);
                 let savepoints = &mut self.block.savepoints;
                 if let Some(at) = savepoints.iter().rposition(|s| s.name == *name) {
                     savepoints.truncate(at + 1);
                     let savepoint = savepoints[at].clone();
                     self.settings.go_back_to(savepoint.settings);
                     self.block.local = savepoint.local;
+                    self.block.is_read_only = savepoint.is_read_only;
+                    self.show_modes();
                     self.settings_changed();
                 }
                 self.block.has_failed = false;
                 "ROLLBACK"
             }
             Control::Set(modes) => {
-                match is_explicit {
+                match self.is_in_transaction() {
                     true => self.shape(modes)?,
                     false => notices.push(no_transaction("SET TRANSACTION")),
                 }
@@ -403,7 +425,7 @@ impl Session {
                 names,
                 are_deferred,
             } => {
-                match is_explicit {
+                match self.is_in_transaction() {
                     true => {
                         Box::pin(self.set_constraints(names, *are_deferred, limits)).await?;
                     }
@@ -493,12 +515,29 @@ impl Session {
         }
     }
 
+    /// Fails with 25001 unless the transaction is still at its beginning.
+    fn check_may_become_writable(&self) -> Result<()> {
+        let message = match &self.block.open {
+            Some(open) if open.has_savepoints() => {
+                "cannot set transaction read-write mode inside a read-only transaction"
+            }
+            Some(open) if open.last_command() > 0 => {
+                "transaction read-write mode must be set before any query"
+            }
+            _ => return Ok(()),
+        };
+        Err(Failure::new(SqlState::ActiveTransaction, message))
+    }
+
     fn shape(&mut self, modes: &Modes) -> Result<()> {
         if let (Some(isolation), Some(open)) = (modes.isolation, &self.block.open) {
             open.set_isolation(isolation)?;
             self.block.isolation = isolation;
         }
         if let Some(read_only) = modes.is_read_only {
+            if self.block.is_read_only && !read_only {
+                self.check_may_become_writable()?;
+            }
             self.block.is_read_only = read_only;
         }
         self.show_modes();

@@ -303,7 +303,9 @@ impl Session {
         limits: Limits,
     ) -> Result<Execution> {
         let text = &prepared.parsed.text;
-        if prepared.writes() {
+        // A lock changes nothing, so a read-only transaction may take it.
+        let is_lock = matches!(&prepared.parsed.statement, Statement::Sql(sql) if matches!(**sql, ast::Statement::Lock(_)));
+        if prepared.writes() && !is_lock {
             let words: Vec<&str> = text.split_whitespace().take(2).collect();
             let what = words.join(" ").to_uppercase();
             self.check_writable(&what)?;

@@ -662,6 +662,17 @@ impl Writer<'_> {
             let now_us = self.state.now_us();
             let decided = decide(table, row, free.newest.as_ref(), free.is_again, now_us);
             let Some(after) = decided.map_err(|failure| self.noted(failure, &free))? else {
+                // As in PostgreSQL, an upsert keeps the row locked even if its condition is false.
+                let is_upsert = matches!(
+                    row.action,
+                    RowAction::Insert {
+                        on_conflict: OnConflict::Rewrite(_),
+                        ..
+                    }
+                );
+                if is_upsert && free.newest.is_some() {
+                    self.lock(table, &key, free.newest, false)?;
+                }
                 return Ok(false);
             };
             if lock == Lock::Update || after.is_some() && free.newest.is_some() {

@@ -70,6 +70,10 @@ impl Binder<'_> {
     /// A relation is read from here on.
     pub(super) fn reads(&mut self, relation: Relation, columns: &[ColumnId], is_written: bool) {
         let who = self.who();
+        if matches!(&relation, Relation::Table(table) if who.unrestricted_tables.contains(&table.name))
+        {
+            return;
+        }
         let allowed = relation.access().allows(ObjectKind::Table, &who);
         if !allowed.has(Privilege::Select) {
             self.readings.push(Reading {
@@ -125,7 +129,9 @@ impl Binder<'_> {
         columns: &[usize],
     ) -> Result<()> {
         let (access, who) = (&collection.access, self.who());
-        if access.allows(ObjectKind::Table, &who).has(how) {
+        if access.allows(ObjectKind::Table, &who).has(how)
+            || who.unrestricted_tables.contains(&collection.name)
+        {
             return Ok(());
         }
         let may = |column: &usize| access.allows_part(Part::Column(*column), &who).has(how);
@@ -182,7 +188,8 @@ impl Binder<'_> {
     /// A view's names were looked up when it was made.
     fn uses(&self, schema: &str) -> bool {
         let who = self.context.catalog.who();
-        if self.view.is_some() || who.is_superuser {
+        let mut unrestricted = who.unrestricted_tables.iter();
+        if self.view.is_some() || who.is_superuser || unrestricted.any(|t| t.schema() == schema) {
             return true;
         }
         let access = self.context.catalog.schema_access(schema);

@@ -32,9 +32,12 @@ impl Binder<'_> {
     pub(super) fn is_guarded(&self, collection: &Collection) -> bool {
         let policies = &collection.policies;
         // The text of a view is the same for everybody.
-        policies.is_enabled
-            && !self.defines_view
-            && policies.hold_for(&collection.access, &self.who())
+        if !policies.is_enabled || self.defines_view {
+            return false;
+        }
+        let who = self.who();
+        policies.hold_for(&collection.access, &who)
+            && !who.unrestricted_tables.contains(&collection.name)
     }
 
     /// The rows of a scan that the statement sees, which is about to do this with them.

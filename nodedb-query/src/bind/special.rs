@@ -541,9 +541,7 @@ impl Binder<'_> {
         let Some(index) = index else {
             let columns: Vec<&str> = scan
                 .collection
-                .columns
-                .iter()
-                .enumerate()
+                .shown()
                 .filter(|(i, c)| match position {
                     Some(wanted) => wanted == *i,
                     None => matches!(c.data_type, DataType::Text(_)),

@@ -7,7 +7,9 @@ use nodedb_types::{Collection, Result};
 
 use super::{BindContext, Binder};
 use crate::expr::compiled::positioned;
+use crate::expr::fold::Given;
 use crate::expr::{Expr, eval};
+use crate::plan::Environment;
 
 /// A new value for a column, in terms of the rows that there are.
 pub struct Trial {
@@ -26,11 +28,13 @@ impl Trial {
         target: usize,
         text: &str,
         context: &BindContext<'_>,
+        environment: &Environment,
     ) -> Result<Trial> {
         let mut binder = Binder::new(context, &[]);
         let (scan, relation) = binder.scan_of(collection)?;
         let bound = binder.over(collection, &relation, text)?;
         let bound = binder.assigned(changed, target, bound)?;
+        let bound = Given::new(&[], environment).fold(bound)?;
         let mut reads = Vec::new();
         let e = positioned(bound, &mut |id| {
             let wanted = scan.position(id)?;

@@ -12,6 +12,7 @@ use nodedb_types::{
 
 use super::sequence::sequence_oid;
 use crate::catalog::Catalog;
+use crate::function::quoted;
 
 pub(crate) const PG_CATALOG: &str = "pg_catalog";
 pub(crate) const INFORMATION_SCHEMA: &str = "information_schema";
@@ -130,19 +131,6 @@ pub fn relation_name(text: &str) -> Result<(Option<String>, String)> {
             SqlState::FeatureNotSupported,
             format!("cross-database references are not implemented: \"{text}\""),
         )),
-    }
-}
-
-/// A name as it has to be written in SQL.
-pub fn quoted(name: &str) -> String {
-    let plain = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
-        && name
-            .chars()
-            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
-    if plain {
-        name.to_owned()
-    } else {
-        format!("\"{}\"", name.replace('"', "\"\""))
     }
 }
 

@@ -26,12 +26,13 @@ use nodedb_types::{DataType, Result, Value};
 
 use crate::catalog::{Catalog, CatalogType, ResultColumn, SessionInfo, VirtualTable};
 
+pub use crate::function::quoted;
 pub(crate) use description::descriptions;
 pub(crate) use lookup::{
     INFORMATION_SCHEMA, PG_CATALOG, constraint_definitions, format_type, index_columns,
     index_definitions, namespace_names, relation_names, role_names, type_names, view_definitions,
 };
-pub use lookup::{index_definition, names_in, no_relation, qualified, quoted, relation_name};
+pub use lookup::{index_definition, names_in, no_relation, qualified, relation_name};
 pub(crate) use privilege::{AccessLookup, Relation};
 pub(crate) use sequence::{sequence_of_oid, sequence_table};
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use nodedb_types::access::ObjectKind;
+use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::sequence::Sequence;
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SequenceId, Value};
@@ -93,6 +93,10 @@ fn view(snapshot: &Snapshot) -> Vec<Row> {
     let roles = Roles::of(snapshot);
     let row = |state: SequenceState| {
         let (sequence, position) = (state.definition, state.position);
+        let may = sequence
+            .access
+            .allows(ObjectKind::Sequence, &snapshot.catalog.who());
+        let may_read = may.has(Privilege::Select) || may.has(Privilege::Usage);
         vec![
             text(sequence.name.schema()),
             text(&*sequence.name),
@@ -104,7 +108,7 @@ fn view(snapshot: &Snapshot) -> Vec<Row> {
             Value::Int8(sequence.increment),
             Value::Bool(sequence.is_cycle),
             Value::Int8(sequence.cache),
-            match position.is_called {
+            match position.is_called && may_read {
                 true => Value::Int8(position.last_value),
                 false => NULL,
             },

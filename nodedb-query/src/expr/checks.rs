@@ -12,7 +12,7 @@ use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use super::compiled::positioned;
 use super::{ColumnId, Expr, eval};
 use crate::bind::RowCheck;
-use crate::plan::{check_not_null, shown_row};
+use crate::plan::{check_not_null, failing_row};
 
 /// What the rows of a collection must satisfy.
 #[derive(Debug)]
@@ -168,7 +168,7 @@ impl Checks {
                     "new row for relation \"{relation}\" violates check constraint \"{name}\""
                 );
                 return Err(Failure::new(SqlState::CheckViolation, message)
-                    .with_detail(format!("Failing row contains ({}).", shown_row(values)))
+                    .with_detail(failing_row(&self.collection, values))
                     .with_object(Object {
                         table: Some(relation.clone()),
                         column: None,

@@ -45,6 +45,7 @@ mod vector;
 pub(crate) mod zone;
 
 pub(crate) use json::jsonb_of;
+pub use quote::quoted;
 pub use zone::add_in;
 
 use std::collections::HashMap;

@@ -161,14 +161,29 @@ static RESERVED: &[&str] = &[
     "xmltable",
 ];
 
-fn quote_ident(s: &str) -> String {
+/// Words that are free in PostgreSQL and that our parser reads as keywords where a name can stand.
+static RESERVED_HERE: &[&str] = &[
+    "asof",
+    "cube",
+    "directory",
+    "local",
+    "replace",
+    "rollup",
+    "stream",
+    "top",
+    "unnest",
+];
+
+/// A name as it has to be written in SQL: in double quotes unless it reads as itself without them.
+pub fn quoted(s: &str) -> String {
     let plain = s
         .chars()
         .next()
         .is_some_and(|c| c.is_ascii_lowercase() || c == '_')
         && s.chars()
             .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')
-        && RESERVED.binary_search(&s).is_err();
+        && RESERVED.binary_search(&s).is_err()
+        && !RESERVED_HERE.contains(&s);
     if plain {
         s.to_owned()
     } else {
@@ -176,7 +191,6 @@ fn quote_ident(s: &str) -> String {
     }
 }
 
-/// A backslash makes it an escape string, which reads the same under every setting.
 /// A place of `format`'s template: which argument, how it is quoted, how wide.
 struct Place {
     argument: Option<usize>,
@@ -238,7 +252,7 @@ fn format(values: &[Value]) -> Result<Value> {
                     "null values cannot be formatted as an SQL identifier",
                 ));
             }
-            ('I', value) => quote_ident(&self::shown(value)),
+            ('I', value) => quoted(&self::shown(value)),
             ('L', Value::Null) => "NULL".to_owned(),
             ('L', value) => quote_literal(&self::shown(value)),
             (other, _) => {
@@ -337,6 +351,7 @@ fn place<'t>(text: &'t str, arguments: &[Value], next: &mut usize) -> Result<(Pl
     Ok((place, chars.as_str()))
 }
 
+/// A backslash makes it an escape string, which reads the same under every setting.
 fn quote_literal(s: &str) -> String {
     let doubled = s.replace('\'', "''");
     if s.contains('\\') {
@@ -379,7 +394,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "quote_ident",
         &[TEXT],
         TEXT_TYPE,
-        |v| arguments!(v, Value::Text(s) => text(quote_ident(s))),
+        |v| arguments!(v, Value::Text(s) => text(quoted(s))),
         "quoted as a name",
     ),
     row(
@@ -406,9 +421,9 @@ mod tests {
     #[test]
     fn quoted_as_postgres_quotes() {
         assert!(RESERVED.is_sorted());
-        assert_eq!(quote_ident("abc_1"), "abc_1");
-        assert_eq!(quote_ident("select"), "\"select\"");
-        assert_eq!(quote_ident("a\"b"), "\"a\"\"b\"");
+        assert_eq!(quoted("abc_1"), "abc_1");
+        assert_eq!(quoted("select"), "\"select\"");
+        assert_eq!(quoted("a\"b"), "\"a\"\"b\"");
         assert_eq!(quote_literal("O'Reilly"), "'O''Reilly'");
         assert_eq!(quote_literal("a\\b"), "E'a\\\\b'");
     }

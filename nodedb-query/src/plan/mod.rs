@@ -25,7 +25,7 @@ pub use projection::Projection;
 pub use stage::{Arbiters, Change, Staging, Taken, Watched, existing_output};
 pub use write::{Command, Folded, Returning, Sink, Staged, WritePlan, WriteSource};
 pub(crate) use write::{
-    ROW_IDENTITY, SinkKind, check_not_null, distinct, insert_row, shard_of, shown_row, types,
+    ROW_IDENTITY, SinkKind, check_not_null, distinct, failing_row, insert_row, shard_of, types,
 };
 
 /// What a statement's values may depend on besides its parameters.

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use arrow::array::types::{Int32Type, Int64Type};
 use arrow::array::{AsArray, RecordBatch};
 use nodedb_bridge::expression::Rewrite;
-use nodedb_bridge::plan::{Expected, OnConflict, OutputColumn, RowAction, RowWrite, StagedRow};
+use nodedb_bridge::plan::{
+    Expected, LockRow, OnConflict, OutputColumn, RowAction, RowWrite, StagedRow,
+};
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
 use nodedb_types::row::{self, RowView};
 use nodedb_types::{Collection, DataType, Index, Result, ShardId, Value, key};
@@ -195,7 +197,20 @@ impl Staging<'_> {
                 }
             }
             let old = existing.get(&key);
+            let is_upsert = matches!(
+                action,
+                RowAction::Insert {
+                    on_conflict: OnConflict::Rewrite(_),
+                    ..
+                }
+            );
             let Some((row, expected)) = decide(collection, &key, action, old, &types)? else {
+                if let Some(Expected::Version { surrogate, version }) = old.map(|old| old.expected)
+                    && is_upsert
+                {
+                    let read = Some((surrogate, version));
+                    staged.unchanged.push(LockRow { shard, key, read });
+                }
                 continue;
             };
             staged.affected += 1;

@@ -16,7 +16,9 @@ use std::sync::Arc;
 
 use arrow::array::types::{Int32Type, Int64Type};
 use arrow::array::{AsArray, RecordBatch};
-use nodedb_bridge::plan::{Expected, OnConflict, OutputColumn, RowAction, RowWrite, StagedRow};
+use nodedb_bridge::plan::{
+    Expected, LockRow, OnConflict, OutputColumn, RowAction, RowWrite, StagedRow,
+};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::failure::Object;
 use nodedb_types::{
@@ -47,6 +49,8 @@ pub struct WritePlan {
     /// Columns of which control has to know what changes; none where no other key depends on it.
     pub watched: Arc<[usize]>,
     pub arbiters: Option<Arbiters>,
+    /// It has `ON CONFLICT DO UPDATE … WHERE`, which locks a row before it tests the condition.
+    pub is_conditional_upsert: bool,
 }
 
 impl WritePlan {
@@ -108,6 +112,8 @@ pub struct Staged {
     pub returning: Option<RecordBatch>,
     /// Of the columns that are watched.
     pub changes: Vec<Change>,
+    /// Rows that an upsert has met and left unchanged. They are to be locked in the version that was read.
+    pub unchanged: Vec<LockRow>,
 }
 
 /// Turns what a read gives into writes.
@@ -372,6 +378,7 @@ impl Sink {
             affected: batch.num_rows() as u64,
             returning,
             changes,
+            unchanged: Vec::new(),
         })
     }
 }
@@ -452,7 +459,7 @@ pub(crate) fn check_not_null(collection: &Collection, values: &[Value]) -> Resul
                     column.name, collection.name
                 ),
             )
-            .with_detail(format!("Failing row contains ({}).", shown_row(values)))
+            .with_detail(failing_row(collection, values))
             .with_object(Object {
                 table: Some(collection.name.clone()),
                 column: Some(column.name.clone()),
@@ -463,11 +470,16 @@ pub(crate) fn check_not_null(collection: &Collection, values: &[Value]) -> Resul
     Ok(())
 }
 
-/// A row as PostgreSQL prints it in a detail: values cut to 64 characters.
-pub(crate) fn shown_row(values: &[Value]) -> String {
+/// The detail of a constraint violation, with values cut to 64 characters as in PostgreSQL. Dropped columns and those
+/// behind indexes are left out.
+pub(crate) fn failing_row(collection: &Collection, values: &[Value]) -> String {
+    let is_shown =
+        |at: usize| !collection.columns[at].is_hidden || collection.document() == Some(at);
     let cells: Vec<String> = values
         .iter()
-        .map(|value| {
+        .enumerate()
+        .filter(|(at, _)| is_shown(*at))
+        .map(|(_, value)| {
             if value.is_null() {
                 return "null".to_owned();
             }
@@ -479,7 +491,7 @@ pub(crate) fn shown_row(values: &[Value]) -> String {
             }
         })
         .collect();
-    cells.join(", ")
+    format!("Failing row contains ({}).", cells.join(", "))
 }
 
 /// One row of an INSERT; `values` have the columns' types, and were checked.

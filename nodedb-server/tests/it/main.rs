@@ -3,8 +3,10 @@
 mod activity;
 mod advisory;
 mod audit;
+mod conflicts;
 mod constraints;
 mod cursors;
+mod details;
 mod http;
 mod key;
 mod leaf;

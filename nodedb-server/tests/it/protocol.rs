@@ -1,5 +1,8 @@
 //! PostgreSQL's protocol: statements, portals, errors, COPY, and what is refused.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
 use bytes::{BufMut, BytesMut};
 use futures::{SinkExt, TryStreamExt, pin_mut};
 use tokio_postgres::SimpleQueryMessage;
@@ -360,5 +363,38 @@ fn equal_parameters_make_one_ranking() {
         let other = client.query(ranked, &[&river, &river, &"stone"]).await;
         assert_eq!(code(other), "0A000");
     });
+    node.stop().expect("stops");
+}
+
+/// The client would wait for ever if the server skipped the message while it looks for a Sync.
+#[test]
+fn a_query_in_place_of_copy_data_ends_the_connection() {
+    let folder = Folder::new();
+    let node = open(&folder, 1);
+    let mut out = Vec::new();
+    let mut message = |kind: &[u8], body: &[u8]| {
+        out.extend(kind);
+        out.extend((body.len() as u32 + 4).to_be_bytes());
+        out.extend(body);
+    };
+    message(b"", b"\0\x03\0\0user\0me\0database\0nodedb\0\0");
+    message(b"Q", b"CREATE TABLE t (a int)\0");
+    message(b"P", b"\0COPY t FROM STDIN\0\0\0");
+    message(b"B", &[0; 8]);
+    message(b"E", &[0; 5]);
+    message(b"S", b"");
+    message(b"Q", b"SELECT 1\0");
+    let mut socket = TcpStream::connect(node.addresses().pg).expect("connects");
+    socket
+        .set_read_timeout(Some(crate::transactions::SOON))
+        .expect("a timeout");
+    socket.write_all(&out).expect("sends");
+    let mut answer = Vec::new();
+    socket.read_to_end(&mut answer).expect("is closed");
+    let answer = String::from_utf8_lossy(&answer);
+    assert!(
+        answer.contains("FATAL") && answer.contains("08P01"),
+        "{answer}"
+    );
     node.stop().expect("stops");
 }

@@ -11,11 +11,11 @@ use tokio_postgres::{Client, SimpleQueryMessage};
 use crate::node::{Folder, block_on, code, connect, open};
 
 /// Long enough for whoever does not wait for a lock.
-const SOON: Duration = Duration::from_secs(20);
+pub const SOON: Duration = Duration::from_secs(20);
 /// A statement that has not ended after this waits.
-const WAITS: Duration = Duration::from_millis(150);
+pub const WAITS: Duration = Duration::from_millis(150);
 
-async fn rows(client: &Client, sql: &str) -> Vec<String> {
+pub async fn rows(client: &Client, sql: &str) -> Vec<String> {
     let messages = client.simple_query(sql).await;
     let messages = messages.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
     let row = |message| match message {
@@ -28,7 +28,7 @@ async fn rows(client: &Client, sql: &str) -> Vec<String> {
     messages.into_iter().filter_map(row).collect()
 }
 
-async fn run(client: &Client, sql: &str) {
+pub async fn run(client: &Client, sql: &str) {
     rows(client, sql).await;
 }
 

@@ -1,7 +1,7 @@
-//! Foreign keys that are looked after when their transaction commits, or when it says so.
+//! Foreign keys that are checked when their transaction commits, or when it says `SET CONSTRAINTS … IMMEDIATE`.
 //!
-//! What a statement has put off may be settled by a later one, so the rows decide: a key is looked for only
-//! if a row refers to it still.
+//! A later statement may repair what an earlier one has broken, so the rows decide: a key is looked up only if a row
+//! still refers to it. A check that has passed is kept while a `ROLLBACK TO` can undo the reason why it passed.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -11,14 +11,14 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_query::catalog::qualified;
-use nodedb_types::access::Authority;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::schema::{Reference, ReferenceTiming};
 use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState, Value, key};
 
-use super::{Check, KEYS_AT_A_TIME, Referring, newest, plan, present, referred, target, unused};
+use super::{Check, KEYS_AT_A_TIME, Referring, newest, present, referred, target, unused};
+use crate::coordinate::RunAs;
 use crate::coordinate::open::{Command, Open};
-use crate::session::{Caller, read};
+use crate::session::Caller;
 
 /// `SET CONSTRAINTS`.
 struct Mode {
@@ -28,34 +28,63 @@ struct Mode {
     are_deferred: bool,
 }
 
-/// What a transaction has put off.
-#[derive(Default)]
-pub struct Deferred {
-    checks: RefCell<Vec<(CommandNumber, Check)>>,
-    modes: RefCell<Vec<Mode>>,
+/// Keys of one foreign key that are to be checked. It names the constraint, whose definition is looked up when the
+/// check runs: tables and columns may be renamed until then, and the referenced table may be rewritten.
+struct Queued {
+    /// The referencing table.
+    table: CollectionId,
+    constraint: String,
+    keys: Vec<Vec<Value>>,
+    /// The referenced table, if the keys were removed from it; `None` if new rows refer to them.
+    removed_from: Option<CollectionId>,
 }
 
-impl Check {
-    fn reference(&self) -> &Reference {
-        match self {
-            Check::Present { reference, .. } | Check::Unused { reference, .. } => reference,
-        }
-    }
+struct Entry {
+    queued: Rc<Queued>,
+    /// The statement that has queued it.
+    command: CommandNumber,
+    /// The `SET CONSTRAINTS` in which it has passed.
+    passed_in: Option<CommandNumber>,
+}
+
+/// The checks that a transaction has deferred.
+#[derive(Default)]
+pub struct Deferred {
+    entries: RefCell<Vec<Entry>>,
+    modes: RefCell<Vec<Mode>>,
 }
 
 impl Deferred {
     pub fn is_empty(&self) -> bool {
-        self.checks.borrow().is_empty()
+        self.entries.borrow().is_empty()
     }
 
-    /// Keeps a check for later, or gives it back.
-    pub(super) fn put_off(&self, command: &Command, check: Check) -> Option<Check> {
-        if !self.is_deferred(check.reference()) {
-            return Some(check);
+    /// Queues a check if its constraint is deferred, and returns it otherwise.
+    pub(super) fn put_off(&self, command: &Command, check: Check) -> Result<Option<Check>> {
+        let (Check::Present { reference, .. } | Check::Unused { reference, .. }) = &check;
+        if !self.is_deferred(reference) {
+            return Ok(Some(check));
         }
-        let number = command.within.command;
-        self.checks.borrow_mut().push((number, check));
-        None
+        let constraint = reference.name.clone();
+        let (table, keys, removed_from) = match check {
+            Check::Present {
+                of,
+                reference,
+                keys,
+            } => (of.id, values_of(command, &reference, &keys)?, None),
+            Check::Unused { to, of, keys, .. } => (of.id, keys, Some(to.id)),
+        };
+        self.entries.borrow_mut().push(Entry {
+            queued: Rc::new(Queued {
+                table,
+                constraint,
+                keys,
+                removed_from,
+            }),
+            command: command.within.command,
+            passed_in: None,
+        });
+        Ok(None)
     }
 
     fn is_deferred(&self, reference: &Reference) -> bool {
@@ -70,19 +99,23 @@ impl Deferred {
         }
     }
 
-    /// Takes back what statements from this number on have put off.
+    /// Undoes the statements from this number on: their checks go, and those that passed in them are due again.
     pub fn undo(&self, from: CommandNumber) {
-        self.checks.borrow_mut().retain(|(at, _)| *at < from);
+        let mut entries = self.entries.borrow_mut();
+        entries.retain(|entry| entry.command < from);
+        for entry in entries.iter_mut() {
+            entry.passed_in.take_if(|passed| *passed >= from);
+        }
         self.modes.borrow_mut().retain(|mode| mode.command < from);
     }
 
-    /// Fails with 55006 while something is put off that concerns rows of the collection.
+    /// Fails with 55006 while a check of the collection's rows is due.
     pub fn check_settled(&self, collection: &Collection) -> Result<()> {
-        let concerns = |(_, check): &(_, Check)| match check {
-            Check::Present { of, .. } => of.id == collection.id,
-            Check::Unused { of, to, .. } => of.id == collection.id || to.id == collection.id,
+        let concerns = |entry: &Entry| {
+            let tables = [Some(entry.queued.table), entry.queued.removed_from];
+            entry.passed_in.is_none() && tables.contains(&Some(collection.id))
         };
-        match self.checks.borrow().iter().any(concerns) {
+        match self.entries.borrow().iter().any(concerns) {
             false => Ok(()),
             true => Err(Failure::new(
                 SqlState::ObjectInUse,
@@ -91,21 +124,12 @@ impl Deferred {
                     collection.name
                 ),
             )
-            .with_hint("SET CONSTRAINTS ALL IMMEDIATE looks after its foreign keys now.")),
+            .with_hint("SET CONSTRAINTS ALL IMMEDIATE checks its foreign keys now.")),
         }
-    }
-
-    /// Takes what is to be looked after now; `all`: at the end of the transaction.
-    fn take(&self, all: bool) -> Vec<Check> {
-        let checks = self.checks.take();
-        let is_due = |(_, check): &(_, Check)| all || !self.is_deferred(check.reference());
-        let (due, kept) = checks.into_iter().partition(is_due);
-        *self.checks.borrow_mut() = kept;
-        due.into_iter().map(|(_, check)| check).collect()
     }
 }
 
-/// Looks after all that a transaction has put off, before it commits.
+/// Runs all deferred checks of a transaction, before it commits.
 pub async fn settle_deferred(caller: &Caller, open: &Rc<Open>) -> Result<()> {
     let command = open.command(caller.patience);
     let mut caller = caller.clone();
@@ -128,37 +152,55 @@ pub async fn set_constraints(
     settle(caller, command, false).await
 }
 
+/// Runs the checks that are due. `all`: also those that are still deferred.
 async fn settle(caller: &Caller, command: &Command, all: bool) -> Result<()> {
-    for check in command.open.deferred.take(all) {
-        match check {
-            Check::Present {
-                of,
-                reference,
-                keys,
-            } => {
-                let values = values_of(command, &reference, &keys)?;
-                let keys = still(caller, command, &of, &reference, &values).await?;
-                present(caller, command, &of, &reference, keys).await?;
+    let (deferred, catalog) = (&command.open.deferred, command.open.catalog());
+    let count = deferred.entries.borrow().len();
+    for at in 0..count {
+        let queued = match &deferred.entries.borrow()[at] {
+            entry if entry.passed_in.is_none() => entry.queued.clone(),
+            _ => continue,
+        };
+        // A table or a constraint that was dropped since needs no check.
+        if let Some(of) = catalog.collection_by_id(queued.table)
+            && let Some(reference) = of.references.iter().find(|r| r.name == queued.constraint)
+        {
+            if !all && deferred.is_deferred(reference) {
+                continue;
             }
-            Check::Unused {
-                to,
-                of,
-                reference,
-                keys,
-            } => {
-                let known = still(caller, command, &of, &reference, &keys).await?;
-                // Another row may have them now.
-                match present(caller, command, &of, &reference, known).await {
-                    Err(failure) if failure.code() == SqlState::ForeignKeyViolation => {
-                        unused(caller, command, &to, &of, &reference, keys).await?;
-                        return Err(failure);
-                    }
-                    present => present?,
-                }
-            }
+            run(caller, command, of, reference, &queued).await?;
         }
+        deferred.entries.borrow_mut()[at].passed_in = Some(command.within.command);
+    }
+    if !command.open.has_savepoints() {
+        deferred
+            .entries
+            .borrow_mut()
+            .retain(|entry| entry.passed_in.is_none());
     }
     Ok(())
+}
+
+/// Fails with 23503 if a row refers to one of the keys and no row has it.
+async fn run(
+    caller: &Caller,
+    command: &Command,
+    of: &Arc<Collection>,
+    reference: &Reference,
+    queued: &Queued,
+) -> Result<()> {
+    let keys = still(caller, command, of, reference, &queued.keys).await?;
+    match present(caller, command, of, reference, keys).await {
+        // The message names the statement's own side of the foreign key.
+        Err(failure)
+            if failure.code() == SqlState::ForeignKeyViolation && queued.removed_from.is_some() =>
+        {
+            let to = target(&command.open.catalog(), reference)?;
+            unused(caller, command, &to, of, reference, queued.keys.clone()).await?;
+            Err(failure)
+        }
+        present => present,
+    }
 }
 
 /// Keys of the collection that a foreign key refers to, as values of the foreign key.
@@ -192,13 +234,9 @@ async fn still(
     reference: &Reference,
     keys: &[Vec<Value>],
 ) -> Result<BTreeSet<Box<[u8]>>> {
-    let (mut caller, command) = newest(caller, command);
+    let (caller, command) = newest(caller, command);
     let catalog = command.open.catalog();
     let mut found = BTreeSet::new();
-    // A table that was dropped since refers to nothing.
-    if catalog.collection_by_id(of.id).is_none() {
-        return Ok(found);
-    }
     let to = target(&catalog, reference)?;
     let (_, order) = referred(&catalog, &to, reference)?;
     for keys in keys.chunks(KEYS_AT_A_TIME) {
@@ -214,14 +252,10 @@ async fn still(
             "SELECT DISTINCT {columns} FROM {} WHERE {condition}",
             qualified(&of.name)
         );
-        let plan = plan(
-            Authority::of_node(),
-            &mut caller,
-            &command,
-            &text,
-            rows.parameters,
-        )?;
-        for batch in read::collect(caller.clone(), plan).await? {
+        for batch in RunAs::owner_of(of)
+            .query(&caller, &text, rows.parameters)
+            .await?
+        {
             for row in 0..batch.num_rows() {
                 let mut bytes = Vec::new();
                 for at in &order {

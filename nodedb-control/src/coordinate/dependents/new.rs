@@ -156,7 +156,7 @@ impl NewRows {
                 reference: referring.reference.clone(),
                 keys,
             };
-            if let Some(now) = command.open.deferred.put_off(command, present) {
+            if let Some(now) = command.open.deferred.put_off(command, present)? {
                 Box::pin(check(caller, command, now)).await?;
             }
         }

@@ -500,11 +500,11 @@ pub(super) async fn copy(
                 return Err(Stop::Failed(copy.give_up(failure).await));
             }
             Ok(Message::Terminate) => return Err(Stop::End(End::Gone)),
+            // The client waits for an answer to that message and may never send a Sync, so the connection ends.
             Ok(_) => {
-                return Err(Stop::Failed(Failure::new(
-                    SqlState::ProtocolViolation,
-                    "unexpected message type during COPY from stdin",
-                )));
+                let message = "unexpected message type during COPY from stdin";
+                let failure = Failure::new(SqlState::ProtocolViolation, message);
+                return Err(Stop::End(End::Broken(copy.give_up(failure).await)));
             }
             Err(failure) => failed = failed.or(Some(failure)),
         }

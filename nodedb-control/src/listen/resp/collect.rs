@@ -65,7 +65,7 @@ pub async fn dropped(worker: &Rc<Worker>, catalog: &Snapshot) -> Result<()> {
         protocol: Protocol::Resp,
         ..Origin::default()
     };
-    let mut session = Session::new(worker, origin, &catalog.owner(), [], Vec::new())?;
+    let mut session = Session::of_node(worker, origin)?;
     for database in databases {
         let dropped = table(database, "_dropped");
         let text = format!(

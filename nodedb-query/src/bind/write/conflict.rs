@@ -35,6 +35,11 @@ pub(super) enum Action {
 }
 
 impl Conflict {
+    /// Whether it is `DO UPDATE` with a `WHERE`.
+    pub fn is_conditional(&self) -> bool {
+        matches!(&self.action, Action::Update { condition, .. } if condition.is_some())
+    }
+
     /// Columns that it changes of a row that is there.
     pub fn assigned(&self) -> Vec<usize> {
         match &self.action {

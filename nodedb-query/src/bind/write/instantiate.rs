@@ -100,6 +100,7 @@ impl WriteTemplate {
             source,
             watched: self.watched.clone(),
             arbiters,
+            is_conditional_upsert: matches!(&self.kind, WriteKind::Rows { conflict, .. } | WriteKind::Query { conflict, .. } if conflict.is_conditional()),
         })))
     }
 

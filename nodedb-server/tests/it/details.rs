@@ -1,0 +1,48 @@
+//! The details of errors show only values that the role may read.
+
+use tokio_postgres::Client;
+
+use crate::node::{Folder, block_on, connect, open};
+use crate::transactions::run;
+
+async fn detail(client: &Client, sql: &str) -> Option<String> {
+    let error = client.simple_query(sql).await.expect_err("is refused");
+    let error = error.as_db_error().expect("of the server");
+    assert!(error.code().code().starts_with("23"), "{sql}: {error}");
+    error.detail().map(str::to_owned)
+}
+
+#[test]
+fn dropped_columns_and_unreadable_keys_are_not_shown() {
+    let folder = Folder::new();
+    let node = open(&folder, 1);
+    block_on(async {
+        let client = connect(&node).await;
+        let schema = "CREATE ROLE eve;
+            CREATE TABLE t (id INT NOT NULL, gone TEXT, n INT CHECK (n > 0));
+            CREATE INDEX ON t ((n + 41));
+            INSERT INTO t VALUES (1, 'secret', 1);
+            ALTER TABLE t DROP gone;
+            CREATE TABLE parent (word TEXT PRIMARY KEY);
+            CREATE TABLE child (word TEXT REFERENCES parent DEFERRABLE INITIALLY DEFERRED);
+            INSERT INTO parent VALUES ('secret');
+            INSERT INTO child VALUES ('secret');
+            GRANT SELECT, UPDATE ON t TO eve;
+            GRANT DELETE ON parent TO eve";
+        run(&client, schema).await;
+        run(&client, "SET ROLE eve").await;
+        for (sql, expected) in [
+            ("UPDATE t SET n = 0", Some("Failing row contains (1, 0).")),
+            (
+                "UPDATE t SET id = NULL",
+                Some("Failing row contains (null, 1)."),
+            ),
+            ("DELETE FROM parent", None),
+            ("DELETE FROM parent; SELECT 1", None),
+            ("BEGIN; DELETE FROM parent; COMMIT", None),
+        ] {
+            assert_eq!(detail(&client, sql).await.as_deref(), expected, "{sql}");
+        }
+    });
+    node.stop().expect("stops");
+}
