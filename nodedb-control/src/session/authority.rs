@@ -82,8 +82,13 @@ impl Session {
         Arc::new(self.catalog().authority(self.info.role))
     }
 
-    /// The rows of a collection that the role sees; `None`: all of them.
-    pub(super) fn rows_seen(&self, of: &Arc<Collection>) -> Result<Option<Arc<dyn RowTest>>> {
+    /// The rows of a collection that the role sees; `None`: all of them. `follows`: the test is used
+    /// beyond this statement, so `now()` advances in it.
+    pub(super) fn rows_seen(
+        &self,
+        of: &Arc<Collection>,
+        follows: bool,
+    ) -> Result<Option<Arc<dyn RowTest>>> {
         let context = BindContext {
             catalog: Arc::new(SessionCatalog {
                 snapshot: self.catalog(),
@@ -95,7 +100,8 @@ impl Session {
             session: &self.info,
             text: "",
         };
-        nodedb_query::rows_seen(of, &context, &self.environment())
+        let time = follows.then(|| self.worker.node.clock.time().clone());
+        nodedb_query::rows_seen(of, &context, self.environment(), time)
     }
 
     /// Takes over the role that the settings name.

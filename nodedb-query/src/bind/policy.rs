@@ -5,8 +5,10 @@
 //! New rows are checked like those of CHECK constraints. At least one permissive policy has to allow a row, and
 //! each restrictive one.
 
-use std::sync::Arc;
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
 
+use nodedb_bridge::clock::TimeSource;
 use nodedb_bridge::expression::RowTest;
 use nodedb_types::access::{Condition, Policy, PolicyCommand};
 use nodedb_types::schema::EXPIRES_AT;
@@ -273,11 +275,13 @@ impl Binder<'_> {
 }
 
 /// The rows of a collection that a role sees by its policies; `None`: all of them.
-/// Fails with 0A000 where the policies need more than the row.
+/// Fails with 0A000 where the policies need more than the row. With `time`, `now()` is the moment
+/// at which a row is tested, otherwise that of the environment.
 pub fn rows_seen(
     collection: &Arc<Collection>,
     context: &BindContext<'_>,
-    environment: &Environment,
+    environment: Environment,
+    time: Option<Arc<dyn TimeSource>>,
 ) -> Result<Option<Arc<dyn RowTest>>> {
     let mut binder = Binder::new(context, &[]);
     if !binder.is_guarded(collection) {
@@ -289,13 +293,58 @@ pub fn rows_seen(
         let what = "a change stream of a table with a subquery in its row policies";
         return Err(Failure::unsupported(what));
     }
-    let allowed = Given::new(&[], environment).fold(allowed)?;
+    let read = allowed.columns();
+    let columns = read.iter().filter_map(|(id, _)| scan.position(*id));
+    Ok(Some(Arc::new(PolicyTest {
+        columns: columns.collect(),
+        folded: Mutex::new((folded(&scan, &allowed, &environment)?, environment)),
+        scan,
+        allowed,
+        time,
+    })))
+}
+
+/// The policies of a collection as a test of stored rows.
+struct PolicyTest {
+    scan: Scan,
+    allowed: Expr,
+    /// Positions of the columns that `allowed` reads.
+    columns: Vec<usize>,
+    time: Option<Arc<dyn TimeSource>>,
+    /// `allowed`, and the environment that it was folded for.
+    folded: Mutex<(Change, Environment)>,
+}
+
+fn folded(scan: &Scan, allowed: &Expr, environment: &Environment) -> Result<Change> {
+    let allowed = Given::new(&[], environment).fold(allowed.clone())?;
     let none = |_| None;
-    let of = collection.clone();
+    let of = scan.collection.clone();
     let checks = Checks::new(of, Vec::new(), Vec::new(), Vec::new(), &none)?;
     let position = |id| scan.position(id);
-    let seen = Change::new(collection, Some(allowed), None, checks, &position)?;
-    Ok(Some(Arc::new(seen)))
+    Change::new(&scan.collection, Some(allowed), None, checks, &position)
+}
+
+impl RowTest for PolicyTest {
+    fn holds(&self, row: &[u8]) -> Result<bool> {
+        let mut guard = self.folded.lock().unwrap_or_else(PoisonError::into_inner);
+        let (test, environment) = &mut *guard;
+        let now_us = self.time.as_ref().map(|time| time.unix_ms() as i64 * 1000);
+        if let Some(now_us) = now_us.filter(|now_us| *now_us != environment.now_us) {
+            environment.now_us = now_us;
+            *test = folded(&self.scan, &self.allowed, environment)?;
+        }
+        test.holds(row)
+    }
+
+    fn columns(&self) -> &[usize] {
+        &self.columns
+    }
+}
+
+impl fmt::Debug for PolicyTest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("PolicyTest").field(&self.allowed).finish()
+    }
 }
 
 /// The rows of a scan for which a condition holds. What the statement says comes to no others, also where the

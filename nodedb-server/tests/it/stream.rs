@@ -361,3 +361,28 @@ fn a_pushed_stream_ends_with_the_login_or_the_privileges() {
     });
     node.stop().expect("stops");
 }
+
+#[test]
+fn the_time_advances_in_the_policies_of_a_pushed_stream() {
+    let folder = Folder::new();
+    let node = open(&folder, 1);
+    block_on(async {
+        let client = connect(&node).await;
+        let prepare = "CREATE TABLE t (id int PRIMARY KEY, until timestamptz); \
+            CREATE USER eve; GRANT SELECT ON t TO eve; ALTER TABLE t ENABLE ROW LEVEL SECURITY; \
+            CREATE POLICY unexpired ON t USING (until >= now())";
+        run(&client, prepare).await;
+        run(&client, "CREATE CHANGE STREAM s ON t").await;
+        let token = rows(&client, "CREATE TOKEN pushed FOR eve VALID FOR '1 day'").await;
+        let header = format!("Authorization: Bearer {}\r\n", token[0][0]);
+        let mut events = Events::open(&node, "s", &header);
+        let opened = rows(&client, "SELECT now()").await.concat().concat();
+        let is_later = format!("SELECT now() > '{opened}'");
+        while rows(&client, &is_later).await != [["t"]] {}
+        run(&client, &format!("INSERT INTO t VALUES (1, '{opened}')")).await;
+        run(&client, "INSERT INTO t VALUES (2, '3000-01-01')").await;
+        let (_, data) = events.next();
+        assert!(data.contains(r#""key":{"id": 2}"#), "{data}");
+    });
+    node.stop().expect("stops");
+}

@@ -1,8 +1,10 @@
-//! Change streams made and dropped, cut at every operation of the disk.
+//! Change streams made and dropped, and their tables rewritten, cut at every operation of the disk.
 //!
 //! The cores are told to log what a stream shows before the catalog names the stream, and told to
 //! stop after it has forgotten it. A cut in between leaves the cores, or some of their shards, of
 //! another opinion than the catalog; before sessions are let in a start makes them agree.
+
+use std::collections::BTreeSet;
 
 use nodedb_data::io::sim::TearVariant;
 
@@ -73,4 +75,48 @@ fn a_cut_between_cores_and_catalog_is_settled_at_the_next_start() {
         unsettled += u64::from(before != after);
     }
     assert!(unsettled > 0, "no cut has left anything to settle");
+}
+
+#[test]
+fn a_cut_rewrite_has_its_event_exactly_if_it_took_effect() {
+    let seed = setting("NODEDB_TEST_SEED", 1);
+    let rewrite = ["ALTER TABLE t ALTER n TYPE TEXT"];
+    let prepared = || {
+        let mut machine = Machine::new(seed);
+        let before = [BEFORE[0], BEFORE[1], "CREATE CHANGE STREAM s ON t"];
+        run(&mut machine, 2, &before).expect("no power fails here");
+        machine.restart(TearVariant::LoseUnsynced);
+        machine
+    };
+    let mut whole = prepared();
+    let first = whole.disk.operations();
+    run(&mut whole, 2, &rewrite).expect("no power fails here");
+    let mut outcomes = BTreeSet::new();
+    for point in first + 1..=whole.disk.operations() {
+        let mut machine = prepared();
+        machine.disk.crash_at(point);
+        if run(&mut machine, 2, &rewrite).is_ok() {
+            continue;
+        }
+        machine.restart(TearVariant::Subset);
+        let mut server = machine
+            .start(1 << (point % 3))
+            .expect("the power fails once");
+        let mut texts = |sql: &str| -> Vec<String> {
+            let rows = server.rows(sql).expect("the power fails once");
+            rows.into_iter().flatten().flatten().collect()
+        };
+        let row = texts("DELETE FROM t WHERE id = 1 RETURNING to_jsonb(n)").concat();
+        let took_effect = row == "\"1\"";
+        let before = format!(r#"{{"n": {row}, "id": 1}}"#);
+        let expected = ["reset", "delete", before.as_str()];
+        let events = texts("SELECT op, before FROM STREAM s");
+        assert_eq!(
+            events,
+            expected[usize::from(!took_effect)..],
+            "cut at {point}"
+        );
+        outcomes.insert(took_effect);
+    }
+    assert_eq!(outcomes.len(), 2, "cuts before and after the commit");
 }

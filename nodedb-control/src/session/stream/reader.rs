@@ -74,7 +74,7 @@ impl Found {
     /// yet, as after a return to an older copy of the data.
     fn open(&self, session: &Session, since: Option<CommitTs>, follow: bool) -> Result<StreamRows> {
         let node = &session.worker.node;
-        let seen = session.rows_seen(&self.table)?;
+        let seen = session.rows_seen(&self.table, follow)?;
         if let Some(since) = since {
             let newest = node.clock.now();
             if since.0 > newest.0.saturating_add(1) {
