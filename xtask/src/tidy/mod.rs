@@ -43,6 +43,9 @@ impl Problem {
 }
 
 /// A rule that reads nothing but the tree.
+/// The one crate outside the workspace; its manifest says why.
+const LOOM_ROOT: &str = "nodedb-bridge/loom/flag_tests.rs";
+
 type Rule = fn(&Tree) -> Vec<Problem>;
 
 const RULES: &[(&str, Rule)] = &[
@@ -59,7 +62,9 @@ pub(crate) fn run(root: &Path) -> Result<bool> {
     let tree = Tree::read(root)?;
     let metadata = graph::metadata(root)?;
     let mut problems = graph::check(&metadata, &tree)?;
-    problems.extend(modules::orphans(&tree, &graph::crate_roots(&metadata)?));
+    let mut roots = graph::crate_roots(&metadata)?;
+    roots.push(LOOM_ROOT.to_owned());
+    problems.extend(modules::orphans(&tree, &roots));
     for (_, rule) in RULES {
         problems.extend(rule(&tree));
     }
