@@ -355,6 +355,9 @@ async fn add(
     match &added {
         TableConstraint::Check(check) => {
             let mut changed = Collection::clone(&collection);
+            if let Some(name) = &check.name {
+                constraint::check_name_is_free(&collection, catalog, &ddl::fold(name)?)?;
+            }
             let check = ddl::check_of(&collection, check)?;
             changed.checks.push(check.clone());
             changer.check_definitions(&changed)?;

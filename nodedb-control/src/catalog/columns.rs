@@ -421,6 +421,7 @@ async fn set_type(
     let (name, from) = (column.name.clone(), column.data_type);
     column.data_type = to;
     ddl::check_key_types(&changed)?;
+    sequence::retype_identity(changer, collection.id, at, to, stop).await?;
     let is_computed = compute_again(changer, collection, &mut changed, at)?;
     if collection.columns[at].is_generated && using.is_some() {
         return Err(Failure::unsupported("USING for a generated column"));

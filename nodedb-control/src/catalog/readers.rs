@@ -7,9 +7,9 @@
 use std::sync::Arc;
 
 use nodedb_query::Resolution;
-use nodedb_types::access::Policy;
+use nodedb_types::access::{Authority, Policy};
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, CollectionId, RelationName};
+use nodedb_types::{Collection, CollectionId, DataType, RelationName};
 
 use super::change::Changer;
 
@@ -28,6 +28,8 @@ pub struct Readers {
     /// Set only for a document collection, where the name was a field until now.
     new_name: Option<NewName>,
     views: Vec<(CollectionId, Vec<Resolution>)>,
+    /// The types that the views gave. A view of an older release may have recorded others.
+    view_types: Vec<(CollectionId, Vec<DataType>)>,
     policies: Vec<(PolicyName, Vec<Resolution>)>,
 }
 
@@ -37,7 +39,13 @@ impl Readers {
         let catalog = changer.catalog();
         let is_read = |reads: &[(RelationName, usize)]| reads.iter().any(|r| r.0 == table.name);
         let views = catalog.all_views().filter(|view| is_read(&view.reads));
-        let views = views.filter_map(|view| Some((view.id, of_view(changer, view)?)));
+        let views: Vec<_> = views.collect();
+        let view_types = views
+            .iter()
+            .filter_map(|view| Some((view.id, types_of(changer, view)?)));
+        let views = views
+            .iter()
+            .filter_map(|view| Some((view.id, of_view(changer, view)?)));
         let mut policies = Vec::new();
         for owner in catalog.all_collections() {
             for policy in &owner.policies.all {
@@ -53,8 +61,18 @@ impl Readers {
             table: table.name.clone(),
             new_name: new_name.filter(|_| table.document().is_some()),
             views: views.collect(),
+            view_types: view_types.collect(),
             policies,
         }
+    }
+
+    /// Whether a view binds no more, or gives other types.
+    pub fn is_view_retyped(&self, changer: &Changer, view: &Arc<View>) -> bool {
+        let before = self.view_types.iter().find(|(id, _)| *id == view.id);
+        types_of(changer, view).is_none_or(|types| match before {
+            Some((_, before)) => types != *before,
+            None => !types.iter().eq(view.columns.iter().map(|(_, t)| t)),
+        })
     }
 
     /// Whether a view still binds, but with another meaning.
@@ -109,6 +127,13 @@ impl Readers {
         table.as_ref().map_or(is_own, |table| *table == self.table)
             && name.as_ref().is_none_or(|name| name == new)
     }
+}
+
+fn types_of(changer: &Changer, view: &Arc<View>) -> Option<Vec<DataType>> {
+    let types = changer.bind_as(Authority::of_node(), |context| {
+        nodedb_query::view_types(view, context)
+    });
+    types.ok()
 }
 
 fn of_view(changer: &Changer, view: &Arc<View>) -> Option<Vec<Resolution>> {

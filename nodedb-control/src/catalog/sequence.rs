@@ -358,6 +358,27 @@ pub async fn alter(
     Ok(Outcome::Done)
 }
 
+/// Gives the sequence of an identity column the column's new type; other columns are left alone.
+pub(super) async fn retype_identity(
+    changer: &Changer,
+    table: CollectionId,
+    column: usize,
+    to: DataType,
+    stop: &mut Stop,
+) -> Result<()> {
+    let is_its = |s: &&NodeSequence| {
+        let owner = s.definition.owner;
+        owner.is_some_and(|owner| owner.is_identity && owner.column == column)
+    };
+    let Some(old) = changer.catalog().sequences_of(table).find(is_its).cloned() else {
+        return Ok(());
+    };
+    let position = Some(old.values.position());
+    let retype = |sequence: &mut Sequence| Options::default().define(sequence, position, Some(to));
+    change(changer, &old.definition.name, retype, stop).await?;
+    Ok(())
+}
+
 /// What is said of a sequence.
 pub(super) async fn describe(
     changer: &Changer,

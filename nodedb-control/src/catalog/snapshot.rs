@@ -735,7 +735,7 @@ impl Catalog for SessionCatalog {
     fn query(&self, text: &str) -> Result<ast::Query> {
         match parse::one(text)? {
             ast::Statement::Query(query) => Ok(*query),
-            _ => Err(Failure::internal("a view of something else than a query")),
+            _ => Err(Failure::unsupported("SELECT INTO in a view")),
         }
     }
 

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use nodedb_types::access::{Authority, ObjectKind};
+use nodedb_types::access::ObjectKind;
 use nodedb_types::schema::View;
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState, Value};
 
@@ -203,12 +203,7 @@ pub(super) async fn settle(
     loop {
         let catalog = changer.catalog();
         let is_broken = |view: &&Arc<View>| {
-            let types = changer.bind_as(Authority::of_node(), |context| {
-                nodedb_query::view_types(view, context)
-            });
-            let known = view.columns.iter().map(|(_, data_type)| *data_type);
-            types.map_or(true, |types| !types.into_iter().eq(known))
-                || meanings.is_view_changed(changer, view)
+            meanings.is_view_retyped(changer, view) || meanings.is_view_changed(changer, view)
         };
         let Some(view) = readers(&catalog, before).find(is_broken) else {
             return Ok(notices);

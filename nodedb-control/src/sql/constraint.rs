@@ -69,8 +69,12 @@ pub fn constraints(
             catalog.has_relation(&name)
                 || collection.relation_names().contains(&name)
                 || indexes.iter().any(|index| index.name == name)
+                || is_check_or_reference(collection, &name)
         };
         let name = match name {
+            Some(name) if is_check_or_reference(collection, &fold(name)?) => {
+                return Err(duplicate(collection, &fold(name)?));
+            }
             Some(name) => fold(name)?,
             None => constraint_name(collection, &columns, "key", is_taken),
         };
@@ -84,18 +88,14 @@ pub fn constraints(
             let others = collection.references.iter().chain(&references);
             let others = others.map(|reference| &reference.name);
             checks.chain(others).any(|taken| taken == name)
+                || is_key_constraint(collection, catalog, name)
+                || indexes.iter().any(|index| *index.name == *name)
         };
         let name = match name {
             Some(name) => {
                 let name = fold(name)?;
                 if is_taken(&name) {
-                    return Err(Failure::new(
-                        SqlState::DuplicateObject,
-                        format!(
-                            "constraint \"{name}\" for relation \"{}\" already exists",
-                            collection.name
-                        ),
-                    ));
+                    return Err(duplicate(collection, &name));
                 }
                 name
             }
@@ -368,4 +368,29 @@ pub fn check_types(of: &Collection, reference: &Reference, to: &Collection) -> R
         }
     }
     Ok(())
+}
+
+fn is_check_or_reference(collection: &Collection, name: &str) -> bool {
+    collection.checks.iter().any(|check| check.name == name)
+        || collection.references.iter().any(|r| r.name == name)
+}
+
+fn is_key_constraint(collection: &Collection, catalog: &Snapshot, name: &str) -> bool {
+    let mut indexes = catalog.indexes_of(collection.id);
+    collection.has_key() && collection.key_name() == name
+        || indexes.any(|i| *i.name == *name && i.unique.is_some_and(|u| u.is_constraint))
+}
+
+/// Fails with 42710 if a constraint of the table, of any kind, has this name.
+pub fn check_name_is_free(collection: &Collection, catalog: &Snapshot, name: &str) -> Result<()> {
+    if is_check_or_reference(collection, name) || is_key_constraint(collection, catalog, name) {
+        return Err(duplicate(collection, name));
+    }
+    Ok(())
+}
+
+fn duplicate(collection: &Collection, name: &str) -> Failure {
+    let table = &collection.name;
+    let message = format!("constraint \"{name}\" for relation \"{table}\" already exists");
+    Failure::new(SqlState::DuplicateObject, message)
 }

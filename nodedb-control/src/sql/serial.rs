@@ -94,6 +94,12 @@ pub fn expand(create: &CreateTable) -> Result<(CreateTable, Vec<SerialColumn>)> 
             }
             (Some((identity, options)), _) => (Some(identity), options),
         };
+        if has(|o| matches!(o, ColumnOption::Generated { .. })) {
+            return Err(wrong(match identity {
+                Some(_) => "both identity and generation expression specified",
+                None => "both default and generation expression specified",
+            }));
+        }
         if is_nullable {
             return Err(wrong("conflicting NULL/NOT NULL declarations"));
         }

@@ -5,6 +5,7 @@
 //! column of the input that is left over is an error (42803).
 
 mod key;
+mod level;
 
 use std::convert::Infallible;
 
@@ -86,23 +87,6 @@ const GROUPING_ARGUMENTS_MAX: usize = 31;
 
 /// Most elements of a CUBE, which stands for two to that power of grouping sets.
 const CUBE_ELEMENTS_MAX: usize = 12;
-
-/// An aggregate whose arguments name columns of a query around it and none of its own is that
-/// query's.
-fn belongs_outside(call: &AggregateCall) -> bool {
-    let (mut own, mut outside) = (false, false);
-    for e in call.expressions() {
-        e.visit(&mut |part| match part {
-            Expr::Column { outer, .. } => {
-                own |= !outer;
-                outside |= outer;
-            }
-            Expr::Subquery(subquery) => own |= !subquery.rel.outer_columns().is_empty(),
-            _ => {}
-        });
-    }
-    outside && !own
-}
 
 /// An expression whose subqueries refer to what is grouped by as such.
 fn in_subqueries(e: Expr, grouped: &[(ColumnId, Expr)]) -> Expr {
@@ -271,6 +255,10 @@ impl Binder<'_> {
             );
             return Err(self.at(failure, span));
         }
+        if self.outer_owner(arguments.iter()).is_some() {
+            let failure = Failure::unsupported("GROUPING of an outer query");
+            return Err(self.at(failure, span));
+        }
         let id = self.column_id();
         let grouping = self.grouping.get_or_insert_with(Grouping::default);
         grouping.asked.push((id, arguments));
@@ -293,10 +281,11 @@ impl Binder<'_> {
         {
             self.catalog_types.insert(id, CatalogType::Oids);
         }
-        let outer = belongs_outside(&bound);
-        let grouping = match outer {
-            true => self.grouping_around(&mut bound),
-            false => self.grouping.as_mut(),
+        let owner = self.outer_owner(bound.expressions());
+        let outer = owner.is_some();
+        let grouping = match owner {
+            Some(owner) => self.grouping_around(owner, &mut bound)?,
+            None => self.grouping.as_mut(),
         };
         let Some(grouping) = grouping else {
             let message = match self.clause {
@@ -325,47 +314,6 @@ impl Binder<'_> {
             data_type: returns,
             outer,
         })
-    }
-
-    /// The aggregates of the query around whose columns a call is about, and the call as that query
-    /// sees it.
-    fn grouping_around(&mut self, call: &mut AggregateCall) -> Option<&mut Grouping> {
-        let mut used = Vec::new();
-        for e in call.expressions() {
-            used.extend(e.columns().into_iter().map(|(id, _)| id));
-        }
-        let has = |scope: &Scope| {
-            let columns = scope.relations.iter().flat_map(|r| &r.columns);
-            columns.chain(&scope.merged).any(|c| used.contains(&c.id))
-        };
-        let owner = self.scopes.iter().rposition(has)?;
-        let own: Vec<ColumnId> = self.scopes[owner]
-            .relations
-            .iter()
-            .flat_map(|r| &r.columns)
-            .chain(&self.scopes[owner].merged)
-            .map(|c| c.id)
-            .collect();
-        let order = call.order.iter_mut().map(|key| &mut key.expr);
-        for e in call
-            .arguments
-            .iter_mut()
-            .chain(&mut call.filter)
-            .chain(order)
-        {
-            let taken = std::mem::replace(e, Expr::bool(true));
-            *e = taken.replace(&|part| match part {
-                Expr::Column { id, data_type, .. } if own.contains(id) => {
-                    Some(Expr::column(*id, *data_type))
-                }
-                _ => None,
-            });
-        }
-        let around = self
-            .around
-            .iter_mut()
-            .find(|around| around.scopes > owner)?;
-        around.grouping.as_mut()
     }
 
     /// An aggregate's arguments and result; `grouping` is off meanwhile, so that one inside
@@ -429,7 +377,17 @@ impl Binder<'_> {
             true => self.values_at_times(name, kind, arguments)?,
             false => self.aggregate_types(name, kind, arguments)?,
         };
-        let is_argument = |e: &Expr| arguments.contains(e);
+        // An argument may have been cast to the type that the aggregate takes.
+        let is_argument = |e: &Expr| {
+            arguments.iter().any(|argument| match argument {
+                Expr::Cast {
+                    operand,
+                    explicit: false,
+                    ..
+                } => **operand == *e || argument == e,
+                _ => argument == e,
+            })
+        };
         if distinct && !order.iter().all(|key| is_argument(&key.expr)) {
             return Err(Failure::new(
                 SqlState::InvalidColumnReference,
@@ -655,6 +613,9 @@ impl Binder<'_> {
             named.push((id, key));
         }
         let grouped = named.clone();
+        let is_in_all = |at: &usize| keys.sets.iter().flatten().all(|set| set.contains(at));
+        let in_all_sets = (0..named.len()).filter(is_in_all).map(|at| named[at].0);
+        let in_all_sets: Vec<ColumnId> = in_all_sets.collect();
         let mut known: Vec<ColumnId> = named.iter().map(|(id, _)| *id).collect();
         known.extend(grouping.calls.iter().map(|(id, _)| *id));
         known.extend(windows);
@@ -695,7 +656,10 @@ impl Binder<'_> {
             }
             for (at, (id, data_type)) in loose.into_iter().enumerate() {
                 // What depends on a grouped primary key is one value per group.
-                if keys.sets.is_none() && self.depends_on_key(id, &known) {
+                if self.depends_on_key(id, &in_all_sets) {
+                    for set in keys.sets.iter_mut().flatten() {
+                        set.push(named.len());
+                    }
                     known.push(id);
                     named.push((id, Expr::column(id, data_type)));
                     continue;

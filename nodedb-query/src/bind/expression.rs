@@ -4,8 +4,8 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, BinaryOperator, Spanned, UnaryOperator};
 
 use super::row::row_of;
-use super::{Binder, Clause, type_of};
-use crate::expr::types::{common_type, is_number};
+use super::{Binder, Clause, common_type_of};
+use crate::expr::types::is_number;
 use crate::expr::volatile::Locals;
 use crate::expr::{CompareOp, Expr, Unknown};
 use crate::rel::SubqueryKind;
@@ -349,18 +349,17 @@ impl Binder<'_> {
             return Ok(list);
         }
         // One common type makes one list; else each item is compared by itself.
-        let types = std::iter::once(&operand).chain(&items).map(type_of);
-        match common_type("IN", types) {
+        match common_type_of("IN", std::iter::once(&operand).chain(&items)) {
             Ok(data_type) => {
                 let data_type = if is_number(data_type) || operand.is_unknown() {
                     data_type
                 } else {
                     crate::expr::types::plain(data_type)
                 };
-                let operand = self.coerce(operand, data_type)?;
+                let operand = self.coerce_exactly(operand, data_type)?;
                 let items = items
                     .into_iter()
-                    .map(|item| self.coerce(item, data_type))
+                    .map(|item| self.coerce_exactly(item, data_type))
                     .collect::<Result<Vec<_>>>()?;
                 Ok(Expr::InList(Box::new(operand), items))
             }
@@ -455,13 +454,10 @@ impl Binder<'_> {
         });
         let results = self.unified_fields(results)?;
         // PostgreSQL looks at ELSE first.
-        let data_type = common_type(
-            "CASE",
-            results.iter().rev().take(1).chain(&results).map(type_of),
-        )?;
+        let data_type = common_type_of("CASE", results.iter().rev().take(1).chain(&results))?;
         let mut results = results
             .into_iter()
-            .map(|e| self.coerce(e, data_type))
+            .map(|e| self.coerce_exactly(e, data_type))
             .collect::<Result<Vec<_>>>()?;
         let otherwise = Box::new(
             results

@@ -4,11 +4,12 @@ use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 use std::sync::Arc;
 
-use super::name::{NamedColumn, NamedRelation, Scope, fold_case, schema_and_name};
+use super::name::{MergedColumn, NamedColumn, NamedRelation, Scope, fold_case, schema_and_name};
 use super::{Binder, Query, USING_ALIAS};
 use crate::catalog::ResultColumn;
+use crate::expr::types::{casts_implicitly, common_type, plain};
 use crate::expr::{CompareOp, Expr};
-use crate::rel::{ColumnId, JoinKind, Rel, Scan, SortKey};
+use crate::rel::{ColumnId, JoinKind, Rel, Scan, SetKind, SortKey};
 
 /// A common table expression: bound anew wherever it is named.
 #[derive(Clone)]
@@ -28,6 +29,8 @@ pub(super) struct Cte {
 pub(super) enum CteBody {
     Query(Arc<ast::Query>),
     Recursive(Arc<ast::Query>),
+    /// A recursive query while it is bound, outside of its step.
+    Unfinished,
     /// The recursive reference inside a step.
     Working(String, Vec<(String, DataType)>),
     /// What a write returns, by its place among those of the WITH clause.
@@ -66,21 +69,16 @@ impl Binder<'_> {
             Some(current) => current,
             None => return Err(Failure::internal("FROM outside of a query")),
         };
-        for relation in scope.relations {
-            if !relation.name.is_empty()
-                && current
-                    .relations
-                    .iter()
-                    .any(|r| r.is_confused_with(&relation))
-            {
+        for (at, relation) in scope.relations.iter().enumerate() {
+            let mut before = current.relations.iter().chain(&scope.relations[..at]);
+            if !relation.name.is_empty() && before.any(|r| r.is_confused_with(relation)) {
                 return Err(Failure::new(
                     SqlState::DuplicateAlias,
                     format!("table name \"{}\" specified more than once", relation.name),
                 ));
             }
-            current.relations.push(relation);
         }
-        current.merged.extend(scope.merged);
+        current.append(scope);
         Ok(())
     }
 
@@ -148,8 +146,7 @@ impl Binder<'_> {
             return Ok((rel, scope));
         }
         let mut both = left_scope.clone();
-        both.merged.extend(right_scope.merged);
-        both.relations.extend(right_scope.relations);
+        both.append(right_scope);
         let on = match constraint {
             ast::JoinConstraint::On(condition) => {
                 self.scopes.push(both.clone());
@@ -186,70 +183,74 @@ impl Binder<'_> {
         let mut terms = Vec::new();
         let mut merged = Vec::new();
         let mut hidden = Vec::new();
-        let mut projected = Vec::new();
-        for name in names {
+        for (at, name) in names.iter().enumerate() {
+            if names[..at].contains(name) {
+                let message =
+                    format!("column name \"{name}\" appears more than once in USING clause");
+                return Err(Failure::new(SqlState::DuplicateColumn, message));
+            }
             let l = one_column(&left_scope, name, "left")?;
             let r = one_column(&right_scope, name, "right")?;
-            let (le, re) = (
-                Expr::column(l.id, l.data_type),
-                Expr::column(r.id, r.data_type),
-            );
+            let (le, re) = (self.value_of(&l, false), self.value_of(&r, false));
             terms.push(self.compare(CompareOp::Eq, le.clone(), re.clone())?);
             hidden.extend([l.id, r.id]);
             self.names_all([&l, &r]);
-            let (id, data_type) = match kind {
-                JoinKind::Inner
-                | JoinKind::Left
-                | JoinKind::Semi
-                | JoinKind::Anti
-                | JoinKind::Single => (l.id, l.data_type),
-                JoinKind::Right => (r.id, r.data_type),
-                JoinKind::Full => {
-                    let (items, data_type) = self.unified("JOIN/USING", vec![le, re])?;
+            let value = self.merged_value(kind, le, re)?;
+            let data_type = value.data_type();
+            let id = match value {
+                Expr::Column { id, .. } => id,
+                computed => {
                     let id = self.column_id();
-                    projected.push((id, Expr::Coalesce(items, data_type)));
-                    (id, data_type)
+                    self.merged_values.insert(id, computed);
+                    id
                 }
             };
-            merged.push(NamedColumn {
+            let column = NamedColumn {
                 name: name.clone(),
                 id,
                 data_type,
-            });
+            };
+            merged.push(MergedColumn { column, before: 0 });
         }
-        let mut rel = Rel::Join {
+        let rel = Rel::Join {
             kind,
             left: Box::new(left),
             right: Box::new(right),
             on: Expr::all(terms),
         };
-        let mut scope = Scope::default();
-        let open = |c: &NamedColumn| !names.contains(&c.name);
-        scope.merged = merged;
-        scope
-            .merged
-            .extend(left_scope.merged.into_iter().filter(open));
-        scope
-            .merged
-            .extend(right_scope.merged.into_iter().filter(open));
-        for mut relation in left_scope
-            .relations
-            .into_iter()
-            .chain(right_scope.relations)
-        {
+        let mut scope = left_scope;
+        scope.append(right_scope);
+        scope.merged.retain(|m| !names.contains(&m.column.name));
+        scope.merged.splice(0..0, merged);
+        for relation in &mut scope.relations {
             let own = relation.columns.iter().map(|c| c.id);
             relation.merged.extend(own.filter(|id| hidden.contains(id)));
-            scope.relations.push(relation);
-        }
-        if !projected.is_empty() {
-            let all = scope.relations.iter().flat_map(|r| &r.columns);
-            projected.extend(all.map(|c| (c.id, Expr::column(c.id, c.data_type))));
-            rel = Rel::Project {
-                input: Box::new(rel),
-                expressions: projected,
-            };
         }
         Ok((rel, scope))
+    }
+
+    /// The value of a column of USING, in the common type of both sides.
+    fn merged_value(&mut self, kind: JoinKind, left: Expr, right: Expr) -> Result<Expr> {
+        if kind == JoinKind::Full {
+            let (items, data_type) = self.unified("JOIN/USING", vec![left, right])?;
+            return Ok(Expr::Coalesce(items, data_type));
+        }
+        let (own, other) = match kind {
+            JoinKind::Right => (right, left),
+            _ => (left, right),
+        };
+        if self.is_field(&own) || self.is_field(&other) {
+            return Ok(own);
+        }
+        let types = [Some(own.data_type()), Some(other.data_type())];
+        let common = common_type("JOIN/USING", types)?;
+        if plain(own.data_type()) == plain(common) {
+            Ok(own)
+        } else if kind == JoinKind::Inner && plain(other.data_type()) == plain(common) {
+            Ok(other)
+        } else {
+            self.coerce(own, common)
+        }
     }
 
     fn factor(&mut self, factor: &ast::TableFactor) -> Result<(Rel, Scope)> {
@@ -383,12 +384,24 @@ impl Binder<'_> {
                 bound?
             }
             CteBody::Recursive(query) => {
-                let query = query.clone();
-                let hidden = self.ctes.split_off(cte.visible);
-                let bound = self.seeing(cte.scopes, |b| b.recursive(&cte, &query));
-                self.ctes.truncate(cte.visible);
+                let visible = cte.visible.min(self.ctes.len());
+                let hidden = self.ctes.split_off(visible);
+                self.ctes[at].body = CteBody::Unfinished;
+                let bound = self.nested(|b| b.seeing(cte.scopes, |b| b.recursive(&cte, query)));
+                self.ctes.truncate(visible);
+                self.ctes[at].body = cte.body.clone();
                 self.ctes.extend(hidden);
                 bound?
+            }
+            CteBody::Unfinished => {
+                let name = &cte.name;
+                return Err(Failure::new(
+                    SqlState::InvalidRecursion,
+                    format!(
+                        "recursive query \"{name}\" does not have the form non-recursive-term \
+                         UNION [ALL] recursive-term"
+                    ),
+                ));
             }
             CteBody::Written(part, columns) => {
                 let table = self.written_rows(&cte.name, *part, columns)?;
@@ -460,13 +473,24 @@ impl Binder<'_> {
         else {
             return self.query(query);
         };
-        if query.order_by.is_some() || query.limit_clause.is_some() || query.with.is_some() {
+        if query.order_by.is_some()
+            || query.limit_clause.is_some()
+            || query.fetch.is_some()
+            || query.with.is_some()
+        {
             return Err(Failure::unsupported(
                 "ORDER BY, LIMIT or WITH inside a recursive query",
             ));
         }
         let mut start = self.set_expr(left, &[])?;
         self.single_columns(&mut start);
+        // The digits of the first rows must not round those of later rounds.
+        let widened = start.columns.iter().map(|(_, c)| match c.data_type {
+            DataType::Numeric(_) => DataType::Numeric(None),
+            other => other,
+        });
+        let types: Vec<DataType> = widened.collect();
+        self.cast_output(&mut start, &types)?;
         let mut names: Vec<(String, DataType)> = start
             .columns
             .iter()
@@ -487,7 +511,7 @@ impl Binder<'_> {
         let step = self.set_expr(right, &[]);
         self.ctes.pop();
         let mut step = step?;
-        if !reads_working_anywhere(&step.rel, &working) {
+        if working_reads(&step.rel, &working, true) == 0 {
             // Not a recursion, though the word RECURSIVE stands before its name.
             return self.query(query);
         }
@@ -496,7 +520,9 @@ impl Binder<'_> {
             return Err(super::select::unequal_columns("UNION"));
         }
         check_recursion(&step.rel, &cte.name, &working)?;
-        step.rel = self.cast_columns(step.rel, &step.columns, &start.columns, "UNION")?;
+        check_references(&step.rel, &cte.name, &working)?;
+        check_step_types(&step, &types)?;
+        self.cast_output(&mut step, &types)?;
         let columns: Vec<(ColumnId, DataType)> = start
             .columns
             .iter()
@@ -529,42 +555,6 @@ impl Binder<'_> {
                 all: matches!(set_quantifier, ast::SetQuantifier::All),
             },
             columns: shown,
-        })
-    }
-
-    /// Casts a relation's columns to the types of others.
-    pub(super) fn cast_columns(
-        &mut self,
-        rel: Rel,
-        from: &[(ColumnId, ResultColumn)],
-        to: &[(ColumnId, ResultColumn)],
-        what: &str,
-    ) -> Result<Rel> {
-        if from
-            .iter()
-            .zip(to)
-            .all(|(f, t)| f.1.data_type == t.1.data_type)
-        {
-            return Ok(rel);
-        }
-        let mut expressions = Vec::new();
-        for ((id, f), (_, t)) in from.iter().zip(to) {
-            if !crate::expr::types::casts_implicitly(f.data_type, t.data_type) {
-                return Err(Failure::new(
-                    SqlState::DatatypeMismatch,
-                    format!(
-                        "{what} types {} and {} cannot be matched",
-                        t.data_type.plain_name(),
-                        f.data_type.plain_name()
-                    ),
-                ));
-            }
-            let e = self.coerce(Expr::column(*id, f.data_type), t.data_type)?;
-            expressions.push((self.column_id(), e));
-        }
-        Ok(Rel::Project {
-            input: Box::new(rel),
-            expressions,
         })
     }
 
@@ -665,29 +655,48 @@ pub(super) fn named(
     })
 }
 
-/// Whether the rows of the round before are read below `rel`.
-fn reads_working(rel: &Rel, working: &str) -> bool {
-    match rel {
-        Rel::Working { name, .. } => name == working,
-        _ => rel.inputs().iter().any(|r| reads_working(r, working)),
+/// Fails with 42804 unless the columns of a recursive step can take the types of the first rows.
+fn check_step_types(step: &Query, types: &[DataType]) -> Result<()> {
+    let given = super::select::open_types(&step.rel, &step.columns);
+    for (from, to) in given.into_iter().zip(types) {
+        if let Some(from) = from.filter(|from| !casts_implicitly(*from, *to)) {
+            let (to, from) = (to.plain_name(), from.plain_name());
+            let message = format!("UNION types {to} and {from} cannot be matched");
+            return Err(Failure::new(SqlState::DatatypeMismatch, message));
+        }
     }
+    Ok(())
 }
 
-/// The same, subqueries included.
-fn reads_working_anywhere(rel: &Rel, working: &str) -> bool {
-    let mut found = matches!(rel, Rel::Working { name, .. } if name == working);
-    for e in rel.expressions() {
+/// Whether the rows of the round before are read below `rel`.
+fn reads_working(rel: &Rel, working: &str) -> bool {
+    working_reads(rel, working, false) > 0
+}
+
+/// How often they are read.
+fn working_reads(rel: &Rel, working: &str, with_subqueries: bool) -> usize {
+    let mut found = usize::from(matches!(rel, Rel::Working { name, .. } if name == working));
+    for e in rel.expressions().into_iter().filter(|_| with_subqueries) {
         e.visit(&mut |part| {
             if let Expr::Subquery(subquery) = part {
-                found |= reads_working_anywhere(&subquery.rel, working);
+                found += working_reads(&subquery.rel, working, true);
             }
         });
     }
-    found
-        || rel
-            .inputs()
-            .iter()
-            .any(|r| reads_working_anywhere(r, working))
+    let below = |input| working_reads(input, working, with_subqueries);
+    found + rel.inputs().into_iter().map(below).sum::<usize>()
+}
+
+/// A step sees the rows of one round only, so it may read them once and not in a subquery.
+fn check_references(step: &Rel, cte: &str, working: &str) -> Result<()> {
+    let direct = working_reads(step, working, false);
+    let place = match direct {
+        _ if working_reads(step, working, true) > direct => "within a subquery",
+        2.. => "more than once",
+        _ => return Ok(()),
+    };
+    let message = format!("recursive reference to query \"{cte}\" must not appear {place}");
+    Err(Failure::new(SqlState::InvalidRecursion, message))
 }
 
 /// Refuses what has no meaning over the rows of one round: an aggregate of them, and a join that
@@ -715,6 +724,15 @@ fn check_recursion(step: &Rel, cte: &str, working: &str) -> Result<()> {
                     "recursive reference to query \"{cte}\" must not appear within an outer join"
                 ));
             }
+        }
+        Rel::SetOperation {
+            kind: SetKind::Except,
+            right,
+            ..
+        } if reads_working(right, working) => {
+            return invalid(format!(
+                "recursive reference to query \"{cte}\" must not appear within EXCEPT"
+            ));
         }
         _ => {}
     }

@@ -390,6 +390,8 @@ pub(crate) struct Binder<'a> {
     named_windows: Vec<(String, ast::WindowSpec)>,
     /// Columns that clients see as a type of the catalog.
     catalog_types: HashMap<ColumnId, CatalogType>,
+    /// Columns of USING that neither side of their join has as it is: a cast, or the side that is not NULL.
+    merged_values: HashMap<ColumnId, Expr>,
     /// Columns of queries that hold fields of documents.
     fields: HashSet<ColumnId>,
     /// Parameters that are text because nothing but fields has stood beside them.
@@ -455,6 +457,7 @@ impl<'a> Binder<'a> {
             into: None,
             named_windows: Vec::new(),
             catalog_types: HashMap::new(),
+            merged_values: HashMap::new(),
             fields: HashSet::new(),
             open_parameters: HashSet::new(),
             parameters_shown: Vec::new(),
@@ -641,6 +644,14 @@ impl<'a> Binder<'a> {
         self.convert(e, to, false)
     }
 
+    /// The same for a value among others of one type: a numeric literal does not keep a type of its own.
+    fn coerce_exactly(&mut self, e: Expr, to: DataType) -> Result<Expr> {
+        Ok(match self.coerce(e, to)? {
+            Expr::Constant(value @ Value::Numeric(_), _) => Expr::Constant(value, to),
+            other => other,
+        })
+    }
+
     fn convert(&mut self, e: Expr, to: DataType, explicit: bool) -> Result<Expr> {
         match e {
             Expr::Unknown(Unknown::Null) => Ok(Expr::Constant(Value::Null, to)),
@@ -771,6 +782,28 @@ fn sized_constant(value: Value, to: DataType) -> Expr {
 pub(crate) fn numeric_type(n: &nodedb_types::numeric::Numeric) -> DataType {
     let digits = n.unscaled().unsigned_abs().to_string().len() as u8;
     DataType::Numeric(Some((digits.max(n.scale()).max(1), n.scale())))
+}
+
+/// A type without its digits or length. A literal or parameter that takes its type from other values
+/// must not be rounded or cut to fit them.
+fn unsized_type(data_type: DataType) -> DataType {
+    match data_type {
+        DataType::Numeric(_) | DataType::Text(_) => plain(data_type),
+        other => other,
+    }
+}
+
+/// The type that expressions are all converted to. Fails with 42804 when they have none.
+fn common_type_of<'e>(
+    what: &str,
+    items: impl Iterator<Item = &'e Expr> + Clone,
+) -> Result<DataType> {
+    let common = crate::expr::types::common_type(what, items.clone().map(type_of))?;
+    let mut untyped = items.filter(|e| e.is_unknown());
+    match untyped.any(|e| !matches!(e, Expr::Unknown(Unknown::Null))) {
+        true => Ok(unsized_type(common)),
+        false => Ok(common),
+    }
 }
 
 /// The type of an expression, `None` while it has none.

@@ -40,8 +40,16 @@ pub(super) struct NamedRelation {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Scope {
     pub relations: Vec<NamedRelation>,
-    /// Columns of USING and NATURAL, which stand first in `*`.
-    pub merged: Vec<NamedColumn>,
+    /// Columns of USING and NATURAL, the outermost join's first.
+    pub merged: Vec<MergedColumn>,
+}
+
+/// A column that a join has merged from both of its sides.
+#[derive(Clone, Debug)]
+pub(super) struct MergedColumn {
+    pub column: NamedColumn,
+    /// The position of the join's first relation in the scope: `*` shows the column before it.
+    pub before: usize,
 }
 
 /// An identifier as PostgreSQL reads it: lower case unless quoted.
@@ -101,11 +109,24 @@ impl NamedRelation {
 }
 
 impl Scope {
+    /// Adds what stands to the right of it in FROM.
+    pub(super) fn append(&mut self, mut right: Scope) {
+        for merged in &mut right.merged {
+            merged.before += self.relations.len();
+        }
+        self.merged.extend(right.merged);
+        self.relations.extend(right.relations);
+    }
+
+    pub(super) fn merged_columns(&self) -> impl Iterator<Item = &NamedColumn> {
+        self.merged.iter().map(|merged| &merged.column)
+    }
+
     /// The columns that a name can mean; `relation`: the schema and the name before it.
     fn find(&self, relation: Option<(Option<&str>, &str)>, column: &str) -> Vec<&NamedColumn> {
         let mut found = Vec::new();
         if relation.is_none() {
-            found.extend(self.merged.iter().filter(|c| c.name == column));
+            found.extend(self.merged_columns().filter(|c| c.name == column));
         }
         for r in &self.relations {
             if relation.is_some_and(|(schema, name)| !r.is_called(schema, name)) {
@@ -134,7 +155,7 @@ impl Scope {
             ));
         }
         let own = |c: &&NamedColumn| names.contains(&c.name);
-        let columns: Vec<NamedColumn> = self.merged.iter().filter(own).cloned().collect();
+        let columns: Vec<NamedColumn> = self.merged_columns().filter(own).cloned().collect();
         self.relations.push(NamedRelation {
             name,
             schema: None,
@@ -149,17 +170,32 @@ impl Scope {
 
     /// The columns that `*` stands for.
     pub(super) fn star(&self) -> Vec<NamedColumn> {
-        let rest = self.relations.iter().flat_map(|r| {
-            r.columns
-                .iter()
-                .filter(|c| !r.merged.contains(&c.id))
-                .cloned()
-        });
-        self.merged.iter().cloned().chain(rest).collect()
+        let mut all = Vec::new();
+        for (at, relation) in self.relations.iter().enumerate() {
+            let merged = self.merged.iter().filter(|merged| merged.before == at);
+            all.extend(merged.map(|merged| merged.column.clone()));
+            let own = relation.columns.iter();
+            all.extend(own.filter(|c| !relation.merged.contains(&c.id)).cloned());
+        }
+        all
     }
 }
 
 impl Binder<'_> {
+    /// The value of a column. `outer`: it belongs to a query around the one that is bound.
+    pub(super) fn value_of(&self, column: &NamedColumn, outer: bool) -> Expr {
+        let computed = self.merged_values.get(&column.id).cloned();
+        let value = computed.unwrap_or(Expr::column(column.id, column.data_type));
+        value.replace(&|part| match *part {
+            Expr::Column { id, data_type, .. } => Some(Expr::Column {
+                id,
+                data_type,
+                outer,
+            }),
+            _ => None,
+        })
+    }
+
     /// A column reference of one or more parts.
     pub(super) fn column(&mut self, parts: &[Ident]) -> Result<Expr> {
         let (schema, relation, column) = match parts {
@@ -197,11 +233,7 @@ impl Binder<'_> {
                 }
                 [] => {}
                 [column] => {
-                    let found = Expr::Column {
-                        id: column.id,
-                        data_type: column.data_type,
-                        outer: depth > 0,
-                    };
+                    let found = self.value_of(column, depth > 0);
                     let id = column.id;
                     self.names(id);
                     self.record_column(depth, id, None);

@@ -8,7 +8,7 @@ use sqlparser::tokenizer::Span;
 
 use super::row::row_of;
 use super::{Binder, type_of};
-use crate::expr::types::{common_type, comparison_type, plain};
+use crate::expr::types::{comparison_type, plain};
 use crate::expr::{CompareOp, Expr, Unknown};
 use crate::function::Volatility;
 use crate::function::compare::is_ordered;
@@ -380,10 +380,10 @@ impl Binder<'_> {
         items: Vec<Expr>,
     ) -> Result<(Vec<Expr>, DataType)> {
         let items = self.unified_fields(items)?;
-        let data_type = common_type(what, items.iter().map(type_of))?;
+        let data_type = super::common_type_of(what, items.iter())?;
         let items = items
             .into_iter()
-            .map(|e| self.coerce(e, data_type))
+            .map(|e| self.coerce_exactly(e, data_type))
             .collect::<Result<Vec<_>>>()?;
         Ok((items, data_type))
     }

@@ -96,7 +96,7 @@ impl Binder<'_> {
                     result = Some(match result {
                         None => self.compare_ast(op, l, r)?,
                         Some(rest) => Expr::Or(vec![
-                            self.compare_ast(strict, l, r)?,
+                            repeatable(self.compare_ast(strict, l, r)?)?,
                             Expr::And(vec![self.compare_ast(CompareOp::Eq, l, r)?, rest]),
                         ]),
                     });
@@ -236,5 +236,15 @@ fn symmetric_bound(low: &ast::Expr) -> Option<&ast::Expr> {
             _ => None,
         },
         _ => None,
+    }
+}
+
+/// Refuses a comparison whose operands are evaluated twice unless they give the same both times.
+fn repeatable(comparison: Expr) -> Result<Expr> {
+    match comparison.is_volatile() {
+        true => Err(Failure::unsupported(
+            "a volatile function before the last field of a row comparison",
+        )),
+        false => Ok(comparison),
     }
 }

@@ -16,9 +16,9 @@ use super::aggregate::{Around, Grouping};
 use super::name::{Scope, fold_case, schema_and_name};
 use super::sequence::called_last;
 use super::set::{expanded, no_columns};
-use super::{Binder, Query, array, type_of};
+use super::{Binder, Query, array, common_type_of, type_of, unsized_type};
 use crate::catalog::ResultColumn;
-use crate::expr::types::{common_type, plain};
+use crate::expr::types::plain;
 use crate::expr::{Expr, Unknown};
 use crate::rel::{
     AggregateCall, AggregateKind, ColumnId, Rel, SetKind, SortKey, Subquery, SubqueryKind,
@@ -28,6 +28,8 @@ use crate::rel::{
 struct Tail<'q> {
     order: &'q [ast::OrderByExpr],
     limited: bool,
+    /// `WITH TIES`: no key may be added to the order.
+    has_ties: bool,
 }
 
 impl Binder<'_> {
@@ -56,6 +58,7 @@ impl Binder<'_> {
         let tail = Tail {
             order,
             limited: limits.is_some() && !limits.with_ties,
+            has_ties: limits.with_ties,
         };
         let bound = match &*query.body {
             ast::SetExpr::Select(select) => {
@@ -109,6 +112,7 @@ impl Binder<'_> {
                 let tail = Tail {
                     order,
                     limited: false,
+                    has_ties: false,
                 };
                 let query = self.select(select, &tail)?;
                 Ok(exact(query))
@@ -164,11 +168,18 @@ impl Binder<'_> {
         }
         self.single_columns(&mut left);
         self.single_columns(&mut right);
-        let types = self.set_types(
+        let mut types = self.set_types(
             what,
             &open_types(&left.rel, &left.columns),
             &open_types(&right.rel, &right.columns),
         )?;
+        for side in [&left, &right] {
+            for ((id, _), data_type) in side.columns.iter().zip(&mut types) {
+                if literal_text(&side.rel, *id).is_some() {
+                    *data_type = unsized_type(*data_type);
+                }
+            }
+        }
         self.cast_output(&mut left, &types)?;
         self.cast_output(&mut right, &types)?;
         let columns: Vec<(ColumnId, DataType)> =
@@ -294,7 +305,7 @@ impl Binder<'_> {
         self.scopes.pop();
         let mut columns = Vec::new();
         for i in 0..width {
-            let data_type = common_type("VALUES", rows.iter().map(|r: &Vec<Expr>| type_of(&r[i])))?;
+            let data_type = common_type_of("VALUES", rows.iter().map(|r: &Vec<Expr>| &r[i]))?;
             let id = self.column_id();
             let shown = self.shown_in_common(&mut rows.iter().map(|row| &row[i]));
             self.catalog_types.extend(shown.map(|shown| (id, shown)));
@@ -303,7 +314,7 @@ impl Binder<'_> {
         for row in &mut rows {
             for (e, (_, data_type)) in row.iter_mut().zip(&columns) {
                 let taken = std::mem::replace(e, Expr::bool(true));
-                *e = self.coerce(taken, *data_type)?;
+                *e = self.coerce_exactly(taken, *data_type)?;
             }
         }
         let shown = columns
@@ -464,6 +475,9 @@ impl Binder<'_> {
         }
         let is_distinct = is_distinct && !chooses_first;
         rel = expanded(rel, sets);
+        if has_sets && !keys.is_empty() && !is_distinct && !tail.has_ties {
+            rel = self.keep_set_order(rel, &mut keys);
+        }
         if tail.limited
             && !tail.order.is_empty()
             && !has_sets
@@ -503,7 +517,7 @@ impl Binder<'_> {
                     self.note_star(options.wildcard_token.0.span, &scope, &columns);
                     self.names_all(&columns);
                     for c in columns {
-                        list.push((c.name, Expr::column(c.id, c.data_type)));
+                        list.push((c.name.clone(), self.value_of(&c, false)));
                     }
                 }
                 ast::SelectItem::QualifiedWildcard(
@@ -530,12 +544,7 @@ impl Binder<'_> {
                         return Err(self.at(failure, span));
                     };
                     for c in &found.columns {
-                        let column = Expr::Column {
-                            id: c.id,
-                            data_type: c.data_type,
-                            outer: called == 0,
-                        };
-                        list.push((c.name.clone(), column));
+                        list.push((c.name.clone(), self.value_of(c, called == 0)));
                     }
                     let whole = span.union(&options.wildcard_token.0.span);
                     let columns = found.columns.clone();
@@ -572,6 +581,7 @@ impl Binder<'_> {
 
     /// An ORDER BY or GROUP BY term: a position, an output name, or an expression.
     fn order_expr(&mut self, e: &ast::Expr, items: &[(String, Expr)]) -> Result<(Expr, bool)> {
+        refuse_text_constant(e, "ORDER BY").map_err(|f| self.at(f, e.span()))?;
         if let Some(position) = ordinal(e) {
             let found = usize::try_from(position)
                 .ok()
@@ -678,7 +688,7 @@ pub(super) fn exact(query: Query) -> Query {
 }
 
 /// Types of output columns, `None` where a bare string literal stands.
-fn open_types(rel: &Rel, columns: &[(ColumnId, ResultColumn)]) -> Vec<Option<DataType>> {
+pub(super) fn open_types(rel: &Rel, columns: &[(ColumnId, ResultColumn)]) -> Vec<Option<DataType>> {
     columns
         .iter()
         .map(|(id, c)| match literal_text(rel, *id) {
@@ -730,6 +740,17 @@ pub(super) fn ordinal(e: &ast::Expr) -> Option<i64> {
             _ => None,
         },
         _ => None,
+    }
+}
+
+/// Fails with 42601 for a quoted text where a column was meant: it would neither order nor group.
+pub(super) fn refuse_text_constant(e: &ast::Expr, clause: &str) -> Result<()> {
+    match e {
+        ast::Expr::Value(v) if matches!(v.value, ast::Value::SingleQuotedString(_)) => {
+            let message = format!("non-integer constant in {clause}");
+            Err(Failure::new(SqlState::SyntaxError, message))
+        }
+        _ => Ok(()),
     }
 }
 

@@ -27,17 +27,24 @@ pub(super) enum Overriding {
     User,
 }
 
+impl Overriding {
+    /// The clause that a name in a list of columns stands for.
+    pub(super) fn of(name: &str) -> Option<Overriding> {
+        match name {
+            OVERRIDING_SYSTEM => Some(Overriding::System),
+            OVERRIDING_USER => Some(Overriding::User),
+            _ => None,
+        }
+    }
+}
+
 /// An INSERT without the column that stands for its `OVERRIDING` clause, and that clause.
 pub(super) fn overriding(insert: &ast::Insert) -> (Cow<'_, ast::Insert>, Option<Overriding>) {
     let clause = insert.columns.last().and_then(|name| {
         let [name] = name_parts(name).ok()?[..] else {
             return None;
         };
-        match name.value.as_str() {
-            OVERRIDING_SYSTEM => Some(Overriding::System),
-            OVERRIDING_USER => Some(Overriding::User),
-            _ => None,
-        }
+        Overriding::of(&name.value)
     });
     if clause.is_none() {
         return (Cow::Borrowed(insert), None);

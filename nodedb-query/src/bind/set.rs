@@ -19,7 +19,9 @@ pub(super) fn expanded(rel: Rel, mut calls: Vec<(ColumnId, SetCall)>) -> Rel {
     if calls.is_empty() {
         return rel;
     }
-    let is_fixed = |e: &Expr| !e.has_subquery() && !e.any(|e| matches!(e, Expr::Column { .. }));
+    let is_fixed = |e: &Expr| {
+        !e.has_subquery() && !e.is_volatile() && !e.any(|e| matches!(e, Expr::Column { .. }))
+    };
     if let [(column, call)] = &mut calls[..]
         && matches!(call.kind, SetCallKind::Series)
         && call.arguments.iter().all(is_fixed)

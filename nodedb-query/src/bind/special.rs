@@ -353,6 +353,9 @@ impl Binder<'_> {
             return Ok(call);
         }
         if super::window::kind(&name).is_some() {
+            if !function.within_group.is_empty() {
+                return Err(self.at(Failure::unsupported("WITHIN GROUP"), span));
+            }
             return Err(self.at(
                 Failure::new(
                     SqlState::WrongObjectType,

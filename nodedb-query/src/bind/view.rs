@@ -44,10 +44,20 @@ pub fn view_of(
         }
         columns.push((name.clone(), column.data_type));
     }
+    let exact = said_exactly(query, &binder.exact);
+    // A `*` is stored as a list of names, so each of them must name one column.
+    let mut again = Binder::new(context, &[]);
+    again.defines_view = true;
+    if let Err(failure) = again.query(&context.catalog.query(&exact)?)
+        && failure.code() == SqlState::AmbiguousColumn
+    {
+        let what = "a view whose * stands for several columns of one name";
+        return Err(Failure::unsupported(what).with_hint("Give these columns different names."));
+    }
     Ok(View {
         id: CollectionId(0),
         name,
-        query: said_exactly(query, &binder.exact),
+        query: exact,
         columns,
         reads: binder.reads,
         comments: Default::default(),
@@ -97,7 +107,7 @@ impl Binder<'_> {
             return;
         }
         let shown = columns.iter().map(|column| {
-            let is_merged = scope.merged.iter().any(|merged| merged.id == column.id);
+            let is_merged = scope.merged_columns().any(|merged| merged.id == column.id);
             let has = |r: &&NamedRelation| r.columns.iter().any(|c| c.id == column.id);
             let of = scope.relations.iter().find(has).filter(|_| !is_merged);
             match of.filter(|relation| !relation.name.is_empty()) {

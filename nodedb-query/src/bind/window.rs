@@ -6,9 +6,8 @@ use sqlparser::ast::{self, Spanned};
 use super::frame::{exclusion, without_base};
 use super::name::fold_case;
 use super::select::sort_key;
-use super::{Binder, Clause, type_of};
+use super::{Binder, Clause, common_type_of, type_of};
 use crate::expr::Expr;
-use crate::expr::types::common_type;
 use crate::function::resolve::undefined;
 use crate::rel::{WindowCall, WindowKind};
 
@@ -237,7 +236,8 @@ impl Binder<'_> {
             (WindowKind::Lag | WindowKind::Lead, 2) if is_count(1) => (vec![value, number], value),
             (WindowKind::Lag | WindowKind::Lead, 3) if is_count(1) => {
                 // The value and the default have one type.
-                let common = common_type(name, [types[0], types[2]]).map_err(|_| none())?;
+                let common = common_type_of(name, [&arguments[0], &arguments[2]].into_iter())
+                    .map_err(|_| none())?;
                 (vec![common, number, common], common)
             }
             (WindowKind::FirstValue | WindowKind::LastValue, 1) => (vec![value], value),
@@ -246,7 +246,7 @@ impl Binder<'_> {
         };
         let arguments = arguments.into_iter().zip(expected);
         let arguments = arguments
-            .map(|(e, data_type)| self.coerce(e, data_type))
+            .map(|(e, data_type)| self.coerce_exactly(e, data_type))
             .collect::<Result<Vec<_>>>()?;
         Ok((kind, arguments, returns))
     }

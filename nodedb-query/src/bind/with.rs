@@ -168,7 +168,11 @@ impl Binder<'_> {
                 name,
                 columns,
                 body,
-                visible: self.ctes.len(),
+                // Under RECURSIVE a query sees the whole list, itself included.
+                visible: match with.recursive {
+                    true => first + with.cte_tables.len(),
+                    false => self.ctes.len(),
+                },
                 scopes: self.scopes.len(),
             });
         }

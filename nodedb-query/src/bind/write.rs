@@ -48,7 +48,6 @@ use document::Fields;
 pub use document::UNSET_FIELD;
 pub use maker::{NewRow, RowMaker};
 pub use merge::{MERGE_DEFAULTS, MERGE_NOTHING};
-use returning::columns_of;
 
 /// Ids of an UPDATE's new values, above those that the binder gives.
 const NEW_VALUES: u32 = u32::MAX / 8;
@@ -171,8 +170,11 @@ impl Binder<'_> {
         let generated = self.generated_of(&collection, &relation)?;
         let assigned = with_generated(conflict_assigned, &generated, &scan);
         let watched = self.watched(&collection, assigned, Command::Insert);
-        let (returning, shown) =
-            self.returning(insert.returning.as_deref(), relation.clone(), &[], &scan)?;
+        let scope = Scope {
+            relations: vec![relation.clone()],
+            merged: Vec::new(),
+        };
+        let (returning, shown) = self.returning(insert.returning.as_deref(), scope, &scan)?;
         let is_read = self.has_named(&scan.columns);
         let insert = PolicyCommand::Insert;
         let policies = self.row_checks(&collection, &scan.columns, insert, is_read)?;
@@ -595,7 +597,15 @@ impl Binder<'_> {
             if self.assign_field(collection, name, value, &mut assignments)? {
                 continue;
             }
-            let (_, column, span) = schema_and_name(name)?;
+            let (qualifier, column, span) = schema_and_name(name)?;
+            if let Some(qualifier) = qualifier {
+                let table = &collection.name;
+                let message =
+                    format!("column \"{qualifier}\" of relation \"{table}\" does not exist");
+                let hint = "SET target columns cannot be qualified with the relation name.";
+                let failure = Failure::new(SqlState::UndefinedColumn, message).with_hint(hint);
+                return Err(self.at(failure, span));
+            }
             let target = self
                 .target_column(collection, &column)
                 .map_err(|f| self.at(f, span))?;
@@ -646,7 +656,8 @@ impl Binder<'_> {
             Some(&update.assignments),
         );
         self.scopes.pop();
-        let (rel, assignments, others) = bound?;
+        let (rel, assignments, scope) = bound?;
+        let others = self.joined_columns(&scope);
         let alone = from.is_empty();
         let assigned = assignments.iter().flatten().map(|(column, _)| *column);
         let changed: Vec<usize> = assigned.clone().collect();
@@ -655,12 +666,7 @@ impl Binder<'_> {
         let assigned = with_generated(assigned.collect(), &generated, &scan);
         let watched = self.watched(&scan.collection, assigned, Command::Update);
         let checks = self.checks_of(&scan.collection, &relation)?;
-        let (returning, columns) = self.returning(
-            update.returning.as_deref(),
-            relation.clone(),
-            &others,
-            &scan,
-        )?;
+        let (returning, columns) = self.returning(update.returning.as_deref(), scope, &scan)?;
         let mut rel = rel;
         let command = PolicyCommand::Update;
         let is_read = self.guard_target(&mut rel, &scan, command)?;
@@ -669,7 +675,7 @@ impl Binder<'_> {
             rel,
             scan: scan.clone(),
             assignments,
-            others: columns_of(&others),
+            others,
             alone,
             key: None,
         };
@@ -711,24 +717,20 @@ impl Binder<'_> {
         });
         let bound = self.change(&scan, using, delete.selection.as_ref(), None);
         self.scopes.pop();
-        let (rel, assignments, others) = bound?;
+        let (rel, assignments, scope) = bound?;
+        let others = self.joined_columns(&scope);
         self.may_write(&scan.collection, Privilege::Delete, &[])?;
         let alone = using.is_empty();
         let checks = Vec::new();
         let watched = self.watched(&scan.collection, Vec::new(), Command::Delete);
-        let (returning, columns) = self.returning(
-            delete.returning.as_deref(),
-            relation.clone(),
-            &others,
-            &scan,
-        )?;
+        let (returning, columns) = self.returning(delete.returning.as_deref(), scope, &scan)?;
         let mut rel = rel;
         self.guard_target(&mut rel, &scan, PolicyCommand::Delete)?;
         let kind = WriteKind::Change {
             rel,
             scan: scan.clone(),
             assignments,
-            others: columns_of(&others),
+            others,
             alone,
             key: None,
         };
@@ -766,7 +768,7 @@ impl Binder<'_> {
         others: &[ast::TableWithJoins],
         selection: Option<&ast::Expr>,
         assignments: Option<&[ast::Assignment]>,
-    ) -> Result<(Rel, Option<Vec<(usize, Expr)>>, Vec<NamedRelation>)> {
+    ) -> Result<(Rel, Option<Vec<(usize, Expr)>>, Scope)> {
         let mut rel = Rel::Scan(scan.clone());
         if let Some(other) = self.from(others)? {
             rel = Rel::Join {
@@ -787,9 +789,9 @@ impl Binder<'_> {
             Some(list) => Some(self.assignments(list, &scan.collection)?),
             None => None,
         };
-        // What RETURNING may name beside the target.
-        let joined = self.scopes.last().map_or(&[][..], |s| &s.relations[1..]);
-        Ok((rel, assignments, joined.to_vec()))
+        // What RETURNING may name: the target, then what it is joined with.
+        let scope = self.scopes.last().cloned().unwrap_or_default();
+        Ok((rel, assignments, scope))
     }
 }
 

@@ -523,7 +523,13 @@ impl Physical {
                 .map(|(id, t)| (*id, Expr::column(*id, *t)))
                 .collect();
             let built = built.project(&shown)?;
-            self.parts[part] = Some((SharedRows::new(built.rows), built.columns));
+            let rows = SharedRows::new(built.rows);
+            for (name, working) in &self.working {
+                if self.graph.reads_working(part, name) {
+                    working.add_dependent(&rows);
+                }
+            }
+            self.parts[part] = Some((rows, built.columns));
         }
         let Some((rows, given)) = &self.parts[part] else {
             return Err(wrap(Failure::internal("a shared part is not made")));

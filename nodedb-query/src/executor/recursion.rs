@@ -4,7 +4,7 @@
 //! ([`super::key`]), which are charged to the statement like the rows of the last two rounds.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
@@ -21,24 +21,44 @@ use nodedb_types::DataType;
 use super::error::wrap;
 use super::key;
 use super::operator::{Input, operator};
+use super::shared::SharedRows;
 use super::stream::renamed;
 
 /// The rows of the round before, which the step reads.
 #[derive(Default)]
-pub(super) struct Working(Mutex<Vec<RecordBatch>>);
+pub(super) struct Working {
+    rows: Mutex<Vec<RecordBatch>>,
+    /// Shared parts that are computed from the rows, and so hold for one round only.
+    dependents: Mutex<Vec<Weak<SharedRows>>>,
+}
 
 impl Working {
     /// A reading of the rows.
     pub(super) fn reader(self: &Arc<Self>, schema: SchemaRef) -> Input {
         let working = self.clone();
         operator("Working", Vec::new(), schema, move |_, _| {
-            let rows = working.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let rows = working.rows.lock().unwrap_or_else(PoisonError::into_inner);
             Ok(stream::iter(rows.clone().into_iter().map(Ok)).boxed())
         })
     }
 
+    pub(super) fn add_dependent(&self, part: &Arc<SharedRows>) {
+        let mut dependents = self
+            .dependents
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        dependents.push(Arc::downgrade(part));
+    }
+
     fn set(&self, rows: Vec<RecordBatch>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = rows;
+        *self.rows.lock().unwrap_or_else(PoisonError::into_inner) = rows;
+        let dependents = self
+            .dependents
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        for part in dependents.iter().filter_map(Weak::upgrade) {
+            part.reset();
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use datafusion_common::utils::memory::get_record_batch_memory_size;
 use datafusion_execution::SendableRecordBatchStream;
 use datafusion_execution::TaskContext;
 use datafusion_execution::memory_pool::{MemoryConsumer, MemoryReservation};
+use datafusion_physical_plan::execution_plan::reset_plan_states;
 use futures::{StreamExt, stream};
 use nodedb_types::Failure;
 
@@ -85,6 +86,11 @@ impl SharedRows {
         })
     }
 
+    /// Discards the rows, so that the next reader computes them again. No reader may be active.
+    pub(super) fn reset(&self) {
+        *self.state.lock().unwrap_or_else(PoisonError::into_inner) = State::default();
+    }
+
     /// One more reader.
     pub(super) fn reader(self: &Arc<Self>) -> Input {
         let rows = self.clone();
@@ -144,7 +150,8 @@ impl SharedRows {
     ) -> Poll<Result<Option<RecordBatch>>> {
         if !state.began {
             state.began = true;
-            state.rest = Some(self.input.execute(0, context.clone())?);
+            let input = reset_plan_states(self.input.clone())?;
+            state.rest = Some(input.execute(0, context.clone())?);
         }
         let kept = state.kept.get_or_insert_with(|| Kept::new(context));
         if let Some(batch) = kept.get(at)? {

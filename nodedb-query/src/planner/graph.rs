@@ -74,6 +74,23 @@ impl Graph {
         }
     }
 
+    /// Whether a part reads the previous round of a recursion, directly or through other parts.
+    pub(crate) fn reads_working(&self, part: usize, recursion: &str) -> bool {
+        let mut is_seen = vec![false; self.parts.len()];
+        let mut pending = vec![&self.parts[part].rel];
+        while let Some(rel) = pending.pop() {
+            match rel {
+                Rel::Working { name, .. } if name == recursion => return true,
+                Rel::Shared { part, .. } if !is_seen[*part] => {
+                    is_seen[*part] = true;
+                    pending.push(&self.parts[*part].rel);
+                }
+                other => pending.extend(other.inputs()),
+            }
+        }
+        false
+    }
+
     /// Columns that a relation refers to and does not make: those of relations around it.
     pub(super) fn free(&self, rel: &Rel) -> Named {
         let mut all = Named::new();

@@ -35,6 +35,7 @@ use crate::rel::Rel;
 pub(crate) use demand::{Wanted, of_inputs, of_parts, with_effects};
 pub(crate) use graph::{Columns, Graph, visible};
 pub(crate) use size::Sizes;
+pub(crate) use unnest::row_number;
 
 /// Most operators of one plan.
 const OPERATORS_MAX: usize = 50_000;

@@ -42,6 +42,7 @@ pub(super) fn simple(graph: &mut Graph, rel: Rel, outer: &Columns) -> Pulled {
                 graph,
                 outer: &ids,
                 loose: true,
+                any_row: compare.is_empty() && on.constant().is_some(),
             };
             pull.all(right).map(|(right, conditions)| {
                 let mut on = on.clone().conjuncts();
@@ -76,6 +77,7 @@ fn of_join(
         graph,
         outer,
         loose,
+        any_row: loose && on.constant().is_some(),
     };
     if let Some((right, conditions)) = pull.all(right) {
         let mut on = on.clone().conjuncts();
@@ -94,6 +96,9 @@ struct Pull<'g> {
     /// Whether the join only asks if there are rows, so that neither their order nor how often they
     /// come counts.
     loose: bool,
+    /// Whether any row will do as well, so that a limit changes nothing. Not so for `IN` and `ANY`, nor
+    /// below an operator that chooses among rows.
+    any_row: bool,
 }
 
 /// A relation, and the conditions that were in it.
@@ -128,6 +133,18 @@ impl Pull<'_> {
         if self.is_free(&rel) {
             return Some((rel, Vec::new()));
         }
+        let above = (self.loose, self.any_row);
+        match rel {
+            Rel::Project { .. } | Rel::Sort { .. } | Rel::Distinct { .. } | Rel::Limit { .. } => {}
+            Rel::Aggregate { .. } => (self.loose, self.any_row) = (false, false),
+            _ => self.any_row = false,
+        }
+        let pulled = self.operator(rel);
+        (self.loose, self.any_row) = above;
+        pulled
+    }
+
+    fn operator(&mut self, rel: Rel) -> Option<Without> {
         match rel {
             Rel::Filter { input, predicate } => {
                 let (input, mut conditions) = self.rel(*input)?;
@@ -156,7 +173,13 @@ impl Pull<'_> {
                 };
                 Some((rel, conditions))
             }
-            Rel::Sort { input, .. } => self.rel(*input),
+            Rel::Sort { input, .. } if self.loose => self.rel(*input),
+            // An aggregate above may collect the rows in this order.
+            Rel::Sort { input, keys } => {
+                let (input, conditions) = self.rel(*input)?;
+                let input = Box::new(input);
+                Some((Rel::Sort { input, keys }, conditions))
+            }
             Rel::Distinct {
                 input, on: None, ..
             } if self.loose => self.rel(*input),
@@ -164,7 +187,7 @@ impl Pull<'_> {
                 input,
                 limit,
                 offset: None,
-            } if self.loose && limit.as_ref().is_none_or(is_positive) => self.rel(*input),
+            } if self.any_row && limit.as_ref().is_none_or(is_positive) => self.rel(*input),
             Rel::Join {
                 kind: JoinKind::Inner,
                 left,
@@ -272,7 +295,9 @@ impl Pull<'_> {
 
     /// `left` with the value of an aggregate without keys, below projections.
     fn aggregate(&mut self, left: &Rel, right: &Rel, on: &Expr) -> Option<Rel> {
-        on.constant()?;
+        // Under any other condition the row of the aggregate may be missing.
+        on.constant()
+            .filter(|value| **value == nodedb_types::Value::Bool(true))?;
         let mut projections = Vec::new();
         let mut below = right.clone();
         while let Rel::Project { input, expressions } = below {

@@ -45,7 +45,7 @@ fn rewrite(graph: &mut Graph, mut rel: Rel) -> Result<Rel> {
         let input = std::mem::replace(slot, one_row());
         *slot = rewrite(graph, input)?;
     }
-    let mut outer = match &rel {
+    let outer = match &rel {
         Rel::Join { left, right, .. } | Rel::Mark { left, right, .. } => {
             let free = graph.free(right);
             let mut outer = visible(left);
@@ -57,22 +57,42 @@ fn rewrite(graph: &mut Graph, mut rel: Rel) -> Result<Rel> {
     if outer.is_empty() {
         return Ok(rel);
     }
-    if let Rel::Join { left, right, .. } | Rel::Mark { left, right, .. } = &mut rel
-        && right.is_volatile()
-    {
-        // Equal rows on the left each need an evaluation of their own, so the domain has their numbers.
+    if rel.inputs().last().is_some_and(|right| right.is_volatile()) {
+        return by_row(graph, rel, outer);
+    }
+    match pull::simple(graph, rel, &outer) {
+        Pulled::Done(rel) => Ok(rel),
+        Pulled::Not(rel) if outer.iter().any(|(_, t)| has_equal_forms(*t)) => {
+            by_row(graph, rel, outer)
+        }
+        Pulled::Not(rel) => by_domain(graph, rel, &outer),
+    }
+}
+
+/// Whether equal values of a type can be told apart, as 1.0 and 1.00 can.
+fn has_equal_forms(data_type: DataType) -> bool {
+    matches!(
+        data_type,
+        DataType::Numeric(None)
+            | DataType::Float4
+            | DataType::Float8
+            | DataType::Interval
+            | DataType::Jsonb
+            | DataType::Array(_)
+    )
+}
+
+/// Evaluates the right side for each row of the left, also for equal ones: the domain has their numbers.
+fn by_row(graph: &mut Graph, mut rel: Rel, mut outer: Columns) -> Result<Rel> {
+    if let Rel::Join { left, .. } | Rel::Mark { left, .. } = &mut rel {
         let number = graph.fresh();
         **left = Rel::Window {
             input: Box::new(std::mem::replace(&mut **left, one_row())),
             calls: vec![(number, row_number(Vec::new(), Vec::new()))],
         };
         outer.push((number, DataType::Int8));
-        return by_domain(graph, rel, &outer);
     }
-    match pull::simple(graph, rel, &outer) {
-        Pulled::Done(rel) => Ok(rel),
-        Pulled::Not(rel) => by_domain(graph, rel, &outer),
-    }
+    by_domain(graph, rel, &outer)
 }
 
 /// Joins on the domain of the values that the right side refers to.
@@ -254,8 +274,14 @@ impl Push<'_> {
                 };
                 Ok((rel, domain))
             }
-            // The order does not outlive the join above, and a limit takes it with it.
-            Rel::Sort { input, .. } => self.rel(*input),
+            // An aggregate above may collect the rows in this order.
+            Rel::Sort { input, keys } => {
+                let (input, domain) = self.rel(*input)?;
+                let input = Box::new(input);
+                let mut rel = Rel::Sort { input, keys };
+                self.bind_all(&mut rel, &domain);
+                Ok((rel, domain))
+            }
             Rel::Limit {
                 input,
                 limit,
@@ -476,6 +502,11 @@ impl Push<'_> {
         limit: Option<Expr>,
         offset: Option<Expr>,
     ) -> Result<WithDomain> {
+        for (count, what) in [(&limit, "LIMIT"), (&offset, "OFFSET")] {
+            if let Some(count) = count.as_ref().filter(|e| e.constant().is_some()) {
+                crate::rules::row_count(count, what)?;
+            }
+        }
         let (input, order) = match input {
             Rel::Sort { input, keys } => (*input, keys),
             other => (other, Vec::new()),
@@ -669,7 +700,7 @@ pub(super) fn count_or_zero(value: &(ColumnId, DataType)) -> Expr {
     Expr::Coalesce(vec![column(value), zero], DataType::Int8)
 }
 
-pub(super) fn row_number(partition: Vec<Expr>, order: Vec<SortKey>) -> WindowCall {
+pub(crate) fn row_number(partition: Vec<Expr>, order: Vec<SortKey>) -> WindowCall {
     WindowCall {
         kind: WindowKind::RowNumber,
         arguments: Vec::new(),

@@ -5,7 +5,7 @@
 
 use super::*;
 use crate::bind::name::fold_case;
-use crate::bind::select::ordinal;
+use crate::bind::select::{ordinal, refuse_text_constant};
 
 impl Binder<'_> {
     /// Adds a key unless it is there; returns its position.
@@ -38,6 +38,7 @@ impl Binder<'_> {
     /// The item that a term of GROUP BY names by its position or its name.
     fn named_item(&self, e: &ast::Expr, select_list: &[(String, Expr)]) -> Result<Option<usize>> {
         let failed = |state, message| Err(self.at(Failure::new(state, message), e.span()));
+        refuse_text_constant(e, "GROUP BY").map_err(|f| self.at(f, e.span()))?;
         if let Some(position) = ordinal(e) {
             return match usize::try_from(position) {
                 Ok(n) if (1..=select_list.len()).contains(&n) => Ok(Some(n - 1)),
@@ -72,13 +73,8 @@ impl Binder<'_> {
 
     /// Refuses a key that is computed after the grouping.
     fn check_key(&self, key: &Expr, set_calls: &[(ColumnId, SetCall)]) -> Result<()> {
-        let mut used = key.columns();
-        key.visit(&mut |part| {
-            if let Expr::Subquery(subquery) = part {
-                used.extend(subquery.rel.outer_columns());
-            }
-        });
-        let is_used = |id: &ColumnId| used.iter().any(|(column, _)| column == id);
+        let used = level::named_columns(std::iter::once(key));
+        let is_used = |id: &ColumnId| used.contains(id);
         let mut grouping = self.grouping.iter();
         let has_aggregate = grouping.any(|grouping| {
             grouping.calls.iter().any(|(id, _)| is_used(id))

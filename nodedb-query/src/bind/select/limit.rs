@@ -72,6 +72,14 @@ impl Binder<'_> {
                     "WITH TIES cannot be specified without ORDER BY clause",
                 ));
             }
+            let is_null =
+                |e: &ast::Expr| matches!(e, ast::Expr::Value(v) if v.value == ast::Value::Null);
+            if with_ties && fetch.quantity.as_ref().is_some_and(is_null) {
+                return Err(Failure::new(
+                    SqlState::InvalidRowCount,
+                    "row count cannot be null in FETCH FIRST ... WITH TIES clause",
+                ));
+            }
             limit = Some(fetch.quantity.as_ref().unwrap_or(&one));
         }
         Ok(Limits {
@@ -93,10 +101,8 @@ impl Binder<'_> {
         self.scopes.pop();
         let bound = bound?;
         if bound.any(|e| matches!(e, Expr::Column { .. })) {
-            return Err(Failure::new(
-                SqlState::InvalidColumnReference,
-                format!("argument of {what} must not contain variables"),
-            ));
+            let what = format!("a column of an outer query as the argument of {what}");
+            return Err(Failure::unsupported(what));
         }
         if bound.any(|e| matches!(e, Expr::Volatile { .. })) {
             return Err(Failure::unsupported(format!(

@@ -16,6 +16,20 @@ pub(super) fn check_distinct_on(on: &[Expr], keys: &[SortKey]) -> Result<()> {
 }
 
 impl Binder<'_> {
+    /// Breaks the ties of an order so that the values of a set-returning function keep their sequence.
+    pub(super) fn keep_set_order(&mut self, rel: Rel, keys: &mut Vec<SortKey>) -> Rel {
+        let id = self.column_id();
+        keys.push(SortKey {
+            expr: Expr::column(id, DataType::Int8),
+            descending: false,
+            nulls_first: false,
+        });
+        Rel::Window {
+            input: Box::new(rel),
+            calls: vec![(id, crate::planner::row_number(Vec::new(), Vec::new()))],
+        }
+    }
+
     /// Projects, removes duplicates, sorts.
     pub(super) fn finish_select(
         &mut self,

@@ -32,6 +32,13 @@ impl WriteTemplate {
                 let mut writes = Vec::with_capacity(rows.len());
                 for row in rows {
                     schedule::breathe();
+                    if row.iter().any(Expr::has_effects) {
+                        // A constant that does not fit fails before a default takes a number.
+                        let casts = row.iter().filter(|e| matches!(e, Expr::Cast { .. }));
+                        for e in casts.filter(|e| e.is_constant()) {
+                            given.value(e)?;
+                        }
+                    }
                     let mut values = row
                         .iter()
                         .map(|e| given.value(e))

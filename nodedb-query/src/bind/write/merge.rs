@@ -14,6 +14,7 @@ use super::{
 };
 use crate::bind::Binder;
 use crate::bind::name::{NamedRelation, Scope, schema_and_name};
+use crate::bind::sequence::Overriding;
 use crate::catalog::ResultColumn;
 use crate::expr::{CompareOp, Expr};
 use crate::plan::Command;
@@ -70,8 +71,11 @@ impl Binder<'_> {
             )
             .with_detail("The name is used both as MERGE target table and data source."));
         }
-        let mut both = scope.clone();
-        both.relations.insert(0, relation.clone());
+        let mut both = Scope {
+            relations: vec![relation.clone()],
+            merged: Vec::new(),
+        };
+        both.append(scope.clone());
         self.scopes.push(both.clone());
         let on = self.clause_condition(&merge.on, "JOIN/ON", "JOIN conditions");
         self.scopes.pop();
@@ -157,7 +161,11 @@ impl Binder<'_> {
         collection: &Collection,
     ) -> Result<Action> {
         let names = columns.iter().map(schema_and_name);
-        let names = names.collect::<Result<Vec<_>>>()?;
+        let mut names = names.collect::<Result<Vec<_>>>()?;
+        self.overriding = names.last().and_then(|(_, name, _)| Overriding::of(name));
+        if self.overriding.is_some() {
+            names.pop();
+        }
         if names.iter().any(|(_, name, _)| name == MERGE_NOTHING) {
             return Ok(Action::Nothing);
         }

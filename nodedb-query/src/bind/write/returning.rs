@@ -7,7 +7,7 @@ use nodedb_types::{DataType, Failure, Result};
 use sqlparser::ast;
 
 use crate::bind::Binder;
-use crate::bind::name::{NamedRelation, Scope};
+use crate::bind::name::Scope;
 use crate::catalog::ResultColumn;
 use crate::expr::compiled::positioned;
 use crate::plan::{Projection, Returning};
@@ -18,20 +18,14 @@ impl Binder<'_> {
     pub(super) fn returning(
         &mut self,
         items: Option<&[ast::SelectItem]>,
-        relation: NamedRelation,
-        others: &[NamedRelation],
+        scope: Scope,
         scan: &Scan,
     ) -> Result<(Option<Arc<Returning>>, Vec<ResultColumn>)> {
         let Some(items) = items else {
             return Ok((None, Vec::new()));
         };
-        let mut relations = vec![relation];
-        relations.extend(others.iter().cloned());
-        let joined = columns_of(others);
-        self.scopes.push(Scope {
-            relations,
-            merged: Vec::new(),
-        });
+        let joined = self.joined_columns(&scope);
+        self.scopes.push(scope);
         let list = self.select_list(items);
         self.scopes.pop();
         let mut output: Vec<usize> = Vec::new();
@@ -67,9 +61,11 @@ impl Binder<'_> {
         };
         Ok((Some(Arc::new(returning)), columns))
     }
-}
 
-pub(super) fn columns_of(relations: &[NamedRelation]) -> Vec<(ColumnId, DataType)> {
-    let columns = relations.iter().flat_map(|r| &r.columns);
-    columns.map(|c| (c.id, c.data_type)).collect()
+    /// The columns of what the target, which is the first relation of the scope, is joined with.
+    pub(super) fn joined_columns(&self, scope: &Scope) -> Vec<(ColumnId, DataType)> {
+        let columns = scope.relations.iter().skip(1).flat_map(|r| &r.columns);
+        let columns = columns.filter(|c| !self.merged_values.contains_key(&c.id));
+        columns.map(|c| (c.id, c.data_type)).collect()
+    }
 }

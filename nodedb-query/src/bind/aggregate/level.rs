@@ -1,0 +1,74 @@
+//! The query that an aggregate belongs to: the innermost one whose columns it names.
+
+use super::*;
+
+/// Columns that expressions name, in subqueries too.
+pub(super) fn named_columns<'e>(list: impl Iterator<Item = &'e Expr>) -> Vec<ColumnId> {
+    let mut used = Vec::new();
+    for e in list {
+        e.visit(&mut |part| match part {
+            Expr::Column { id, .. } => used.push(*id),
+            Expr::Subquery(subquery) => {
+                used.extend(subquery.rel.outer_columns().into_iter().map(|(id, _)| id));
+            }
+            _ => {}
+        });
+    }
+    used
+}
+
+fn columns_of(scope: &Scope) -> impl Iterator<Item = ColumnId> {
+    let columns = scope.relations.iter().flat_map(|r| &r.columns);
+    columns.map(|c| c.id)
+}
+
+impl Binder<'_> {
+    /// The scope of the query that a call with these expressions belongs to, if that is an outer one.
+    pub(super) fn outer_owner<'e>(&self, list: impl Iterator<Item = &'e Expr>) -> Option<usize> {
+        let used = named_columns(list);
+        let has_one = |scope| columns_of(scope).any(|id| used.contains(&id));
+        // An aggregate inside the call counts as a column of its query.
+        let has_call = |around: &&Around| {
+            let mut calls = around.grouping.iter().flat_map(|grouping| &grouping.calls);
+            calls.any(|(id, _)| used.contains(id))
+        };
+        let of_call = self.around.iter().rfind(has_call);
+        let of_call = of_call.and_then(|around| around.scopes.checked_sub(1));
+        let owner = self.scopes.iter().rposition(has_one).max(of_call)?;
+        (owner + 1 < self.scopes.len()).then_some(owner)
+    }
+
+    /// The aggregates of the outer query with the scope `owner`, if it may have any here. The call is
+    /// rewritten as that query sees it.
+    pub(super) fn grouping_around(
+        &mut self,
+        owner: usize,
+        call: &mut AggregateCall,
+    ) -> Result<Option<&mut Grouping>> {
+        let own: Vec<ColumnId> = columns_of(&self.scopes[owner]).collect();
+        let order = call.order.iter_mut().map(|key| &mut key.expr);
+        for e in call
+            .arguments
+            .iter_mut()
+            .chain(&mut call.filter)
+            .chain(order)
+        {
+            let taken = std::mem::replace(e, Expr::bool(true));
+            *e = taken.replace(&|part| match part {
+                Expr::Column { id, data_type, .. } if own.contains(id) => {
+                    Some(Expr::column(*id, *data_type))
+                }
+                _ => None,
+            });
+        }
+        let around = self.around.iter_mut().find(|around| around.scopes > owner);
+        let grouping = around.and_then(|around| around.grouping.as_mut());
+        let used = named_columns(call.expressions());
+        let mut calls = grouping.iter().flat_map(|grouping| &grouping.calls);
+        if calls.any(|(id, _)| used.contains(id)) {
+            let message = "aggregate function calls cannot be nested";
+            return Err(Failure::new(SqlState::GroupingError, message));
+        }
+        Ok(grouping)
+    }
+}
