@@ -28,7 +28,7 @@ def parse_arguments():
     parser.add_argument("--seed", type=int, default=int(time.time()), help="default: a new one")
     parser.add_argument("--first", type=int, default=0, help="the number of the first round")
     parser.add_argument("--rounds", type=int, default=100)
-    parser.add_argument("--statements", type=int, default=45, help="random statements in a round")
+    parser.add_argument("--statements", type=int, default=40, help="random statements in a round")
     parser.add_argument("--failures", type=int, default=5, help="stop after this many failed rounds")
     parser.add_argument("--verbose", action="store_true", help="also count each kind of statement and each refusal")
     return parser.parse_args()

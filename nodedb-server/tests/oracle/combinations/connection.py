@@ -8,6 +8,8 @@ from psycopg.pq import ExecStatus
 OWNER = "combinations owner"
 GUEST = "combinations guest"
 SUPERUSER = None
+# For statements that need no rights. The current role stays, which saves a round trip.
+ANY_ROLE = "any"
 
 
 class Difference(Exception):
@@ -53,7 +55,7 @@ class Connection:
 
     def run(self, sql, role=SUPERUSER, data=None):
         """Runs a statement with the rights of a role. `data` is the input of COPY FROM STDIN."""
-        if role != self._role:
+        if role not in (self._role, ANY_ROLE):
             self._role = role
             self.must(f"SET ROLE {quote(role)}" if role else "RESET ROLE", role)
         return self._send(sql, data)
@@ -66,9 +68,11 @@ class Connection:
         return answer.rows
 
     def end(self, sql):
-        """Runs COMMIT, ROLLBACK or ROLLBACK TO, which may also undo SET ROLE."""
-        self._role = Ellipsis
-        return self._send(sql, None)
+        """Runs a statement that controls the transaction. A rollback may also undo SET ROLE."""
+        answer = self._send(sql, None)
+        if answer.code or sql.startswith("ROLLBACK"):
+            self._role = ANY_ROLE
+        return answer
 
     def _send(self, sql, data):
         self._notices.clear()

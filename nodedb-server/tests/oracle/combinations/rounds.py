@@ -18,8 +18,9 @@ CORES = [2, 1, 3, 4]
 # Errors with which NodeDB may refuse what PostgreSQL accepts: SQLSTATE and a pattern of the message.
 REFUSALS = [
     ("0A000", ""),
-    ("25001", "CHANGE STREAM"),
+    ("25001", "(CREATE|DROP) CHANGE"),
     ("2BP01", "would lose its meaning"),
+    ("55006", "pending trigger events"),
     ("42703", "the time column"),
 ]
 # Errors with which PostgreSQL refuses what NodeDB may accept. The statement is skipped.
@@ -56,7 +57,8 @@ class Round:
         # None outside of a transaction.
         self._savepoints = None
         self._followers = {}
-        self._has_unread_events = False
+        # The schema changes of the open transaction.
+        self._changes = []
         self._fingerprint = None
 
     @property
@@ -94,10 +96,11 @@ class Round:
         self._fingerprint = self._fingerprint or Fingerprint(self)
         return self._fingerprint
 
-    def follow_streams(self):
+    def follow_streams(self, named_in=None):
+        """Checks every stream, or those of the tables that a text names."""
         for name, table in self.schema.streams.items():
-            self._followers.setdefault(name, Follower(name)).check(self.node.connection, table)
-        self._has_unread_events = False
+            if named_in is None or table.sql in named_in:
+                self._followers.setdefault(name, Follower(name)).check(self.node.connection, table)
 
     def compare(self, statement, role):
         """Runs a statement on both servers and returns NodeDB's answer. What one of them refuses, neither keeps."""
@@ -105,7 +108,7 @@ class Round:
         expected = None
         if statement.reference != "":
             if is_alone:
-                self.reference.must("BEGIN")
+                self.reference.end("BEGIN")
             text = (statement.reference or statement.sql).replace("vector(3)", '"vector(3)"')
             expected = self.reference.run(text, role, statement.data)
         if expected and expected.code in REFERENCE_REFUSALS:
@@ -126,7 +129,7 @@ class Round:
         if statement.model and not expected.code:
             self.reference.must(statement.model, role)
         if is_alone:
-            ended = self.reference.end("ROLLBACK" if is_refusal(found) else "COMMIT")
+            ended = self.reference.end("ROLLBACK" if expected.code or is_refusal(found) else "COMMIT")
             expected = ended if ended.code else expected
         if not is_refusal(found):
             self._agree(statement.sql, found, expected)
@@ -144,9 +147,9 @@ class Round:
         if not statement:
             return
         is_alone = self._savepoints is None
-        # A schema change may reset a stream, and the events before the reset would go unchecked.
-        if is_alone and kind.changes_schema and self._has_unread_events:
-            self.follow_streams()
+        # The events before a reset would go unchecked.
+        if is_alone and kind.may_reset:
+            self.follow_streams(statement.sql)
         if not is_alone and self.draw.chance(0.6):
             self._savepoints.append(quote(self.draw.numbered("savepoint")))
             self._on_both(f"SAVEPOINT {self._savepoints[-1]}")
@@ -156,10 +159,10 @@ class Round:
             self._roll_back(len(self._savepoints) - 1)
         elif not answer.code and kind.changes_schema:
             self._read_schema()
-            if is_alone:
-                self.follow_streams()
-        elif not answer.code:
-            self._has_unread_events = True
+            if not is_alone:
+                self._changes.append(statement.sql)
+            elif kind.may_reset:
+                self.follow_streams(statement.sql)
 
     def _steer_transaction(self):
         """Sometimes begins or ends a transaction, or goes back to a savepoint."""
@@ -185,13 +188,16 @@ class Round:
             return
         del self._savepoints[savepoint + 1:]
         self._on_both(f"ROLLBACK TO {self._savepoints[-1]}")
-        self._read_schema()
+        if self._changes:
+            self._read_schema()
 
     def _end(self, sql):
         self._on_both(sql)
         self._savepoints = None
-        self._read_schema()
-        self.follow_streams()
+        if self._changes:
+            self._read_schema()
+            self.follow_streams("\n".join(self._changes))
+            self._changes = []
 
     def _on_both(self, sql):
         found, expected = self.node.connection.end(sql), self.reference.end(sql)

@@ -9,7 +9,7 @@ import json
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from .connection import quote
+from .connection import ANY_ROLE, quote
 
 NAMES = [
     "a", "b", "c", "user", "select", "from", "order", "table", "null", "true", "default", "current_date", "check",
@@ -150,7 +150,7 @@ class Schema:
 
     def __init__(self, reference, node):
         relations = []
-        for (row,) in reference.must("EXECUTE relations"):
+        for (row,) in reference.must("EXECUTE relations", ANY_ROLE):
             schema, name, kind, columns, *rest = json.loads(row)
             relations.append(Relation(schema, name, kind, [Column(*column) for column in columns], *rest))
         self.tables = [r for r in relations if r.kind in ENGINES]
@@ -162,5 +162,5 @@ class Schema:
     def streams(self):
         """The table of each stream, by the stream's name."""
         tables = {t.name if t.schema == "public" else f"{t.schema}.{t.name}": t for t in self.tables}
-        rows = self._node.must("SHOW STREAMS")
+        rows = self._node.must("SHOW STREAMS", ANY_ROLE)
         return {name: tables[table] for name, table, *_ in rows if table in tables}

@@ -13,6 +13,8 @@ class Kind:
     make: Callable
     weight: float
     roles: tuple = (OWNER,)
+    # It creates or resets a stream, so the table's streams are checked right before and after it.
+    may_reset: bool = False
 
     @property
     def changes_schema(self):
@@ -27,20 +29,20 @@ STATEMENTS = [
     Kind(definitions.drop_table, 0.3),
     Kind(definitions.rename_table, 1),
     Kind(definitions.truncate, 0.7),
-    Kind(definitions.add_column, 2),
-    Kind(definitions.add_serial_column, 0.7),
-    Kind(definitions.add_generated_column, 1),
-    Kind(definitions.require_field, 2),
-    Kind(definitions.drop_column, 2),
-    Kind(definitions.rename_column, 2),
-    Kind(definitions.change_type, 2),
+    Kind(definitions.add_column, 2, may_reset=True),
+    Kind(definitions.add_serial_column, 0.7, may_reset=True),
+    Kind(definitions.add_generated_column, 1, may_reset=True),
+    Kind(definitions.require_field, 2, may_reset=True),
+    Kind(definitions.drop_column, 2, may_reset=True),
+    Kind(definitions.rename_column, 2, may_reset=True),
+    Kind(definitions.change_type, 2, may_reset=True),
     Kind(definitions.change_column, 1.5),
     Kind(definitions.add_check, 1.5),
-    Kind(definitions.add_key, 1.5),
+    Kind(definitions.add_key, 1.5, may_reset=True),
     Kind(definitions.add_foreign_key, 2),
-    Kind(definitions.add_referring_column, 3),
+    Kind(definitions.add_referring_column, 3, may_reset=True),
     Kind(definitions.drop_constraint, 1),
-    Kind(definitions.create_ordered_index, 3),
+    Kind(definitions.create_ordered_index, 3, may_reset=True),
     Kind(definitions.create_engine_index, 3),
     Kind(definitions.drop_index, 0.7),
     Kind(definitions.create_sequence, 0.4),
@@ -52,7 +54,7 @@ STATEMENTS = [
     Kind(definitions.switch_row_security, 5),
     Kind(definitions.grant, 2),
     Kind(definitions.revoke, 0.3),
-    Kind(definitions.create_stream, 1),
+    Kind(definitions.create_stream, 1, may_reset=True),
     Kind(definitions.drop_stream, 0.2),
     Kind(definitions.comment, 0.4),
     Kind(definitions.preview, 1, BOTH),
