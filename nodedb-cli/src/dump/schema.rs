@@ -83,6 +83,8 @@ const VIEWS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relna
 const SHADOWED: &str = "SELECT s.kind, quote_ident(s.name), quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
      FROM pg_catalog.ndb_shadowed_definitions s JOIN pg_class c ON c.oid = s.relid \
      JOIN pg_namespace n ON n.oid = c.relnamespace ORDER BY 1, 3, 2";
+const STREAMS: &str =
+    "SELECT name, relid, retention_bytes FROM pg_catalog.ndb_streams ORDER BY name";
 const CONSTRAINTS: &str = "SELECT conrelid, contype, quote_ident(conname), \
      pg_get_constraintdef(oid), conindid, confrelid FROM pg_constraint \
      ORDER BY conrelid, contype DESC, conname";
@@ -121,7 +123,7 @@ impl Schema {
             constraints: ask(client, CONSTRAINTS).await?,
             indexes: ask(client, INDEXES).await?,
             views: ask(client, VIEWS).await?,
-            streams: ask(client, "SHOW STREAMS").await?,
+            streams: ask(client, STREAMS).await?,
             engines: ask(client, ENGINES).await?,
             comments: ask(client, COMMENTS).await?,
             is_for_postgres: dump.postgres,
@@ -379,7 +381,7 @@ impl Definitions {
     fn write_streams(&self, out: &mut String) -> Result<()> {
         for stream in &self.streams {
             let mut tables = self.tables.iter();
-            let Some(on) = tables.find(|table| table.text(1) == stream.text(1)) else {
+            let Some(on) = tables.find(|table| table.text(0) == stream.text(1)) else {
                 continue;
             };
             let (name, on, kept) = (quoted(stream.text(0)), on.text(2), stream.text(2));

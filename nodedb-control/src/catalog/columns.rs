@@ -16,8 +16,8 @@ use nodedb_types::limits::ADDED_DEFAULT_BYTES_MAX;
 use nodedb_types::schema::{Check, DOCUMENT, Reference};
 use nodedb_types::{Collection, Column, DataType, Failure, Result, SqlState, Value, row};
 use sqlparser::ast::{
-    AlterColumnOperation, BinaryOperator, ColumnDef, DataType as SqlType, Expr, Ident,
-    Value as SqlValue,
+    AlterColumnOperation, BinaryOperator, CastKind, ColumnDef, DataType as SqlType, Expr, Ident,
+    ObjectName, Value as SqlValue,
 };
 
 use super::alter::{change_key, enforce, holds, refers, unrefer};
@@ -26,7 +26,7 @@ use super::rewrite::{self, Values};
 use super::sequence;
 use super::stop::Stop;
 use crate::sql::arbiter::{DROP_EXPRESSION, DROP_EXPRESSION_IF_EXISTS};
-use crate::sql::{alter, constraint, ddl};
+use crate::sql::{alter, constraint, ddl, parse};
 
 /// Refuses to change the column of the documents' fields.
 pub fn refuse_document(collection: &Collection, name: &str) -> Result<()> {
@@ -406,6 +406,29 @@ fn compute_again(
     Ok(is_any)
 }
 
+/// Keeps the value of a default that is a string literal, which would be read as the column's new type: `'1.5'` of a
+/// numeric column is no integer, but can be cast to one.
+fn pin_default_type(column: &mut Column, old: DataType) -> Result<()> {
+    let is_text = matches!(old, DataType::Text(_) | DataType::Char(_));
+    let is_same = old.plain_name() == column.data_type.plain_name();
+    let Some(default) = column.default.as_mut().filter(|_| !is_text && !is_same) else {
+        return Ok(());
+    };
+    let literal = parse::expression(default)?;
+    if matches!(&literal, Expr::Value(v) if matches!(v.value, SqlValue::SingleQuotedString(_))) {
+        let name = ObjectName::from(vec![Ident::new(old.plain_name())]);
+        let cast = Expr::Cast {
+            kind: CastKind::DoubleColon,
+            expr: Box::new(literal),
+            data_type: SqlType::Custom(name, Vec::new()),
+            array: false,
+            format: None,
+        };
+        *default = cast.to_string();
+    }
+    Ok(())
+}
+
 /// Another type for a column. `using`: its values in terms of the old rows.
 async fn set_type(
     changer: &Changer,
@@ -420,6 +443,7 @@ async fn set_type(
     let column = &mut changed.columns[at];
     let (name, from) = (column.name.clone(), column.data_type);
     column.data_type = to;
+    pin_default_type(column, from)?;
     ddl::check_key_types(&changed)?;
     sequence::retype_identity(changer, collection.id, at, to, stop).await?;
     let is_computed = compute_again(changer, collection, &mut changed, at)?;

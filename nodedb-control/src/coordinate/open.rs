@@ -18,8 +18,8 @@ use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::clock::SnapshotGuard;
 use nodedb_bridge::plan::{
-    CommandNumber, Conclude, Expected, Outcome, OutputColumn, RowWrite, StageRows, StagedRow, Undo,
-    Validate, Within, WriteBatch,
+    CommandNumber, Conclude, Expected, Outcome, OutputColumn, RowWrite, SchemaStep, StageRows,
+    StagedRow, Undo, Validate, Within, WriteBatch,
 };
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_query::plan::{WritePlan, WriteSource};
@@ -380,7 +380,13 @@ impl Open {
         self.advisory
             .borrow_mut()
             .retain(|(taken, _)| *taken < from);
-        sweep(&self.worker, self.schema.undo(from)).await;
+        let leftovers = self.schema.undo(from);
+        for leftover in &leftovers {
+            if let Leftover::OfCores(SchemaStep::DropCollection(id)) = leftover {
+                self.reads.forget(*id);
+            }
+        }
+        sweep(&self.worker, leftovers).await;
         if !keeps_locks {
             // Last, so that the next holder finds the table as it was.
             self.relations

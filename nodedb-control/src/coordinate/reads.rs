@@ -75,6 +75,14 @@ impl Reads {
             || all.sets.iter().any(|query| query.collection == collection)
     }
 
+    /// Forgets the reads of a collection whose creation was rolled back. No other transaction has seen it.
+    pub fn forget(&self, collection: CollectionId) {
+        let mut all = self.0.borrow_mut();
+        all.keys.remove(&collection);
+        all.whole.remove(&collection);
+        all.sets.retain(|query| query.collection != collection);
+    }
+
     /// All of it as sets of rows. `shards`: of the data directory.
     pub fn take(&self, shards: u16) -> Vec<Arc<SetQuery>> {
         let all = self.0.take();

@@ -98,7 +98,8 @@ pub fn encode(text: &str, out: &mut Vec<u8>) -> Result<()> {
             out.push(STRING);
             escaped(inner, out);
         }
-        b"-" => out.push(NUMBER),
+        // Not a prefix of the numbers' bytes: a range over several columns excludes all keys that start with a bound.
+        b"-" => out.extend([NUMBER, 0]),
         [b'-' | b'0'..=b'9', ..] => number(text, out),
         b"[]" => out.push(NOTHING),
         _ => write(&reader::read(text)?, out),

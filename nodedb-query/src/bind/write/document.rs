@@ -219,8 +219,12 @@ impl Binder<'_> {
         };
         let before = assignments.iter().position(|(c, _)| *c == column);
         let now = before.map_or(now, |at| assignments.remove(at).1);
+        // `SET document.a = …` must not create a field beside a column `a`.
+        let is_column = steps
+            .first()
+            .is_some_and(|step| collection.column(step).is_some());
         let steps = steps.iter().map(|step| text(step));
-        let changed = if is_unset(value) || is_default(value) {
+        let mut changed = if is_unset(value) || is_default(value) {
             let arguments = [now].into_iter().chain(steps);
             self.call(UNSET, arguments.collect(), Span::empty())?
         } else {
@@ -233,6 +237,9 @@ impl Binder<'_> {
             let arguments = [now, value].into_iter().chain(steps);
             self.call(SET, arguments.collect(), Span::empty())?
         };
+        if is_column {
+            changed = self.whole_document(collection, column, changed)?;
+        }
         assignments.push((column, changed));
         Ok(true)
     }
