@@ -21,7 +21,7 @@ CATALOG = [
     "c.relrowsecurity, c.relforcerowsecurity " + RELATIONS.format(""),
     "SELECT c.relname, a.attname, format_type(a.atttypid, a.atttypmod), a.attnotnull, a.attidentity, a.attgenerated, "
     "a.attacl::text, col_description(c.oid, a.attnum) " + ATTRIBUTES,
-    "SELECT table_name, column_name, column_default FROM information_schema.columns WHERE column_default IS NOT NULL",
+    "SELECT table_name, column_name, lower(column_default) FROM information_schema.columns WHERE column_default IS NOT NULL",
     "SELECT c.relname, k.conname, pg_get_constraintdef(k.oid) " + CONSTRAINTS,
     "SELECT indexdef FROM pg_indexes",
     "SELECT * FROM pg_policies",
@@ -56,7 +56,7 @@ def same_without_indexes(round_):
         if problems := node.must(f"CHECK COLLECTION {table.sql}"):
             raise Difference(f"CHECK COLLECTION {table.sql} finds {problems}")
     # A text search needs its index. PostgreSQL is its oracle.
-    indexes = [t.beside(name) for t in round_.schema.tables for name, _ in t.indexes if not name.startswith("fulltext")]
+    indexes = [t.beside(i.name) for t in round_.schema.tables for i in t.indexes if i.method != "fulltext"]
     answers = [(query.sql, round_.compare(query, SUPERUSER)) for query in samples(round_, queries.QUERIES)]
     if indexes:
         node.must(f"BEGIN; DROP INDEX {', '.join(indexes)} CASCADE")

@@ -64,6 +64,14 @@ def create_table_as(draw):
     )
 
 
+def create_table_like(draw):
+    source, table = draw.table("document_strict", "columnar"), draw.new_relation("document_strict")
+    model = f"COMMENT ON TABLE {table.sql} IS '{table.kind}';"
+    model += "".join(mark(table, column.name, "volatile") for column in source.columns if column.is_volatile)
+    including = "INCLUDING DEFAULTS INCLUDING CONSTRAINTS INCLUDING GENERATED INCLUDING IDENTITY"
+    return Statement(f"CREATE TABLE {table.sql} (LIKE {source.sql} {including})", model=model)
+
+
 def drop_table(draw):
     return f"DROP TABLE {draw.table().sql} CASCADE"
 
@@ -92,6 +100,26 @@ def add_generated_column(draw):
     source = draw.pick(c for c in draw.columns(table, fields=False, written=True) if TYPES[c.type].function)
     value = TYPES[source.type].function.format(source.sql)
     return f"ALTER TABLE {table.sql} ADD {quote(draw.new_name(table.columns))} {source.type} GENERATED ALWAYS AS ({value}) STORED"
+
+
+def drop_expression(draw):
+    table, column = draw.pick((t, c) for t in draw.schema.tables for c in t.columns if c.is_generated)
+    return f"ALTER TABLE {table.sql} ALTER {column.sql} DROP EXPRESSION"
+
+
+def add_expiry(draw):
+    table = draw.table("kv")
+    return Statement(f"ALTER TABLE {table.sql} ADD {EXPIRY_COLUMN} timestamptz", model=mark(table, EXPIRY_COLUMN, "volatile"))
+
+
+def change_ttl(draw):
+    table = draw.pick(t for t in draw.schema.tables if t.column(EXPIRY_COLUMN))
+    start, column = f"ALTER TABLE {table.sql}", f"ALTER {EXPIRY_COLUMN}"
+    return draw.choice([
+        Statement(f"{start} SET (ttl = '2 days')", f"{start} {column} SET DEFAULT now()"),
+        Statement(f"{start} RESET (ttl)", f"{start} {column} DROP DEFAULT"),
+        Statement(f"{start} {column} DROP DEFAULT"),
+    ])
 
 
 def require_field(draw):
@@ -165,6 +193,12 @@ def drop_constraint(draw):
     return f"ALTER TABLE {table.sql} DROP CONSTRAINT {quote(draw.pick(table.constraints)[0])}{draw.maybe(' CASCADE')}"
 
 
+def rename_constraint(draw):
+    table = draw.table()
+    old, new = draw.pick(table.constraints)[0], draw.numbered("constraint")
+    return f"ALTER TABLE {table.sql} RENAME CONSTRAINT {quote(old)} TO {quote(new)}"
+
+
 def create_ordered_index(draw):
     table = draw.table()
     items = []
@@ -187,7 +221,7 @@ def create_engine_index(draw):
 
 def drop_index(draw):
     table = draw.table()
-    return f"DROP INDEX {table.beside(draw.pick(table.indexes)[0])}"
+    return f"DROP INDEX {table.beside(draw.pick(table.indexes).name)}"
 
 
 def create_sequence(draw):
@@ -210,6 +244,12 @@ def create_join_view(draw):
     shown = f"l.{key.sql}, r.{draw.column(right, fields=False).sql} AS other"
     on = f"l.{key.sql} = r.{draw.matching(key, right).sql}"
     return f"CREATE VIEW {view.sql} AS SELECT {shown} FROM {left.sql} l {draw.maybe('LEFT ')}JOIN {right.sql} r ON {on}"
+
+
+def replace_view(draw):
+    view, source = draw.pick(draw.schema.views), draw.table()
+    columns = ", ".join(f"{draw.matching(column, source).sql} AS {column.sql}" for column in view.columns)
+    return f"CREATE OR REPLACE VIEW {view.sql} AS SELECT {columns} FROM {source.sql} WHERE {draw.condition(source)}"
 
 
 def drop_view(draw):
@@ -260,6 +300,15 @@ def drop_stream(draw):
 def comment(draw):
     table = draw.table()
     return Statement(f"COMMENT ON COLUMN {table.sql}.{draw.column(table, fields=False).sql} IS {literal(draw.numbered(''))}", "")
+
+
+def change_twice(draw):
+    """Two operations in one ALTER TABLE: the second uses the column that the first adds."""
+    table = draw.table()
+    column = Column(draw.new_name(table.columns), draw.choice(["integer", "text"]))
+    second = draw.choice([f"UNIQUE ({column.sql})", f"CHECK ({draw.comparison(column)})"])
+    return (f"ALTER TABLE {table.sql} ADD {column_definition(draw, column)}, "
+            f"ADD CONSTRAINT {quote(draw.numbered('constraint'))} {second}")
 
 
 def preview(draw):

@@ -2,7 +2,7 @@
 
 from .connection import literal, quote
 from .draw import Statement
-from .schema import TYPES, WORDS
+from .schema import TYPES, WORDS, Column
 
 
 def shown(draw, relation):
@@ -15,9 +15,20 @@ def filtered(draw):
 
 
 def by_index(draw):
-    table = draw.table()
-    column = table.column(draw.pick(first for _, first in table.indexes if first))
-    return f"{shown(draw, table)} WHERE {draw.comparison(column)}"
+    """Equality on the first items of an ordered index, then a range or the order of the next one."""
+    table, index = draw.pick((t, index) for t in draw.schema.tables for index in t.indexes if index.method == "btree")
+    # The type of an expression has no precision.
+    items = [(sql, Column(sql, next(name for name in TYPES if name.startswith(type_)))) for sql, type_ in index.items]
+    *fixed, (last, column) = items[: draw.randint(1, len(items))]
+    terms = [f"{sql} = {draw.value(item, 0)}" for sql, item in fixed] + [index.condition or "true"]
+    if draw.chance(0.7):
+        terms.append(f"{last} {draw.choice(['=', '<', '<=', '>', '>='])} {draw.value(column, 0)}")
+    rows = f"FROM {table.sql} WHERE {' AND '.join(terms)}"
+    return draw.choice([
+        f"SELECT count(*) {rows}",
+        f"SELECT {draw.column(table).shown()} {rows}",
+        f"SELECT ({last})::{column.type} AS shown {rows} ORDER BY {last}{draw.maybe(' DESC')} LIMIT 2",
+    ])
 
 
 def counted(draw):
@@ -38,10 +49,10 @@ def grouped(draw):
 
 
 def indexed(draw, method):
-    """A table with exactly one index of a method, and that index's column."""
-    found = [(t, [first for name, first in t.indexes if name.startswith(method)]) for t in draw.schema.tables]
-    table, (name,) = draw.pick((table, names) for table, names in found if len(names) == 1)
-    return table, table.column(name)
+    """A table with exactly one index of a method, and that index's column as SQL."""
+    found = [(t, [index for index in t.indexes if index.method == method]) for t in draw.schema.tables]
+    table, (index,) = draw.pick((table, indexes) for table, indexes in found if len(indexes) == 1)
+    return table, index.items[0][0]
 
 
 def text_search(draw):
@@ -50,21 +61,21 @@ def text_search(draw):
     name = quote(table.name)
     # A search names the whole row, so it needs the right to read every column.
     return Statement(f"{start} WHERE text_match({name}, '{word}')",
-                     f"{start} WHERE {column.sql} ILIKE '%{word}%' AND to_jsonb({name}.*) IS NOT NULL")
+                     f"{start} WHERE {column} ILIKE '%{word}%' AND to_jsonb({name}.*) IS NOT NULL")
 
 
 def within_distance(draw):
     table, column = indexed(draw, "rtree")
-    return Statement(f"{shown(draw, table)} WHERE ST_DWithin({column.sql}, ST_Point(1, 1), {draw.randint(1, 6)})", "")
+    return Statement(f"{shown(draw, table)} WHERE ST_DWithin({column}, ST_Point(1, 1), {draw.randint(1, 6)})", "")
 
 
 def nearest(draw):
     table, column = indexed(draw, "hnsw")
-    distance = f"{column.sql} <-> {literal(draw.choice(TYPES[column.type].values))}"
+    distance = f"{column} <-> {literal(draw.choice(TYPES['vector(3)'].values))}"
     return Statement(f"SELECT {distance} FROM {table.sql} ORDER BY {distance} LIMIT 2", "")
 
 
-QUERIES = [filtered, by_index, by_index, counted, first_rows, grouped, text_search, within_distance, nearest]
+QUERIES = [filtered, *[by_index] * 4, counted, first_rows, grouped, text_search, within_distance, nearest]
 
 
 def query(draw):

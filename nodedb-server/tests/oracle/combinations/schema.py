@@ -93,6 +93,19 @@ class Column:
 
 
 @dataclass
+class Index:
+    # It starts with the method.
+    name: str
+    # SQL and type of each column or expression.
+    items: list
+    condition: str | None
+
+    @property
+    def method(self):
+        return self.name.split()[0]
+
+
+@dataclass
 class Relation:
     schema: str
     name: str
@@ -101,7 +114,6 @@ class Relation:
     columns: list = field(default_factory=list)
     # Name, kind (p, u, c, f) and column names.
     constraints: list = field(default_factory=list)
-    # Name and the name of the first column, if that is no expression.
     indexes: list = field(default_factory=list)
     policies: list = field(default_factory=list)
 
@@ -135,7 +147,9 @@ RELATIONS = """
                   array(SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND attnum = ANY (conkey) ORDER BY attnum))
               FROM pg_constraint WHERE conrelid = c.oid ORDER BY conname),
         array(SELECT json_build_array(i.relname,
-                  (SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND attnum = indkey[0]))
+                  array(SELECT json_build_array(pg_get_indexdef(i.oid, attnum, true), format_type(atttypid, atttypmod))
+                        FROM pg_attribute WHERE attrelid = i.oid ORDER BY attnum),
+                  pg_get_expr(indpred, indrelid))
               FROM pg_index JOIN pg_class i ON i.oid = indexrelid WHERE indrelid = c.oid
                   AND NOT EXISTS (SELECT FROM pg_constraint WHERE conindid = i.oid AND contype <> 'f') ORDER BY i.relname),
         array(SELECT polname FROM pg_policy WHERE polrelid = c.oid ORDER BY 1))
@@ -151,8 +165,9 @@ class Schema:
     def __init__(self, reference, node):
         relations = []
         for (row,) in reference.must("EXECUTE relations", ANY_ROLE):
-            schema, name, kind, columns, *rest = json.loads(row)
-            relations.append(Relation(schema, name, kind, [Column(*column) for column in columns], *rest))
+            schema, name, kind, columns, constraints, indexes, policies = json.loads(row)
+            columns, indexes = [Column(*column) for column in columns], [Index(*index) for index in indexes]
+            relations.append(Relation(schema, name, kind, columns, constraints, indexes, policies))
         self.tables = [r for r in relations if r.kind in ENGINES]
         self.views = [r for r in relations if r.kind == "view"]
         self.sequences = [r for r in relations if r.kind == "sequence"]

@@ -18,12 +18,29 @@ def returning(draw, table):
     return draw.maybe(f" RETURNING {draw.column(table).shown()}", 0.3)
 
 
-def insert(draw, table=None):
-    table = table or draw.table()
+def insert(draw):
+    table = draw.table()
     columns = targets(draw, table)
     rows = ", ".join(row(draw, columns) for _ in range(draw.randint(1, 6)))
     conflict = draw.maybe(" ON CONFLICT DO NOTHING", 0.8)
     return f"INSERT INTO {table.sql} ({listed(columns)}) VALUES {rows}{conflict}{returning(draw, table)}"
+
+
+def insert_document(draw):
+    table = draw.table("document")
+    # A string in a document is no value of another type.
+    columns = draw.some((c for c in targets(draw, table) if c.type in ("integer", "text", "boolean")), 9)
+    values = [draw.value(column) for column in columns]
+    members = ", ".join(f"{column.sql}: {value}" for column, value in zip(columns, values))
+    return Statement(f"INSERT INTO {table.sql} {{{members}}}",
+                     f"INSERT INTO {table.sql} ({listed(columns)}) VALUES ({', '.join(values)})")
+
+
+def unset_field(draw):
+    table = draw.table("document")
+    field, where = draw.pick(c for c in table.columns if c.is_field), draw.condition(table)
+    return Statement(f"UPDATE {table.sql} UNSET {field.sql} WHERE {where}",
+                     f"UPDATE {table.sql} SET {field.sql} = NULL WHERE {where}")
 
 
 def insert_select(draw):
