@@ -348,7 +348,14 @@ impl CopyIn {
     /// Takes a piece of the data, cut anywhere.
     pub async fn feed(&mut self, data: &[u8]) -> Result<()> {
         let taken = self.take(data).await;
-        taken.inspect_err(|f| self.running.failed(f))
+        let taken = taken.inspect_err(|f| self.running.failed(f));
+        taken.map_err(|f| self.redacted(f))
+    }
+
+    /// A failure without values that the role may not read, such as defaults and generated columns.
+    fn redacted(&self, failure: Failure) -> Failure {
+        let catalog = self.caller.worker.node.catalog.load();
+        redacted(&catalog, self.caller.info.role, failure)
     }
 
     async fn take(&mut self, data: &[u8]) -> Result<()> {
@@ -368,7 +375,7 @@ impl CopyIn {
         std::mem::swap(&mut self.values, values);
         let made = self.make_row(line);
         std::mem::swap(&mut self.values, values);
-        match made {
+        match made.map_err(|f| self.redacted(f)) {
             Err(failure) if is_of_row(&failure) => Ok(Err(failure)),
             made => made.map(Ok),
         }
@@ -395,7 +402,8 @@ impl CopyIn {
     /// Sends rows on when there are many. To be called now and then between [`CopyIn::push`].
     pub async fn flow(&mut self) -> Result<()> {
         self.caller.limits.check()?;
-        self.send_full().await
+        let sent = self.send_full().await;
+        sent.map_err(|f| self.redacted(f))
     }
 
     async fn send_full(&mut self) -> Result<()> {
@@ -442,17 +450,17 @@ impl CopyIn {
     pub async fn finish(mut self) -> Result<Execution> {
         let written = self.write().await;
         let written = written.inspect_err(|f| self.running.failed(f));
-        let (node, role) = (&self.caller.worker.node, self.caller.info.role);
-        let rows = written.map_err(|f| redacted(&node.catalog.load(), role, f))?;
+        let rows = written.map_err(|f| self.redacted(f))?;
         Ok(Execution::done(Tag::Changed("COPY", rows)))
     }
 
     /// Leaves nothing of a COPY that has failed.
     pub async fn give_up(mut self, failure: Failure) -> Failure {
-        match self.load.take() {
+        let failure = match self.load.take() {
             Some(load) => load.give_up(failure).await,
             None => failure,
-        }
+        };
+        self.redacted(failure)
     }
 
     async fn write(&mut self) -> Result<u64> {

@@ -1,5 +1,7 @@
 //! The details of errors show only values that the role may read.
 
+use bytes::Bytes;
+use futures::SinkExt;
 use tokio_postgres::Client;
 
 use crate::node::{Folder, block_on, connect, open};
@@ -43,6 +45,28 @@ fn dropped_columns_and_unreadable_keys_are_not_shown() {
         ] {
             assert_eq!(detail(&client, sql).await.as_deref(), expected, "{sql}");
         }
+    });
+    node.stop().expect("stops");
+}
+
+#[test]
+fn a_copy_shows_no_default_of_an_unreadable_column() {
+    let folder = Folder::new();
+    let node = open(&folder, 1);
+    block_on(async {
+        let client = connect(&node).await;
+        let schema = "CREATE ROLE eve;
+            CREATE TABLE t (id INT NOT NULL, pin TEXT DEFAULT 'secret');
+            GRANT INSERT ON t TO eve";
+        run(&client, schema).await;
+        run(&client, "SET ROLE eve").await;
+        let sink = client.copy_in("COPY t (id) FROM STDIN").await;
+        let mut sink = std::pin::pin!(sink.expect("begins"));
+        let row = Bytes::from_static(b"\\N\n");
+        sink.send(row).await.expect("is sent");
+        let error = sink.finish().await.expect_err("is refused");
+        let error = error.as_db_error().expect("of the server");
+        assert_eq!((error.code().code(), error.detail()), ("23502", None));
     });
     node.stop().expect("stops");
 }

@@ -4,6 +4,7 @@ import argparse
 import contextlib
 import os
 import shlex
+import signal
 import sys
 import tempfile
 import time
@@ -61,6 +62,8 @@ def report(arguments, number, round_, difference):
 
 def main():
     arguments, started = parse_arguments(), time.monotonic()
+    # The servers and the reference database go with this process.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     done, failed, refusals = Counter(), Counter(), Counter()
     passed = failures = 0
     with (tempfile.TemporaryDirectory(prefix="combinations-") as folder, reference_database(arguments.ref) as reference,

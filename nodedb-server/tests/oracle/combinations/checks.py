@@ -20,7 +20,7 @@ CATALOG = [
     "SELECT n.nspname, c.relname, c.relkind, c.reloptions::text, c.relacl::text, pg_get_userbyid(c.relowner), "
     "c.relrowsecurity, c.relforcerowsecurity " + RELATIONS.format(""),
     "SELECT c.relname, a.attname, format_type(a.atttypid, a.atttypmod), a.attnotnull, a.attidentity, a.attgenerated, "
-    "a.attacl::text, col_description(c.oid, a.attnum) " + ATTRIBUTES,
+    "a.attacl::text, col_description(c.oid, a.attnum) " + ATTRIBUTES + " AND c.relkind <> 'i'",
     "SELECT table_name, column_name, lower(column_default) FROM information_schema.columns WHERE column_default IS NOT NULL",
     "SELECT c.relname, k.conname, pg_get_constraintdef(k.oid) " + CONSTRAINTS,
     "SELECT indexdef FROM pg_indexes",
