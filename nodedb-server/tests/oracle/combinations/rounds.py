@@ -22,6 +22,7 @@ REFUSALS = [
     ("2BP01", "would lose its meaning"),
     ("55006", "pending trigger events"),
     ("42703", "the time column"),
+    ("42701", "appears twice in foreign key"),
 ]
 # Errors with which PostgreSQL refuses what NodeDB may accept. The statement is skipped.
 REFERENCE_REFUSALS = ["0A000", "55006"]
