@@ -508,6 +508,7 @@ impl Binder<'_> {
             scopes: self.scopes.len(),
             named: false,
         });
+        let with_clauses = self.with_clauses;
         let step = self.set_expr(right, &[]);
         self.ctes.pop();
         let mut step = step?;
@@ -520,7 +521,10 @@ impl Binder<'_> {
             return Err(super::select::unequal_columns("UNION"));
         }
         check_recursion(&step.rel, &cte.name, &working)?;
-        check_references(&step.rel, &cte.name, &working)?;
+        // A WITH query inside the step is bound wherever it is named, which copies its one reference.
+        if self.with_clauses == with_clauses {
+            check_references(&step.rel, &cte.name, &working)?;
+        }
         check_step_types(&step, &types)?;
         self.cast_output(&mut step, &types)?;
         let columns: Vec<(ColumnId, DataType)> = start

@@ -373,6 +373,8 @@ pub(crate) struct Binder<'a> {
     /// here on.
     from_start: usize,
     ctes: Vec<from::Cte>,
+    /// WITH clauses that were bound so far.
+    with_clauses: usize,
     /// Set while expressions above a GROUP BY are bound.
     grouping: Option<Grouping>,
     /// Queries around the one that is bound, outermost first.
@@ -448,6 +450,7 @@ impl<'a> Binder<'a> {
             scopes: Vec::new(),
             from_start: 0,
             ctes: Vec::new(),
+            with_clauses: 0,
             grouping: None,
             around: Vec::new(),
             clause: Clause::Other,

@@ -132,6 +132,7 @@ impl Binder<'_> {
 
     /// `parts`: gets the writes, where there may be any.
     fn with_parts(&mut self, with: &ast::With, mut parts: Option<&mut Vec<Part>>) -> Result<usize> {
+        self.with_clauses += 1;
         let first = self.ctes.len();
         for table in &with.cte_tables {
             let name = fold_case(&table.alias.name);
