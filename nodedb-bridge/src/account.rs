@@ -21,6 +21,8 @@ const KEPT_BYTES: usize = 1 << 20;
 pub struct MemoryPool {
     used: AtomicUsize,
     limit: usize,
+    /// The pool that this one is a part of.
+    parent: Option<Arc<MemoryPool>>,
 }
 
 impl MemoryPool {
@@ -28,7 +30,33 @@ impl MemoryPool {
         Arc::new(MemoryPool {
             used: AtomicUsize::new(0),
             limit,
+            parent: None,
         })
+    }
+
+    /// A part of this pool with a lower limit. What it lends is also taken from this one.
+    pub fn part(self: &Arc<Self>, limit: usize) -> Arc<MemoryPool> {
+        Arc::new(MemoryPool {
+            used: AtomicUsize::new(0),
+            limit,
+            parent: Some(self.clone()),
+        })
+    }
+
+    pub fn limit(&self) -> usize {
+        self.limit
+    }
+
+    fn free(&self) -> usize {
+        let own = self.limit.saturating_sub(self.used());
+        self.parent.as_ref().map_or(own, |all| own.min(all.free()))
+    }
+
+    fn force(&self, bytes: usize) {
+        self.used.fetch_add(bytes, Ordering::Relaxed);
+        if let Some(parent) = &self.parent {
+            parent.force(bytes);
+        }
     }
 
     /// Bytes that accounts have borrowed.
@@ -38,7 +66,8 @@ impl MemoryPool {
 
     fn take(&self, bytes: usize) -> bool {
         let before = self.used.fetch_add(bytes, Ordering::Relaxed);
-        let fits = before.saturating_add(bytes) <= self.limit;
+        let fits = before.saturating_add(bytes) <= self.limit
+            && self.parent.as_ref().is_none_or(|parent| parent.take(bytes));
         if !fits {
             self.used.fetch_sub(bytes, Ordering::Relaxed);
         }
@@ -47,6 +76,9 @@ impl MemoryPool {
 
     fn give(&self, bytes: usize) {
         self.used.fetch_sub(bytes, Ordering::Relaxed);
+        if let Some(parent) = &self.parent {
+            parent.give(bytes);
+        }
     }
 }
 
@@ -102,7 +134,7 @@ impl MemoryAccount {
         if let Some(pool) = &self.pool
             && !self.borrow(used)
         {
-            pool.used.fetch_add(bytes, Ordering::Relaxed);
+            pool.force(bytes);
             self.borrowed.fetch_add(bytes, Ordering::Relaxed);
         }
     }
@@ -132,10 +164,14 @@ impl MemoryAccount {
         let Some(pool) = &self.pool else {
             return;
         };
-        let kept = before.saturating_sub(bytes).saturating_add(KEPT_BYTES);
+        // The account of an idle session keeps nothing that it does not need.
+        let (kept, slack) = match before.saturating_sub(bytes) {
+            used if used <= FREE_BYTES => (0, 0),
+            used => (used.saturating_add(KEPT_BYTES), KEPT_BYTES),
+        };
         let held = self.borrowed.load(Ordering::Relaxed);
         // Another thread that changes it meanwhile decides anew itself.
-        if held > kept.saturating_add(KEPT_BYTES)
+        if held > kept.saturating_add(slack)
             && self
                 .borrowed
                 .compare_exchange(held, kept, Ordering::Relaxed, Ordering::Relaxed)
@@ -162,7 +198,7 @@ impl MemoryAccount {
             return own;
         };
         let borrowed = self.borrowed.load(Ordering::Relaxed) + FREE_BYTES;
-        let more = pool.limit.saturating_sub(pool.used());
+        let more = pool.free();
         own.min(borrowed.saturating_add(more).saturating_sub(used))
     }
 }
@@ -177,6 +213,10 @@ pub struct Charge {
 impl Charge {
     pub fn new(account: Arc<MemoryAccount>) -> Charge {
         Charge { account, bytes: 0 }
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Charges more; nothing is added when it fails.

@@ -88,7 +88,7 @@ pub trait RowRewrite: Send + Sync + Debug {
 }
 
 /// The outcome of a [`RowRewrite`].
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rewrite {
     /// The condition does not hold; nothing changes and no row counts.
     Keep,

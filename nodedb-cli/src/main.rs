@@ -1,5 +1,6 @@
 //! `ndb`: the server, the shell and the tools in one binary.
 
+mod allocator;
 mod backup;
 mod demo;
 mod dump;
@@ -46,15 +47,6 @@ const OTHER_VERSION: u8 = 4;
 const EXIT_CODES: &str = "\
 Exit codes: 0 all went well, 1 a command of the shell failed, 2 wrong arguments or no connection, \
 3 a statement failed, 4 the data directory has another format version";
-
-/// What one thread allocates another frees here, request by request: glibc's allocator pays for that
-/// with locks, and for a large block it merges all its small free ones at once, within one turn of a
-/// core. What is free for long goes back to the system from threads of the allocator's own (its
-/// feature `background_threads`): done by whoever frees, it took a core up to three milliseconds in
-/// one turn. Figures are in `docs/benchmarks.md`.
-#[cfg(feature = "jemalloc")]
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// NodeDB: one question over documents, text, places and vectors.
 #[derive(Parser)]
@@ -142,6 +134,7 @@ struct Demo {
 }
 
 fn main() -> ExitCode {
+    allocator::limit_free_memory();
     let first = std::env::args().nth(1);
     if let Some(Err(wrong)) = first.as_deref().map(check_is_command) {
         return misused(&wrong);

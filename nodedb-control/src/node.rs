@@ -7,11 +7,13 @@ use std::sync::{Arc, OnceLock};
 
 use nodedb_bridge::account::{MemoryAccount, MemoryPool};
 use nodedb_bridge::clock::{Clock, SnapshotSlot};
+use nodedb_bridge::offload::Offload;
 use nodedb_bridge::plan::Within;
 use nodedb_bridge::port::{Backups, StreamReader};
 use nodedb_bridge::request::Statement;
 use nodedb_query::catalog::{Files, SessionInfo, Sessions, Signal};
 use nodedb_query::plan::{Environment, RowIds};
+use nodedb_types::limits::KEPT_SHARE_OF_NODE;
 use nodedb_types::{
     ActorId, CollectionId, CommitTs, Failure, Result, RoleId, SchemaVersion, SessionId, TraceId,
 };
@@ -28,6 +30,7 @@ use crate::listen::resp::scan::Cursors;
 use crate::listen::tls::Tls;
 use crate::runtime::Runtime;
 use crate::session::activity::Logging;
+use crate::session::cancel::Limits;
 use crate::session::plans::PlanCache;
 use crate::session::registry::Registry;
 use crate::shutdown::Shutdown;
@@ -56,6 +59,8 @@ pub struct Node {
     pub facts: Facts,
     /// Of which statements hold theirs.
     pub memory: Arc<MemoryPool>,
+    /// The part of it that sessions may keep between their statements.
+    pub kept: Arc<MemoryPool>,
     pub clock: Arc<Clock>,
     pub catalog: Published,
     /// Held by the one schema change that runs.
@@ -74,6 +79,8 @@ pub struct Node {
     pub shutdown: Shutdown,
     /// Threads for relational plans; without them such a plan runs where its rows are read.
     pub executor: Option<nodedb_query::Executor>,
+    /// Threads for long steps of statements; without them a worker does everything itself.
+    pub offload: OnceLock<Arc<Offload>>,
     pub row_ids: RowIds,
     /// Serves change streams; plugged in by whoever runs the event plane.
     pub streams: OnceLock<Arc<dyn StreamReader>>,
@@ -128,8 +135,11 @@ impl Node {
         fatal: Box<dyn Fn(&Failure) + Send + Sync>,
     ) -> Arc<Node> {
         let ids = clock.clone();
+        let memory = MemoryPool::new(facts.statements_memory_max);
         Arc::new(Node {
-            memory: MemoryPool::new(facts.statements_memory_max),
+            kept: memory.part(memory.limit() / KEPT_SHARE_OF_NODE),
+            memory,
+            offload: OnceLock::new(),
             facts,
             catalog: Published::default(),
             changes: futures::lock::Mutex::new(()),
@@ -228,7 +238,7 @@ impl Worker {
         &self,
         session: SessionId,
         snapshot: CommitTs,
-        deadline_ns: Option<u64>,
+        limits: &Limits,
         pins: Arc<[(CollectionId, SchemaVersion)]>,
         within: Option<Arc<Within>>,
     ) -> Arc<Statement> {
@@ -236,10 +246,10 @@ impl Worker {
             session,
             actor: ActorId::SYSTEM,
             trace: self.trace(),
-            deadline_ns,
+            deadline_ns: limits.deadline_ns,
             snapshot,
             pins,
-            account: self.node.account(),
+            account: limits.account(&self.node),
             within,
         })
     }

@@ -6,6 +6,7 @@
 //! which column of the first stands for which of the second.
 
 use nodedb_types::Value;
+use nodedb_types::budget;
 
 use crate::expr::{ColumnId, Expr};
 use crate::rel::{
@@ -89,7 +90,10 @@ impl Pairs {
     }
 
     fn expr(&mut self, a: &Expr, b: &Expr) -> bool {
+        budget::tick();
         match (a, b) {
+            (Expr::With(a, c), Expr::With(b, d)) => self.expr(a, b) && self.expr(c, d),
+            (Expr::Shared(s), Expr::Shared(t)) => s == t,
             (Expr::Column { id: a, .. }, Expr::Column { id: b, .. }) => self.column(*a, *b),
             (Expr::Constant(a, s), Expr::Constant(b, t)) => s == t && is_same_value(a, b),
             (Expr::Parameter(a, s), Expr::Parameter(b, t)) => a == b && s == t,

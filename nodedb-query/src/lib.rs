@@ -43,3 +43,10 @@ pub use executor::{
 pub use explain::{Analyzed, explain};
 pub use expr::types::casts_on_assignment;
 pub use function::{Argument, Function, Returns, Volatility, add_in, reference};
+
+/// What can be called, for tests that go through all of it.
+pub mod functions {
+    pub use crate::bind::aggregates;
+    pub use crate::function::set::set_functions;
+    pub use crate::function::{Argument, reference};
+}

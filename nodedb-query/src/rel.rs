@@ -13,6 +13,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use nodedb_bridge::op::text::TextFunction;
+use nodedb_types::budget;
 use nodedb_types::{Collection, DataType, Index};
 
 use crate::catalog::VirtualTable;
@@ -509,6 +510,7 @@ impl fmt::Debug for Subquery {
 impl Rel {
     /// Inputs, left to right.
     pub(crate) fn inputs(&self) -> Vec<&Rel> {
+        budget::tick();
         match self {
             Rel::Scan(_)
             | Rel::Virtual { .. }
@@ -534,6 +536,7 @@ impl Rel {
     }
 
     pub(crate) fn inputs_mut(&mut self) -> Vec<&mut Rel> {
+        budget::tick();
         match self {
             Rel::Scan(_)
             | Rel::Virtual { .. }
@@ -662,6 +665,7 @@ impl Rel {
 
     /// The columns that it gives.
     pub(crate) fn columns(&self) -> Vec<(ColumnId, DataType)> {
+        budget::tick();
         match self {
             Rel::Scan(scan) => {
                 let own = scan.columns.iter().zip(&scan.collection.columns);

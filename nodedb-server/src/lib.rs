@@ -14,3 +14,4 @@ pub use config::Config;
 pub use node::{Addresses, Node};
 pub use nodedb_bridge::schedule;
 pub use nodedb_query::catalog::{FileWriter, Files, Pieces, ResultColumn, VirtualTable};
+pub use nodedb_query::functions;

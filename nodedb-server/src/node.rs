@@ -12,6 +12,7 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use nodedb_bridge::clock::{Clock, Snapshots, TimeSource};
+use nodedb_bridge::offload::Offload;
 use nodedb_bridge::port::{EventLog, OpenEventLog};
 use nodedb_bridge::wiring::{self, CoreEnds, Depths, WorkerEnds};
 use nodedb_control::catalog::boot;
@@ -149,7 +150,10 @@ impl Node {
             latch: NodeLatch::default(),
             covered: Covered::after_backup(layout.cores, backup::mark(&data_dir.path)?),
         };
-        let template = core_template(&data_dir, &layout, config)?;
+        let offload = Offload::new().map_err(|e| cannot("cannot start a thread", &e))?;
+        let offload = Arc::new(offload);
+        let mut template = core_template(&data_dir, &layout, config)?;
+        template.offload = Some(offload.clone());
         let cores = start_cores(&layout, io, &template, core_ends, &shared)?;
         let facts = facts(config, manifest.shards, manifest.key_seed()?, &layout);
         let executor = executor(config, layout.cores)?;
@@ -178,6 +182,7 @@ impl Node {
             |failure: &Failure| end_process("the outcome of a commit is unknown", failure);
         let node = nodedb_control::node::Node::new(facts, clock, Some(executor), Box::new(unknown));
         // The node was just made, so nobody has plugged anything in.
+        let _ = node.offload.set(offload);
         let _ = node.streams.set(Arc::new(events.streams()));
         let _ = node.backups.set(Box::new(backups));
         if let Some(files) = files {

@@ -17,6 +17,7 @@ pub use path::{Path, with_member};
 
 use std::fmt::Write;
 
+use crate::budget;
 use crate::datetime::{self, TimeZone};
 use crate::failure::Result;
 use crate::text;
@@ -58,6 +59,7 @@ impl Json {
 
     /// Appends the canonical text.
     pub fn write(&self, out: &mut String) {
+        budget::tick();
         match self {
             Json::Null => out.push_str("null"),
             Json::Bool(true) => out.push_str("true"),
@@ -123,6 +125,7 @@ pub fn object<'a>(members: impl IntoIterator<Item = (&'a str, &'a Value)>) -> St
 /// Appends a value as JSON: numbers and booleans as themselves (NaN and infinities as strings,
 /// JSON has none), vectors as arrays, timestamps in ISO 8601, everything else as its text.
 pub fn write_value(value: &Value, out: &mut String) {
+    budget::tick();
     match value {
         Value::Null => out.push_str("null"),
         Value::Bool(v) => write!(out, "{v}").expect("a string takes all"),
@@ -218,6 +221,7 @@ pub fn quote(string: &str, out: &mut String) {
             0..0x20 => "",
             _ => continue,
         };
+        budget::tick();
         out.push_str(&string[plain_from..at]);
         if escape.is_empty() {
             write!(out, "\\u{byte:04x}").expect("a string takes all");

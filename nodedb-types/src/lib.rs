@@ -10,6 +10,7 @@ pub mod acl;
 pub mod arrow_map;
 pub mod audit;
 pub mod breath;
+pub mod budget;
 pub mod comment;
 pub mod datetime;
 pub mod delimited;

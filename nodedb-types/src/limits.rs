@@ -39,6 +39,8 @@ pub const VECTOR_DIMENSIONS_MAX: usize = 16_000;
 pub const GEOMETRY_DEPTH_MAX: usize = 64;
 /// Most columns of a collection: PostgreSQL's figure.
 pub const COLUMNS_MAX: usize = 1600;
+/// Most entries of a select list: PostgreSQL's figure. `*` can double them in each subquery.
+pub const SELECT_LIST_MAX: usize = 1664;
 /// Longest name, bytes: PostgreSQL's figure.
 pub const NAME_BYTES_MAX: usize = 63;
 /// Most access tokens of a role: they are in its row, and a login compares all of them.
@@ -50,6 +52,14 @@ pub const STATEMENT_TEXT_BYTES_MAX: usize = 16 << 20;
 pub const STATEMENT_DEPTH_MAX: usize = 256;
 /// Most operators in one run of a statement; a longer chain would recurse too deeply when planned.
 pub const STATEMENT_TERMS_MAX: usize = 10_000;
+/// Most expressions that a statement is bound to, beyond one for each byte of its text. Views and some
+/// constructs repeat their parts, and nested repetition grows exponentially.
+pub const STATEMENT_EXPANSION_MAX: usize = 250_000;
+/// Most grouping sets of one query: PostgreSQL's figure.
+pub const GROUPING_SETS_MAX: usize = 4096;
+/// Most pairs of segments with overlapping boxes in `ST_Contains` and `ST_Within`. The library keeps a node
+/// for each crossing and cannot be interrupted.
+pub const GEOMETRY_CROSSINGS_MAX: usize = 1 << 18;
 /// Most parameters of a statement: the protocol counts them in 16 bits.
 pub const PARAMETERS_MAX: usize = 65_535;
 /// Longest message a client may send, bytes, before its body is read.
@@ -74,6 +84,39 @@ pub const REPLY_BYTES_MAX: usize = 256 << 10;
 pub const REPLY_KEY_BYTES_MAX: usize = 255;
 /// Prepared statements and portals of one session together.
 pub const PREPARED_PER_SESSION_MAX: usize = 10_000;
+
+/// The share of the statements' memory that all sessions together may keep between statements, as a divisor.
+/// The rest stays available to statements that run.
+pub const KEPT_SHARE_OF_NODE: usize = 2;
+/// The same for one session, so that a few sessions cannot use up what all share.
+pub const KEPT_SHARE_OF_SESSION: usize = 8;
+/// The share that the open cursors and suspended portals of one session may hold while they run, as a divisor.
+pub const CURSOR_SHARE_OF_SESSION: usize = 2;
+/// Cursors without HOLD and suspended portals of one session: each may keep a thread of the executor.
+pub const CURSORS_PER_SESSION_MAX: usize = 256;
+/// Threads of the executor that wait for their clients without counting as queries that run.
+pub const PAUSED_QUERIES_MAX: usize = 8 * CURSORS_PER_SESSION_MAX;
+/// Bytes of the settings of one session, names included. Every statement that is bound gets a copy.
+pub const SETTINGS_BYTES_MAX: usize = 1 << 20;
+/// Advisory locks that one session holds at a time; each is an entry of a table that all sessions share.
+pub const ADVISORY_LOCKS_PER_SESSION_MAX: usize = 20_000;
+
+/// Stack of a thread that parses, plans or evaluates statements, bytes: all of that recurses with the
+/// statement. Only pages that are touched take memory.
+pub const STACK_BYTES: usize = 256 << 20;
+/// CPU time after which a worker or a core offloads a computation, nanoseconds: the bound of a turn.
+pub const ATTEMPT_NS_MAX: u64 = TURN_MAX_US * 1000;
+/// Work of one uninterruptible step that is offloaded before it begins: a pass over a megabyte.
+pub const ATTEMPT_UNITS_MAX: usize = 1 << 16;
+/// CPU time of a computation that cannot be offloaded, nanoseconds. Other sessions wait for it.
+pub const INLINE_NS_MAX: u64 = 500_000_000;
+/// Memory of a computation that no account is charged with, bytes: enough for the expressions of an ordinary
+/// batch, also while the statement's operators hold all of its memory.
+pub const SCOPE_FREE_BYTES: usize = 4 << 20;
+/// Offloaded computations that run at a time, each on a thread of its own.
+pub const OFFLOAD_THREADS_MAX: usize = 32;
+/// Offloaded computations that wait for a thread; more fail with 53300.
+pub const OFFLOAD_WAITING_MAX: usize = CONNECTIONS_MAX;
 
 /// Target of one turn of a core, microseconds of its CPU time (P2).
 pub const TURN_TARGET_US: u64 = 500;

@@ -187,6 +187,7 @@ pub fn similar<'a>(wanted: &str, names: impl IntoIterator<Item = &'a str>) -> Op
     let limit = (wanted.chars().count() / 3).clamp(1, 3);
     names
         .into_iter()
+        .filter(|name| name.len().abs_diff(wanted.len()) <= 4 * limit)
         // Two exchanged neighbours count as one edit.
         .map(|name| (strsim::osa_distance(wanted, name), name))
         .filter(|(distance, _)| *distance <= limit)

@@ -11,6 +11,7 @@ mod float;
 
 use std::fmt::Write;
 
+use crate::budget;
 use crate::datetime::{self, TimeZone};
 use crate::failure::{Failure, Result};
 use crate::geo;
@@ -29,6 +30,7 @@ pub use float::{format_float4, format_float8};
 /// Errors: 22P02 for text that is no value of the type (22007 for dates), 22003 and 22008 out of
 /// range, 22001 too long, 22021 for a NUL in text, 22000 for a vector of another dimension.
 pub fn parse(text: &str, data_type: &DataType) -> Result<Value> {
+    budget::scan(text.len());
     match data_type {
         DataType::Bool => parse_bool(text).map(Value::Bool),
         DataType::Int2 => parse_integer(text, data_type).map(Value::Int2),
@@ -77,6 +79,7 @@ pub fn format_in(value: &Value, zone: &TimeZone, out: &mut String) {
 
 /// Appends the text form. NULL, which has none, appends nothing: callers mark it their own way.
 pub fn format(value: &Value, out: &mut String) {
+    budget::tick();
     match value {
         Value::Null => {}
         Value::Bool(v) => out.push(if *v { 't' } else { 'f' }),

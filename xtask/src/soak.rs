@@ -16,6 +16,7 @@ const LOOPS: &[(&str, &str, &str)] = &[
     ("blackbox", "NODEDB_TEST_FULL_DISKS", "50"),
     ("blackbox", "NODEDB_TEST_RESTORES", "200"),
     ("blackbox", "NODEDB_TEST_EVENTS", "1000000"),
+    ("blackbox", "NODEDB_TEST_HOSTILE", "3"),
 ];
 
 /// Step of `.ci/run`, what is raised, and the number. These need PostgreSQL or Python, which that script provides.

@@ -21,6 +21,7 @@ mod dump;
 mod files;
 mod formats;
 mod guides;
+mod hostile;
 mod http;
 mod ids;
 mod import;

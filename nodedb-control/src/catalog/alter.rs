@@ -285,7 +285,7 @@ impl Changer {
         files: Option<Arc<dyn Files>>,
         bind: impl FnOnce(&BindContext<'_>) -> Result<T>,
     ) -> Result<T> {
-        bind(&BindContext {
+        let context = BindContext {
             catalog: Arc::new(SessionCatalog {
                 snapshot: self.catalog(),
                 settings: Vec::new(),
@@ -295,7 +295,8 @@ impl Changer {
             }),
             session: &self.caller.info,
             text: "",
-        })
+        };
+        nodedb_types::budget::scope(|| bind(&context))
     }
 
     /// Binds the expressions of a changed definition.

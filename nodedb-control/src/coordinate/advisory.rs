@@ -11,12 +11,13 @@
 //! [`Open::keep_advisory`]: super::open::Open::keep_advisory
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::channel::oneshot;
 use nodedb_bridge::plan::LockWait;
 use nodedb_query::catalog::{AdvisoryKey, AdvisoryLock, AdvisoryLocks};
+use nodedb_types::limits::ADVISORY_LOCKS_PER_SESSION_MAX;
 use nodedb_types::{Failure, Result, SessionId, SqlState, TxnId};
 
 use super::deadlock::unless_in_circle;
@@ -30,6 +31,8 @@ pub struct Owner {
     session: SessionId,
     /// The transaction that it is in; 0 for none.
     txn: AtomicU64,
+    /// Locks that it holds.
+    held: AtomicUsize,
 }
 
 impl Owner {
@@ -206,6 +209,16 @@ pub struct Held {
 }
 
 impl Held {
+    fn new(node: Arc<Node>, owner: Arc<Owner>, key: AdvisoryKey, is_shared: bool) -> Held {
+        owner.held.fetch_add(1, Ordering::Relaxed);
+        Held {
+            node,
+            owner,
+            key,
+            is_shared,
+        }
+    }
+
     fn is(&self, key: AdvisoryKey, is_shared: bool) -> bool {
         self.key == key && self.is_shared == is_shared
     }
@@ -213,6 +226,7 @@ impl Held {
 
 impl Drop for Held {
     fn drop(&mut self) {
+        self.owner.held.fetch_sub(1, Ordering::Relaxed);
         let (owner, is_shared) = (&self.owner, self.is_shared);
         let locks = &self.node.advisory;
         locks.with(self.key, |lock| lock.release(owner, is_shared));
@@ -262,12 +276,7 @@ async fn wait(node: Arc<Node>, owner: Arc<Owner>, key: AdvisoryKey, is_shared: b
         });
         if is_taken {
             drop(queued);
-            return Held {
-                node,
-                owner,
-                key,
-                is_shared,
-            };
+            return Held::new(node, owner, key, is_shared);
         }
         // Nobody else drops the other end.
         let _ = woken.await;
@@ -286,7 +295,11 @@ impl Mine {
         let txn = AtomicU64::new(0);
         Arc::new(Mine {
             node,
-            owner: Arc::new(Owner { session, txn }),
+            owner: Arc::new(Owner {
+                session,
+                txn,
+                held: AtomicUsize::new(0),
+            }),
             held: Mutex::default(),
         })
     }
@@ -403,14 +416,14 @@ impl AdvisoryLocks for Taking {
             done.taken.push((held, is_of_transaction));
             return Ok(true);
         }
+        if owner.held.load(Ordering::Relaxed) >= ADVISORY_LOCKS_PER_SESSION_MAX {
+            let message =
+                format!("a session holds at most {ADVISORY_LOCKS_PER_SESSION_MAX} advisory locks");
+            return Err(Failure::new(SqlState::OutOfMemory, message));
+        }
         let taken = node.advisory.with(key, |l| l.take(owner, is_shared, None));
         if taken.is_ok() {
-            let held = Held {
-                node: node.clone(),
-                owner: owner.clone(),
-                key,
-                is_shared,
-            };
+            let held = Held::new(node.clone(), owner.clone(), key, is_shared);
             done.taken.push((held, is_of_transaction));
             return Ok(true);
         }

@@ -24,9 +24,7 @@ use nodedb_bridge::plan::{
 };
 use nodedb_bridge::request::Op;
 use nodedb_query::catalog::{qualified, quoted};
-use nodedb_query::plan::{
-    Arbiters, Change, Plan, Staged, Staging, Taken, Watched, WritePlan, WriteSource,
-};
+use nodedb_query::plan::{Arbiters, Change, Plan, Staged, Taken, Watched, WritePlan, WriteSource};
 use nodedb_types::failure::Object;
 use nodedb_types::schema::{Reference, ReferenceAction};
 use nodedb_types::{
@@ -43,7 +41,6 @@ use super::relation;
 use super::transaction::cut;
 use super::{Done, Drained, RunAs, Target, check_size, done_of, drain, existing, write_bytes};
 use crate::catalog::{Snapshot, audit, store};
-use crate::session::activity::now_us;
 use crate::session::{Caller, read};
 
 /// Keys that one statement about the rows of a foreign key names.
@@ -178,14 +175,8 @@ async fn decided(
     };
     let others = others.into_iter().map(|key| (place(&key), key));
     let existing = existing(caller, &statement, target, &writes, others.collect()).await?;
-    let staging = Staging {
-        collection: &target.collection,
-        now_us: now_us(&caller.worker.node.clock),
-        returning: target.returning.as_deref(),
-        watched,
-        arbiters: taken,
-    };
-    staging.stage(writes, &existing)
+    let arbiters = taken.map(|(arbiters, taken)| (arbiters.clone(), taken));
+    super::stage(caller, target, watched, arbiters, writes, existing).await
 }
 
 fn shard_of(caller: &Caller, key: &[u8]) -> ShardId {

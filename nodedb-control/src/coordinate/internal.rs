@@ -92,7 +92,7 @@ impl RunAs {
             }
         };
         let (planned, first) = write()?;
-        super::write(&planned, first, || write().map(|(_, again)| again)).await?;
+        super::write(&planned, first, async || write().map(|(_, again)| again)).await?;
         Ok(())
     }
 

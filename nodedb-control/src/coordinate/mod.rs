@@ -37,7 +37,8 @@ use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{Get, RowAction, RowWrite, StagedRow, WriteBatch};
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_query::plan::{
-    Change, Folded, Plan, Staged, Staging, WritePlan, WriteSource, existing_output,
+    Arbiters, Change, Folded, Plan, Returning, Staged, Staging, Taken, WritePlan, WriteSource,
+    existing_output,
 };
 use nodedb_types::limits::{STATEMENT_RETRIES_MAX, WAL_FRAME_BYTES_MAX};
 use nodedb_types::{Failure, Result, ShardId, SqlState};
@@ -74,7 +75,7 @@ pub struct Done {
 pub async fn write(
     caller: &Caller,
     first: WritePlan,
-    again: impl Fn() -> Result<WritePlan>,
+    again: impl AsyncFn() -> Result<WritePlan>,
 ) -> Result<Done> {
     if let Some(command) = &caller.command {
         relation::enter_planned(caller, first.collection.id).await?;
@@ -122,7 +123,7 @@ pub async fn write(
         tries += 1;
         Counters::add(&caller.worker.node.counters.retries, 1);
         Box::pin(pause(&caller, tries)).await?;
-        plan = again()?;
+        plan = Box::pin(again()).await?;
         if tries >= UNLOCKED_TRIES && failure.code() == SqlState::SerializationFailure {
             caller.shared = None;
             return Box::pin(open::write_alone(&caller, plan, again)).await;
@@ -187,7 +188,7 @@ async fn from_read(
     caller: &Caller,
     target: Target,
     plan: Plan,
-    sink: &nodedb_query::plan::Sink,
+    sink: &Arc<nodedb_query::plan::Sink>,
 ) -> Result<Done> {
     match drain(caller, plan, sink).await? {
         Drained::Writes(writes) => keyed(caller, target, writes).await,
@@ -199,7 +200,11 @@ async fn from_read(
 }
 
 /// Reads all that a write is made from.
-async fn drain(caller: &Caller, plan: Plan, sink: &nodedb_query::plan::Sink) -> Result<Drained> {
+async fn drain(
+    caller: &Caller,
+    plan: Plan,
+    sink: &Arc<nodedb_query::plan::Sink>,
+) -> Result<Drained> {
     let limits = caller.limits.clone();
     let mut batches = read::start(caller.clone(), plan).await?;
     let mut writes = Vec::new();
@@ -209,7 +214,9 @@ async fn drain(caller: &Caller, plan: Plan, sink: &nodedb_query::plan::Sink) -> 
     let (mut held, mut memory) = (Charge::new(account.clone()), Charge::new(account));
     let mut bytes = 0;
     while let Some(batch) = limits.guard(batches.next()).await? {
-        let more = match sink.fold(&batch?)? {
+        let (own, batch) = (sink.clone(), batch?);
+        let fold = move || own.fold(&batch);
+        let more = match caller.computer().run(sink.cost(), fold).await? {
             Folded::Writes(rows) => {
                 let more = rows.iter().map(write_bytes).sum();
                 writes.extend(rows);
@@ -283,17 +290,44 @@ async fn keyed(caller: &Caller, target: Target, rows: Vec<RowWrite>) -> Result<D
 async fn over_cores(caller: &Caller, target: Target, rows: Vec<RowWrite>) -> Result<Done> {
     let (statement, _guard) = caller.snapshot();
     let existing = existing(caller, &statement, &target, &rows, Vec::new()).await?;
-    let staging = Staging {
-        collection: &target.collection,
-        now_us: now_us(&caller.worker.node.clock),
-        returning: target.returning.as_deref(),
-        watched: &[],
-        arbiters: None,
-    };
-    let staged = staging.stage(rows, &existing)?;
+    let staged = stage(caller, &target, &[], None, rows, existing).await?;
     let done = done_of(caller, staged.affected, staged.returning)?;
     commit(caller, &target, staged.rows).await?;
     Ok(done)
+}
+
+/// Decides on writes by key from the rows that are there.
+async fn stage(
+    caller: &Caller,
+    target: &Target,
+    watched: &[usize],
+    arbiters: Option<(Arbiters, Vec<Taken>)>,
+    writes: Vec<RowWrite>,
+    existing: Vec<RecordBatch>,
+) -> Result<Staged> {
+    let (collection, returning) = (target.collection.clone(), target.returning.clone());
+    let (now_us, watched) = (now_us(&caller.worker.node.clock), watched.to_vec());
+    let computes = arbiters.is_some()
+        || writes.iter().any(RowWrite::reads)
+        || returning.as_ref().is_some_and(|r| !r.projection.is_plain());
+    let cost = Returning::cost_of_write(returning.as_deref());
+    let stage = move |writes| {
+        let staging = Staging {
+            collection: &collection,
+            now_us,
+            returning: returning.as_deref(),
+            watched: &watched,
+            arbiters: arbiters.as_ref().map(|(all, taken)| (all, taken.clone())),
+        };
+        staging.stage(writes, &existing)
+    };
+    if !computes {
+        return stage(writes);
+    }
+    caller
+        .computer()
+        .run(cost, move || stage(writes.clone()))
+        .await
 }
 
 async fn one_turn(caller: &Caller, target: Target, rows: Vec<RowWrite>) -> Result<Done> {
@@ -432,7 +466,7 @@ impl Caller {
         self.worker.statement(
             self.session,
             self.worker.node.clock.now(),
-            self.limits.deadline_ns,
+            &self.limits,
             self.pins.clone(),
             None,
         )
@@ -448,7 +482,7 @@ impl Caller {
         self.worker.statement(
             self.session,
             snapshot,
-            self.limits.deadline_ns,
+            &self.limits,
             self.pins.clone(),
             within,
         )

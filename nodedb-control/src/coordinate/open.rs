@@ -617,7 +617,7 @@ pub async fn write(
     caller: &Caller,
     command: &Command,
     first: WritePlan,
-    again: impl Fn() -> Result<WritePlan>,
+    again: impl AsyncFn() -> Result<WritePlan>,
 ) -> Result<Done> {
     let (mut caller, mut command, mut plan) = (caller.clone(), command.clone(), first);
     let mut tries = 0;
@@ -644,7 +644,7 @@ pub async fn write(
         };
         tries += 1;
         Box::pin(try_again(&mut caller, &mut command, tries, failure)).await?;
-        plan = again()?;
+        plan = Box::pin(again()).await?;
     }
 }
 
@@ -675,7 +675,7 @@ pub(super) async fn try_again(
 pub async fn write_alone(
     caller: &Caller,
     first: WritePlan,
-    again: impl Fn() -> Result<WritePlan>,
+    again: impl AsyncFn() -> Result<WritePlan>,
 ) -> Result<Done> {
     let mut plan = first;
     let mut tries = 0;
@@ -704,7 +704,7 @@ pub async fn write_alone(
         tries += 1;
         Counters::add(&caller.worker.node.counters.retries, 1);
         Box::pin(pause(&caller, tries)).await?;
-        plan = again()?;
+        plan = Box::pin(again()).await?;
     }
 }
 
@@ -840,8 +840,9 @@ async fn in_lanes(
         if !keeps_order {
             batches = in_order(&batches, &order)?;
         }
-        for batch in &batches {
-            let rows = returning.projection.apply(batch)?;
+        let computer = caller.computer();
+        for batch in batches {
+            let rows = computer.project(&returning.projection, batch).await?;
             memory.add(rows.get_array_memory_size())?;
             shown.push(rows);
         }
@@ -868,7 +869,7 @@ pub async fn write_system(
     let statement = caller.worker.statement(
         caller.session,
         caller.worker.node.clock.now(),
-        caller.limits.deadline_ns,
+        &caller.limits,
         [].into(),
         Some(Arc::new(within)),
     );

@@ -27,7 +27,11 @@ pub trait Parts {
     fn collections(&self) -> Vec<CollectionId>;
 
     /// Plans a part. `written`: what those before it have returned.
-    fn plan(&self, at: usize, written: &[Arc<dyn VirtualTable>]) -> Result<Plan>;
+    fn plan(
+        &self,
+        at: usize,
+        written: &[Arc<dyn VirtualTable>],
+    ) -> impl Future<Output = Result<Plan>>;
 
     /// The rows that a write has returned, for [`Parts::plan`].
     fn written(&self, at: usize, rows: Vec<RecordBatch>) -> Result<Arc<dyn VirtualTable>>;
@@ -116,7 +120,7 @@ async fn attempt(
     let mut memory = Vec::new();
     let mut last = Done::default();
     for at in 0..=parts.before() {
-        let plan = parts.plan(at, &written)?;
+        let plan = parts.plan(at, &written).await?;
         let done = match plan {
             Plan::Write(plan) => {
                 arbiters.extend(plan.takes_conflicts_of());

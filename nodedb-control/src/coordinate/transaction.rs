@@ -224,11 +224,10 @@ impl Transaction {
 
     /// Asks every core whether what was read is still so at the commit.
     async fn validate(&self, caller: &Caller, check: Validate, commit_ts: CommitTs) -> Result<()> {
-        let deadline_ns = caller.limits.deadline_ns;
-        let statement =
-            caller
-                .worker
-                .statement(caller.session, commit_ts, deadline_ns, [].into(), None);
+        let limits = &caller.limits;
+        let statement = caller
+            .worker
+            .statement(caller.session, commit_ts, limits, [].into(), None);
         let readers = self
             .dispatcher
             .broadcast(&statement, |_| Op::Validate(check.clone()))

@@ -144,7 +144,8 @@ impl Calls {
                 return id
                     .and_then(|id| self.catalog.sequence_by_id(id))
                     .ok_or_else(|| {
-                        Failure::internal(format!("could not open relation with OID {oid}"))
+                        let message = format!("could not open relation with OID {oid}");
+                        Failure::new(SqlState::UndefinedTable, message)
                     });
             }
             SequenceRef::Name(name) => name,

@@ -24,6 +24,8 @@ pub struct Logging {
 
 /// Most bytes of a statement or of its parameters in a line of the log.
 const SHOWN_BYTES_MAX: usize = 4 << 10;
+/// Most bytes of a failed statement that are searched for passwords.
+const SEARCHED_BYTES_MAX: usize = 16 * SHOWN_BYTES_MAX;
 
 /// Where a session comes from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -149,7 +151,13 @@ impl Activity {
     /// Logs a statement that has failed: as an error where the server is to blame.
     pub fn failed(&self, statement: &str, failure: &Failure) {
         let (session, user) = (self.session.0, &*self.user);
-        let shown = without_secrets(statement);
+        // A long text is not searched to its end, so its message counts as secret too.
+        let shown = match statement.floor_char_boundary(SEARCHED_BYTES_MAX) {
+            end if end < statement.len() => {
+                Cow::Owned(without_secrets(&statement[..end]).into_owned())
+            }
+            _ => without_secrets(statement),
+        };
         let (code, detail) = (failure.code().code(), failure.detail());
         let message = match (&shown, failure.code()) {
             // It quotes what stands there.

@@ -13,8 +13,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use futures::task::AtomicWaker;
+use nodedb_bridge::account::{MemoryAccount, MemoryPool};
 use nodedb_types::{Failure, Result, SqlState};
 
+use crate::node::Node;
 use crate::runtime::Runtime;
 use crate::shutdown;
 
@@ -97,9 +99,20 @@ pub struct Limits {
     /// Nanoseconds of the monotone clock.
     pub deadline_ns: Option<u64>,
     pub runtime: Rc<dyn Runtime>,
+    /// Where its memory comes from, if not from that of all statements: a query that its client can pause has less.
+    pub pool: Option<Arc<MemoryPool>>,
 }
 
 impl Limits {
+    /// An account for the statement.
+    pub fn account(&self, node: &Node) -> Arc<MemoryAccount> {
+        let Some(pool) = &self.pool else {
+            return node.account();
+        };
+        let most = pool.limit().min(node.facts.statement_memory_max);
+        Arc::new(MemoryAccount::of(pool.clone(), most))
+    }
+
     /// Awaits `work` unless the statement is cancelled or out of time first (57014).
     pub async fn guard<T>(&self, work: impl Future<Output = T>) -> Result<T> {
         let mut work = std::pin::pin!(work);

@@ -20,6 +20,7 @@ use nodedb_bridge::plan::{LoadRow, OnConflict, RowAction, RowList, RowWrite, at_
 use nodedb_query::catalog::{SessionInfo, Setting, qualified, quoted};
 use nodedb_query::plan::{Command, WritePlan, WriteSource};
 use nodedb_query::{BindContext, Bound, NewRow, RowMaker};
+use nodedb_types::budget;
 use nodedb_types::schema::{AtCommit, DOCUMENT};
 use nodedb_types::{Collection, DataType, Failure, Result, ShardId, SqlState, Value};
 use sqlparser::ast;
@@ -40,6 +41,9 @@ pub use binary::ReadBinary;
 use columns::{Columns, Input};
 use options::Options;
 pub use options::OutOptions;
+
+/// Time after which the rows of one piece of data let other sessions run, nanoseconds.
+const STRETCH_NS: u64 = 20_000_000;
 
 /// A COPY that receives rows.
 pub struct CopyIn {
@@ -118,7 +122,7 @@ impl Session {
             return Ok(None);
         }
         let query = self.query_of(copy)?;
-        let prepared = self.prepare_tree(format!("\0{query}"), query, &[])?;
+        let prepared = self.prepare_tree(format!("\0{query}"), query, &[]).await?;
         if !prepared.parameters.is_empty() {
             let message = "there is no parameter $1";
             return Err(Failure::new(SqlState::UndefinedParameter, message));
@@ -361,7 +365,16 @@ impl CopyIn {
     async fn take(&mut self, data: &[u8]) -> Result<()> {
         self.caller.limits.check()?;
         self.input.add(data);
-        while self.take_row(false)? {}
+        let (runtime, computes) = (self.caller.worker.runtime.clone(), !self.takes_cells());
+        let mut pause_ns = runtime.now_ns() + STRETCH_NS;
+        while budget::scope(|| self.take_row(false))? {
+            // Defaults and checks can take any time.
+            if computes && runtime.now_ns() >= pause_ns {
+                runtime.sleep_until(runtime.now_ns() + 1).await;
+                self.caller.limits.check()?;
+                pause_ns = runtime.now_ns() + STRETCH_NS;
+            }
+        }
         self.send_full().await
     }
 
@@ -498,7 +511,7 @@ impl CopyIn {
                 arbiters: None,
                 is_conditional_upsert: false,
             };
-            let again = || Ok(plan(rows.clone()));
+            let again = async || Ok(plan(rows.clone()));
             match coordinate::write(&self.caller, plan(rows.clone()), again).await {
                 Err(failure) if failure.retry() && !self.is_current() => {}
                 done => break done?,

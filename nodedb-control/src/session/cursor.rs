@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_query::catalog::ResultColumn;
 use nodedb_types::limits::PREPARED_PER_SESSION_MAX;
@@ -19,6 +19,7 @@ use sqlparser::ast::Ident;
 use super::Session;
 use super::cancel::Limits;
 use super::execution::{Execution, Tag};
+use super::kept::Paused;
 use super::plans::Prepared;
 use crate::sql::cursor::{CursorStatement, Direction};
 use crate::sql::ddl::fold;
@@ -31,6 +32,11 @@ struct Batch {
 
 pub(super) struct Cursor {
     execution: Execution,
+    /// For its rows, unless it is held.
+    account: Arc<MemoryAccount>,
+    /// Of its statement.
+    _memory: Charge,
+    _paused: Option<Paused>,
     /// Rows that were read and may be asked for again. The first has this number.
     batches: VecDeque<Batch>,
     first: u64,
@@ -60,8 +66,15 @@ impl Cursor {
                 self.is_complete = true;
                 break;
             };
-            let mut memory = Charge::new(session.worker.node.account());
-            memory.add(rows.get_array_memory_size())?;
+            let bytes = rows.get_array_memory_size();
+            let memory = match self.is_held {
+                true => session.keep(bytes)?,
+                false => {
+                    let mut memory = Charge::new(self.account.clone());
+                    memory.add(bytes)?;
+                    memory
+                }
+            };
             self.read += rows.num_rows() as u64;
             self.batches.push_back(Batch {
                 rows,
@@ -174,7 +187,7 @@ impl Cursor {
 #[derive(Default)]
 pub(super) struct Named {
     cursors: BTreeMap<String, Cursor>,
-    pub statements: BTreeMap<String, Rc<Prepared>>,
+    pub statements: BTreeMap<String, (Rc<Prepared>, Charge)>,
 }
 
 impl Named {
@@ -222,12 +235,9 @@ impl Session {
     }
 
     /// The query of a DECLARE as a statement of its own. `text`: of the DECLARE.
-    pub(super) fn declared(text: &str, query: &sqlparser::ast::Statement) -> Result<Rc<Parsed>> {
-        Ok(Rc::new(Parsed {
-            text: parse::behind(text, "for")?.into(),
-            offset: 0,
-            statement: Statement::Sql(Box::new(query.clone())),
-        }))
+    pub(super) fn declared(text: &str, query: &sqlparser::ast::Statement) -> Result<Arc<Parsed>> {
+        let query = Statement::Sql(Box::new(query.clone()));
+        Ok(Arc::new(Parsed::new(parse::behind(text, "for")?, query)))
     }
 
     pub(super) async fn run_cursor(
@@ -245,7 +255,7 @@ impl Session {
                 query,
             } => {
                 let parsed = Session::declared(&prepared.parsed.text, query)?;
-                let query = self.prepare(&parsed, &prepared.hints)?;
+                let query = self.prepare(&parsed, &prepared.hints).await?;
                 self.declare(name, (*scrolls, *is_held), &query, parameters, limits)
                     .await
             }
@@ -294,15 +304,24 @@ impl Session {
             return Err(Failure::new(SqlState::DuplicateCursor, message));
         }
         self.named.check_room()?;
+        let paused = (!is_held).then(|| self.pause()).transpose()?;
         // The time for a statement is that of each FETCH.
         let own = Limits {
             deadline_ns: None,
+            pool: (!is_held).then(|| self.kept.cursors.clone()),
             ..limits.clone()
         };
+        let (account, memory) = (
+            own.account(&self.worker.node),
+            self.keep(query.kept_bytes())?,
+        );
         let run = Box::pin(self.run_counted(query, parameters, own));
         let execution = limits.guard(run).await??;
         let mut cursor = Cursor {
             execution,
+            account,
+            _memory: memory,
+            _paused: paused,
             batches: VecDeque::new(),
             first: 1,
             read: 0,

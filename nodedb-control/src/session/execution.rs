@@ -8,6 +8,7 @@ use futures::stream::LocalBoxStream;
 use nodedb_bridge::account::Charge;
 use nodedb_query::catalog::ResultColumn;
 use nodedb_types::arrow_map::{BatchBuilder, text};
+use nodedb_types::budget;
 use nodedb_types::row::RowView;
 use nodedb_types::{DataType, Failure, Result};
 
@@ -193,7 +194,9 @@ impl Execution {
             self.cursor = None;
         }
         let columns = self.columns.as_deref().unwrap_or_default();
-        next?.map(|batch| padded(batch, columns)).transpose()
+        next?
+            .map(|batch| budget::scope(|| padded(batch, columns)))
+            .transpose()
     }
 
     /// Every row at once, for those who hold them anyway.
@@ -215,13 +218,14 @@ fn padded(batch: RecordBatch, columns: &[ResultColumn]) -> Result<RecordBatch> {
     let mut arrays = batch.columns().to_vec();
     for (array, column) in arrays.iter_mut().zip(columns) {
         if let DataType::Char(length) = column.data_type {
+            budget::reserve(2 * array.len() * length as usize);
             let values = (0..array.len()).map(|row| match array.is_null(row) {
                 true => Ok(None),
-                false => Ok(Some(format!(
-                    "{:1$}",
-                    text(&**array, row)?,
-                    length as usize
-                ))),
+                false => {
+                    let text = text(&**array, row)?;
+                    let blanks = (length as usize).saturating_sub(text.chars().count());
+                    Ok(Some(text.to_owned() + &" ".repeat(blanks)))
+                }
             });
             *array = Arc::new(values.collect::<Result<StringArray>>()?);
         }

@@ -8,6 +8,7 @@ use nodedb_bridge::plan::{LeafReport, Output};
 use nodedb_bridge::reply::Frame;
 use nodedb_query::plan::{Environment, Plan, RelationalPlan, SetPlan};
 use nodedb_query::{Analyzed, Bound, LeafRun, Reports};
+use nodedb_types::budget;
 use nodedb_types::{Failure, Result, Value};
 use sqlparser::ast;
 
@@ -28,18 +29,16 @@ impl Session {
         &self,
         bound: &Arc<Bound>,
         analyze: bool,
-        parameters: &[Value],
+        parameters: &Arc<[Value]>,
         limits: &Limits,
     ) -> Result<Execution> {
         if !bound.writes_before().is_empty() {
             return self.explain_parts(bound, analyze, parameters, limits).await;
         }
         let (mut environment, catalog) = self.on_trial(bound);
-        let shown = bound.instantiate(parameters, &environment)?;
-        let planned = match bound
-            .instantiate(parameters, &environment)?
-            .into_relational()
-        {
+        let planner = self.planner(bound, parameters, limits, None);
+        let shown = planner.plan(&environment).await?;
+        let planned = match planner.plan(&environment).await?.into_relational() {
             Some(plan) => Some(outline(&self.caller(bound.pins().clone(), limits), plan).await?),
             None => None,
         };
@@ -49,11 +48,12 @@ impl Session {
                 let mut caller = self.caller(bound.pins().clone(), limits);
                 caller.sequences = self.sequence_calls(bound, false);
                 environment.sequences = caller.sequences.clone().map(|calls| calls as _);
-                let plan = bound.instantiate(parameters, &environment)?;
+                let planner = self.planner(bound, parameters, limits, caller.sequences.as_ref());
+                let plan = planner.plan(&environment).await?;
                 if let Plan::Write(write) = &plan {
                     self.check_writable(word(write.command))?;
                 }
-                let again = || match bound.instantiate(parameters, &environment)? {
+                let again = async || match planner.plan_again(&environment).await? {
                     Plan::Write(write) => Ok(*write),
                     _ => Err(Failure::internal("a write became a read")),
                 };
@@ -64,12 +64,8 @@ impl Session {
             }
         };
         let outline = planned.as_ref().and_then(Reports::outline);
-        answer(nodedb_query::explain(
-            &shown,
-            outline,
-            &catalog,
-            analyzed.as_ref(),
-        )?)
+        let lines = || nodedb_query::explain(&shown, outline, &catalog, analyzed.as_ref());
+        answer(budget::scope(lines)?)
     }
 
     /// What a statement is planned in that does not run: its sequences give nothing out.
@@ -92,7 +88,7 @@ impl Session {
         &self,
         bound: &Arc<Bound>,
         analyze: bool,
-        parameters: &[Value],
+        parameters: &Arc<[Value]>,
         limits: &Limits,
     ) -> Result<Execution> {
         if analyze {
@@ -101,9 +97,10 @@ impl Session {
         }
         let (mut environment, catalog) = self.on_trial(bound);
         let (mut lines, writes) = (Vec::new(), bound.writes_before().len());
+        let planner = self.planner(bound, parameters, limits, None);
         for at in 0..=writes {
-            let plan = || bound.instantiate_part(at, parameters, &environment);
-            let planned = match plan()?.into_relational() {
+            let plan = planner.plan_part(at, &environment).await?;
+            let planned = match plan.into_relational() {
                 Some(plan) => {
                     let caller = self.caller(bound.pins().clone(), limits);
                     Some(outline(&caller, plan).await?)
@@ -111,7 +108,8 @@ impl Session {
                 None => None,
             };
             let outline = planned.as_ref().and_then(Reports::outline);
-            let part = nodedb_query::explain(&plan()?, outline, &catalog, None)?;
+            let plan = planner.plan_part(at, &environment).await?;
+            let part = budget::scope(|| nodedb_query::explain(&plan, outline, &catalog, None))?;
             if at == writes {
                 lines.extend(part);
                 break;
@@ -165,7 +163,7 @@ async fn outline(caller: &Caller, plan: RelationalPlan) -> Result<Reports> {
 async fn run(
     caller: &Caller,
     plan: Plan,
-    again: impl Fn() -> Result<nodedb_query::plan::WritePlan>,
+    again: impl AsyncFn() -> Result<nodedb_query::plan::WritePlan>,
 ) -> Result<Analyzed> {
     let limits = caller.limits.clone();
     match plan {
@@ -255,7 +253,11 @@ async fn run_set(caller: &Caller, plan: SetPlan) -> Result<Analyzed> {
             };
             let mut rows = 0;
             for batch in &batches {
-                rows += plan.projection.apply(batch)?.num_rows() as u64;
+                rows += caller
+                    .computer()
+                    .project(&plan.projection, batch.clone())
+                    .await?
+                    .num_rows() as u64;
             }
             rows
         }

@@ -22,7 +22,8 @@
 //! | [`cursor`], [`prepared`] | cursors, and statements that SQL prepares |
 //! | [`several`] | statements whose WITH clause writes |
 //! | [`retention`] | old rows of time series |
-//! | [`bulk`] | what is too long for a worker |
+//! | [`bulk`], [`compute`] | what is too long for a worker |
+//! | [`kept`] | memory that stays between statements |
 //! | [`authority`] | whose rights count, `SET ROLE` |
 
 pub mod access_token;
@@ -32,11 +33,13 @@ mod backup;
 pub mod bulk;
 pub mod cancel;
 mod check;
+pub mod compute;
 pub mod copy;
 mod cursor;
 mod document;
 pub mod execution;
 pub mod explain;
+pub mod kept;
 mod ordered;
 pub mod plans;
 mod prepared;
@@ -73,7 +76,6 @@ use nodedb_types::{
 };
 use sqlparser::ast;
 
-use crate::catalog::snapshot::SessionCatalog;
 use crate::catalog::{Snapshot, audit, system};
 use crate::coordinate;
 use crate::coordinate::advisory::Mine;
@@ -87,6 +89,7 @@ use crate::sql::transaction::Isolation;
 use activity::{Activity, Origin};
 use authority::redacted;
 use cancel::Limits;
+use compute::Offloaded;
 use execution::{Execution, Tag};
 use plans::{Kind, Prepared};
 use registry::Registered;
@@ -120,6 +123,11 @@ pub struct Session {
     at_commit: bool,
     /// The node has opened it for its own maintenance.
     is_of_node: bool,
+    /// Time that offloaded parsing and binding have taken of the next statement's timeout.
+    preparing_ns: Cell<u64>,
+    kept: kept::Kept,
+    /// The statement that begins can be paused by its client.
+    pub is_pausing: bool,
 }
 
 impl Session {
@@ -168,6 +176,9 @@ impl Session {
             named: cursor::Named::default(),
             at_commit: false,
             is_of_node: false,
+            preparing_ns: Cell::new(0),
+            kept: kept::Kept::new(node),
+            is_pausing: false,
         };
         session.settings_changed();
         session.check_role()?;
@@ -226,13 +237,7 @@ impl Session {
         &self.place.activity
     }
 
-    /// The statements of a text.
-    pub fn parse(&self, text: &str) -> Result<Vec<Rc<Parsed>>> {
-        let parsed = parse::parse(text).inspect_err(|f| self.activity().failed(text, f))?;
-        Ok(parsed.into_iter().map(Rc::new).collect())
-    }
-
-    /// Prepares a text of at most one statement; `None` when it holds none.
+    /// Prepares a text of the server, of at most one statement; `None` when it holds none.
     pub fn prepare_text(
         &self,
         text: &str,
@@ -253,52 +258,22 @@ impl Session {
         if let Some(found) = plans.get(&key, hints, &self.role, &self.info, version) {
             return Ok(Some(found));
         }
-        let mut all = parse::parse(text)?;
-        match all.len() {
-            0 => Ok(None),
-            1 => {
-                let prepared = self.bind(Rc::new(all.remove(0)), hints)?;
-                self.remember(key, &prepared);
-                Ok(Some(prepared))
-            }
-            _ => Err(Failure::new(
-                SqlState::SyntaxError,
-                "cannot insert multiple commands into a prepared statement",
-            )
-            .with_hint("send the statements one by one")),
-        }
-    }
-
-    /// Prepares a syntax tree that no text stands for. `shape`: its key in the plan cache, which
-    /// no text can be.
-    pub fn prepare_tree(
-        &self,
-        shape: String,
-        tree: ast::Statement,
-        hints: &[Option<DataType>],
-    ) -> Result<Rc<Prepared>> {
-        let parsed = Parsed {
-            text: shape.into(),
-            offset: 0,
-            statement: Statement::Sql(Box::new(tree)),
+        let Some(parsed) = compute::only_one(parse::parse(text)?)? else {
+            return Ok(None);
         };
-        self.prepare(&Rc::new(parsed), hints)
+        let prepared = self.bind(parsed, hints, None)?;
+        self.remember(key, &prepared);
+        Ok(Some(prepared))
     }
 
-    /// Prepares one statement of a text.
-    pub fn prepare(&self, parsed: &Rc<Parsed>, hints: &[Option<DataType>]) -> Result<Rc<Prepared>> {
-        let prepared = self.prepared(parsed, hints);
-        prepared.inspect_err(|f| self.activity().failed(&parsed.text, f))
-    }
-
-    fn prepared(&self, parsed: &Rc<Parsed>, hints: &[Option<DataType>]) -> Result<Rc<Prepared>> {
+    fn prepared(&self, parsed: &Arc<Parsed>, hints: &[Option<DataType>]) -> Result<Rc<Prepared>> {
         let version = self.catalog_version();
         let plans = &self.worker.plans;
         let text = &parsed.text;
         if let Some(found) = plans.get(text, hints, &self.role, &self.info, version) {
             return Ok(found);
         }
-        let prepared = self.bind(parsed.clone(), hints)?;
+        let prepared = self.bind(parsed.clone(), hints, None)?;
         self.remember(parsed.text.clone(), &prepared);
         Ok(prepared)
     }
@@ -315,8 +290,16 @@ impl Session {
         }
     }
 
-    fn bind(&self, parsed: Rc<Parsed>, hints: &[Option<DataType>]) -> Result<Rc<Prepared>> {
-        let snapshot = self.catalog();
+    fn bind(
+        &self,
+        parsed: Arc<Parsed>,
+        hints: &[Option<DataType>],
+        offloaded: Option<Offloaded>,
+    ) -> Result<Rc<Prepared>> {
+        let (snapshot, known, memory) = match offloaded {
+            Some(done) => (done.snapshot, Some(done.bound), done.memory),
+            None => (self.catalog(), None, None),
+        };
         let catalog_version = snapshot.version();
         let prepared = |kind, parameters: Vec<DataType>, columns| Prepared {
             parsed: parsed.clone(),
@@ -330,20 +313,16 @@ impl Session {
             time_zone: self.info.time_zone.clone(),
             path: self.info.path.clone(),
             row_security: self.info.row_security,
+            memory,
         };
         let context = BindContext {
-            catalog: Arc::new(SessionCatalog {
-                snapshot,
-                settings: self.settings.all_and_own(),
-                sessions: self.worker.node.sessions.clone(),
-                files: self.worker.node.files.get().cloned(),
-                who: self.who(),
-            }),
+            catalog: self.session_catalog(snapshot),
             session: &self.info,
             text: &parsed.text,
         };
         let bound = |statement: &ast::Statement| -> Result<Arc<Bound>> {
-            nodedb_query::bind(statement, hints, &context).map(Arc::new)
+            let bind = || nodedb_query::bind(statement, hints, &context).map(Arc::new);
+            known.clone().map_or_else(bind, Ok)
         };
         Ok(Rc::new(match &parsed.statement {
             Statement::Sql(statement) => match &**statement {
@@ -404,17 +383,6 @@ impl Session {
         }))
     }
 
-    /// Begins a statement's limits: forgets old cancels, starts the clock.
-    fn limits(&self) -> Limits {
-        self.place.cancel.clear();
-        let timeout = self.timeout_ns.or(self.settings.statement_timeout_ns());
-        Limits {
-            cancel: self.place.cancel.clone(),
-            deadline_ns: timeout.map(|ns| self.worker.runtime.now_ns().saturating_add(ns)),
-            runtime: self.worker.runtime.clone(),
-        }
-    }
-
     /// Runs a prepared statement. `parameters`: values of its parameter types.
     /// A write is durable when this returns; the rows of a query come as they are asked for.
     pub async fn run(
@@ -455,6 +423,7 @@ impl Session {
             Ok(None) => Box::pin(self.run_counted(prepared, parameters, limits)).await,
             Err(failure) => Err(failure),
         };
+        self.forget_preparing();
         match run {
             Ok(execution) => Ok(execution.with_running(running)),
             Err(failure) => {
@@ -492,7 +461,7 @@ impl Session {
     ) -> Result<Execution> {
         let mut prepared = prepared.clone();
         for attempt in 0.. {
-            prepared = self.current(prepared)?;
+            prepared = self.current(prepared).await?;
             let sequences = match &prepared.kind {
                 Kind::Bound(bound) => self.sequence_calls(bound, false),
                 Kind::Explain { .. } | Kind::Utility => None,
@@ -559,11 +528,11 @@ impl Session {
     }
 
     /// The statement as prepared for the newest catalog. 0A000 when its result would change shape.
-    fn current(&self, prepared: Rc<Prepared>) -> Result<Rc<Prepared>> {
+    async fn current(&self, prepared: Rc<Prepared>) -> Result<Rc<Prepared>> {
         if self.is_current(&prepared) || matches!(prepared.kind, Kind::Utility) {
             return Ok(prepared);
         }
-        let again = self.prepared(&prepared.parsed, &prepared.hints)?;
+        let again = Box::pin(self.prepare_quietly(&prepared.parsed, &prepared.hints)).await?;
         if again.columns != prepared.columns || again.parameters != prepared.parameters {
             return Err(Failure::unsupported(
                 "a prepared statement whose result changed with its collections: preparing it again is needed; running it as it is",
@@ -594,20 +563,13 @@ impl Session {
         environment.sequences = sequences.clone().map(|calls| calls as _);
         // As of now, when the statement is known to fit it.
         let catalog_version = self.catalog_version();
-        let plan = match bulk::is_large(parameters) {
-            false => bound.instantiate(parameters, &environment)?,
-            true => {
-                let (bound, parameters) = (bound.clone(), parameters.clone());
-                let environment = environment.clone();
-                let plan = move || bound.instantiate(&parameters, &environment);
-                Box::pin(bulk::aside(&self.worker, plan)).await??
-            }
-        };
+        let planner = self.planner(bound, parameters, limits, sequences.as_ref());
+        let plan = planner.plan(&environment).await?;
+        let again = async || planner.plan_again(&environment).await;
         let mut caller = self.caller(bound.pins().clone(), limits);
         caller.sequences.clone_from(&sequences);
         caller.catalog_version = catalog_version;
         if let Some(calls) = sequences.as_ref().filter(|_| bound.takes_locks()) {
-            let again = || bound.instantiate(parameters, &environment);
             let run = self.run_locking(caller, plan, again, columns, calls);
             return Box::pin(run).await;
         }
@@ -615,12 +577,7 @@ impl Session {
             Plan::Write(write) => {
                 let tag = write.command;
                 self.check_may_write(&write)?;
-                let again = || {
-                    if let Some(calls) = &sequences {
-                        calls.give_back();
-                    }
-                    written_again(bound.instantiate(parameters, &environment)?)
-                };
+                let again = async || written_again(again().await?);
                 let done = coordinate::write(&caller, *write, again).await?;
                 Ok(self.written(tag, columns, done))
             }
@@ -636,7 +593,7 @@ impl Session {
                 let columns = columns.unwrap_or_else(|| Vec::new().into());
                 let cursor = caller.command.as_ref().map(Command::cursor);
                 let mut rows = Box::pin(read::start(caller, plan)).await?;
-                if let Some(calls) = sequences {
+                if let Some(calls) = sequences.clone() {
                     rows = calls.before(rows, self.worker.clone());
                 }
                 let tag = Tag::Rows("SELECT");
@@ -652,14 +609,10 @@ impl Session {
         &self,
         mut caller: Caller,
         mut plan: Plan,
-        again: impl Fn() -> Result<Plan>,
+        again: impl AsyncFn() -> Result<Plan>,
         columns: Option<Arc<[ResultColumn]>>,
         calls: &Arc<Calls>,
     ) -> Result<Execution> {
-        let again = || {
-            calls.give_back();
-            again()
-        };
         let run = loop {
             let run = match plan {
                 Plan::Lock(_) => {
@@ -669,7 +622,7 @@ impl Session {
                 Plan::Write(write) => {
                     self.check_may_write(&write)?;
                     let command = write.command;
-                    let again = || written_again(again()?);
+                    let again = async || written_again(again().await?);
                     let done = coordinate::write(&caller, *write, again).await;
                     done.map(|done| self.written(command, columns.clone(), done))
                 }
@@ -693,7 +646,7 @@ impl Session {
                 command.open.undo(command.within.command, false).await?;
                 caller.command = Some(next);
             }
-            plan = again()?;
+            plan = again().await?;
         };
         // Locks stay, also when the statement has failed behind them.
         let of_transaction = calls.locks.settle();
@@ -845,7 +798,7 @@ impl Caller {
         let statement = self.worker.statement(
             self.session,
             guard.snapshot(),
-            self.limits.deadline_ns,
+            &self.limits,
             self.pins.clone(),
             command.map(|command| command.within.clone()),
         );

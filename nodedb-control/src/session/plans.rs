@@ -14,6 +14,7 @@ use std::hash::BuildHasher;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use nodedb_bridge::account::Charge;
 use nodedb_query::Bound;
 use nodedb_query::catalog::{CatalogType, ResultColumn, SessionInfo};
 use nodedb_types::datetime::TimeZone;
@@ -27,7 +28,7 @@ use crate::sql::parse::{Parsed, Statement};
 
 /// A statement that is ready to be given parameters.
 pub struct Prepared {
-    pub parsed: Rc<Parsed>,
+    pub parsed: Arc<Parsed>,
     /// As the client declared them.
     pub hints: Vec<Option<DataType>>,
     pub kind: Kind,
@@ -43,6 +44,8 @@ pub struct Prepared {
     pub time_zone: TimeZone,
     pub path: Arc<SearchPath>,
     pub row_security: bool,
+    /// Of what it was bound to, if that is large.
+    pub memory: Option<Charge>,
 }
 
 pub enum Kind {
@@ -57,16 +60,33 @@ pub enum Kind {
 /// What the syntax tree of a text takes for each of its bytes, about: a number of three digits in a
 /// list is a node of some two hundred.
 const TREE_BYTES_PER_TEXT_BYTE: usize = 64;
+/// What the tree of the shortest statement takes, about.
+const STATEMENT_BYTES: usize = 4 << 10;
+/// A literal is in the text, in the tree and in what that is bound to.
+const COPIES_OF_LITERALS: usize = 3;
 
 impl Prepared {
     /// About how much memory it takes, bytes: its text, the tree of it, and what it was bound to.
     fn weight(&self) -> usize {
+        self.parsed.text.len() * (TREE_BYTES_PER_TEXT_BYTE + 1) + self.bound_bytes()
+    }
+
+    /// What keeping it takes, bytes. Unlike the cache's estimate, this counts little for long literals.
+    pub fn kept_bytes(&self) -> usize {
+        let text = &self.parsed.text;
+        let syntax: usize = text.split('\'').step_by(2).map(str::len).sum();
+        let measured = self.parsed.memory.as_ref().map_or(0, |tree| tree.bytes());
+        let tree = measured.max(STATEMENT_BYTES + syntax * TREE_BYTES_PER_TEXT_BYTE);
+        tree + text.len() * COPIES_OF_LITERALS + self.bound_bytes()
+    }
+
+    fn bound_bytes(&self) -> usize {
         let bound = match &self.kind {
             Kind::Bound(bound) | Kind::Explain { bound, .. } => bound.bytes(),
             Kind::Utility => 0,
         };
-        let hints = self.hints.len() * size_of::<Option<DataType>>();
-        self.parsed.text.len() * (TREE_BYTES_PER_TEXT_BYTE + 1) + hints + bound
+        let measured = self.memory.as_ref().map_or(0, Charge::bytes);
+        bound.max(measured) + self.hints.len() * size_of::<Option<DataType>>()
     }
 
     /// Whether running it changes anything durable.
@@ -233,7 +253,7 @@ mod tests {
             panic!("{text} is not parsed");
         };
         let prepared = Prepared {
-            parsed: Rc::new(all.remove(0)),
+            parsed: Arc::new(all.remove(0)),
             hints: Vec::new(),
             kind: Kind::Utility,
             parameters: Vec::new(),
@@ -244,6 +264,7 @@ mod tests {
             time_zone: TimeZone::default(),
             path: Arc::default(),
             row_security: true,
+            memory: None,
         };
         cache.put(text.into(), "u".into(), &Rc::new(prepared));
     }

@@ -31,7 +31,9 @@ impl Session {
     fn named_statement(&self, name: &Ident) -> Result<&Rc<Prepared>> {
         let name = fold(name)?;
         let found = self.named.statements.get(&name);
-        found.ok_or_else(|| no_statement(&name))
+        found
+            .map(|(prepared, _)| prepared)
+            .ok_or_else(|| no_statement(&name))
     }
 
     /// The columns that `EXECUTE` gives.
@@ -68,16 +70,13 @@ impl Session {
                 self.named.check_room()?;
                 let hints = types.iter().map(|t| data_type(t).map(Some));
                 let hints = hints.collect::<Result<Vec<_>>>()?;
-                let parsed = Parsed {
-                    text: parse::behind(text, "as")?.into(),
-                    offset: 0,
-                    statement: statement.clone(),
-                };
-                let prepared = self.prepare(&Rc::new(parsed), &hints)?;
+                let parsed = Parsed::new(parse::behind(text, "as")?, statement.clone());
+                let prepared = self.prepare(&Arc::new(parsed), &hints).await?;
                 if !matches!(prepared.kind, Kind::Bound(_)) {
                     return Err(Failure::unsupported("PREPARE of this kind of statement"));
                 }
-                self.named.statements.insert(name, prepared);
+                let memory = self.keep(prepared.kept_bytes())?;
+                self.named.statements.insert(name, (prepared, memory));
                 Ok(Execution::done(Tag::Plain("PREPARE")))
             }
             PreparedStatement::Execute { name, arguments } => {
@@ -112,7 +111,7 @@ impl Session {
         let casts = arguments.iter().zip(types);
         let casts = casts.map(|(e, t)| format!("CAST(({e}) AS {})", t.name()));
         let text = format!("SELECT {}", casts.collect::<Vec<_>>().join(", "));
-        let query = self.prepare_text(&text, &[])?;
+        let query = self.prepare_client_text(&text, &[]).await?;
         let query = query.ok_or_else(|| Failure::internal("a query without a text"))?;
         let none = Arc::default();
         let run = Box::pin(self.run_counted(&query, &none, limits.clone()));

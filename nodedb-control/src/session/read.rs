@@ -10,7 +10,7 @@ use nodedb_bridge::op::{EngineRank, text};
 use nodedb_bridge::plan::{Get, GetRow, Order, Output, RankSpec, SetQuery};
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::{Op, Statement};
-use nodedb_query::plan::{GetPlan, Plan, SetPlan};
+use nodedb_query::plan::{GetPlan, Plan, Projection, SetPlan};
 use nodedb_types::{Failure, Result};
 
 use super::Caller;
@@ -70,7 +70,10 @@ pub async fn row(caller: &Caller, get: GetRow) -> Result<Option<Box<[u8]>>> {
 async fn get_rows(caller: &Caller, plan: GetPlan) -> Result<Vec<RecordBatch>> {
     let (statement, _guard) = caller.snapshot();
     let batches = fetch(caller, &statement, plan.get).await?;
-    batches.iter().map(|b| plan.projection.apply(b)).collect()
+    caller
+        .computer()
+        .project_all(&plan.projection, batches)
+        .await
 }
 
 /// Rows by key from every core that owns some of them.
@@ -214,10 +217,13 @@ async fn ask_together(
 async fn set_rows(caller: Caller, plan: SetPlan) -> Result<Rows> {
     let (statement, guard) = caller.snapshot();
     let query = with_statistics(&caller, &statement, plan.query).await?;
+    let computer = caller.computer();
     if matches!(query.output, Output::Count) {
         let gathered = ask_together(&caller, &statement, &query).await;
         let count = gathered.count().await?;
-        let batch = plan.projection.apply_count(count)?;
+        let batch = computer
+            .project(&plan.projection, Projection::count_batch(count)?)
+            .await?;
         let kept = window(batch, plan.offset, plan.limit);
         return Ok(futures::stream::iter(kept.map(Ok)).boxed_local());
     }
@@ -236,12 +242,12 @@ async fn set_rows(caller: Caller, plan: SetPlan) -> Result<Rows> {
         let projection = plan.projection;
         let state = (first, source, guard);
         let rows = futures::stream::try_unfold(state, move |(ready, mut source, guard)| {
-            let projection = projection.clone();
+            let (projection, computer) = (projection.clone(), computer.clone());
             async move {
                 let Some(batch) = ready else {
                     return Ok(None);
                 };
-                let shown = projection.apply(&batch)?;
+                let shown = computer.project(&projection, batch).await?;
                 let following = source.next().await?;
                 Ok::<_, Failure>(Some((shown, (following, source, guard))))
             }
@@ -263,15 +269,13 @@ async fn set_rows(caller: Caller, plan: SetPlan) -> Result<Rows> {
         let projection = plan.projection;
         let rows =
             futures::stream::try_unfold(state, move |(ready, mut source, mut cut, guard)| {
-                let projection = projection.clone();
+                let (projection, computer) = (projection.clone(), computer.clone());
                 async move {
                     if ready.is_empty() || cut.left == 0 {
                         return Ok(None);
                     }
                     let kept = ready.into_iter().filter_map(|batch| cut.apply(&batch));
-                    let shown: Vec<RecordBatch> = kept
-                        .map(|batch| projection.apply(&batch))
-                        .collect::<Result<_>>()?;
+                    let shown = computer.project_all(&projection, kept.collect()).await?;
                     let following = match cut.left {
                         0 => Vec::new(),
                         _ => source.next().await?,
@@ -285,10 +289,10 @@ async fn set_rows(caller: Caller, plan: SetPlan) -> Result<Rows> {
     let gathered = ask_together(&caller, &statement, &query).await;
     let parts = gathered.batches(&statement.account).await?;
     let merged = merge.merge(parts, usize::try_from(few).ok())?;
-    let mut shown = Vec::new();
-    for batch in merged.iter().filter_map(|batch| cut.apply(batch)) {
-        shown.push(plan.projection.apply(&batch)?);
-    }
+    let kept = merged.iter().filter_map(|batch| cut.apply(batch));
+    let shown = computer
+        .project_all(&plan.projection, kept.collect())
+        .await?;
     let rows = futures::stream::iter(shown).map(move |batch| {
         // They are charged to the statement for as long as some of them wait here.
         let _ = &statement;

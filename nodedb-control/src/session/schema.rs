@@ -259,7 +259,7 @@ impl Session {
         };
         let shape = format!("\0{query}");
         let tree = ast::Statement::Query(query.clone());
-        let prepared = self.prepare_tree(shape, tree, &[])?;
+        let prepared = self.prepare_tree(shape, tree, &[]).await?;
         let shown = prepared.columns.as_deref().unwrap_or_default();
         let (collection, skip) = (
             ddl::collection_as(plain, shown, &self.catalog())?,
@@ -350,7 +350,8 @@ impl Session {
             session: &self.info,
             text,
         };
-        nodedb_query::check_definitions(&Arc::new(collection.clone()), &context)
+        let collection = Arc::new(collection.clone());
+        nodedb_types::budget::scope(|| nodedb_query::check_definitions(&collection, &context))
     }
 
     async fn drop_objects(&self, statement: &ast::Statement, limits: &Limits) -> Result<Execution> {

@@ -20,7 +20,7 @@ impl Session {
         limits: &Limits,
     ) -> Result<Execution> {
         let shape = format!("\0{}", set.arguments);
-        let query = self.prepare_tree(shape, set.arguments.clone(), &[])?;
+        let query = self.prepare_tree(shape, set.arguments.clone(), &[]).await?;
         let given = Box::pin(self.run_counted(&query, parameters, limits.clone()));
         let given = given.await?.collect().await?;
         let given = given.first().filter(|row| row.num_rows() == 1);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use nodedb_query::catalog::{Setting, names_in, similar};
 use nodedb_types::datetime::TimeZone;
+use nodedb_types::limits::SETTINGS_BYTES_MAX;
 use nodedb_types::name::SearchPath;
 use nodedb_types::{Failure, Result, SqlState};
 
@@ -187,7 +188,21 @@ impl Settings {
             .to_owned()
     }
 
+    /// Whether neither has changed since one was cloned from the other.
+    pub fn is_shared_with(&self, other: &Settings) -> bool {
+        Arc::ptr_eq(&self.own, &other.own) && Arc::ptr_eq(&self.values, &other.values)
+    }
+
+    /// What names and values take, bytes.
+    pub fn bytes(&self) -> usize {
+        let all = self.own.iter().chain(self.values.iter());
+        all.map(|(name, value)| name.len() + value.len() + ENTRY_BYTES)
+            .sum()
+    }
+
     pub fn set(&mut self, name: &str, value: &str) -> Result<()> {
+        let replaced = self.get(name).map_or(0, |old| old.len() + name.len());
+        check_settings_bytes((self.bytes() + name.len() + value.len()).saturating_sub(replaced))?;
         if let Some(name) = own_name(name) {
             if self.own.len() >= OWN_MAX && !self.own.contains_key(&name) {
                 let message = format!("a session has at most {OWN_MAX} settings of its own");
@@ -424,6 +439,15 @@ impl Settings {
     }
 }
 
+/// Fails with 54000 if settings take more than a session may keep.
+pub(super) fn check_settings_bytes(bytes: usize) -> Result<()> {
+    if bytes <= SETTINGS_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!("the settings of a session take at most {SETTINGS_BYTES_MAX} bytes");
+    Err(Failure::new(SqlState::ProgramLimitExceeded, message))
+}
+
 /// A definition of the table.
 fn known(name: &str) -> &'static Definition {
     let found = TABLE.iter().find(|d| d.name == name);
@@ -463,6 +487,9 @@ fn definition(name: &str) -> Result<&'static Definition> {
         None => failure,
     })
 }
+
+/// What a setting takes beside its name and its value, bytes.
+const ENTRY_BYTES: usize = 64;
 
 /// Farthest offset that is given as a number.
 const ZONE_HOURS_MAX: f64 = 167.0;

@@ -9,16 +9,15 @@ use nodedb_query::plan::{Command, Environment, Plan};
 use nodedb_types::{CollectionId, Failure, Result, Value};
 
 use super::cancel::Limits;
+use super::compute::Planner;
 use super::execution::{Execution, Tag};
 use super::{Session, word};
 use crate::coordinate::several::{self, Parts};
 use crate::sequence::calls::Calls;
 
 struct Planned<'a> {
-    bound: &'a Bound,
-    parameters: &'a [Value],
+    planner: Planner<'a>,
     environment: Environment,
-    sequences: Option<Arc<Calls>>,
     before: usize,
 }
 
@@ -28,24 +27,21 @@ impl Parts for Planned<'_> {
     }
 
     fn collections(&self) -> Vec<CollectionId> {
-        self.bound.written_collections()
+        self.planner.bound.written_collections()
     }
 
-    fn plan(&self, at: usize, written: &[Arc<dyn VirtualTable>]) -> Result<Plan> {
+    async fn plan(&self, at: usize, written: &[Arc<dyn VirtualTable>]) -> Result<Plan> {
         let mut environment = self.environment.clone();
         environment.written = written.to_vec();
-        self.bound
-            .instantiate_part(at, self.parameters, &environment)
+        self.planner.plan_part(at, &environment).await
     }
 
     fn written(&self, at: usize, rows: Vec<RecordBatch>) -> Result<Arc<dyn VirtualTable>> {
-        self.bound.written(at, rows)
+        self.planner.bound.written(at, rows)
     }
 
     fn again(&self) {
-        if let Some(calls) = &self.sequences {
-            calls.give_back();
-        }
+        self.planner.give_back();
     }
 }
 
@@ -53,10 +49,10 @@ impl Session {
     /// `writes`: those of the WITH clause.
     pub(super) async fn run_several(
         &self,
-        bound: &Bound,
+        bound: &Arc<Bound>,
         writes: &[Command],
         columns: Option<Arc<[ResultColumn]>>,
-        parameters: &[Value],
+        parameters: &Arc<[Value]>,
         limits: &Limits,
         sequences: Option<Arc<Calls>>,
     ) -> Result<Execution> {
@@ -70,10 +66,8 @@ impl Session {
         let mut caller = self.caller(bound.pins().clone(), limits);
         caller.sequences.clone_from(&sequences);
         let parts = Planned {
-            bound,
-            parameters,
+            planner: self.planner(bound, parameters, limits, sequences.as_ref()),
             environment,
-            sequences,
             before: writes.len(),
         };
         let done = several::run(&caller, &parts).await?;

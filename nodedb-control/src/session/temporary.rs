@@ -152,6 +152,7 @@ impl Session {
             cancel: Arc::new(Cancel::default()),
             deadline_ns: None,
             runtime: self.worker.runtime.clone(),
+            pool: None,
         };
         let mut caller = self.caller([].into(), &limits);
         (caller.command, caller.patience) = (None, Patience::default());

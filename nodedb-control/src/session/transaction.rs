@@ -6,6 +6,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::RowWrite;
 use nodedb_query::plan::WritePlan;
 use nodedb_types::schema::ReferenceTiming;
@@ -16,7 +17,7 @@ use super::activity::Protocol;
 use super::authority::redacted;
 use super::cancel::Limits;
 use super::execution::{Execution, Tag};
-use super::settings::Settings;
+use super::settings::{Settings, check_settings_bytes};
 use crate::coordinate;
 use crate::coordinate::open::{self, Open};
 use crate::sql::parse::{Parsed, Statement};
@@ -50,7 +51,11 @@ struct Savepoint {
     /// As in [`Block`].
     local: Vec<(String, String)>,
     is_read_only: bool,
+    _memory: Rc<Charge>,
 }
+
+/// What a savepoint takes beside its name and its settings, bytes.
+const SAVEPOINT_BYTES: usize = 2 * size_of::<Savepoint>();
 
 /// What a session that is ready for a message is told to be in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -93,7 +98,7 @@ impl Session {
 
     /// Whether the statements of a text are to be one transaction: there are several, and one of them
     /// writes, locks, or says itself where transactions begin and end.
-    pub fn are_together(all: &[Rc<Parsed>]) -> bool {
+    pub fn are_together(all: &[std::sync::Arc<Parsed>]) -> bool {
         all.len() > 1 && all.iter().any(|p| p.statement.acts())
     }
 
@@ -317,6 +322,12 @@ impl Session {
                 Err(_) if is_own => String::new(),
                 value => value?,
             };
+            let kept = self
+                .block
+                .local
+                .iter()
+                .map(|(name, value)| name.len() + value.len());
+            check_settings_bytes(kept.sum::<usize>() + name.len() + value.len())?;
             self.block.local.push((name, value));
         }
         Ok(true)
@@ -370,12 +381,14 @@ impl Session {
                 if commits { "COMMIT" } else { "ROLLBACK" }
             }
             Control::Savepoint(name) => {
+                let memory = self.keep(self.savepoint_bytes(name))?;
                 self.block_for("SAVEPOINT")?.savepoint(name.clone());
                 let savepoint = Savepoint {
                     name: name.clone(),
                     settings: self.settings.clone(),
                     local: self.block.local.clone(),
                     is_read_only: self.block.is_read_only,
+                    _memory: Rc::new(memory),
                 };
                 self.block.savepoints.push(savepoint);
                 "SAVEPOINT"
@@ -513,6 +526,19 @@ impl Session {
             isolation: Some(self.block.isolation),
             is_read_only: Some(self.block.is_read_only),
         }
+    }
+
+    /// The memory of one more savepoint. Settings that have not changed are shared with the one before it.
+    fn savepoint_bytes(&self, name: &str) -> usize {
+        let last = self.block.savepoints.last();
+        let is_shared = last.is_some_and(|last| last.settings.is_shared_with(&self.settings));
+        let settings = if is_shared { 0 } else { self.settings.bytes() };
+        let local = self
+            .block
+            .local
+            .iter()
+            .map(|(name, value)| name.len() + value.len());
+        SAVEPOINT_BYTES + 2 * name.len() + settings + local.sum::<usize>()
     }
 
     /// Fails with 25001 unless the transaction is still at its beginning.

@@ -30,6 +30,7 @@ use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
 
+use super::backtracking::Backtracking;
 use super::sequence::identity;
 use super::spelling::is_word;
 
@@ -39,8 +40,18 @@ const POSTGRES: PostgreSqlDialect = PostgreSqlDialect {};
 const SIGN_PRECEDENCE: u8 = 125;
 
 /// The dialect that statements are parsed with.
-#[derive(Debug, Default, Clone, Copy)]
-pub(super) struct NodeDialect;
+#[derive(Debug)]
+pub(super) struct NodeDialect(Option<Box<Backtracking>>);
+
+/// For the tokenizer, and for tokens that have been parsed before.
+pub(super) const DIALECT: NodeDialect = NodeDialect(None);
+
+impl NodeDialect {
+    /// For one parser over so many tokens.
+    pub(super) fn limited(tokens: usize) -> NodeDialect {
+        NodeDialect(Some(Box::new(Backtracking::new(tokens))))
+    }
+}
 
 /// Passes questions about the grammar on to sqlparser's PostgreSQL dialect.
 macro_rules! as_postgres {
@@ -54,6 +65,10 @@ macro_rules! as_postgres {
 impl Dialect for NodeDialect {
     /// The parser compares this with the dialects that it knows.
     fn dialect(&self) -> TypeId {
+        // It asks at nearly every step, and in every recursion.
+        if let Some(backtracking) = &self.0 {
+            backtracking.step();
+        }
         POSTGRES.dialect()
     }
 
@@ -153,6 +168,9 @@ impl Dialect for NodeDialect {
     }
 
     fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+        if let Some(operand) = self.0.as_ref().and_then(|known| known.operand(parser)) {
+            return Some(operand);
+        }
         let other = self.prec_value(Precedence::PgOther);
         let (op, precedence) = match &parser.peek_token_ref().token {
             Token::Plus => (UnaryOperator::Plus, SIGN_PRECEDENCE),
@@ -278,7 +296,7 @@ mod tests {
                 other => other.to_string(),
             }
         }
-        let parser = Parser::new(&NodeDialect);
+        let parser = Parser::new(&DIALECT);
         let mut parser = parser.try_with_sql(text).expect(text);
         let e = parser.parse_expr().expect(text);
         assert_eq!(parser.peek_token_ref().token, Token::EOF, "{text}");
@@ -328,7 +346,7 @@ mod tests {
             "a IS NULL IS NULL",
             "a IN (1) IN (true)",
         ] {
-            let parser = Parser::new(&NodeDialect);
+            let parser = Parser::new(&DIALECT);
             let mut parser = parser.try_with_sql(text).expect(text);
             assert!(parser.parse_expr().is_err(), "{text}");
         }

@@ -9,6 +9,7 @@ pub mod access_token;
 pub mod alter;
 pub mod arbiter;
 mod asof;
+mod backtracking;
 pub mod comment;
 pub mod constraint;
 pub mod copy;

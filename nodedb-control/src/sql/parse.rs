@@ -12,7 +12,9 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use nodedb_bridge::account::Charge;
 use nodedb_query::catalog::BEFORE_EXPRESSION;
+use nodedb_types::budget;
 use nodedb_types::{Failure, Result, SqlState};
 use sqlparser::ast;
 use sqlparser::ast::helpers::stmt_create_table::CreateTableBuilder;
@@ -24,6 +26,7 @@ use super::access_token::{TokenStatement, access_token};
 use super::comment::{Comment, comment};
 use super::copy::{CopyFrom, CopyTo, copy};
 use super::cursor::{CursorStatement, PreparedStatement, cursor, prepared};
+use super::dialect::NodeDialect;
 use super::grant::{GrantStatement, grant};
 use super::limits;
 use super::policy::{PolicyStatement, policy};
@@ -32,7 +35,7 @@ use super::sequence::{SequenceStatement, sequence};
 use super::setting::{SetConfig, set_config};
 use super::spelling::{is_word, respell};
 use super::stream::{StreamRead, is_stream_read, read_stream};
-use super::tokens::{DIALECT, LineStarts, tokenize};
+use super::tokens::{LineStarts, tokenize};
 use super::transaction::{Control, control};
 
 /// How deep the parser may recurse; a nested parenthesis takes several levels. The depth that
@@ -50,6 +53,20 @@ pub struct Parsed {
     /// Characters of the whole text before [`Parsed::text`].
     pub offset: u32,
     pub statement: Statement,
+    /// Of the trees of a long text, shared by its statements.
+    pub memory: Option<Arc<Charge>>,
+}
+
+impl Parsed {
+    /// A statement that is the whole of its text.
+    pub fn new(text: &str, statement: Statement) -> Parsed {
+        Parsed {
+            text: text.into(),
+            offset: 0,
+            statement,
+            memory: None,
+        }
+    }
 }
 
 /// A statement as it is told apart by its grammar.
@@ -119,6 +136,11 @@ pub enum Statement {
 /// Every statement of `text`; none when it is blank.
 pub fn parse(text: &str) -> Result<Vec<Parsed>> {
     limits::check_length(text)?;
+    budget::scope(|| statements(text))
+}
+
+fn statements(text: &str) -> Result<Vec<Parsed>> {
+    budget::spend(text.len());
     if text.contains('\0') {
         return Err(Failure::new(
             SqlState::CharacterNotInRepertoire,
@@ -131,10 +153,13 @@ pub fn parse(text: &str) -> Result<Vec<Parsed>> {
     check_numbers(text, &tokens)?;
     let tokens = respell(tokens);
     let mut starts = LineStarts::new(text);
-    let mut parser = Parser::new(&DIALECT)
+    let dialect = NodeDialect::limited(tokens.len());
+    let mut parser = Parser::new(&dialect)
         .with_recursion_limit(PARSER_RECURSION_MAX)
         .with_tokens_with_locations(tokens);
     let mut parsed = Vec::new();
+    // Bytes and characters before the last statement.
+    let (mut before, mut offset) = (0, 0);
     loop {
         while parser.consume_token(&Token::SemiColon) {}
         let first = parser.peek_token_ref().clone();
@@ -155,14 +180,18 @@ pub fn parse(text: &str) -> Result<Vec<Parsed>> {
             _ => starts.byte(end.span.start),
         };
         let own = text[from..to].trim_end();
+        offset += text[before..from].chars().count() as u32;
+        before = from;
+        budget::tick();
         parsed.push(Parsed {
             // What runs is shown and logged.
             text: match statement {
                 Statement::Role(_) => without_secrets(own).into(),
                 _ => own.into(),
             },
-            offset: text[..from].chars().count() as u32,
+            offset,
             statement,
+            memory: None,
         });
     }
 }
@@ -213,7 +242,7 @@ pub fn one(text: &str) -> Result<ast::Statement> {
 
 /// What stands behind the first `AS` of a statement that is in no parentheses, or behind another word.
 pub fn behind<'a>(text: &'a str, wanted: &str) -> Result<&'a str> {
-    let tokens = tokenize(text).unwrap_or_default();
+    let tokens = budget::scope(|| Ok(tokenize(text).unwrap_or_default()))?;
     let (mut starts, mut depth) = (LineStarts::new(text), 0);
     for token in &tokens {
         match &token.token {

@@ -7,6 +7,7 @@
 //! should.
 
 use nodedb_query::{SYMMETRIC, USING_ALIAS, WEAKER_LOCK};
+use nodedb_types::budget;
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan, Whitespace, Word};
 
@@ -22,13 +23,19 @@ use super::tokens::{behind, operators};
 
 /// The tokens as the parser reads them.
 pub(super) fn respell(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
-    let tokens = merge_actions(documents(tokens));
-    let tokens = like_columns(dropped_expressions(conflict_targets(tokens)));
-    let tokens = join_strings(join_operators(split_signs(tokens)));
-    let tokens = whole_tables(overriding(resets(tokens)));
-    let tokens = using_aliases(symmetric_ranges(clauses(row_locks(tokens))));
-    let tokens = latest(asof_joins(tokens));
-    ours_to_theirs(frame_exclusions(quoted_offsets(tokens)))
+    // A pass may copy the tokens.
+    let paid = |tokens: Vec<TokenWithSpan>| {
+        budget::reserve(size_of_val(&tokens[..]));
+        budget::spend(tokens.len());
+        tokens
+    };
+    let tokens = merge_actions(documents(paid(tokens)));
+    let tokens = like_columns(dropped_expressions(conflict_targets(paid(tokens))));
+    let tokens = join_strings(join_operators(split_signs(paid(tokens))));
+    let tokens = whole_tables(overriding(resets(paid(tokens))));
+    let tokens = using_aliases(symmetric_ranges(clauses(row_locks(paid(tokens)))));
+    let tokens = latest(asof_joins(paid(tokens)));
+    ours_to_theirs(frame_exclusions(quoted_offsets(paid(tokens))))
 }
 
 /// `CREATE COLLECTION` is `CREATE TABLE` by another name, and so for `DROP`; the words are
@@ -470,10 +477,12 @@ fn end_of_bound(tokens: &[TokenWithSpan], from: usize) -> Option<usize> {
 }
 
 pub(super) fn is_keyword(token: &Token, keyword: Keyword) -> bool {
+    budget::tick();
     matches!(token, Token::Word(w) if w.keyword == keyword)
 }
 
 pub(super) fn is_word(token: &Token, word: &str) -> bool {
+    budget::tick();
     matches!(token, Token::Word(Word { value, quote_style: None, .. })
         if value.eq_ignore_ascii_case(word))
 }

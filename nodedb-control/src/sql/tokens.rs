@@ -11,12 +11,15 @@
 
 use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan, Tokenizer, TokenizerError};
 
-use super::dialect::NodeDialect;
+use nodedb_types::budget;
 
-pub(super) const DIALECT: NodeDialect = NodeDialect;
+pub(super) use super::dialect::DIALECT;
 
 /// Bytes of the first piece that is read behind a cut operator.
 const PIECE_BYTES: usize = 64;
+
+/// Work of reading one token, in the units of [`budget`].
+const TOKEN_UNITS: usize = 8;
 
 /// The tokens of `text`, each where it stands in it.
 pub(super) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError> {
@@ -28,7 +31,13 @@ pub(super) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
     loop {
         let part = &rest[..rest.floor_char_boundary(piece)];
         let mut read = Vec::new();
-        let outcome = Tokenizer::new(&DIALECT, part).tokenize_with_location_into_buf(&mut read);
+        let counted = |token| {
+            budget::spend(TOKEN_UNITS);
+            token
+        };
+        budget::scan(part.len());
+        let outcome = Tokenizer::new(&DIALECT, part)
+            .tokenize_with_location_into_buf_with_mapper(&mut read, counted);
         let comment = commented(&read);
         let trusted = comment.map_or(read.len(), |(at, _)| at);
         let has_failed = comment.is_none() && outcome.is_err();
@@ -63,6 +72,10 @@ pub(super) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
                 location: moved(error.location, from),
                 ..error
             })?;
+            if rest.len() == text.len() {
+                return Ok(read);
+            }
+            budget::reserve(size_of_val(&read[..]));
             tokens.extend(read.into_iter().map(|token| token_moved(token, from)));
             return Ok(tokens);
         };
@@ -170,6 +183,8 @@ pub(super) struct LineStarts<'a> {
     text: &'a str,
     line: u64,
     start: usize,
+    /// The last column that was asked for in this line, from 0, and its byte.
+    last: (usize, usize),
 }
 
 impl<'a> LineStarts<'a> {
@@ -178,6 +193,7 @@ impl<'a> LineStarts<'a> {
             text,
             line: 1,
             start: 0,
+            last: (0, 0),
         }
     }
 
@@ -189,14 +205,17 @@ impl<'a> LineStarts<'a> {
                 None => return self.text.len(),
             }
             self.line += 1;
+            self.last = (0, self.start);
         }
-        let rest = &self.text[self.start..];
-        let chars = at.column.saturating_sub(1) as usize;
-        let within = rest
-            .char_indices()
-            .nth(chars)
-            .map_or(rest.len(), |(i, _)| i);
-        self.start + within
+        let column = at.column.saturating_sub(1) as usize;
+        let (passed, from) = match self.last.0 <= column {
+            true => self.last,
+            false => (0, self.start),
+        };
+        let rest = &self.text[from..];
+        let within = rest.char_indices().nth(column - passed);
+        self.last = (column, from + within.map_or(rest.len(), |(i, _)| i));
+        self.last.1
     }
 }
 

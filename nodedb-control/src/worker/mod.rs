@@ -20,9 +20,7 @@ use polls::{Polls, Timed};
 
 pub use pump::pump;
 
-/// Stack of a worker's thread, bytes. Parsing and planning recurse with the statement; its limits
-/// (`sql::limits`) were measured to fit. Only pages that are touched take memory.
-pub const STACK_BYTES: usize = 256 << 20;
+pub use nodedb_types::limits::STACK_BYTES;
 
 /// [`Runtime`] over the present thread's local Tokio runtime.
 pub struct TokioRuntime {

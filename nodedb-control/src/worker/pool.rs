@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::clock::Snapshots;
+use nodedb_bridge::offload::Supervisor;
 use nodedb_bridge::schedule;
 use nodedb_bridge::wiring::WorkerEnds;
 use nodedb_types::limits::CONNECTIONS_MAX;
@@ -146,6 +147,9 @@ fn run(
     left: &AtomicUsize,
 ) {
     schedule::prompt();
+    let of_node = node.clone();
+    let offloads = node.offload.get().is_some();
+    let _governed = offloads.then(|| Supervisor::of_shared_thread(move || of_node.account()));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build_local(LocalOptions::default())

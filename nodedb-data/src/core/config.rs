@@ -1,7 +1,9 @@
 //! What a core is told when it is made.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use nodedb_bridge::offload::Offload;
 use nodedb_types::{CoreId, ShardId};
 
 use crate::store::ids::Space;
@@ -74,6 +76,8 @@ pub struct CoreConfig {
     pub page_faults: bool,
     /// Test: the log's segments are as small as possible.
     pub small_segments: bool,
+    /// Threads for expressions that are too long for a turn. Without them the core computes everything.
+    pub offload: Option<Arc<Offload>>,
     /// Test: what the core does wrong.
     pub faults: Faults,
 }
@@ -100,6 +104,7 @@ impl CoreConfig {
             pack_ns: PACK_NS,
             page_faults: false,
             small_segments: false,
+            offload: None,
             faults: Faults::default(),
         }
     }

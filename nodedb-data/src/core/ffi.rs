@@ -1,16 +1,6 @@
 //! What a core's thread asks of the operating system that the standard library has no word for.
 
-/// CPU time of the calling thread, nanoseconds.
-pub fn thread_cpu_ns() -> u64 {
-    let mut time = libc::timespec {
-        tv_sec: 0,
-        tv_nsec: 0,
-    };
-    // SAFETY: the pointer is to a timespec of this frame.
-    let done = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
-    debug_assert_eq!(done, 0);
-    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
-}
+pub use nodedb_bridge::schedule::thread_cpu_ns;
 
 /// Keeps the calling thread on one processor. A host that forbids it loses only speed.
 pub(super) fn pin_to(cpu: usize) {

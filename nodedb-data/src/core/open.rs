@@ -28,6 +28,7 @@ use super::reply::{Reply, cancelled};
 use super::state::State;
 use super::transaction::Transaction;
 use super::write::{check_key, check_row, decide};
+use crate::offload::{Rewriter, Task};
 use crate::pace::ROW_READ;
 use crate::set::Rows;
 use crate::shard::claim::{Found, FoundRow, Newest, Phase};
@@ -654,13 +655,23 @@ impl Writer<'_> {
         let key: Arc<[u8]> = row.key.as_ref().into();
         // What becomes of it says how firmly it has to be held.
         let mut lock = Lock::NoKeyUpdate;
+        let mut rewriter = Rewriter::default();
+        let task = Task {
+            host: self.state,
+            statement: self.statement,
+            is_cancelled: &|| self.reply.is_cancelled(),
+        };
         let (free, after) = loop {
             let free = self.free_for(table, &key, lock).await?;
             if self.within.keeps_snapshot && !free.is_own {
                 self.check_seen(row, free.newest.as_ref())?;
             }
             let now_us = self.state.now_us();
-            let decided = decide(table, row, free.newest.as_ref(), free.is_again, now_us);
+            let newest = free.newest.as_ref();
+            let decided = decide(table, row, newest, free.is_again, now_us, &mut rewriter);
+            if rewriter.resolve(task).await? {
+                continue;
+            }
             let Some(after) = decided.map_err(|failure| self.noted(failure, &free))? else {
                 // As in PostgreSQL, an upsert keeps the row locked even if its condition is false.
                 let is_upsert = matches!(

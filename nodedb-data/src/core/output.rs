@@ -10,6 +10,8 @@ use nodedb_types::limits::FRAME_BYTES_MAX;
 use nodedb_types::row::{RowView, ValueRef};
 use nodedb_types::{Collection, CommitTs, DataType, Failure, Result, ShardId, Surrogate, Value};
 
+use crate::offload::Task;
+
 /// A row to be sent.
 pub struct OutputRow<'a> {
     pub shard: ShardId,
@@ -104,9 +106,10 @@ fn field(collection: &Collection, column: &OutputColumn) -> Result<(String, Data
 }
 
 /// For each row whether the expression is true for it.
-pub fn filter(
+pub async fn filter(
+    task: Task<'_>,
     collection: &Collection,
-    expression: &dyn BatchExpression,
+    expression: &Arc<dyn BatchExpression>,
     rows: &[&[u8]],
 ) -> Result<Vec<bool>> {
     let inputs = expression.inputs();
@@ -122,7 +125,7 @@ pub fn filter(
         }
         builder.end_row();
     }
-    let values = expression.evaluate(&builder.finish()?)?;
+    let values = task.evaluate(expression, &builder.finish()?).await?;
     let values = values
         .as_any()
         .downcast_ref::<BooleanArray>()

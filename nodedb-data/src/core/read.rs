@@ -13,6 +13,7 @@ use nodedb_types::{CollectionId, CommitTs, IndexId, Result, ShardId, Surrogate, 
 use super::output::{Output, OutputRow, filter};
 use super::reply::Reply;
 use super::state::State;
+use crate::offload::Task;
 use crate::pace::ROW_READ;
 use crate::set::{self, Context, Rows};
 use crate::shard::table::Table;
@@ -84,7 +85,12 @@ impl State {
                 && (last || many)
             {
                 let rows: Vec<&[u8]> = held.iter().map(|h| &h.row[..]).collect();
-                let kept = filter(&collection, &**expression, &rows)?;
+                let task = Task {
+                    host: self,
+                    statement,
+                    is_cancelled: &|| reply.is_cancelled(),
+                };
+                let kept = filter(task, &collection, expression, &rows).await?;
                 self.spend(rows.len() as u32 * crate::pace::EXPRESSION_ROW)
                     .await;
                 for (held, _) in held.iter().zip(kept).filter(|(_, kept)| *kept) {

@@ -10,10 +10,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::offload::Supervisor;
 use nodedb_bridge::schedule;
 use nodedb_bridge::wake::Wake;
 use nodedb_bridge::wiring::CoreEnds;
 use nodedb_types::Failure;
+use nodedb_types::limits::{CORE_BUFFER_BYTES, STACK_BYTES};
 
 use super::executor::message_of;
 use super::ffi::{pin_to, thread_cpu_ns};
@@ -75,7 +78,11 @@ impl CoreThread {
         // reason: this is the core's own thread, started before its first turn.
         let thread = std::thread::Builder::new()
             .name(format!("ndb-core-{}", config.core))
+            .stack_size(STACK_BYTES)
             .spawn(move || {
+                let account = || Arc::new(MemoryAccount::new(CORE_BUFFER_BYTES));
+                let offloads = config.offload.is_some();
+                let _governed = offloads.then(|| Supervisor::of_shared_thread(account));
                 let mut notify = Some(notify);
                 let on_ready = || {
                     is_ready.store(true, Ordering::Release);

@@ -5,10 +5,12 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::clock::{Clock, Snapshots};
+use nodedb_bridge::offload::Offload;
 use nodedb_bridge::request::Statement;
 use nodedb_bridge::upcall::Upcall;
 use nodedb_bridge::wake::Wake;
@@ -304,6 +306,14 @@ impl Host for State {
 
     fn cpu_ns(&self) -> u64 {
         (self.cpu_clock)()
+    }
+
+    fn offload(&self) -> Option<&Offload> {
+        self.config.offload.as_deref()
+    }
+
+    fn sleep_until(&self, at_ns: u64) -> Pin<Box<dyn Future<Output = ()> + '_>> {
+        Box::pin(self.timers.until(Some(at_ns)))
     }
 }
 

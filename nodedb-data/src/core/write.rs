@@ -29,6 +29,7 @@ use super::reply::Reply;
 use super::state::{State, stale_schema};
 use super::transaction::{check_images, locked};
 use crate::chunks::SplitMap;
+use crate::offload::{Rewriter, Task};
 use crate::shard::claim::{Claimed, Dependencies, DependencyState, Found, Newest, Owner, Phase};
 use crate::shard::effect::RowEffect;
 use crate::shard::table::Table;
@@ -100,11 +101,16 @@ impl State {
         if let Some(within) = &statement.within {
             return Box::pin(self.write_within(statement, within, batch, reply)).await;
         }
+        let task = Task {
+            host: self,
+            statement,
+            is_cancelled: &|| reply.is_cancelled(),
+        };
         loop {
             self.latch.check()?;
             self.check_pins(statement)?;
             let mut dependencies = Dependencies::default();
-            let refused = match self.plan(batch, &mut dependencies).await {
+            let refused = match self.plan(batch, &mut dependencies, task).await {
                 Ok(Some(plan)) if plan.changes() => {
                     let logged = self.log_plan(plan, &dependencies, statement);
                     match logged.await? {
@@ -153,24 +159,31 @@ impl State {
         &self,
         batch: &WriteBatch,
         dependencies: &mut Dependencies,
+        task: Task<'_>,
     ) -> Result<Option<Plan<'_>>> {
         let mut plan = Plan::new(self, batch.rows.len());
         plan.by_key = (batch.rows.len() > 1).then(SplitMap::default);
         for row in &batch.rows {
             let table = self.table(row.shard, batch.collection)?;
             check_key(&row.key)?;
-            let found = table.paged(|t| t.newest(&row.key, &plan.owner)).await?;
-            let current = match found {
-                Found::Locked if self.is_held_open(&table, &row.key) => return Err(locked()),
-                Found::Locked => return Ok(None),
-                Found::Applied => unreachable!("resolved by the table"),
-                Found::Row(found) => {
-                    dependencies.add(found.owner);
-                    found.newest
+            let mut rewriter = Rewriter::default();
+            loop {
+                let found = table.paged(|t| t.newest(&row.key, &plan.owner)).await?;
+                let current = match found {
+                    Found::Locked if self.is_held_open(&table, &row.key) => return Err(locked()),
+                    Found::Locked => return Ok(None),
+                    Found::Applied => unreachable!("resolved by the table"),
+                    Found::Row(found) => {
+                        dependencies.add(found.owner);
+                        found.newest
+                    }
+                    Found::Own(_) => plan.own(row),
+                };
+                plan.row(&table, row, current, &mut rewriter)?;
+                if !rewriter.resolve(task).await? {
+                    break;
                 }
-                Found::Own(_) => plan.own(row),
-            };
-            plan.row(&table, row, current)?;
+            }
             self.spend(CHECK_UNITS).await;
         }
         Ok(Some(plan))
@@ -299,12 +312,26 @@ impl Plan<'_> {
     }
 
     /// Decides what becomes of one row and claims it.
-    fn row(&mut self, table: &Rc<Table>, row: &RowWrite, current: Option<Newest>) -> Result<()> {
+    fn row(
+        &mut self,
+        table: &Rc<Table>,
+        row: &RowWrite,
+        current: Option<Newest>,
+        rewriter: &mut Rewriter,
+    ) -> Result<()> {
         let place = (row.shard, Arc::<[u8]>::from(row.key.as_ref()));
         let by_key = self.by_key.as_ref();
         let seen = by_key.and_then(|by_key| by_key.get(&place).copied());
         let now_us = self.state.now_us();
-        let Some(after) = decide(table, row, current.as_ref(), seen.is_some(), now_us)? else {
+        let after = decide(
+            table,
+            row,
+            current.as_ref(),
+            seen.is_some(),
+            now_us,
+            rewriter,
+        )?;
+        let Some(after) = after else {
             return Ok(());
         };
         if let Some(new) = &after {
@@ -496,13 +523,14 @@ pub fn decide(
     current: Option<&Newest>,
     again: bool,
     now_us: i64,
+    rewriter: &mut Rewriter,
 ) -> Result<Option<Option<Arc<[u8]>>>> {
     let current = match current {
         Some(newest) if table.is_expired(&newest.row, now_us)? => None,
         current => current,
     };
-    let rewrite = |with: &Arc<dyn RowRewrite>, current: &Newest, proposed: Option<&[u8]>| {
-        Ok(match with.rewrite(&current.row, proposed)? {
+    let mut rewrite = |with: &Arc<dyn RowRewrite>, current: &Newest, proposed: Option<&[u8]>| {
+        Ok(match rewriter.rewrite(with, &current.row, proposed)? {
             Rewrite::Keep => None,
             Rewrite::Replace(new) => Some(Some(new.into())),
             Rewrite::Delete => Some(None),

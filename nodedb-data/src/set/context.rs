@@ -7,10 +7,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll};
 
+use arrow::array::{ArrayRef, RecordBatch};
+use nodedb_bridge::expression::BatchExpression;
+use nodedb_bridge::offload::Offload;
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
 use nodedb_types::{CommitTs, CoreId, Failure, Result, SqlState};
 
+use crate::offload::Task;
 use crate::pace::{Budget, Turn};
 
 /// The core as its tasks see it.
@@ -24,6 +28,16 @@ pub trait Host {
 
     /// CPU time of this thread, nanoseconds.
     fn cpu_ns(&self) -> u64;
+
+    /// Threads for computations that are too long for a turn; there are none in a simulation.
+    fn offload(&self) -> Option<&Offload> {
+        None
+    }
+
+    /// Ends at `at_ns` of [`Host::monotonic_ns`]. Only a host that offloads has to wait.
+    fn sleep_until(&self, _at_ns: u64) -> Pin<Box<dyn Future<Output = ()> + '_>> {
+        Box::pin(std::future::ready(()))
+    }
 }
 
 /// Where the frames of one reply go.
@@ -100,6 +114,20 @@ impl Context {
         }
         self.budget().turn().await;
         self.check()
+    }
+
+    /// Evaluates an expression; on another thread if that is too long for a turn.
+    pub async fn evaluate(
+        &self,
+        expression: &Arc<dyn BatchExpression>,
+        batch: &RecordBatch,
+    ) -> Result<ArrayRef> {
+        let task = Task {
+            host: &*self.host,
+            statement: &self.statement,
+            is_cancelled: &|| self.sink.borrow().is_cancelled(),
+        };
+        task.evaluate(expression, batch).await
     }
 
     /// Drives a pollable step to its end. Each turn begins with a look whether the work is still

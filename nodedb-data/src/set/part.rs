@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
-use arrow::array::{Array, AsArray, BooleanArray, RecordBatch};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use nodedb_bridge::expression::{BatchExpression, Input};
 use nodedb_bridge::plan::{SetExpr, SetQuery, Source as SourcePlan, SourceReport};
 use nodedb_types::arrow_map::BatchBuilder;
@@ -97,12 +97,12 @@ impl Expression {
 
     /// One value for each row of the batch, which is empty afterwards.
     pub(super) fn evaluate(&self, batch: &mut BatchBuilder) -> Result<BooleanArray> {
-        self.over(&batch.finish()?)
+        let batch = batch.finish()?;
+        Expression::truths(&self.expression.evaluate(&batch)?, &batch)
     }
 
-    /// One value for each row of a batch of its columns.
-    pub(super) fn over(&self, batch: &RecordBatch) -> Result<BooleanArray> {
-        let array = self.expression.evaluate(batch)?;
+    /// The values that the expression has given for a batch of its columns.
+    fn truths(array: &ArrayRef, batch: &RecordBatch) -> Result<BooleanArray> {
         match array.as_boolean_opt() {
             Some(values) if values.len() == batch.num_rows() => Ok(values.clone()),
             _ => Err(Failure::internal(
@@ -350,7 +350,8 @@ impl Part {
             }
             let piece = &left[..left.len().min(rows_max)];
             let batch = self.columns(cx, piece, &mut columns).await?;
-            let values = expression.over(&batch)?;
+            let values = cx.evaluate(&expression.expression, &batch).await?;
+            let values = Expression::truths(&values, &batch)?;
             found.add_all(piece, &values);
             left = &left[values.len()..];
             cx.spend(EXPRESSION_CALL + values.len() as u32 / ROWS_PER_UNIT)

@@ -9,6 +9,8 @@ mod level;
 
 use std::convert::Infallible;
 
+use nodedb_types::budget;
+use nodedb_types::limits::GROUPING_SETS_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
 use sqlparser::tokenizer::Span;
@@ -49,37 +51,47 @@ pub(super) struct Keys {
     items: Vec<Option<usize>>,
 }
 
+const AGGREGATES: &[(&str, AggregateKind)] = &[
+    ("count", AggregateKind::Count),
+    ("sum", AggregateKind::Sum),
+    ("avg", AggregateKind::Avg),
+    ("min", AggregateKind::Min),
+    ("max", AggregateKind::Max),
+    ("bool_and", AggregateKind::BoolAnd),
+    ("every", AggregateKind::BoolAnd),
+    ("bool_or", AggregateKind::BoolOr),
+    ("string_agg", AggregateKind::StringAgg),
+    ("array_agg", AggregateKind::ArrayAgg),
+    ("jsonb_agg", AggregateKind::JsonbAgg),
+    ("jsonb_object_agg", AggregateKind::JsonbObjectAgg),
+    ("stddev", AggregateKind::StddevSample),
+    ("stddev_samp", AggregateKind::StddevSample),
+    ("stddev_pop", AggregateKind::StddevPopulation),
+    ("variance", AggregateKind::VarianceSample),
+    ("var_samp", AggregateKind::VarianceSample),
+    ("var_pop", AggregateKind::VariancePopulation),
+    ("bit_and", AggregateKind::BitAnd),
+    ("bit_or", AggregateKind::BitOr),
+    ("bit_xor", AggregateKind::BitXor),
+    ("first", AggregateKind::First),
+    ("last", AggregateKind::Last),
+    ("increase", AggregateKind::Increase),
+    ("rate", AggregateKind::Rate),
+    ("percentile_agg", AggregateKind::PercentileAgg),
+    ("hyperloglog", AggregateKind::Hyperloglog),
+    ("approx_count_distinct", AggregateKind::ApproxCountDistinct),
+    ("rollup", AggregateKind::Rollup),
+];
+
+/// The names of all aggregates.
+pub fn aggregates() -> impl Iterator<Item = &'static str> {
+    AGGREGATES.iter().map(|(name, _)| *name)
+}
+
 /// The aggregate of a name.
 pub(super) fn kind(name: &str) -> Option<AggregateKind> {
-    Some(match name {
-        "count" => AggregateKind::Count,
-        "sum" => AggregateKind::Sum,
-        "avg" => AggregateKind::Avg,
-        "min" => AggregateKind::Min,
-        "max" => AggregateKind::Max,
-        "bool_and" | "every" => AggregateKind::BoolAnd,
-        "bool_or" => AggregateKind::BoolOr,
-        "string_agg" => AggregateKind::StringAgg,
-        "array_agg" => AggregateKind::ArrayAgg,
-        "jsonb_agg" => AggregateKind::JsonbAgg,
-        "jsonb_object_agg" => AggregateKind::JsonbObjectAgg,
-        "stddev" | "stddev_samp" => AggregateKind::StddevSample,
-        "stddev_pop" => AggregateKind::StddevPopulation,
-        "variance" | "var_samp" => AggregateKind::VarianceSample,
-        "var_pop" => AggregateKind::VariancePopulation,
-        "bit_and" => AggregateKind::BitAnd,
-        "bit_or" => AggregateKind::BitOr,
-        "bit_xor" => AggregateKind::BitXor,
-        "first" => AggregateKind::First,
-        "last" => AggregateKind::Last,
-        "increase" => AggregateKind::Increase,
-        "rate" => AggregateKind::Rate,
-        "percentile_agg" => AggregateKind::PercentileAgg,
-        "hyperloglog" => AggregateKind::Hyperloglog,
-        "approx_count_distinct" => AggregateKind::ApproxCountDistinct,
-        "rollup" => AggregateKind::Rollup,
-        _ => return None,
-    })
+    let found = AGGREGATES.iter().find(|(known, _)| *known == name);
+    found.map(|(_, kind)| *kind)
 }
 
 /// Most arguments of `GROUPING()`: its bits fit an integer.
@@ -119,10 +131,17 @@ fn parts_of(list: &[Vec<ast::Expr>]) -> Vec<Vec<&ast::Expr>> {
 }
 
 fn rollup<'e>(parts: &[Vec<&'e ast::Expr>]) -> Vec<Vec<&'e ast::Expr>> {
-    (0..=parts.len())
-        .rev()
+    budget::ticking((0..=parts.len()).rev())
         .map(|n| parts[..n].iter().flatten().copied().collect())
         .collect()
+}
+
+fn check_sets(count: usize) -> Result<()> {
+    if count <= GROUPING_SETS_MAX {
+        return Ok(());
+    }
+    let message = format!("too many grouping sets present (maximum {GROUPING_SETS_MAX})");
+    Err(Failure::new(SqlState::StatementTooComplex, message))
 }
 
 fn cube<'e>(parts: &[Vec<&'e ast::Expr>]) -> Result<Vec<Vec<&'e ast::Expr>>> {
@@ -133,6 +152,7 @@ fn cube<'e>(parts: &[Vec<&'e ast::Expr>]) -> Result<Vec<Vec<&'e ast::Expr>>> {
         ));
     }
     let sets = (0..1usize << parts.len()).rev().map(|mask| {
+        budget::tick();
         let chosen = |i: &usize| mask >> (parts.len() - 1 - i) & 1 == 1;
         (0..parts.len())
             .filter(chosen)
@@ -196,6 +216,7 @@ impl Binder<'_> {
                     let mut choices = Vec::new();
                     for set in list {
                         choices.extend(nested_sets(set)?);
+                        check_sets(choices.len())?;
                     }
                     choices
                 }
@@ -210,6 +231,7 @@ impl Binder<'_> {
                 ast::Expr::Tuple(items) => vec![items.iter().collect()],
                 e => vec![vec![e]],
             };
+            check_sets(sets.len() * choices.len())?;
             let mut crossed = Vec::new();
             for choice in choices {
                 let positions = choice
@@ -217,6 +239,7 @@ impl Binder<'_> {
                     .map(|e| self.group_key(e, select_list, set_calls, &mut keys))
                     .collect::<Result<Vec<_>>>()?;
                 for set in &sets {
+                    budget::spend(set.len() + positions.len());
                     let mut set = set.clone();
                     set.extend(positions.iter().copied());
                     set.sort_unstable();

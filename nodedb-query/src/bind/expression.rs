@@ -4,16 +4,16 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, BinaryOperator, Spanned, UnaryOperator};
 
 use super::row::row_of;
+use super::start::Start;
 use super::{Binder, Clause, common_type_of};
 use crate::expr::types::is_number;
-use crate::expr::volatile::Locals;
 use crate::expr::{CompareOp, Expr, Unknown};
 use crate::rel::SubqueryKind;
 
 impl Binder<'_> {
     /// A condition: bool, whatever it is called by.
     pub(super) fn condition(&mut self, e: &ast::Expr, what: &str) -> Result<Expr> {
-        let span = e.span();
+        let span = e.start();
         let bound = self.expr(e)?;
         let is_open = bound.is_unknown() || self.is_field(&bound);
         if !is_open && bound.data_type() != DataType::Bool {
@@ -63,7 +63,7 @@ impl Binder<'_> {
     }
 
     fn expr_node(&mut self, e: &ast::Expr) -> Result<Expr> {
-        self.expressions += 1;
+        self.count_expression()?;
         use ast::Expr as E;
         match e {
             // A word of the language, which names no column unless it is quoted.
@@ -105,7 +105,7 @@ impl Binder<'_> {
             } => {
                 let form = form.map_or_else(|| "NFC".to_owned(), |form| form.to_string());
                 let form = E::value(ast::Value::SingleQuotedString(form));
-                let test = self.function_of("is_normalized", &[expr, &form], e.span())?;
+                let test = self.function_of("is_normalized", &[expr, &form], e.start())?;
                 Ok(if *negated { test.negate() } else { test })
             }
             E::IsDistinctFrom(l, r) => Ok(self.same(l, r)?.negate()),
@@ -176,17 +176,19 @@ impl Binder<'_> {
             E::AtTimeZone {
                 timestamp,
                 time_zone,
-            } => self.function_of("timezone", &[&**time_zone, &**timestamp], e.span()),
+            } => self.function_of("timezone", &[&**time_zone, &**timestamp], e.start()),
             E::Extract { field, expr, .. } => self.extract(field, expr),
             E::Ceil {
                 expr,
                 field: ast::CeilFloorKind::DateTimeField(ast::DateTimeField::NoDateTime),
-            } => self.function_of("ceil", &[&**expr], e.span()),
+            } => self.function_of("ceil", &[&**expr], e.start()),
             E::Floor {
                 expr,
                 field: ast::CeilFloorKind::DateTimeField(ast::DateTimeField::NoDateTime),
-            } => self.function_of("floor", &[&**expr], e.span()),
-            E::Position { expr, r#in } => self.function_of("strpos", &[&**r#in, &**expr], e.span()),
+            } => self.function_of("floor", &[&**expr], e.start()),
+            E::Position { expr, r#in } => {
+                self.function_of("strpos", &[&**r#in, &**expr], e.start())
+            }
             E::Substring {
                 expr,
                 substring_from,
@@ -212,7 +214,7 @@ impl Binder<'_> {
             } => {
                 let mut arguments = vec![&**expr, &**overlay_what, &**overlay_from];
                 arguments.extend(overlay_for.as_deref());
-                self.function_of("overlay", &arguments, e.span())
+                self.function_of("overlay", &arguments, e.start())
             }
             E::Collate { expr, collation } => self.collate(expr, collation),
             E::Function(_) if row_of(e).is_some() => {
@@ -234,7 +236,7 @@ impl Binder<'_> {
             E::Subquery(query) => self.scalar_subquery(query),
             E::CompoundFieldAccess { root, access_chain } => self.subscript(root, access_chain),
             E::Tuple(_) => Err(Failure::unsupported("a row constructor here")),
-            E::Array(array) => self.array(&array.elem, e.span()),
+            E::Array(array) => self.array(&array.elem, e.start()),
             E::Prefixed { .. } => Err(Failure::unsupported("this kind of literal")),
             other => {
                 let failure = Failure::unsupported(format!("the expression \"{other}\""));
@@ -287,15 +289,15 @@ impl Binder<'_> {
                 {
                     return number(&format!("-{text}"));
                 }
-                self.function_of("-", &[e], e.span())
+                self.function_of("-", &[e], e.start())
             }
-            UnaryOperator::BitwiseNot => self.function_of("~", &[e], e.span()),
-            UnaryOperator::PGAbs => self.function_of("abs", &[e], e.span()),
+            UnaryOperator::BitwiseNot => self.function_of("~", &[e], e.start()),
+            UnaryOperator::PGAbs => self.function_of("abs", &[e], e.start()),
             UnaryOperator::PGSquareRoot => {
                 let float = self.cast(e, &ast::DataType::Float8)?;
-                self.call("sqrt", vec![float], e.span())
+                self.call("sqrt", vec![float], e.start())
             }
-            UnaryOperator::PGCubeRoot => self.function_of("cbrt", &[e], e.span()),
+            UnaryOperator::PGCubeRoot => self.function_of("cbrt", &[e], e.start()),
             other => Err(Failure::unsupported(format!("the operator {other}"))),
         }
     }
@@ -318,7 +320,7 @@ impl Binder<'_> {
         if let (Some(l), Some(r)) = (row_of(l), row_of(r)) {
             return self.same_rows(&l, &r);
         }
-        let span = l.span();
+        let span = l.start();
         let (l, r) = (self.expr(l)?, self.expr(r)?);
         let (l, r) = self
             .alike(CompareOp::Eq, l, r)
@@ -334,7 +336,7 @@ impl Binder<'_> {
                 .collect::<Result<Vec<_>>>()?;
             return Ok(Expr::Or(terms));
         }
-        let span = e.span();
+        let span = e.start();
         let operand = self.expr(e)?;
         let items = list
             .iter()
@@ -366,8 +368,9 @@ impl Binder<'_> {
             Err(_) => {
                 let mut terms = Vec::new();
                 for item in items {
+                    let operand = self.copy(&operand)?;
                     let (l, r) = self
-                        .alike(CompareOp::Eq, operand.clone(), item)
+                        .alike(CompareOp::Eq, operand, item)
                         .map_err(|f| self.at(f, span))?;
                     terms.push(Expr::Compare(CompareOp::Eq, Box::new(l), Box::new(r)));
                 }
@@ -426,25 +429,13 @@ impl Binder<'_> {
         conditions: &[ast::CaseWhen],
         otherwise: Option<&ast::Expr>,
     ) -> Result<Expr> {
+        let operand = operand.map(|e| self.operand(e)).transpose()?;
         let mut tests = Vec::new();
         let mut results = Vec::new();
-        let mut locals = Locals::default();
-        // A volatile operand is evaluated once for all tests.
-        let shared = match operand.filter(|e| row_of(e).is_none() && conditions.len() > 1) {
-            Some(e) => Some(self.expr(e)?).filter(Expr::is_volatile),
-            None => None,
-        };
-        let shared = shared.map(|e| locals.share(e));
         for when in conditions {
-            tests.push(match (operand, &shared) {
-                (_, Some(shared)) => {
-                    let value = self.expr(&when.condition)?;
-                    self.compare(CompareOp::Eq, shared.clone(), value)?
-                }
-                (Some(operand), None) => {
-                    self.compare_ast(CompareOp::Eq, operand, &when.condition)?
-                }
-                (None, None) => self.condition(&when.condition, "CASE/WHEN")?,
+            tests.push(match &operand {
+                Some(operand) => self.compare_operand(CompareOp::Eq, operand, &when.condition)?,
+                None => self.condition(&when.condition, "CASE/WHEN")?,
             });
             results.push(self.expr(&when.result)?);
         }
@@ -469,7 +460,11 @@ impl Binder<'_> {
             otherwise,
             data_type,
         };
-        Ok(locals.around(case.check_branches()?))
+        let case = case.check_branches()?;
+        match operand {
+            Some(operand) => Ok(operand.around(case)),
+            None => Ok(case),
+        }
     }
 }
 

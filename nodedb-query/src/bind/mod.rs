@@ -32,7 +32,9 @@ mod row;
 mod select;
 mod sequence;
 mod set;
+mod shared;
 mod special;
+mod start;
 mod trial;
 mod view;
 mod window;
@@ -40,12 +42,14 @@ mod with;
 mod write;
 mod zone;
 
+use std::cell::OnceCell;
 use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::plan::GetRow;
+use nodedb_types::budget;
 use nodedb_types::limits::CHARACTERS_MAX;
 use nodedb_types::name::SearchPath;
 use nodedb_types::schema::View;
@@ -65,6 +69,7 @@ use crate::rel::{ColumnId, Extra, Rel, SubqueryKind};
 use crate::rules;
 
 use aggregate::Grouping;
+pub use aggregate::aggregates;
 pub use define::{
     Reads, check_definitions, check_policy, check_transform, is_default_volatile, policy_condition,
     reads_of, type_over,
@@ -134,6 +139,14 @@ pub(crate) struct Query {
 /// `parameter_types`: those the client declared; the rest are inferred.
 /// Fails with the SQLSTATE that PostgreSQL gives, 0A000 for what is not supported.
 pub fn bind(
+    statement: &ast::Statement,
+    parameter_types: &[Option<DataType>],
+    context: &BindContext<'_>,
+) -> Result<Bound> {
+    budget::scope(|| bind_statement(statement, parameter_types, context))
+}
+
+fn bind_statement(
     statement: &ast::Statement,
     parameter_types: &[Option<DataType>],
     context: &BindContext<'_>,
@@ -293,6 +306,10 @@ impl Template {
     }
 
     fn instantiate(&self, given: &Given<'_>) -> Result<Plan> {
+        budget::scope(|| self.plan(given))
+    }
+
+    fn plan(&self, given: &Given<'_>) -> Result<Plan> {
         match self {
             Template::Query(query, key_read) => {
                 if let Some(read) = key_read
@@ -361,6 +378,8 @@ enum Clause {
 
 pub(crate) struct Binder<'a> {
     context: &'a BindContext<'a>,
+    /// Characters of the text before each of its lines.
+    line_starts: OnceCell<Vec<usize>>,
     parameters: Vec<Option<DataType>>,
     /// Those that stand where any type will do, before anything has told theirs.
     untyped: Vec<usize>,
@@ -442,6 +461,7 @@ impl<'a> Binder<'a> {
     fn new(context: &'a BindContext<'a>, parameter_types: &[Option<DataType>]) -> Binder<'a> {
         Binder {
             context,
+            line_starts: OnceCell::new(),
             parameters: parameter_types.to_vec(),
             untyped: Vec::new(),
             next_column: 0,
@@ -570,11 +590,13 @@ impl<'a> Binder<'a> {
     }
 
     fn column_id(&mut self) -> ColumnId {
+        budget::tick();
         self.next_column += 1;
         ColumnId(self.next_column)
     }
 
     fn relation_id(&mut self) -> Result<u32> {
+        budget::tick();
         self.next_scan += 1;
         if self.next_scan > RELATIONS_MAX {
             return Err(Failure::new(
@@ -595,6 +617,7 @@ impl<'a> Binder<'a> {
     /// Enters one more level of nesting; the parser has its own cap, this one guards what it lets
     /// through.
     fn nested<T>(&mut self, f: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        budget::tick();
         self.depth += 1;
         if self.depth > limits::STATEMENT_DEPTH_MAX {
             return Err(Failure::new(
@@ -622,16 +645,20 @@ impl<'a> Binder<'a> {
 
     /// The 1-based position of a span's start, in characters.
     fn position(&self, span: Span) -> Option<u32> {
-        if span.start.line == 0 {
-            return None;
+        match span.start.line {
+            0 => return None,
+            1 => return u32::try_from(span.start.column).ok(),
+            _ => {}
         }
-        let before: usize = self
-            .context
-            .text
-            .split_inclusive('\n')
-            .take(span.start.line as usize - 1)
-            .map(|line| line.chars().count())
-            .sum();
+        let starts = self.line_starts.get_or_init(|| {
+            let lines = self.context.text.split_inclusive('\n');
+            let ends = lines.scan(0, |end, line| {
+                *end += line.chars().count();
+                Some(*end)
+            });
+            std::iter::once(0).chain(ends).collect()
+        });
+        let before = starts[(span.start.line as usize - 1).min(starts.len() - 1)];
         u32::try_from(before + span.start.column as usize).ok()
     }
 

@@ -3,10 +3,11 @@
 use nodedb_types::limits::CHARACTERS_MAX;
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
-use sqlparser::ast::{self, BinaryOperator, Spanned};
+use sqlparser::ast::{self, BinaryOperator};
 use sqlparser::tokenizer::Span;
 
 use super::row::row_of;
+use super::start::Start;
 use super::{Binder, type_of};
 use crate::expr::types::{comparison_type, plain};
 use crate::expr::{CompareOp, Expr, Unknown};
@@ -72,7 +73,7 @@ impl Binder<'_> {
         if let (Some(l), Some(r)) = (row_of(left), row_of(right)) {
             return self.compare_rows(op, &l, &r);
         }
-        let span = left.span();
+        let span = left.start();
         let (l, r) = (self.expr(left)?, self.expr(right)?);
         self.compare(op, l, r).map_err(|f| self.at(f, span))
     }
@@ -133,7 +134,7 @@ impl Binder<'_> {
         op: &BinaryOperator,
         right: &ast::Expr,
     ) -> Result<Expr> {
-        let span = left.span();
+        let span = left.start();
         let symbol = symbol(op)?;
         let (l, r) = (self.expr(left)?, self.expr(right)?);
         let (symbol, negated) = match symbol.as_str() {
@@ -234,7 +235,7 @@ impl Binder<'_> {
         if any {
             return Err(Failure::unsupported("LIKE ANY"));
         }
-        let span = e.span();
+        let span = e.start();
         let mut arguments = vec![self.expr(e)?, self.expr(pattern)?];
         if let Some(escape) = escape {
             let text = super::expression::string_value(&escape.value)?;
@@ -255,7 +256,7 @@ impl Binder<'_> {
         pattern: &ast::Expr,
         escape: Option<&ast::ValueWithSpan>,
     ) -> Result<Expr> {
-        let span = e.span();
+        let span = e.start();
         let left = self.expr(e)?;
         let mut arguments = vec![self.expr(pattern)?];
         if let Some(escape) = escape {
@@ -333,7 +334,7 @@ impl Binder<'_> {
         right: &ast::Expr,
         any: bool,
     ) -> Result<Expr> {
-        let span = left.span();
+        let span = left.start();
         match (comparison(op), any) {
             (Some(CompareOp::Eq), true) => {}
             (Some(CompareOp::NotEq), false) => {

@@ -3,6 +3,7 @@
 //! A row is no value of a type here; it exists where it is compared, tested for NULL or looked for
 //! in a list or a query, and is taken apart there.
 
+use nodedb_types::budget;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
@@ -141,7 +142,11 @@ impl Binder<'_> {
         for item in items {
             operands.push(self.expr(item)?);
         }
+        let (expressions, bytes) = (self.expressions, budget::held());
         let query = exact(self.inner(query)?);
+        // It is copied twice below, and nested copies multiply.
+        self.count_expressions(self.expressions - expressions)?;
+        budget::reserve(2 * budget::held().saturating_sub(bytes));
         if query.columns.len() != items.len() {
             let what = match query.columns.len() > items.len() {
                 true => "subquery has too many columns",
@@ -210,16 +215,18 @@ impl Binder<'_> {
             Some(low) => (low, true),
             None => (low, false),
         };
+        // PostgreSQL evaluates it for each bound.
+        let operand = self.operand(e)?.repeating_volatile();
         let within = |binder: &mut Self, low, high| -> Result<Expr> {
-            let above = binder.compare_ast(CompareOp::GtEq, e, low)?;
-            let below = binder.compare_ast(CompareOp::LtEq, e, high)?;
+            let above = binder.compare_operand(CompareOp::GtEq, &operand, low)?;
+            let below = binder.compare_operand(CompareOp::LtEq, &operand, high)?;
             Ok(Expr::And(vec![above, below]))
         };
-        let range = within(self, low, high)?;
-        if !symmetric {
-            return Ok(range);
+        let mut range = within(self, low, high)?;
+        if symmetric {
+            range = Expr::Or(vec![range, within(self, high, low)?]);
         }
-        Ok(Expr::Or(vec![range, within(self, high, low)?]))
+        Ok(operand.around(range))
     }
 }
 

@@ -7,6 +7,7 @@ mod subquery;
 
 pub(super) use label::output_name;
 
+use nodedb_types::limits::SELECT_LIST_MAX;
 use nodedb_types::value::Array;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
@@ -561,6 +562,10 @@ impl Binder<'_> {
                 other => {
                     return Err(Failure::unsupported(format!("the select item \"{other}\"")));
                 }
+            }
+            if list.len() > SELECT_LIST_MAX {
+                let message = format!("target lists can have at most {SELECT_LIST_MAX} entries");
+                return Err(Failure::new(SqlState::TooManyColumns, message));
             }
         }
         Ok(list)

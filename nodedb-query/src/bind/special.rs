@@ -8,11 +8,12 @@ use sqlparser::ast::{self, Spanned};
 use sqlparser::tokenizer::Span;
 
 use super::name::{fold_case, name_parts, schema_and_name};
+use super::start::Start;
 use super::{Binder, type_of};
 use crate::catalog::CatalogType;
 use crate::expr::types::{casts_explicitly, common_type};
-use crate::expr::volatile::Locals;
 use crate::expr::{CompareOp, Expr};
+use crate::function::extreme::{GREATEST, LEAST};
 use crate::function::resolve::undefined;
 use crate::function::set::is_set_function;
 use crate::function::{absent, overloads};
@@ -194,7 +195,7 @@ impl Binder<'_> {
         {
             return self.interval_cast(e, fields.map(super::duration::range), *precision);
         }
-        let span = e.span();
+        let span = e.start();
         let digits = match to {
             ast::DataType::Timestamp(Some(digits), _) => Some(*digits),
             _ => None,
@@ -249,7 +250,7 @@ impl Binder<'_> {
     }
 
     pub(super) fn extract(&mut self, field: &ast::DateTimeField, e: &ast::Expr) -> Result<Expr> {
-        let span = e.span();
+        let span = e.start();
         let field = field.to_string().trim_matches('\'').to_lowercase();
         let field = Expr::Constant(Value::Text(field), DataType::Text(None));
         let operand = self.expr(e)?;
@@ -265,7 +266,7 @@ impl Binder<'_> {
         let one = ast::Expr::value(ast::Value::Number("1".to_owned(), false));
         let mut arguments = vec![e, from.unwrap_or(&one)];
         arguments.extend(count);
-        self.function_of("substring", &arguments, e.span())
+        self.function_of("substring", &arguments, e.start())
     }
 
     pub(super) fn trim(
@@ -283,7 +284,7 @@ impl Binder<'_> {
         let mut arguments = vec![e];
         arguments.extend(what);
         arguments.extend(characters.into_iter().flatten());
-        self.function_of(name, &arguments, e.span())
+        self.function_of(name, &arguments, e.start())
     }
 
     pub(super) fn collate(&mut self, e: &ast::Expr, name: &ast::ObjectName) -> Result<Expr> {
@@ -465,45 +466,33 @@ impl Binder<'_> {
     }
 
     fn nullif(&mut self, a: &ast::Expr, b: &ast::Expr) -> Result<Expr> {
-        let mut locals = Locals::default();
-        let first = locals.share(self.typed(a)?);
+        let first = self.typed(a)?;
         let second = self.expr(b)?;
         let data_type = first.data_type();
-        let equal = self.compare(CompareOp::Eq, first.clone(), second)?;
-        Ok(locals.around(Expr::Case {
+        let (first, shared) = self.share(first);
+        let compared = self.copy(&first)?;
+        let equal = self.compare(CompareOp::Eq, compared, second)?;
+        let case = Expr::Case {
             branches: vec![(equal, Expr::Constant(Value::Null, data_type))],
             otherwise: Box::new(first),
             data_type,
-        }))
+        };
+        Ok(super::shared::with_shared(shared, case))
     }
 
     /// GREATEST and LEAST: NULL only when every argument is.
     fn extreme(&mut self, name: &str, arguments: &[&ast::Expr]) -> Result<Expr> {
         let items = self.exprs(arguments)?;
-        let (items, data_type) = self.unified(&name.to_uppercase(), items)?;
-        let op = if name == "greatest" {
-            CompareOp::GtEq
-        } else {
-            CompareOp::LtEq
-        };
-        let mut locals = Locals::default();
-        let mut items = items.into_iter().map(|e| locals.share(e));
-        let first = items
-            .next()
-            .unwrap_or(Expr::Constant(Value::Null, data_type));
-        let best = items.fold(first, |best, item| Expr::Case {
-            branches: vec![
-                (Expr::IsNull(Box::new(item.clone())), best.clone()),
-                (Expr::IsNull(Box::new(best.clone())), item.clone()),
-                (
-                    Expr::Compare(op, Box::new(best.clone()), Box::new(item.clone())),
-                    best,
-                ),
-            ],
-            otherwise: Box::new(item),
-            data_type,
-        });
-        Ok(locals.around(best))
+        let (arguments, returns) = self.unified(&name.to_uppercase(), items)?;
+        Ok(Expr::Call {
+            function: if name == "greatest" {
+                &GREATEST
+            } else {
+                &LEAST
+            },
+            arguments,
+            returns,
+        })
     }
 
     /// `text_match` and the like: the index of the relation or column that is named answers.
@@ -514,7 +503,7 @@ impl Binder<'_> {
         query: &ast::Expr,
     ) -> Result<Expr> {
         let name = function.name;
-        let span = target.span();
+        let span = target.start();
         let (relation, column) = self.index_target(target)?;
         let Some(scan) = relation.scan.clone() else {
             return Err(self.at(
@@ -611,7 +600,7 @@ impl Binder<'_> {
             self.names_all(&relation.columns);
             return Ok((relation, None));
         }
-        let span = target.span();
+        let span = target.start();
         let Expr::Column { id, .. } = self.expr(target)? else {
             return Err(self.at(
                 Failure::new(

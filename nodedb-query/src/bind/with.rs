@@ -9,6 +9,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use nodedb_types::arrow_map::BatchBuilder;
+use nodedb_types::budget;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 
@@ -163,6 +164,7 @@ impl Binder<'_> {
                 None if with.recursive => CteBody::Recursive(Arc::new((*table.query).clone())),
                 None => CteBody::Query(Arc::new((*table.query).clone())),
             };
+            budget::spend(self.ctes.len());
             self.ctes.push(Cte {
                 // What writes is bound already.
                 named: matches!(body, CteBody::Written(..)),

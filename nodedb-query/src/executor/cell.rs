@@ -13,6 +13,7 @@ use datafusion_common::Result;
 use futures::{StreamExt, TryStreamExt, stream};
 use nodedb_types::DataType;
 use nodedb_types::arrow_map::arrow_type;
+use nodedb_types::budget;
 
 use super::error::wrap;
 use super::key;
@@ -82,6 +83,10 @@ pub(super) struct Computed {
 
 impl Computed {
     pub(super) fn apply(&self, batch: RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
+        budget::scope(|| Ok(self.compute(batch, schema))).map_err(wrap)?
+    }
+
+    fn compute(&self, batch: RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
         let batch = match &self.condition {
             None => batch,
             Some(condition) => {

@@ -15,6 +15,7 @@ use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
 use nodedb_types::arrow_map::{arrow_type, value_at};
+use nodedb_types::budget;
 use nodedb_types::json::{self, Json};
 use nodedb_types::{DataType, Failure, SqlState, Value};
 
@@ -255,10 +256,15 @@ impl Collected {
     }
 
     pub(super) fn value(&self) -> nodedb_types::Result<Value> {
+        budget::scope(|| self.combined())
+    }
+
+    fn combined(&self) -> nodedb_types::Result<Value> {
         if self.rows.is_empty() {
             return Ok(Value::Null);
         }
         let rows = self.ordered()?;
+        budget::reserve(self.bytes - size_of::<Value>() * self.rows.len() * self.how.types.len());
         match (self.how.kind, self.how.returns) {
             (AggregateKind::StringAgg, DataType::Bytea) => bytes(&rows),
             (AggregateKind::StringAgg, _) => text(&rows),
@@ -340,10 +346,9 @@ fn object(rows: &[&Vec<Value>]) -> nodedb_types::Result<Value> {
 impl Accumulator for Collected {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         let rows = values.first().map_or(0, |v| v.len());
-        for row in 0..rows {
-            self.push(values, row).map_err(wrap)?;
-        }
-        Ok(())
+        // The operator charges them only afterwards.
+        let push = || budget::ticking(0..rows).try_for_each(|row| self.push(values, row));
+        budget::scope(push).map_err(wrap)
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {

@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::compute::take;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion_common::{DataFusionError, Result};
 use futures::{StreamExt, TryStreamExt, stream};
 use nodedb_types::arrow_map::{arrow_type, value_at};
+use nodedb_types::budget;
 use nodedb_types::{DataType, Value};
 
 use super::error::wrap;
@@ -86,11 +87,11 @@ struct Expansion {
 
 impl Expansion {
     fn new(batch: RecordBatch, calls: Arc<Vec<Call>>, schema: SchemaRef) -> Result<Expansion> {
-        let evaluate = |e: &Expr| eval::evaluate(e, &batch).map_err(wrap);
+        let evaluate = |e: &Expr| eval::evaluate(e, &batch);
         let arguments = calls
             .iter()
-            .map(|call| call.arguments.iter().map(evaluate).collect())
-            .collect::<Result<_>>()?;
+            .map(|call| call.arguments.iter().map(evaluate).collect());
+        let arguments = budget::scope(|| arguments.collect()).map_err(wrap)?;
         Ok(Expansion {
             batch,
             calls,
@@ -100,8 +101,15 @@ impl Expansion {
         })
     }
 
+    /// What each copy of an input row takes.
+    fn row_bytes(&self, at: usize) -> usize {
+        let cells = self.batch.columns().iter();
+        let sizes = cells.map(|cells| cells.slice(at, 1).to_data().get_slice_memory_size());
+        sizes.flatten().sum()
+    }
+
     fn piece(&mut self) -> nodedb_types::Result<Option<Piece>> {
-        let mut rows = Vec::new();
+        let (mut rows, mut copied_bytes) = (Vec::new(), 0);
         let mut columns: Vec<Vec<Value>> = vec![Vec::new(); self.calls.len()];
         while self.next < self.batch.num_rows() && rows.len() < BATCH_ROWS {
             let at = self.next;
@@ -112,9 +120,14 @@ impl Expansion {
                 let row = values
                     .map(|(array, e)| value_at(array, at, &e.data_type()))
                     .collect::<nodedb_types::Result<Vec<Value>>>()?;
+                eval::pay_for_call(&row);
                 lists.push(call.values(&row)?);
             }
             let longest = lists.iter().map(Vec::len).max().unwrap_or(0);
+            if longest > 1 {
+                copied_bytes += longest * self.row_bytes(at);
+            }
+            budget::reserve(copied_bytes + longest * columns.len() * size_of::<Value>());
             rows.extend(std::iter::repeat_n(at as u32, longest));
             for (column, mut list) in columns.iter_mut().zip(lists) {
                 list.resize(longest, Value::Null);
@@ -129,7 +142,7 @@ impl Iterator for Expansion {
     type Item = Result<RecordBatch>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (rows, columns) = match self.piece().map_err(wrap) {
+        let (rows, columns) = match budget::scope(|| self.piece()).map_err(wrap) {
             Ok(piece) => piece?,
             Err(error) => {
                 self.next = self.batch.num_rows();

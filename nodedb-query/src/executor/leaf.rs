@@ -12,6 +12,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{Get, LeafReport, Order, Output, SetQuery};
 use nodedb_types::arrow_map::arrow_type;
+use nodedb_types::budget;
 use nodedb_types::{DataType, Failure};
 
 use super::cores::Cores;
@@ -266,10 +267,8 @@ fn by_core(
 }
 
 fn project(batch: &RecordBatch, expressions: &[Expr]) -> nodedb_types::Result<RecordBatch> {
-    let arrays = expressions
-        .iter()
-        .map(|e| eval::evaluate(e, batch))
-        .collect::<nodedb_types::Result<Vec<ArrayRef>>>()?;
+    let arrays = expressions.iter().map(|e| eval::evaluate(e, batch));
+    let arrays: Vec<ArrayRef> = budget::scope(|| arrays.collect())?;
     let fields: Vec<Field> = arrays
         .iter()
         .enumerate()

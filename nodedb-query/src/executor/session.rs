@@ -13,6 +13,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, stream};
 use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::plan::{SetExpr, SetQuery};
+use nodedb_types::budget;
 use nodedb_types::{Failure, Result};
 
 use super::error::unwrap;
@@ -24,6 +25,7 @@ use super::temporary::TemporaryFiles;
 use super::{Outline, RelationalPlan, Reports, RunContext};
 use crate::expr::builder::{batch_of, result_schema, rows_only};
 use crate::expr::{ColumnId, Expr, eval};
+use crate::plan::Cost;
 use crate::planner::{self, Sizes};
 use crate::rel::Rel;
 
@@ -70,9 +72,11 @@ async fn start(
     let shown = plan.query.columns.iter();
     let shown = shown.map(|(id, column)| (*id, column.data_type)).collect();
     let sizes = sizes(&mut plan.query.rel, &context).await?;
-    let graph = planner::plan(plan.query.rel, sizes)?;
-    let physical = Physical::query(graph, &shown, context, plan.environment).map_err(unwrap)?;
-    let rows = physical.execute(0, task).map_err(unwrap)?;
+    let rows = budget::scope(|| {
+        let graph = planner::plan(plan.query.rel, sizes)?;
+        let physical = Physical::query(graph, &shown, context, plan.environment).map_err(unwrap)?;
+        physical.execute(0, task).map_err(unwrap)
+    })?;
     let schema = result_schema(&columns);
     let rows = rows.map(move |batch| {
         let batch = batch.map_err(unwrap)?;
@@ -111,9 +115,23 @@ pub(super) async fn sizes(rel: &mut Rel, context: &RunContext) -> Result<Sizes> 
     Ok(sizes)
 }
 
-/// The row of a query that reads nothing, such as `SELECT 1`; it needs no plan. `None` where the
+/// The row of a query that reads nothing, if a worker can compute it without delaying other sessions.
+pub(super) fn short_constant(
+    plan: &RelationalPlan,
+    context: &RunContext,
+) -> Option<Result<RecordBatch>> {
+    let expressions = constant(plan, context)?;
+    let row = || constant_row(plan, expressions);
+    match Cost::of(expressions.iter().map(|(_, e)| e)) {
+        Cost::Small => Some(budget::scope(row)),
+        Cost::Unknown => budget::attempt(row),
+        Cost::UnknownWithEffects => None,
+    }
+}
+
+/// The expressions of a query that reads nothing, such as `SELECT 1`; it needs no plan. `None` where the
 /// plan is all that is wanted: its functions may do something.
-pub(super) fn constant(plan: &RelationalPlan, context: &RunContext) -> Option<Result<RecordBatch>> {
+fn constant<'p>(plan: &'p RelationalPlan, context: &RunContext) -> Option<&'p [(ColumnId, Expr)]> {
     let reports = context.explain.as_ref();
     if reports.is_some_and(|reports| reports.wanted_outline().is_some()) {
         return None;
@@ -126,7 +144,7 @@ pub(super) fn constant(plan: &RelationalPlan, context: &RunContext) -> Option<Re
     if !one_row || expressions.iter().any(|(_, e)| e.has_subquery()) {
         return None;
     }
-    Some(constant_row(plan, expressions))
+    Some(expressions)
 }
 
 fn constant_row(plan: &RelationalPlan, expressions: &[(ColumnId, Expr)]) -> Result<RecordBatch> {
@@ -146,7 +164,8 @@ pub(super) fn run(
     context: RunContext,
     files: Option<TemporaryFiles>,
 ) -> BoxStream<'static, Result<RecordBatch>> {
-    if let Some(row) = constant(&plan, &context) {
+    if let Some(expressions) = constant(&plan, &context) {
+        let row = budget::scope(|| constant_row(&plan, expressions));
         return stream::once(async move { row }).boxed();
     }
     start(plan, context, files)

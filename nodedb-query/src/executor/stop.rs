@@ -7,31 +7,28 @@
 
 use std::cell::RefCell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_bridge::account::MemoryAccount;
+pub(super) use nodedb_bridge::offload::Stop;
+use nodedb_bridge::offload::Supervisor;
+use nodedb_types::Result;
+use nodedb_types::budget::Governed;
 
 thread_local! {
     static CURRENT: RefCell<Option<Stop>> = const { RefCell::new(None) };
 }
 
-/// A query's stop sign, raised by its reader.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Stop(Arc<AtomicBool>);
-
-impl Stop {
-    pub(super) fn raise(&self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-
-    /// Makes it the sign of the query that the calling thread runs, until the guard is dropped.
-    pub(super) fn watch(&self) -> Watched {
-        CURRENT.set(Some(self.clone()));
-        Watched
+/// Makes `stop` and `account` those of the query that the calling thread runs, until the guard is dropped.
+pub(super) fn watch(stop: Stop, account: Arc<MemoryAccount>) -> Watched {
+    CURRENT.set(Some(stop.clone()));
+    Watched {
+        _governed: Supervisor::of_statement(stop, account),
     }
 }
 
-pub(super) struct Watched;
+pub(super) struct Watched {
+    _governed: Governed,
+}
 
 impl Drop for Watched {
     fn drop(&mut self) {
@@ -41,15 +38,5 @@ impl Drop for Watched {
 
 /// Fails with 57014 when nobody waits for the thread's query any more.
 pub(super) fn check() -> Result<()> {
-    let raised = CURRENT.with_borrow(|stop| {
-        let stop = stop.as_ref();
-        stop.is_some_and(|stop| stop.0.load(Ordering::Relaxed))
-    });
-    match raised {
-        false => Ok(()),
-        true => Err(Failure::new(
-            SqlState::QueryCanceled,
-            "canceling statement because nobody waits for it",
-        )),
-    }
+    CURRENT.with_borrow(|stop| stop.as_ref().map_or(Ok(()), Stop::check))
 }

@@ -21,11 +21,12 @@ use arrow::array::RecordBatch;
 use futures::channel::{mpsc as bounded, oneshot};
 use futures::{SinkExt, Stream, StreamExt};
 use nodedb_bridge::schedule;
+use nodedb_types::limits::{PAUSED_QUERIES_MAX, STACK_BYTES};
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::sync::mpsc;
 
 use super::session;
-use super::stop::Stop;
+use super::stop::{self, Stop};
 use super::temporary::TemporaryFiles;
 use super::{RelationalPlan, RunContext};
 
@@ -35,11 +36,10 @@ const RESULT_BATCHES: usize = 2;
 const WAITING_MAX: usize = 10_000;
 /// How long a thread waits for its next query before it ends.
 const IDLE: Duration = Duration::from_secs(10);
+/// How long a query waits for its reader before it counts as paused.
+const PAUSED_AFTER: Duration = Duration::from_millis(20);
 /// Computations that wait for one thread; those who have more wait for room.
 const COMPUTATIONS_PER_THREAD_MAX: usize = 64;
-/// Stack of a thread, bytes: as a session's worker has it, because what is computed here in its
-/// place recurses with the statement. Only pages that are touched take memory.
-const STACK_BYTES: usize = 256 << 20;
 
 #[derive(Clone, Debug)]
 pub struct ExecutorConfig {
@@ -68,8 +68,9 @@ struct Job {
 }
 
 /// Queries that wait, and the threads that run them.
-#[derive(Default)]
 struct Line {
+    queries_max: usize,
+    files: Option<TemporaryFiles>,
     state: Mutex<LineState>,
     changed: Condvar,
 }
@@ -79,6 +80,8 @@ struct LineState {
     waiting: VecDeque<Job>,
     threads: usize,
     idle: usize,
+    /// Threads that wait for the readers of their queries.
+    paused: usize,
     /// The executor is gone: threads end when nothing waits.
     closed: bool,
 }
@@ -86,6 +89,64 @@ struct LineState {
 impl Line {
     fn lock(&self) -> MutexGuard<'_, LineState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Wakes or starts a thread for a query that waits, if one more may run.
+    fn serve(self: &Arc<Self>, mut state: MutexGuard<'_, LineState>, priority: fn()) -> Result<()> {
+        let running = state.threads - state.paused.min(PAUSED_QUERIES_MAX);
+        if state.idle >= state.waiting.len() {
+            self.changed.notify_one();
+        } else if running < self.queries_max {
+            state.threads += 1;
+            drop(state);
+            self.start_thread(priority)?;
+        }
+        Ok(())
+    }
+
+    fn start_thread(self: &Arc<Self>, priority: fn()) -> Result<()> {
+        let line = self.clone();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build();
+        let started = runtime.and_then(|runtime| {
+            start("query".to_owned(), priority, move || {
+                while let Some(job) = line.next() {
+                    // A panic was reported where it happened; the reader sees that no end was said.
+                    let _ = catch_unwind(AssertUnwindSafe(|| {
+                        runtime.block_on(run(job, &line));
+                    }));
+                }
+            })
+        });
+        started.map_err(|error| {
+            let mut state = self.lock();
+            state.threads -= 1;
+            // Another thread takes what waits, if there is one.
+            if state.threads == 0 {
+                state.waiting.clear();
+            }
+            Failure::new(SqlState::InsufficientResources, "no thread for a query")
+                .with_detail(error.to_string())
+        })
+    }
+
+    /// Awaits `send`. A query whose reader takes its time, such as a cursor, leaves its place to another one.
+    async fn hand_over<T>(self: &Arc<Self>, send: impl Future<Output = T>) -> T {
+        let mut send = std::pin::pin!(send);
+        // reason: only time tells a reader that is paused from one that is busy.
+        if let Ok(sent) = tokio::time::timeout(PAUSED_AFTER, &mut send).await {
+            return sent;
+        }
+        {
+            let mut state = self.lock();
+            state.paused += 1;
+            // The new thread inherits the priority. Without it the queries go on waiting.
+            let _ = self.serve(state, || ());
+        }
+        let sent = send.await;
+        self.lock().paused -= 1;
+        sent
     }
 
     /// The next query that somebody still wants; `None` when the thread is to end.
@@ -150,8 +211,6 @@ impl<T> Worker<T> {
 /// Runs relational plans. Its threads end when it is dropped and their queries have ended.
 pub struct Executor {
     line: Arc<Line>,
-    queries_max: usize,
-    files: Option<TemporaryFiles>,
     computations: Vec<Worker<(Work, Slot)>>,
 }
 
@@ -167,20 +226,23 @@ impl Executor {
             computations.push(Worker::of(jobs));
         }
         Ok(Executor {
-            line: Arc::default(),
-            queries_max: config.queries_max.max(1),
-            files: config.temporary_files,
+            line: Arc::new(Line {
+                queries_max: config.queries_max.max(1),
+                files: config.temporary_files,
+                state: Mutex::default(),
+                changed: Condvar::new(),
+            }),
             computations,
         })
     }
 
     pub fn temporary_files(&self) -> Option<&TemporaryFiles> {
-        self.files.as_ref()
+        self.line.files.as_ref()
     }
 
     /// Runs a plan; dropping the stream cancels it. Fails with 53300 when every thread is full.
     pub fn run(&self, plan: RelationalPlan, context: RunContext) -> Result<RowStream> {
-        if let Some(row) = session::constant(&plan, &context) {
+        if let Some(row) = session::short_constant(&plan, &context) {
             let (mut results, rows) = bounded::channel(RESULT_BATCHES);
             // The channel was just made and has room.
             let _ = results.try_send(Message::Rows(row));
@@ -202,41 +264,8 @@ impl Executor {
             results,
             stop: rows.stop.clone(),
         });
-        if state.idle >= state.waiting.len() {
-            self.line.changed.notify_one();
-        } else if state.threads < self.queries_max {
-            state.threads += 1;
-            drop(state);
-            self.start_thread()?;
-        }
+        self.line.serve(state, schedule::give_way)?;
         Ok(rows)
-    }
-
-    fn start_thread(&self) -> Result<()> {
-        let (line, files) = (self.line.clone(), self.files.clone());
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .build();
-        let started = runtime.and_then(|runtime| {
-            start("query".to_owned(), schedule::give_way, move || {
-                while let Some(job) = line.next() {
-                    // A panic was reported where it happened; the reader sees that no end was said.
-                    let _ = catch_unwind(AssertUnwindSafe(|| {
-                        runtime.block_on(run(job, files.clone()));
-                    }));
-                }
-            })
-        });
-        started.map_err(|error| {
-            let mut state = self.line.lock();
-            state.threads -= 1;
-            // Another thread takes what waits, if there is one.
-            if state.threads == 0 {
-                state.waiting.clear();
-            }
-            Failure::new(SqlState::InsufficientResources, "no thread for a query")
-                .with_detail(error.to_string())
-        })
     }
 
     /// Computes something in one go, milliseconds at the most. Waits for room; once it is begun it
@@ -295,15 +324,15 @@ fn compute(mut queue: mpsc::Receiver<(Work, Slot)>) {
     }
 }
 
-async fn run(job: Job, files: Option<TemporaryFiles>) {
+async fn run(job: Job, line: &Arc<Line>) {
     let Job {
         plan,
         context,
         mut results,
         stop,
     } = job;
-    let _watched = stop.watch();
-    let mut rows = session::run(plan, context, files);
+    let _watched = stop::watch(stop, context.account.clone());
+    let mut rows = session::run(plan, context, line.files.clone());
     let mut closed = results.clone();
     loop {
         // Whoever reads may go away while the next batch is being waited for.
@@ -319,13 +348,14 @@ async fn run(job: Job, files: Option<TemporaryFiles>) {
         match next {
             Some(batch) => {
                 let failed = batch.is_err();
-                if results.send(Message::Rows(batch)).await.is_err() || failed {
+                let send = results.send(Message::Rows(batch));
+                if line.hand_over(send).await.is_err() || failed {
                     break;
                 }
             }
             None => {
                 // Nobody may be left to hear it.
-                let _ = results.send(Message::End).await;
+                let _ = line.hand_over(results.send(Message::End)).await;
                 break;
             }
         }

@@ -1,8 +1,10 @@
 //! Values into arrays and back.
 
+use super::fold::bytes;
 use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{Schema, SchemaRef};
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
+use nodedb_types::budget;
 use nodedb_types::{DataType, Failure, Result, Value};
 use std::sync::Arc;
 
@@ -13,6 +15,7 @@ pub(crate) fn array_of<'a>(
 ) -> Result<ArrayRef> {
     let mut builder = BatchBuilder::new(&[(String::new(), *data_type)]);
     for value in values {
+        budget::reserve(bytes(value));
         builder.push_value(0, value)?;
         builder.end_row();
     }

@@ -12,15 +12,20 @@ use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, RecordBatch, new_empty_array, new_null_array,
 };
 use arrow::compute::{self, kernels::boolean};
+use arrow::datatypes::{Field, Fields, Schema};
 use nodedb_types::arrow_map::{arrow_type, value_at};
+use nodedb_types::budget;
 use nodedb_types::{DataType, Failure, Result, Value};
 
-use super::builder::array_of;
+use super::builder::{array_of, batch_of};
 use super::fold::{bytes, may_be_long};
 use super::list::ConstantSet;
-use super::{CompareOp, Expr, cast, volatile};
+use super::{CompareOp, Expr, cast};
 use crate::function::compare::with_one_nan;
-use crate::function::{Kernel, check_size, decimal};
+use crate::function::{Kernel, check_length, decimal};
+
+/// Rows of an operation over whole arrays that count as one unit of work.
+const ROWS_PER_UNIT: usize = 16;
 
 /// An array with a value per row, or one value for all of them.
 #[derive(Clone, Debug)]
@@ -43,7 +48,9 @@ impl Evaluated {
     }
 
     pub(crate) fn value(&self, row: usize, data_type: &DataType) -> Result<Value> {
-        value_at(&self.array, self.at(row), data_type)
+        let value = value_at(&self.array, self.at(row), data_type)?;
+        budget::scan(bytes(&value));
+        Ok(value)
     }
 
     /// With a value for each of `rows` rows.
@@ -54,6 +61,8 @@ impl Evaluated {
         if rows == 1 {
             return Ok(self.array);
         }
+        let bytes = self.array.to_data().get_slice_memory_size();
+        budget::reserve(bytes.map_err(arrow_failure)?.saturating_mul(rows));
         let zeros = arrow::array::UInt32Array::from(vec![0; rows]);
         compute::take(&self.array, &zeros, None).map_err(arrow_failure)
     }
@@ -69,14 +78,14 @@ pub(crate) fn evaluate(expr: &Expr, batch: &RecordBatch) -> Result<ArrayRef> {
     if batch.num_rows() == 0 {
         return Ok(new_empty_array(&arrow_type(&expr.data_type())));
     }
-    eval(expr, batch)?.into_array(batch.num_rows())
+    budget::scope(|| eval(expr, batch)?.into_array(batch.num_rows()))
 }
 
 /// The rows for which a condition is true, as a mask without NULLs. Where a term of an AND is not true, a later one
 /// does not fail.
 pub(crate) fn holds(condition: &Expr, batch: &RecordBatch) -> Result<BooleanArray> {
     let array = match condition {
-        Expr::And(terms) => junction(terms, batch, Junction::Condition)?.array,
+        Expr::And(terms) => budget::scope(|| junction(terms, batch, Junction::Condition))?.array,
         _ => evaluate(condition, batch)?,
     };
     Ok(true_only(array.as_boolean()))
@@ -93,17 +102,22 @@ pub(crate) fn true_only(mask: &BooleanArray) -> BooleanArray {
 
 pub(crate) fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
     let rows = batch.num_rows();
+    budget::spend(1 + rows / ROWS_PER_UNIT);
     Ok(match expr {
         Expr::Column { id, .. } => Evaluated::per_row(batch.column(id.0 as usize).clone()),
         Expr::Constant(value, data_type) => Evaluated {
             array: array_of(data_type, [value])?,
             scalar: true,
         },
-        Expr::Call {
-            function,
-            arguments,
-            ..
-        } if volatile::is_let(function) => volatile::eval_let(arguments, batch)?,
+        Expr::With(value, body) => {
+            let value = evaluate(value, batch)?;
+            let fields = batch.schema_ref().fields().iter().cloned();
+            let field = Field::new("", value.data_type().clone(), true);
+            let schema = Schema::new(fields.chain([Arc::new(field)]).collect::<Fields>());
+            let columns = [batch.columns(), &[value]].concat();
+            eval(body, &batch_of(Arc::new(schema), columns, rows)?)?
+        }
+        Expr::Shared(_) => Evaluated::per_row(batch.column(batch.num_columns() - 1).clone()),
         Expr::Call {
             function,
             arguments,
@@ -305,6 +319,7 @@ fn call(
         let result = if null && function.strict {
             Value::Null
         } else {
+            pay_for_call(&values);
             match function.kernel {
                 Kernel::Row(kernel) => kernel(&values)?,
                 Kernel::Typed(kernel) => kernel(&values, returns)?,
@@ -316,7 +331,7 @@ fn call(
         };
         if is_long {
             made += bytes(&result);
-            check_size(made.saturating_sub(given))?;
+            check_length(made.saturating_sub(given))?;
         }
         results.push(result);
     }
@@ -324,6 +339,14 @@ fn call(
         array: returned(results, returns)?,
         scalar,
     })
+}
+
+/// Counts one pass over the arguments of a kernel, and room for a result of twice their size. A kernel that
+/// needs more time or memory counts that itself.
+pub(crate) fn pay_for_call(arguments: &[Value]) {
+    let size: usize = arguments.iter().map(bytes).sum();
+    budget::scan(size);
+    budget::reserve(2 * size);
 }
 
 /// Row kernels give the plain type; a result type with a size applies it.
@@ -612,6 +635,7 @@ fn cast_array(
     let mut values = Vec::with_capacity(operand.array.len());
     for row in 0..operand.array.len() {
         let value = value_at(&operand.array, row, from)?;
+        pay_for_call(std::slice::from_ref(&value));
         values.push(cast::cast(value, to, explicit)?);
     }
     Ok(Evaluated {

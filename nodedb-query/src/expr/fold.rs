@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use nodedb_types::budget;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::builder::{rows_only, single};
@@ -44,6 +45,7 @@ impl<'a> Given<'a> {
                 format!("there is no parameter ${}", index + 1),
             )
         })?;
+        budget::reserve(bytes(value));
         value.clone().coerce(data_type)
     }
 
@@ -55,6 +57,7 @@ impl<'a> Given<'a> {
 
     /// A value, for the places where SQL wants one per statement.
     pub(crate) fn value(&self, expr: &Expr) -> Result<Value> {
+        budget::tick();
         match expr {
             Expr::Parameter(index, data_type) => return self.parameter(*index, data_type),
             Expr::Constant(value, _) => return Ok(value.clone()),
@@ -114,6 +117,9 @@ impl<'a> Given<'a> {
             } if operand.constant().is_some() => Ok(cast_constant(operand, to, explicit)),
             Expr::InArray(operand, array) if array.constant().is_some() => {
                 self.fold_node(in_elements(operand, &array)?)
+            }
+            Expr::With(value, body) if value.constant().is_some() => {
+                self.fold(with_value(*body, &value))
             }
             Expr::And(terms) => Ok(junction(terms, true)),
             Expr::Or(terms) => Ok(junction(terms, false)),
@@ -203,7 +209,7 @@ fn operand_bytes(e: &Expr) -> Option<usize> {
 }
 
 /// What a value takes beside itself, bytes.
-pub(super) fn bytes(value: &Value) -> usize {
+pub(crate) fn bytes(value: &Value) -> usize {
     match value {
         Value::Text(text) | Value::Jsonb(text) => text.len(),
         Value::Bytea(bytes) | Value::Geometry(bytes) | Value::Geography(bytes) => bytes.len(),
@@ -211,6 +217,16 @@ pub(super) fn bytes(value: &Value) -> usize {
         Value::Array(array) => array.bytes().len(),
         _ => 0,
     }
+}
+
+/// The body of an [`Expr::With`] with its value filled in.
+fn with_value(body: Expr, value: &Expr) -> Expr {
+    body.replace(&|part| match part {
+        Expr::Shared(_) => Some(value.clone()),
+        // It has a value of its own.
+        Expr::With(..) => Some(part.clone()),
+        _ => None,
+    })
 }
 
 /// `operand = ANY` of an array that is known: a list of its elements.
@@ -224,6 +240,7 @@ fn in_elements(operand: Box<Expr>, array: &Expr) -> Result<Expr> {
         return Ok(Expr::bool(false));
     }
     let constant = |value| Expr::Constant(value, data_type);
+    budget::reserve(values.len() * size_of::<Expr>());
     let list = values.into_iter().map(constant).collect();
     Ok(Expr::InList(operand, list))
 }

@@ -21,6 +21,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use nodedb_types::budget;
 use nodedb_types::{DataType, RoleId, Value};
 
 use crate::catalog::{Sequences, Sessions};
@@ -163,18 +164,24 @@ pub(crate) enum Expr {
         explicit: bool,
     },
     Subquery(Box<Subquery>),
+    /// Computes a value once, for a body that uses it several times.
+    With(Box<Expr>, Box<Expr>),
+    /// The value of the innermost [`Expr::With`] whose body this is in.
+    Shared(DataType),
 }
 
 /// The operands of an expression by `&` or `&mut`. Every statement walks over its expressions, so this allocates nothing.
 macro_rules! operands {
     ($expr:expr, $($by:tt)+) => {{
+        budget::tick();
         let (mut first, mut list, mut pairs, mut last) = (None, None, None, None);
         match $expr {
             Expr::Column { .. } | Expr::Constant(..) | Expr::Parameter(..) | Expr::Unknown(_) => {}
+            Expr::Shared(_) => {}
             Expr::Call { arguments, .. }
             | Expr::Volatile { arguments, .. }
             | Expr::Access { arguments, .. } => list = Some(arguments),
-            Expr::Compare(_, l, r) | Expr::Same(l, r) | Expr::InArray(l, r) => {
+            Expr::Compare(_, l, r) | Expr::Same(l, r) | Expr::InArray(l, r) | Expr::With(l, r) => {
                 (first, last) = (Some($($by)+ **l), Some($($by)+ **r));
             }
             Expr::And(terms) | Expr::Or(terms) | Expr::Coalesce(terms, _) => list = Some(terms),
@@ -209,6 +216,7 @@ impl Expr {
             }
             | Expr::Case { data_type, .. }
             | Expr::Coalesce(_, data_type)
+            | Expr::Shared(data_type)
             | Expr::Cast { to: data_type, .. } => *data_type,
             Expr::Unknown(_) => DataType::Text(None),
             Expr::Compare(..)
@@ -221,6 +229,7 @@ impl Expr {
             | Expr::InSet(..)
             | Expr::InArray(..) => DataType::Bool,
             Expr::Subquery(subquery) => subquery.data_type(),
+            Expr::With(_, body) => body.data_type(),
         }
     }
 
@@ -334,6 +343,7 @@ impl Expr {
     /// Replaces the topmost parts for which `f` gives something.
     pub(crate) fn replace(mut self, f: &dyn Fn(&Expr) -> Option<Expr>) -> Expr {
         if let Some(other) = f(&self) {
+            budget::tick();
             return other;
         }
         for child in self.children_mut() {
@@ -364,6 +374,7 @@ impl Expr {
             if let Expr::Column { id, data_type, .. } = e
                 && !seen.iter().any(|(s, _)| s == id)
             {
+                budget::spend(seen.len() / 4);
                 seen.push((*id, *data_type));
             }
         });
@@ -414,6 +425,7 @@ impl Expr {
                     | Expr::Unknown(_)
                     | Expr::Volatile { .. }
                     | Expr::Subquery(_)
+                    | Expr::Shared(_)
             )
         })
     }
@@ -439,6 +451,7 @@ impl Expr {
     }
 
     fn show(&self, f: &mut fmt::Formatter<'_>, name: &dyn Fn(ColumnId) -> String) -> fmt::Result {
+        budget::tick();
         let list = |f: &mut fmt::Formatter<'_>, items: &[Expr], between: &str| {
             for (i, item) in items.iter().enumerate() {
                 if i > 0 {
@@ -568,6 +581,14 @@ impl Expr {
                 write!(f, "::{}", to.name())
             }
             Expr::Subquery(s) => write!(f, "{s:?}"),
+            Expr::With(value, body) => {
+                f.write_str("(")?;
+                body.show(f, name)?;
+                f.write_str(" WITH VALUE = ")?;
+                value.show(f, name)?;
+                f.write_str(")")
+            }
+            Expr::Shared(_) => f.write_str("VALUE"),
         }
     }
 }

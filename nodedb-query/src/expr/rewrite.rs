@@ -2,6 +2,7 @@
 
 use nodedb_bridge::expression::{Rewrite, RowRewrite, RowTest};
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
+use nodedb_types::budget;
 use nodedb_types::row::{RowView, ValueRef, encode};
 use nodedb_types::{Collection, DataType, Failure, Result};
 use std::cell::LazyCell;
@@ -137,6 +138,12 @@ impl RowTest for Change {
 
 impl RowRewrite for Change {
     fn rewrite(&self, current: &[u8], proposed: Option<&[u8]>) -> Result<Rewrite> {
+        budget::scope(|| self.rewritten(current, proposed))
+    }
+}
+
+impl Change {
+    fn rewritten(&self, current: &[u8], proposed: Option<&[u8]>) -> Result<Rewrite> {
         let view = RowView::new(current)?;
         let proposed = proposed.map(RowView::new).transpose()?;
         // Most changes need no batch.

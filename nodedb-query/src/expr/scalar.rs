@@ -3,6 +3,7 @@
 //! A write by key computes one value, and making arrays of one row costs many times as much as `n + 1` does. This is
 //! a fast path: what it cannot do, and every failure, is left to [`super::eval`].
 
+use super::eval::pay_for_call;
 use nodedb_types::{DataType, Value};
 
 use super::fold::may_be_long;
@@ -61,7 +62,10 @@ pub(crate) fn value(expr: &Expr, column: &impl Fn(ColumnId) -> Option<Value>) ->
             let values = values.collect::<Option<Vec<Value>>>()?;
             match (function.kernel, &values[..]) {
                 (_, values) if values.iter().any(Value::is_null) => None,
-                (Kernel::Row(kernel), values) => kernel(values).ok(),
+                (Kernel::Row(kernel), values) => {
+                    pay_for_call(values);
+                    kernel(values).ok()
+                }
                 (Kernel::Array(_), [left, right]) => integers(function.name, left, right),
                 _ => None,
             }

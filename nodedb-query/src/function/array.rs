@@ -4,6 +4,8 @@
 
 use std::cmp::Ordering;
 
+use nodedb_types::budget;
+use nodedb_types::budget::ticking;
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
 
@@ -11,6 +13,7 @@ use super::compare::order;
 use super::{
     Argument, Function, INT4, Kernel, Returns, TEXT, TEXT_TYPE, arguments, row, wrong_arguments,
 };
+use crate::expr::fold::bytes;
 
 /// The constructor's name, which nobody can write.
 pub(crate) const MADE: &str = "ARRAY";
@@ -61,6 +64,7 @@ fn filled(values: &[Value], returns: &DataType) -> Result<Value> {
                 let message = format!("array size exceeds the maximum allowed ({FILLED_MAX})");
                 Failure::new(SqlState::ProgramLimitExceeded, message)
             })?;
+            super::check_size(size.saturating_mul(size_of::<Value>() + 2 * bytes(value)))?;
             made(&vec![value.clone(); size], returns)
         }
         [Value::Null] => Err(null()),
@@ -167,6 +171,7 @@ fn replaced(values: &[Value], returns: &DataType) -> Result<Value> {
     let mut items = array.items()?;
     for item in &mut items {
         if is_same(item, old)? {
+            budget::reserve(bytes(new));
             item.clone_from(new);
         }
     }
@@ -175,9 +180,9 @@ fn replaced(values: &[Value], returns: &DataType) -> Result<Value> {
 
 /// Whether `a` has every element of `b`. NULLs are equal to nothing.
 fn contains(a: &Array, b: &Array) -> Result<bool> {
-    let mine = a.items()?;
+    let mine = sorted(a)?;
     for wanted in b.items()? {
-        if !holds(&mine, &wanted)? {
+        if !holds(&mine, &wanted) {
             return Ok(false);
         }
     }
@@ -185,25 +190,33 @@ fn contains(a: &Array, b: &Array) -> Result<bool> {
 }
 
 fn overlaps(a: &Array, b: &Array) -> Result<bool> {
-    let mine = a.items()?;
+    let mine = sorted(a)?;
     for wanted in b.items()? {
-        if holds(&mine, &wanted)? {
+        if holds(&mine, &wanted) {
             return Ok(true);
         }
     }
     Ok(false)
 }
 
-fn holds(items: &[Value], wanted: &Value) -> Result<bool> {
-    if wanted.is_null() {
-        return Ok(false);
-    }
-    for item in items {
-        if !item.is_null() && order(item, wanted)? == Ordering::Equal {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+/// Elements have one type, so they can always be compared.
+fn ordering(a: &Value, b: &Value) -> Ordering {
+    order(a, b).unwrap_or(Ordering::Less)
+}
+
+/// The elements that are not NULL, in ascending order.
+fn sorted(array: &Array) -> Result<Vec<Value>> {
+    let mut items = array.items()?;
+    items.retain(|item| !item.is_null());
+    items.sort_unstable_by(ordering);
+    Ok(items)
+}
+
+fn holds(sorted: &[Value], wanted: &Value) -> bool {
+    !wanted.is_null()
+        && sorted
+            .binary_search_by(|item| ordering(item, wanted))
+            .is_ok()
 }
 
 /// The order of two arrays: by their first elements that differ, NULLs last, then by their lengths.
@@ -283,9 +296,9 @@ fn to_text(array: &Array, separator: &str, null: Option<&str>) -> Result<Value> 
 fn parts(text: &str, separator: Option<&str>) -> Vec<String> {
     match separator {
         _ if text.is_empty() => Vec::new(),
-        None => text.chars().map(String::from).collect(),
+        None => ticking(text.chars()).map(String::from).collect(),
         Some("") => vec![text.to_owned()],
-        Some(separator) => text.split(separator).map(str::to_owned).collect(),
+        Some(separator) => ticking(text.split(separator)).map(str::to_owned).collect(),
     }
 }
 

@@ -3,6 +3,7 @@
 
 use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use base64::{DecodeError, Engine, alphabet};
+use nodedb_types::budget;
 use nodedb_types::text::{parse_escaped, parse_hex};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
@@ -57,7 +58,7 @@ fn from_base64(text: &str) -> Result<Vec<u8>> {
 /// Zero bytes and those above ASCII as octal, a backslash doubled.
 fn to_escape(input: &[u8]) -> String {
     let mut out = String::new();
-    for byte in input {
+    for byte in budget::ticking(input) {
         match byte {
             0 | 128.. => out.push_str(&format!("\\{byte:03o}")),
             b'\\' => out.push_str("\\\\"),
@@ -106,7 +107,10 @@ fn position(input: &[u8], part: &[u8]) -> i32 {
     if part.is_empty() {
         return 1;
     }
-    let found = input.windows(part.len()).position(|w| w == part);
+    let found = input.windows(part.len()).position(|window| {
+        budget::scan(if window[0] == part[0] { part.len() } else { 0 });
+        window == part
+    });
     found.map_or(0, |at| at as i32 + 1)
 }
 
@@ -145,7 +149,9 @@ fn with_bit(input: &[u8], n: i64, new: i32) -> Result<Value> {
 }
 
 fn trimmed(input: &[u8], what: &[u8], start: bool, end: bool) -> Result<Value> {
-    let kept = |b: &u8| !what.contains(b);
+    let mut is_trimmed = [false; 256];
+    what.iter().for_each(|b| is_trimmed[usize::from(*b)] = true);
+    let kept = |b: &u8| !is_trimmed[usize::from(*b)];
     let first = match start {
         true => input.iter().position(kept).unwrap_or(input.len()),
         false => 0,

@@ -16,6 +16,7 @@ use arrow::array::{
 use arrow::compute::kernels::cmp;
 use arrow::datatypes::{DataType as Arrow, IntervalUnit};
 use nodedb_types::arrow_map::{COMPARABLE_NUMERIC, OPEN_NUMERIC, comparable, value_at};
+use nodedb_types::budget;
 use nodedb_types::datetime::Interval;
 use nodedb_types::value::{one_nan_f32, one_nan_f64};
 use nodedb_types::{DataType, Failure, Result, Value, json};
@@ -205,6 +206,7 @@ fn by_value(
 
 /// The order of two values of one type, neither NULL.
 pub(crate) fn order(a: &Value, b: &Value) -> Result<Ordering> {
+    budget::tick();
     Ok(match (a, b) {
         (Value::Bool(a), Value::Bool(b)) => a.cmp(b),
         (Value::Int2(a), Value::Int2(b)) => a.cmp(b),

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use arrow::array::{Array as _, ArrayRef, AsArray, StringBuilder};
+use nodedb_types::budget;
 use nodedb_types::json::{self, Json, Path};
 use nodedb_types::numeric::Numeric;
 use nodedb_types::value::Array;
@@ -51,6 +52,7 @@ fn field(given: &[Evaluated], rows: usize, _: &DataType) -> Result<ArrayRef> {
     let mut found = StringBuilder::with_capacity(rows, 0);
     for row in 0..rows {
         let at = document.at(row);
+        budget::scan(texts.value(at).len());
         let value = match texts.is_valid(at) {
             false => None,
             true if is_fixed => fixed.as_ref().and_then(|path| path.find(texts.value(at))),
@@ -142,6 +144,7 @@ fn each(
     let mut values = Vec::with_capacity(rows);
     for row in 0..rows {
         let at = document.at(row);
+        budget::scan(texts.value(at).len());
         values.push(match texts.is_valid(at) {
             true => of(texts.value(at), to)?,
             false => Value::Null,
@@ -203,6 +206,7 @@ fn place(members: &[(String, Json)], key: &str) -> std::result::Result<usize, us
 
 /// Sets what a path leads to. Objects on the way are made; an array takes an element at its end.
 fn set_at(at: &mut Json, steps: &[&str], value: Json) -> Result<()> {
+    budget::tick();
     let Some((step, rest)) = steps.split_first() else {
         *at = value;
         return Ok(());
@@ -321,6 +325,7 @@ fn rest(values: &[Value]) -> Result<Value> {
     };
     let mut rest = document.starts_with('{').then(|| document.clone());
     for name in steps_of(names)? {
+        budget::scan(document.len());
         rest = rest.and_then(|object| json::with_member(&object, name, None));
     }
     rest.map(Value::Jsonb).ok_or_else(no_object)
@@ -331,6 +336,7 @@ fn checked(values: &[Value]) -> Result<Value> {
         return Err(super::wrong_arguments(values));
     };
     let (members, names) = (members_of(document)?, steps_of(names)?);
+    budget::spend(members.len() * names.len());
     let mut own = members
         .iter()
         .filter(|(name, _)| names.contains(&name.as_str()));
@@ -353,6 +359,7 @@ pub(super) fn fields(values: &[Value]) -> Result<Vec<(String, &'static str)>> {
 }
 
 fn note_fields(at: &Json, path: &str, found: &mut Vec<(String, &'static str)>) {
+    budget::tick();
     match at {
         Json::Object(members) => {
             for (name, value) in members {

@@ -1,5 +1,6 @@
 //! jsonb: members, elements, containment.
 
+use nodedb_types::budget;
 use nodedb_types::json::Json;
 use nodedb_types::value::Array;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -108,6 +109,7 @@ fn is_equal(a: &Json, b: &Json) -> bool {
 }
 
 fn is_within(a: &Json, b: &Json) -> bool {
+    budget::tick();
     match (a, b) {
         (Json::Object(_), Json::Object(members)) => members
             .iter()
@@ -122,10 +124,8 @@ fn is_within(a: &Json, b: &Json) -> bool {
 fn merged(a: Json, b: Json) -> Json {
     match (a, b) {
         (Json::Object(mut members), Json::Object(more)) => {
-            for (key, value) in more {
-                members.retain(|(k, _)| *k != key);
-                members.push((key, value));
-            }
+            // Of equal keys the canonical form keeps the last.
+            members.extend(more);
             Json::Object(members)
         }
         (Json::Array(mut items), Json::Array(more)) => {
@@ -154,9 +154,9 @@ fn concatenated(a: &str, b: &str) -> Result<Value> {
 pub(super) fn has_key(j: &Json, key: &str) -> bool {
     match j {
         Json::Object(_) => j.get(key).is_some(),
-        Json::Array(items) => items
-            .iter()
-            .any(|i| matches!(i, Json::String(s) if s == key)),
+        Json::Array(items) => {
+            budget::ticking(items).any(|i| matches!(i, Json::String(s) if s == key))
+        }
         Json::String(s) => s == key,
         _ => false,
     }
@@ -164,6 +164,7 @@ pub(super) fn has_key(j: &Json, key: &str) -> bool {
 
 /// [`has_key`] of a canonical text. An object is not parsed.
 fn text_has_key(text: &str, key: &str) -> Result<bool> {
+    budget::scan(text.len());
     match text.starts_with('{') {
         true => Ok(nodedb_types::json::Path::new([key]).find(text).is_some()),
         false => Ok(has_key(&Json::parse(text)?, key)),

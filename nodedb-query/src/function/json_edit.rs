@@ -1,6 +1,9 @@
 //! jsonb, changed: members and elements removed, set and inserted, NULLs stripped,
 //! printed with indents; which of several keys are there.
 
+use std::collections::HashSet;
+
+use nodedb_types::budget;
 use nodedb_types::json::Json;
 use nodedb_types::value::Array;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -35,6 +38,7 @@ fn listed_keys(keys: &Array) -> Result<Vec<String>> {
 }
 
 fn without_keys(j: &str, keys: &[String]) -> Result<Value> {
+    let keys: HashSet<&String> = budget::ticking(keys).collect();
     let mut j = Json::parse(j)?;
     match &mut j {
         Json::Object(members) => members.retain(|(k, _)| !keys.contains(k)),
@@ -208,6 +212,7 @@ fn strip_nulls(j: &mut Json) {
 }
 
 fn indent(depth: usize, out: &mut String) {
+    budget::tick();
     out.push('\n');
     out.extend(std::iter::repeat_n(' ', depth * 4));
 }

@@ -14,6 +14,7 @@ pub(crate) mod compare;
 pub(crate) mod datetime;
 pub(crate) mod decimal;
 pub(crate) mod document;
+pub(crate) mod extreme;
 mod hash;
 mod interval;
 mod json;
@@ -52,6 +53,7 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use arrow::array::ArrayRef;
+use nodedb_types::budget;
 use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value, limits};
 
 use crate::catalog::{AdvisoryLocks, Sequences, Sessions};
@@ -293,9 +295,16 @@ fn wrong_arguments(values: &[Value]) -> Failure {
     ))
 }
 
-/// Fails with 54000 for a value of more bytes than a statement may hold. Whatever makes much of little asks before it
-/// does.
+/// Checks the length of a value that is about to be built, and charges its memory. A kernel whose result can be much
+/// longer than its arguments calls this first.
 pub(crate) fn check_size(bytes: usize) -> Result<()> {
+    check_length(bytes)?;
+    budget::reserve(bytes);
+    Ok(())
+}
+
+/// Fails with 54000 for a value of more bytes than a statement may hold.
+pub(crate) fn check_length(bytes: usize) -> Result<()> {
     match bytes > limits::STATEMENT_BYTES_MAX {
         true => Err(Failure::new(
             SqlState::ProgramLimitExceeded,

@@ -1,5 +1,6 @@
 //! Unicode normalization: `normalize(text [, form])` and `IS [form] NORMALIZED`.
 
+use nodedb_types::budget::ticking;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use unicode_normalization::UnicodeNormalization;
 
@@ -7,10 +8,10 @@ use super::{Function, TEXT, TEXT_TYPE, arguments, row};
 
 fn normalized(text: &str, form: &str) -> Result<String> {
     Ok(match form.to_ascii_uppercase().as_str() {
-        "NFC" => text.nfc().collect(),
-        "NFD" => text.nfd().collect(),
-        "NFKC" => text.nfkc().collect(),
-        "NFKD" => text.nfkd().collect(),
+        "NFC" => ticking(text.chars()).nfc().collect(),
+        "NFD" => ticking(text.chars()).nfd().collect(),
+        "NFKC" => ticking(text.chars()).nfkc().collect(),
+        "NFKD" => ticking(text.chars()).nfkd().collect(),
         _ => {
             return Err(Failure::new(
                 SqlState::InvalidParameterValue,

@@ -2,6 +2,7 @@
 //! `G`), signs (`S` `MI` `PL` `SG` `PR`), `V`, `EEEE`, `RN`, `TH`, `L`, `FM`, quoted text. The locale is
 //! "C": no currency symbol, a comma between groups.
 
+use nodedb_types::budget;
 use nodedb_types::numeric::{DIGITS_MAX, Numeric};
 use nodedb_types::{Failure, Result, SqlState, Value};
 
@@ -54,6 +55,7 @@ fn parse(template: &str) -> Result<Template<'_>> {
     let mut t = Template::default();
     let (mut rest, mut seen_point, mut seen_shift) = (template, false, false);
     while !rest.is_empty() {
+        budget::spend(64);
         let is = |word: &str| {
             rest.get(..word.len())
                 .is_some_and(|head| head.eq_ignore_ascii_case(word))

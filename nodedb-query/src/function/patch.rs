@@ -1,6 +1,7 @@
 //! Changes that are documents themselves: merge patch (RFC 7396) and JSON patch (RFC 6902) with JSON pointers
 //! (RFC 6901).
 
+use nodedb_types::budget;
 use nodedb_types::json::{self, Json};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
@@ -16,6 +17,7 @@ fn merged(target: Json, patch: Json) -> Json {
         _ => Vec::new(),
     };
     for (key, change) in changes {
+        budget::spend(1 + members.len() / 4);
         let found = members.binary_search_by(|(known, _)| json::key_order(known, &key));
         match (found, change) {
             (Ok(at), Json::Null) => drop(members.remove(at)),
@@ -67,8 +69,39 @@ fn missing(step: &str) -> Failure {
     ))
 }
 
+/// The work of searching a container, or of moving its members.
+fn width(document: &Json) -> usize {
+    match document {
+        Json::Object(members) => 1 + members.len(),
+        Json::Array(items) => 1 + items.len() / 4,
+        _ => 1,
+    }
+}
+
+/// A copy that is `depth` levels deep in its document. Fails with 54001 if that becomes too deep.
+fn copy_at(value: &Json, depth: usize) -> Result<Json> {
+    budget::tick();
+    let is_container = matches!(value, Json::Array(_) | Json::Object(_));
+    if is_container && depth >= json::DEPTH_MAX {
+        let message = format!("JSON is nested more than {} levels deep", json::DEPTH_MAX);
+        return Err(Failure::new(SqlState::StatementTooComplex, message));
+    }
+    let inner = |value| copy_at(value, depth + 1);
+    Ok(match value {
+        Json::Array(items) => Json::Array(items.iter().map(inner).collect::<Result<_>>()?),
+        Json::Object(members) => {
+            let members = members
+                .iter()
+                .map(|(key, value)| Ok((key.clone(), inner(value)?)));
+            Json::Object(members.collect::<Result<_>>()?)
+        }
+        scalar => scalar.clone(),
+    })
+}
+
 fn find<'j>(document: &'j mut Json, steps: &[String]) -> Result<&'j mut Json> {
     steps.iter().try_fold(document, |at, step| {
+        budget::spend(width(at));
         let found = match at {
             Json::Object(members) => {
                 let found = members.iter_mut().find(|(key, _)| key == step);
@@ -147,10 +180,10 @@ fn apply(document: &mut Json, operation: &Json) -> Result<()> {
     let name = text("op")?;
     let path = steps(text("path")?)?;
     match name {
-        "add" => add(document, &path, value()?.clone()),
+        "add" => add(document, &path, copy_at(value()?, path.len())?),
         "remove" => remove(document, &path).map(drop),
         "replace" => {
-            let new = value()?.clone();
+            let new = copy_at(value()?, path.len())?;
             *find(document, &path)? = new;
             Ok(())
         }
@@ -159,11 +192,11 @@ fn apply(document: &mut Json, operation: &Json) -> Result<()> {
             if path.len() > from.len() && path.starts_with(&from) {
                 return Err(refused("a JSON patch moves a value into itself"));
             }
-            let value = remove(document, &from)?;
+            let value = copy_at(&remove(document, &from)?, path.len())?;
             add(document, &path, value)
         }
         "copy" => {
-            let value = find(document, &steps(text("from")?)?)?.clone();
+            let value = copy_at(find(document, &steps(text("from")?)?)?, path.len())?;
             add(document, &path, value)
         }
         "test" => match is_equal(find(document, &path)?, value()?) {
@@ -187,6 +220,7 @@ fn patched(document: &str, patch: &str) -> Result<Value> {
     };
     let mut changed = Json::parse(document)?;
     for operation in &operations {
+        budget::spend(width(&changed));
         apply(&mut changed, operation)?;
     }
     Ok(json(&changed))

@@ -6,6 +6,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, BooleanArray};
+use nodedb_types::budget;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::posix::{Options, Pattern};
@@ -14,6 +15,8 @@ use crate::expr::eval::Evaluated;
 
 /// Patterns that a thread keeps compiled.
 const PATTERNS_MAX: usize = 32;
+/// What they take together beside the newest one, bytes.
+const KEPT_BYTES: usize = 4 << 20;
 
 #[derive(PartialEq, Eq, Clone, Copy)]
 enum Dialect {
@@ -57,7 +60,10 @@ fn with<T>(
                     Dialect::Regex => Pattern::new(pattern, options)?,
                     Dialect::Like(escape) => Pattern::new(&like_source(pattern, escape)?, options)?,
                 };
-                if kept.len() == PATTERNS_MAX {
+                let bytes = |kept: &Kept| kept.regex.bytes() + kept.pattern.len();
+                while kept.len() == PATTERNS_MAX
+                    || kept.iter().map(bytes).sum::<usize>() > KEPT_BYTES
+                {
                     kept.remove(0);
                 }
                 kept.push(Kept {
@@ -78,6 +84,7 @@ fn like_source(pattern: &str, escape: char) -> Result<String> {
     let mut chars = pattern.chars();
     let mut literal = [0u8; 4];
     while let Some(c) = chars.next() {
+        budget::tick();
         match c {
             c if c == escape && escape != '\0' => {
                 let next = chars.next().ok_or_else(|| {

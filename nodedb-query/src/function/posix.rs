@@ -2,6 +2,9 @@
 //!
 //! The `regex` crate says whether there is a match and where it begins. It prefers the first alternative
 //! where POSIX prefers the longest, so the end of a match and its groups come from our own automaton.
+//!
+//! The crate cannot be interrupted, and at worst it takes the product of the sizes of pattern and text. So large
+//! patterns, and long texts under patterns that are not simple, are left to our automaton altogether.
 
 mod automaton;
 mod syntax;
@@ -10,21 +13,73 @@ use std::cell::OnceCell;
 use std::ops::Range;
 
 use nodedb_types::Result;
+use nodedb_types::budget;
 use regex::{Regex, RegexBuilder};
 
 pub(super) use automaton::Groups;
 use automaton::{Automaton, Matcher};
 pub(super) use syntax::Options;
-use syntax::Tree;
+use syntax::{Node, Tree};
 
 /// Memory that one compiled pattern may take, bytes.
 const PATTERN_BYTES_MAX: usize = 4 << 20;
 
+/// The largest pattern that the crate compiles, and the largest whose automaton stays small for any text.
+const COMPILED_MAX: Size = Size {
+    atoms: 2000,
+    choices: 64,
+};
+const SIMPLE_MAX: Size = Size {
+    atoms: 64,
+    choices: 8,
+};
+/// Atoms times bytes of text up to which the crate searches for any pattern.
+const STEPS_MAX: usize = 1 << 20;
+
+/// The size of a pattern with its bounds written out.
+#[derive(Clone, Copy, Default)]
+struct Size {
+    atoms: usize,
+    /// Classes and alternatives.
+    choices: usize,
+}
+
+impl Size {
+    fn of(node: &Node) -> Size {
+        let sum = |nodes: &[Node], choices| {
+            let first = Size { atoms: 1, choices };
+            nodes.iter().map(Size::of).fold(first, |a, b| Size {
+                atoms: a.atoms.saturating_add(b.atoms),
+                choices: a.choices.saturating_add(b.choices),
+            })
+        };
+        match node {
+            Node::Char(_) | Node::Assertion(_) => sum(&[], 0),
+            Node::Class(class) => sum(&[], 1 + class.len() / 64),
+            Node::Capture(_, inner) => Size::of(inner),
+            Node::Sequence(items) => sum(items, 0),
+            Node::Alternatives(branches) => sum(branches, branches.len().saturating_sub(1)),
+            Node::Repeat { body, min, max, .. } => {
+                let (body, rounds) = (Size::of(body), max.unwrap_or(*min).max(1) as usize);
+                Size {
+                    atoms: body.atoms.saturating_mul(rounds),
+                    choices: body.choices.saturating_mul(rounds),
+                }
+            }
+        }
+    }
+
+    fn is_within(self, most: Size) -> bool {
+        self.atoms <= most.atoms && self.choices <= most.choices
+    }
+}
+
 /// A compiled regular expression.
 pub(super) struct Pattern {
     tree: Tree,
-    search: Regex,
-    /// Built when a position is first asked for.
+    size: Size,
+    search: Option<Regex>,
+    /// Built when it is first needed.
     automaton: OnceCell<Result<Automaton>>,
 }
 
@@ -32,30 +87,73 @@ impl Pattern {
     /// 2201B for an invalid pattern, 0A000 for one that is not supported, 54000 for one that is too big.
     pub(super) fn new(source: &str, options: Options) -> Result<Pattern> {
         let tree = syntax::parse(source, options)?;
-        let mut printed = String::new();
-        tree.root.print(&mut printed);
-        let search = RegexBuilder::new(&printed)
-            .case_insensitive(tree.ignores_case)
-            .size_limit(PATTERN_BYTES_MAX)
-            .build()
-            .map_err(|_| syntax::too_big())?;
-        Ok(Pattern {
+        let size = Size::of(&tree.root);
+        let search = size.is_within(COMPILED_MAX).then(|| {
+            budget::spend(64 * size.atoms + 4096 * size.choices);
+            let mut printed = String::new();
+            tree.root.print(&mut printed);
+            let mut builder = RegexBuilder::new(&printed);
+            builder.case_insensitive(tree.ignores_case);
+            builder.size_limit(PATTERN_BYTES_MAX).build().ok()
+        });
+        let pattern = Pattern {
             tree,
-            search,
+            size,
+            search: search.flatten(),
             automaton: OnceCell::new(),
-        })
+        };
+        if pattern.search.is_none() {
+            pattern.automaton()?;
+        }
+        Ok(pattern)
+    }
+
+    /// About how much memory it takes, bytes.
+    pub(super) fn bytes(&self) -> usize {
+        let classes = self.size.choices.min(COMPILED_MAX.choices);
+        self.size
+            .atoms
+            .saturating_mul(256)
+            .saturating_add(classes << 15)
+    }
+
+    fn automaton(&self) -> Result<&Automaton> {
+        let automaton = self.automaton.get_or_init(|| Automaton::new(&self.tree));
+        automaton.as_ref().map_err(Clone::clone)
+    }
+
+    /// The crate's search, if it is sure to be quick over this text.
+    fn search(&self, text: &str) -> Option<&Regex> {
+        let steps = text.len().saturating_mul(self.size.atoms);
+        let is_simple = self.size.is_within(SIMPLE_MAX);
+        budget::scan(if is_simple {
+            text.len()
+        } else {
+            steps.min(STEPS_MAX)
+        });
+        self.search
+            .as_ref()
+            .filter(|_| is_simple || steps <= STEPS_MAX)
     }
 
     pub(super) fn is_match(&self, text: &str) -> bool {
-        self.search.is_match(text)
+        match self.search(text) {
+            Some(search) => search.is_match(text),
+            // The automaton exists, or the pattern is far too small to be refused.
+            None => self.automaton().is_ok_and(|all| all.over(text).has_match()),
+        }
     }
 
     /// The matches that begin at byte `from` or later. Assertions see the text before it too.
     pub(super) fn matches<'a>(&'a self, text: &'a str, from: usize) -> Result<Matches<'a>> {
-        let automaton = self.automaton.get_or_init(|| Automaton::new(&self.tree));
+        let mut matcher = self.automaton()?.over(text);
+        let starts = match self.search(text) {
+            Some(search) => Starts::Searched(search),
+            None => Starts::Marked(matcher.all_starts()),
+        };
         Ok(Matches {
-            search: &self.search,
-            matcher: automaton.as_ref().map_err(Clone::clone)?.over(text),
+            starts,
+            matcher,
             text,
             from,
         })
@@ -69,9 +167,16 @@ impl Pattern {
     }
 }
 
+/// Tells where matches begin.
+enum Starts<'a> {
+    Searched(&'a Regex),
+    /// For each byte of the text, and for its end.
+    Marked(Vec<bool>),
+}
+
 /// Matches that do not overlap, from left to right. An empty one may follow another directly.
 pub(super) struct Matches<'a> {
-    search: &'a Regex,
+    starts: Starts<'a>,
     matcher: Matcher<'a>,
     text: &'a str,
     from: usize,
@@ -82,10 +187,13 @@ impl Matches<'_> {
         if self.from > self.text.len() {
             return Ok(None);
         }
-        let Some(found) = self.search.find_at(self.text, self.from) else {
+        let start = match &self.starts {
+            Starts::Searched(search) => search.find_at(self.text, self.from).map(|m| m.start()),
+            Starts::Marked(marks) => (self.from..marks.len()).find(|at| marks[*at]),
+        };
+        let Some(start) = start else {
             return Ok(None);
         };
-        let start = found.start();
         let end = self.matcher.end(start)?;
         self.from = end;
         if start == end {

@@ -1,5 +1,6 @@
 //! Names and values as a statement would spell them.
 
+use nodedb_types::budget;
 use nodedb_types::{Failure, Result, SqlState, Value};
 
 use super::string::shown;
@@ -231,6 +232,7 @@ fn format(values: &[Value]) -> Result<Value> {
     let mut next = 0;
     let mut rest = template.as_str();
     while let Some(at) = rest.find('%') {
+        budget::tick();
         out.push_str(&rest[..at]);
         rest = &rest[at + 1..];
         if let Some(after) = rest.strip_prefix('%') {
@@ -271,9 +273,10 @@ fn format(values: &[Value]) -> Result<Value> {
             ));
         }
         super::check_size(out.len() + shown.len().max(width))?;
+        let blanks = " ".repeat(width.saturating_sub(shown.chars().count()));
         match place.width < 0 {
-            true => out.push_str(&format!("{shown:<width$}")),
-            false => out.push_str(&format!("{shown:>width$}")),
+            true => out.extend([shown, blanks]),
+            false => out.extend([blanks, shown]),
         }
     }
     out.push_str(rest);

@@ -4,6 +4,7 @@
 
 use std::ops::Range;
 
+use nodedb_types::budget;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::array::{TEXTS, made};
@@ -14,7 +15,7 @@ use super::{Function, INT4, TEXT, TEXT_TYPE, check_size, row};
 /// A function that allows the flag `g` removes it first.
 fn with<T>(pattern: &str, flags: &str, f: impl FnOnce(&Pattern) -> Result<T>) -> Result<T> {
     let mut options = Options::default();
-    for flag in flags.chars() {
+    for flag in budget::ticking(flags.chars()) {
         if !options.set(flag)? {
             return Err(Failure::new(
                 SqlState::InvalidParameterValue,
@@ -106,6 +107,7 @@ fn replace(values: &[Value]) -> Result<Value> {
         let mut matches = r.matches(text, byte_at(text, start))?;
         let (mut out, mut end, mut number) = (String::new(), 0, 0);
         while let Some(found) = matches.next_match()? {
+            budget::scan(new.len());
             number += 1;
             if number < wanted {
                 continue;
@@ -331,6 +333,7 @@ fn similar(pattern: &str, escape: char) -> Result<String> {
     let mut brackets = 0;
     let mut chars = pattern.chars().peekable();
     while let Some(c) = chars.next() {
+        budget::tick();
         if c == escape && escape != '\0' {
             let Some(next) = chars.next() else {
                 return Err(bad_escape());

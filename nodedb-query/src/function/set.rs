@@ -117,6 +117,11 @@ const fn set(
     }
 }
 
+/// Names and argument types of all of them. The columns of one function have its name before a dot.
+pub fn set_functions() -> impl Iterator<Item = (&'static str, &'static [DataType])> {
+    FUNCTIONS.iter().map(|f| (f.name, f.arguments))
+}
+
 /// Whether a name is one of a function that gives rows.
 pub(crate) fn is_set_function(name: &str) -> bool {
     name == "generate_series" || FUNCTIONS.iter().any(|f| f.name == name)

@@ -1,6 +1,10 @@
 //! Text. Lengths and positions count characters.
 
+use std::collections::{HashMap, HashSet};
+
 use md5::{Digest, Md5};
+use nodedb_types::budget;
+use nodedb_types::budget::ticking;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::{Argument, BYTEA, Function, INT4, INT8, TEXT, TEXT_TYPE, arguments, check_size, row};
@@ -67,9 +71,7 @@ fn pad(s: &str, length: i32, fill: &str, left: bool) -> Result<Value> {
     if have >= length {
         return text(s.chars().take(length).collect::<String>());
     }
-    let padding: String = fill
-        .chars()
-        .cycle()
+    let padding: String = ticking(fill.chars().cycle())
         .take(if fill.is_empty() { 0 } else { length - have })
         .collect();
     text(if left {
@@ -84,8 +86,7 @@ fn replace(s: &str, part: &str, with: &str) -> Result<Value> {
         return text(s);
     }
     if with.len() > part.len() {
-        let grown = s
-            .matches(part)
+        let grown = ticking(s.matches(part))
             .count()
             .saturating_mul(with.len() - part.len());
         check_size(s.len().saturating_add(grown))?;
@@ -100,26 +101,21 @@ fn split_part(s: &str, separator: &str, n: i32) -> Result<Value> {
             "field position must not be zero",
         ));
     }
-    let parts: Vec<&str> = if separator.is_empty() {
-        vec![s]
-    } else {
-        s.split(separator).collect()
+    if separator.is_empty() {
+        return text(if n.unsigned_abs() == 1 { s } else { "" });
+    }
+    let mut parts = ticking(s.split(separator));
+    let index = match n > 0 {
+        true => Some(n as usize - 1),
+        false => (ticking(s.split(separator)).count()).checked_sub(n.unsigned_abs() as usize),
     };
-    let index = if n > 0 {
-        n as usize - 1
-    } else {
-        match parts.len().checked_sub(n.unsigned_abs() as usize) {
-            Some(index) => index,
-            None => return text(""),
-        }
-    };
-    text(parts.get(index).copied().unwrap_or(""))
+    text(index.and_then(|index| parts.nth(index)).unwrap_or(""))
 }
 
 fn initcap(s: &str) -> String {
     let mut out = String::with_capacity(s.len());
     let mut inside = false;
-    for c in s.chars() {
+    for c in ticking(s.chars()) {
         if inside {
             out.push(lower(c));
         } else {
@@ -146,13 +142,25 @@ fn single(mut chars: impl Iterator<Item = char>) -> Option<char> {
 }
 
 fn translate(s: &str, from: &str, to: &str) -> String {
-    let to: Vec<char> = to.chars().collect();
-    s.chars()
-        .filter_map(|c| match from.chars().position(|f| f == c) {
-            Some(i) => to.get(i).copied(),
-            None => Some(c),
-        })
-        .collect()
+    let (mut table, mut to) = (HashMap::new(), to.chars());
+    for c in ticking(from.chars()) {
+        table.entry(c).or_insert(to.next());
+    }
+    let changed = |c| table.get(&c).copied().unwrap_or(Some(c));
+    ticking(s.chars()).filter_map(changed).collect()
+}
+
+/// Tells whether a character is one of `set`, in constant time.
+fn is_in(set: &str) -> impl Fn(char) -> bool + '_ {
+    const SEARCHED_BYTES_MAX: usize = 32;
+    let is_long = set.len() > SEARCHED_BYTES_MAX;
+    let hashed: Option<HashSet<char>> = is_long.then(|| ticking(set.chars()).collect());
+    move |c| {
+        budget::tick();
+        hashed
+            .as_ref()
+            .map_or_else(|| set.contains(c), |hashed| hashed.contains(&c))
+    }
 }
 
 /// The values' text, without NULLs.
@@ -220,14 +228,14 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "lower",
         &[TEXT],
         T,
-        |v| arguments!(v, Value::Text(s) => text(s.chars().map(lower).collect::<String>())),
+        |v| arguments!(v, Value::Text(s) => text(ticking(s.chars()).map(lower).collect::<String>())),
         "in lower case",
     ),
     row(
         "upper",
         &[TEXT],
         T,
-        |v| arguments!(v, Value::Text(s) => text(s.chars().map(upper).collect::<String>())),
+        |v| arguments!(v, Value::Text(s) => text(ticking(s.chars()).map(upper).collect::<String>())),
         "in upper case",
     ),
     row(
@@ -374,7 +382,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "btrim",
         &[TEXT, TEXT],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Text(c) => text(s.trim_matches(|x| c.contains(x)))),
+        |v| arguments!(v, Value::Text(s), Value::Text(c) => text(s.trim_matches(is_in(c)))),
         "without these characters at both ends",
     ),
     row(
@@ -388,7 +396,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "ltrim",
         &[TEXT, TEXT],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Text(c) => text(s.trim_start_matches(|x| c.contains(x)))),
+        |v| arguments!(v, Value::Text(s), Value::Text(c) => text(s.trim_start_matches(is_in(c)))),
         "without these characters at the start",
     ),
     row(
@@ -402,7 +410,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "rtrim",
         &[TEXT, TEXT],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Text(c) => text(s.trim_end_matches(|x| c.contains(x)))),
+        |v| arguments!(v, Value::Text(s), Value::Text(c) => text(s.trim_end_matches(is_in(c)))),
         "without these characters at the end",
     ),
     row(

@@ -7,6 +7,7 @@
 
 mod input;
 
+use nodedb_types::budget;
 use nodedb_types::datetime::{DAY_US, Interval, TimeZone, civil_from_days, days_from_civil};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
@@ -110,6 +111,7 @@ fn parts(template: &str) -> Vec<Part<'_>> {
     let mut all = Vec::new();
     let mut rest = template;
     while !rest.is_empty() {
+        budget::spend(64);
         let mut at = rest;
         let mut is_filled = true;
         while starts_with(at, "FM") || starts_with(at, "FX") || starts_with(at, "TM") {
@@ -277,6 +279,7 @@ fn name(text: &str, written: &str, width: usize, is_filled: bool) -> String {
 
 /// A field as text, and the number that an ordinal goes by.
 fn field(m: &Moment, keyword: &str, written: &str, is_filled: bool) -> Result<String> {
+    budget::tick();
     let padded = |n: i64, width: usize| match (is_filled, n < 0) {
         (true, false) => format!("{n:0width$}"),
         (true, true) => format!("-{:0width$}", -n),

@@ -268,7 +268,10 @@ fn place(value: &Value) -> Result<i64> {
         Value::Date(day) => timestamp_of_date(*day)?,
         Value::Int4(at) => i64::from(*at),
         Value::Int2(at) => i64::from(*at),
-        _ => return Err(Failure::internal("a bucket of no time")),
+        _ => {
+            let message = "a time must be a timestamp, a date or an integer";
+            return Err(Failure::new(SqlState::DatatypeMismatch, message));
+        }
     })
 }
 

@@ -38,8 +38,10 @@ pub(crate) fn counterpart(function: &Function) -> Option<&'static str> {
 
 /// The zone that the binder has named.
 fn session(name: &str) -> Result<TimeZone> {
-    TimeZone::named(name)
-        .ok_or_else(|| Failure::internal(format!("the session's time zone \"{name}\" is unknown")))
+    TimeZone::named(name).ok_or_else(|| {
+        let message = format!("time zone \"{name}\" not recognized");
+        Failure::new(SqlState::InvalidParameterValue, message)
+    })
 }
 
 /// An interval that stands for a zone is an offset east of UTC.

@@ -21,7 +21,7 @@ use crate::catalog::{Sequences, SessionInfo, Sessions, VirtualTable};
 pub use crate::executor::RelationalPlan;
 pub use lock::{LockPlan, LockTarget};
 pub use merge::{Merge, MergeKey};
-pub use projection::Projection;
+pub use projection::{Cost, Projection};
 pub use stage::{Arbiters, Change, Staging, Taken, Watched, existing_output};
 pub use write::{Command, Folded, Returning, Sink, Staged, WritePlan, WriteSource};
 pub(crate) use write::{

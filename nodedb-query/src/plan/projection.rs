@@ -3,6 +3,7 @@
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
+use nodedb_types::budget;
 use nodedb_types::{Result, SqlState};
 use std::sync::Arc;
 
@@ -10,6 +11,42 @@ use crate::catalog::ResultColumn;
 use crate::expr::builder::{batch_of, result_schema};
 use crate::expr::fold::Given;
 use crate::expr::{Expr, eval};
+
+/// How long expressions may take. It decides on which thread they are computed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cost {
+    /// A few steps for each row.
+    Small,
+    /// They can be attempted, and repeated on another thread.
+    Unknown,
+    /// They cannot be repeated, because they call sequences or take locks.
+    UnknownWithEffects,
+}
+
+/// Nodes of expressions with effects up to which they count as small.
+const SMALL_NODES_MAX: usize = 64;
+
+impl Cost {
+    pub(crate) fn of<'e>(expressions: impl IntoIterator<Item = &'e Expr>) -> Cost {
+        let (mut nodes, mut has_effects, mut has_kernels) = (0, false, false);
+        for e in expressions {
+            e.visit(&mut |node| match node {
+                Expr::Column { .. } | Expr::Constant(..) => {}
+                node => {
+                    nodes += 1;
+                    has_effects |= matches!(node, Expr::Volatile { function, .. } if function.is_of_sequences());
+                    has_kernels |= !matches!(node, Expr::Volatile { .. } | Expr::Cast { .. });
+                }
+            });
+        }
+        match (has_effects, has_kernels || nodes > SMALL_NODES_MAX) {
+            (true, true) => Cost::UnknownWithEffects,
+            (true, false) => Cost::Small,
+            (false, _) if nodes == 0 => Cost::Small,
+            (false, _) => Cost::Unknown,
+        }
+    }
+}
 
 /// Computes result columns from the columns of a leaf's batches.
 #[derive(Debug)]
@@ -19,6 +56,7 @@ pub struct Projection {
     schema: SchemaRef,
     /// Over positions of the input batch.
     expressions: Vec<Expr>,
+    cost: Cost,
 }
 
 impl Projection {
@@ -27,6 +65,7 @@ impl Projection {
         Projection {
             schema: result_schema(&columns),
             columns,
+            cost: Cost::of(&expressions),
             expressions,
         }
     }
@@ -35,6 +74,7 @@ impl Projection {
     pub(crate) fn folded(&self, given: &Given<'_>) -> Result<Projection> {
         let expressions = self.expressions.iter().map(|e| given.fold(e.clone()));
         Ok(Projection {
+            cost: self.cost,
             columns: self.columns.clone(),
             schema: self.schema.clone(),
             expressions: expressions.collect::<Result<_>>()?,
@@ -43,6 +83,15 @@ impl Projection {
 
     pub fn columns(&self) -> &[ResultColumn] {
         &self.columns
+    }
+
+    pub fn cost(&self) -> Cost {
+        self.cost
+    }
+
+    /// Whether it calls sequences or takes locks.
+    pub fn has_effects(&self) -> bool {
+        self.expressions.iter().any(|e| e.sequence_calls() > 0)
     }
 
     /// Whether the result is columns of the input and nothing computed, so that it cannot fail.
@@ -54,9 +103,13 @@ impl Projection {
     /// The result rows of a batch, typed as `nodedb_types::arrow_map` maps the columns.
     /// Fails with the SQLSTATE of the expression that fails.
     pub fn apply(&self, batch: &RecordBatch) -> Result<RecordBatch> {
+        budget::scope(|| self.compute(batch))
+    }
+
+    fn compute(&self, batch: &RecordBatch) -> Result<RecordBatch> {
         if let Some(rows) = eval::row_by_row(&self.expressions, batch) {
             let rows = rows
-                .map(|row| self.apply(&row))
+                .map(|row| self.compute(&row))
                 .collect::<Result<Vec<_>>>()?;
             return concat_batches(&self.schema, &rows).map_err(eval::arrow_failure);
         }
@@ -68,14 +121,18 @@ impl Projection {
         batch_of(self.schema.clone(), arrays, batch.num_rows())
     }
 
-    /// The one result row of a count.
-    pub fn apply_count(&self, count: u64) -> Result<RecordBatch> {
+    /// The input of a projection above a count.
+    pub fn count_batch(count: u64) -> Result<RecordBatch> {
         let count = i64::try_from(count).map_err(|_| {
             nodedb_types::Failure::new(SqlState::NumericOutOfRange, "bigint out of range")
         })?;
         let array: ArrayRef = Arc::new(Int64Array::from(vec![count]));
-        let input = RecordBatch::try_from_iter_with_nullable([("count", array, false)])
-            .map_err(eval::arrow_failure)?;
-        self.apply(&input)
+        RecordBatch::try_from_iter_with_nullable([("count", array, false)])
+            .map_err(eval::arrow_failure)
+    }
+
+    /// The one result row of a count.
+    pub fn apply_count(&self, count: u64) -> Result<RecordBatch> {
+        self.apply(&Projection::count_batch(count)?)
     }
 }

@@ -28,6 +28,7 @@ use nodedb_types::{
 use super::stage::{Arbiters, Change, Watched};
 use super::{Environment, Plan, Projection};
 use crate::expr::checks::Checks;
+use crate::plan::Cost;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Command {
@@ -152,7 +153,21 @@ pub(crate) const ROW_IDENTITY: [OutputColumn; 4] = [
     OutputColumn::Key,
 ];
 
+impl Returning {
+    /// The cost of computing rows to write, whose checks can be anything, and of what is returned of them.
+    pub fn cost_of_write(returning: Option<&Returning>) -> Cost {
+        match returning.is_some_and(|returning| returning.projection.has_effects()) {
+            true => Cost::UnknownWithEffects,
+            false => Cost::Unknown,
+        }
+    }
+}
+
 impl Sink {
+    pub fn cost(&self) -> Cost {
+        Returning::cost_of_write(self.returning.as_deref())
+    }
+
     /// Checks, encodes and places the rows of a batch.
     /// Fails with 23502, 22001, 22003 and the like when a row does not fit the collection.
     pub fn fold(&self, batch: &RecordBatch) -> Result<Folded> {

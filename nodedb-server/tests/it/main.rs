@@ -10,6 +10,7 @@ mod details;
 mod http;
 mod key;
 mod leaf;
+mod limits;
 mod load;
 mod node;
 mod ordered;

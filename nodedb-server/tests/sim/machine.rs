@@ -402,7 +402,7 @@ impl Client {
 
     /// A COPY whose data is sent some lines at a time.
     async fn copy(&self, sql: &str, data: &str) -> Result<Execution, Failure> {
-        let statement = self.session.parse(sql)?.remove(0);
+        let statement = self.session.parse(sql).await?.remove(0);
         let copy = self.session.copy_in(&statement, value::decode_binary)?;
         let mut copy = copy.expect("a COPY");
         let lines: Vec<&str> = data.split_inclusive('\n').collect();

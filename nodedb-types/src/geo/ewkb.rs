@@ -15,6 +15,7 @@
 use ::geo::{Coord, LineString, MultiLineString, MultiPoint, MultiPolygon, Point, Polygon};
 
 use super::{Geometry, Kind, Shape, check_line, check_ring, checked_srid, empty_point, rings};
+use crate::budget;
 use crate::failure::{Failure, Result};
 use crate::limits::GEOMETRY_DEPTH_MAX;
 use crate::sqlstate::SqlState;
@@ -147,6 +148,7 @@ struct Reader<'a> {
 impl Reader<'_> {
     /// One geometry with its header; `only` is what the container around it allows.
     fn geometry(&mut self, only: Option<Kind>, depth: usize) -> Result<(i32, Shape)> {
+        budget::tick();
         if depth == 0 {
             return Err(Failure::new(
                 SqlState::StatementTooComplex,

@@ -13,6 +13,7 @@ use super::{
     Geometry, Kind, SRID_WGS84, Shape, check_line, check_ring, checked_srid, empty_point, invalid,
     number,
 };
+use crate::budget;
 use crate::failure::{Failure, Result};
 use crate::limits::GEOMETRY_DEPTH_MAX;
 use crate::sqlstate::SqlState;
@@ -22,6 +23,9 @@ pub const DECIMALS: usize = 9;
 
 /// Reads a geometry; 22023 where the text is no GeoJSON geometry, 0A000 for a third coordinate.
 pub fn parse(text: &str) -> Result<Geometry> {
+    // Two bytes of text can be an element of an array.
+    budget::reserve(text.len().saturating_mul(size_of::<Json>() / 2));
+    budget::spend(text.len());
     let json: Json = serde_json::from_str(text).map_err(|e| bad(e.to_string()))?;
     let srid = reference_system(&json)?;
     Ok(Geometry::new(srid, shape(&json, GEOMETRY_DEPTH_MAX)?))
@@ -204,6 +208,7 @@ impl Writer {
     }
 
     fn coord(&mut self, c: Coord) {
+        budget::spend(16);
         self.out.push('[');
         number::push(c.x, self.decimals, &mut self.out);
         self.out.push(',');

@@ -21,6 +21,7 @@ pub mod geojson;
 pub mod least;
 mod number;
 pub mod planar;
+mod segments;
 pub mod wkt;
 
 pub use ewkb::{bbox, kind_of, point_of};

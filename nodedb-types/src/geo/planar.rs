@@ -9,10 +9,10 @@
 use std::borrow::Cow;
 
 use ::geo::coordinate_position::{CoordPos, CoordinatePosition};
-use ::geo::{BoundingRect, CoordsIter, Distance, Euclidean, Intersects, Rect, Relate};
+use ::geo::{BoundingRect, CoordsIter, Rect, Relate};
 
 use super::geography::check_radius;
-use super::{Geometry, Kind, Shape, invalid, is_empty};
+use super::{Geometry, Kind, Shape, invalid, is_empty, segments};
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
 
@@ -21,7 +21,7 @@ const COORDINATE_MAX: f64 = 1e140;
 
 /// `ST_Distance`; None where one of them is empty.
 pub fn distance(a: &Geometry, b: &Geometry) -> Result<Option<f64>> {
-    Ok(solids(a, b)?.map(|(a, b)| Euclidean.distance(a.as_ref(), b.as_ref())))
+    Ok(solids(a, b)?.map(|(a, b)| segments::distance(&a, &b)))
 }
 
 /// `ST_DWithin`; false where one of them is empty. 22023 for a negative radius.
@@ -32,7 +32,7 @@ pub fn dwithin(a: &Geometry, b: &Geometry, radius: f64) -> Result<bool> {
 
 /// `ST_Intersects`: they have a point in common.
 pub fn intersects(a: &Geometry, b: &Geometry) -> Result<bool> {
-    Ok(solids(a, b)?.is_some_and(|(a, b)| a.intersects(b.as_ref())))
+    Ok(solids(a, b)?.is_some_and(|(a, b)| segments::intersects(&a, &b)))
 }
 
 /// `ST_Within(a, b)`: no point of `a` is outside of `b`, and their interiors meet.
@@ -60,7 +60,10 @@ pub fn contains(a: &Geometry, b: &Geometry) -> Result<bool> {
     Ok(match (a.as_ref(), b.as_ref()) {
         (Shape::Point(a), Shape::Point(b)) => a == b,
         (Shape::Polygon(a), Shape::Point(b)) => a.coordinate_position(&b.0) == CoordPos::Inside,
-        (a, b) => a.relate(b).is_contains(),
+        (a, b) => {
+            segments::check_crossings(a, b)?;
+            a.relate(b).is_contains()
+        }
     })
 }
 

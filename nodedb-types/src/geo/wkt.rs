@@ -10,6 +10,7 @@ use ::geo::{
 };
 
 use super::{Geometry, Kind, Shape, check_line, check_ring, checked_srid, empty_point, number};
+use crate::budget;
 use crate::failure::{Failure, Result};
 use crate::limits::GEOMETRY_DEPTH_MAX;
 use crate::sqlstate::SqlState;
@@ -113,6 +114,7 @@ impl<'a> Parser<'a> {
     }
 
     fn geometry(&mut self, depth: usize) -> Result<Shape> {
+        budget::tick();
         if depth == 0 {
             return Err(Failure::new(
                 SqlState::StatementTooComplex,
@@ -230,6 +232,7 @@ impl<'a> Parser<'a> {
     }
 
     fn coord(&mut self) -> Result<Coord> {
+        budget::tick();
         let (x, y) = (self.number()?, self.number()?);
         if self
             .peek()
@@ -341,6 +344,7 @@ fn put_point(point: &Point, out: &mut String) {
 }
 
 fn put_coord(c: &Coord, out: &mut String) {
+    budget::spend(16);
     number::push(c.x, DECIMALS, out);
     out.push(' ');
     number::push(c.y, DECIMALS, out);

@@ -13,6 +13,7 @@
 use std::cmp::Ordering;
 
 use super::{Json, reader};
+use crate::budget;
 use crate::failure::Result;
 
 const NOTHING: u8 = 0x08;
@@ -108,6 +109,7 @@ pub fn encode(text: &str, out: &mut Vec<u8>) -> Result<()> {
 }
 
 fn write(document: &Json, out: &mut Vec<u8>) {
+    budget::tick();
     let count = |count: usize, out: &mut Vec<u8>| out.extend((count as u32).to_be_bytes());
     match document {
         Json::Null => out.push(NULL),

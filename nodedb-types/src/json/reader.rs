@@ -1,6 +1,7 @@
 //! Reads JSON (RFC 8259) by recursive descent.
 
 use super::{DEPTH_MAX, EXPANSION_MAX, Json, key_order};
+use crate::budget;
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
 
@@ -67,6 +68,7 @@ impl<'a> Reader<'a> {
     }
 
     fn value(&mut self) -> Result<Json> {
+        budget::tick();
         self.blanks();
         match self.peek() {
             Some(b'{') => self.nested(Reader::object),

@@ -1,5 +1,6 @@
 //! Arrays as text: `{1,NULL,"a, b"}`.
 
+use crate::budget;
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
 use crate::value::{Array, DataType, Element, Value};
@@ -33,6 +34,7 @@ pub fn elements(text: &str) -> Result<Vec<Option<String>>> {
     }
     let mut chars = inner.chars().peekable();
     loop {
+        budget::tick();
         let mut item = String::new();
         let mut quoted = false;
         while chars.next_if(|c| is_blank(*c)).is_some() {}

@@ -8,6 +8,7 @@
 //! | 4 | n × 4 | end of each element's bytes, counted from the start of the data; the top bit is set for NULL |
 //! | … | … | the elements' bytes, each as a row has it ([`crate::row`]), one behind another |
 
+use crate::budget;
 use crate::failure::{Failure, Result};
 use crate::row::{self, ValueRef};
 use crate::sqlstate::SqlState;
@@ -101,6 +102,7 @@ impl Array {
         let mut bytes = vec![0; data_at];
         bytes[..WORD].copy_from_slice(&count.to_le_bytes());
         for (at, item) in items.enumerate() {
+            budget::tick();
             if !item.is_null() {
                 row::append(item, &data_type, &mut bytes)?;
             }
@@ -195,6 +197,7 @@ impl<'a> ArrayView<'a> {
 
     /// The element at a place below [`ArrayView::len`]. XX001 when its bytes are no such value.
     pub fn get(&self, at: usize) -> Result<ValueRef<'a>> {
+        budget::tick();
         let end = self.word(at + 1);
         if end & NULL != 0 {
             return Ok(ValueRef::Null);
@@ -209,6 +212,7 @@ impl<'a> ArrayView<'a> {
     }
 
     pub fn items(&self) -> Result<Vec<Value>> {
+        budget::reserve(self.len() * size_of::<Value>());
         let items = (0..self.len()).map(|at| Ok(self.get(at)?.to_owned()));
         items.collect()
     }

@@ -87,7 +87,7 @@ impl Query {
 impl Text {
     pub async fn run(&self, session: &mut Session) -> Result<Execution> {
         let hints = vec![None; self.params.len()];
-        let Some(prepared) = session.prepare_text(&self.sql, &hints)? else {
+        let Some(prepared) = session.prepare_client_text(&self.sql, &hints).await? else {
             return Ok(Execution::done(Tag::Empty));
         };
         if !session.is_in_transaction() {
@@ -107,8 +107,8 @@ impl Text {
             .params
             .iter()
             .zip(&prepared.parameters)
-            .map(|(json, data_type)| parameter(json, data_type))
-            .collect::<Result<_>>()?;
+            .map(|(json, data_type)| parameter(json, data_type));
+        let values = nodedb_types::budget::scope(|| values.collect())?;
         session.run(&prepared, &values).await
     }
 }

@@ -416,7 +416,7 @@ async fn start(request: Request, session: &mut Session, worker: &Rc<Worker>) -> 
     let (prepared, values) = match (request, collection) {
         (Request::Sql { text, params }, _) => {
             let hints: Vec<_> = params.iter().map(statement::hint).collect();
-            let prepared = session.prepare_text(&text, &hints)?;
+            let prepared = session.prepare_client_text(&text, &hints).await?;
             (
                 prepared.ok_or_else(|| {
                     Failure::new(SqlState::SyntaxError, "the text holds no statement")
@@ -430,7 +430,9 @@ async fn start(request: Request, session: &mut Session, worker: &Rc<Worker>) -> 
             statement::name_key(&mut native.statement, &collection)?;
             let hints = native.hints();
             (
-                session.prepare_tree(native.shape, native.statement, &hints)?,
+                session
+                    .prepare_tree(native.shape, native.statement, &hints)
+                    .await?,
                 native.values,
             )
         }

@@ -401,7 +401,7 @@ impl Connection<'_> {
 
     /// `at`: characters in front of the statement that runs, for positions.
     async fn statements(&mut self, text: &str, at: &mut u32) -> Result<(), Stop> {
-        let all = self.session.parse(text)?;
+        let all = watched(&mut self.socket, pin!(self.session.parse(text))).await??;
         if all.is_empty() {
             reply::empty(&mut self.socket.out, reply::EMPTY_QUERY);
             return Ok(());
@@ -409,6 +409,10 @@ impl Connection<'_> {
         let are_together = Session::are_together(&all);
         for parsed in all {
             *at = parsed.offset;
+            // Statements that never wait must not keep the worker from other sessions.
+            if parsed.offset > 0 {
+                tokio::task::coop::consume_budget().await;
+            }
             if are_together {
                 self.session.begin_implicit();
             }
@@ -421,7 +425,10 @@ impl Connection<'_> {
                 continue;
             }
             self.extended.forget(&parsed.statement, &self.session)?;
-            let prepared = self.session.prepare(&parsed, &[])?;
+            let prepared = {
+                let prepare = pin!(self.session.prepare(&parsed, &[]));
+                watched(&mut self.socket, prepare).await??
+            };
             if !prepared.parameters.is_empty() {
                 return Err(Stop::Failed(Failure::new(
                     SqlState::UndefinedParameter,

@@ -13,19 +13,22 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use bytes::BytesMut;
+use nodedb_bridge::account::Charge;
 use nodedb_query::catalog::CatalogType;
-use nodedb_types::datetime::TimeZone;
+use nodedb_types::budget;
 use nodedb_types::limits::PREPARED_PER_SESSION_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
 use super::connection::{Columns, Stop, complete, copy, copy_to, count_rows, notices, watched};
 use super::frame::{Bind, Format, Message, Target};
+use super::parameters::Decoder;
 use super::reply::{self, Severity};
 use super::socket::{End, OUT_BYTES, Socket};
 use super::value::{self, Form};
 use crate::session::Session;
 use crate::session::execution::{Execution, Tag};
+use crate::session::kept::Paused;
 use crate::session::plans::{Kind, Prepared};
 use crate::session::transaction::Status;
 use crate::sql::{ddl, parse};
@@ -35,9 +38,6 @@ const UNKNOWN_OIDS: [u32; 2] = [0, 705];
 
 /// Messages that wait for their Sync, at the most.
 const DEFERRED_MAX: usize = 256;
-
-/// A parameter of so many bytes is compared with the one before it: reading it again costs more.
-const SAME_BYTES_MIN: usize = 256;
 
 /// By name, of which the empty one is the most used.
 struct Named<T> {
@@ -90,12 +90,23 @@ impl<T> Named<T> {
 /// A statement's name stands for nothing when its text was blank.
 type Statement = Option<Rc<Prepared>>;
 
+/// A statement that the session keeps.
+struct Kept {
+    statement: Statement,
+    /// As the client declared them.
+    types: Vec<u32>,
+    /// The unnamed statement is charged only if it is large, when the session becomes idle.
+    memory: Option<Charge>,
+}
+
 /// A statement with its parameters, and how far its rows have been sent.
 pub struct Portal {
     statement: Statement,
     parameters: Arc<[Value]>,
     formats: Vec<Format>,
     run: RefCell<Run>,
+    /// Of its statement and its parameters, if it has a name.
+    _memory: Option<Charge>,
 }
 
 /// What is left to do of a message.
@@ -119,6 +130,7 @@ enum Run {
         execution: Box<Execution>,
         /// Rows of a batch that was sent in part.
         rest: Option<RecordBatch>,
+        _paused: Paused,
     },
     Ended {
         /// Tag for an Execute after the end, which gives no rows.
@@ -136,9 +148,10 @@ enum Deferred {
 
 #[derive(Default)]
 pub struct Extended {
-    statements: Named<Statement>,
-    /// Parameters that clients declared to be of the catalog's own types, by statement.
-    declared: HashMap<String, Vec<Option<CatalogType>>>,
+    statements: Named<Kept>,
+    /// Text and parameter types of an unnamed statement that was too large to keep. It is prepared again when it is
+    /// used again.
+    evicted: Option<(Arc<str>, Vec<u32>)>,
     portals: Named<Rc<Portal>>,
     /// Skipping up to the Sync.
     failed: Cell<bool>,
@@ -153,6 +166,18 @@ impl Extended {
             self.portals.clear();
         }
         self.deferred.clear();
+        session.forget_preparing();
+        if let Some(kept) = &mut self.statements.unnamed
+            && let Some(prepared) = &kept.statement
+            && kept.memory.is_none()
+            && (prepared.memory.is_some() || prepared.parsed.memory.is_some())
+        {
+            kept.memory = session.keep(prepared.kept_bytes()).ok();
+            if kept.memory.is_none() {
+                self.evicted = Some((prepared.parsed.text.clone(), kept.types.clone()));
+                self.statements.remove("");
+            }
+        }
     }
 
     /// Tells the client and skips what follows. Nothing that waited runs.
@@ -353,17 +378,18 @@ impl Extended {
         session: &Session,
     ) -> Result<Left, Failure> {
         match message {
-            // It may name what the change makes.
-            Message::Parse { .. } if self.has_deferred_schema() => {
+            Message::Bind(Bind { ref statement, .. })
+            | Message::Describe(Target::Statement(ref statement))
+                if statement.is_empty() && self.evicted.is_some() =>
+            {
                 return Ok(Left::Message(message));
             }
-            Message::Parse { name, text, types } => {
-                self.parse(name, &text, &types, session)?;
-                self.answer(socket, |out| reply::empty(out, reply::PARSE_COMPLETE));
-            }
             Message::Bind(bind) => {
-                self.bind(bind, session.time_zone())?;
-                self.answer(socket, |out| reply::empty(out, reply::BIND_COMPLETE));
+                let decoder = self.decoder(&bind, session)?;
+                let Some(parameters) = budget::attempt(|| decoder.decode(&bind)) else {
+                    return Ok(Left::Message(Message::Bind(bind)));
+                };
+                self.bind(bind, parameters?, socket, session)?;
             }
             Message::Describe(Target::Statement(name)) => {
                 let statement = self.statement(&name)?.clone();
@@ -372,7 +398,7 @@ impl Extended {
                     .iter()
                     .enumerate()
                     .map(|(i, t)| {
-                        let shown = self.shown(&name, &statement, i);
+                        let shown = self.shown(&name, i);
                         shown.map_or_else(|| t.oid(), CatalogType::oid)
                     })
                     .collect();
@@ -391,6 +417,7 @@ impl Extended {
                 self.answer(socket, |out| describe(out, columns, &portal.formats));
             }
             Message::Close(Target::Statement(name)) => {
+                self.evicted.take_if(|_| name.is_empty());
                 self.statements.remove(&name);
                 self.answer(socket, |out| reply::empty(out, reply::CLOSE_COMPLETE));
             }
@@ -453,14 +480,27 @@ impl Extended {
                 socket.flush().await?;
             }
             Message::Parse { name, text, types } => {
-                self.run_deferred(socket, session, 0).await?;
-                self.parse(name, &text, &types, session)?;
+                // It may name what the change makes.
+                if self.has_deferred_schema() {
+                    self.run_deferred(socket, session, 0).await?;
+                }
+                watched(socket, pin!(self.parse(name, &text, types, session))).await??;
                 self.answer(socket, |out| reply::empty(out, reply::PARSE_COMPLETE));
             }
+            Message::Bind(bind) => {
+                self.restore(&bind.statement, session).await?;
+                let decoder = self.decoder(&bind, session)?;
+                let decode = move || Ok((decoder.decode(&bind)?, bind));
+                let decoded = watched(socket, pin!(session.prepare_aside(decode))).await??;
+                let ((parameters, bind), _memory) = decoded;
+                self.bind(bind, parameters, socket, session)?;
+            }
+            Message::Describe(target) => {
+                self.restore("", session).await?;
+                self.answered(Message::Describe(target), socket, session)?;
+            }
             // They were answered at once, or the connection deals with them itself.
-            Message::Bind(_)
-            | Message::Describe(_)
-            | Message::Close(_)
+            Message::Close(_)
             | Message::Sync
             | Message::Query(_)
             | Message::CopyData(_)
@@ -471,11 +511,19 @@ impl Extended {
         Ok(())
     }
 
-    fn parse(
+    /// Prepares the unnamed statement again, if that is the one of this name and it was evicted.
+    async fn restore(&mut self, name: &str, session: &Session) -> Result<()> {
+        match self.evicted.take_if(|_| name.is_empty()) {
+            Some((text, types)) => self.parse(String::new(), &text, types, session).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn parse(
         &mut self,
         name: String,
         text: &str,
-        types: &[u32],
+        types: Vec<u32>,
         session: &Session,
     ) -> Result<(), Failure> {
         if !name.is_empty() && self.statements.get(&name).is_some() {
@@ -499,13 +547,16 @@ impl Extended {
             .collect::<Result<Vec<_>>>()?;
         // As PostgreSQL does, a failed Parse leaves no unnamed statement.
         self.statements.remove(&name);
-        self.declared.remove(&name);
-        let prepared = session.prepare_text(text, &hints)?;
-        let declared: Vec<_> = types.iter().map(|t| CatalogType::from_oid(*t)).collect();
-        if declared.iter().any(Option::is_some) {
-            self.declared.insert(name.clone(), declared);
-        }
-        self.statements.insert(name, prepared);
+        self.evicted.take_if(|_| name.is_empty());
+        let statement = session.prepare_client_text(text, &hints).await?;
+        let bytes = || name.len() + statement.as_ref().map_or(0, |s| s.kept_bytes());
+        let memory = (!name.is_empty()).then(|| session.keep(bytes() + size_of_val(&types[..])));
+        let kept = Kept {
+            memory: memory.transpose()?,
+            statement,
+            types,
+        };
+        self.statements.insert(name, kept);
         Ok(())
     }
 
@@ -522,20 +573,26 @@ impl Extended {
     }
 
     /// What a client sees parameter `at` of a statement as, if not as its own type.
-    fn shown(&self, name: &str, statement: &Statement, at: usize) -> Option<CatalogType> {
-        let declared = self.declared.get(name).and_then(|d| d.get(at).copied());
-        let inferred = || statement.as_ref().and_then(|s| s.parameter_shown(at));
-        declared.flatten().or_else(inferred)
+    fn shown(&self, name: &str, at: usize) -> Option<CatalogType> {
+        let kept = self.statements.get(name)?;
+        let declared = kept
+            .types
+            .get(at)
+            .and_then(|oid| CatalogType::from_oid(*oid));
+        declared.or_else(|| kept.statement.as_ref()?.parameter_shown(at))
     }
 
     fn statement(&self, name: &str) -> Result<&Statement> {
-        self.statements.get(name).ok_or_else(|| {
-            let what = match name {
-                "" => "unnamed prepared statement does not exist".to_owned(),
-                name => format!("prepared statement \"{name}\" does not exist"),
-            };
-            Failure::new(SqlState::InvalidStatementName, what)
-        })
+        self.statements
+            .get(name)
+            .map(|kept| &kept.statement)
+            .ok_or_else(|| {
+                let what = match name {
+                    "" => "unnamed prepared statement does not exist".to_owned(),
+                    name => format!("prepared statement \"{name}\" does not exist"),
+                };
+                Failure::new(SqlState::InvalidStatementName, what)
+            })
     }
 
     fn portal(&self, name: &str) -> Result<&Rc<Portal>> {
@@ -547,8 +604,8 @@ impl Extended {
         })
     }
 
-    /// `zone`: the session's.
-    fn bind(&mut self, bind: Bind, zone: &TimeZone) -> Result<(), Failure> {
+    /// Checks a Bind against its statement.
+    fn decoder(&self, bind: &Bind, session: &Session) -> Result<Decoder> {
         let statement = self.statement(&bind.statement)?.clone();
         if !bind.portal.is_empty() && self.portals.get(&bind.portal).is_some() {
             return Err(Failure::new(
@@ -572,32 +629,42 @@ impl Extended {
         check_formats(&bind.parameter_formats, types.len(), "parameter formats")?;
         let width = columns(&statement).map_or(0, |c| c.len());
         check_formats(&bind.result_formats, width, "result formats")?;
-        let mut parameters: Vec<Value> = Vec::with_capacity(types.len());
-        for (i, (bytes, data_type)) in bind.parameters.iter().zip(types).enumerate() {
-            let format = reply::format_of(&bind.parameter_formats, i);
-            let shown = self.shown(&bind.statement, &statement, i);
-            // A vector is shown and ordered by: the same long text twice.
-            let same = i.checked_sub(1).filter(|before| {
-                bytes
-                    .as_ref()
-                    .is_some_and(|bytes| bytes.len() >= SAME_BYTES_MIN)
-                    && bind.parameters[*before] == *bytes
-                    && types[*before] == *data_type
-                    && reply::format_of(&bind.parameter_formats, *before) == format
-                    && self.shown(&bind.statement, &statement, *before) == shown
-            });
-            parameters.push(match same {
-                Some(before) => parameters[before].clone(),
-                None => value::decode_shown(bytes.as_deref(), format, data_type, shown, zone)?,
-            });
-        }
+        let shown =
+            |(at, data_type): (usize, &DataType)| (*data_type, self.shown(&bind.statement, at));
+        Ok(Decoder {
+            types: types.iter().enumerate().map(shown).collect(),
+            zone: session.time_zone().clone(),
+        })
+    }
+
+    fn bind(
+        &mut self,
+        bind: Bind,
+        parameters: Vec<Value>,
+        socket: &mut Socket,
+        session: &Session,
+    ) -> Result<()> {
+        let statement = self.statement(&bind.statement)?.clone();
+        let memory = (!bind.portal.is_empty()).then(|| {
+            let given: usize = bind
+                .parameters
+                .iter()
+                .flatten()
+                .map(|bytes| bytes.len())
+                .sum();
+            let own = bind.portal.len() + given + size_of_val(&parameters[..]);
+            // It keeps its statement, also when that is closed.
+            session.keep(own + statement.as_ref().map_or(0, |s| s.kept_bytes()))
+        });
         let portal = Portal {
             statement,
             parameters: parameters.into(),
             formats: bind.result_formats,
             run: RefCell::new(Run::Waiting),
+            _memory: memory.transpose()?,
         };
         self.portals.insert(bind.portal, Rc::new(portal));
+        self.answer(socket, |out| reply::empty(out, reply::BIND_COMPLETE));
         Ok(())
     }
 
@@ -709,14 +776,19 @@ pub(super) async fn execute(
     });
     let (mut execution, rest) = match state {
         Run::Waiting => {
-            let mut execution = {
+            session.is_pausing = rows_max > 0 && session.is_in_transaction() && !statement.writes();
+            let run = {
                 let run = pin!(session.run(statement, &portal.parameters));
-                watched(socket, run).await??
+                watched(socket, run).await
             };
+            session.is_pausing = false;
+            let mut execution = run??;
             notices(socket, session, &mut execution);
             (execution, None)
         }
-        Run::Open { execution, rest } => (*execution, rest),
+        Run::Open {
+            execution, rest, ..
+        } => (*execution, rest),
         Run::Ended { wrote: true, .. } => {
             return Err(Stop::Failed(Failure::new(
                 SqlState::ObjectNotInPrerequisiteState,
@@ -744,10 +816,15 @@ pub(super) async fn execute(
     };
     count_rows(session, sent);
     if sent == limit {
+        let _paused = session.pause()?;
         // The end is not known until another row is asked for, as in PostgreSQL.
         reply::empty(&mut socket.out, reply::PORTAL_SUSPENDED);
         let execution = Box::new(execution);
-        portal.run.replace(Run::Open { execution, rest });
+        portal.run.replace(Run::Open {
+            execution,
+            rest,
+            _paused,
+        });
         return Ok(());
     }
     complete(socket, &execution.tag, sent);

@@ -9,6 +9,7 @@ pub mod connection;
 mod encryption;
 pub mod extended;
 pub mod frame;
+mod parameters;
 pub mod reply;
 mod socket;
 pub mod value;

@@ -76,9 +76,9 @@ impl Wanted {
 }
 
 impl Computed {
-    fn evaluate(&self, batch: &RecordBatch) -> Result<ArrayRef> {
+    async fn evaluate(&self, cx: &Context, batch: &RecordBatch) -> Result<ArrayRef> {
         let own = batch.project(&self.columns).map_err(arrow_failure)?;
-        let values = self.expression.evaluate(&own)?;
+        let values = cx.evaluate(&self.expression, &own).await?;
         match values.len() == batch.num_rows() {
             true => Ok(values),
             false => Err(Failure::internal(
@@ -243,14 +243,14 @@ impl<'a> Groups<'a> {
             let batch = part.columns(self.cx, piece, &mut self.columns).await?;
             left = &left[batch.num_rows()..];
             self.fetched += batch.num_rows() as u64;
-            let batch = self.tested(part, batch)?;
+            let batch = self.tested(part, batch).await?;
             self.rows += batch.num_rows() as u64;
             if batch.num_rows() > 0 {
                 self.is_begun = true;
                 if !self.keys.is_empty() {
                     self.table.reserve(batch.num_rows(), self.cx).await?;
                 }
-                self.group(&batch)?;
+                self.group(&batch).await?;
             }
             let calls = self.conditions.len() + self.values.len() + self.aggregates.len();
             let units = batch.num_rows() * calls / (ROWS_PER_UNIT as usize * 4);
@@ -261,12 +261,13 @@ impl<'a> Groups<'a> {
     }
 
     /// The rows that meet the conditions.
-    fn tested(&self, part: &Part, mut batch: RecordBatch) -> Result<RecordBatch> {
+    async fn tested(&self, part: &Part, mut batch: RecordBatch) -> Result<RecordBatch> {
         for (at, condition) in &self.conditions {
             if batch.num_rows() == 0 {
                 break;
             }
-            let met = BooleanArray::new(truth(&condition.evaluate(&batch)?)?, None);
+            let met = condition.evaluate(self.cx, &batch).await?;
+            let met = BooleanArray::new(truth(&met)?, None);
             let count = met.true_count();
             part.leaf(*at)?.add_to_tally(count, 0);
             if count < batch.num_rows() {
@@ -276,16 +277,18 @@ impl<'a> Groups<'a> {
         Ok(batch)
     }
 
-    fn group(&mut self, batch: &RecordBatch) -> Result<()> {
+    async fn group(&mut self, batch: &RecordBatch) -> Result<()> {
         if self.keys.is_empty() && self.aggregates.is_empty() {
             return Ok(());
         }
         let rows = batch.num_rows();
-        let values = self.values.iter().map(|value| match value {
-            Value::Column(at) => Ok(batch.column(*at).clone()),
-            Value::Computed(computed) => computed.evaluate(batch),
-        });
-        let values = values.collect::<Result<Vec<ArrayRef>>>()?;
+        let mut values = Vec::with_capacity(self.values.len());
+        for value in &self.values {
+            values.push(match value {
+                Value::Column(at) => batch.column(*at).clone(),
+                Value::Computed(computed) => computed.evaluate(self.cx, batch).await?,
+            });
+        }
         let mut groups = Vec::with_capacity(rows);
         if self.keys.is_empty() {
             groups.resize(rows, 0);

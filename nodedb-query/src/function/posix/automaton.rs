@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::ops::Range;
 
+use nodedb_types::budget;
 use nodedb_types::{Failure, Result};
 use regex_syntax::ParserBuilder;
 use regex_syntax::hir::{Class, HirKind};
@@ -66,6 +67,7 @@ struct Traits {
 
 impl Traits {
     fn of(node: &Node) -> Traits {
+        budget::tick();
         let all = |preference, nodes: &[Node]| {
             let first = Traits {
                 preference,
@@ -133,7 +135,9 @@ impl Automaton {
     }
 
     pub(super) fn over<'a>(&'a self, text: &'a str) -> Matcher<'a> {
+        budget::spend(self.edges.len() / 8);
         Matcher {
+            is_unanchored: false,
             automaton: self,
             text,
             seen: vec![0; self.edges.len()],
@@ -154,6 +158,7 @@ struct Builder {
 
 impl Builder {
     fn state(&mut self) -> Result<State> {
+        budget::tick();
         if self.edges.len() == STATES_MAX {
             return Err(too_big());
         }
@@ -179,6 +184,7 @@ impl Builder {
         if let Some(at) = self.known.get(&source) {
             return Ok(Label::Class(*at));
         }
+        budget::spend(256 * source.len());
         let mut parser = ParserBuilder::new()
             .case_insensitive(self.ignores_case)
             .build();
@@ -301,6 +307,8 @@ impl Builder {
 pub(super) struct Matcher<'a> {
     automaton: &'a Automaton,
     text: &'a str,
+    /// A run begins anew at every position.
+    is_unanchored: bool,
     /// The step in which each state was last entered.
     seen: Vec<u64>,
     step: u64,
@@ -315,6 +323,21 @@ fn lost() -> Failure {
 }
 
 impl Matcher<'_> {
+    pub(super) fn has_match(mut self) -> bool {
+        self.is_unanchored = true;
+        let end = self.choose(&self.automaton.root, 0..self.text.len(), true, |_| true);
+        matches!(end, Ok(Some(_)))
+    }
+
+    /// For each position of the text, whether a match begins there.
+    pub(super) fn all_starts(&mut self) -> Vec<bool> {
+        let root = &self.automaton.root;
+        self.is_unanchored = true;
+        let starts = self.starts(root.entry, root, 0..self.text.len());
+        self.is_unanchored = false;
+        starts.unwrap_or_default()
+    }
+
     /// The end of the match that is known to begin at `start`.
     pub(super) fn end(&mut self, start: usize) -> Result<usize> {
         let automaton = self.automaton;
@@ -432,6 +455,7 @@ impl Matcher<'_> {
 
     /// For each position of `span`, whether the text from there on leads from `state` to the exit of `whole`.
     fn starts(&mut self, state: State, whole: &Part, span: Range<usize>) -> Result<Vec<bool>> {
+        budget::reserve(span.len());
         let mut found = vec![false; span.len() + 1];
         let start = span.start;
         let states = [whole.exit, state, whole.entry];
@@ -463,6 +487,7 @@ impl Matcher<'_> {
             self.step += 1;
             self.waiting.clear();
             while let Some(state) = self.pending.pop() {
+                budget::tick();
                 if std::mem::replace(&mut self.seen[state], self.step) == self.step {
                     continue;
                 }
@@ -485,6 +510,9 @@ impl Matcher<'_> {
                 Direction::Backward => chars.next_back(),
             };
             let Some(c) = next else { break };
+            if self.is_unanchored {
+                self.pending.push(first);
+            }
             for (class, to) in &self.waiting {
                 let ranges = &automaton.classes[*class];
                 let range = ranges.get(ranges.partition_point(|(_, high)| *high < c));

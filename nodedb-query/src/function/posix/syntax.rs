@@ -6,6 +6,7 @@
 
 use std::fmt::Write;
 
+use nodedb_types::budget;
 use nodedb_types::{Failure, Result, SqlState};
 
 /// Largest count of a bound such as `{2,5}`: PostgreSQL's figure.
@@ -228,6 +229,7 @@ struct Parser<'p> {
 
 impl Parser<'_> {
     fn take(&mut self, prefix: &str) -> bool {
+        budget::tick();
         let rest = self.rest.strip_prefix(prefix);
         self.rest = rest.unwrap_or(self.rest);
         rest.is_some()

@@ -1,0 +1,66 @@
+//! The global allocator. It counts each thread's memory, so that statements are charged for what parsing,
+//! planning and functions allocate ([`nodedb_types::budget`]).
+
+use std::alloc::{GlobalAlloc, Layout};
+
+use nodedb_types::budget::note_allocation;
+
+/// What one thread allocates another frees here, request by request: glibc's allocator pays for that
+/// with locks, and for a large block it merges all its small free ones at once, within one turn of a
+/// core. What is free for long goes back to the system from threads of the allocator's own (its
+/// feature `background_threads`): done by whoever frees, it took a core up to three milliseconds in
+/// one turn. Figures are in `docs/benchmarks.md`.
+#[cfg(feature = "jemalloc")]
+static INNER: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+#[cfg(not(feature = "jemalloc"))]
+static INNER: std::alloc::System = std::alloc::System;
+
+#[global_allocator]
+static ALLOCATOR: Counting = Counting;
+
+struct Counting;
+
+// SAFETY: every call is passed on to `INNER` unchanged. Counting neither allocates nor unwinds.
+unsafe impl GlobalAlloc for Counting {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        note_allocation(layout.size() as isize);
+        // SAFETY: the caller keeps the contract of this method.
+        unsafe { INNER.alloc(layout) }
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        note_allocation(layout.size() as isize);
+        // SAFETY: the caller keeps the contract of this method.
+        unsafe { INNER.alloc_zeroed(layout) }
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        note_allocation(-(layout.size() as isize));
+        // SAFETY: the block is one of `INNER`, with this layout.
+        unsafe { INNER.dealloc(block, layout) }
+    }
+
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        note_allocation(size as isize - layout.size() as isize);
+        // SAFETY: the block is one of `INNER`, with this layout.
+        unsafe { INNER.realloc(block, layout, size) }
+    }
+}
+
+/// Bounds the free memory that glibc keeps. By default it raises these two thresholds after large blocks were freed,
+/// until each thread keeps up to 64 MiB that no account is charged with.
+pub fn limit_free_memory() {
+    #[cfg(all(target_env = "gnu", not(feature = "jemalloc")))]
+    {
+        use std::ffi::c_int;
+        unsafe extern "C" {
+            fn mallopt(parameter: c_int, value: c_int) -> c_int;
+        }
+        const M_TRIM_THRESHOLD: c_int = -1;
+        const M_MMAP_THRESHOLD: c_int = -3;
+        for (parameter, bytes) in [(M_TRIM_THRESHOLD, 8 << 20), (M_MMAP_THRESHOLD, 4 << 20)] {
+            // SAFETY: mallopt takes two numbers and may be called at any time.
+            unsafe { mallopt(parameter, bytes) };
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! The parameters of a Bind as values.
+
+use nodedb_query::catalog::CatalogType;
+use nodedb_types::datetime::TimeZone;
+use nodedb_types::{DataType, Result, Value, budget};
+
+use super::frame::Bind;
+use super::{reply, value};
+
+/// A parameter of so many bytes is compared with the one before it: reading it again costs more.
+const SAME_BYTES_MIN: usize = 256;
+
+/// What decoding needs to know of a statement and its session. It can go to another thread.
+pub(super) struct Decoder {
+    /// Of each parameter, with what the client sees it as.
+    pub types: Vec<(DataType, Option<CatalogType>)>,
+    pub zone: TimeZone,
+}
+
+impl Decoder {
+    pub(super) fn decode(&self, bind: &Bind) -> Result<Vec<Value>> {
+        let format = |at| reply::format_of(&bind.parameter_formats, at);
+        let mut values: Vec<Value> = Vec::with_capacity(self.types.len());
+        for (at, (bytes, (data_type, shown))) in bind.parameters.iter().zip(&self.types).enumerate()
+        {
+            let length = bytes.as_ref().map_or(0, |bytes| bytes.len());
+            budget::scan(length);
+            budget::reserve(length);
+            // A vector is shown and ordered by: the same long text twice.
+            let same = at.checked_sub(1).filter(|before| {
+                length >= SAME_BYTES_MIN
+                    && bind.parameters[*before] == *bytes
+                    && self.types[*before] == self.types[at]
+                    && format(*before) == format(at)
+            });
+            values.push(match same {
+                Some(before) => values[before].clone(),
+                None => value::decode_shown(
+                    bytes.as_deref(),
+                    format(at),
+                    data_type,
+                    *shown,
+                    &self.zone,
+                )?,
+            });
+        }
+        Ok(values)
+    }
+}

@@ -1,0 +1,387 @@
+//! The computing steps of a statement: parsing, binding, planning, and expressions over rows (law P5).
+//!
+//! Each step is attempted on the worker. One that turns out to be long is repeated on another thread
+//! ([`nodedb_bridge::offload`]), where a cancel or the deadline stops it. Statements that the server writes itself
+//! are prepared by the synchronous methods of [`Session`], within a fixed amount of CPU time.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use nodedb_bridge::account::Charge;
+use nodedb_query::plan::{Cost, Environment, Plan, Projection};
+use nodedb_query::{BindContext, Bound};
+use nodedb_types::limits::SCOPE_FREE_BYTES;
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
+use sqlparser::ast;
+
+use super::cancel::Limits;
+use super::plans::Prepared;
+use super::{Caller, Session, bulk};
+use crate::catalog::Snapshot;
+use crate::catalog::snapshot::SessionCatalog;
+use crate::node::Worker;
+use crate::sequence::calls::Calls;
+use crate::sql::cursor::CursorStatement;
+use crate::sql::parse::{self, Parsed, Statement};
+
+/// A statement that was bound on another thread.
+pub(super) struct Offloaded {
+    pub snapshot: Arc<Snapshot>,
+    pub bound: Arc<Bound>,
+    pub memory: Option<Charge>,
+}
+
+/// Runs `work` on another thread, until it ends or the statement does.
+async fn offload<T: Send + 'static>(
+    worker: &Worker,
+    limits: &Limits,
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    limits.check()?;
+    match worker.node.offload.get() {
+        Some(offload) => {
+            let job = offload.start(limits.account(&worker.node), work)?;
+            limits.guard(job).await?
+        }
+        None => budget::scope(work),
+    }
+}
+
+/// The statement whose tree is bound when `statement` is prepared.
+fn bindable(statement: &Statement) -> Option<&ast::Statement> {
+    use ast::Statement as Sql;
+    let is_bound = |statement: &&Sql| {
+        matches!(
+            statement,
+            Sql::Query(_) | Sql::Insert(_) | Sql::Update(_) | Sql::Delete(_) | Sql::Merge(_)
+        )
+    };
+    match statement {
+        Statement::Sql(statement) => match &**statement {
+            Sql::Explain { statement, .. } => Some(&**statement).filter(is_bound),
+            statement => Some(statement).filter(is_bound),
+        },
+        Statement::SetConfig(set) => Some(&set.arguments),
+        Statement::Cursor(cursor) => match &**cursor {
+            CursorStatement::Declare { query, .. } => Some(query),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+pub(super) fn only_one(mut all: Vec<Parsed>) -> Result<Option<Arc<Parsed>>> {
+    if all.len() > 1 {
+        let message = "cannot insert multiple commands into a prepared statement";
+        return Err(Failure::new(SqlState::SyntaxError, message)
+            .with_hint("send the statements one by one"));
+    }
+    Ok(all.pop().map(Arc::new))
+}
+
+impl Session {
+    /// Begins a statement's limits: forgets old cancels, starts the clock.
+    pub(super) fn limits(&self) -> Limits {
+        self.place.cancel.clear();
+        let timeout = self.timeout_ns.or(self.settings.statement_timeout_ns());
+        let left = timeout.map(|ns| ns.saturating_sub(self.preparing_ns.get()));
+        Limits {
+            cancel: self.place.cancel.clone(),
+            deadline_ns: left.map(|ns| self.worker.runtime.now_ns().saturating_add(ns)),
+            runtime: self.worker.runtime.clone(),
+            pool: self.is_pausing.then(|| self.kept.cursors.clone()),
+        }
+    }
+
+    /// The time that preparing has taken so far does not count for the next statement.
+    pub fn forget_preparing(&self) {
+        self.preparing_ns.set(0);
+    }
+
+    /// Runs a step of preparing on another thread. Its time counts towards the statement's timeout. What it has
+    /// allocated stays charged as long as the returned charge lives.
+    pub async fn prepare_aside<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T> + Send + 'static,
+    ) -> Result<(T, Option<Charge>)> {
+        let (limits, runtime) = (self.limits(), &self.worker.runtime);
+        let from_ns = runtime.now_ns();
+        let measured = move || Ok((work()?, budget::held()));
+        let result = offload(&self.worker, &limits, measured).await;
+        let spent_ns = self.preparing_ns.take() + (runtime.now_ns() - from_ns);
+        let (result, bytes) = result?;
+        let mut memory =
+            (bytes > SCOPE_FREE_BYTES).then(|| Charge::new(self.worker.node.account()));
+        memory.as_mut().map_or(Ok(()), |memory| memory.add(bytes))?;
+        self.preparing_ns.set(spent_ns);
+        Ok((result, memory))
+    }
+
+    /// The statements of a client's text.
+    pub async fn parse(&self, text: &str) -> Result<Vec<Arc<Parsed>>> {
+        self.forget_preparing();
+        let all = match budget::attempt(|| parse::parse(text)) {
+            Some(all) => all,
+            None => Box::pin(self.parse_aside(text)).await,
+        };
+        let all = all.inspect_err(|f| self.activity().failed(text, f))?;
+        Ok(all.into_iter().map(Arc::new).collect())
+    }
+
+    async fn parse_aside(&self, text: &str) -> Result<Vec<Parsed>> {
+        crate::sql::limits::check_length(text)?;
+        let text = text.to_owned();
+        let (mut all, memory) = self.prepare_aside(move || parse::parse(&text)).await?;
+        let memory = memory.map(Arc::new);
+        for parsed in &mut all {
+            parsed.memory.clone_from(&memory);
+        }
+        Ok(all)
+    }
+
+    /// Prepares a client's text of at most one statement; `None` when it holds none.
+    pub async fn prepare_client_text(
+        &self,
+        text: &str,
+        hints: &[Option<DataType>],
+    ) -> Result<Option<Rc<Prepared>>> {
+        self.forget_preparing();
+        let aside = async || match only_one(self.parse_aside(text).await?)? {
+            Some(parsed) => {
+                let prepared = self.bind_aside(&parsed, hints).await?;
+                self.remember(text.into(), &prepared);
+                Ok(Some(prepared))
+            }
+            None => Ok(None),
+        };
+        let prepared = match budget::attempt(|| self.prepared_text(text, hints)) {
+            Some(prepared) => prepared,
+            None => Box::pin(aside()).await,
+        };
+        prepared.inspect_err(|f| self.activity().failed(text, f))
+    }
+
+    /// Prepares a syntax tree that no text stands for. `shape`: its key in the plan cache, which
+    /// no text can be.
+    pub async fn prepare_tree(
+        &self,
+        shape: String,
+        tree: ast::Statement,
+        hints: &[Option<DataType>],
+    ) -> Result<Rc<Prepared>> {
+        let parsed = Parsed::new(&shape, Statement::Sql(Box::new(tree)));
+        self.prepare(&Arc::new(parsed), hints).await
+    }
+
+    /// Prepares one statement of a text.
+    pub async fn prepare(
+        &self,
+        parsed: &Arc<Parsed>,
+        hints: &[Option<DataType>],
+    ) -> Result<Rc<Prepared>> {
+        let prepared = self.prepare_quietly(parsed, hints).await;
+        prepared.inspect_err(|f| self.activity().failed(&parsed.text, f))
+    }
+
+    /// The same without a line in the log when it fails.
+    pub(super) async fn prepare_quietly(
+        &self,
+        parsed: &Arc<Parsed>,
+        hints: &[Option<DataType>],
+    ) -> Result<Rc<Prepared>> {
+        if let Some(prepared) = budget::attempt(|| self.prepared(parsed, hints)) {
+            return prepared;
+        }
+        let prepared = Box::pin(self.bind_aside(parsed, hints)).await?;
+        self.remember(parsed.text.clone(), &prepared);
+        Ok(prepared)
+    }
+
+    pub(super) fn planner<'a>(
+        &'a self,
+        bound: &'a Arc<Bound>,
+        parameters: &'a Arc<[Value]>,
+        limits: &'a Limits,
+        sequences: Option<&'a Arc<Calls>>,
+    ) -> Planner<'a> {
+        Planner {
+            worker: &self.worker,
+            limits,
+            bound,
+            parameters,
+            sequences,
+        }
+    }
+
+    /// What the session's statements are bound against.
+    pub(super) fn session_catalog(&self, snapshot: Arc<Snapshot>) -> Arc<SessionCatalog> {
+        Arc::new(SessionCatalog {
+            snapshot,
+            settings: self.settings.all_and_own(),
+            sessions: self.worker.node.sessions.clone(),
+            files: self.worker.node.files.get().cloned(),
+            who: self.who(),
+        })
+    }
+
+    async fn bind_aside(
+        &self,
+        parsed: &Arc<Parsed>,
+        hints: &[Option<DataType>],
+    ) -> Result<Rc<Prepared>> {
+        if bindable(&parsed.statement).is_none() {
+            return self.bind(parsed.clone(), hints, None);
+        }
+        let snapshot = self.catalog();
+        let (catalog, info) = (self.session_catalog(snapshot.clone()), self.info.clone());
+        let (own, types) = (parsed.clone(), hints.to_vec());
+        let bind = move || {
+            let context = BindContext {
+                catalog,
+                session: &info,
+                text: &own.text,
+            };
+            let statement = bindable(&own.statement);
+            let statement = statement.ok_or_else(|| Failure::internal("nothing to bind"))?;
+            nodedb_query::bind(statement, &types, &context).map(Arc::new)
+        };
+        let (bound, memory) = self.prepare_aside(bind).await?;
+        let offloaded = Offloaded {
+            snapshot,
+            bound,
+            memory,
+        };
+        self.bind(parsed.clone(), hints, Some(offloaded))
+    }
+}
+
+/// Makes the plans of one execution of a statement.
+pub(super) struct Planner<'a> {
+    worker: &'a Worker,
+    limits: &'a Limits,
+    pub bound: &'a Arc<Bound>,
+    parameters: &'a Arc<[Value]>,
+    /// Planning may call them, so their values are given back before it is repeated.
+    sequences: Option<&'a Arc<Calls>>,
+}
+
+impl Planner<'_> {
+    /// The plan of the statement.
+    pub async fn plan(&self, environment: &Environment) -> Result<Plan> {
+        self.plan_by(environment, Bound::instantiate).await
+    }
+
+    /// The same for a statement that runs again.
+    pub async fn plan_again(&self, environment: &Environment) -> Result<Plan> {
+        self.give_back();
+        self.plan(environment).await
+    }
+
+    /// The plan of a write of its WITH clause, or of the statement behind these.
+    pub async fn plan_part(&self, at: usize, environment: &Environment) -> Result<Plan> {
+        let part = move |bound: &Bound, parameters: &[Value], environment: &Environment| {
+            bound.instantiate_part(at, parameters, environment)
+        };
+        // The parts before this one keep the values that they took, so nothing can be given back.
+        match self.sequences {
+            Some(_) => Box::pin(self.plan_aside(environment, part)).await,
+            None => self.plan_by(environment, part).await,
+        }
+    }
+
+    pub fn give_back(&self) {
+        if let Some(calls) = self.sequences {
+            calls.give_back();
+        }
+    }
+
+    async fn plan_by(
+        &self,
+        environment: &Environment,
+        make: impl Fn(&Bound, &[Value], &Environment) -> Result<Plan> + Send + 'static,
+    ) -> Result<Plan> {
+        if bulk::is_large(self.parameters) {
+            return Box::pin(self.plan_aside(environment, make)).await;
+        }
+        if let Some(plan) = budget::attempt(|| make(self.bound, self.parameters, environment)) {
+            return plan;
+        }
+        self.give_back();
+        Box::pin(self.plan_aside(environment, make)).await
+    }
+
+    async fn plan_aside(
+        &self,
+        environment: &Environment,
+        make: impl FnOnce(&Bound, &[Value], &Environment) -> Result<Plan> + Send + 'static,
+    ) -> Result<Plan> {
+        let (bound, parameters) = (self.bound.clone(), self.parameters.clone());
+        let environment = environment.clone();
+        let plan = move || make(&bound, &parameters, &environment);
+        offload(self.worker, self.limits, plan).await
+    }
+}
+
+/// Computes over the rows of one statement.
+#[derive(Clone)]
+pub struct Computer {
+    worker: Rc<Worker>,
+    limits: Limits,
+}
+
+impl Caller {
+    pub fn computer(&self) -> Computer {
+        Computer {
+            worker: self.worker.clone(),
+            limits: self.limits.clone(),
+        }
+    }
+}
+
+impl Computer {
+    /// Runs `work`, which may be called a second time unless `cost` says that it has effects.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        cost: Cost,
+        work: impl Fn() -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let done = match cost {
+            Cost::Small => Some(budget::scope(&work)),
+            Cost::Unknown => budget::attempt(&work),
+            Cost::UnknownWithEffects => None,
+        };
+        match done {
+            Some(done) => done,
+            None => Box::pin(offload(&self.worker, &self.limits, work)).await,
+        }
+    }
+
+    pub async fn project(
+        &self,
+        projection: &Arc<Projection>,
+        batch: RecordBatch,
+    ) -> Result<RecordBatch> {
+        let own = projection.clone();
+        self.run(projection.cost(), move || own.apply(&batch)).await
+    }
+
+    /// The same for several batches, which are charged while they are held together.
+    pub async fn project_all(
+        &self,
+        projection: &Arc<Projection>,
+        batches: Vec<RecordBatch>,
+    ) -> Result<Vec<RecordBatch>> {
+        if projection.is_plain() {
+            return batches.iter().map(|b| projection.apply(b)).collect();
+        }
+        let mut memory = Charge::new(self.limits.account(&self.worker.node));
+        let mut shown = Vec::with_capacity(batches.len());
+        for batch in batches {
+            let rows = self.project(projection, batch).await?;
+            memory.add(rows.get_array_memory_size())?;
+            shown.push(rows);
+        }
+        Ok(shown)
+    }
+}

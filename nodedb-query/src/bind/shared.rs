@@ -1,0 +1,116 @@
+//! Operands that a construct uses several times: those of `NULLIF`, `BETWEEN` and a simple `CASE`.
+//!
+//! A small operand is copied, so that indexes and the planner see ordinary comparisons. A large one is computed once
+//! ([`Expr::With`]); copies of it would grow exponentially with the nesting. So is one with a volatile call or a
+//! subquery. All copies count towards [`STATEMENT_EXPANSION_MAX`].
+
+use nodedb_types::limits::STATEMENT_EXPANSION_MAX;
+use nodedb_types::{Failure, Result, SqlState, budget};
+use sqlparser::ast::{self, Spanned};
+
+use super::Binder;
+use super::row::row_of;
+use crate::expr::{CompareOp, Expr};
+
+/// Nodes up to which an operand is copied.
+const COPIED_NODES_MAX: usize = 64;
+
+/// The left side of several comparisons.
+pub(super) struct Operand<'e> {
+    written: &'e ast::Expr,
+    /// What stands in each comparison. `None` for a row and for an operand without a type, which are bound for each.
+    bound: Option<Expr>,
+    /// Its value, if `bound` refers to that.
+    shared: Option<Expr>,
+}
+
+impl Operand<'_> {
+    /// The same, but evaluated for each comparison if it is volatile.
+    pub(super) fn repeating_volatile(self) -> Self {
+        match self.shared.as_ref().is_some_and(Expr::is_volatile) {
+            true => Operand {
+                bound: None,
+                shared: None,
+                ..self
+            },
+            false => self,
+        }
+    }
+
+    /// The construct whose comparisons use this operand.
+    pub(super) fn around(self, body: Expr) -> Expr {
+        with_shared(self.shared, body)
+    }
+}
+
+pub(super) fn with_shared(shared: Option<Expr>, body: Expr) -> Expr {
+    match shared {
+        Some(value) => Expr::With(Box::new(value), Box::new(body)),
+        None => body,
+    }
+}
+
+fn nodes(e: &Expr) -> usize {
+    let mut count = 0;
+    e.visit(&mut |_| count += 1);
+    count
+}
+
+impl Binder<'_> {
+    pub(super) fn count_expression(&mut self) -> Result<()> {
+        self.count_expressions(1)
+    }
+
+    pub(super) fn count_expressions(&mut self, count: usize) -> Result<()> {
+        budget::spend(count);
+        self.expressions += count;
+        if self.expressions <= STATEMENT_EXPANSION_MAX + self.context.text.len() {
+            return Ok(());
+        }
+        let message = "the statement expands to too many expressions";
+        Err(Failure::new(SqlState::StatementTooComplex, message))
+    }
+
+    /// One more copy of an expression.
+    pub(super) fn copy(&mut self, e: &Expr) -> Result<Expr> {
+        self.count_expressions(nodes(e))?;
+        Ok(e.clone())
+    }
+
+    /// What stands for an operand at each of its uses, and the value for [`with_shared`].
+    pub(super) fn share(&self, e: Expr) -> (Expr, Option<Expr>) {
+        let is_costly = || e.any(|part| matches!(part, Expr::Volatile { .. } | Expr::Subquery(_)));
+        // A field of a document is compared by rules of its own, which look at its form.
+        match (nodes(&e) > COPIED_NODES_MAX || is_costly()) && !self.is_field(&e) {
+            true => (Expr::Shared(e.data_type()), Some(e)),
+            false => (e, None),
+        }
+    }
+
+    pub(super) fn operand<'e>(&mut self, written: &'e ast::Expr) -> Result<Operand<'e>> {
+        let bound = row_of(written).is_none().then(|| self.expr(written));
+        let bound = bound.transpose()?.filter(|e| !e.is_unknown());
+        let (bound, shared) = bound.map(|e| self.share(e)).unzip();
+        Ok(Operand {
+            written,
+            bound,
+            shared: shared.flatten(),
+        })
+    }
+
+    pub(super) fn compare_operand(
+        &mut self,
+        op: CompareOp,
+        operand: &Operand<'_>,
+        right: &ast::Expr,
+    ) -> Result<Expr> {
+        match &operand.bound {
+            Some(left) => {
+                let (left, right) = (self.copy(left)?, self.expr(right)?);
+                let compared = self.compare(op, left, right);
+                compared.map_err(|failure| self.at(failure, operand.written.span()))
+            }
+            None => self.compare_ast(op, operand.written, right),
+        }
+    }
+}

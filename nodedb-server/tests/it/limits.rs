@@ -1,0 +1,148 @@
+//! Limits of statements and sessions: the answers that clients get. That nobody else is harmed is shown with the
+//! real binary, by the test of hostile sizes.
+
+use nodedb_server::Config;
+use tokio_postgres::{Client, SimpleQueryMessage};
+
+use crate::node::{Folder, block_on, code, connect, open_with};
+
+/// Runs a test with two clients of a node that has 256 MB.
+fn with_clients(test: impl AsyncFnOnce(Client, Client)) {
+    let folder = Folder::new();
+    let settings = Config {
+        memory: Some(256 << 20),
+        ..Config::default()
+    };
+    let node = open_with(&folder, 2, settings);
+    block_on(async { test(connect(&node).await, connect(&node).await).await });
+    node.stop().expect("stops");
+}
+
+/// The first value of a statement's first row, or the SQLSTATE of its failure.
+async fn answer(client: &Client, sql: &str) -> String {
+    let value = |message| match message {
+        SimpleQueryMessage::Row(row) => Some(row.get(0).unwrap_or("NULL").to_owned()),
+        _ => None,
+    };
+    match client.simple_query(sql).await {
+        Ok(messages) => messages.into_iter().find_map(value).unwrap_or_default(),
+        failed => code(failed),
+    }
+}
+
+/// Runs numbered statements until one fails, and returns its SQLSTATE.
+async fn first_failure(client: &Client, statement: impl Fn(usize) -> String) -> String {
+    for n in 0..1000 {
+        if let failed @ Err(_) = client.batch_execute(&statement(n)).await {
+            return code(failed);
+        }
+    }
+    panic!("there is no limit");
+}
+
+#[test]
+fn nested_constructs_take_polynomial_time() {
+    with_clients(async |client, _| {
+        let table = "CREATE TABLE t (n int PRIMARY KEY); INSERT INTO t VALUES (2)";
+        client.batch_execute(table).await.expect("a table");
+        for (before, after, value) in [
+            ("nullif(", ", 1)", "2"),
+            ("greatest(", ", 1, NULL, 0)", "2"),
+            ("CASE ", " WHEN 1 THEN 2 WHEN 2 THEN 1 END", "2"),
+            ("(", " BETWEEN 1 AND 2)::int", "1"),
+            ("abs(", ")", "2"),
+        ] {
+            let nested = |e: &str| format!("{}{e}{}", before.repeat(40), after.repeat(40));
+            let (constant, of_rows) = (nested("2"), nested("n"));
+            for sql in [
+                format!("SELECT {constant}"),
+                format!("SELECT {of_rows} FROM t WHERE {of_rows} = {value}"),
+                format!("SELECT {of_rows} FROM generate_series(2, 2) n"),
+            ] {
+                assert_eq!(answer(&client, &sql).await, value, "{sql}");
+            }
+            let unfinished = format!("SELECT {}1 FROM FROM", before.repeat(40));
+            assert_eq!(answer(&client, &unfinished).await, "42601", "{unfinished}");
+        }
+        let cube = "CUBE (n, n + 1, n + 2, n + 3, n + 4, n + 5, n + 6)";
+        let cubes = format!("SELECT 1 FROM t GROUP BY {cube}, {cube}");
+        assert_eq!(answer(&client, &cubes).await, "54001");
+    });
+}
+
+#[test]
+fn long_expressions_give_the_same_answers_wherever_they_run() {
+    with_clients(async |client, _| {
+        let table =
+            "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 2000000), (2, 3)";
+        client.batch_execute(table).await.expect("a table");
+        let long = "octet_length(repeat('a', n))";
+        let update = format!("UPDATE t SET n = {long} + 1 WHERE id = 1 RETURNING n");
+        for (sql, value) in [
+            (format!("SELECT {long} FROM t WHERE id = 1"), "2000000"),
+            (format!("SELECT id FROM t WHERE {long} > 3"), "1"),
+            (
+                format!("SELECT n FROM t WHERE id = 1 AND {long} > 3"),
+                "2000000",
+            ),
+            (format!("SELECT sum({long}) FROM t"), "2000003"),
+            (
+                "SELECT regexp_count(repeat('ab', 50000) || 'c', 'a[ab]{19}c?')".to_owned(),
+                "5000",
+            ),
+            (
+                "SELECT repeat('ab', 50000) || 'c' ~ 'a[ab]{19}c$'".to_owned(),
+                "t",
+            ),
+            (update.clone(), "2000001"),
+            (format!("BEGIN; {update}; COMMIT"), "2000002"),
+            ("SELECT repeat('a', 100 * n) FROM t".to_owned(), "53200"),
+            ("CREATE SEQUENCE s".to_owned(), ""),
+            (
+                format!("SELECT nextval('s') + 0 * {long} FROM t WHERE id = 1"),
+                "1",
+            ),
+            (
+                format!(
+                    "INSERT INTO t VALUES (nextval('s') + 1, {}) RETURNING id",
+                    long.replace(", n", ", 2000000")
+                ),
+                "3",
+            ),
+        ] {
+            assert_eq!(answer(&client, &sql).await, value, "{sql}");
+        }
+    });
+}
+
+#[test]
+fn what_a_session_keeps_starves_no_other() {
+    with_clients(async |greedy, other| {
+        let long = "x".repeat(300_000);
+        let setting = |n| format!("SET a.b{n} = '{long}'");
+        assert_eq!(first_failure(&greedy, setting).await, "54000");
+        greedy.batch_execute("RESET ALL").await.expect("resets");
+        let prepare = |n| format!("PREPARE p{n} AS SELECT '{long}'");
+        assert_eq!(first_failure(&greedy, prepare).await, "53200");
+        assert_eq!(
+            code(greedy.prepare(&format!("SELECT '{long}'")).await),
+            "53200"
+        );
+        greedy.batch_execute("DEALLOCATE ALL").await.expect("frees");
+        let held = |n| format!("DECLARE h{n} CURSOR WITH HOLD FOR SELECT repeat('x', 500000)");
+        assert_eq!(first_failure(&greedy, held).await, "53200");
+        greedy
+            .batch_execute("CLOSE h0; BEGIN")
+            .await
+            .expect("begins");
+        // More of them than queries run at a time.
+        for n in 0..40 {
+            let open = format!("DECLARE c{n} CURSOR FOR SELECT * FROM generate_series(1, 1000000)");
+            greedy.batch_execute(&open).await.expect("opens");
+        }
+        assert_eq!(answer(&other, &prepare(0)).await, "");
+        let groups =
+            "SELECT count(*) FROM (SELECT g FROM generate_series(1, 20000) g GROUP BY g) x";
+        assert_eq!(answer(&other, groups).await, "20000");
+    });
+}

@@ -1,0 +1,292 @@
+//! Time, memory and cancellation limits for synchronous code (law P5).
+//!
+//! Parsing, binding, planning and function kernels run inside a [`scope`]. Their loops call [`tick`] or
+//! [`spend`], and they call [`reserve`] before a large allocation. The global allocator reports every
+//! allocation to [`note_allocation`], so a scope knows how much memory it holds. At intervals the thread's
+//! [`Governor`] reviews the scope. If the review fails, the stack unwinds to the outermost scope, which
+//! returns the failure.
+//!
+//! Unwinding lets infallible code (`Clone`, visitors, callbacks of the SQL parser) be interrupted, and no
+//! caller can mistake the interruption for an ordinary error. It does not run the panic hook. Code inside a
+//! scope must not hold a lock, initialize a `LazyLock` or leave shared state half changed while it calls into this
+//! module.
+//!
+//! Outside of a scope all calls do nothing. All state belongs to the calling thread.
+
+use std::cell::{Cell, RefCell};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::rc::Rc;
+
+use crate::failure::{Failure, Result};
+
+/// Work between two reviews. A unit is one iteration of a simple loop, some ten nanoseconds.
+const UNITS_PER_REVIEW: isize = 4096;
+/// Bytes that are scanned or copied for one unit.
+const BYTES_PER_UNIT: usize = 16;
+/// Allocated bytes that count as one unit, so that each megabyte of new memory is reviewed.
+const ALLOCATED_BYTES_PER_UNIT: isize = 256;
+/// Memory that a scope may hold without a review.
+const UNREVIEWED_BYTES: usize = 1 << 20;
+
+/// What a scope needs in order to continue.
+#[derive(Clone, Copy, Debug)]
+pub struct Demand {
+    /// The scope is an [`attempt`].
+    pub is_attempt: bool,
+    /// Work that it is about to do without another review.
+    pub units: usize,
+    /// Memory that it holds or is about to allocate.
+    pub bytes: usize,
+}
+
+/// Decides whether the scopes of one thread may continue.
+pub trait Governor {
+    /// Returns how many bytes the scope may hold, at least those of the demand. A failure ends the scope.
+    fn review(&self, demand: Demand) -> Result<usize>;
+
+    /// A scope that was reviewed has ended.
+    fn release(&self);
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Outside,
+    Scope,
+    Attempt,
+    Unwinding,
+}
+
+struct State {
+    mode: Cell<Mode>,
+    /// Units until the next review.
+    fuel: Cell<isize>,
+    /// Bytes allocated minus bytes freed since the scope began.
+    held: Cell<isize>,
+    /// Bytes that the last review has granted; `None` before the first one.
+    granted: Cell<Option<usize>>,
+}
+
+thread_local! {
+    /// It has no destructor, so the allocator can use it at any time.
+    static STATE: State = const {
+        State {
+            mode: Cell::new(Mode::Outside),
+            fuel: Cell::new(0),
+            held: Cell::new(0),
+            granted: Cell::new(None),
+        }
+    };
+    static GOVERNOR: RefCell<Option<Rc<dyn Governor>>> = const { RefCell::new(None) };
+}
+
+/// The payload of the unwinding. `None`: an attempt was given up.
+struct Interrupt(Option<Failure>);
+
+/// Restores the thread's previous governor when it is dropped.
+pub struct Governed(Option<Rc<dyn Governor>>);
+
+impl Drop for Governed {
+    fn drop(&mut self) {
+        GOVERNOR.set(self.0.take());
+    }
+}
+
+/// Makes `governor` review the scopes of the calling thread. A thread without one has no limits.
+#[must_use]
+pub fn govern(governor: Rc<dyn Governor>) -> Governed {
+    Governed(GOVERNOR.replace(Some(governor)))
+}
+
+/// Runs `work` under the thread's limits. Inside another scope it is part of that one.
+pub fn scope<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
+    run(Mode::Scope, work).unwrap_or_else(|| Err(Failure::internal("a scope was given up")))
+}
+
+/// Runs `work` if it turns out to be short and small; `None` otherwise. The caller then repeats it on a thread
+/// that nobody else waits for, so it must have no effects that cannot be repeated.
+pub fn attempt<T>(work: impl FnOnce() -> Result<T>) -> Option<Result<T>> {
+    run(Mode::Attempt, work)
+}
+
+fn run<T>(mode: Mode, work: impl FnOnce() -> Result<T>) -> Option<Result<T>> {
+    if !enter(mode) {
+        return Some(work());
+    }
+    let outcome = catch_unwind(AssertUnwindSafe(work));
+    leave();
+    match outcome.map_err(|payload| payload.downcast::<Interrupt>()) {
+        Ok(result) => Some(result),
+        Err(Ok(interrupt)) => interrupt.0.map(Err),
+        Err(Err(panic)) => resume_unwind(panic),
+    }
+}
+
+/// False inside another scope.
+fn enter(mode: Mode) -> bool {
+    STATE.with(|state| {
+        let is_outermost = state.mode.get() == Mode::Outside;
+        if is_outermost {
+            state.mode.set(mode);
+            state.fuel.set(UNITS_PER_REVIEW);
+            state.held.set(0);
+        }
+        is_outermost
+    })
+}
+
+fn leave() {
+    let granted = STATE.with(|state| {
+        state.mode.set(Mode::Outside);
+        state.granted.take()
+    });
+    if granted.is_some()
+        && let Some(governor) = GOVERNOR.with_borrow(Clone::clone)
+    {
+        governor.release();
+    }
+}
+
+/// Counts one iteration of a loop, or one node of a tree.
+pub fn tick() {
+    spend(1);
+}
+
+/// The items, with a [`tick`] for each.
+pub fn ticking<I: IntoIterator>(items: I) -> impl Iterator<Item = I::Item> {
+    items.into_iter().inspect(|_| tick())
+}
+
+/// Counts work that is about to be done.
+pub fn spend(units: usize) {
+    let units = isize::try_from(units).unwrap_or(isize::MAX);
+    let is_due = STATE.with(|state| {
+        state.fuel.set(state.fuel.get().saturating_sub(units));
+        state.fuel.get() < 0
+    });
+    if is_due {
+        review(units.unsigned_abs(), 0);
+    }
+}
+
+/// Counts one pass over `bytes` that is about to be made.
+pub fn scan(bytes: usize) {
+    spend(1 + bytes / BYTES_PER_UNIT);
+}
+
+/// Charges `bytes` that are about to be allocated.
+pub fn reserve(bytes: usize) {
+    let granted = STATE.with(|state| state.granted.get());
+    if held().saturating_add(bytes) > granted.unwrap_or(UNREVIEWED_BYTES) {
+        review(0, bytes);
+    }
+    tick();
+}
+
+/// Bytes that the current scope has allocated and not freed. Zero without the counting allocator.
+pub fn held() -> usize {
+    STATE.with(|state| match state.mode.get() {
+        Mode::Scope | Mode::Attempt => state.held.get().max(0).unsigned_abs(),
+        Mode::Outside | Mode::Unwinding => 0,
+    })
+}
+
+/// Ends the current scope with `failure`, for code that cannot return one.
+pub fn fail(failure: Failure) {
+    if matches!(STATE.with(|s| s.mode.get()), Mode::Scope | Mode::Attempt) {
+        interrupt(Some(failure));
+    }
+}
+
+/// For the global allocator: the calling thread has allocated `bytes`, or freed them if they are negative.
+pub fn note_allocation(bytes: isize) {
+    STATE.with(|state| {
+        state.held.set(state.held.get().wrapping_add(bytes));
+        let units = 1 + bytes.max(0) / ALLOCATED_BYTES_PER_UNIT;
+        state.fuel.set(state.fuel.get().saturating_sub(units));
+    });
+}
+
+#[cold]
+fn review(units: usize, more_bytes: usize) {
+    let mode = STATE.with(|state| {
+        state.fuel.set(UNITS_PER_REVIEW);
+        state.mode.get()
+    });
+    if !matches!(mode, Mode::Scope | Mode::Attempt) {
+        return;
+    }
+    let Some(governor) = GOVERNOR.with_borrow(Clone::clone) else {
+        return;
+    };
+    let demand = Demand {
+        is_attempt: mode == Mode::Attempt,
+        units,
+        bytes: held().saturating_add(more_bytes),
+    };
+    let granted = governor.review(demand);
+    STATE.with(|state| state.granted.set(Some(*granted.as_ref().unwrap_or(&0))));
+    if let Err(failure) = granted {
+        interrupt((!demand.is_attempt).then_some(failure));
+    }
+}
+
+fn interrupt(failure: Option<Failure>) -> ! {
+    // Destructors that run now must not unwind again.
+    STATE.with(|state| state.mode.set(Mode::Unwinding));
+    resume_unwind(Box::new(Interrupt(failure)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sqlstate::SqlState;
+
+    /// Allows a megabyte and three reviews.
+    #[derive(Default)]
+    struct Strict(Cell<u32>);
+
+    impl Governor for Strict {
+        fn review(&self, demand: Demand) -> Result<usize> {
+            self.0.set(self.0.get() + 1);
+            match (demand.bytes > 1 << 20, self.0.get() > 3) {
+                (true, _) => Err(Failure::new(SqlState::OutOfMemory, "too large")),
+                (_, true) => Err(Failure::new(SqlState::QueryCanceled, "too long")),
+                _ => Ok(1 << 20),
+            }
+        }
+
+        fn release(&self) {
+            self.0.set(0);
+        }
+    }
+
+    fn endless() -> Result<()> {
+        loop {
+            tick();
+        }
+    }
+
+    #[test]
+    fn the_outermost_scope_returns_the_failure() {
+        let _governed = govern(Rc::new(Strict::default()));
+        let ignored = || scope(endless).or(Ok(()));
+        assert_eq!(scope(ignored).unwrap_err().code(), SqlState::QueryCanceled);
+        let large = || {
+            reserve(2 << 20);
+            Ok(())
+        };
+        assert_eq!(scope(large).unwrap_err().code(), SqlState::OutOfMemory);
+        assert_eq!(scope(|| Ok(1)), Ok(1));
+        assert_eq!(large(), Ok(()), "there is no limit outside of a scope");
+    }
+
+    #[test]
+    fn an_attempt_is_given_up_and_a_panic_stays_one() {
+        let _governed = govern(Rc::new(Strict::default()));
+        assert_eq!(attempt(endless), None);
+        assert_eq!(attempt(|| Ok(1)), Some(Ok(1)));
+        let panics = || scope(|| -> Result<()> { panic!("on purpose") });
+        assert!(catch_unwind(panics).is_err());
+        assert_eq!(attempt(endless), None);
+    }
+}
