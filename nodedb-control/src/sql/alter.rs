@@ -112,6 +112,12 @@ pub fn is_wider(old: DataType, new: DataType) -> bool {
     }
 }
 
+/// Reserved words that occur in expressions. They name a column only in quotes or after a period.
+const RESERVED: &str = "all and any array as asc case cast collate current_catalog current_date current_role \
+    current_schema current_time current_timestamp current_user desc distinct else end except false for from group \
+    having ilike in intersect is isnull join like limit localtime localtimestamp not notnull null offset on or \
+    order select session_user similar some table then to true union user using when where with";
+
 /// An expression with another name for what one of its words names. `is_meant`: the word is that name, and
 /// this token stands behind it.
 fn reworded(text: &str, old: &str, new: &str, is_meant: impl Fn(&Token) -> bool) -> String {
@@ -119,15 +125,20 @@ fn reworded(text: &str, old: &str, new: &str, is_meant: impl Fn(&Token) -> bool)
         return text.to_owned();
     };
     let tokens: Vec<_> = tokens.into_iter().collect();
+    let is_reserved = RESERVED.split(' ').any(|word| word == old);
     let mut starts = LineStarts::new(text);
     let (mut reworded, mut kept) = (String::new(), 0);
     for (at, token) in tokens.iter().enumerate() {
         let Token::Word(word) = &token.token else {
             continue;
         };
-        let is_named = match word.quote_style {
-            Some(_) => word.value == old,
-            None => word.value.to_lowercase() == old,
+        let mut before = tokens[..at].iter().rev().map(|previous| &previous.token);
+        let previous = before.find(|previous| !matches!(previous, Token::Whitespace(_)));
+        let is_named = match (word.quote_style, previous) {
+            (_, Some(Token::DoubleColon)) => false,
+            (Some(_), _) => word.value == old,
+            (None, Some(Token::Period)) => word.value.to_lowercase() == old,
+            (None, _) => !is_reserved && word.value.to_lowercase() == old,
         };
         let mut behind = tokens[at + 1..].iter().map(|next| &next.token);
         let next = behind.find(|next| !matches!(next, Token::Whitespace(_)));

@@ -17,7 +17,9 @@ ATTRIBUTES = RELATIONS.format("JOIN pg_attribute a ON a.attrelid = c.oid AND a.a
 CONSTRAINTS = RELATIONS.format("JOIN pg_constraint k ON k.conrelid = c.oid")
 # What a copy of the database must have in its catalog.
 CATALOG = [
-    "SELECT n.nspname, c.relname, c.relkind, c.reloptions::text, c.relacl::text, pg_get_userbyid(c.relowner), "
+    "SELECT n.nspname, c.relname, c.relkind, c.reloptions::text, pg_get_userbyid(c.relowner), "
+    # A list with the owner alone means the same as none.
+    "CASE WHEN cardinality(c.relacl) > 1 THEN c.relacl::text END, "
     "c.relrowsecurity, c.relforcerowsecurity " + RELATIONS.format(""),
     "SELECT c.relname, a.attname, format_type(a.atttypid, a.atttypmod), a.attnotnull, a.attidentity, a.attgenerated, "
     "a.attacl::text, col_description(c.oid, a.attnum) " + ATTRIBUTES + " AND c.relkind <> 'i'",
