@@ -99,6 +99,7 @@ impl Binder<'_> {
             .with_hint("For example, ON CONFLICT (column_name)."));
         }
         let excluded = self.columns_of(collection);
+        let proposed: Vec<ColumnId> = excluded.iter().map(|c| c.id).collect();
         let columns = scan
             .columns
             .iter()
@@ -125,6 +126,12 @@ impl Binder<'_> {
         let bound = self.conflict_update(update, collection);
         self.scopes.pop();
         let (assignments, condition) = bound?;
+        // The proposed row has defaults and generated values, so reading it needs the same privileges.
+        for (own, proposed) in scan.columns.iter().zip(proposed) {
+            if self.has_named(&[proposed]) {
+                self.names(*own);
+            }
+        }
         if assignments.iter().any(|(c, _)| collection.is_key(*c)) {
             return Err(Failure::unsupported(
                 "changing the primary key in ON CONFLICT DO UPDATE",
