@@ -1,5 +1,7 @@
 //! Arrays in expressions: the constructor, subscripts, and the integer lists of the catalog.
 
+use std::borrow::Cow;
+
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
@@ -30,6 +32,26 @@ pub(super) fn items_of(e: &ast::Expr) -> Option<&[ast::Expr]> {
         ast::Expr::Nested(inner) => items_of(inner),
         _ => None,
     }
+}
+
+/// The elements of `ARRAY[…]`, or of `ARRAY[…]::type[]` with the cast applied to each.
+pub(super) fn written_elements(e: &ast::Expr) -> Option<Cow<'_, [ast::Expr]>> {
+    let ast::Expr::Cast {
+        expr,
+        data_type: ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)),
+        ..
+    } = e
+    else {
+        return items_of(e).map(Cow::Borrowed);
+    };
+    let cast = |item: &ast::Expr| ast::Expr::Cast {
+        kind: ast::CastKind::Cast,
+        expr: Box::new(item.clone()),
+        data_type: (**element).clone(),
+        format: None,
+        array: false,
+    };
+    Some(items_of(expr)?.iter().map(cast).collect())
 }
 
 fn int(n: i32) -> Expr {

@@ -1,13 +1,15 @@
 //! Expressions: what each syntax means, typed.
 
+use nodedb_types::limits::CHARACTERS_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, BinaryOperator, Spanned, UnaryOperator};
 
 use super::row::row_of;
 use super::start::Start;
-use super::{Binder, Clause, common_type_of};
-use crate::expr::types::is_number;
+use super::{Binder, Clause, common_type_of, type_of};
+use crate::expr::types::{is_number, plain};
 use crate::expr::{CompareOp, Expr, Unknown};
+use crate::function::resolve::undefined;
 use crate::rel::SubqueryKind;
 
 impl Binder<'_> {
@@ -191,6 +193,17 @@ impl Binder<'_> {
             }
             E::Substring {
                 expr,
+                substring_from: Some(from),
+                substring_for: count,
+                shorthand: true,
+                ..
+            } => {
+                let mut arguments = vec![&**expr, &**from];
+                arguments.extend(count.as_deref());
+                self.function_of("substr", &arguments, e.start())
+            }
+            E::Substring {
+                expr,
                 substring_from,
                 substring_for,
                 ..
@@ -281,7 +294,11 @@ impl Binder<'_> {
             UnaryOperator::Not => Ok(self.condition(e, "NOT")?.negate()),
             UnaryOperator::Plus => {
                 let bound = self.expr(e)?;
-                self.settled(bound)
+                match type_of(&bound) {
+                    None => self.coerce(bound, DataType::Float8),
+                    Some(given) if is_number(given) || self.is_field(&bound) => Ok(bound),
+                    given => Err(self.at(undefined("+", &[given]), e.start())),
+                }
             }
             UnaryOperator::Minus => {
                 if let ast::Expr::Value(value) = e
@@ -353,10 +370,10 @@ impl Binder<'_> {
         // One common type makes one list; else each item is compared by itself.
         match common_type_of("IN", std::iter::once(&operand).chain(&items)) {
             Ok(data_type) => {
-                let data_type = if is_number(data_type) || operand.is_unknown() {
-                    data_type
-                } else {
-                    crate::expr::types::plain(data_type)
+                let data_type = match data_type {
+                    DataType::Char(_) if operand.is_unknown() => DataType::Char(CHARACTERS_MAX),
+                    number if is_number(number) => number,
+                    other => plain(other),
                 };
                 let operand = self.coerce_exactly(operand, data_type)?;
                 let items = items

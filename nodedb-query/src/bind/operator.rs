@@ -170,6 +170,7 @@ impl Binder<'_> {
             return self.type_name(e);
         }
         let arguments = self.named_arguments(name, arguments)?;
+        let arguments = self.padded_arguments(name, arguments)?;
         let arguments = self.field_arguments(name, arguments)?;
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
         let resolved = resolve(name, &types).map_err(|f| self.at(f, span))?;
@@ -211,6 +212,26 @@ impl Binder<'_> {
             arguments,
             returns,
         })
+    }
+
+    /// A `CHAR(n)` gets its blanks back where it is matched with a pattern, measured in bytes or written out.
+    fn padded_arguments(&mut self, name: &str, mut arguments: Vec<Expr>) -> Result<Vec<Expr>> {
+        let padded = match name {
+            "~~" | "~~*" | "~" | "~*" | "octet_length" => 0..1,
+            "concat_ws" | "format" => 1..arguments.len(),
+            "concat" | "to_jsonb" | "jsonb_build_array" | "jsonb_build_object" => {
+                0..arguments.len()
+            }
+            _ => return Ok(arguments),
+        };
+        for e in arguments.get_mut(padded).unwrap_or_default() {
+            if let DataType::Char(length @ ..CHARACTERS_MAX) = e.data_type() {
+                let length = Expr::Constant(Value::Int4(length as i32), DataType::Int4);
+                let text = std::mem::replace(e, Expr::bool(true));
+                *e = self.call("rpad", vec![text, length], Span::empty())?;
+            }
+        }
+        Ok(arguments)
     }
 
     /// `pg_typeof`: a NULL has the type of its expression too.
@@ -294,16 +315,10 @@ impl Binder<'_> {
                 },
             );
         }
-        let elements = match right {
-            ast::Expr::Array(array) => array.elem.iter().collect::<Vec<_>>(),
-            ast::Expr::Cast { expr, .. } if matches!(**expr, ast::Expr::Array(_)) => {
-                match &**expr {
-                    ast::Expr::Array(array) => array.elem.iter().collect(),
-                    _ => Vec::new(),
-                }
-            }
-            _ => return self.over_array(left, op, right, any),
+        let Some(elements) = super::array::written_elements(right) else {
+            return self.over_array(left, op, right, any);
         };
+        let elements: Vec<&ast::Expr> = elements.iter().collect();
         let compare = comparison(op);
         match (compare, any, elements.len()) {
             (Some(CompareOp::Eq), true, 1..) => return self.in_list(left, &elements),

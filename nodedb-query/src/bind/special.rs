@@ -30,6 +30,10 @@ pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
         T::BigInt(None) | T::Int8(None) => DataType::Int8,
         T::Real | T::Float4 => DataType::Float4,
         T::DoublePrecision | T::Float8 | T::Double(_) => DataType::Float8,
+        T::Float(ast::ExactNumberInfo::Precision(0 | 54..)) => {
+            let message = "precision for type float must be between 1 and 53 bits";
+            return Err(Failure::new(SqlState::InvalidParameterValue, message));
+        }
         T::Float(ast::ExactNumberInfo::Precision(bits)) if *bits <= 24 => DataType::Float4,
         T::Float(_) => DataType::Float8,
         T::Numeric(size) | T::Decimal(size) | T::Dec(size) => DataType::Numeric(digits(size)?),
@@ -54,6 +58,14 @@ pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
         }
         T::Time(..) => return Err(Failure::unsupported("the type time")),
         T::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {
+            if let T::Timestamp(Some(..6), _)
+            | T::Interval {
+                precision: Some(..6),
+                ..
+            } = **element
+            {
+                return Err(Failure::unsupported(format!("the type {declared}")));
+            }
             super::array::of(data_type(element)?)?
         }
         T::Custom(name, modifiers) => return custom(name, modifiers),

@@ -76,6 +76,17 @@ impl Binder<'_> {
                 let text = self.call_session("session_text", vec![e])?;
                 self.convert(text, to, explicit)?
             }
+            (MOMENTS, DataType::Array(Element::Text(_))) => {
+                let texts = self.call_session("session_texts", vec![e])?;
+                self.convert(texts, to, explicit)?
+            }
+            // Arrays of dates and timestamps go through their text, which has the local time.
+            (MOMENTS, DataType::Array(Element::Date | Element::Timestamp)) => {
+                raw_cast(self.call_session("session_text", vec![e])?, to)
+            }
+            (DataType::Array(Element::Date | Element::Timestamp | Element::Text(_)), MOMENTS) => {
+                self.call_session("session_elements", vec![raw_cast(e, TEXT)])?
+            }
             _ => return Ok(Err(e)),
         };
         Ok(Ok(cast))

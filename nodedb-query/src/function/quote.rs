@@ -3,7 +3,7 @@
 use nodedb_types::budget;
 use nodedb_types::{Failure, Result, SqlState, Value};
 
-use super::string::shown;
+use super::string::{as_text, shown};
 use super::{Argument, Function, TEXT, TEXT_TYPE, arguments, row};
 
 /// Words that a name must be quoted for, ascending (PostgreSQL's keywords that are not free to be
@@ -371,7 +371,7 @@ fn text(s: impl Into<String>) -> Result<Value> {
 fn nullable(values: &[Value]) -> Result<Value> {
     match values {
         [Value::Null] => text("NULL"),
-        [value] => text(quote_literal(&shown(value))),
+        [value] => text(quote_literal(&as_text(value))),
         other => Err(super::wrong_arguments(other)),
     }
 }
@@ -404,7 +404,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "quote_literal",
         &[Argument::Any],
         TEXT_TYPE,
-        |v| arguments!(v, value => text(quote_literal(&shown(value)))),
+        |v| arguments!(v, value => text(quote_literal(&as_text(value)))),
         "quoted as a literal",
     ),
     row(

@@ -133,7 +133,8 @@ fn upper(c: char) -> char {
 }
 
 fn lower(c: char) -> char {
-    single(c.to_lowercase()).unwrap_or(c)
+    // Only İ has a longer form, which begins with the i that it becomes.
+    c.to_lowercase().next().unwrap_or(c)
 }
 
 fn single(mut chars: impl Iterator<Item = char>) -> Option<char> {

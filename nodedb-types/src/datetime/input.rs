@@ -364,21 +364,21 @@ impl<'a> Fields<'a> {
             return Err(self.invalid());
         }
         let first = self.digits(scan)?;
-        let mut seconds = match first.digits {
-            1 | 2 => first.value * 3600,
-            3 | 4 => first.value / 100 * 3600 + first.value % 100 * 60,
+        let (hours, mut minutes, mut seconds) = match first.digits {
+            1 | 2 => (first.value, 0, 0),
+            3 | 4 => (first.value / 100, first.value % 100, 0),
             _ => return Err(self.invalid()),
         };
         if first.digits <= 2 && scan.take(b':') {
-            let minutes = self.digits(scan)?.value;
-            seconds += minutes * 60;
+            minutes = self.digits(scan)?.value;
             if scan.take(b':') {
-                seconds += self.digits(scan)?.value;
-            }
-            if minutes > 59 {
-                return Err(self.zone_overflow());
+                seconds = self.digits(scan)?.value;
             }
         }
+        if minutes > 59 || seconds > 59 {
+            return Err(self.zone_overflow());
+        }
+        seconds += hours * 3600 + minutes * 60;
         if seconds > ZONE_SECONDS_MAX {
             return Err(self.zone_overflow());
         }
@@ -530,13 +530,17 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// `digits` after a decimal point as microseconds, half away from zero.
+/// `digits` after a decimal point as microseconds. Further digits are rounded as a float is.
 pub(super) fn micros_of_fraction(digits: &str) -> i64 {
+    if digits.len() > 6 {
+        let fraction: f64 = ["0.", digits].concat().parse().unwrap_or_default();
+        return (fraction * 1e6).round_ties_even() as i64;
+    }
     let mut micros = 0;
     for at in 0..6 {
         micros = micros * 10 + digits.as_bytes().get(at).map_or(0, |b| i64::from(b - b'0'));
     }
-    micros + i64::from(digits.as_bytes().get(6).is_some_and(|b| *b >= b'5'))
+    micros
 }
 
 #[cfg(test)]

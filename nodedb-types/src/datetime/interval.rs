@@ -461,14 +461,16 @@ fn iso_8601(designators: &str, text: &str) -> Result<Sum> {
             (Some(b'-'), false) if fields == 1 => {
                 scan.take(b'-');
                 sum.add(value, YEAR);
-                sum.months += i128::from(sign * integer(scan.digits(), text)?);
+                sum.months += i128::from(integer(scan.digits(), text)?);
                 if scan.take(b'-') {
-                    sum.days += i128::from(sign * integer(scan.digits(), text)?);
+                    sum.days += i128::from(integer(scan.digits(), text)?);
                 }
                 continue;
             }
+            // A sign belongs to the first number alone, here and in a date.
             (Some(b':'), true) => {
-                sum.micros += clock(&mut scan, value.whole.abs(), text)? * i128::from(sign);
+                sum.add(value, HOUR);
+                sum.micros += clock(&mut scan, 0, text)?;
                 continue;
             }
             (Some(b'Y'), false) => sum.add(value, YEAR),
