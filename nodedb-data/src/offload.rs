@@ -66,7 +66,7 @@ impl Task<'_> {
 /// A rewrite with its current and its proposed row.
 type Pending = (Arc<dyn RowRewrite>, Arc<[u8]>, Option<Box<[u8]>>);
 
-/// Computes the rewrite of one row. The row is not locked while that is offloaded, so the writer reads it again
+/// Computes the rewrite of one row. The row need not be locked while that is offloaded, so the writer reads it again
 /// afterwards, and the result counts only if the row is still the same.
 #[derive(Default)]
 pub struct Rewriter {
@@ -75,7 +75,7 @@ pub struct Rewriter {
 }
 
 impl Rewriter {
-    /// Returns [`Rewrite::Keep`] if it takes too long; [`Rewriter::resolve`] follows in any case.
+    /// Returns [`Rewrite::Keep`] if it takes too long; see [`Rewriter::is_pending`].
     pub fn rewrite(
         &mut self,
         with: &Arc<dyn RowRewrite>,
@@ -93,14 +93,24 @@ impl Rewriter {
         })
     }
 
-    /// Computes a rewrite that was put off. True if there was one: the row must be decided on again.
-    pub async fn resolve(&mut self, task: Task<'_>) -> Result<bool> {
+    /// Whether the last rewrite took too long. What was decided from it does not count.
+    pub fn is_pending(&self) -> bool {
+        self.pending.is_some()
+    }
+
+    /// Whether a rewrite was offloaded before.
+    pub fn has_offloaded(&self) -> bool {
+        self.known.is_some()
+    }
+
+    /// Computes the pending rewrite on another thread.
+    pub async fn resolve(&mut self, task: Task<'_>) -> Result<()> {
         let Some((with, current, proposed)) = self.pending.take() else {
-            return Ok(false);
+            return Ok(());
         };
         let row = current.clone();
         let work = move || with.rewrite(&row, proposed.as_deref());
         self.known = Some((current, Box::pin(task.offload(work)).await?));
-        Ok(true)
+        Ok(())
     }
 }

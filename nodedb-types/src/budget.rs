@@ -197,6 +197,13 @@ pub fn fail(failure: Failure) {
     }
 }
 
+/// Precedes an effect that can be neither repeated nor undone. An [`attempt`] is given up here, before the effect.
+pub fn before_effect() {
+    if STATE.with(|state| state.mode.get()) == Mode::Attempt {
+        interrupt(None);
+    }
+}
+
 /// For the global allocator: the calling thread has allocated `bytes`, or freed them if they are negative.
 pub fn note_allocation(bytes: isize) {
     STATE.with(|state| {

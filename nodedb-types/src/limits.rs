@@ -90,6 +90,11 @@ pub const PREPARED_PER_SESSION_MAX: usize = 10_000;
 pub const KEPT_SHARE_OF_NODE: usize = 2;
 /// The same for one session, so that a few sessions cannot use up what all share.
 pub const KEPT_SHARE_OF_SESSION: usize = 8;
+/// The part of these two shares up to which prepared statements keep their trees, as a divisor. The rest is for
+/// what cannot be made again: their texts, portals, rows of cursors and savepoints.
+pub const KEPT_SHARE_OF_TREES: usize = 2;
+/// Bytes that `CHAR(n)` values are padded to in one batch of a result, unless one row has more.
+pub const PADDED_BATCH_BYTES_MAX: usize = 1 << 20;
 /// The share that the open cursors and suspended portals of one session may hold while they run, as a divisor.
 pub const CURSOR_SHARE_OF_SESSION: usize = 2;
 /// Cursors without HOLD and suspended portals of one session: each may keep a thread of the executor.

@@ -6,6 +6,7 @@
 //! statement. A participant that votes no because another statement was in the way makes the
 //! whole statement run again at a new snapshot. When that happens again it runs as a transaction of
 //! its own, which waits for others' locks ([`open`]), as do the statements of clients' transactions.
+//! A write whose expressions are too slow for a turn of its core takes the same way.
 //!
 //! [`Op::Write`]: nodedb_bridge::request::Op::Write
 
@@ -87,7 +88,10 @@ pub async fn write(
     // Only the core that owns a row can wait for its lock, and one plain row goes straight to that core.
     let is_one_row = matches!(&first.source, WriteSource::Keyed(rows) if rows.len() == 1);
     let needs_locks = first.is_conditional_upsert && !(is_one_row && first.returning.is_none());
+    // A transaction waits for locks, where this path would plan again and repeat the call.
+    let has_set = caller.sequences.as_ref().is_some_and(|s| s.has_set());
     if is_watched
+        || has_set
         || needs_locks
         || first.collection.is_audited
         || caller.patience.lock_timeout_ns.is_some()

@@ -13,7 +13,7 @@ use nodedb_query::catalog::{
 use nodedb_query::denied;
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege, Privileges};
 use nodedb_types::sequence::{Position, Sequence};
-use nodedb_types::{Failure, Result, SequenceId, SqlState};
+use nodedb_types::{Failure, Result, SequenceId, SqlState, budget};
 
 use super::Values;
 use crate::catalog::Snapshot;
@@ -52,6 +52,8 @@ struct Use {
     last: u64,
     /// Its own calls of `nextval`, and where the sequence stood before them. None once it was set.
     taken: Option<(u64, Position)>,
+    /// The statement has called `setval`.
+    is_set: bool,
     /// What `currval` gave before.
     remembered: Option<i64>,
 }
@@ -184,11 +186,17 @@ impl Calls {
                 },
                 last: 0,
                 taken: Some((0, position)),
+                is_set: false,
                 remembered: self.session.lock().values.get(&of.definition.id).copied(),
             });
             uses.len() - 1
         });
         act(&mut uses[at])
+    }
+
+    /// Whether the statement has called `setval`, which [`Calls::give_back`] cannot undo.
+    pub fn has_set(&self) -> bool {
+        self.lock().iter().any(|used| used.is_set)
     }
 
     /// The statement runs again, and nobody has seen anything of it: gives back the values that it has
@@ -301,6 +309,7 @@ impl Sequences for Calls {
     }
 
     fn set(&self, sequence: SequenceRef<'_>, value: i64, is_called: bool) -> Result<()> {
+        budget::before_effect();
         self.check_writable("setval()")?;
         let sequence = self.find(sequence)?;
         self.check_may(&sequence.definition, &[Privilege::Update])?;
@@ -311,6 +320,7 @@ impl Sequences for Calls {
                 is_called,
             });
             used.taken = None;
+            used.is_set = true;
             Ok(())
         })?;
         if is_called && !self.is_trial {

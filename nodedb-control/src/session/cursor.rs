@@ -19,7 +19,7 @@ use sqlparser::ast::Ident;
 use super::Session;
 use super::cancel::Limits;
 use super::execution::{Execution, Tag};
-use super::kept::Paused;
+use super::kept::{KeptStatement, Paused};
 use super::plans::Prepared;
 use crate::sql::cursor::{CursorStatement, Direction};
 use crate::sql::ddl::fold;
@@ -187,7 +187,7 @@ impl Cursor {
 #[derive(Default)]
 pub(super) struct Named {
     cursors: BTreeMap<String, Cursor>,
-    pub statements: BTreeMap<String, (Rc<Prepared>, Charge)>,
+    pub statements: BTreeMap<String, (KeptStatement, Charge)>,
 }
 
 impl Named {

@@ -9,12 +9,14 @@ use nodedb_bridge::account::Charge;
 use nodedb_query::catalog::ResultColumn;
 use nodedb_types::arrow_map::{BatchBuilder, text};
 use nodedb_types::budget;
+use nodedb_types::limits::PADDED_BATCH_BYTES_MAX;
 use nodedb_types::row::RowView;
 use nodedb_types::{DataType, Failure, Result};
 
 use super::activity::Running;
 use super::cancel::Limits;
 use crate::coordinate::open::Cursor;
+use crate::node::Node;
 
 /// What the command tag says.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,6 +59,10 @@ pub struct Execution {
     memory: Option<Charge>,
     /// In a transaction: later statements leave what this one reads.
     cursor: Option<Cursor>,
+    /// Rows of a batch that was too large to be padded at once.
+    rest: Option<RecordBatch>,
+    /// From [`reserve_padding`].
+    padding: Option<Charge>,
 }
 
 /// What is still to come.
@@ -79,6 +85,8 @@ impl Execution {
             running: None,
             memory: None,
             cursor: None,
+            rest: None,
+            padding: None,
         }
     }
 
@@ -93,6 +101,8 @@ impl Execution {
             running: None,
             memory: None,
             cursor: None,
+            rest: None,
+            padding: None,
         }
     }
 
@@ -107,6 +117,8 @@ impl Execution {
             running: None,
             memory: None,
             cursor: None,
+            rest: None,
+            padding: None,
         }
     }
 
@@ -126,12 +138,20 @@ impl Execution {
             running: None,
             memory: None,
             cursor: None,
+            rest: None,
+            padding: None,
         }
     }
 
     #[must_use]
     pub fn with_memory(mut self, memory: Option<Charge>) -> Execution {
         self.memory = memory;
+        self
+    }
+
+    #[must_use]
+    pub(super) fn with_padding(mut self, padding: Option<Charge>) -> Execution {
+        self.padding = padding;
         self
     }
 
@@ -182,9 +202,11 @@ impl Execution {
         if let Some(cursor) = &self.cursor {
             cursor.check()?;
         }
-        let next = match &self.limits {
-            Some(limits) => limits.guard(rows.next()).await.and_then(Option::transpose),
-            None => rows.next().await.transpose(),
+        let next = match (self.rest.take(), &self.limits) {
+            (Some(rest), Some(limits)) => limits.check().map(|()| Some(rest)),
+            (Some(rest), None) => Ok(Some(rest)),
+            (None, Some(limits)) => limits.guard(rows.next()).await.and_then(Option::transpose),
+            (None, None) => rows.next().await.transpose(),
         };
         if let (Err(failure), Some(running)) = (&next, &self.running) {
             running.failed(failure);
@@ -193,10 +215,24 @@ impl Execution {
             self.rows = Rows::None;
             self.cursor = None;
         }
+        next?.map(|batch| self.pad_first(batch)).transpose()
+    }
+
+    /// Pads as many rows as fit into a batch, and keeps the others for the next call.
+    fn pad_first(&mut self, mut batch: RecordBatch) -> Result<RecordBatch> {
         let columns = self.columns.as_deref().unwrap_or_default();
-        next?
-            .map(|batch| budget::scope(|| padded(batch, columns)))
-            .transpose()
+        let Some(fitting) = PADDED_BATCH_BYTES_MAX.checked_div(padded_row_bytes(columns)) else {
+            return Ok(batch);
+        };
+        let rows = fitting.max(1);
+        if batch.num_rows() > rows {
+            self.rest = Some(batch.slice(rows, batch.num_rows() - rows));
+            batch = batch.slice(0, rows);
+        }
+        match self.padding {
+            Some(_) => padded(&batch, columns),
+            None => budget::scope(|| padded(&batch, columns)),
+        }
     }
 
     /// Every row at once, for those who hold them anyway.
@@ -209,16 +245,36 @@ impl Execution {
     }
 }
 
-/// Values of `CHAR(n)` are shown with n characters.
-fn padded(batch: RecordBatch, columns: &[ResultColumn]) -> Result<RecordBatch> {
-    let is_char = |column: &ResultColumn| matches!(column.data_type, DataType::Char(_));
-    if !columns.iter().any(is_char) {
-        return Ok(batch);
+/// Padding holds a value twice: by itself and in its array.
+const PADDED_COPIES: usize = 2;
+
+/// The sum of the lengths of the `CHAR(n)` columns.
+fn padded_row_bytes(columns: &[ResultColumn]) -> usize {
+    let length = |column: &ResultColumn| match column.data_type {
+        DataType::Char(length) => length as usize,
+        _ => 0,
+    };
+    columns.iter().map(length).sum()
+}
+
+/// Charges the padding of one row that a write returns. That is done before the write runs, because its rows are
+/// padded after the commit, when it must not fail any more.
+pub(super) fn reserve_padding(node: &Node, columns: &[ResultColumn]) -> Result<Option<Charge>> {
+    let bytes = padded_row_bytes(columns);
+    if bytes == 0 {
+        return Ok(None);
     }
+    let mut charge = Charge::new(node.account());
+    charge.add(PADDED_COPIES * bytes)?;
+    Ok(Some(charge))
+}
+
+/// Values of `CHAR(n)` are shown with n characters.
+fn padded(batch: &RecordBatch, columns: &[ResultColumn]) -> Result<RecordBatch> {
     let mut arrays = batch.columns().to_vec();
     for (array, column) in arrays.iter_mut().zip(columns) {
         if let DataType::Char(length) = column.data_type {
-            budget::reserve(2 * array.len() * length as usize);
+            budget::reserve(PADDED_COPIES * array.len() * length as usize);
             let values = (0..array.len()).map(|row| match array.is_null(row) {
                 true => Ok(None),
                 false => {

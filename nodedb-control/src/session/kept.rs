@@ -3,17 +3,22 @@
 //! Prepared statements, portals, the rows of cursors and savepoints are charged to the session's own account. It
 //! draws from a part of the statements' memory, so idle sessions cannot take all of it. Queries that are paused in
 //! a cursor or a portal share a second part.
+//!
+//! A prepared statement keeps its tree and its plan only while there is memory to spare. Otherwise it keeps its text
+//! and is prepared again for each use, as a rule from the worker's plan cache.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::account::{Charge, MemoryAccount, MemoryPool};
+use nodedb_query::catalog::ResultColumn;
 use nodedb_types::limits::{
-    CURSOR_SHARE_OF_SESSION, CURSORS_PER_SESSION_MAX, KEPT_SHARE_OF_SESSION,
+    CURSOR_SHARE_OF_SESSION, CURSORS_PER_SESSION_MAX, KEPT_SHARE_OF_SESSION, KEPT_SHARE_OF_TREES,
 };
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{DataType, Failure, Result, SqlState};
 
 use super::Session;
+use super::plans::Prepared;
 use crate::node::Node;
 
 pub(super) struct Kept {
@@ -26,6 +31,48 @@ pub(super) struct Kept {
 /// One of the queries that a session has paused; the clones are counted.
 #[derive(Clone, Default)]
 pub struct Paused(Rc<()>);
+
+/// A prepared statement as a session keeps it.
+#[derive(Clone)]
+pub enum KeptStatement {
+    Whole(Rc<Prepared>),
+    Evicted(Rc<Evicted>),
+}
+
+/// What it takes to prepare a statement again, and to see that it has the same shape.
+pub struct Evicted {
+    text: Box<str>,
+    hints: Vec<Option<DataType>>,
+    parameters: Vec<DataType>,
+    columns: Option<Arc<[ResultColumn]>>,
+}
+
+impl Evicted {
+    pub fn new(text: &str, prepared: &Prepared) -> Evicted {
+        Evicted {
+            text: text.into(),
+            hints: prepared.hints.clone(),
+            parameters: prepared.parameters.clone(),
+            columns: prepared.columns.clone(),
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        let columns = self.columns.as_deref().unwrap_or_default();
+        let names: usize = columns.iter().map(|column| column.name.len()).sum();
+        let types = size_of_val(&self.hints[..]) + size_of_val(&self.parameters[..]);
+        size_of::<Evicted>() + self.text.len() + types + size_of_val(columns) + names
+    }
+}
+
+impl KeptStatement {
+    pub fn columns(&self) -> Option<Arc<[ResultColumn]>> {
+        match self {
+            KeptStatement::Whole(prepared) => prepared.columns.clone(),
+            KeptStatement::Evicted(evicted) => evicted.columns.clone(),
+        }
+    }
+}
 
 impl Kept {
     pub fn new(node: &Node) -> Kept {
@@ -48,6 +95,39 @@ impl Session {
             return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
         }
         Ok(self.kept.paused.clone())
+    }
+
+    /// Keeps a statement that was prepared from `text`, and charges `more` bytes with it. Fails with 53200 when not
+    /// even its text fits.
+    pub fn keep_statement(
+        &self,
+        text: &str,
+        prepared: Rc<Prepared>,
+        more: usize,
+    ) -> Result<(KeptStatement, Charge)> {
+        let (own, all) = (&self.kept.account, &self.worker.node.kept);
+        let bytes = prepared.kept_bytes() + more;
+        if own.used() + bytes <= own.limit() / KEPT_SHARE_OF_TREES
+            && all.used() + bytes <= all.limit() / KEPT_SHARE_OF_TREES
+            && let Ok(memory) = self.keep(bytes)
+        {
+            return Ok((KeptStatement::Whole(prepared), memory));
+        }
+        let evicted = Evicted::new(text, &prepared);
+        let memory = self.keep(evicted.bytes() + more)?;
+        Ok((KeptStatement::Evicted(Rc::new(evicted)), memory))
+    }
+
+    /// The statement, prepared again if it was evicted. Fails with 0A000 when its shape has changed.
+    pub async fn restore(&self, statement: &KeptStatement) -> Result<Rc<Prepared>> {
+        let evicted = match statement {
+            KeptStatement::Whole(prepared) => return Ok(prepared.clone()),
+            KeptStatement::Evicted(evicted) => evicted,
+        };
+        let again = Box::pin(self.prepare_client_text(&evicted.text, &evicted.hints)).await?;
+        let again = again.ok_or_else(|| Failure::internal("a statement without a text"))?;
+        again.check_shape(&evicted.parameters, evicted.columns.as_deref())?;
+        Ok(again)
     }
 
     /// Charges memory that the session keeps beyond the present statement. Fails with 53200 at its limit.

@@ -481,8 +481,15 @@ impl Session {
                 }
                 Kind::Bound(bound) => {
                     let columns = prepared.columns.clone();
+                    let padding = match &columns {
+                        Some(columns) if prepared.writes() => {
+                            execution::reserve_padding(&self.worker.node, columns)?
+                        }
+                        _ => None,
+                    };
                     self.run_bound(bound, columns, parameters, &limits, sequences.clone())
                         .await
+                        .map(|execution| execution.with_padding(padding))
                 }
             };
             match run {
@@ -533,11 +540,7 @@ impl Session {
             return Ok(prepared);
         }
         let again = Box::pin(self.prepare_quietly(&prepared.parsed, &prepared.hints)).await?;
-        if again.columns != prepared.columns || again.parameters != prepared.parameters {
-            return Err(Failure::unsupported(
-                "a prepared statement whose result changed with its collections: preparing it again is needed; running it as it is",
-            ));
-        }
+        again.check_shape(&prepared.parameters, prepared.columns.as_deref())?;
         Ok(again)
     }
 

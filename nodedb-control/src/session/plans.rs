@@ -22,7 +22,7 @@ use nodedb_types::limits::{
     PLAN_CACHE_BYTES, PLAN_CACHE_ENTRIES, PLAN_CACHE_ENTRY_BYTES_MAX, PLAN_CACHE_SEEN_MAX,
 };
 use nodedb_types::name::SearchPath;
-use nodedb_types::{DataType, RoleId};
+use nodedb_types::{DataType, Failure, Result, RoleId};
 
 use crate::sql::parse::{Parsed, Statement};
 
@@ -87,6 +87,20 @@ impl Prepared {
         };
         let measured = self.memory.as_ref().map_or(0, Charge::bytes);
         bound.max(measured) + self.hints.len() * size_of::<Option<DataType>>()
+    }
+
+    /// Fails with 0A000 unless its parameters and columns are those that its client was told.
+    pub(super) fn check_shape(
+        &self,
+        parameters: &[DataType],
+        columns: Option<&[ResultColumn]>,
+    ) -> Result<()> {
+        if self.columns.as_deref() != columns || self.parameters != parameters {
+            return Err(Failure::unsupported(
+                "a prepared statement whose result changed with its collections: preparing it again is needed; running it as it is",
+            ));
+        }
+        Ok(())
     }
 
     /// Whether running it changes anything durable.

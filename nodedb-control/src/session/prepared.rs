@@ -1,6 +1,5 @@
 //! `PREPARE`, `EXECUTE` and `DEALLOCATE` in SQL.
 
-use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -12,6 +11,7 @@ use sqlparser::ast::{self, Ident};
 use super::Session;
 use super::cancel::Limits;
 use super::execution::{Execution, Tag};
+use super::kept::KeptStatement;
 use super::plans::{Kind, Prepared};
 use crate::sql::cursor::PreparedStatement;
 use crate::sql::ddl::{data_type, fold};
@@ -28,7 +28,7 @@ impl Session {
         self.named.statements.contains_key(name)
     }
 
-    fn named_statement(&self, name: &Ident) -> Result<&Rc<Prepared>> {
+    fn named_statement(&self, name: &Ident) -> Result<&KeptStatement> {
         let name = fold(name)?;
         let found = self.named.statements.get(&name);
         found
@@ -43,9 +43,7 @@ impl Session {
     ) -> Result<Option<Arc<[ResultColumn]>>> {
         match statement {
             PreparedStatement::Prepare { .. } => Ok(None),
-            PreparedStatement::Execute { name, .. } => {
-                Ok(self.named_statement(name)?.columns.clone())
-            }
+            PreparedStatement::Execute { name, .. } => Ok(self.named_statement(name)?.columns()),
         }
     }
 
@@ -70,17 +68,18 @@ impl Session {
                 self.named.check_room()?;
                 let hints = types.iter().map(|t| data_type(t).map(Some));
                 let hints = hints.collect::<Result<Vec<_>>>()?;
-                let parsed = Parsed::new(parse::behind(text, "as")?, statement.clone());
+                let text = parse::behind(text, "as")?;
+                let parsed = Parsed::new(text, statement.clone());
                 let prepared = self.prepare(&Arc::new(parsed), &hints).await?;
                 if !matches!(prepared.kind, Kind::Bound(_)) {
                     return Err(Failure::unsupported("PREPARE of this kind of statement"));
                 }
-                let memory = self.keep(prepared.kept_bytes())?;
-                self.named.statements.insert(name, (prepared, memory));
+                let kept = self.keep_statement(text, prepared, name.len())?;
+                self.named.statements.insert(name, kept);
                 Ok(Execution::done(Tag::Plain("PREPARE")))
             }
             PreparedStatement::Execute { name, arguments } => {
-                let prepared = self.named_statement(name)?.clone();
+                let prepared = self.restore(self.named_statement(name)?).await?;
                 let (wanted, given) = (prepared.parameters.len(), arguments.len());
                 if wanted != given {
                     let message = format!(

@@ -669,7 +669,12 @@ impl Writer<'_> {
             let now_us = self.state.now_us();
             let newest = free.newest.as_ref();
             let decided = decide(table, row, newest, free.is_again, now_us, &mut rewriter);
-            if rewriter.resolve(task).await? {
+            if rewriter.is_pending() {
+                // The row has changed during the first computation. The lock makes the second one the last.
+                if rewriter.has_offloaded() {
+                    self.lock(table, &key, free.newest, false)?;
+                }
+                rewriter.resolve(task).await?;
                 continue;
             }
             let Some(after) = decided.map_err(|failure| self.noted(failure, &free))? else {

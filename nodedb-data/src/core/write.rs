@@ -29,7 +29,7 @@ use super::reply::Reply;
 use super::state::{State, stale_schema};
 use super::transaction::{check_images, locked};
 use crate::chunks::SplitMap;
-use crate::offload::{Rewriter, Task};
+use crate::offload::Rewriter;
 use crate::shard::claim::{Claimed, Dependencies, DependencyState, Found, Newest, Owner, Phase};
 use crate::shard::effect::RowEffect;
 use crate::shard::table::Table;
@@ -101,16 +101,11 @@ impl State {
         if let Some(within) = &statement.within {
             return Box::pin(self.write_within(statement, within, batch, reply)).await;
         }
-        let task = Task {
-            host: self,
-            statement,
-            is_cancelled: &|| reply.is_cancelled(),
-        };
         loop {
             self.latch.check()?;
             self.check_pins(statement)?;
             let mut dependencies = Dependencies::default();
-            let refused = match self.plan(batch, &mut dependencies, task).await {
+            let refused = match self.plan(batch, &mut dependencies).await {
                 Ok(Some(plan)) if plan.changes() => {
                     let logged = self.log_plan(plan, &dependencies, statement);
                     match logged.await? {
@@ -159,31 +154,24 @@ impl State {
         &self,
         batch: &WriteBatch,
         dependencies: &mut Dependencies,
-        task: Task<'_>,
     ) -> Result<Option<Plan<'_>>> {
         let mut plan = Plan::new(self, batch.rows.len());
         plan.by_key = (batch.rows.len() > 1).then(SplitMap::default);
         for row in &batch.rows {
             let table = self.table(row.shard, batch.collection)?;
             check_key(&row.key)?;
-            let mut rewriter = Rewriter::default();
-            loop {
-                let found = table.paged(|t| t.newest(&row.key, &plan.owner)).await?;
-                let current = match found {
-                    Found::Locked if self.is_held_open(&table, &row.key) => return Err(locked()),
-                    Found::Locked => return Ok(None),
-                    Found::Applied => unreachable!("resolved by the table"),
-                    Found::Row(found) => {
-                        dependencies.add(found.owner);
-                        found.newest
-                    }
-                    Found::Own(_) => plan.own(row),
-                };
-                plan.row(&table, row, current, &mut rewriter)?;
-                if !rewriter.resolve(task).await? {
-                    break;
+            let found = table.paged(|t| t.newest(&row.key, &plan.owner)).await?;
+            let current = match found {
+                Found::Locked if self.is_held_open(&table, &row.key) => return Err(locked()),
+                Found::Locked => return Ok(None),
+                Found::Applied => unreachable!("resolved by the table"),
+                Found::Row(found) => {
+                    dependencies.add(found.owner);
+                    found.newest
                 }
-            }
+                Found::Own(_) => plan.own(row),
+            };
+            plan.row(&table, row, current)?;
             self.spend(CHECK_UNITS).await;
         }
         Ok(Some(plan))
@@ -312,25 +300,24 @@ impl Plan<'_> {
     }
 
     /// Decides what becomes of one row and claims it.
-    fn row(
-        &mut self,
-        table: &Rc<Table>,
-        row: &RowWrite,
-        current: Option<Newest>,
-        rewriter: &mut Rewriter,
-    ) -> Result<()> {
+    fn row(&mut self, table: &Rc<Table>, row: &RowWrite, current: Option<Newest>) -> Result<()> {
         let place = (row.shard, Arc::<[u8]>::from(row.key.as_ref()));
         let by_key = self.by_key.as_ref();
         let seen = by_key.and_then(|by_key| by_key.get(&place).copied());
         let now_us = self.state.now_us();
+        let (is_again, mut rewriter) = (seen.is_some(), Rewriter::default());
         let after = decide(
             table,
             row,
             current.as_ref(),
-            seen.is_some(),
+            is_again,
             now_us,
-            rewriter,
+            &mut rewriter,
         )?;
+        // Control then runs the write as a transaction, which can lock the row and can be cancelled.
+        if rewriter.is_pending() {
+            return Err(locked());
+        }
         let Some(after) = after else {
             return Ok(());
         };

@@ -8,6 +8,7 @@ use nodedb_types::{Collection, DataType, Failure, Result, ShardId};
 
 use arrow::array::RecordBatch;
 
+use super::context::Context;
 use super::part::{Expression, truth_at};
 use super::rows::Version;
 
@@ -106,7 +107,7 @@ impl Batcher {
         self.batch.rows() > 0 && self.batch.bytes() + cells > FRAME_BYTES_MAX
     }
 
-    /// Appends a row of `shard`. `truth` answers for index sources.
+    /// Appends a row of `shard`. `truth` answers for index sources. [`Batcher::settle_full`] must follow.
     pub(super) fn push(
         &mut self,
         shard: ShardId,
@@ -128,9 +129,6 @@ impl Batcher {
                 Cell::Deferred(slot) => {
                     let deferred = &mut self.deferred[*slot];
                     deferred.expression.push(&mut deferred.rows, row)?;
-                    if Expression::is_full(&deferred.rows) {
-                        deferred.settle(&mut self.batch)?;
-                    }
                     continue;
                 }
             };
@@ -140,21 +138,31 @@ impl Batcher {
         Ok(())
     }
 
-    /// The batch; this is empty afterwards and can be used again.
-    pub(super) fn finish(&mut self) -> Result<RecordBatch> {
+    /// Evaluates the expressions that have collected enough rows.
+    pub(super) async fn settle_full(&mut self, cx: &Context) -> Result<()> {
         for deferred in &mut self.deferred {
-            deferred.settle(&mut self.batch)?;
+            if Expression::is_full(&deferred.rows) {
+                deferred.settle(cx, &mut self.batch).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The batch; this is empty afterwards and can be used again.
+    pub(super) async fn finish(&mut self, cx: &Context) -> Result<RecordBatch> {
+        for deferred in &mut self.deferred {
+            deferred.settle(cx, &mut self.batch).await?;
         }
         self.batch.finish()
     }
 }
 
 impl Deferred {
-    fn settle(&mut self, batch: &mut BatchBuilder) -> Result<()> {
+    async fn settle(&mut self, cx: &Context, batch: &mut BatchBuilder) -> Result<()> {
         if self.rows.rows() == 0 {
             return Ok(());
         }
-        let values = self.expression.evaluate(&mut self.rows)?;
+        let values = self.expression.evaluate(cx, &mut self.rows).await?;
         for row in 0..values.len() {
             let value = truth_at(&values, row).map_or(ValueRef::Null, ValueRef::Bool);
             batch.push(self.column, value)?;

@@ -96,9 +96,13 @@ impl Expression {
     }
 
     /// One value for each row of the batch, which is empty afterwards.
-    pub(super) fn evaluate(&self, batch: &mut BatchBuilder) -> Result<BooleanArray> {
+    pub(super) async fn evaluate(
+        &self,
+        cx: &Context,
+        batch: &mut BatchBuilder,
+    ) -> Result<BooleanArray> {
         let batch = batch.finish()?;
-        Expression::truths(&self.expression.evaluate(&batch)?, &batch)
+        Expression::truths(&cx.evaluate(&self.expression, &batch).await?, &batch)
     }
 
     /// The values that the expression has given for a batch of its columns.

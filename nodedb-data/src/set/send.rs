@@ -135,6 +135,7 @@ impl<'a> Sender<'a> {
             if !found.await? {
                 return Err(Failure::internal(format!("row {id} is no longer visible")));
             }
+            self.batcher.settle_full(self.cx).await?;
             self.cx.spend(ROW_READ + units).await?;
             if !full {
                 break;
@@ -149,7 +150,7 @@ impl<'a> Sender<'a> {
     /// Sends what is held.
     pub(super) async fn flush(&mut self) -> Result<()> {
         if self.batcher.rows() > 0 {
-            let batch = self.batcher.finish()?;
+            let batch = self.batcher.finish(self.cx).await?;
             self.cx.send(Frame::Batch(batch)).await?;
         }
         Ok(())

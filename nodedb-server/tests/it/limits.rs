@@ -1,6 +1,8 @@
 //! Limits of statements and sessions: the answers that clients get. That nobody else is harmed is shown with the
 //! real binary, by the test of hostile sizes.
 
+use std::cell::Cell;
+
 use nodedb_server::Config;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
@@ -109,6 +111,21 @@ fn long_expressions_give_the_same_answers_wherever_they_run() {
                 ),
                 "3",
             ),
+            (
+                format!(
+                    "INSERT INTO t VALUES (setval('s', nextval('s') + 97), {}) RETURNING id",
+                    long.replace(", n", ", 2000000")
+                ),
+                "100",
+            ),
+            (
+                format!(
+                    "INSERT INTO t VALUES (1, setval('s', nextval('s') + 99)) \
+                     ON CONFLICT (id) DO UPDATE SET n = excluded.n + 0 * {} RETURNING n",
+                    long.replace(", n", ", t.n")
+                ),
+                "200",
+            ),
         ] {
             assert_eq!(answer(&client, &sql).await, value, "{sql}");
         }
@@ -144,5 +161,103 @@ fn what_a_session_keeps_starves_no_other() {
         let groups =
             "SELECT count(*) FROM (SELECT g FROM generate_series(1, 20000) g GROUP BY g) x";
         assert_eq!(answer(&other, groups).await, "20000");
+    });
+}
+
+#[test]
+fn a_slow_update_by_key_ends_beside_fast_ones() {
+    with_clients(async |slow, fast| {
+        let table = "CREATE TABLE t (id int PRIMARY KEY, n int, s text); \
+                     INSERT INTO t VALUES (1, 0, 'x')";
+        slow.batch_execute(table).await.expect("a table");
+        let update = "UPDATE t SET n = n + length(md5(repeat(s, 2000000))) WHERE id = 1";
+        let is_done = Cell::new(false);
+        let slowly = async {
+            slow.batch_execute(update).await.expect("updates");
+            let within = format!("BEGIN; {update}; COMMIT");
+            slow.batch_execute(&within).await.expect("updates");
+            is_done.set(true);
+        };
+        let quickly = async {
+            for count in 0..100_000 {
+                if is_done.get() {
+                    return count;
+                }
+                let update = "UPDATE t SET n = n + 1 WHERE id = 1";
+                fast.batch_execute(update).await.expect("updates");
+            }
+            panic!("the slow update starves");
+        };
+        let ((), count) = futures::join!(slowly, quickly);
+        let sum = answer(&slow, "SELECT n FROM t").await;
+        assert_eq!(sum, (count + 64).to_string());
+    });
+}
+
+#[test]
+fn a_slow_update_by_key_can_be_cancelled() {
+    with_clients(async |slow, other| {
+        let table = "CREATE TABLE t (id int PRIMARY KEY, n int, s text); \
+                     INSERT INTO t VALUES (1, 0, 'x')";
+        slow.batch_execute(table).await.expect("a table");
+        let pid = answer(&slow, "SELECT pg_backend_pid()").await;
+        let update = "UPDATE t SET n = length(regexp_replace(repeat(s, 3000000), '(x)', 'y', 'g')) \
+                      WHERE id = 1";
+        let cancel = async {
+            let running = format!(
+                "SELECT count(*) FROM pg_stat_activity WHERE pid = {pid} AND state = 'active'"
+            );
+            // Long enough for the request to reach its core.
+            for _ in 0..20 {
+                while answer(&other, &running).await == "0" {}
+            }
+            answer(&other, &format!("SELECT pg_cancel_backend({pid})")).await
+        };
+        let (state, _) = futures::join!(answer(&slow, update), cancel);
+        assert_eq!(state, "57014");
+        assert_eq!(answer(&other, "SELECT n FROM t").await, "0");
+    });
+}
+
+#[test]
+fn prepared_statements_beyond_the_limit_keep_their_text() {
+    with_clients(async |client, _| {
+        let table = "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)";
+        client.batch_execute(table).await.expect("a table");
+        // Each is estimated at more than a megabyte.
+        let blanks = " ".repeat(20_000);
+        let query = format!("SELECT * FROM t {blanks} WHERE id = $1");
+        let mut all = Vec::new();
+        for n in 0..10 {
+            all.push(client.prepare(&query).await.expect("prepares"));
+            let prepare = format!("PREPARE p{n} AS {query}");
+            client.batch_execute(&prepare).await.expect("prepares");
+        }
+        for (n, statement) in all.iter().enumerate() {
+            let row = client.query_one(statement, &[&1i32]).await.expect("a row");
+            assert_eq!(row.get::<_, i32>(0), 1);
+            assert_eq!(answer(&client, &format!("EXECUTE p{n} (1)")).await, "1");
+        }
+        let alter = "ALTER TABLE t ADD COLUMN more int";
+        client.batch_execute(alter).await.expect("alters");
+        for n in [0, 9] {
+            assert_eq!(code(client.query(&all[n], &[&1i32]).await), "0A000");
+            assert_eq!(answer(&client, &format!("EXECUTE p{n} (1)")).await, "0A000");
+        }
+    });
+}
+
+#[test]
+fn padding_returned_rows_cannot_fail_after_the_commit() {
+    with_clients(async |client, _| {
+        let table = "CREATE TABLE t (id int PRIMARY KEY, c char(10000000))";
+        client.batch_execute(table).await.expect("a table");
+        let insert = "INSERT INTO t SELECT g, 'x' FROM generate_series(1, 4) g RETURNING c";
+        let too_wide = format!("{insert}, c, c, c");
+        assert_eq!(answer(&client, &too_wide).await, "53200");
+        assert_eq!(answer(&client, "SELECT count(*) FROM t").await, "0");
+        let rows = client.query(insert, &[]).await.expect("rows");
+        let lengths: Vec<_> = rows.iter().map(|row| row.get::<_, &str>(0).len()).collect();
+        assert_eq!(lengths, [10_000_000; 4]);
     });
 }

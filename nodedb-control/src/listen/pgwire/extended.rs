@@ -5,6 +5,8 @@
 //! after the write waits behind it, so answers keep their order. After an error everything up to the
 //! next Sync is skipped.
 
+mod run;
+
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::pin::pin;
@@ -20,15 +22,16 @@ use nodedb_types::limits::PREPARED_PER_SESSION_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
-use super::connection::{Columns, Stop, complete, copy, copy_to, count_rows, notices, watched};
+pub(super) use self::run::execute;
+use super::connection::{Columns, Stop, copy, copy_to, watched};
 use super::frame::{Bind, Format, Message, Target};
 use super::parameters::Decoder;
 use super::reply::{self, Severity};
-use super::socket::{End, OUT_BYTES, Socket};
-use super::value::{self, Form};
+use super::socket::{End, Socket};
+use super::value;
 use crate::session::Session;
 use crate::session::execution::{Execution, Tag};
-use crate::session::kept::Paused;
+use crate::session::kept::{Evicted, KeptStatement, Paused};
 use crate::session::plans::{Kind, Prepared};
 use crate::session::transaction::Status;
 use crate::sql::{ddl, parse};
@@ -92,7 +95,7 @@ type Statement = Option<Rc<Prepared>>;
 
 /// A statement that the session keeps.
 struct Kept {
-    statement: Statement,
+    statement: Option<KeptStatement>,
     /// As the client declared them.
     types: Vec<u32>,
     /// The unnamed statement is charged only if it is large, when the session becomes idle.
@@ -149,9 +152,6 @@ enum Deferred {
 #[derive(Default)]
 pub struct Extended {
     statements: Named<Kept>,
-    /// Text and parameter types of an unnamed statement that was too large to keep. It is prepared again when it is
-    /// used again.
-    evicted: Option<(Arc<str>, Vec<u32>)>,
     portals: Named<Rc<Portal>>,
     /// Skipping up to the Sync.
     failed: Cell<bool>,
@@ -168,14 +168,14 @@ impl Extended {
         self.deferred.clear();
         session.forget_preparing();
         if let Some(kept) = &mut self.statements.unnamed
-            && let Some(prepared) = &kept.statement
+            && let Some(KeptStatement::Whole(prepared)) = &kept.statement
             && kept.memory.is_none()
             && (prepared.memory.is_some() || prepared.parsed.memory.is_some())
         {
             kept.memory = session.keep(prepared.kept_bytes()).ok();
             if kept.memory.is_none() {
-                self.evicted = Some((prepared.parsed.text.clone(), kept.types.clone()));
-                self.statements.remove("");
+                let evicted = Evicted::new(&prepared.parsed.text, prepared);
+                kept.statement = Some(KeptStatement::Evicted(Rc::new(evicted)));
             }
         }
     }
@@ -210,7 +210,7 @@ impl Extended {
                 if session.has_statement(&name) {
                     return Ok(());
                 }
-                self.statement(&name)?;
+                self.kept(&name)?;
                 self.statements.remove(&name);
             }
             ast::Statement::Discard {
@@ -378,31 +378,21 @@ impl Extended {
         session: &Session,
     ) -> Result<Left, Failure> {
         match message {
-            Message::Bind(Bind { ref statement, .. })
-            | Message::Describe(Target::Statement(ref statement))
-                if statement.is_empty() && self.evicted.is_some() =>
-            {
-                return Ok(Left::Message(message));
-            }
             Message::Bind(bind) => {
-                let decoder = self.decoder(&bind, session)?;
+                let Some(statement) = self.whole(&bind.statement)? else {
+                    return Ok(Left::Message(Message::Bind(bind)));
+                };
+                let decoder = self.decoder(&bind, &statement, session)?;
                 let Some(parameters) = budget::attempt(|| decoder.decode(&bind)) else {
                     return Ok(Left::Message(Message::Bind(bind)));
                 };
-                self.bind(bind, parameters?, socket, session)?;
+                self.bind(bind, statement, parameters?, socket, session)?;
             }
             Message::Describe(Target::Statement(name)) => {
-                let statement = self.statement(&name)?.clone();
-                let types = statement.as_ref().map_or(&[][..], |s| &s.parameters);
-                let oids: Vec<u32> = types
-                    .iter()
-                    .enumerate()
-                    .map(|(i, t)| {
-                        let shown = self.shown(&name, i);
-                        shown.map_or_else(|| t.oid(), CatalogType::oid)
-                    })
-                    .collect();
-                self.answer(socket, |out| describe_statement(out, &statement, &oids));
+                let Some(statement) = self.whole(&name)? else {
+                    return Ok(Left::Message(Message::Describe(Target::Statement(name))));
+                };
+                self.describe(&name, &statement, socket);
             }
             Message::Describe(Target::Portal(name)) => {
                 // A cursor that SQL has declared is a portal, too.
@@ -417,7 +407,6 @@ impl Extended {
                 self.answer(socket, |out| describe(out, columns, &portal.formats));
             }
             Message::Close(Target::Statement(name)) => {
-                self.evicted.take_if(|_| name.is_empty());
                 self.statements.remove(&name);
                 self.answer(socket, |out| reply::empty(out, reply::CLOSE_COMPLETE));
             }
@@ -488,19 +477,25 @@ impl Extended {
                 self.answer(socket, |out| reply::empty(out, reply::PARSE_COMPLETE));
             }
             Message::Bind(bind) => {
-                self.restore(&bind.statement, session).await?;
-                let decoder = self.decoder(&bind, session)?;
-                let decode = move || Ok((decoder.decode(&bind)?, bind));
-                let decoded = watched(socket, pin!(session.prepare_aside(decode))).await??;
-                let ((parameters, bind), _memory) = decoded;
-                self.bind(bind, parameters, socket, session)?;
+                let statement = self.restore(&bind.statement, socket, session).await?;
+                let decoder = self.decoder(&bind, &statement, session)?;
+                let ((parameters, bind), _memory) = match budget::attempt(|| decoder.decode(&bind))
+                {
+                    Some(parameters) => ((parameters?, bind), None),
+                    None => {
+                        let decode = move || Ok((decoder.decode(&bind)?, bind));
+                        watched(socket, pin!(session.prepare_aside(decode))).await??
+                    }
+                };
+                self.bind(bind, statement, parameters, socket, session)?;
             }
-            Message::Describe(target) => {
-                self.restore("", session).await?;
-                self.answered(Message::Describe(target), socket, session)?;
+            Message::Describe(Target::Statement(name)) => {
+                let statement = self.restore(&name, socket, session).await?;
+                self.describe(&name, &statement, socket);
             }
             // They were answered at once, or the connection deals with them itself.
             Message::Close(_)
+            | Message::Describe(Target::Portal(_))
             | Message::Sync
             | Message::Query(_)
             | Message::CopyData(_)
@@ -511,12 +506,32 @@ impl Extended {
         Ok(())
     }
 
-    /// Prepares the unnamed statement again, if that is the one of this name and it was evicted.
-    async fn restore(&mut self, name: &str, session: &Session) -> Result<()> {
-        match self.evicted.take_if(|_| name.is_empty()) {
-            Some((text, types)) => self.parse(String::new(), &text, types, session).await,
-            None => Ok(()),
+    /// The statement of this name, prepared again if it was evicted.
+    async fn restore(
+        &mut self,
+        name: &str,
+        socket: &mut Socket,
+        session: &mut Session,
+    ) -> Result<Statement, Stop> {
+        let Some(kept) = self.kept(name)?.statement.clone() else {
+            return Ok(None);
+        };
+        // As for a Parse.
+        if matches!(kept, KeptStatement::Evicted(_)) && self.has_deferred_schema() {
+            self.run_deferred(socket, session, 0).await?;
         }
+        let prepared = watched(socket, pin!(session.restore(&kept))).await??;
+        Ok(Some(prepared))
+    }
+
+    fn describe(&mut self, name: &str, statement: &Statement, socket: &mut Socket) {
+        let types = statement.as_ref().map_or(&[][..], |s| &s.parameters);
+        let oid = |(at, data_type): (usize, &DataType)| {
+            let shown = self.shown(name, statement, at);
+            shown.map_or_else(|| data_type.oid(), CatalogType::oid)
+        };
+        let oids: Vec<u32> = types.iter().enumerate().map(oid).collect();
+        self.answer(socket, |out| describe_statement(out, statement, &oids));
     }
 
     async fn parse(
@@ -547,12 +562,17 @@ impl Extended {
             .collect::<Result<Vec<_>>>()?;
         // As PostgreSQL does, a failed Parse leaves no unnamed statement.
         self.statements.remove(&name);
-        self.evicted.take_if(|_| name.is_empty());
-        let statement = session.prepare_client_text(text, &hints).await?;
-        let bytes = || name.len() + statement.as_ref().map_or(0, |s| s.kept_bytes());
-        let memory = (!name.is_empty()).then(|| session.keep(bytes() + size_of_val(&types[..])));
+        let more = name.len() + size_of_val(&types[..]);
+        let (statement, memory) = match session.prepare_client_text(text, &hints).await? {
+            prepared if name.is_empty() => (prepared.map(KeptStatement::Whole), None),
+            Some(prepared) => {
+                let (statement, memory) = session.keep_statement(text, prepared, more)?;
+                (Some(statement), Some(memory))
+            }
+            None => (None, Some(session.keep(more)?)),
+        };
         let kept = Kept {
-            memory: memory.transpose()?,
+            memory,
             statement,
             types,
         };
@@ -573,26 +593,32 @@ impl Extended {
     }
 
     /// What a client sees parameter `at` of a statement as, if not as its own type.
-    fn shown(&self, name: &str, at: usize) -> Option<CatalogType> {
+    fn shown(&self, name: &str, statement: &Statement, at: usize) -> Option<CatalogType> {
         let kept = self.statements.get(name)?;
         let declared = kept
             .types
             .get(at)
             .and_then(|oid| CatalogType::from_oid(*oid));
-        declared.or_else(|| kept.statement.as_ref()?.parameter_shown(at))
+        declared.or_else(|| statement.as_ref()?.parameter_shown(at))
     }
 
-    fn statement(&self, name: &str) -> Result<&Statement> {
-        self.statements
-            .get(name)
-            .map(|kept| &kept.statement)
-            .ok_or_else(|| {
-                let what = match name {
-                    "" => "unnamed prepared statement does not exist".to_owned(),
-                    name => format!("prepared statement \"{name}\" does not exist"),
-                };
-                Failure::new(SqlState::InvalidStatementName, what)
-            })
+    /// The statement of this name; `None` if it was evicted.
+    fn whole(&self, name: &str) -> Result<Option<Statement>> {
+        Ok(match &self.kept(name)?.statement {
+            None => Some(None),
+            Some(KeptStatement::Whole(prepared)) => Some(Some(prepared.clone())),
+            Some(KeptStatement::Evicted(_)) => None,
+        })
+    }
+
+    fn kept(&self, name: &str) -> Result<&Kept> {
+        self.statements.get(name).ok_or_else(|| {
+            let what = match name {
+                "" => "unnamed prepared statement does not exist".to_owned(),
+                name => format!("prepared statement \"{name}\" does not exist"),
+            };
+            Failure::new(SqlState::InvalidStatementName, what)
+        })
     }
 
     fn portal(&self, name: &str) -> Result<&Rc<Portal>> {
@@ -605,8 +631,7 @@ impl Extended {
     }
 
     /// Checks a Bind against its statement.
-    fn decoder(&self, bind: &Bind, session: &Session) -> Result<Decoder> {
-        let statement = self.statement(&bind.statement)?.clone();
+    fn decoder(&self, bind: &Bind, statement: &Statement, session: &Session) -> Result<Decoder> {
         if !bind.portal.is_empty() && self.portals.get(&bind.portal).is_some() {
             return Err(Failure::new(
                 SqlState::DuplicateCursor,
@@ -627,10 +652,11 @@ impl Extended {
             ));
         }
         check_formats(&bind.parameter_formats, types.len(), "parameter formats")?;
-        let width = columns(&statement).map_or(0, |c| c.len());
+        let width = columns(statement).map_or(0, |c| c.len());
         check_formats(&bind.result_formats, width, "result formats")?;
-        let shown =
-            |(at, data_type): (usize, &DataType)| (*data_type, self.shown(&bind.statement, at));
+        let shown = |(at, data_type): (usize, &DataType)| {
+            (*data_type, self.shown(&bind.statement, statement, at))
+        };
         Ok(Decoder {
             types: types.iter().enumerate().map(shown).collect(),
             zone: session.time_zone().clone(),
@@ -640,11 +666,11 @@ impl Extended {
     fn bind(
         &mut self,
         bind: Bind,
+        statement: Statement,
         parameters: Vec<Value>,
         socket: &mut Socket,
         session: &Session,
     ) -> Result<()> {
-        let statement = self.statement(&bind.statement)?.clone();
         let memory = (!bind.portal.is_empty()).then(|| {
             let given: usize = bind
                 .parameters
@@ -757,133 +783,4 @@ fn describe(out: &mut BytesMut, columns: Option<&Columns>, formats: &[Format]) {
         Some(columns) => reply::row_description(out, columns, formats),
         None => reply::empty(out, reply::NO_DATA),
     }
-}
-
-/// Runs a portal, or goes on with it, and sends at most `rows_max` rows (0: all).
-pub(super) async fn execute(
-    portal: &Rc<Portal>,
-    rows_max: u32,
-    socket: &mut Socket,
-    session: &mut Session,
-) -> Result<(), Stop> {
-    let Some(statement) = &portal.statement else {
-        reply::empty(&mut socket.out, reply::EMPTY_QUERY);
-        return Ok(());
-    };
-    let state = portal.run.replace(Run::Ended {
-        tag: Tag::Empty,
-        wrote: true,
-    });
-    let (mut execution, rest) = match state {
-        Run::Waiting => {
-            session.is_pausing = rows_max > 0 && session.is_in_transaction() && !statement.writes();
-            let run = {
-                let run = pin!(session.run(statement, &portal.parameters));
-                watched(socket, run).await
-            };
-            session.is_pausing = false;
-            let mut execution = run??;
-            notices(socket, session, &mut execution);
-            (execution, None)
-        }
-        Run::Open {
-            execution, rest, ..
-        } => (*execution, rest),
-        Run::Ended { wrote: true, .. } => {
-            return Err(Stop::Failed(Failure::new(
-                SqlState::ObjectNotInPrerequisiteState,
-                "portal cannot be run anymore",
-            )));
-        }
-        Run::Ended { tag, wrote } => {
-            complete(socket, &tag, 0);
-            portal.run.replace(Run::Ended { tag, wrote });
-            return Ok(());
-        }
-    };
-    let limit = match rows_max {
-        0 => u64::MAX,
-        n => u64::from(n),
-    };
-    let form = Form {
-        formats: &portal.formats,
-        zone: session.time_zone(),
-    };
-    let (sent, rest) = match rest.is_none() && !execution.has_batches() {
-        true => (row(form, &mut execution, socket)?, None),
-        // On the heap, so that the read of a row is not moved about with room for it.
-        false => Box::pin(rows(form, &mut execution, rest, limit, socket)).await?,
-    };
-    count_rows(session, sent);
-    if sent == limit {
-        let _paused = session.pause()?;
-        // The end is not known until another row is asked for, as in PostgreSQL.
-        reply::empty(&mut socket.out, reply::PORTAL_SUSPENDED);
-        let execution = Box::new(execution);
-        portal.run.replace(Run::Open {
-            execution,
-            rest,
-            _paused,
-        });
-        return Ok(());
-    }
-    complete(socket, &execution.tag, sent);
-    portal.run.replace(Run::Ended {
-        tag: execution.tag.clone(),
-        wrote: statement.writes(),
-    });
-    Ok(())
-}
-
-/// Sends the only row, if there is one; gives the number of rows.
-fn row(form: Form<'_>, execution: &mut Execution, socket: &mut Socket) -> Result<u64> {
-    let (Some(columns), Some(row)) = (execution.columns.clone(), execution.take_row()) else {
-        return Ok(0);
-    };
-    let mut scratch = String::new();
-    value::data_row(&mut socket.out, &row, &columns, form, &mut scratch)?;
-    Ok(1)
-}
-
-/// Sends up to `limit` rows; gives their number and what is left of the last batch.
-async fn rows(
-    form: Form<'_>,
-    execution: &mut Execution,
-    mut rest: Option<RecordBatch>,
-    limit: u64,
-    socket: &mut Socket,
-) -> Result<(u64, Option<RecordBatch>), Stop> {
-    let Some(columns) = execution.columns.clone() else {
-        return Ok((0, None));
-    };
-    let mut sent = 0;
-    let mut scratch = String::new();
-    while sent < limit {
-        let batch = match rest.take() {
-            Some(batch) => batch,
-            None => match watched(socket, pin!(execution.next())).await?? {
-                Some(batch) => batch,
-                None => break,
-            },
-        };
-        let wanted = (limit - sent).min(batch.num_rows() as u64) as usize;
-        let mut from = 0;
-        while from < wanted {
-            from += value::data_rows(
-                &mut socket.out,
-                &batch,
-                &columns,
-                form,
-                from..wanted,
-                OUT_BYTES,
-                &mut scratch,
-            )?;
-            socket.flush_if_full().await?;
-        }
-        sent += wanted as u64;
-        if wanted < batch.num_rows() {
-            rest = Some(batch.slice(wanted, batch.num_rows() - wanted));
-        }
-    }
-    Ok((sent, rest))
 }
