@@ -2,9 +2,11 @@
 //! Parquet.
 //!
 //! Parquet says what its columns are. Of the text formats the first rows tell it ([`text`]); a later row that
-//! does not fit fails the statement with its number. Several files that a pattern means have the same columns.
+//! does not fit fails the statement with its number. The columns of several files are matched by their names,
+//! and get types that hold the values of all. A column that a statement does not read cannot fail it.
 //! Nothing is kept: each statement reads the files as they are then.
 
+mod infer;
 mod parquet;
 mod text;
 
@@ -28,19 +30,17 @@ impl Files for LocalFiles {
             format,
             is_compressed,
         };
-        let columns = format.columns(&files[0])?;
-        let mut count = Some(0);
         for file in &files {
             if format_of(file)? != (format.format, format.is_compressed) {
                 let message = format!("\"{path}\" means files of several formats");
                 return Err(Failure::unsupported(message));
             }
-            count = count.zip(format.count(file)?).map(|(sum, rows)| sum + rows);
         }
+        let (columns, count) = format.survey(&files)?;
         Ok(Arc::new(FileTable {
             files: files.into(),
             format,
-            columns: columns.into(),
+            columns,
             count,
         }))
     }
@@ -104,21 +104,23 @@ impl VirtualTable for FileTable {
 }
 
 impl Format {
-    fn columns(self, path: &Path) -> Result<Vec<(String, DataType)>> {
-        let columns = match self.format {
-            FileFormat::Parquet => parquet::columns(open(path)?),
-            _ => text::columns(self.lines(path)?, self.format),
-        };
-        columns.map_err(|failure| in_file(path, &failure))
-    }
-
-    /// Rows of a file, where that is written in it.
-    fn count(self, path: &Path) -> Result<Option<u64>> {
-        match self.format {
-            FileFormat::Parquet => parquet::count(open(path)?).map(Some),
-            _ => Ok(None),
+    /// The columns of files, and the number of their rows where that is written in them.
+    fn survey(self, files: &[PathBuf]) -> Result<(Columns, Option<u64>)> {
+        if self.format == FileFormat::Parquet {
+            let mut survey = parquet::Survey::default();
+            for path in files {
+                let added = survey.add(open(path)?);
+                added.map_err(|failure| in_file(path, &failure))?;
+            }
+            let rows = survey.rows;
+            return Ok((survey.columns(), Some(rows)));
         }
-        .map_err(|failure| in_file(path, &failure))
+        let mut sample = text::Sample::default();
+        for path in files {
+            let added = sample.add(self.lines(path)?, self.format);
+            added.map_err(|failure| in_file(path, &failure))?;
+        }
+        Ok((sample.columns(), None))
     }
 
     fn read(self, path: &Path, columns: &Columns, wanted: &Arc<[usize]>) -> Result<Pieces> {
@@ -140,6 +142,26 @@ impl Format {
     fn lines(self, path: &Path) -> Result<text::Source> {
         text::lines(open(path)?, self.is_compressed).map_err(|failure| in_file(path, &failure))
     }
+}
+
+/// Where the column at a position of one list of names is in another. The second of a name matches the second.
+fn place_of(names: &[String], at: usize, others: &[String]) -> Option<usize> {
+    let is_alike = |other: &String| *other == names[at];
+    let before = names[..at].iter().filter(|name| is_alike(name)).count();
+    let mut alike = (0..others.len()).filter(|place| is_alike(&others[*place]));
+    alike.nth(before)
+}
+
+/// Where the wanted columns of a table are among those of one of its files.
+fn places(columns: &Columns, wanted: &[usize], of_file: &[String]) -> Result<Vec<usize>> {
+    let names: Vec<String> = columns.iter().map(|(name, _)| name.clone()).collect();
+    let place = |at: &usize| {
+        place_of(&names, *at, of_file).ok_or_else(|| {
+            let message = format!("has no column \"{}\"", names[*at]);
+            Failure::new(SqlState::DatatypeMismatch, message)
+        })
+    };
+    wanted.iter().map(place).collect()
 }
 
 /// The same failure with the name of the file.

@@ -1,4 +1,4 @@
-//! Parquet files: flat columns, and lists of numbers as vectors.
+//! Reads and writes Parquet files. [`parquet_values`] says which types their columns have.
 //!
 //! Types that Parquet does not have are written as their text: numerics without a scale, intervals, uuids, arrays and
 //! places.
@@ -8,77 +8,105 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use arrow::array::types::TimestampNanosecondType;
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions, StringBuilder};
-use arrow::compute::{CastOptions, cast_with_options};
-use arrow::datatypes::{DataType as Arrow, Field, Schema, TimeUnit};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType as Arrow, Field, Schema};
 use nodedb_server::{FileWriter, Pieces, ResultColumn};
 use nodedb_types::arrow_map::{self, BatchBuilder, arrow_type, value_at};
+use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder as Builder;
 use parquet::arrow::{ArrowWriter, ProjectionMask};
 use parquet::basic::{Compression, ZstdLevel};
 use parquet::file::properties::WriterProperties;
 
-use super::Columns;
+use super::{Columns, place_of, places};
+use crate::load::parquet_values::{self, Nanoseconds};
 
 /// Rows of a piece.
 const PIECE_ROWS: usize = 8192;
-const NANOS_PER_MICRO: i64 = 1000;
 
 fn builder(file: File) -> Result<Builder<File>> {
-    Builder::try_new(file).map_err(|error| unread(&error))
+    parquet_values::open(file).map_err(|error| unread(&error))
 }
 
 fn unread(error: &dyn std::fmt::Display) -> Failure {
     Failure::new(SqlState::DataCorrupted, format!("cannot be read: {error}"))
 }
 
-pub(super) fn columns(file: File) -> Result<Vec<(String, DataType)>> {
-    let builder = builder(file)?;
-    let fields = builder.schema().fields().iter();
-    fields
-        .map(|field| Ok((field.name().clone(), type_of(field)?)))
-        .collect()
+/// What the files that were seen say of their columns and rows.
+#[derive(Default)]
+pub(super) struct Survey {
+    names: Vec<String>,
+    /// `None`: only NULLs so far.
+    types: Vec<Option<DataType>>,
+    pub rows: u64,
 }
 
-/// The type as which a column is read. What the file says beside its own types is not believed.
-fn type_of(field: &Field) -> Result<DataType> {
-    let vector = |item: &Field, length: Option<i32>| match item.data_type() {
-        Arrow::Float16 | Arrow::Float32 | Arrow::Float64 => {
-            Some(DataType::Vector(length.and_then(|n| u16::try_from(n).ok())))
+impl Survey {
+    pub(super) fn add(&mut self, file: File) -> Result<()> {
+        let builder = builder(file)?;
+        let rows = builder.metadata().file_metadata().num_rows();
+        self.rows = self.rows.saturating_add(rows.try_into().unwrap_or(0));
+        let (names, types): (Vec<_>, Vec<_>) =
+            parquet_values::columns(&builder).into_iter().unzip();
+        for (at, own) in types.into_iter().enumerate() {
+            match place_of(&names, at, &self.names) {
+                Some(place) => {
+                    let known = self.types[place];
+                    // Without a common type, only a statement that reads the column fails.
+                    let common = known.zip(own).and_then(|(a, b)| common_type(a, b));
+                    self.types[place] = common.or(known).or(own);
+                }
+                None => {
+                    self.names.push(names[at].clone());
+                    self.types.push(own);
+                }
+            }
         }
+        Ok(())
+    }
+
+    pub(super) fn columns(self) -> Columns {
+        let types = self.types.into_iter();
+        let types = types.map(|known| known.unwrap_or(DataType::Text(None)));
+        self.names.into_iter().zip(types).collect()
+    }
+}
+
+/// The type that holds the values of two others.
+fn common_type(a: DataType, b: DataType) -> Option<DataType> {
+    use DataType::*;
+    let wider = |a, b| match (a, b) {
+        _ if a == b => Some(a),
+        (Int2, Int4) | (Int2 | Int4, Int8) | (Date, Timestamp) => Some(b),
+        (Int2 | Int4 | Int8 | Float4, Float4 | Float8) => Some(Float8),
+        (Int2 | Int4 | Int8 | Numeric(_), Numeric(_)) => Some(Numeric(None)),
+        (Vector(_), Vector(_)) => Some(Vector(None)),
+        (Array(a), Array(b)) => Element::of(common_type(a.into(), b.into())?).map(Array),
         _ => None,
     };
-    let found = match field.data_type() {
-        Arrow::FixedSizeList(item, n) => vector(item, Some(*n)),
-        Arrow::List(item) | Arrow::LargeList(item) => vector(item, None),
-        Arrow::Float16 => Some(DataType::Float4),
-        own => arrow_map::data_type_of(&Field::new("", own.clone(), true)).ok(),
-    };
-    found.ok_or_else(|| {
-        let own = field.data_type();
-        Failure::unsupported(format!("column \"{}\" of the type {own}", field.name()))
-    })
+    wider(a, b).or_else(|| wider(b, a))
 }
 
-pub(super) fn count(file: File) -> Result<u64> {
-    let rows = builder(file)?.metadata().file_metadata().num_rows();
-    Ok(u64::try_from(rows).unwrap_or(0))
-}
-
-/// The wanted columns, by ascending positions in `columns`.
+/// The wanted columns, by their positions in `columns`. No other column is decoded.
 pub(super) fn read(file: File, columns: &Columns, wanted: &Arc<[usize]>) -> Result<Pieces> {
     let builder = builder(file)?;
-    let fields = builder.schema().fields();
-    let same = |(field, (name, data_type)): (&Arc<Field>, &(String, DataType))| {
-        field.name() == name && type_of(field).is_ok_and(|own| own == *data_type)
-    };
-    if fields.len() != columns.len() || !fields.iter().zip(columns.iter()).all(same) {
-        let message = "has other columns than the statement was bound to";
-        return Err(Failure::new(SqlState::DatatypeMismatch, message));
+    let (names, own): (Vec<_>, Vec<_>) = parquet_values::columns(&builder).into_iter().unzip();
+    let places = places(columns, wanted, &names)?;
+    for (at, place) in wanted.iter().zip(&places) {
+        let (name, to) = &columns[*at];
+        if let Some(own) = own[*place].filter(|own| common_type(*own, *to) != Some(*to)) {
+            let (own, to) = (own.name(), to.name());
+            let message =
+                format!("column \"{name}\" is of type {own} here, and of type {to} before");
+            return Err(Failure::new(SqlState::DatatypeMismatch, message));
+        }
     }
-    let mask = ProjectionMask::roots(builder.parquet_schema(), wanted.iter().copied());
+    // A batch has its columns in the order of the file.
+    let rank = |place: &usize| places.iter().filter(|other| *other < place).count();
+    let ranks: Vec<usize> = places.iter().map(rank).collect();
+    let mask = ProjectionMask::roots(builder.parquet_schema(), places);
     let reader = builder.with_projection(mask).with_batch_size(PIECE_ROWS);
     let reader = reader.build().map_err(|error| unread(&error))?;
     let types: Vec<_> = wanted.iter().map(|at| columns[*at].clone()).collect();
@@ -88,9 +116,9 @@ pub(super) fn read(file: File, columns: &Columns, wanted: &Arc<[usize]>) -> Resu
     let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
     Ok(Box::new(reader.map(move |batch| {
         let batch = batch.map_err(|error| unread(&error))?;
-        let arrays = batch.columns().iter().zip(&types);
+        let arrays = ranks.iter().map(|at| batch.column(*at)).zip(&types);
         let arrays = arrays.map(|(array, (name, data_type))| {
-            own(array, data_type).map_err(|failure| {
+            converted(array, data_type).map_err(|failure| {
                 let message = format!("column \"{name}\": {}", failure.message());
                 Failure::new(failure.code(), message)
             })
@@ -236,38 +264,39 @@ fn texts(array: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
     Ok(Arc::new(texts.finish()))
 }
 
-/// An array as values of `data_type` travel.
-fn own(array: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
-    if let Arrow::Timestamp(TimeUnit::Nanosecond, _) = array.data_type() {
-        let values = array.as_primitive::<TimestampNanosecondType>();
-        if values.iter().flatten().any(|v| v % NANOS_PER_MICRO != 0) {
-            let message = "a time has nanoseconds, and times end at microseconds here";
-            return Err(Failure::new(SqlState::DatetimeOverflow, message));
+/// An array as values of `data_type` travel. Times lose their nanoseconds.
+fn converted(array: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
+    // Arrow converts these without a loss, and much faster than value by value.
+    let array = &match (array.data_type(), data_type) {
+        (own, DataType::Text(_)) if is_string(own) => {
+            cast(array, &Arrow::Utf8).map_err(|error| unread(&error))?
         }
-    }
-    let target = arrow_type(data_type);
-    // Numerics of any scale are made value by value, as is what holds its NULLs in another way.
-    if *data_type == DataType::Numeric(None) {
-        let mut builder = BatchBuilder::new(&[(String::new(), *data_type)]);
-        for row in 0..array.len() {
-            builder.push_value(0, &value_at(array, row, data_type)?)?;
-            builder.end_row();
+        (own, DataType::Int2 | DataType::Int4 | DataType::Int8) if own.is_integer() => {
+            cast(array, &arrow_type(data_type)).map_err(|error| unread(&error))?
         }
-        return Ok(builder.finish()?.column(0).clone());
-    }
-    let options = CastOptions {
-        safe: false,
-        ..CastOptions::default()
+        _ => array.clone(),
     };
-    let array = match *array.data_type() == target {
-        true => array.clone(),
-        false => cast_with_options(array, &target, &options)
-            .map_err(|error| Failure::new(SqlState::NumericOutOfRange, error.to_string()))?,
-    };
-    if matches!(data_type, DataType::Text(_)) && array.as_string::<i32>().value_data().contains(&0)
-    {
-        let message = "invalid byte sequence for encoding \"UTF8\": 0x00";
-        return Err(Failure::new(SqlState::CharacterNotInRepertoire, message));
+    let is_ready = *array.data_type() == arrow_type(data_type)
+        && match data_type {
+            DataType::Text(_) => !array.as_string::<i32>().value_data().contains(&0),
+            DataType::Vector(_) => false,
+            _ => true,
+        };
+    if is_ready {
+        return Ok(array.clone());
     }
-    Ok(array)
+    let mut builder = BatchBuilder::new(&[(String::new(), *data_type)]);
+    for row in 0..array.len() {
+        let value = parquet_values::read(array, row, data_type, Nanoseconds::Truncated)?;
+        builder.push_value(0, &value)?;
+        builder.end_row();
+    }
+    Ok(builder.finish()?.column(0).clone())
+}
+
+fn is_string(arrow: &Arrow) -> bool {
+    match arrow {
+        Arrow::Dictionary(_, values) => is_string(values),
+        other => matches!(other, Arrow::Utf8 | Arrow::LargeUtf8 | Arrow::Utf8View),
+    }
 }

@@ -1,7 +1,7 @@
 //! Text files: CSV and TSV with a header, and a JSON object per line.
 //!
-//! The type of a column is the first of bigint, double precision, boolean, date, timestamp, timestamp with time
-//! zone and text that all its values in the first [`SAMPLE_ROWS`] rows have; in NDJSON jsonb for what is nested.
+//! The first [`SAMPLE_ROWS`] rows tell the types of the columns ([`super::infer`]). A later value that its column's type
+//! would change fails the statement.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -10,14 +10,16 @@ use std::sync::Arc;
 use nodedb_server::Pieces;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, text as values};
-use serde_json::{Map, Value as Json};
 
-use super::Columns;
+use super::infer::{Guess, Written};
+use super::{Columns, place_of, places};
 use crate::load::csv::Records;
+use crate::load::ndjson;
 use crate::load::source::{FileFormat, Lines, utf8};
 
-/// Rows that tell the types of the columns.
+/// Rows that tell the types of the columns, of all files together; and those of each file at the least.
 const SAMPLE_ROWS: usize = 20_000;
+const FILE_SAMPLE_ROWS_MIN: usize = 256;
 /// Rows and bytes of a piece.
 const PIECE_ROWS: usize = 4096;
 const PIECE_BYTES: usize = 1 << 20;
@@ -40,23 +42,14 @@ fn malformed(error: &anyhow::Error) -> Failure {
     Failure::new(SqlState::BadCopyFormat, format!("{error:#}"))
 }
 
-/// Cells of a row: what stands for NULL, text that is to be read, or a value of JSON.
-enum Cell {
-    Null,
-    Text(String),
-    Json(Json),
-}
+type Fields = Records<Box<dyn BufRead + Send>>;
 
 /// Reads rows one after the other.
 enum Reader {
-    Fields {
-        records: Records<Box<dyn BufRead + Send>>,
-        names: Vec<String>,
-    },
-    Objects {
-        lines: Source,
-        line: Vec<u8>,
-    },
+    /// With the names of the header.
+    Fields(Fields, Vec<String>),
+    /// With the line that was read last.
+    Objects(Source, Vec<u8>),
 }
 
 impl Reader {
@@ -65,188 +58,133 @@ impl Reader {
             FileFormat::Tsv => b'\t',
             FileFormat::Csv => b',',
             FileFormat::Ndjson | FileFormat::Parquet => {
-                let line = Vec::new();
-                return Ok(Reader::Objects { lines, line });
+                return Ok(Reader::Objects(lines, Vec::new()));
             }
         };
-        let mut records = Records::new(lines, delimiter);
-        let header = records.next().map_err(|error| malformed(&error))?;
-        let Some(header) = header else {
-            let message = "is empty: a header is expected";
-            return Err(Failure::new(SqlState::BadCopyFormat, message));
-        };
-        let named = |(at, name): (usize, Option<String>)| match name {
-            Some(name) if !name.is_empty() => name,
-            _ => format!("column{}", at + 1),
+        let (records, header) = Records::open(lines, delimiter).map_err(|e| malformed(&e))?;
+        let named = |(at, name): (usize, String)| match name.is_empty() {
+            true => format!("column{}", at + 1),
+            false => name,
         };
         let names = header.into_iter().enumerate().map(named).collect();
-        Ok(Reader::Fields { records, names })
+        Ok(Reader::Fields(records, names))
     }
+}
 
-    /// The next row as names and cells.
-    fn next(&mut self) -> Result<Option<Vec<(String, Cell)>>> {
-        match self {
-            Reader::Fields { records, names } => {
-                let Some(record) = records.next().map_err(|error| malformed(&error))? else {
-                    return Ok(None);
-                };
-                if record.len() != names.len() {
-                    let message = format!(
-                        "{} fields where the header has {}",
-                        record.len(),
-                        names.len()
-                    );
-                    return Err(Failure::new(SqlState::BadCopyFormat, message));
-                }
-                let cell = |field: Option<String>| field.map_or(Cell::Null, Cell::Text);
-                let cells = record.into_iter().map(cell);
-                Ok(Some(names.iter().cloned().zip(cells).collect()))
-            }
-            Reader::Objects { lines, line } => loop {
-                line.clear();
-                if !lines.add_to(line).map_err(|error| malformed(&error))? {
-                    return Ok(None);
-                }
-                let text = utf8(line).map_err(|error| malformed(&error))?.trim();
-                if text.is_empty() {
-                    continue;
-                }
-                let object: Map<String, Json> = serde_json::from_str(text)
-                    .map_err(|error| malformed(&anyhow::anyhow!("not a JSON object: {error}")))?;
-                let cell = |(name, value)| match value {
-                    Json::Null => (name, Cell::Null),
-                    value => (name, Cell::Json(value)),
-                };
-                return Ok(Some(object.into_iter().map(cell).collect()));
-            },
+/// The members of the next object.
+fn next_object<'l>(
+    lines: &mut Source,
+    line: &'l mut Vec<u8>,
+) -> Result<Option<Vec<(String, &'l str)>>> {
+    loop {
+        line.clear();
+        if !lines.add_to(line).map_err(|error| malformed(&error))? {
+            return Ok(None);
         }
-    }
-}
-
-/// Types that text is tried as, in this order.
-const TRIED: [DataType; 6] = [
-    DataType::Int8,
-    DataType::Float8,
-    DataType::Bool,
-    DataType::Date,
-    DataType::Timestamp,
-    DataType::TimestampTz,
-];
-
-/// What the values of a column have been so far.
-#[derive(Clone)]
-struct Guess {
-    name: String,
-    /// Bit i is set while all values are of `TRIED[i]`.
-    fits: u8,
-    has_values: bool,
-    /// Some value is an object or an array, or values are of several kinds of JSON.
-    is_nested: bool,
-}
-
-impl Guess {
-    fn see(&mut self, cell: &Cell) {
-        let fits = match cell {
-            Cell::Null => return,
-            Cell::Text(text) => of_text(text, self.fits),
-            Cell::Json(Json::String(text)) => of_text(text, self.fits & MOMENTS),
-            Cell::Json(Json::Bool(_)) => 1 << 2,
-            Cell::Json(Json::Number(number)) => of_text(&number.to_string(), self.fits & NUMBERS),
-            Cell::Json(_) => {
-                self.is_nested = true;
-                0
-            }
-        };
-        // A column of texts and numbers has no type of its own but JSON's.
-        let is_text = matches!(cell, Cell::Json(Json::String(_)));
-        if matches!(cell, Cell::Json(_)) && self.has_values && !is_text && self.fits & fits == 0 {
-            self.is_nested = true;
-        }
-        self.fits &= fits;
-        self.has_values = true;
-    }
-
-    fn data_type(&self) -> DataType {
-        let first = (0..TRIED.len()).find(|at| self.fits & 1 << at != 0);
-        match first {
-            _ if self.is_nested => DataType::Jsonb,
-            Some(at) if self.has_values => TRIED[at],
-            _ => DataType::Text(None),
-        }
-    }
-}
-
-const NUMBERS: u8 = 0b11;
-const MOMENTS: u8 = 0b11_1000;
-
-/// Which of the types in `fits` a text is of.
-fn of_text(text: &str, fits: u8) -> u8 {
-    let is_moment = text.len() >= 8 && text.as_bytes()[0].is_ascii_digit();
-    let is = |at: usize| {
-        let plain = match TRIED[at] {
-            // Only what everybody writes: `t` and `nan` are texts.
-            DataType::Bool => return ["true", "false"].contains(&&*text.to_ascii_lowercase()),
-            DataType::Int8 | DataType::Float8 => text
-                .trim_start_matches(['-', '+', '.'])
-                .starts_with(|c: char| c.is_ascii_digit()),
-            // A date is no number, and has no time.
-            DataType::Date => is_moment && text.len() <= 10 && text.contains(['-', '/']),
-            DataType::Timestamp => is_moment && !has_zone(text),
-            _ => is_moment && has_zone(text),
-        };
-        plain && values::parse(text, &TRIED[at]).is_ok()
-    };
-    let kept = (0..TRIED.len()).filter(|at| fits & 1 << at != 0 && is(*at));
-    kept.fold(0, |kept, at| kept | 1 << at)
-}
-
-/// Whether a moment says its distance from UTC.
-fn has_zone(text: &str) -> bool {
-    let time = text.get(10..).unwrap_or_default();
-    time.contains(['+', '-', 'Z', 'z']) || time.ends_with("UTC")
-}
-
-pub(super) fn columns(lines: Source, format: FileFormat) -> Result<Vec<(String, DataType)>> {
-    let mut reader = Reader::new(lines, format)?;
-    let mut guesses: Vec<Guess> = Vec::new();
-    let guess = |name: &str| Guess {
-        name: name.to_owned(),
-        fits: (1 << TRIED.len()) - 1,
-        has_values: false,
-        is_nested: false,
-    };
-    if let Reader::Fields { names, .. } = &reader {
-        guesses.extend(names.iter().map(|name| guess(name)));
-    }
-    for number in 1..=SAMPLE_ROWS {
-        let row = reader.next().map_err(|failure| in_row(number, &failure))?;
-        let Some(row) = row else {
+        if !line.trim_ascii().is_empty() {
             break;
-        };
-        for (at, (name, cell)) in row.into_iter().enumerate() {
-            // Rows mostly have their columns in one order.
-            let place = match guesses.get(at).is_some_and(|g| g.name == name) {
-                true => Some(at),
-                false => guesses.iter().position(|g| g.name == name),
-            };
-            let place = place.unwrap_or_else(|| {
-                guesses.push(guess(&name));
-                guesses.len() - 1
-            });
-            guesses[place].see(&cell);
         }
     }
-    Ok(guesses
-        .into_iter()
-        .map(|g| (g.name.clone(), g.data_type()))
-        .collect())
+    let members = utf8(line).and_then(|text| ndjson::members(text.trim()));
+    members.map(Some).map_err(|error| malformed(&error))
+}
+
+/// The position of a name that is probably at `guess`, as rows mostly have their members in one order.
+fn position(names: &[String], name: &str, guess: usize) -> Option<usize> {
+    match names.get(guess).is_some_and(|known| known == name) {
+        true => Some(guess),
+        false => names.iter().position(|known| known == name),
+    }
+}
+
+/// What the first rows of files say of their columns.
+#[derive(Default)]
+pub(super) struct Sample {
+    names: Vec<String>,
+    guesses: Vec<Guess>,
+    rows: usize,
+}
+
+impl Sample {
+    pub(super) fn add(&mut self, lines: Source, format: FileFormat) -> Result<()> {
+        let mut reader = Reader::new(lines, format)?;
+        let mut places = Vec::new();
+        if let Reader::Fields(_, names) = &reader {
+            for at in 0..names.len() {
+                let known = place_of(names, at, &self.names);
+                places.push(known.unwrap_or_else(|| self.add_column(&names[at])));
+            }
+        }
+        let most = SAMPLE_ROWS.saturating_sub(self.rows);
+        for number in 1..=most.max(FILE_SAMPLE_ROWS_MIN) {
+            let seen = self.see_row(&mut reader, &places);
+            if !seen.map_err(|failure| in_row(number, &failure))? {
+                break;
+            }
+            self.rows += 1;
+        }
+        Ok(())
+    }
+
+    /// False at the end. `places`: the columns of a record's fields.
+    fn see_row(&mut self, reader: &mut Reader, places: &[usize]) -> Result<bool> {
+        match reader {
+            Reader::Fields(records, _) => {
+                let Some(record) = records.next().map_err(|error| malformed(&error))? else {
+                    return Ok(false);
+                };
+                for (place, field) in places.iter().zip(&record) {
+                    if let Some(field) = field {
+                        self.guesses[*place].see(Written::Field, &String::from_utf8_lossy(field));
+                    }
+                }
+            }
+            Reader::Objects(lines, line) => {
+                let Some(members) = next_object(lines, line)? else {
+                    return Ok(false);
+                };
+                for (at, (name, value)) in members.into_iter().enumerate() {
+                    let place = position(&self.names, &name, at);
+                    let place = place.unwrap_or_else(|| self.add_column(&name));
+                    if value != "null" {
+                        let (written, text) = Written::of_json(value);
+                        self.guesses[place].see(written, text);
+                    }
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    fn add_column(&mut self, name: &str) -> usize {
+        self.names.push(name.to_owned());
+        self.guesses.push(Guess::default());
+        self.names.len() - 1
+    }
+
+    pub(super) fn columns(self) -> Columns {
+        let types = self.guesses.iter().map(Guess::data_type);
+        self.names.into_iter().zip(types).collect()
+    }
 }
 
 fn in_row(number: usize, failure: &Failure) -> Failure {
-    Failure::new(
-        failure.code(),
-        format!("row {number}: {}", failure.message()),
-    )
+    let message = format!("row {number}: {}", failure.message());
+    let numbered = Failure::new(failure.code(), message);
+    match failure.hint() {
+        Some(hint) => numbered.with_hint(hint),
+        None => numbered,
+    }
+}
+
+/// Reads the wanted columns of a file.
+struct Scan {
+    reader: Reader,
+    /// Of all columns of the table.
+    names: Vec<String>,
+    /// The wanted ones, and where they are in a record, or in `names` for objects.
+    chosen: Vec<(String, DataType)>,
+    places: Vec<usize>,
 }
 
 pub(super) fn read(
@@ -255,33 +193,23 @@ pub(super) fn read(
     columns: &Columns,
     wanted: &Arc<[usize]>,
 ) -> Result<Pieces> {
-    let mut reader = Reader::new(lines, format)?;
-    let (columns, wanted) = (columns.clone(), wanted.clone());
-    if let Reader::Fields { names, .. } = &reader
-        && !names.iter().eq(columns.iter().map(|(name, _)| name))
-    {
-        let message = "has other columns than the statement was bound to";
-        return Err(Failure::new(SqlState::DatatypeMismatch, message));
-    }
-    let chosen: Vec<_> = wanted.iter().map(|at| columns[*at].clone()).collect();
+    let reader = Reader::new(lines, format)?;
+    let mut scan = Scan {
+        places: match &reader {
+            Reader::Fields(_, names) => places(columns, wanted, names)?,
+            Reader::Objects(..) => wanted.to_vec(),
+        },
+        names: columns.iter().map(|(name, _)| name.clone()).collect(),
+        chosen: wanted.iter().map(|at| columns[*at].clone()).collect(),
+        reader,
+    };
     let (mut number, mut is_over) = (0, false);
     Ok(Box::new(std::iter::from_fn(move || {
-        if is_over {
-            return None;
-        }
-        let mut batch = BatchBuilder::new(&chosen);
-        while batch.rows() < PIECE_ROWS && batch.bytes() < PIECE_BYTES {
+        let mut batch = BatchBuilder::new(&scan.chosen);
+        while !is_over && batch.rows() < PIECE_ROWS && batch.bytes() < PIECE_BYTES {
             number += 1;
-            let row = reader.next().and_then(|row| match row {
-                Some(row) => push(&mut batch, row, &columns, &wanted).map(|()| true),
-                None => Ok(false),
-            });
-            match row {
-                Ok(true) => {}
-                Ok(false) => {
-                    is_over = true;
-                    break;
-                }
+            match scan.push(&mut batch) {
+                Ok(is_pushed) => is_over = !is_pushed,
                 Err(failure) => {
                     is_over = true;
                     return Some(Err(in_row(number, &failure)));
@@ -292,49 +220,82 @@ pub(super) fn read(
     })))
 }
 
-/// Appends the wanted cells of a row.
-fn push(
-    batch: &mut BatchBuilder,
-    row: Vec<(String, Cell)>,
-    columns: &Columns,
-    wanted: &[usize],
-) -> Result<()> {
-    let mut found: Vec<Option<Cell>> = (0..columns.len()).map(|_| None).collect();
-    for (at, (name, cell)) in row.into_iter().enumerate() {
-        let place = match columns.get(at).is_some_and(|(known, _)| *known == name) {
-            true => Some(at),
-            false => columns.iter().position(|(known, _)| *known == name),
-        };
-        let Some(place) = place else {
-            let message = format!("field \"{name}\" is not in the first {SAMPLE_ROWS} rows");
-            return Err(Failure::new(SqlState::BadCopyFormat, message));
-        };
-        found[place] = Some(cell);
+impl Scan {
+    /// Appends the wanted cells of the next row; false at the end.
+    fn push(&mut self, batch: &mut BatchBuilder) -> Result<bool> {
+        let (places, chosen) = (&self.places, &self.chosen);
+        match &mut self.reader {
+            Reader::Fields(records, _) => {
+                let Some(record) = records.next().map_err(|error| malformed(&error))? else {
+                    return Ok(false);
+                };
+                push_cells(batch, chosen, |at, data_type| {
+                    let Some(field) = &record[places[at]] else {
+                        return Ok(Value::Null);
+                    };
+                    let text = utf8(field).map_err(|error| malformed(&error))?;
+                    check_suits((Written::Field, text), data_type)?;
+                    values::parse(text, data_type)
+                })?;
+            }
+            Reader::Objects(lines, line) => {
+                let Some(members) = next_object(lines, line)? else {
+                    return Ok(false);
+                };
+                let mut found = vec!["null"; self.names.len()];
+                for (at, (name, value)) in members.into_iter().enumerate() {
+                    match position(&self.names, &name, at) {
+                        Some(place) => found[place] = value,
+                        // A statement that reads all columns would lose it.
+                        None if chosen.len() == self.names.len() && value != "null" => {
+                            let message = format!("field \"{name}\" is not in the first rows");
+                            return Err(sampled(Failure::new(SqlState::BadCopyFormat, message)));
+                        }
+                        None => {}
+                    }
+                }
+                push_cells(batch, chosen, |at, data_type| match found[places[at]] {
+                    "null" => Ok(Value::Null),
+                    value => {
+                        check_suits(Written::of_json(value), data_type)?;
+                        ndjson::value_of(value, data_type)
+                    }
+                })?;
+            }
+        }
+        Ok(true)
     }
-    for (to, at) in wanted.iter().enumerate() {
-        let (name, data_type) = &columns[*at];
-        let value = match found[*at].take() {
-            None | Some(Cell::Null) => Ok(Value::Null),
-            Some(Cell::Text(text)) => values::parse(&text, data_type),
-            Some(Cell::Json(value)) => of_json(&value, data_type),
-        };
-        let value = value.map_err(|failure| {
+}
+
+/// Appends a row. `value` returns the cell at a position of `columns`.
+fn push_cells(
+    batch: &mut BatchBuilder,
+    columns: &[(String, DataType)],
+    value: impl Fn(usize, &DataType) -> Result<Value>,
+) -> Result<()> {
+    for (at, (name, data_type)) in columns.iter().enumerate() {
+        let value = value(at, data_type).map_err(|failure| {
             let message = format!("column \"{name}\": {}", failure.message());
-            Failure::new(failure.code(), message).with_hint(format!(
-                "The first {SAMPLE_ROWS} rows tell the types of the columns."
-            ))
+            sampled(Failure::new(failure.code(), message))
         })?;
-        batch.push_value(to, &value)?;
+        batch.push_value(at, &value)?;
     }
     batch.end_row();
     Ok(())
 }
 
-fn of_json(value: &Json, data_type: &DataType) -> Result<Value> {
-    match value {
-        Json::String(text) if *data_type != DataType::Jsonb => values::parse(text, data_type),
-        other => values::parse(&other.to_string(), data_type),
+fn check_suits((written, text): (Written, &str), data_type: &DataType) -> Result<()> {
+    if written.suits(text, data_type) {
+        return Ok(());
     }
+    let message = format!("type {} cannot hold \"{text}\" unchanged", data_type.name());
+    Err(Failure::new(SqlState::InvalidTextRepresentation, message))
+}
+
+fn sampled(failure: Failure) -> Failure {
+    failure.with_hint(format!(
+        "The first {SAMPLE_ROWS} rows tell the columns and their types. Load the file into a table with ndb import."
+    ))
 }
 
 #[cfg(test)]
@@ -343,7 +304,10 @@ mod tests {
 
     fn types(text: &str, format: FileFormat) -> Vec<(String, DataType)> {
         let source: Box<dyn BufRead + Send> = Box::new(std::io::Cursor::new(text.to_owned()));
-        columns(Lines::new(source).expect("a text"), format).expect(text)
+        let mut sample = Sample::default();
+        let added = sample.add(Lines::new(source).expect("a text"), format);
+        added.expect(text);
+        sample.columns().to_vec()
     }
 
     #[test]

@@ -1,16 +1,14 @@
 //! CSV and TSV: fields between commas or tabs, a header that names the columns.
 //!
-//! A field in double quotes may hold the delimiter, line breaks, and quotes written twice. An
-//! unquoted empty field is NULL, a quoted one an empty text.
+//! A field that begins with a double quote may hold the delimiter, line breaks, and quotes written twice. A quote
+//! anywhere else stands for itself, as spreadsheets write it; `COPY` differs here, because PostgreSQL does. An unquoted
+//! empty field is NULL, a quoted one an empty text. Lines end with LF, CR or both.
 
-use std::borrow::Cow;
 use std::io::BufRead;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
 use nodedb_client::{Client, Value};
-use nodedb_types::Failure;
-use nodedb_types::delimited::{self, Dialect};
 
 use super::source::{Lines, RECORD_BYTES_MAX, utf8};
 use super::watch::Progress;
@@ -23,20 +21,14 @@ pub(super) async fn load(
     collection: &str,
     progress: &Arc<Progress>,
 ) -> Result<u64> {
-    let mut records = Records::new(lines, delimiter);
-    let header = records.next().context("the header")?;
-    let header = header.ok_or_else(|| anyhow!("the file is empty: a header is expected"))?;
-    let names: Vec<String> = header.into_iter().map(Option::unwrap_or_default).collect();
+    let (records, names) = Records::open(lines, delimiter).context("the header")?;
     let loader = Loader::new(client, collection, &names, None, progress).await?;
-    let width = names.len();
-    loader.load(&mut Table { records, width }).await
+    loader.load(&mut Table { records }).await
 }
 
 /// The rows below the header.
 struct Table<R> {
     records: Records<R>,
-    /// Columns of the header.
-    width: usize,
 }
 
 impl<R: BufRead> Rows for Table<R> {
@@ -45,17 +37,9 @@ impl<R: BufRead> Rows for Table<R> {
         let Some(record) = self.records.next().with_context(row)? else {
             return Ok(None);
         };
-        if record.len() != self.width {
-            bail!(
-                "{}: {} fields where the header has {}",
-                row(),
-                record.len(),
-                self.width
-            );
-        }
-        let cell = |(at, field): (usize, Option<String>)| match field {
+        let cell = |(at, field): (usize, Field)| match field {
             None => Ok(Value::Null),
-            Some(field) => loader.cast(at, &field),
+            Some(field) => loader.cast(at, utf8(&field).with_context(row)?),
         };
         record
             .into_iter()
@@ -66,99 +50,195 @@ impl<R: BufRead> Rows for Table<R> {
     }
 }
 
-fn told(failure: Failure) -> anyhow::Error {
-    match failure.detail() {
-        Some(detail) => anyhow!("{}; {detail}", failure.message()),
-        None => anyhow!("{}", failure.message()),
-    }
-}
+/// `None` is NULL.
+pub type Field = Option<Vec<u8>>;
+
+/// What may stand between the fields of a header without a comma, as programs in other locales write it.
+const OTHER_DELIMITERS: [u8; 2] = [b';', b'\t'];
 
 /// Records; a quoted field may span lines.
 pub struct Records<R> {
     lines: Lines<R>,
-    rows: delimited::Rows,
-    /// Kept for its memory.
+    delimiter: u8,
+    /// Fields of the header.
+    width: usize,
+    /// The line that is being read, with its end, and how far.
     line: Vec<u8>,
+    at: usize,
+    /// Empty lines before the next record.
+    empty_lines: u64,
 }
 
 impl<R: BufRead> Records<R> {
-    pub fn new(lines: Lines<R>, delimiter: u8) -> Records<R> {
-        // A file ends where it ends.
-        let dialect = Dialect {
-            has_end_mark: false,
-            ..Dialect::csv(delimiter)
-        };
-        Records {
+    /// Reads the header. Returns the records behind it and the names in it.
+    pub fn open(lines: Lines<R>, delimiter: u8) -> Result<(Records<R>, Vec<String>)> {
+        let mut records = Records {
             lines,
-            rows: delimited::Rows::new(dialect),
+            delimiter,
+            width: 0,
             line: Vec::new(),
+            at: 0,
+            empty_lines: 0,
+        };
+        if !records.skip_empty_lines()? {
+            bail!("the file is empty: a header is expected");
+        }
+        records.empty_lines = 0;
+        if delimiter == b',' {
+            records.delimiter = delimiter_of(&records.line[records.at..]);
+        }
+        let name = |field: Field| utf8(&field.unwrap_or_default()).map(str::to_owned);
+        let names = records.record()?.into_iter().map(name);
+        let names = names.collect::<Result<Vec<_>>>()?;
+        records.width = names.len();
+        Ok((records, names))
+    }
+
+    /// The next record. Empty lines are skipped, but between the records of a single column they are NULLs.
+    pub fn next(&mut self) -> Result<Option<Vec<Field>>> {
+        if !self.skip_empty_lines()? {
+            return Ok(None);
+        }
+        if self.width == 1 && self.empty_lines > 0 {
+            self.empty_lines -= 1;
+            return Ok(Some(vec![None]));
+        }
+        let record = self.record()?;
+        let (found, width) = (record.len(), self.width);
+        match found == width {
+            true => Ok(Some(record)),
+            false => Err(anyhow!("{found} fields where the header has {width}")),
         }
     }
 
-    /// The next record that is no empty line.
-    pub fn next(&mut self) -> Result<Option<Vec<Option<String>>>> {
-        let mut is_over = false;
+    /// The next byte; `None` at the end of the text.
+    fn peek(&mut self) -> Result<Option<u8>> {
+        if self.at == self.line.len() {
+            self.line.clear();
+            self.at = 0;
+            self.lines.add_to(&mut self.line)?;
+        }
+        Ok(self.line.get(self.at).copied())
+    }
+
+    /// Passes the end of a line, which must stand here.
+    fn skip_line_end(&mut self) {
+        self.at += 1 + usize::from(self.line[self.at..].starts_with(b"\r\n"));
+    }
+
+    /// False at the end of the text.
+    fn skip_empty_lines(&mut self) -> Result<bool> {
+        while matches!(self.peek()?, Some(b'\r' | b'\n')) {
+            self.skip_line_end();
+            self.empty_lines += 1;
+        }
+        Ok(self.at < self.line.len())
+    }
+
+    fn record(&mut self) -> Result<Vec<Field>> {
+        let (mut fields, first_line) = (Vec::with_capacity(self.width), self.lines.number);
+        let mut room = RECORD_BYTES_MAX;
         loop {
-            let dialect = self.rows.dialect().clone();
-            let row = match is_over {
-                false => self.rows.next_row(),
-                true => self.rows.last_row(),
+            let field = match self.peek()? {
+                Some(b'"') => Some(self.quoted(first_line, room)?),
+                _ => self.unquoted(),
             };
-            match row.map_err(told)? {
-                Some([]) => {}
-                Some(row) => {
-                    utf8(row)?;
-                    let text = |field: Cow<'_, [u8]>| {
-                        String::from_utf8(field.into_owned()).context("invalid UTF-8")
-                    };
-                    let fields = dialect.fields(row).into_iter();
-                    return fields
-                        .map(|f| f.map(text).transpose())
-                        .collect::<Result<_>>()
-                        .map(Some);
+            room = room.saturating_sub(field.as_ref().map_or(0, Vec::len) + 1);
+            fields.push(field);
+            match self.peek()? {
+                None => return Ok(fields),
+                Some(b'\r' | b'\n') => {
+                    self.skip_line_end();
+                    return Ok(fields);
                 }
-                None if is_over => return Ok(None),
-                None => {
-                    self.line.clear();
-                    is_over = !self.lines.add_to(&mut self.line)?;
-                    self.rows.add(&self.line);
-                    if self.rows.pending_bytes() > RECORD_BYTES_MAX {
-                        bail!("longer than {} MiB", RECORD_BYTES_MAX >> 20);
-                    }
-                }
+                Some(byte) if byte == self.delimiter => self.at += 1,
+                Some(_) => bail!("field {} goes on after its closing quote", fields.len()),
             }
         }
     }
+
+    fn unquoted(&mut self) -> Field {
+        let rest = &self.line[self.at..];
+        let ends = |byte: &u8| [self.delimiter, b'\r', b'\n'].contains(byte);
+        let length = rest.iter().position(ends).unwrap_or(rest.len());
+        self.at += length;
+        (length > 0).then(|| rest[..length].to_vec())
+    }
+
+    /// A field from its first quote on. `room`: bytes that it may have.
+    fn quoted(&mut self, first_line: u64, room: usize) -> Result<Vec<u8>> {
+        let mut field = Vec::new();
+        self.at += 1;
+        while self.peek()?.is_some() {
+            let rest = &self.line[self.at..];
+            let quote = rest.iter().position(|byte| *byte == b'"');
+            let length = quote.unwrap_or(rest.len());
+            field.extend_from_slice(&rest[..length]);
+            self.at += length;
+            if field.len() > room {
+                bail!("longer than {} MiB", RECORD_BYTES_MAX >> 20);
+            }
+            if self.line[self.at..].starts_with(b"\"\"") {
+                field.push(b'"');
+                self.at += 2;
+            } else if quote.is_some() {
+                self.at += 1;
+                return Ok(field);
+            }
+        }
+        bail!("unterminated CSV quoted field; the row begins on line {first_line}")
+    }
+}
+
+/// What stands between the names of a header.
+fn delimiter_of(line: &[u8]) -> u8 {
+    let header = line.split(|byte| *byte == b'\r').next().unwrap_or(line);
+    let is_used = |delimiter: &u8| {
+        let mut unquoted = header.split(|byte| *byte == b'"').step_by(2);
+        unquoted.any(|part| part.contains(delimiter))
+    };
+    let mut all = [b','].into_iter().chain(OTHER_DELIMITERS);
+    all.find(is_used).unwrap_or(b',')
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn records(text: &[u8]) -> Records<&[u8]> {
-        Records::new(Lines::new(text).expect("a text"), b',')
+    /// The header and the records, with `|` between fields and `/` between records.
+    fn read(text: &[u8]) -> Result<String> {
+        let (mut records, names) = Records::open(Lines::new(text)?, b',')?;
+        let mut all = vec![names.join("|")];
+        while let Some(record) = records.next()? {
+            let shown = |field: Field| String::from_utf8(field.unwrap_or_else(|| "NULL".into()));
+            let fields = record.into_iter().map(shown);
+            all.push(fields.collect::<Result<Vec<_>, _>>()?.join("|"));
+        }
+        Ok(all.join("/"))
     }
 
     #[test]
     fn records_and_their_fields() {
-        let some = |s: &str| Some(s.to_owned());
-        let mut records = records(b"\xef\xbb\xbfx,y\n\"a\nb\",2\n\n3,4");
-        assert_eq!(records.next().unwrap().unwrap()[0], some("x"));
-        assert_eq!(records.next().unwrap().unwrap()[0], some("a\nb"));
-        assert_eq!(records.next().unwrap().unwrap()[1], some("4"));
-        assert!(records.next().unwrap().is_none());
+        for (text, expected) in [
+            ("\u{feff}x,y\n\"a\nb\",2\n\n3,4", "x|y/a\nb|2/3|4"),
+            ("x,y\r\n,\"\"\n\"\"\"\",\r1,", "x|y/NULL|/\"|NULL/1|NULL"),
+            ("x,y\na,5\" long\nb,7\"\n", "x|y/a|5\" long/b|7\""),
+            ("\"x,\";y\n1,5;2\n", "x,|y/1,5|2"),
+            ("x\n1\n\n2\n\n", "x/1/NULL/2"),
+        ] {
+            assert_eq!(read(text.as_bytes()).expect(text), expected);
+        }
     }
 
     #[test]
-    fn an_open_quote_and_bytes_that_are_no_text_are_told() {
-        let mut open = records(b"x\n\"a\nb\nc\n");
-        open.next().expect("the header");
-        let error = open.next().expect_err("it is open").to_string();
-        assert!(error.contains("begins on line 2"), "{error}");
-        let error = records(b"caf\xe9\n")
-            .next()
-            .expect_err("Latin 1")
-            .to_string();
-        assert!(error.contains("after 3 bytes"), "{error}");
+    fn malformed_records_are_errors() {
+        for (text, message) in [
+            (&b"x\n\"a\nb\nc\n"[..], "begins on line 2"),
+            (b"x\n\"5\" long\n", "after its closing quote"),
+            (b"caf\xe9\n", "after 3 bytes"),
+        ] {
+            let error = read(text).expect_err(message).to_string();
+            assert!(error.contains(message), "{error}");
+        }
     }
 }

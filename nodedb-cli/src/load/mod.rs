@@ -8,8 +8,9 @@
 //! format of a file and opens it; [`watch`] ends an import that is interrupted.
 
 pub mod csv;
-mod ndjson;
+pub mod ndjson;
 mod parquet;
+pub mod parquet_values;
 pub mod source;
 pub mod watch;
 

@@ -133,14 +133,10 @@ impl<R: BufRead> Lines<R> {
     }
 }
 
-/// A record as text.
-pub fn utf8(record: &[u8]) -> Result<&str> {
-    std::str::from_utf8(record).map_err(|error| {
-        anyhow!(
-            "invalid UTF-8 after {} bytes of the row",
-            error.valid_up_to()
-        )
-    })
+/// A line or a field as text.
+pub fn utf8(bytes: &[u8]) -> Result<&str> {
+    std::str::from_utf8(bytes)
+        .map_err(|error| anyhow!("invalid UTF-8 after {} bytes", error.valid_up_to()))
 }
 
 #[cfg(test)]

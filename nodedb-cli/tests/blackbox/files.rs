@@ -210,3 +210,140 @@ async fn files_are_tables() {
     let failure = ada.simple_query(&sql).await.expect_err("it reads no files");
     assert_eq!(failure.code().map(|code| code.code()), Some("0A000"));
 }
+
+/// The rows of a query, or its SQLSTATE.
+async fn answer(client: &tokio_postgres::Client, sql: &str) -> String {
+    match client.simple_query(sql).await {
+        Ok(_) => cells(&rows(client, sql).await),
+        Err(error) => error.code().expect("a code").code().to_owned(),
+    }
+}
+
+#[tokio::test]
+async fn values_of_text_files_are_not_changed() {
+    let folder = Folder::new("exact-texts");
+    let server = start(&folder);
+    let client = server.connect().await;
+    let late = format!("n,s\n{}007,x\n", "1,x\n".repeat(20_000));
+    let cases: [(&str, &[&[u8]], &str, &str); 9] = [
+        (
+            "csv",
+            &[b"zip,phone,card,n\n01067,+4930,89490200001234567891,1.50\n"],
+            "*",
+            "01067|+4930|89490200001234567891|1.5",
+        ),
+        ("csv", &[b"a;b\r\n5\" x;1,5\n"], "*", "5\" x|1,5"),
+        ("csv", &[b"a,b\n1,2\n", b"b,a\n3,4.5\n"], "*", "1|2\n4.5|3"),
+        ("csv", &[b"a,b\n1,caf\xe9\n", b"a\n2\n"], "a", "1\n2"),
+        ("csv", &[late.as_bytes()], "sum(n)", "22P02"),
+        ("csv", &[late.as_bytes()], "count(s)", "20001"),
+        (
+            "ndjson",
+            &[br#"{"n": 89490200001234567891, "o": {"x": 0.12345678901234567890}}"#],
+            "*",
+            r#"89490200001234567891|{"x": 0.12345678901234567890}"#,
+        ),
+        ("ndjson", &[b"{\"v\": 1}\n{\"v\": \"1\"}"], "*", "1\n\"1\""),
+        ("ndjson", &[br#"{"a": 1, "b": "\u0000"}"#], "a", "1"),
+    ];
+    for (number, (ending, texts, select, expected)) in cases.into_iter().enumerate() {
+        let path = |part: &str| folder.path().join(format!("{number}-{part}.{ending}"));
+        for (part, text) in texts.iter().enumerate() {
+            fs::write(path(&part.to_string()), text).expect("a file");
+        }
+        let sql = format!("SELECT {select} FROM '{}'", path("*").display());
+        assert_eq!(answer(&client, &sql).await, expected, "case {number}");
+    }
+}
+
+#[tokio::test]
+async fn all_kinds_of_parquet_columns_are_read() {
+    use arrow::array::{
+        Int32Array, ListArray, StructArray, Time64NanosecondArray, TimestampNanosecondArray,
+        UInt64Array,
+    };
+    use arrow::datatypes::{Float64Type, Int64Type};
+    use parquet::basic::Compression;
+    use parquet::file::properties::WriterProperties;
+
+    let folder = Folder::new("exact-parquet");
+    let server = start(&folder);
+    let client = server.connect().await;
+    let at: ArrayRef = Arc::new(TimestampNanosecondArray::from(vec![1_000_000_001]));
+    let ids = ListArray::from_iter_primitive::<Int64Type, _, _>([Some([Some(i64::MAX), None])]);
+    let ids: ArrayRef = Arc::new(ids);
+    let fine = [Some([Some(0.123_456_789_012_3)])];
+    let record = StructArray::try_from(vec![("ids", ids.clone()), ("at", at.clone())]);
+    let columns: [(&str, ArrayRef); 8] = [
+        ("n", Arc::new(Int32Array::from(vec![1]))),
+        ("u", Arc::new(UInt64Array::from(vec![u64::MAX]))),
+        ("at", at),
+        (
+            "t",
+            Arc::new(Time64NanosecondArray::from(vec![61_000_000_005])),
+        ),
+        ("ids", ids),
+        (
+            "fine",
+            Arc::new(ListArray::from_iter_primitive::<Float64Type, _, _>(fine)),
+        ),
+        ("r", Arc::new(record.expect("a record"))),
+        ("zero", Arc::new(StringArray::from(vec!["a\0b"]))),
+    ];
+    let batch = RecordBatch::try_from_iter(columns).expect("a batch");
+    let path = folder.path().join("a.parquet");
+    let from = |select: &str, name: &str| {
+        format!(
+            "SELECT {select} FROM '{}'",
+            folder.path().join(name).display()
+        )
+    };
+    let record = r#"{"at": "1970-01-01T00:00:01.000000001", "ids": [9223372036854775807, null]}"#;
+    let expected = format!(
+        "18446744073709551615|1970-01-01 00:00:01|00:01:01.000000005|{{9223372036854775807,NULL}}|\
+         {{0.1234567890123}}|{record}"
+    );
+    for compression in [
+        Compression::GZIP(Default::default()),
+        Compression::LZ4_RAW,
+        Compression::BROTLI(Default::default()),
+    ] {
+        let properties = WriterProperties::builder().set_compression(compression);
+        let file = fs::File::create(&path).expect("a file");
+        let writer = ArrowWriter::try_new(file, batch.schema(), Some(properties.build()));
+        let mut writer = writer.expect("a writer");
+        writer.write(&batch).expect("rows");
+        writer.close().expect("a file");
+        let sql = from("u, at, t, ids, fine, r", "a.parquet");
+        assert_eq!(answer(&client, &sql).await, expected, "{compression}");
+    }
+    let vector = answer(&client, &from("fine::vector(1)", "a.parquet")).await;
+    assert_eq!(vector, "[0.12345679]");
+    assert_eq!(answer(&client, &from("zero", "a.parquet")).await, "22021");
+
+    // Another order, a wider type, and a type that has nothing in common with the first file's.
+    let other: [(&str, ArrayRef); 2] = [
+        ("u", Arc::new(StringArray::from(vec!["x"]))),
+        ("n", Arc::new(Int64Array::from(vec![1 << 40]))),
+    ];
+    let other = RecordBatch::try_from_iter(other).expect("a batch");
+    write_parquet(&folder.path().join("b.parquet"), &other);
+    let both = async |select| answer(&client, &from(select, "*.parquet")).await;
+    assert_eq!(both("n").await, "1\n1099511627776");
+    assert_eq!(both("u").await, "42804");
+
+    // An import reads the same, and keeps nanoseconds in a text.
+    let create = "CREATE TABLE t (u numeric, at text, ids jsonb, fine vector(1), r jsonb)";
+    client.simple_query(create).await.expect(create);
+    write_parquet(&path, &batch.project(&[1, 2, 4, 5, 6]).expect("columns"));
+    let arguments = ["import", "a.parquet", "--into", "t"];
+    let done = crate::import::ndb(&server, folder.path(), &arguments).output();
+    let done = done.expect("it runs");
+    assert!(done.status.success(), "{done:?}");
+    assert_eq!(
+        answer(&client, "SELECT u, at, ids, fine, r FROM t").await,
+        format!(
+            "18446744073709551615|1970-01-01 00:00:01.000000001|[9223372036854775807, null]|[0.12345679]|{record}"
+        )
+    );
+}

@@ -3,7 +3,7 @@
 use nodedb_types::geo::Geometry;
 use nodedb_types::numeric::Numeric;
 use nodedb_types::value::Array;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, vector};
 
 use super::types::plain;
 
@@ -33,6 +33,7 @@ pub(crate) fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value>
             let items = items.map(|item| cast(item, &to, explicit));
             Array::new(*element, &items.collect::<Result<Vec<_>>>()?).map(Value::Array)
         }
+        (Value::Array(array), DataType::Vector(_)) => vector_of(&array)?.coerce(to),
         (Value::Bool(b), DataType::Int4) => Ok(Value::Int4(i32::from(b))),
         (Value::Int4(i), DataType::Bool) => Ok(Value::Bool(i != 0)),
         // Text of a bool is a word here, unlike in its output form.
@@ -63,6 +64,22 @@ pub(crate) fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value>
         }
         (value, to) => value.coerce(to),
     }
+}
+
+/// An array of numbers as a vector.
+fn vector_of(array: &Array) -> Result<Value> {
+    let element = |item: Value| match item.coerce(&DataType::Float4)? {
+        Value::Float4(element) => Ok(element),
+        _ => Err(Failure::new(
+            SqlState::NullValueNotAllowed,
+            "array must not contain nulls",
+        )),
+    };
+    let elements = array.items()?.into_iter().map(element);
+    let elements = elements.collect::<Result<Vec<f32>>>()?;
+    vector::check_length(elements.len())?;
+    vector::check_elements(&elements)?;
+    Ok(Value::Vector(elements))
 }
 
 /// `'5'::jsonb::int`: the JSON number or bool itself, nothing else.

@@ -196,6 +196,9 @@ pub(crate) fn casts_explicitly(from: DataType, to: DataType) -> bool {
     if let (DataType::Array(from), DataType::Array(to)) = (from, to) {
         return casts_explicitly(from.into(), to.into());
     }
+    if let (DataType::Array(_), DataType::Vector(_)) = (from, to) {
+        return casts_on_assignment(from, to);
+    }
     matches!(
         (from, to),
         (DataType::Bool, DataType::Int4)
@@ -217,6 +220,9 @@ pub fn casts_on_assignment(from: DataType, to: DataType) -> bool {
     let (from, to) = (plain(from), plain(to));
     if let (DataType::Array(from), DataType::Array(to)) = (from, to) {
         return casts_on_assignment(from.into(), to.into());
+    }
+    if let (DataType::Array(element), DataType::Vector(_)) = (from, to) {
+        return is_number(element.into());
     }
     casts_implicitly(from, to)
         || (is_number(from) && is_number(to))
