@@ -5,27 +5,47 @@
 //!
 //! The rows of the grouping are given their neighbours by window functions. Then each becomes several rows: itself, the
 //! missing buckets up to the next one, and for the first one those before it. So an added row has at hand what the rows
-//! around it hold (`filled` in `function/time_bucket.rs`).
+//! around it hold (`filled` in `function/time_bucket.rs`). A grouping by the bucket alone that has no rows gets one of
+//! NULLs, which becomes the whole span. `HAVING` comes afterwards, and sees the added rows too.
 
 use nodedb_types::datetime::Interval;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
 use sqlparser::tokenizer::Span;
 
+use super::name::fold_case;
 use super::{Binder, type_of};
 use crate::expr::types::is_number;
 use crate::expr::{CompareOp, Expr};
 use crate::function::resolve::undefined;
 use crate::function::time_bucket::FILLED;
-use crate::rel::{ColumnId, Rel, SetCall, SetCallKind, SortKey, WindowCall, WindowKind};
+use crate::rel::{
+    AggregateKind, ColumnId, JoinKind, Rel, SetCall, SetCallKind, SortKey, WindowCall, WindowKind,
+};
+
+/// Lower bounds of the time in a WHERE clause, and upper ones, of which the narrowest is found.
+const BOUNDS_MAX: usize = 6;
 
 /// What stands in rows that are added.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Filling {
     /// The value of the last row before.
     Carried,
+    /// The last value before that is not NULL. It also replaces the NULLs of rows that are there.
+    CarriedOverNulls,
     /// A value on the line between the rows around.
     Interpolated,
+}
+
+/// A call of `locf` or `interpolate`.
+#[derive(Clone, Debug)]
+struct Filled {
+    /// Its column in the result.
+    id: ColumnId,
+    how: Filling,
+    value: Expr,
+    /// What is carried up to the first row.
+    first: Expr,
 }
 
 /// See the module.
@@ -37,19 +57,19 @@ pub(super) struct Gaps {
     time: Expr,
     zone: Option<Expr>,
     span: Option<[Expr; 2]>,
-    /// Each a column of the result.
-    fillings: Vec<(ColumnId, Filling, Expr)>,
+    fillings: Vec<Filled>,
 }
 
 impl Gaps {
     /// Those that `locf` and `interpolate` stand for.
     pub(super) fn columns(&self) -> impl Iterator<Item = ColumnId> {
-        self.fillings.iter().map(|(id, _, _)| *id)
+        self.fillings.iter().map(|filled| filled.id)
     }
 
     /// Expressions above the grouping.
     pub(super) fn expressions_mut(&mut self) -> impl Iterator<Item = &mut Expr> {
-        self.fillings.iter_mut().map(|(_, _, e)| e)
+        let fillings = self.fillings.iter_mut();
+        fillings.flat_map(|filled| [&mut filled.value, &mut filled.first])
     }
 }
 
@@ -58,9 +78,55 @@ pub(super) fn not_grouped() -> Failure {
     Failure::new(SqlState::GroupingError, message)
 }
 
-/// The span of time that a condition leaves: from a moment on, and before another.
-fn bounds(condition: &Expr, time: &Expr) -> [Option<(CompareOp, Expr)>; 2] {
-    let (mut start, mut end) = (None, None);
+fn case(condition: Expr, then: Expr, otherwise: Expr) -> Expr {
+    Expr::Case {
+        branches: vec![(condition, then)],
+        data_type: otherwise.data_type(),
+        otherwise: Box::new(otherwise),
+    }
+}
+
+fn compared(op: CompareOp, a: &Expr, b: &Expr) -> Expr {
+    Expr::Compare(op, Box::new(a.clone()), Box::new(b.clone()))
+}
+
+/// The arguments of `locf` in the order of its parameters; `None` for a call that has others.
+fn locf_arguments(call: &ast::Function) -> Option<[Option<&ast::Expr>; 3]> {
+    use ast::{FunctionArg, FunctionArgExpr};
+    let ast::FunctionArguments::List(list) = &call.args else {
+        return None;
+    };
+    if list.duplicate_treatment.is_some() || !list.clauses.is_empty() {
+        return None;
+    }
+    let mut found = [None; 3];
+    for (at, argument) in list.args.iter().enumerate() {
+        let (at, argument) = match argument {
+            FunctionArg::Unnamed(arg) => (at, arg),
+            FunctionArg::Named { name, arg, .. }
+            | FunctionArg::ExprNamed {
+                name: ast::Expr::Identifier(name),
+                arg,
+                ..
+            } => {
+                let mut names = ["value", "prev", "treat_null_as_missing"].into_iter();
+                (names.position(|known| known == fold_case(name))?, arg)
+            }
+            FunctionArg::ExprNamed { .. } => return None,
+        };
+        let FunctionArgExpr::Expr(argument) = argument else {
+            return None;
+        };
+        if found.get_mut(at)?.replace(argument).is_some() {
+            return None;
+        }
+    }
+    Some(found)
+}
+
+/// The lower bounds and the upper bounds that a condition has for the time.
+fn bounds(condition: &Expr, time: &Expr) -> [Vec<(CompareOp, Expr)>; 2] {
+    let (mut start, mut end) = (Vec::new(), Vec::new());
     for term in condition.clone().conjuncts() {
         let Expr::Compare(op, a, b) = term else {
             continue;
@@ -74,8 +140,8 @@ fn bounds(condition: &Expr, time: &Expr) -> [Option<(CompareOp, Expr)>; 2] {
             continue;
         }
         match op {
-            CompareOp::Gt | CompareOp::GtEq => start = start.or(Some((op, bound))),
-            CompareOp::Lt | CompareOp::LtEq => end = end.or(Some((op, bound))),
+            CompareOp::Gt | CompareOp::GtEq => start.push((op, bound)),
+            CompareOp::Lt | CompareOp::LtEq => end.push((op, bound)),
             CompareOp::Eq | CompareOp::NotEq => {}
         }
     }
@@ -85,28 +151,54 @@ fn bounds(condition: &Expr, time: &Expr) -> [Option<(CompareOp, Expr)>; 2] {
 impl Binder<'_> {
     /// A call of `time_bucket_gapfill`, `locf` or `interpolate`; `None` for another function.
     pub(super) fn gap_call(&mut self, name: &str, call: &ast::Function) -> Result<Option<Expr>> {
-        let filling = match name {
+        let span = call.name.span();
+        let (mut how, arguments) = match name {
             "time_bucket_gapfill" => return self.gap_bucket(call).map(Some),
-            "locf" => Filling::Carried,
-            "interpolate" => Filling::Interpolated,
+            "locf" => (Filling::Carried, locf_arguments(call)),
+            "interpolate" => match self.plain_arguments(call)?[..] {
+                [value] => (Filling::Interpolated, Some([Some(value), None, None])),
+                _ => (Filling::Interpolated, None),
+            },
             _ => return Ok(None),
         };
-        let span = call.name.span();
-        let arguments = self.plain_arguments(call)?;
-        let [argument] = arguments[..] else {
-            return Err(self.at(undefined(name, &vec![None; arguments.len()]), span));
+        let Some([Some(value), first, skips_nulls]) = arguments else {
+            let count = self.plain_arguments(call)?.len();
+            return Err(self.at(undefined(name, &vec![None; count]), span));
         };
-        let e = self.typed(argument)?;
-        let data_type = e.data_type();
-        if filling == Filling::Interpolated && !is_number(data_type) {
+        let value = self.typed(value)?;
+        let data_type = value.data_type();
+        if how == Filling::Interpolated && !is_number(data_type) {
             return Err(self.at(undefined(name, &[Some(data_type)]), span));
+        }
+        let first = match first {
+            Some(first) => {
+                let first = self.expr(first)?;
+                self.coerce(first, data_type)?
+            }
+            None => Expr::Constant(Value::Null, data_type),
+        };
+        if let Some(skips_nulls) = skips_nulls {
+            match self.typed(skips_nulls)?.constant() {
+                Some(Value::Bool(true)) => how = Filling::CarriedOverNulls,
+                Some(Value::Bool(false) | Value::Null) => {}
+                _ => {
+                    let message = "treat_null_as_missing must be true or false";
+                    let failure = Failure::new(SqlState::InvalidParameterValue, message);
+                    return Err(self.at(failure, span));
+                }
+            }
         }
         let id = self.column_id();
         let Some(gaps) = self.gaps.as_mut().filter(|_| self.grouping.is_some()) else {
             let message = format!("{name} can only be used with time_bucket_gapfill");
             return Err(self.at(Failure::new(SqlState::GroupingError, message), span));
         };
-        gaps.fillings.push((id, filling, e));
+        gaps.fillings.push(Filled {
+            id,
+            how,
+            value,
+            first,
+        });
         Ok(Some(Expr::column(id, data_type)))
     }
 
@@ -163,7 +255,7 @@ impl Binder<'_> {
         }
         let found = match grouped {
             Rel::Filter { predicate, .. } => bounds(predicate, &gaps.time),
-            _ => [None, None],
+            _ => Default::default(),
         };
         let missing = |which: &str| {
             let message = format!(
@@ -173,11 +265,30 @@ impl Binder<'_> {
                 "Pass start and finish as arguments, or compare the time with constants in WHERE.",
             )
         };
-        let [start, end] = found;
-        let (_, start) = start.ok_or_else(|| missing("start"))?;
-        let (op, end) = end.ok_or_else(|| missing("finish"))?;
+        let [starts, ends] = found;
+        let ends = ends.into_iter().map(|(op, end)| self.excluded_end(op, end));
+        let ends = ends.collect::<Result<Vec<Expr>>>()?;
+        let starts: Vec<Expr> = starts.into_iter().map(|(_, start)| start).collect();
+        // Each comparison doubles the size of the expression.
+        if starts.len().max(ends.len()) > BOUNDS_MAX {
+            let what =
+                format!("time_bucket_gapfill with more than {BOUNDS_MAX} bounds on one side");
+            return Err(Failure::unsupported(what));
+        }
+        let narrowest = |op, all: Vec<Expr>| {
+            all.into_iter()
+                .reduce(|a, b| case(compared(op, &a, &b), a, b))
+        };
+        Ok([
+            narrowest(CompareOp::Gt, starts).ok_or_else(|| missing("start"))?,
+            narrowest(CompareOp::Lt, ends).ok_or_else(|| missing("finish"))?,
+        ])
+    }
+
+    /// The first time that an upper bound excludes.
+    fn excluded_end(&mut self, op: CompareOp, end: Expr) -> Result<Expr> {
         if op == CompareOp::Lt {
-            return Ok([start, end]);
+            return Ok(end);
         }
         let least = match end.data_type() {
             DataType::Timestamp | DataType::TimestampTz => {
@@ -192,21 +303,17 @@ impl Binder<'_> {
         };
         let data_type = end.data_type();
         let end = self.call("+", vec![end, least], Span::empty())?;
-        Ok([start, self.convert(end, data_type, true)?])
+        self.convert(end, data_type, true)
     }
 
     /// Adds the missing rows to a grouping.
     pub(super) fn fill_gaps(&mut self, grouped: Rel, gaps: Gaps) -> Result<Rel> {
-        let aggregate = match &grouped {
-            Rel::Filter { input, .. } => &**input,
-            other => other,
-        };
         let Rel::Aggregate {
             input,
             keys,
             sets: None,
             aggregates,
-        } = aggregate
+        } = &grouped
         else {
             return Err(Failure::unsupported(
                 "time_bucket_gapfill with grouping sets",
@@ -245,61 +352,69 @@ impl Binder<'_> {
             of_values.push((*id, rename(self, Expr::column(*id, *data_type))));
         }
         let mut of_fillings = Vec::new();
-        for (id, filling, e) in gaps.fillings {
-            of_fillings.push((id, filling, rename(self, e)));
+        for filled in gaps.fillings {
+            let (value, first) = (rename(self, filled.value), rename(self, filled.first));
+            of_fillings.push(Filled {
+                value,
+                first,
+                ..filled
+            });
         }
         let at = at.ok_or_else(not_grouped)?;
-        let rel = Rel::Project {
+        let grouped = match keys.len() {
+            1 => at_least_one_row(grouped),
+            _ => grouped,
+        };
+        let mut rel = Rel::Project {
             input: Box::new(grouped),
             expressions: renamed,
         };
 
         let others = of_keys.iter().filter(|(id, _)| *id != bucket);
-        let others: Vec<Expr> = others.map(|(_, e)| e.clone()).collect();
-        let mut calls = Vec::new();
-        let mut neighbour = |binder: &mut Self, kind, e: &Expr| {
-            let id = binder.column_id();
-            let order = SortKey {
-                expr: at.clone(),
-                descending: false,
-                nulls_first: false,
-            };
-            let call = WindowCall {
-                kind,
-                arguments: vec![e.clone()],
-                filter: None,
-                partition: others.clone(),
-                order: vec![order],
-                frame: None,
-                returns: e.data_type(),
-            };
-            calls.push((id, call));
-            Expr::column(id, e.data_type())
+        let mut windows = Windows {
+            partition: others.map(|(_, e)| e.clone()).collect(),
+            order: at.clone(),
+            calls: Vec::new(),
         };
-        let before = neighbour(self, WindowKind::Lag, &at);
-        let after = neighbour(self, WindowKind::Lead, &at);
+        for filled in &mut of_fillings {
+            if filled.how == Filling::CarriedOverNulls {
+                // A value and the NULLs behind it have the same count of values up to them.
+                let count = WindowKind::Aggregate(AggregateKind::Count);
+                let run = windows.add(self.column_id(), count, &filled.value, None);
+                rel = windows.over(rel);
+                let kind = WindowKind::FirstValue;
+                let last = windows.add(self.column_id(), kind, &filled.value, Some(run));
+                let data_type = last.data_type();
+                filled.value = Expr::Coalesce(vec![last, filled.first.clone()], data_type);
+                rel = windows.over(rel);
+            }
+        }
+        let before = windows.add(self.column_id(), WindowKind::Lag, &at, None);
+        let after = windows.add(self.column_id(), WindowKind::Lead, &at, None);
         let mut next_values = Vec::new();
-        for (_, filling, e) in &of_fillings {
-            next_values.push(match filling {
-                Filling::Carried => e.clone(),
-                Filling::Interpolated => neighbour(self, WindowKind::Lead, e),
+        for Filled { how, value, .. } in &of_fillings {
+            next_values.push(match how {
+                Filling::Carried | Filling::CarriedOverNulls => value.clone(),
+                Filling::Interpolated => {
+                    windows.add(self.column_id(), WindowKind::Lead, value, None)
+                }
             });
         }
-        let rel = Rel::Window {
-            input: Box::new(rel),
-            calls,
-        };
+        let rel = windows.over(rel);
 
+        // An argument that is NULL makes no row, so rows without a time are left out. Where there is no other row, such
+        // a row stands at the first bucket and brings the whole span.
         let is_null = |e: &Expr| Expr::IsNull(Box::new(e.clone()));
-        let case = |condition: Expr, then: Expr, otherwise: Expr| Expr::Case {
-            branches: vec![(condition, then)],
-            data_type: otherwise.data_type(),
-            otherwise: Box::new(otherwise),
-        };
-        // An argument that is NULL makes no row, so rows without a time are left out.
+        let mut first_bucket = gaps.bucket;
+        if let Expr::Call { arguments, .. } = &mut first_bucket {
+            arguments[1] = start.clone();
+        }
+        let has_span = compared(CompareOp::Lt, &start, &end);
+        let is_alone = Expr::And(vec![is_null(&at), is_null(&before), has_span]);
+        let place = case(is_alone, first_bucket, at.clone());
         let from = case(is_null(&before), start.clone(), at.clone());
         let until = Expr::Coalesce(vec![after.clone(), end.clone()], data_type);
-        let mut arguments = vec![gaps.width, from, at.clone(), until, start, end];
+        let mut arguments = vec![gaps.width, from, place, until, start, end];
         arguments.extend(gaps.zone);
         let filled = self.column_id();
         let call = SetCall {
@@ -313,38 +428,98 @@ impl Binder<'_> {
         };
 
         let filled = Expr::column(filled, data_type);
-        let compare = |op| Expr::Compare(op, Box::new(filled.clone()), Box::new(at.clone()));
-        let null = |e: &Expr| Expr::Constant(Value::Null, e.data_type());
+        let compare = |op| compared(op, &filled, &at);
         let mut expressions = Vec::new();
         for (id, e) in of_keys {
             let e = if id == bucket { filled.clone() } else { e };
             expressions.push((id, e));
         }
         for (id, e) in of_values {
-            let missing = null(&e);
+            let missing = Expr::Constant(Value::Null, e.data_type());
             expressions.push((id, case(compare(CompareOp::Eq), e, missing)));
         }
-        for ((id, filling, e), next) in of_fillings.into_iter().zip(next_values) {
-            let missing = null(&e);
-            let added = match filling {
-                Filling::Carried => e.clone(),
+        for (
+            Filled {
+                id,
+                how,
+                value,
+                first,
+            },
+            next,
+        ) in of_fillings.into_iter().zip(next_values)
+        {
+            let added = match how {
+                Filling::Carried | Filling::CarriedOverNulls => value.clone(),
                 Filling::Interpolated => {
                     let places = [filled.clone(), at.clone(), after.clone()];
                     let mut arguments = vec![
-                        self.convert(e.clone(), DataType::Float8, true)?,
+                        self.convert(value.clone(), DataType::Float8, true)?,
                         self.convert(next, DataType::Float8, true)?,
                     ];
                     arguments.extend(places);
-                    let value = self.call("interpolated", arguments, Span::empty())?;
-                    self.convert(value, e.data_type(), true)?
+                    let between = self.call("interpolated", arguments, Span::empty())?;
+                    self.convert(between, value.data_type(), true)?
                 }
             };
-            let behind = case(compare(CompareOp::Gt), added, missing);
-            expressions.push((id, case(compare(CompareOp::Eq), e, behind)));
+            let behind = case(compare(CompareOp::Gt), added, first);
+            expressions.push((id, case(compare(CompareOp::Eq), value, behind)));
         }
         Ok(Rel::Project {
             input: Box::new(rel),
             expressions,
         })
+    }
+}
+
+/// The rows of a relation, or one row of NULLs where it has none.
+fn at_least_one_row(rel: Rel) -> Rel {
+    Rel::Join {
+        kind: JoinKind::Left,
+        left: Box::new(Rel::Values {
+            columns: Vec::new(),
+            rows: vec![Vec::new()],
+        }),
+        right: Box::new(rel),
+        on: Expr::Constant(Value::Bool(true), DataType::Bool),
+    }
+}
+
+/// Window functions over the rows of each group, in the order of their buckets.
+struct Windows {
+    partition: Vec<Expr>,
+    order: Expr,
+    calls: Vec<(ColumnId, WindowCall)>,
+}
+
+impl Windows {
+    /// Adds a call and returns its column. `part`: divides the groups further.
+    fn add(&mut self, id: ColumnId, kind: WindowKind, argument: &Expr, part: Option<Expr>) -> Expr {
+        let returns = match kind {
+            WindowKind::Aggregate(_) => DataType::Int8,
+            _ => argument.data_type(),
+        };
+        let call = WindowCall {
+            kind,
+            arguments: vec![argument.clone()],
+            filter: None,
+            partition: self.partition.iter().cloned().chain(part).collect(),
+            order: vec![SortKey {
+                expr: self.order.clone(),
+                descending: false,
+                nulls_first: false,
+            }],
+            frame: None,
+            returns,
+        };
+        self.calls.push((id, call));
+        Expr::column(id, returns)
+    }
+
+    /// A relation with the calls that were added since the last time.
+    fn over(&mut self, rel: Rel) -> Rel {
+        Rel::Window {
+            input: Box::new(rel),
+            calls: std::mem::take(&mut self.calls),
+        }
     }
 }

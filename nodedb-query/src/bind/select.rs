@@ -435,14 +435,14 @@ impl Binder<'_> {
             }
             rel = self.aggregate(rel, grouped.unwrap_or_default(), aggregates, every, &known)?;
             self.keep_registries(&items, registries);
+            if let Some(gaps) = gaps {
+                rel = self.fill_gaps(rel, gaps)?;
+            }
             if let Some(predicate) = having {
                 rel = Rel::Filter {
                     input: Box::new(rel),
                     predicate,
                 };
-            }
-            if let Some(gaps) = gaps {
-                rel = self.fill_gaps(rel, gaps)?;
             }
         }
         if !windows.is_empty() {
