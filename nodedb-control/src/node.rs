@@ -27,6 +27,7 @@ use crate::coordinate::relation::Relations;
 use crate::dispatch::Dispatcher;
 use crate::listen::login::Logins;
 use crate::listen::resp::scan::Cursors;
+use crate::listen::resp::watch::Watches;
 use crate::listen::tls::Tls;
 use crate::runtime::Runtime;
 use crate::session::activity::Logging;
@@ -72,6 +73,7 @@ pub struct Node {
     /// Of keys, over RESP.
     pub scans: Cursors,
     pub victims: Victims,
+    pub watches: Arc<Watches>,
     pub advisory: Advisory,
     pub relations: Relations,
     pub counters: Counters,
@@ -149,6 +151,7 @@ impl Node {
             logins: Logins::default(),
             scans: Cursors::default(),
             victims: Victims::default(),
+            watches: Arc::default(),
             advisory: Advisory::default(),
             relations: Relations::default(),
             counters: Counters::default(),

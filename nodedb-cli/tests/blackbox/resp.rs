@@ -480,3 +480,32 @@ async fn a_locked_key_holds_up_no_other_client_and_each_command_counts_once() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_watch_ends_when_a_missing_key_comes_and_goes() {
+    let folder = Folder::new("resp-watch");
+    let server = start(&folder, 2);
+    let mut watcher = Client::connect(&server).await;
+    let mut other = Client::connect(&server).await;
+    for (meanwhile, runs) in [
+        (&["SET k 1", "DEL k"][..], false),
+        (&["SADD k a", "SPOP k"], false),
+        (&["DEL k", "SET j 1", "SET k 1 XX"], true),
+        (&["SELECT 1", "SET k 1", "SELECT 0"], true),
+    ] {
+        watcher.ask("WATCH k").await;
+        for command in meanwhile {
+            other.ask(command).await;
+        }
+        watcher.ask("MULTI").await;
+        watcher.ask("SET k 2").await;
+        watcher.ask("EXEC").await;
+        let deleted = watcher.ask("DEL k").await;
+        assert_eq!(deleted, Reply::Number(runs.into()), "{meanwhile:?}");
+    }
+    // A transaction may be the first to use a database.
+    for command in ["MULTI", "SELECT 5", "SET k five", "EXEC"] {
+        watcher.ask(command).await;
+    }
+    assert_eq!(watcher.ask("GET k").await, text("five"));
+}

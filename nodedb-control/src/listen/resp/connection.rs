@@ -585,15 +585,12 @@ impl Client {
             return Reply::Null;
         };
         for key in keys {
-            let version = self
-                .databases
-                .version(session, self.database, key, &self.shown);
-            match version.await {
-                Ok(version) => self.watched.push(Watched {
-                    database: self.database,
-                    key: key.clone(),
-                    version,
-                }),
+            let databases = &mut self.databases;
+            match databases
+                .watch(session, self.database, key, &self.shown)
+                .await
+            {
+                Ok(watched) => self.watched.push(watched),
                 Err(failure) => return error_of(&failure),
             }
         }
@@ -608,6 +605,9 @@ impl Client {
         let watched = std::mem::take(&mut self.watched);
         if std::mem::take(&mut self.has_refused) {
             return Reply::error("EXECABORT Transaction discarded because of previous errors.");
+        }
+        if watched.iter().any(Watched::was_created) {
+            return Reply::NullArray;
         }
         if queued.is_empty() && watched.is_empty() {
             return Reply::Array(Vec::new());
@@ -662,11 +662,14 @@ impl Client {
         let Some(session) = self.session.as_mut() else {
             return Ok(Reply::Null);
         };
-        for database in watched
-            .iter()
-            .map(|watched| watched.database)
-            .chain([self.database])
-        {
+        // Tables cannot be made within the transaction.
+        let selected = queued.iter().filter_map(|words| match &words[..] {
+            [name, number] if is(name, "select") => usize::try_from(exact_integer(number)?).ok(),
+            _ => None,
+        });
+        let used = watched.iter().map(|watched| watched.database);
+        let used = used.chain([self.database]).chain(selected);
+        for database in used.filter(|at| *at < DATABASES).collect::<Vec<_>>() {
             self.databases.make(session, database).await?;
         }
         session.begin_block(Modes::default())?;

@@ -11,6 +11,7 @@ use super::command::{NoRows, Step, Unit};
 use super::generic;
 use super::keys::{DROPPED_COLUMNS, ITEM_COLUMNS, KEY_COLUMNS, SCORE_COLUMNS};
 use super::reply::{Reply, Version};
+use super::watch::MissingKey;
 use super::words::Call;
 use crate::coordinate::batch::Outcome;
 use crate::session::Session;
@@ -35,6 +36,15 @@ pub struct Watched {
     pub database: usize,
     pub key: Bytes,
     pub version: u64,
+    /// Set where the key did not exist.
+    missing: Option<MissingKey>,
+}
+
+impl Watched {
+    /// Whether it did not exist and was written since. It may be gone again.
+    pub fn was_created(&self) -> bool {
+        self.missing.as_ref().is_some_and(MissingKey::was_written)
+    }
 }
 
 /// The tables of the databases that a client has used.
@@ -181,7 +191,7 @@ impl Databases {
         let first = group.units.first().filter(|unit| !unit.is_alone)?;
         let tables = self.known[database].as_ref()?;
         let steps = group.units.iter().flat_map(|unit| &unit.steps);
-        let programs = steps.map(|step| placed(session, tables, step));
+        let programs = steps.map(|step| placed(session, database, tables, step));
         let run = session.run_in_batch(tables, programs, group.bytes, command, first.writes);
         run.await
     }
@@ -228,7 +238,9 @@ impl Databases {
                     break;
                 }
             };
-            let programs = left.iter().map(|at| placed(session, &tables, steps[*at]));
+            let programs = left
+                .iter()
+                .map(|at| placed(session, database, &tables, steps[*at]));
             let programs: Vec<PlacedProgram> = programs.collect();
             let run = session.run_programs_apart(&tables, &programs, command);
             let mut again = Vec::new();
@@ -269,7 +281,9 @@ impl Databases {
                 let none = |step: &&Arc<Step>| without_rows(&***step, now_us);
                 return steps.iter().map(none).collect();
             };
-            let programs = steps.iter().map(|step| placed(session, &tables, step));
+            let programs = steps
+                .iter()
+                .map(|step| placed(session, database, &tables, step));
             let programs: Vec<PlacedProgram> = programs.collect();
             match session
                 .run_programs(&tables, &programs, command, writes)
@@ -283,7 +297,7 @@ impl Databases {
         Err(Failure::internal("commands were tried without end"))
     }
 
-    /// The version of a key, for `WATCH`.
+    /// The version of a key; 0 where there is none.
     pub async fn version(
         &mut self,
         session: &mut Session,
@@ -298,6 +312,27 @@ impl Databases {
         let answer = answers.await?.pop().unwrap_or_default();
         let bytes = answer.first_chunk::<8>();
         Ok(bytes.map_or(0, |bytes| u64::from_le_bytes(*bytes)))
+    }
+
+    /// `WATCH` for one key.
+    pub async fn watch(
+        &mut self,
+        session: &mut Session,
+        database: usize,
+        key: &Bytes,
+        command: &Arc<str>,
+    ) -> Result<Watched> {
+        // Registered first, so that no write comes between the read and the registration.
+        let watches = &session.worker.node.watches;
+        let place = super::keys::place(key).ok();
+        let missing = place.map(|place| watches.watch(database, &place));
+        let version = self.version(session, database, key, command).await?;
+        Ok(Watched {
+            database,
+            key: key.clone(),
+            version,
+            missing: missing.filter(|_| version == 0),
+        })
     }
 
     /// Runs what a `MULTI` has queued, if no watched key has changed; else gives `None`.
@@ -327,10 +362,15 @@ impl Databases {
     }
 }
 
-fn placed(session: &Session, tables: &Tables, step: &Arc<Step>) -> PlacedProgram {
+fn placed(session: &Session, database: usize, tables: &Tables, step: &Arc<Step>) -> PlacedProgram {
     // The program itself refuses a key that is too long.
     let place = step.first_key().unwrap_or_default();
-    session.placed(tables, place, step.clone())
+    let watches = &session.worker.node.watches;
+    session.placed(
+        tables,
+        place,
+        watches.observed(database, place, step.clone()),
+    )
 }
 
 /// Words that say a key and a version of it.

@@ -39,6 +39,7 @@ mod several;
 mod sorted;
 mod strings;
 mod together;
+pub mod watch;
 mod words;
 
 use std::cell::Cell;
