@@ -3,7 +3,10 @@
 //! Nobody sees them from the moment on that their column `expires_at` says; here they give their space back.
 //! The rows are looked for by an index on that column where there is one, else among all rows. The more a search
 //! costs, the longer the next one waits, so that searching takes a fiftieth of the time at most.
+//!
+//! A row that a transaction has locked is skipped until the next pass, and logged. It keeps no other row.
 
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,9 +18,10 @@ use nodedb_bridge::op::{EngineOp, ordered};
 use nodedb_bridge::plan::{Order, Output, OutputColumn, SetExpr, SetQuery, Source};
 use nodedb_bridge::program::{PlacedProgram, Program, ProgramRows, Run, Stop};
 use nodedb_bridge::request::Op;
+use nodedb_types::limits::EXPIRY_SKIPPED_MAX;
 use nodedb_types::schema::IndexState;
 use nodedb_types::{
-    Collection, CollectionId, DataType, Failure, Result, ShardId, Value, arrow_map,
+    Collection, CollectionId, CoreId, DataType, Failure, Result, ShardId, Value, arrow_map,
 };
 
 use crate::catalog::Snapshot;
@@ -27,7 +31,7 @@ use crate::session::activity::now_us;
 use crate::shutdown::Stage;
 
 /// Rows that are deleted at a time.
-const ROWS_MAX: u64 = 256;
+const ROWS_MAX: usize = 256;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The pause after a search takes so many times as long.
 const PAUSE_FACTOR: u32 = 50;
@@ -75,12 +79,10 @@ impl Program for Collect {
 
 /// Works until the node stops.
 pub async fn run(worker: Rc<Worker>) {
+    let mut skipped = HashMap::new();
     loop {
         let begun = Instant::now();
-        if let Err(failure) = collect_all(&worker).await {
-            // A full disk, for one: it is tried again.
-            tracing::warn!("expired rows are not deleted: {failure}");
-        }
+        skipped = collect_all(&worker, &skipped).await;
         let pause = PAUSE_MIN.max(begun.elapsed() * PAUSE_FACTOR);
         tokio::select! {
             // reason: nothing happens when a row expires.
@@ -90,75 +92,113 @@ pub async fn run(worker: Rc<Worker>) {
     }
 }
 
-async fn collect_all(worker: &Rc<Worker>) -> Result<()> {
+/// Returns the number of rows that were skipped in each table. It is logged where it differs from `before`.
+async fn collect_all(
+    worker: &Rc<Worker>,
+    before: &HashMap<CollectionId, usize>,
+) -> HashMap<CollectionId, usize> {
     let catalog = worker.node.catalog.load();
+    let mut skipped = HashMap::new();
     for collection in catalog.all_collections() {
-        if let Some(column) = collection.expiry() {
-            collect(worker, &catalog, collection, column).await?;
+        let Some(column) = collection.expiry() else {
+            continue;
+        };
+        let table = &collection.name;
+        match collect(worker, &catalog, collection, column).await {
+            Ok(0) => {}
+            Ok(rows) => {
+                if before.get(&collection.id) != Some(&rows) {
+                    tracing::warn!(%table, rows, "some expired rows are locked and cannot be deleted");
+                }
+                skipped.insert(collection.id, rows);
+            }
+            // A full disk, for one: it is tried again.
+            Err(failure) => tracing::warn!(%table, "expired rows are not deleted: {failure}"),
         }
     }
-    resp::dropped(worker, &catalog).await
+    if let Err(failure) = resp::dropped(worker, &catalog).await {
+        tracing::warn!("items of deleted keys are not deleted: {failure}");
+    }
+    skipped
 }
 
+/// Deletes the expired rows of a table. Returns the number of those that are locked.
 async fn collect(
     worker: &Worker,
     catalog: &Snapshot,
     collection: &Arc<Collection>,
     column: usize,
-) -> Result<()> {
+) -> Result<usize> {
     let others = resp::tables(catalog, collection);
     let collections: Arc<[CollectionId]> = match &others {
         Some(tables) => tables.clone(),
         None => [collection.id].into(),
     };
-    while !worker.node.shutdown.has_begun() {
-        let rows = expired(worker, catalog, collection, column).await?;
-        let count = rows.len() as u64;
-        let cores = worker.dispatcher.all_cores();
-        for core in cores {
-            let own = rows
-                .iter()
-                .filter(|(shard, _)| worker.dispatcher.core_of(*shard) == core);
-            let program = |(shard, key): &(ShardId, Box<[u8]>)| {
-                let program: Arc<dyn Program> = match &others {
-                    Some(_) => resp::program(key)?,
-                    None => Arc::new(Collect(key.clone())),
-                };
-                let shard = *shard;
-                Ok::<_, Failure>(PlacedProgram { shard, program })
-            };
-            let programs = own.map(program).collect::<Result<Vec<_>>>()?;
-            if programs.is_empty() {
-                continue;
+    let program = |(shard, key): &(ShardId, Box<[u8]>)| {
+        let program: Arc<dyn Program> = match &others {
+            Some(_) => resp::program(key)?,
+            None => Arc::new(Collect(key.clone())),
+        };
+        let shard = *shard;
+        Ok::<_, Failure>(PlacedProgram { shard, program })
+    };
+    let mut locked = HashSet::new();
+    while !worker.node.shutdown.has_begun() && locked.len() < EXPIRY_SKIPPED_MAX {
+        let limit = ROWS_MAX + locked.len();
+        let mut rows = expired(worker, catalog, collection, column, limit).await?;
+        let is_last = rows.len() < limit;
+        rows.retain(|(_, key)| !locked.contains(key));
+        for core in worker.dispatcher.all_cores() {
+            let own = rows.iter();
+            let own = own.filter(|(shard, _)| worker.dispatcher.core_of(*shard) == core);
+            let own: Vec<_> = own.cloned().collect();
+            // A part with a locked row is halved until that row is alone.
+            let mut parts: Vec<_> = own.chunks(ROWS_MAX).collect();
+            while let Some(part) = parts.pop() {
+                let programs = part.iter().map(&program).collect::<Result<_>>()?;
+                match (run_on(worker, core, &collections, programs).await, part) {
+                    (Err(failure), [(_, key)]) if failure.retry() => {
+                        locked.insert(key.clone());
+                    }
+                    (Err(failure), _) if failure.retry() => {
+                        parts.extend(part.chunks(part.len().div_ceil(2)));
+                    }
+                    (done, _) => done?,
+                }
             }
-            let statement = worker.system_statement(worker.node.clock.now());
-            let collections = collections.clone();
-            let run = Op::Run(Run {
-                collections,
-                programs,
-                is_lazy: false,
-                is_batch: false,
-            });
-            let reader = worker.dispatcher.send(core, &statement, run).await;
-            match worker.dispatcher.answers(reader).await {
-                // Somebody writes one of the rows, or changes the table.
-                Err(failure) if failure.retry() => return Ok(()),
-                other => other?,
-            };
         }
-        if count < ROWS_MAX {
+        if is_last {
             break;
         }
     }
-    Ok(())
+    Ok(locked.len())
 }
 
-/// Some rows that have expired: their shards and keys.
+/// Runs programs in one commit. Fails with 40001 (retry) when one of their rows is locked.
+async fn run_on(
+    worker: &Worker,
+    core: CoreId,
+    collections: &Arc<[CollectionId]>,
+    programs: Vec<PlacedProgram>,
+) -> Result<()> {
+    let statement = worker.system_statement(worker.node.clock.now());
+    let run = Op::Run(Run {
+        collections: collections.clone(),
+        programs,
+        is_lazy: false,
+        is_batch: false,
+    });
+    let reader = worker.dispatcher.send(core, &statement, run).await;
+    worker.dispatcher.answers(reader).await.map(drop)
+}
+
+/// Up to `limit` rows of each core that have expired: their shards and keys.
 async fn expired(
     worker: &Worker,
     catalog: &Snapshot,
     collection: &Collection,
     column: usize,
+    limit: usize,
 ) -> Result<Vec<(ShardId, Box<[u8]>)>> {
     let now_us = now_us(&worker.node.clock);
     let mut indexes = catalog.indexes_of(collection.id);
@@ -181,7 +221,7 @@ async fn expired(
         sources: vec![source],
         set: SetExpr::Source(0),
         order: Order::Any,
-        limit: Some(ROWS_MAX),
+        limit: Some(limit as u64),
         output: Output::Rows(vec![OutputColumn::Shard, OutputColumn::Key]),
         explain: false,
     });

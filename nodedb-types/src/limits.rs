@@ -27,6 +27,14 @@ pub const LOAD_BYTES_MIN: usize = 512 << 10;
 pub const LOAD_PIECE_BYTES_MIN: usize = 2 << 20;
 /// Pieces of one transaction: one frame of the log has the decisions of all.
 pub const LOAD_PIECES_MAX: usize = 16 << 10;
+/// Points of one table that are merged in memory before they are written, bytes: a usual request fits.
+pub const MERGED_POINTS_BYTES_MAX: usize = 8 << 20;
+/// How long the deletion of expired rows waits for a lock, milliseconds: other rows and tables wait meanwhile.
+pub const RETENTION_LOCK_WAIT_MS: u64 = 50;
+/// Deletions of expired rows that may fail in one table before the other tables have their turn.
+pub const RETENTION_FAILURES_MAX: u32 = 32;
+/// Expired rows of a key-value table that one pass skips because they are locked: their keys are held in memory.
+pub const EXPIRY_SKIPPED_MAX: usize = 16 << 10;
 /// Most memory that one statement's new rows and held replies may take, bytes.
 pub const STATEMENT_BYTES_MAX: usize = 256 << 20;
 /// Longest key, canonical bytes: several fit one page of an index.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use nodedb_bridge::expression::RowTest;
 use nodedb_query::{BindContext, denied};
 use nodedb_types::access::{Authority, ObjectKind, Privilege, Privileges};
+use nodedb_types::limits::RETENTION_LOCK_WAIT_MS;
 use nodedb_types::role::Role;
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::{self, LockTableMode};
@@ -61,10 +62,12 @@ fn not_owner(kind: &str, name: &str) -> Failure {
 
 impl Session {
     /// A session for the node's own maintenance. It has all rights on tables and none on sequences, because a user may
-    /// replace a table by a view that calls them (S2).
+    /// replace a table by a view that calls them (S2). It waits only briefly for locks.
     pub(crate) fn of_node(worker: &Rc<Worker>, origin: Origin) -> Result<Session> {
         let owner = worker.node.catalog.load().owner();
-        let mut session = Session::new(worker, origin, &owner, [], Vec::new())?;
+        let lock_wait = RETENTION_LOCK_WAIT_MS.to_string();
+        let settings = [("lock_timeout", &*lock_wait)];
+        let mut session = Session::new(worker, origin, &owner, settings, Vec::new())?;
         session.is_of_node = true;
         Ok(session)
     }

@@ -4,21 +4,34 @@
 //! indexes, change streams and foreign keys see what they always see. Each statement takes a span of time with a bounded
 //! number of rows, so that none holds locks or memory for long. Packed rows outside of the span are skipped by
 //! the bounds of their times. With a `period`, rows stay until their whole period is too old.
+//!
+//! A row that cannot be deleted keeps no other row, and is logged:
+//!
+//! 1. Rows that a foreign key protects are left out of the statement.
+//! 2. When a statement fails all the same, at a lock or in a referential action, its span is halved by time and then by
+//!    keys, until the rows at fault are alone.
+//! 3. After a number of failures the other tables have their turn, and the pass goes on later.
+
+mod span;
 
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nodedb_query::catalog::{qualified, quoted};
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::{Collection, CollectionId, DataType, Engine, Result, Value, text};
+use nodedb_types::datetime::Interval;
+use nodedb_types::limits::RETENTION_FAILURES_MAX;
+use nodedb_types::schema::ReferenceAction;
+use nodedb_types::{Collection, CollectionId, Engine, Failure, Result, SqlState, Value, text};
+use sqlparser::ast;
 
 use super::Session;
 use super::activity::Origin;
 use crate::node::Worker;
 use crate::shutdown::Stage;
-use crate::sql::timeseries;
+use crate::sql::{parse, timeseries};
+use span::Span;
 
 /// How often it is asked which tables are due.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -29,28 +42,36 @@ const MOST_US: i64 = 60_000_000;
 /// Rows that one statement deletes, if their times differ.
 const ROWS_AT_A_TIME: i64 = 20_000;
 
+/// The deletion of a table's old rows.
+struct Pass {
+    table: Arc<Collection>,
+    /// When the next pass begins, microseconds since 1970.
+    due: i64,
+    /// What is left to do, the earliest last.
+    spans: Vec<Span>,
+    /// Old rows that stay, and the last failure.
+    kept: i64,
+    failure: Option<Failure>,
+    /// The number of such rows that was logged last.
+    logged: i64,
+}
+
 /// Works until the node stops.
 pub async fn keep(worker: Rc<Worker>) {
-    let mut due: HashMap<CollectionId, i64> = HashMap::new();
+    let mut passes: HashMap<CollectionId, Pass> = HashMap::new();
     loop {
-        let now = worker.node.clock.time().unix_ms() as i64 * 1000;
         let catalog = worker.node.catalog.load();
         let tables = catalog.all_collections();
         let tables = tables.filter(|table| table.engine == Engine::Timeseries);
         let tables: Vec<Arc<Collection>> = tables.cloned().collect();
-        due.retain(|id, _| tables.iter().any(|table| table.id == *id));
+        // With another definition the rows of a span may not be too old.
+        passes.retain(|id, pass| catalog.collection_by_id(*id) == Some(&pass.table));
         for table in tables {
-            let Ok(Some(kept)) = timeseries::retention(&table) else {
-                continue;
-            };
-            if due.get(&table.id).is_some_and(|due| now < *due) {
-                continue;
-            }
-            let pause = (kept.span() / 100).clamp(i128::from(LEAST_US), i128::from(MOST_US));
-            due.insert(table.id, now + pause as i64);
-            if let Err(failure) = clean(&worker, &table).await {
+            let pass = passes.entry(table.id).or_insert_with(|| Pass::new(table));
+            if let Err(failure) = pass.advance(&worker).await {
                 // A full disk or a table that is changed, for example: it is tried again.
-                tracing::warn!(table = %table.name, "old rows are not deleted: {failure}");
+                tracing::warn!(table = %pass.table.name, "old rows are not deleted: {failure}");
+                pass.spans.clear();
             }
         }
         tokio::select! {
@@ -61,48 +82,148 @@ pub async fn keep(worker: Rc<Worker>) {
     }
 }
 
-/// Deletes the rows of a table that are too old now.
-async fn clean(worker: &Rc<Worker>, table: &Collection) -> Result<()> {
-    let (Some(time), Some(kept)) = (
-        timeseries::time_column(table),
-        timeseries::retention(table)?,
-    ) else {
-        return Ok(());
-    };
-    let (name, column) = (qualified(&table.name), quoted(&table.columns[time].name));
-    let data_type = table.columns[time].data_type;
-    let mut session = Session::of_node(worker, Origin::default())?;
-    // One moment for all statements, and for rows that come meanwhile.
-    let mut oldest = format!("now() - {}", literal(&Value::Interval(kept)));
-    if let Some(period) = timeseries::period(table)? {
-        oldest = format!(
-            "time_bucket({}, {oldest})",
-            literal(&Value::Interval(period))
-        );
-    }
-    let oldest = format!("SELECT ({oldest})::{}", data_type.name());
-    let oldest = ask(&mut session, &oldest, &[data_type]).await?.concat();
-    // Upper bounds of the spans that are left, the earliest last. Each one halves the span before it.
-    let mut ends: Vec<String> = oldest
-        .iter()
-        .map(|end| format!("< {}", literal(end)))
-        .collect();
-    while let Some(end) = ends.pop()
-        && !worker.node.shutdown.has_begun()
-    {
-        let rows = format!("FROM {name} WHERE {column} {end}");
-        let span = format!("SELECT count(*), min({column}), max({column}) {rows}");
-        let span = ask(&mut session, &span, &[DataType::Int8, data_type, data_type]).await?;
-        let [Value::Int8(count @ 1..), first, last] = &span.concat()[..] else {
-            continue;
-        };
-        if *count > ROWS_AT_A_TIME && first != last {
-            ends.extend([end, format!("<= {}", literal(&middle(first, last)))]);
-        } else {
-            ask(&mut session, &format!("DELETE {rows}"), &[]).await?;
+impl Pass {
+    fn new(table: Arc<Collection>) -> Pass {
+        Pass {
+            table,
+            due: i64::MIN,
+            spans: Vec::new(),
+            kept: 0,
+            failure: None,
+            logged: 0,
         }
     }
-    Ok(())
+
+    /// Begins a pass that is due, or continues one.
+    async fn advance(&mut self, worker: &Rc<Worker>) -> Result<()> {
+        let now = worker.node.clock.time().unix_ms() as i64 * 1000;
+        let (Some(time), Some(retention)) = (
+            timeseries::time_column(&self.table),
+            timeseries::retention(&self.table)?,
+        ) else {
+            return Ok(());
+        };
+        if self.spans.is_empty() && now < self.due {
+            return Ok(());
+        }
+        let mut session = Session::of_node(worker, Origin::default())?;
+        if self.spans.is_empty() {
+            let pause = (retention.span() / 100).clamp(i128::from(LEAST_US), i128::from(MOST_US));
+            (self.due, self.kept, self.failure) = (now + pause as i64, 0, None);
+            let end = self.oldest(&mut session, time, retention).await?;
+            self.spans.push(Span::before(self.table.clone(), time, end));
+        }
+        let mut failures = 0;
+        while let Some(span) = self.spans.pop() {
+            failures += u32::from(!self.delete(&mut session, span).await?);
+            if failures >= RETENTION_FAILURES_MAX || worker.node.shutdown.has_begun() {
+                break;
+            }
+        }
+        if self.spans.is_empty() {
+            self.log();
+        }
+        Ok(())
+    }
+
+    /// The oldest time that stays: one moment for all statements, and for rows that come meanwhile.
+    async fn oldest(&self, session: &mut Session, time: usize, kept: Interval) -> Result<Value> {
+        let mut oldest = format!("now() - {}", literal(kept));
+        if let Some(period) = timeseries::period(&self.table)? {
+            oldest = format!("time_bucket({}, {oldest})", literal(period));
+        }
+        let data_type = self.table.columns[time].data_type;
+        let oldest = parse::one(&format!("SELECT ({oldest})::{}", data_type.name()))?;
+        let oldest = ask(session, oldest, &[]).await?.pop();
+        oldest.ok_or_else(|| Failure::internal("an expression without a value"))
+    }
+
+    /// Deletes the rows of a span, or divides it. Returns false when a statement has failed for some of its rows.
+    async fn delete(&mut self, session: &mut Session, mut span: Span) -> Result<bool> {
+        let summary = ask(session, span.summary()?, &span.values()).await?;
+        let [Value::Int8(count @ 1..), first, last] = &summary[..] else {
+            return Ok(true);
+        };
+        if *count > ROWS_AT_A_TIME && first != last {
+            self.spans.extend(span.halves_in_time(middle(first, last)));
+            return Ok(true);
+        }
+        let catalog = session.catalog();
+        let mut guards: Vec<_> = catalog.references_to(self.table.id).collect();
+        let mut keys = self.table.key.clone();
+        keys.extend(guards.iter().flat_map(|(_, guard)| &guard.to_columns));
+        guards.retain(|(_, guard)| {
+            use ReferenceAction::{NoAction, Restrict};
+            matches!(guard.on_delete, NoAction | Restrict)
+        });
+        // Old rows that refer to one another can go together, so that is tried first.
+        let is_own = |of: &Collection| of.id == self.table.id;
+        let has_own = guards.iter().any(|(of, _)| is_own(of));
+        guards.retain(|(of, _)| span.heeds_own_references || !is_own(of));
+        let failure = match ask(session, span.deletion(&guards)?, &span.values()).await {
+            Ok(_) if guards.is_empty() => return Ok(true),
+            Ok(_) => {
+                let left = ask(session, span.summary()?, &span.values()).await?;
+                if let Some(Value::Int8(left)) = left.first() {
+                    self.kept += left;
+                }
+                return Ok(true);
+            }
+            Err(failure) if is_of_rows(&failure) => failure,
+            Err(failure) => return Err(failure),
+        };
+        let is_referenced = failure.code() == SqlState::ForeignKeyViolation;
+        self.failure = Some(failure);
+        if is_referenced && has_own && !span.heeds_own_references {
+            span.heeds_own_references = true;
+            self.spans.push(span);
+        } else if first != last {
+            self.spans.extend(span.halves_in_time(middle(first, last)));
+        } else {
+            match halves_by_key(session, &span, &keys).await? {
+                Some(halves) => self.spans.extend(halves),
+                None => self.kept += count,
+            }
+        }
+        Ok(false)
+    }
+
+    /// Logs the number of old rows that stay, when it has changed.
+    fn log(&mut self) {
+        if std::mem::replace(&mut self.logged, self.kept) == self.kept || self.kept == 0 {
+            return;
+        }
+        let reason = self.failure.as_ref();
+        let reason = reason.map_or("a foreign key refers to them", Failure::message);
+        let (table, rows) = (&self.table.name, self.kept);
+        tracing::warn!(%table, rows, reason, "some old rows cannot be deleted");
+    }
+}
+
+/// Whether a deletion of fewer rows may succeed.
+fn is_of_rows(failure: &Failure) -> bool {
+    use SqlState::{DeadlockDetected, InsufficientPrivilege, LockNotAvailable};
+    let code = failure.code();
+    failure.is_of_values()
+        || code.code().starts_with("23")
+        || [DeadlockDetected, InsufficientPrivilege, LockNotAvailable].contains(&code)
+}
+
+/// Halves a span by the first of these columns in which its rows differ.
+async fn halves_by_key(
+    session: &mut Session,
+    span: &Span,
+    columns: &[usize],
+) -> Result<Option<[Span; 2]>> {
+    for column in columns {
+        let mut values = ask(session, span.distinct(*column)?, &span.values()).await?;
+        if values.len() > 1 {
+            // It is not the last one, and so not NULL.
+            let pivot = values.swap_remove((values.len() - 1) / 2);
+            return Ok(Some(span.halves(*column, pivot)));
+        }
+    }
+    Ok(None)
 }
 
 /// The time halfway between two different ones; it is before `last`.
@@ -115,31 +236,31 @@ fn middle(first: &Value, last: &Value) -> Value {
     }
 }
 
-fn literal(value: &Value) -> String {
+fn literal(interval: Interval) -> String {
     let mut written = String::new();
-    text::format(value, &mut written);
-    let data_type = match value {
-        Value::Date(_) => "date",
-        Value::Interval(_) => "interval",
-        Value::Timestamp(_) => "timestamp",
-        _ => "timestamptz",
-    };
-    format!("{data_type} '{written}'")
+    text::format(&Value::Interval(interval), &mut written);
+    format!("interval '{written}'")
 }
 
-/// Runs a statement; gives its rows.
-async fn ask(session: &mut Session, sql: &str, types: &[DataType]) -> Result<Vec<Vec<Value>>> {
-    let Some(prepared) = session.prepare_text(sql, &[])? else {
-        return Ok(Vec::new());
-    };
-    let mut execution = session.run(&prepared, &Arc::default()).await?;
-    let mut rows = Vec::new();
+/// Runs a statement; returns the values of its rows, one row after the other.
+async fn ask(
+    session: &mut Session,
+    statement: ast::Statement,
+    parameters: &[Value],
+) -> Result<Vec<Value>> {
+    let types: Vec<_> = parameters.iter().map(Value::data_type_hint).collect();
+    let prepared = session
+        .prepare_tree(format!("\0{statement}"), statement, &types)
+        .await?;
+    let mut execution = session.run(&prepared, &parameters.into()).await?;
+    let columns = execution.columns.clone().unwrap_or_default();
+    let mut values = Vec::new();
     while let Some(batch) = execution.next().await? {
         for row in 0..batch.num_rows() {
-            let cells = types.iter().enumerate();
-            let cells = cells.map(|(at, data_type)| value_at(batch.column(at), row, data_type));
-            rows.push(cells.collect::<Result<Vec<Value>>>()?);
+            for (array, column) in batch.columns().iter().zip(columns.iter()) {
+                values.push(value_at(array, row, &column.data_type)?);
+            }
         }
     }
-    Ok(rows)
+    Ok(values)
 }

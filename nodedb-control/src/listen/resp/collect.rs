@@ -8,7 +8,7 @@ use arrow::array::AsArray;
 use arrow::datatypes::Int64Type;
 use bytes::Bytes;
 use nodedb_bridge::program::Program;
-use nodedb_types::{Collection, CollectionId, DataType, Result, Value, key};
+use nodedb_types::{Collection, CollectionId, DataType, Result, SqlState, Value, key};
 
 use super::command::Step;
 use super::database::{DATABASES, shapes, sql, table};
@@ -82,7 +82,11 @@ pub async fn dropped(worker: &Rc<Worker>, catalog: &Snapshot) -> Result<()> {
                 for of in ["_items", "_scores", "_dropped"] {
                     let table = table(database, of);
                     let text = format!("DELETE FROM {table} WHERE \"key\" = $1 AND \"id\" = $2");
-                    sql(&mut session, &text, which.to_vec()).await?;
+                    match sql(&mut session, &text, which.to_vec()).await {
+                        // The next pass tries this key again.
+                        Err(failure) if failure.code() == SqlState::LockNotAvailable => break,
+                        done => done?,
+                    };
                 }
             }
         }
