@@ -21,7 +21,7 @@ use super::name::{NamedRelation, Scope, fold_case};
 use super::{Binder, type_of};
 use crate::expr::types::{is_number, plain};
 use crate::expr::{ColumnId, CompareOp, Expr, Unknown};
-use crate::function::document::{FIELD, INTO, NUMBER, READ, SCALAR};
+use crate::function::document::{FIELD, INTO, NUMBER, READ, READ_OWN, SCALAR};
 use crate::function::resolve::resolve;
 use crate::function::{Function, overloads};
 use crate::rel::AggregateKind;
@@ -56,6 +56,24 @@ pub(super) fn field(of: Expr, steps: &[String]) -> Result<Expr> {
         arguments,
         returns: DataType::Jsonb,
     })
+}
+
+/// The new value of a field, which fails where it would read the old one as NULL for being of another type. So
+/// `SET n = n + 1` does not erase a text.
+pub(super) fn strict_in(value: Expr, own: &Expr) -> Result<Expr> {
+    let strict = function(READ_OWN)?;
+    Ok(value.replace(&|part| match part {
+        Expr::Call {
+            function,
+            arguments,
+            returns,
+        } if function.name == READ && arguments.first() == Some(own) => Some(Expr::Call {
+            function: strict,
+            arguments: arguments.clone(),
+            returns: *returns,
+        }),
+        _ => None,
+    }))
 }
 
 /// A relation in scope that has documents, and where a name leads in them.

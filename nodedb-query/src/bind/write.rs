@@ -593,8 +593,9 @@ impl Binder<'_> {
         collection: &Collection,
     ) -> Result<Vec<(usize, Expr)>> {
         let mut assignments: Vec<(usize, Expr)> = Vec::new();
+        let mut paths = Vec::new();
         for (name, value) in single_assignments(list)? {
-            if self.assign_field(collection, name, value, &mut assignments)? {
+            if self.assign_field(collection, name, value, &mut assignments, &mut paths)? {
                 continue;
             }
             let (qualifier, column, span) = schema_and_name(name)?;
@@ -624,6 +625,7 @@ impl Binder<'_> {
                 .map_err(|f| self.at(f, span))?;
             assignments.push((target, e));
         }
+        self.remove_fields(paths, &mut assignments)?;
         Ok(assignments)
     }
 

@@ -22,6 +22,8 @@ use crate::expr::eval::Evaluated;
 pub(crate) const FIELD: &str = "field";
 /// The value of a field if it is of a type, else NULL.
 pub(crate) const READ: &str = "field_as";
+/// The same for a field that is assigned from its own value. Fails where it is of another type.
+pub(crate) const READ_OWN: &str = "field_strictly_as";
 /// The value of a field as one of a type. Fails where it is none.
 pub(crate) const INTO: &str = "field_into";
 /// A text as the JSON number, or the JSON number or truth, that it writes; else another value.
@@ -128,6 +130,17 @@ fn read_one(value: &str, to: &DataType) -> Result<Value> {
 
 fn read(given: &[Evaluated], rows: usize, to: &DataType) -> Result<ArrayRef> {
     each(given, rows, to, read_one)
+}
+
+fn read_own(given: &[Evaluated], rows: usize, to: &DataType) -> Result<ArrayRef> {
+    each(given, rows, to, |value, to| match read_one(value, to)? {
+        Value::Null => Err(invalid(format!(
+            "the field to be changed holds a JSON {}, not a value of type {}",
+            super::json::kind(&Json::parse(value)?),
+            to.plain_name()
+        ))),
+        value => Ok(value),
+    })
 }
 
 /// A function of one document for each row.
@@ -411,6 +424,11 @@ pub(super) static FUNCTIONS: &[Function] = &[
         READ,
         read,
         "the text of a JSON string, NULL for anything else",
+    ),
+    typed(
+        READ_OWN,
+        read_own,
+        "the text of a JSON string; fails for anything else",
     ),
     typed(INTO, into, "a JSON value as text"),
     row(

@@ -69,6 +69,44 @@ fn members_of(object: &Expr) -> Option<Vec<(String, Expr)>> {
     pairs.collect()
 }
 
+/// A field that a `SET` list names.
+pub(super) struct AssignedPath {
+    column: usize,
+    steps: Vec<String>,
+    /// The column before the statement.
+    stored: Expr,
+    is_removed: bool,
+}
+
+impl AssignedPath {
+    /// Fails where the result of both assignments would depend on their order.
+    fn check_beside(&self, other: &AssignedPath) -> Result<()> {
+        if self.column != other.column {
+            return Ok(());
+        }
+        let Some(fork) = self
+            .steps
+            .iter()
+            .zip(&other.steps)
+            .position(|(a, b)| a != b)
+        else {
+            let shared = self.steps[..self.steps.len().min(other.steps.len())].join(".");
+            let message = format!("multiple assignments to same field \"{shared}\"");
+            return Err(Failure::new(SqlState::SyntaxError, message));
+        };
+        let places = [self, other].map(|path| path.steps[fork].parse::<i64>().ok());
+        let removes = |path: &AssignedPath| path.is_removed && path.steps.len() == fork + 1;
+        match places {
+            [Some(a), Some(b)] if a.min(b) < 0 && (removes(self) || removes(other)) => {
+                Err(Failure::unsupported(
+                    "UNSET of an element beside a place from the end of its array",
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
 impl Binder<'_> {
     /// A row whose document is given as a whole, or by fields.
     pub(super) fn document_row(
@@ -203,45 +241,83 @@ impl Binder<'_> {
     }
 
     /// `SET a.b = value` and `UNSET a.b`: what becomes of the column that has the field. True where it was one.
+    /// [`Binder::remove_fields`] follows for all `paths`.
     pub(super) fn assign_field(
         &mut self,
         collection: &Collection,
         name: &ast::ObjectName,
         value: &ast::Expr,
         assignments: &mut Vec<(usize, Expr)>,
+        paths: &mut Vec<AssignedPath>,
     ) -> Result<bool> {
-        let Some((column, steps, now)) = self.assigned_field(collection, name)? else {
+        let Some((column, steps, stored)) = self.assigned_field(collection, name)? else {
             return match is_unset(value) {
                 true => Err(Failure::unsupported("UNSET of a column")
                     .with_hint("Set it to NULL, or to DEFAULT.")),
                 false => Ok(false),
             };
         };
-        let before = assignments.iter().position(|(c, _)| *c == column);
-        let now = before.map_or(now, |at| assignments.remove(at).1);
-        // `SET document.a = …` must not create a field beside a column `a`.
-        let is_column = steps
-            .first()
-            .is_some_and(|step| collection.column(step).is_some());
-        let steps = steps.iter().map(|step| text(step));
-        let mut changed = if is_unset(value) || is_default(value) {
-            let arguments = [now].into_iter().chain(steps);
-            self.call(UNSET, arguments.collect(), Span::empty())?
-        } else {
-            let value = self.expr(value)?;
-            let value = match value {
+        let path = AssignedPath {
+            column,
+            steps,
+            stored,
+            is_removed: is_unset(value) || is_default(value),
+        };
+        paths
+            .iter()
+            .try_for_each(|other| path.check_beside(other))?;
+        if !path.is_removed {
+            let value = match self.expr(value)? {
                 Expr::Unknown(Unknown::Null) => Expr::Constant(Value::Null, DataType::Jsonb),
                 value if type_of(&value) == Some(DataType::Jsonb) => value,
                 value => self.call("to_jsonb", vec![value], Span::empty())?,
             };
-            let arguments = [now, value].into_iter().chain(steps);
-            self.call(SET, arguments.collect(), Span::empty())?
-        };
-        if is_column {
-            changed = self.whole_document(collection, column, changed)?;
+            let own = document::field(path.stored.clone(), &path.steps)?;
+            let value = document::strict_in(value, &own)?;
+            self.change_path(&path, Some(value), assignments)?;
+            // `SET document.a = …` must not create a field beside a column `a`.
+            let first = path.steps.first();
+            if first.is_some_and(|step| collection.column(step).is_some())
+                && let Some((_, changed)) = assignments.pop()
+            {
+                assignments.push((column, self.whole_document(collection, column, changed)?));
+            }
         }
-        assignments.push((column, changed));
+        paths.push(path);
         Ok(true)
+    }
+
+    /// Removes fields after all others are set, and later elements first. So a place in an array means what it meant
+    /// before the statement.
+    pub(super) fn remove_fields(
+        &mut self,
+        mut paths: Vec<AssignedPath>,
+        assignments: &mut Vec<(usize, Expr)>,
+    ) -> Result<()> {
+        paths.retain(|path| path.is_removed);
+        paths.sort_by_cached_key(|path| {
+            let places = path.steps.iter().map(|step| step.parse::<i64>().ok());
+            std::cmp::Reverse(places.collect::<Vec<_>>())
+        });
+        let mut paths = paths.iter();
+        paths.try_for_each(|path| self.change_path(path, None, assignments))
+    }
+
+    /// Sets a field to a value, or removes it.
+    fn change_path(
+        &mut self,
+        path: &AssignedPath,
+        value: Option<Expr>,
+        assignments: &mut Vec<(usize, Expr)>,
+    ) -> Result<()> {
+        let before = assignments.iter().position(|(c, _)| *c == path.column);
+        let now = before.map_or_else(|| path.stored.clone(), |at| assignments.remove(at).1);
+        let function = if value.is_some() { SET } else { UNSET };
+        let steps = path.steps.iter().map(|step| text(step));
+        let arguments = [now].into_iter().chain(value).chain(steps);
+        let changed = self.call(function, arguments.collect(), Span::empty())?;
+        assignments.push((path.column, changed));
+        Ok(())
     }
 
     /// `SET document = value`: all fields at once, none of which may be a column.
