@@ -63,6 +63,10 @@ impl Engine {
 /// The column of a collection with the engine `document` that holds all fields without a column of their own.
 pub const DOCUMENT: &str = "document";
 
+/// The hidden column of a time series that merges points. With the time it is the key of a row. Like a system column,
+/// it is left out of `*` and of the catalog, and a statement can name it.
+pub const POINT_ID: &str = "_point_id";
+
 /// Who gives the values of an identity column.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Identity {
@@ -228,12 +232,34 @@ impl ReferenceAction {
 impl Collection {
     /// Names that no other relation can have: its own, and that of its key's constraint.
     pub fn relation_names(&self) -> Vec<RelationName> {
-        let key = self.has_key().then(|| self.name.beside(self.key_name()));
+        let key = self
+            .has_primary_key()
+            .then(|| self.name.beside(self.key_name()));
         [self.name.clone()].into_iter().chain(key).collect()
     }
 
     pub fn has_key(&self) -> bool {
         !self.key.is_empty()
+    }
+
+    /// Whether it has a key that was declared as a constraint. The key of points is none, see [`POINT_ID`].
+    pub fn has_primary_key(&self) -> bool {
+        self.has_key() && self.point_id().is_none()
+    }
+
+    /// The position of the column [`POINT_ID`], if the table merges points.
+    pub fn point_id(&self) -> Option<usize> {
+        let last = self.key.last().copied();
+        last.filter(|at| self.engine == Engine::Timeseries && self.columns[*at].is_hidden)
+    }
+
+    /// The position of a column that a write names. That may be one of the hidden columns that hold data.
+    pub fn target_column(&self, name: &str) -> Option<usize> {
+        self.column(name).or_else(|| match name {
+            DOCUMENT => self.document(),
+            POINT_ID => self.point_id(),
+            _ => None,
+        })
     }
 
     /// Whether a column belongs to the primary key.
@@ -263,12 +289,12 @@ impl Collection {
         found.filter(|_| self.engine == Engine::Document)
     }
 
-    /// Columns whose values a row keeps when it is written again: those that there are, and the fields of a
-    /// document.
+    /// Columns whose values a row keeps when it is written again: those that there are, the fields of a
+    /// document, and the id of a point.
     pub fn kept(&self) -> impl Iterator<Item = usize> {
         let shown = self.shown().map(|(at, _)| at);
         let document = self.document().filter(|at| self.columns[*at].is_hidden);
-        shown.chain(document)
+        shown.chain(document).chain(self.point_id())
     }
 
     /// The columns that there are, with their positions.

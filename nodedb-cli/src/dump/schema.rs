@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 
 use anyhow::{Result, bail};
+use nodedb_types::schema::POINT_ID;
 use tokio_postgres::Client;
 
 use super::{Dump, Row, access, ask, literal, quoted};
@@ -281,6 +282,10 @@ impl Definitions {
             if self.is_for_postgres {
                 items.push(format!("{DOCUMENT} jsonb"));
             }
+        }
+        if options.contains("merge_points = 'true'") && !self.is_for_postgres {
+            // Points that are sent again after the load still find their rows.
+            copied.push(POINT_ID.to_owned());
         }
         let with = match options {
             "" => String::new(),

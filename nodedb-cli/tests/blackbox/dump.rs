@@ -75,7 +75,7 @@ const SCHEMA: &[&str] = &[
     "COMMENT ON TABLE u IS 'goes with its session'",
 ];
 
-fn ndb(server: &Server, command: &str, file: &Path) -> Output {
+pub fn ndb(server: &Server, command: &str, file: &Path) -> Output {
     let url = format!("postgres://test@{}/nodedb", server.pg);
     let mut ndb = Command::new(env!("CARGO_BIN_EXE_ndb"));
     let done = ndb.arg(command).arg(file).args(["--url", &url]).output();

@@ -336,3 +336,161 @@ async fn rows_stay_until_their_whole_period_is_too_old() {
     }
     assert_eq!(rows(&server, "SELECT count(*) FROM log").await[0][0], 101);
 }
+
+fn start(folder: &Folder, name: &str, cores: u32) -> Server {
+    Server::start(&folder.path().join(name), Start { cores, io: "auto" })
+}
+
+async fn accept(server: &Server, points: &str) {
+    let reply = write(server, "/write", points).await;
+    assert_eq!(reply.status, 204, "{reply:?}");
+}
+
+#[tokio::test]
+async fn points_that_are_sent_again_are_merged() {
+    let folder = Folder::new("merged_points");
+    let server = start(&folder, "first", 2);
+    let all = "SELECT host, rack, v, w FROM m ORDER BY time, v";
+    let first = "m,host=a v=1 1001\nm,host=a v=2 1002\nm v=3 1001\nm,host=a w=4 1001\n";
+    accept(&server, first).await;
+    accept(&server, first).await;
+    // A tag that comes later, tags in another order, and a time in another unit.
+    accept(&server, "m,host=a,rack=r v=0,w=5 2000\nm,host=a v=6 2000").await;
+    let reply = write(&server, "/write?precision=us", "m,rack=r,host=a v=7 2").await;
+    assert_eq!(reply.status, 204, "{reply:?}");
+    let expected = serde_json::json!([
+        ["a", null, 1, 4],
+        ["a", null, 2, null],
+        [null, null, 3, null],
+        ["a", null, 6, null],
+        ["a", "r", 7, 5]
+    ]);
+    assert_eq!(rows(&server, all).await, expected);
+
+    // Rows are found again after a crash, a rewrite of the table, and a dump that was loaded.
+    server.kill();
+    let server = start(&folder, "first", 1);
+    accept(&server, first).await;
+    rows(
+        &server,
+        "ALTER TABLE m ADD COLUMN r float8 DEFAULT random()",
+    )
+    .await;
+    accept(&server, first).await;
+    assert_eq!(rows(&server, all).await, expected);
+    let (other, dump) = (start(&folder, "other", 2), folder.path().join("dump.sql"));
+    for (server, command) in [(&server, "dump"), (&other, "load")] {
+        let done = crate::dump::ndb(server, command, &dump);
+        assert!(done.status.success(), "{done:?}");
+    }
+    accept(&other, first).await;
+    assert_eq!(rows(&other, all).await, expected);
+
+    // Points without a time are never the same, and other tables append.
+    accept(&other, "untimed v=1\nuntimed v=1\nuntimed v=1").await;
+    rows(&other, "ALTER TABLE m SET (merge_points = false)").await;
+    let by_hand =
+        "CREATE TABLE own (time timestamptz) WITH (engine = 'timeseries', time_column = 'time')";
+    rows(&other, by_hand).await;
+    accept(&other, "m v=3 1001\nown v=1 1\nown v=1 1").await;
+    let counts = "SELECT (SELECT count(*) FROM untimed), (SELECT count(*) FROM m), (SELECT count(*) FROM own)";
+    assert_eq!(rows(&other, counts).await, serde_json::json!([[3, 6, 2]]));
+}
+
+#[tokio::test]
+async fn concurrent_retries_write_each_point_once() {
+    let folder = Folder::new("retried_points");
+    let server = start(&folder, "data", 2);
+    accept(&server, "m,host=h a=1i,b=1i,c=1i 0").await;
+    // Few points are written at once, many as a load.
+    for (from, count) in [(1, 300), (1000, 8000)] {
+        let points = |field: &str| -> String {
+            let line = |n: i64| format!("m,host=h{} {field}=1i {}\n", n % 7, n * 500);
+            (from..from + count).map(line).collect()
+        };
+        let [a, b, c] = ["a", "b", "c"].map(points);
+        let send = |points| accept(&server, points);
+        tokio::join!(send(&a), send(&b), send(&a), send(&c));
+    }
+    let sql = "SELECT count(*), count(a + b + c) FROM m";
+    assert_eq!(rows(&server, sql).await, serde_json::json!([[8301, 8301]]));
+}
+
+#[tokio::test]
+async fn only_a_point_that_changes_its_row_needs_to_update_it() {
+    let folder = Folder::new("corrected_points");
+    let server = start(&folder, "data", 2);
+    accept(&server, "m v=1 1").await;
+    let client = server.connect().await;
+    let run = async |sql: &str| client.batch_execute(sql).await.expect(sql);
+    run("CREATE ROLE meter LOGIN PASSWORD 'secret'; GRANT INSERT ON m TO meter").await;
+    run("ALTER TABLE m ADD COLUMN w float8; ALTER TABLE m ADD CHECK (v <> w)").await;
+    run("ALTER TABLE m ADD COLUMN sum float8 GENERATED ALWAYS AS (v + w) STORED").await;
+    run("ALTER ROLE nodedb PASSWORD 'other'").await;
+    let send = async |points: &str| {
+        let header = "Authorization: Token meter:secret\r\n";
+        let reply = request(&server, "POST /write", header, points.as_bytes()).await;
+        reply.status
+    };
+    assert_eq!(send("m v=1 1\nm v=2 2000\nm w=3 2000").await, 204);
+    assert_eq!(send("m w=5 1").await, 403);
+    run("GRANT UPDATE ON m TO meter").await;
+    assert_eq!(send("m w=1 1").await, 400);
+    assert_eq!(send("m w=5 1").await, 204);
+    let sums = crate::load::rows(&client, "SELECT sum FROM m ORDER BY time").await;
+    assert_eq!(sums, [[Some("6".to_owned())], [Some("5".to_owned())]]);
+}
+
+#[tokio::test]
+async fn rows_that_cannot_be_deleted_keep_no_others() {
+    let folder = Folder::new("kept_rows");
+    let log = folder.path().join("log");
+    let mut command = serving(&folder.path().join("data"), &["--cores", "2"]);
+    let server = Server::launch(command.arg("--log-file").arg(&log)).expect("a server");
+    let client = server.connect().await;
+    // Row 1 is referred to, the deletion of 2 cascades to a row that is, and 4 has a young child.
+    for sql in [
+        "CREATE TABLE t (id int PRIMARY KEY, at date, parent int REFERENCES t) \
+         WITH (engine = 'timeseries', time_column = 'at')",
+        "INSERT INTO t SELECT n, date '2000-01-01' + n / 20, NULL FROM generate_series(1, 40) n",
+        "INSERT INTO t VALUES (41, '2000-01-01', 5), (99, '2999-01-01', 4)",
+        "CREATE TABLE note (about int REFERENCES t)",
+        "CREATE TABLE part (id int PRIMARY KEY REFERENCES t ON DELETE CASCADE)",
+        "CREATE TABLE screw (part int REFERENCES part)",
+        "INSERT INTO note VALUES (1); INSERT INTO part VALUES (2), (6); INSERT INTO screw VALUES (2)",
+        "CREATE TABLE cache (k int PRIMARY KEY, expires_at timestamptz) WITH (engine = 'kv')",
+        "INSERT INTO cache SELECT n, now() + interval '2 seconds' FROM generate_series(1, 900) n",
+    ] {
+        client.batch_execute(sql).await.expect(sql);
+    }
+    let locker = server.connect().await;
+    let lock = "BEGIN; SELECT FROM cache WHERE k <= 300 FOR UPDATE";
+    locker.batch_execute(lock).await.expect(lock);
+    let slow = "CREATE TABLE slow (at timestamptz) WITH (engine = 'timeseries', time_column = 'at', retention = '2 seconds')";
+    client.batch_execute(slow).await.expect(slow);
+    let fill =
+        "INSERT INTO slow SELECT now() + n * interval '1 microsecond' FROM generate_series(1, 8) n";
+    client.batch_execute(fill).await.expect(fill);
+    let lock = "SELECT FROM slow ORDER BY at LIMIT 1 FOR UPDATE";
+    locker.batch_execute(lock).await.expect(lock);
+    let keep = "ALTER TABLE t SET (retention = '1 second')";
+    client.batch_execute(keep).await.expect(keep);
+    let begun = Instant::now();
+    loop {
+        let left = rows(
+            &server,
+            "SELECT string_agg(id::text, ' ' ORDER BY id) FROM t",
+        )
+        .await;
+        let said = std::fs::read_to_string(&log).expect("the log");
+        let is_logged = said.contains("some old rows cannot be deleted")
+            && said.contains("some expired rows are locked");
+        let locked = rows(&server, "SELECT count(*) FROM slow").await;
+        if left[0][0] == "1 2 4 99" && locked[0][0] == 1 && is_logged {
+            break;
+        }
+        assert!(begun.elapsed() < Duration::from_secs(60), "{left} {said}");
+        // reason: nothing tells when rows have gone.
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}

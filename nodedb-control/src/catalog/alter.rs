@@ -28,7 +28,7 @@ use super::view::{self, Altering};
 use super::{Snapshot, columns, comment, policy, rename, rewrite, store, stream_history, system};
 use crate::coordinate::RunAs;
 use crate::session::Caller;
-use crate::sql::{alter, constraint, ddl, key_value, options, timeseries};
+use crate::sql::{alter, constraint, ddl, key_value, timeseries};
 
 /// Carries out one operation on a table, and looks after its views.
 pub async fn alter(
@@ -211,22 +211,11 @@ async fn carry_out(
             policy::switch(changer, &collection, |policies| policies.is_forced = false).await
         }
         AlterTableOperation::SetOptionsParens { options } => {
-            let mut changed = Collection::clone(&collection);
-            let given = options::read(&options, collection.engine)?;
-            if given
-                .engine
-                .is_some_and(|engine| engine != collection.engine)
-            {
-                return Err(Failure::unsupported("changing the engine of a table"));
-            }
-            changed.is_audited = given.is_audited.unwrap_or(changed.is_audited);
-            changed
-                .options
-                .retain(|(name, _)| !given.names_of_engine.contains(name));
-            changed.options.extend(given.of_engine);
-            changed.options.sort();
-            key_value::change(&mut changed, &given.names_of_engine)?;
-            if changed != *collection {
+            let changed = alter::with_options(&collection, &options)?;
+            if changed.key != collection.key {
+                changer.check_definitions(&changed)?;
+                change_key(changer, &collection, changed, stop).await?;
+            } else if changed != *collection {
                 changer.replace(changed).await?;
             }
             Ok(Outcome::Done)
@@ -404,11 +393,11 @@ pub(super) async fn change_key(
     changed: Collection,
     stop: &mut Stop,
 ) -> Result<()> {
-    if collection.has_key() {
+    if collection.has_primary_key() {
         let name = collection.name.beside(collection.key_name());
         changer.unname(vec![name]).await?;
     }
-    if changed.has_key() {
+    if changed.has_primary_key() {
         let name = changed.name.beside(changed.key_name());
         changer.name(vec![name], stop).await?;
     }
@@ -559,7 +548,7 @@ async fn drop(
         return Ok(Outcome::Done);
     }
     let what = format!("constraint {name} on table {}", collection.name);
-    if collection.has_key() && name == collection.key_name() {
+    if collection.has_primary_key() && name == collection.key_name() {
         let is_to_key = |_: &Collection, r: &Reference| r.is_to(&collection.key);
         let notices = unrefer(changer, collection, &what, cascade, is_to_key, stop).await?;
         let now = changer.catalog().require(&collection.name)?.clone();

@@ -76,7 +76,7 @@ pub(super) fn prune(collection: &mut Collection) {
                 .map(|reference| &reference.name);
             checks.chain(references).any(|known| known == name)
         }
-        Described::Key | Described::KeyIndex => collection.has_key(),
+        Described::Key | Described::KeyIndex => collection.has_primary_key(),
     });
     collection.comments = comments;
 }
@@ -205,7 +205,7 @@ async fn index(
     stop: &mut Stop,
 ) -> Result<()> {
     let catalog = changer.catalog();
-    let mut keyed = catalog.all_collections().filter(|c| c.has_key());
+    let mut keyed = catalog.all_collections().filter(|c| c.has_primary_key());
     if let Some(of) = keyed.find(|c| c.name.beside(c.key_name()) == *name) {
         let collection = hold(changer, of.id, stop).await?;
         return of_collection(changer, &collection, Described::KeyIndex, text).await;
@@ -254,7 +254,7 @@ async fn constraint(
         let what = Described::Constraint(name.to_owned());
         return of_collection(changer, &collection, what, text).await;
     }
-    if collection.has_key() && collection.key_name() == name {
+    if collection.has_primary_key() && collection.key_name() == name {
         return of_collection(changer, &collection, Described::Key, text).await;
     }
     let catalog = changer.catalog();

@@ -13,7 +13,7 @@ pub mod alter;
 pub mod audit;
 pub mod boot;
 pub mod change;
-mod columns;
+pub mod columns;
 pub mod comment;
 pub mod computed;
 mod entries;

@@ -130,7 +130,8 @@ impl Looked<'_> {
                 self.constraint(constraint).await
             }
             AlterTableOperation::DropConstraint { name, .. } => {
-                let is_key = collection.has_key() && collection.key_name() == ddl::fold(name)?;
+                let is_key =
+                    collection.has_primary_key() && collection.key_name() == ddl::fold(name)?;
                 Ok(Foreseen::of(match is_key {
                     true => Effect::Written,
                     false => Effect::Untouched,
@@ -152,8 +153,14 @@ impl Looked<'_> {
             AlterTableOperation::DropColumn { .. }
             | AlterTableOperation::RenameColumn { .. }
             | AlterTableOperation::RenameTable { .. }
-            | AlterTableOperation::RenameConstraint { .. }
-            | AlterTableOperation::SetOptionsParens { .. } => Ok(Foreseen::of(Effect::Untouched)),
+            | AlterTableOperation::RenameConstraint { .. } => Ok(Foreseen::of(Effect::Untouched)),
+            AlterTableOperation::SetOptionsParens { options } => {
+                let changed = alter::with_options(collection, options)?;
+                Ok(Foreseen::of(match changed.key == collection.key {
+                    true => Effect::Untouched,
+                    false => Effect::Written,
+                }))
+            }
             other => Err(Failure::unsupported(format!("ALTER TABLE … {other}"))),
         }
     }

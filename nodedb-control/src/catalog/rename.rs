@@ -108,7 +108,7 @@ pub async fn table(
     relation(changer, &collection.name, &name, stop).await?;
     let mut changed = Collection::clone(collection);
     // The constraint keeps its own.
-    changed.key_name = collection.has_key().then(|| collection.key_name());
+    changed.key_name = collection.has_primary_key().then(|| collection.key_name());
     changed.name.clone_from(&name);
     let reword = |text: &str| with_table_renamed(text, &collection.name, &name);
     replace(changer, collection, changed, &reword).await?;
@@ -143,7 +143,7 @@ pub async fn index(
         changer.note(Change::ChangeIndex(Arc::new(renamed)));
         return Ok(Outcome::Done);
     }
-    let mut keyed = catalog.all_collections().filter(|c| c.has_key());
+    let mut keyed = catalog.all_collections().filter(|c| c.has_primary_key());
     let Some(collection) = keyed.find(|c| c.name.beside(c.key_name()) == *old) else {
         return missing(SqlState::UndefinedTable, "relation", old, if_exists);
     };
@@ -188,7 +188,7 @@ pub async fn constraint(
     let catalog = changer.catalog();
     let is_constraint = |i: &&Arc<Index>| i.unique.is_some_and(|unique| unique.is_constraint);
     let mut constraints = catalog.indexes_of(collection.id).filter(is_constraint);
-    let is_key = collection.has_key() && collection.key_name() == old;
+    let is_key = collection.has_primary_key() && collection.key_name() == old;
     if is_key || constraints.any(|index| *index.name == *old) {
         let old = collection.name.beside(old);
         return index(changer, &old, new, false, stop).await;

@@ -365,7 +365,7 @@ impl Snapshot {
                 next.key_names.remove(&old.name.beside(old.key_name()));
             }
         }
-        if collection.has_key() {
+        if collection.has_primary_key() {
             let name = collection.name.beside(collection.key_name());
             next.key_names.insert(name);
         }

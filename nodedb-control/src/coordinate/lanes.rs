@@ -10,7 +10,7 @@ use arrow::compute::{concat_batches, take_record_batch};
 use nodedb_types::{Failure, Result};
 
 /// Most existing rows that a statement changes or locks core after core. More are worth doing in parallel.
-pub(super) const IN_TURN_ROWS_MAX: usize = 1000;
+pub(crate) const IN_TURN_ROWS_MAX: usize = 1000;
 
 /// Runs the lanes, which ascend by core, until one fails. `in_turn`: each starts when the one before has ended.
 pub(super) async fn run<T>(

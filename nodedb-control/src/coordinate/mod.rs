@@ -31,6 +31,7 @@ use std::sync::Arc;
 pub(crate) use dependents::put as put_hidden;
 pub(crate) use dependents::{not_present, set_constraints};
 pub(crate) use internal::RunAs;
+pub(crate) use lanes::IN_TURN_ROWS_MAX;
 
 use arrow::array::RecordBatch;
 use futures::StreamExt;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use nodedb_query::catalog::{qualified, quoted};
 use nodedb_types::name::RelationName;
+use nodedb_types::schema::POINT_ID;
 use nodedb_types::{Result, SqlState};
 
 use super::decode::{Field, Lines, Point};
@@ -77,12 +78,13 @@ pub(super) async fn missing(
         let name = RelationName::new(&target.schema, &*needed.measurement);
         let table = session.catalog().collection(&name).cloned();
         let Some(table) = table else {
-            let columns = needed.columns.iter().filter(|(name, _)| name != TIME);
+            let columns = needed.columns.iter();
+            let columns = columns.filter(|(name, _)| name != TIME && name != POINT_ID);
             let columns =
                 columns.map(|(name, data_type)| format!(", {} {data_type}", quoted(name)));
             let create = format!(
                 "CREATE TABLE IF NOT EXISTS {} ({TIME} timestamptz NOT NULL{}) \
-                 WITH (engine = 'timeseries', time_column = '{TIME}')",
+                 WITH (engine = 'timeseries', time_column = '{TIME}', merge_points = true)",
                 qualified(&name),
                 columns.collect::<String>()
             );
@@ -90,7 +92,7 @@ pub(super) async fn missing(
             continue;
         };
         for (column, data_type) in needed.columns {
-            if table.column(&column).is_none() {
+            if table.target_column(&column).is_none() {
                 let (table, quoted) = (qualified(&name), quoted(&column));
                 let add =
                     format!("ALTER TABLE {table} ADD COLUMN IF NOT EXISTS {quoted} {data_type}");

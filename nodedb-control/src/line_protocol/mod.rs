@@ -15,11 +15,15 @@
 //! 2. Where a table or a column is missing, what has been written is taken back, all that the text needs is created
 //!    with ordinary statements ([`define`]), and the text is read again from its start.
 //! 3. Rows take the way of those of a `COPY`. All rows of a text are one transaction.
+//! 4. In a table that merges points, the time and the [`identity`] of a point are the key of its row. Most points are
+//!    new, so they are merged among themselves and appended. When a key is taken, the transaction is rolled back and
+//!    the text is read again, this time to merge its points with the rows.
 //!
 //! A line that cannot be read, or whose row does not fit its table, is left out and named.
 
 mod decode;
 mod define;
+mod identity;
 mod rows;
 mod template;
 
@@ -63,6 +67,22 @@ impl Precision {
             Some(unit) => time.checked_mul(unit),
         }
     }
+
+    /// The nanoseconds that [`Precision::micros`] leaves out.
+    fn nanos(self, time: i64) -> u16 {
+        match self.0 {
+            None => time.rem_euclid(1000) as u16,
+            Some(_) => 0,
+        }
+    }
+}
+
+/// How the points of tables that merge them are written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    /// As new rows; 23505 when one of them is there.
+    Append,
+    Merge,
 }
 
 /// Where points go, and how their times are meant.
@@ -135,9 +155,10 @@ pub async fn write(session: &mut Session, target: &Target, text: &[u8]) -> Resul
     let mut unreadable = Written::default();
     let text = &*readable(text, &mut unreadable);
     let mut unmade = Unmade::new();
+    let mut mode = Mode::Append;
     for _ in 0..ATTEMPTS_MAX {
         session.begin_block(Modes::default())?;
-        match rows::write(session, target, text, &unmade).await {
+        match rows::write(session, target, text, &unmade, mode).await {
             Ok(Some(mut written)) => {
                 session.commit_block().await?;
                 written.refused_count += unreadable.refused_count;
@@ -151,9 +172,14 @@ pub async fn write(session: &mut Session, target: &Target, text: &[u8]) -> Resul
             }
             Err(failure) => {
                 session.roll_back_block().await;
-                // Somebody has changed a table meanwhile.
-                if !failure.retry() && failure.code() != SqlState::ObjectInUse {
-                    return Err(failure);
+                match failure.code() {
+                    SqlState::UniqueViolation if mode == Mode::Append => mode = Mode::Merge,
+                    // Another request writes some of the same points.
+                    SqlState::DeadlockDetected => mode = Mode::Merge,
+                    // Somebody has changed a table meanwhile.
+                    SqlState::ObjectInUse => {}
+                    _ if failure.retry() => {}
+                    _ => return Err(failure),
                 }
             }
         }

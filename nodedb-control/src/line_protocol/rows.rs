@@ -5,14 +5,16 @@ use std::sync::Arc;
 use nodedb_types::datetime::{check_timestamp, date_of_timestamp};
 use nodedb_types::name::RelationName;
 use nodedb_types::numeric::Numeric;
+use nodedb_types::schema::POINT_ID;
 use nodedb_types::{Collection, DataType, Engine, Failure, Result, SqlState, Value, text};
 use smallvec::{SmallVec, smallvec};
 
 use super::decode::{Field, Lines, Point};
+use super::identity::{self, PointId, TagSet};
 use super::template::{Plain, Template};
-use super::{Target, Unmade, Written};
+use super::{Mode, Precision, Target, Unmade, Written};
 use crate::session::Session;
-use crate::session::copy::CopyIn;
+use crate::session::copy::{CopyIn, Merging};
 use crate::sql::timeseries;
 
 /// Lines after which other sessions have their turn.
@@ -20,11 +22,47 @@ const LINES_AT_A_TIME: u64 = 128;
 /// Columns of a row that need no allocation.
 const CELLS_INLINE: usize = 16;
 
+/// What all points of a text have in common.
+struct Request {
+    precision: Precision,
+    /// The time of points that have none, microseconds since 1970.
+    now: i64,
+    /// No other request has it.
+    number: u64,
+    mode: Mode,
+}
+
+impl Request {
+    /// The time of a point, microseconds since 1970.
+    fn time_of(&self, time: Option<i64>) -> Result<i64> {
+        let out_of_range = || Failure::new(SqlState::DatetimeOverflow, "timestamp out of range");
+        check_timestamp(match time {
+            Some(time) => self.precision.micros(time).ok_or_else(out_of_range)?,
+            None => self.now,
+        })
+    }
+
+    /// `tag` returns the value of the tag at a place in the line.
+    fn id_of<'v>(
+        &self,
+        (time, line): (Option<i64>, u64),
+        tags: &mut TagSet,
+        tag: impl Fn(usize) -> &'v [u8],
+    ) -> PointId {
+        match time {
+            Some(time) => tags.id(self.precision.nanos(time), tag),
+            None => identity::unique(self.number, line),
+        }
+    }
+}
+
 /// Writes rows of one table.
 struct Writer {
     measurement: String,
     table: Arc<Collection>,
     copy: CopyIn,
+    /// Set where rows are merged instead of appended.
+    merging: Option<Merging>,
     /// Positions of columns that have a default and are given nevertheless, ascending.
     beside_defaults: Vec<usize>,
     /// By position in the table: the place among the values of a row.
@@ -41,6 +79,7 @@ struct Layout {
     /// Of the tags, then of the fields.
     names: Vec<String>,
     tags: usize,
+    tag_set: TagSet,
     /// Their positions in the table.
     columns: Vec<usize>,
     /// For further lines. It is made when a second line has these names, unless the table needs more than bytes.
@@ -79,8 +118,15 @@ pub(super) async fn write(
     target: &Target,
     text: &str,
     unmade: &Unmade,
+    mode: Mode,
 ) -> Result<Option<Written>> {
-    let now = session.worker.node.clock.time().unix_ms() as i64 * 1000;
+    let clock = &session.worker.node.clock;
+    let request = &Request {
+        precision: target.precision,
+        now: clock.time().unix_ms() as i64 * 1000,
+        number: clock.next().0,
+        mode,
+    };
     let mut written = Written::default();
     let mut writers: Vec<Writer> = Vec::new();
     let (mut lines, mut point) = (Lines::new(text), Point::default());
@@ -89,13 +135,13 @@ pub(super) async fn write(
         if read >= LINES_AT_A_TIME {
             read = 0;
             for writer in &mut writers {
-                writer.copy.flow().await?;
+                writer.flow().await?;
             }
             tokio::task::yield_now().await;
         }
         if let Some(writer) = writers.get_mut(last) {
             let most = LINES_AT_A_TIME - read;
-            let alike = writer.put_alike(&mut lines, target, now, most)?;
+            let alike = writer.put_alike(&mut lines, request, most)?;
             written.rows += alike;
             read += alike;
             if alike == most {
@@ -109,11 +155,17 @@ pub(super) async fn write(
         read += 1;
         let put = match decoded {
             Ok(()) => {
-                let found = writer(session, target, &point, &mut writers, last, unmade);
-                found.and_then(|at| {
-                    last = at;
-                    writers[at].put(&mut point, target, now, line)
-                })
+                let (writers, mode) = (&mut writers, request.mode);
+                match writer(session, target, &point, writers, last, unmade, mode) {
+                    Ok(at) => {
+                        if at != last {
+                            flush_others(writers, at).await?;
+                        }
+                        last = at;
+                        writers[at].put(&mut point, request, line)
+                    }
+                    Err(unfit) => Err(unfit),
+                }
             }
             Err(wrong) => Err(Unfit::Refused(format!(
                 "unable to parse '{}': {} (column {})",
@@ -129,10 +181,22 @@ pub(super) async fn write(
             Err(Unfit::Failed(failure)) => return Err(failure),
         }
     }
-    for writer in writers {
+    for mut writer in writers {
+        writer.flush().await?;
         writer.copy.finish().await?;
     }
     Ok(Some(written))
+}
+
+/// Writes what other writers of the same table hold for merging, so that later lines win over earlier ones.
+async fn flush_others(writers: &mut [Writer], next: usize) -> Result<()> {
+    let table = writers[next].table.id;
+    for (at, writer) in writers.iter_mut().enumerate() {
+        if at != next && writer.table.id == table {
+            writer.flush().await?;
+        }
+    }
+    Ok(())
 }
 
 /// Finds the writer for a point, or begins one. `last`: of the point before.
@@ -143,6 +207,7 @@ fn writer(
     writers: &mut Vec<Writer>,
     last: usize,
     unmade: &Unmade,
+    mode: Mode,
 ) -> std::result::Result<usize, Unfit> {
     let is_of = |writer: &Writer| writer.measurement == point.measurement;
     let known = writers.get(last).filter(|writer| is_of(writer));
@@ -163,7 +228,13 @@ fn writer(
         Some(at) => at,
         None => {
             let measurement = point.measurement.clone().into_owned();
-            writers.push(Writer::new(session, measurement, table, beside_defaults)?);
+            writers.push(Writer::new(
+                session,
+                measurement,
+                table,
+                beside_defaults,
+                mode,
+            )?);
             writers.len() - 1
         }
     };
@@ -212,6 +283,9 @@ fn layout(
     };
     for (at, name) in names.enumerate() {
         let Some(column) = table.column(name) else {
+            if name == POINT_ID && table.point_id().is_some() {
+                return refused(format!("\"{name}\" is the name of a system column"));
+            }
             let key = (point.measurement.to_string(), Some(name.to_string()));
             return match unmade.get(&key) {
                 Some(failure) => refused(failure.message().to_owned()),
@@ -233,6 +307,7 @@ fn layout(
         layout.names.push(name.to_string());
         layout.columns.push(column);
     }
+    layout.tag_set = TagSet::new(&layout.names[..layout.tags]);
     Ok(layout)
 }
 
@@ -242,6 +317,7 @@ impl Writer {
         measurement: String,
         table: Arc<Collection>,
         beside_defaults: Vec<usize>,
+        mode: Mode,
     ) -> Result<Writer> {
         let time = timeseries::time_column(&table)
             .ok_or_else(|| Failure::internal("a time series without a time"))?;
@@ -251,11 +327,18 @@ impl Writer {
             !column.is_generated && (at == time || !has_default)
         };
         let shown = table.shown().map(|(at, _)| at);
-        let given: Vec<usize> = shown.filter(|at| is_given(*at)).collect();
+        let given = shown.filter(|at| is_given(*at));
+        let given: Vec<usize> = given.chain(table.point_id()).collect();
         let place = |at: usize| given.iter().position(|own| *own == at);
         let places: Vec<Option<usize>> = (0..table.columns.len()).map(place).collect();
+        let mut copy = session.write_rows(&table, &given, "points in line protocol")?;
+        if mode == Mode::Append && table.point_id().is_some() {
+            copy.expect_duplicates();
+        }
+        let merges = mode == Mode::Merge && table.point_id().is_some();
         Ok(Writer {
-            copy: session.write_rows(&table, &given, "points in line protocol")?,
+            merging: merges.then(|| Merging::new(session, &copy)).transpose()?,
+            copy,
             time: places[time].unwrap_or_default(),
             values: vec![Value::Null; given.len()],
             layout: Layout::default(),
@@ -266,21 +349,37 @@ impl Writer {
         })
     }
 
+    /// Sends rows on when there are many.
+    async fn flow(&mut self) -> Result<()> {
+        if self.merging.as_ref().is_some_and(Merging::is_full) {
+            self.flush().await?;
+        }
+        self.copy.flow().await
+    }
+
+    /// Writes the rows that are held for merging.
+    async fn flush(&mut self) -> Result<()> {
+        match &mut self.merging {
+            Some(merging) => merging.flush(&mut self.copy).await,
+            None => Ok(()),
+        }
+    }
+
     fn put(
         &mut self,
         point: &mut Point<'_>,
-        target: &Target,
-        now: i64,
+        request: &Request,
         line: u64,
     ) -> std::result::Result<(), Unfit> {
         self.layout.lines += 1;
-        if self.layout.lines == 2 && self.copy.takes_cells() {
+        if self.layout.lines == 2 && self.merging.is_none() && self.copy.takes_cells() {
             self.layout.template = Template::of(point);
         }
-        let filled = self.fill(point, target, now);
-        let pushed = match filled {
-            Ok(()) => self.copy.push(&mut self.values, line)?,
-            Err(reason) => Err(reason),
+        let filled = self.fill(point, request, line);
+        let pushed = match (filled, &mut self.merging) {
+            (Ok(()), None) => self.copy.push(&mut self.values, line)?,
+            (Ok(()), Some(merging)) => merging.push(&mut self.copy, &mut self.values)?,
+            (Err(reason), _) => Err(reason),
         };
         pushed.map_err(|failure| {
             self.values.fill(Value::Null);
@@ -290,13 +389,7 @@ impl Writer {
 
     /// Writes up to `most` of the next lines, as long as the template reads them and their values have the types of
     /// their columns. Returns how many these are.
-    fn put_alike(
-        &mut self,
-        lines: &mut Lines<'_>,
-        target: &Target,
-        now: i64,
-        most: u64,
-    ) -> Result<u64> {
+    fn put_alike(&mut self, lines: &mut Lines<'_>, request: &Request, most: u64) -> Result<u64> {
         let Some(template) = &self.layout.template else {
             return Ok(0);
         };
@@ -305,17 +398,28 @@ impl Writer {
         if table.columns[time_column].data_type == DataType::Date {
             return Ok(0);
         }
-        let mut values = Vec::with_capacity(columns.len());
+        let mut values: Vec<Plain<'_>> = Vec::with_capacity(columns.len());
         let mut numbers = vec![[0; 8]; columns.len()];
         for done in 0..most {
             let Some(line) = template.read(lines.rest(), &mut values) else {
                 return Ok(done);
             };
-            let Ok(time) = time_of(line.time, target, now).map(i64::to_le_bytes) else {
+            let Ok(time) = request.time_of(line.time).map(i64::to_le_bytes) else {
                 return Ok(done);
             };
+            let id = table.point_id().map(|column| {
+                let tag = |place: usize| match values[place] {
+                    Plain::Text(tag) => tag,
+                    _ => &[],
+                };
+                let place = (line.time, lines.next_line());
+                (column, request.id_of(place, &mut self.layout.tag_set, tag))
+            });
             let mut cells: SmallVec<[_; CELLS_INLINE]> = smallvec![None; table.columns.len()];
             cells[time_column] = Some(&time[..]);
+            if let Some((column, id)) = &id {
+                cells[*column] = Some(&id[..]);
+            }
             for ((value, number), column) in values.iter().zip(&mut numbers).zip(columns) {
                 cells[*column] = cell_of(*value, &table.columns[*column].data_type, number);
                 if cells[*column].is_none() {
@@ -330,7 +434,12 @@ impl Writer {
         Ok(most)
     }
 
-    fn fill(&mut self, point: &mut Point<'_>, target: &Target, now: i64) -> Result<()> {
+    fn fill(&mut self, point: &mut Point<'_>, request: &Request, line: u64) -> Result<()> {
+        if let Some(place) = self.table.point_id().and_then(|at| self.places[at]) {
+            let tag = |place: usize| point.tags[place].1.as_bytes();
+            let id = request.id_of((point.time, line), &mut self.layout.tag_set, tag);
+            self.values[place] = Value::Uuid(id);
+        }
         let Layout { tags, columns, .. } = &self.layout;
         let value = |table: &Collection, column: usize, field: Field<'_>| {
             value_of(field, &table.columns[column].data_type).map_err(|failure| {
@@ -353,7 +462,7 @@ impl Writer {
                 self.values[place] = value(&self.table, *column, field)?;
             }
         }
-        let time = time_of(point.time, target, now)?;
+        let time = request.time_of(point.time)?;
         let time_column = timeseries::time_column(&self.table).unwrap_or_default();
         self.values[self.time] = match self.table.columns[time_column].data_type {
             DataType::Date => Value::Date(date_of_timestamp(time)),
@@ -362,15 +471,6 @@ impl Writer {
         };
         Ok(())
     }
-}
-
-/// The time of a point, microseconds since 1970.
-fn time_of(time: Option<i64>, target: &Target, now: i64) -> Result<i64> {
-    let out_of_range = || Failure::new(SqlState::DatetimeOverflow, "timestamp out of range");
-    check_timestamp(match time {
-        Some(time) => target.precision.micros(time).ok_or_else(out_of_range)?,
-        None => now,
-    })
 }
 
 /// The bytes that a row has for a value; `None` when the column needs a conversion or a check. Those of a number are

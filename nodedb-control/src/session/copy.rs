@@ -10,6 +10,7 @@
 pub mod binary;
 mod columns;
 mod file;
+mod merge;
 mod options;
 
 use std::collections::HashSet;
@@ -21,7 +22,8 @@ use nodedb_query::catalog::{SessionInfo, Setting, qualified, quoted};
 use nodedb_query::plan::{Command, WritePlan, WriteSource};
 use nodedb_query::{BindContext, Bound, NewRow, RowMaker};
 use nodedb_types::budget;
-use nodedb_types::schema::{AtCommit, DOCUMENT};
+use nodedb_types::limits::MERGED_POINTS_BYTES_MAX;
+use nodedb_types::schema::AtCommit;
 use nodedb_types::{Collection, DataType, Failure, Result, ShardId, SqlState, Value};
 use sqlparser::ast;
 
@@ -39,6 +41,7 @@ use crate::sql::ddl;
 use crate::sql::parse::{self, Parsed};
 pub use binary::ReadBinary;
 use columns::{Columns, Input};
+pub use merge::Merging;
 use options::Options;
 pub use options::OutOptions;
 
@@ -58,6 +61,8 @@ pub struct CopyIn {
     load: Option<Load>,
     /// They are held, however many there are.
     is_held: bool,
+    /// See [`CopyIn::expect_duplicates`].
+    expects_duplicates: bool,
     /// Columns on which other keys depend.
     watched: Arc<[usize]>,
     /// Of the session, for row policies.
@@ -78,6 +83,8 @@ struct Held {
 impl Held {
     /// Bytes that are charged at a time.
     const CHARGE_BYTES: usize = 16 << 10;
+    /// Rows that are handled before other sessions have their turn.
+    const ROWS_AT_A_TIME: usize = 2048;
 
     fn new(worker: &Worker) -> Held {
         Held {
@@ -215,6 +222,7 @@ impl Session {
             (&self.info, &settings),
             &collection,
             &positions,
+            None,
             catalog,
         )?;
         let limits = self.limits();
@@ -241,6 +249,7 @@ impl Session {
             held: Held::new(&self.worker),
             load: None,
             is_held: false,
+            expects_duplicates: false,
         })
     }
 }
@@ -251,6 +260,7 @@ fn bind_insert(
     (info, settings): (&SessionInfo, &[Setting]),
     collection: &Collection,
     positions: &[usize],
+    on_conflict: Option<ast::OnInsert>,
     snapshot: Arc<Snapshot>,
 ) -> Result<Arc<Bound>> {
     let who = Arc::new(snapshot.authority(info.role));
@@ -267,10 +277,11 @@ fn bind_insert(
         ),
     };
     let text = format!("INSERT INTO {} {rows}", qualified(&collection.name));
-    let parsed = parse::parse(&text)?.remove(0);
-    let parse::Statement::Sql(statement) = &parsed.statement else {
+    let mut statement = parse::one(&text)?;
+    let ast::Statement::Insert(insert) = &mut statement else {
         return Err(Failure::internal("an INSERT parsed as something else"));
     };
+    insert.on = on_conflict;
     let context = BindContext {
         catalog: Arc::new(SessionCatalog {
             snapshot,
@@ -282,7 +293,7 @@ fn bind_insert(
         session: info,
         text: &text,
     };
-    nodedb_query::bind(statement, &[], &context).map(Arc::new)
+    nodedb_query::bind(&statement, &[], &context).map(Arc::new)
 }
 
 /// Whether a failure is about the values of a row, so that other rows can be written.
@@ -326,8 +337,7 @@ fn positions(collection: &Collection, columns: &[ast::Ident]) -> Result<Vec<usiz
 }
 
 fn position(collection: &Collection, name: &str) -> Result<usize> {
-    let document = collection.document().filter(|_| name == DOCUMENT);
-    collection.column(name).or(document).ok_or_else(|| {
+    collection.target_column(name).ok_or_else(|| {
         Failure::new(
             SqlState::UndefinedColumn,
             format!(
@@ -421,7 +431,12 @@ impl CopyIn {
 
     async fn send_full(&mut self) -> Result<()> {
         let load_bytes_min = self.caller.worker.node.facts.load_bytes_min;
-        if self.load.is_none() && !self.is_held && self.held.bytes > load_bytes_min {
+        let held_max = match self.expects_duplicates {
+            true => MERGED_POINTS_BYTES_MAX,
+            false => load_bytes_min,
+        };
+        if self.load.is_none() && !self.is_held && self.held.bytes > held_max {
+            self.merge_held().await?;
             self.begin_load().await?;
         }
         match &mut self.load {
@@ -440,11 +455,13 @@ impl CopyIn {
                 begun => break begun?,
             }
         };
-        let Some(mut load) = begun else {
+        let Some(load) = begun else {
             self.is_held = true;
             return Ok(());
         };
-        for (shard, held) in self.held.iter() {
+        let load = self.load.insert(load);
+        let held = std::mem::replace(&mut self.held, Held::new(&self.caller.worker));
+        for (at, (shard, held)) in held.iter().enumerate() {
             let row = NewRow {
                 shard,
                 key: held.key,
@@ -453,16 +470,22 @@ impl CopyIn {
             };
             let pushed = load.push(row, held.line);
             pushed.map_err(|failure| at_line(failure, &table.name, held.line))?;
+            if (at + 1).is_multiple_of(Held::ROWS_AT_A_TIME) {
+                load.send_full().await?;
+                tokio::task::yield_now().await;
+            }
         }
-        self.held = Held::new(&self.caller.worker);
-        self.load = Some(load);
         Ok(())
     }
 
     /// The data has ended: writes the rows.
     pub async fn finish(mut self) -> Result<Execution> {
         let written = self.write().await;
-        let written = written.inspect_err(|f| self.running.failed(f));
+        let written = written.inspect_err(|failure| {
+            if !self.expects_duplicates || failure.code() != SqlState::UniqueViolation {
+                self.running.failed(failure);
+            }
+        });
         let rows = written.map_err(|f| self.redacted(f))?;
         Ok(Execution::done(Tag::Changed("COPY", rows)))
     }
@@ -478,6 +501,12 @@ impl CopyIn {
 
     async fn write(&mut self) -> Result<u64> {
         while self.take_row(true)? {}
+        if self.expects_duplicates && self.load.is_none() {
+            self.merge_held().await?;
+            if self.held.bytes > self.caller.worker.node.facts.load_bytes_min {
+                self.begin_load().await?;
+            }
+        }
         if let Some(load) = self.load.take() {
             return load.finish().await;
         }
@@ -500,6 +529,12 @@ impl CopyIn {
         };
         let rows: Vec<RowWrite> = self.held.iter().map(write).collect();
         self.held.rows = RowList::default();
+        self.write_keyed(rows).await
+    }
+
+    /// Writes rows with distinct keys as one statement.
+    async fn write_keyed(&mut self, rows: Vec<RowWrite>) -> Result<u64> {
+        let collection = self.columns.collection.clone();
         let done = loop {
             self.renew()?;
             let plan = |rows| WritePlan {
@@ -556,6 +591,7 @@ impl CopyIn {
             (info, &self.settings),
             collection,
             positions,
+            None,
             catalog,
         )?;
         self.watched = bound.watched();

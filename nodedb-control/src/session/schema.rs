@@ -136,7 +136,7 @@ impl Session {
                     return Err(Failure::unsupported("a collection without columns"));
                 }
                 self.check_definitions(&collection, text)?;
-                if collection.has_key() && collection.key_name.is_none() {
+                if collection.has_primary_key() && collection.key_name.is_none() {
                     collection.key_name = free_key_name(&collection.name, &catalog);
                 }
                 let sequences = serial::sequences(&mut collection, &columns, &catalog)?;

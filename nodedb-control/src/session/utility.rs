@@ -686,7 +686,7 @@ impl Session {
                     text(column.name.clone()),
                     text(column.data_type.name()),
                     Value::Bool(!column.not_null),
-                    Value::Bool(collection.is_key(i)),
+                    Value::Bool(collection.has_primary_key() && collection.is_key(i)),
                     text(indexes.join(", ")),
                 ]
             })

@@ -3,16 +3,16 @@
 use nodedb_query::catalog::quoted;
 use nodedb_types::schema::{DOCUMENT, Reference};
 use nodedb_types::sequence::Sequence;
-use nodedb_types::{Collection, DataType, Index, RelationName, Result};
+use nodedb_types::{Collection, DataType, Failure, Index, RelationName, Result};
 use sqlparser::ast::helpers::stmt_create_table::CreateTableBuilder;
-use sqlparser::ast::{ColumnDef, Ident, ObjectName, TableConstraint};
+use sqlparser::ast::{ColumnDef, Ident, ObjectName, SqlOption, TableConstraint};
 use sqlparser::tokenizer::Token;
 
 use super::ddl::{
     self, check_key_types, check_of, check_width, fold, key_name, set_key, table_constraint,
 };
 use super::tokens::{LineStarts, tokenize};
-use super::{constraint, serial};
+use super::{constraint, key_value, options, serial, timeseries};
 use crate::catalog::Snapshot;
 
 /// A collection with another column, the unique indexes that come with it, and its sequence. The ids of both
@@ -39,6 +39,7 @@ pub fn with_column(
     let defined = ddl::column(&plain.columns[0], name, catalog)?;
     changed.columns.push(defined.column);
     if defined.is_key {
+        refuse_key_of_points(collection)?;
         set_key(&mut changed.key, vec![at], &collection.name)?;
         changed.columns[at].not_null = true;
         check_key_types(&changed)?;
@@ -85,6 +86,7 @@ pub fn with_key(
     catalog: &Snapshot,
 ) -> Result<Collection> {
     let mut changed = collection.clone();
+    refuse_key_of_points(collection)?;
     let positions = table_constraint(constraint, &collection.columns)?;
     set_key(&mut changed.key, positions, &collection.name)?;
     changed.key_name = match key_name(constraint)? {
@@ -95,6 +97,34 @@ pub fn with_key(
         changed.columns[*column].not_null = true;
     }
     check_key_types(&changed)?;
+    Ok(changed)
+}
+
+fn refuse_key_of_points(collection: &Collection) -> Result<()> {
+    match collection.point_id() {
+        Some(_) => Err(timeseries::key_beside_points()),
+        None => Ok(()),
+    }
+}
+
+/// A collection with the options of `ALTER TABLE … SET (…)`.
+pub fn with_options(collection: &Collection, options: &[SqlOption]) -> Result<Collection> {
+    let mut changed = collection.clone();
+    let given = options::read(options, collection.engine)?;
+    if given
+        .engine
+        .is_some_and(|engine| engine != collection.engine)
+    {
+        return Err(Failure::unsupported("changing the engine of a table"));
+    }
+    changed.is_audited = given.is_audited.unwrap_or(changed.is_audited);
+    changed
+        .options
+        .retain(|(name, _)| !given.names_of_engine.contains(name));
+    changed.options.extend(given.of_engine);
+    changed.options.sort();
+    key_value::change(&mut changed, &given.names_of_engine)?;
+    timeseries::apply(&mut changed)?;
     Ok(changed)
 }
 

@@ -290,7 +290,7 @@ fn reference(
     }
     let to_columns = match constraint.referred_columns.is_empty() {
         false => positions(to, &constraint.referred_columns, "foreign key constraint")?,
-        true if to.has_key() => to.key.clone(),
+        true if to.has_primary_key() => to.key.clone(),
         true => {
             return Err(Failure::new(
                 SqlState::UndefinedObject,
@@ -377,7 +377,7 @@ fn is_check_or_reference(collection: &Collection, name: &str) -> bool {
 
 fn is_key_constraint(collection: &Collection, catalog: &Snapshot, name: &str) -> bool {
     let mut indexes = catalog.indexes_of(collection.id);
-    collection.has_key() && collection.key_name() == name
+    collection.has_primary_key() && collection.key_name() == name
         || indexes.any(|i| *i.name == *name && i.unique.is_some_and(|u| u.is_constraint))
 }
 

@@ -238,7 +238,7 @@ pub fn collection_as(
             other => other,
         };
     }
-    timeseries::check(&collection)?;
+    timeseries::apply(&mut collection)?;
     Ok(collection)
 }
 

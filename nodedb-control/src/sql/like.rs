@@ -249,7 +249,7 @@ impl Copied<'_> {
                 let names = columns.iter().map(|at| quoted(&source.columns[*at].name));
                 names.collect::<Vec<_>>().join(", ")
             };
-            if source.has_key() {
+            if source.has_primary_key() {
                 items.push(format!("PRIMARY KEY ({})", names(&source.key)));
             }
             for index in self.catalog.indexes_of(source.id) {

@@ -69,6 +69,7 @@ const ENGINES: &[(Engine, &[&str])] = &[
     (
         Engine::Timeseries,
         &[
+            timeseries::MERGE_POINTS,
             timeseries::PERIOD,
             timeseries::RETENTION,
             timeseries::TIME_COLUMN,

@@ -1,7 +1,12 @@
-//! Options of tables with the engine `timeseries`: which column has the time, and how long rows are kept.
+//! Options of tables with the engine `timeseries`: which column has the time, how long rows are kept, and whether
+//! points are merged.
 
 use nodedb_types::datetime::Interval;
+use nodedb_types::schema::POINT_ID;
 use nodedb_types::{Collection, Column, DataType, Engine, Failure, Result, SqlState, Value, text};
+
+use super::ddl::check_width;
+use crate::catalog::columns::dropped;
 
 /// The column with the time of a row.
 pub const TIME_COLUMN: &str = "time_column";
@@ -9,6 +14,8 @@ pub const TIME_COLUMN: &str = "time_column";
 pub const PERIOD: &str = "period";
 /// How old rows get.
 pub const RETENTION: &str = "retention";
+/// Whether a point in line protocol is merged with an earlier one that has the same tags and the same time.
+pub const MERGE_POINTS: &str = "merge_points";
 
 /// The column that a table gets whose rows have an age and no column for it.
 const TIME: &str = "time";
@@ -79,7 +86,68 @@ pub fn complete(collection: &mut Collection) -> Result<()> {
         collection.options.push(time);
         collection.options.sort();
     }
+    apply(collection)
+}
+
+/// Checks the options of a table, and gives it the key of points or takes that away as they say. The rows of a table
+/// whose key has changed must be written again.
+pub fn apply(collection: &mut Collection) -> Result<()> {
+    let mut options = collection.options.iter_mut();
+    if let Some((_, value)) = options.find(|(name, _)| name == MERGE_POINTS) {
+        let Ok(Value::Bool(is_on)) = text::parse(value, &DataType::Bool) else {
+            let message = format!("invalid value for boolean option \"{MERGE_POINTS}\": {value}");
+            return Err(Failure::new(SqlState::InvalidParameterValue, message));
+        };
+        *value = is_on.to_string();
+    }
+    let Some(time) = time_column(collection).filter(|_| merges_points(collection)) else {
+        if let Some(at) = collection.point_id() {
+            collection.columns[at] = dropped(at, DataType::Uuid);
+            collection.key.clear();
+        }
+        return check(collection);
+    };
+    if collection.has_primary_key() {
+        return Err(key_beside_points());
+    }
+    let point_id = collection.point_id().unwrap_or(collection.columns.len());
+    if point_id == collection.columns.len() {
+        check_width(point_id + 1)?;
+        collection.columns.push(Column {
+            not_null: true,
+            // A row that SQL inserts equals no point.
+            default: Some("gen_random_uuid()".to_owned()),
+            is_hidden: true,
+            ..Column::new(POINT_ID, DataType::Uuid)
+        });
+    }
+    collection.columns[time].not_null = true;
+    collection.key = vec![time, point_id];
     check(collection)
+}
+
+fn merges_points(collection: &Collection) -> bool {
+    option(collection, MERGE_POINTS) == Some("true")
+}
+
+/// The 0A000 for a primary key of a table that merges points.
+pub fn key_beside_points() -> Failure {
+    Failure::unsupported("a primary key in a table that merges points").with_hint(format!(
+        "Use a unique constraint, or set {MERGE_POINTS} to false."
+    ))
+}
+
+fn check_merging(collection: &Collection) -> Result<()> {
+    if collection.column(POINT_ID).is_some() {
+        let message = format!("column name \"{POINT_ID}\" conflicts with a system column name");
+        return Err(Failure::new(SqlState::DuplicateColumn, message));
+    }
+    let time = time_column(collection).map(|at| collection.columns[at].data_type);
+    if time == Some(DataType::Date) || option(collection, TIME_COLUMN).is_none() {
+        let message = "merging points needs a time column of type timestamptz or timestamp";
+        return Err(Failure::new(SqlState::InvalidTableDefinition, message));
+    }
+    Ok(())
 }
 
 /// Fails when the options of a time series do not fit its definition.
@@ -89,6 +157,9 @@ pub fn check(collection: &Collection) -> Result<()> {
     }
     period(collection)?;
     retention(collection)?;
+    if merges_points(collection) {
+        check_merging(collection)?;
+    }
     let Some(name) = option(collection, TIME_COLUMN) else {
         return match option(collection, RETENTION).or(option(collection, PERIOD)) {
             None => Ok(()),

@@ -1,6 +1,7 @@
 //! Names in scope: relations of a FROM clause and their columns.
 
 use nodedb_types::name::OWN_TEMPORARY;
+use nodedb_types::schema::POINT_ID;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
 use sqlparser::tokenizer::Span;
@@ -145,6 +146,22 @@ impl Scope {
         found
     }
 
+    /// The hidden columns that the name [`POINT_ID`] can mean.
+    fn point_ids(&self, relation: Option<(Option<&str>, &str)>) -> Vec<NamedColumn> {
+        let is_meant =
+            |r: &&NamedRelation| relation.is_none_or(|(schema, name)| r.is_called(schema, name));
+        let column = |r: &NamedRelation| {
+            let scan = r.scan.as_ref()?;
+            Some(NamedColumn {
+                name: POINT_ID.to_owned(),
+                id: scan.columns[scan.collection.point_id()?],
+                data_type: DataType::Uuid,
+            })
+        };
+        let relations = self.relations.iter().filter(is_meant);
+        relations.filter_map(column).collect()
+    }
+
     /// Makes a relation of the columns that a join has merged: `USING (a, b) AS name`. They are
     /// named by it alone, besides standing in `*` as ever.
     pub(super) fn name_merged(&mut self, name: String, names: &[String]) -> Result<()> {
@@ -222,7 +239,12 @@ impl Binder<'_> {
                 let message = format!("table reference \"{wanted}\" is ambiguous");
                 return Err(self.at(Failure::new(SqlState::AmbiguousAlias, message), span));
             }
-            let found = scope.find(wanted, &name);
+            let mut found = scope.find(wanted, &name);
+            let point_ids = match found.is_empty() && name == POINT_ID {
+                true => scope.point_ids(wanted),
+                false => Vec::new(),
+            };
+            found.extend(&point_ids);
             match found[..] {
                 [] if scope.relations.iter().any(|r| r.document.is_some()) => {
                     let scope = scope.clone();

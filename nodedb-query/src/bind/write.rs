@@ -134,7 +134,10 @@ impl Binder<'_> {
             };
             targets.truncate(width);
         }
-        self.may_write(&collection, Privilege::Insert, &targets)?;
+        // No privilege can be granted on the id of a point.
+        let mut granted = targets.clone();
+        granted.retain(|at| Some(*at) != collection.point_id());
+        self.may_write(&collection, Privilege::Insert, &granted)?;
         let conflict = self.conflict(insert.on.as_ref(), &scan, &relation)?;
         let conflict_assigned = conflict.assigned();
         if !conflict_assigned.is_empty() {
@@ -334,8 +337,7 @@ impl Binder<'_> {
     }
 
     fn target_column(&self, collection: &Collection, name: &str) -> Result<usize> {
-        let document = collection.document().filter(|_| name == DOCUMENT);
-        collection.column(name).or(document).ok_or_else(|| {
+        collection.target_column(name).ok_or_else(|| {
             let failure = Failure::new(
                 SqlState::UndefinedColumn,
                 format!(

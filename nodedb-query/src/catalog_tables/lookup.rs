@@ -150,7 +150,7 @@ pub(crate) fn relation_names(catalog: &Arc<dyn Catalog>) -> Vec<(i64, RelationNa
     let mut names = Vec::new();
     for collection in catalog.collections() {
         names.push((collection_oid(collection.id), collection.name.clone()));
-        if collection.has_key() {
+        if collection.has_primary_key() {
             let key = collection.name.beside(collection.key_name());
             names.push((key_index_oid(&collection), key));
         }
@@ -196,7 +196,7 @@ pub(crate) fn view_definitions(catalog: &Arc<dyn Catalog>) -> Vec<(i64, Value)> 
 pub fn index_definitions(catalog: &Arc<dyn Catalog>) -> Vec<(i64, Value)> {
     let mut definitions = Vec::new();
     for collection in catalog.collections() {
-        if collection.has_key() {
+        if collection.has_primary_key() {
             let text = format!(
                 "CREATE UNIQUE INDEX {} ON {} USING btree ({})",
                 quoted(&collection.key_name()),
@@ -271,7 +271,8 @@ pub fn index_definition(collection: &Collection, index: &Index) -> String {
 pub(crate) fn index_columns(catalog: &Arc<dyn Catalog>) -> Vec<(i64, i64, String)> {
     let mut columns = Vec::new();
     for collection in catalog.collections() {
-        for (i, column) in collection.key.iter().enumerate() {
+        let key = collection.key.iter();
+        for (i, column) in key.filter(|_| collection.has_primary_key()).enumerate() {
             let name = collection.columns[*column].name.clone();
             columns.push((key_index_oid(&collection), i as i64 + 1, name));
         }
@@ -288,7 +289,7 @@ pub(crate) fn index_columns(catalog: &Arc<dyn Catalog>) -> Vec<(i64, i64, String
 pub(crate) fn constraint_definitions(catalog: &Arc<dyn Catalog>) -> Vec<(i64, Value)> {
     let mut definitions = Vec::new();
     for collection in catalog.collections() {
-        if collection.has_key() {
+        if collection.has_primary_key() {
             let text = format!(
                 "PRIMARY KEY ({})",
                 quoted_columns(&collection, &collection.key)

@@ -157,7 +157,7 @@ fn classes(snapshot: &Snapshot) -> Vec<Row> {
             namespace,
             method_oid("heap"),
             collection.columns.len(),
-            collection.has_key() || !indexes.is_empty(),
+            collection.has_primary_key() || !indexes.is_empty(),
         );
         own(&mut row, &collection.access);
         row[ROW_SECURITY] = Value::Bool(collection.policies.is_enabled);
@@ -178,7 +178,7 @@ fn classes(snapshot: &Snapshot) -> Vec<Row> {
             row[PERSISTENCE] = text(lasting);
             rows.push(row);
         };
-        if collection.has_key() {
+        if collection.has_primary_key() {
             let (id, name) = (key_index_oid(&collection), collection.key_name());
             add_index(id, &name, "btree", collection.key.len());
         }
@@ -309,7 +309,7 @@ fn attributes(snapshot: &Snapshot) -> Vec<Row> {
                 ));
             }
         };
-        if collection.has_key() {
+        if collection.has_primary_key() {
             indexed(key_index_oid(&collection), &collection.key);
         }
         for index in snapshot.catalog.indexes(collection.id) {
@@ -399,7 +399,7 @@ fn each_index(snapshot: &Snapshot, mut f: impl FnMut(&Arc<Collection>, &Arc<Inde
 fn indexes(snapshot: &Snapshot) -> Vec<Row> {
     let mut rows = Vec::new();
     for collection in snapshot.catalog.collections() {
-        if collection.has_key() {
+        if collection.has_primary_key() {
             rows.push(index_row(
                 key_index_oid(&collection),
                 &collection,
@@ -496,7 +496,7 @@ fn constraints(snapshot: &Snapshot) -> Vec<Row> {
         let namespace = namespace_of(&snapshot.catalog, &collection.name);
         let on = (collection_oid(collection.id), namespace);
         let own = snapshot.catalog.indexes(collection.id);
-        if collection.has_key() {
+        if collection.has_primary_key() {
             let (id, index) = (constraint_oid(collection), key_index_oid(collection));
             let name = collection.key_name();
             rows.push(constraint(id, &name, "p", on, index, &collection.key));
@@ -539,7 +539,8 @@ fn tables(snapshot: &Snapshot) -> Vec<Row> {
     let mut rows = Vec::new();
     let roles = Roles::of(snapshot);
     for collection in snapshot.catalog.collections() {
-        let has_index = collection.has_key() || !snapshot.catalog.indexes(collection.id).is_empty();
+        let has_index =
+            collection.has_primary_key() || !snapshot.catalog.indexes(collection.id).is_empty();
         rows.push(vec![
             text(collection.name.schema()),
             text(&*collection.name),
@@ -569,7 +570,7 @@ fn index_view(snapshot: &Snapshot) -> Vec<Row> {
                 definition,
             ]);
         };
-        if collection.has_key() {
+        if collection.has_primary_key() {
             add(key_index_oid(&collection), collection.key_name());
         }
         for index in snapshot.catalog.indexes(collection.id) {

@@ -92,7 +92,7 @@ pub(super) fn relations(catalog: &Arc<dyn Catalog>) -> Vec<(i64, Relation)> {
     };
     for table in catalog.collections() {
         let index = || Object::Index(Access::of(table.access.owner));
-        if table.has_key() {
+        if table.has_primary_key() {
             let name = table.name.beside(table.key_name());
             add(key_index_oid(&table), &name, index());
         }

@@ -275,7 +275,7 @@ fn each_constraint(
 ) {
     let all = snapshot.catalog.collections();
     for collection in &all {
-        if collection.has_key() {
+        if collection.has_primary_key() {
             let name = collection.key_name();
             see(&name, "PRIMARY KEY", collection, &collection.key, None);
         }

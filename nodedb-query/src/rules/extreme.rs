@@ -175,7 +175,7 @@ fn order_by(input: &Rel, of: &Expr, descending: bool) -> Option<Known> {
     let meant = chain.column(*id, *data_type);
     let position = bare_column(&meant).and_then(|id| scan.position(id))?;
     let mut indexes = scan.indexes.iter();
-    if scan.collection.key.first() == Some(&position) {
+    if scan.collection.has_primary_key() && scan.collection.key.first() == Some(&position) {
         return Some(Known::Key);
     }
     if indexes.any(|i| i.method == "btree" && i.is_natural() && i.columns == [position]) {

@@ -84,7 +84,7 @@ fn order_of(
     } else {
         Direction::Ascending
     };
-    if scan.collection.has_key() && is_by_key(scan, keys, first.descending) {
+    if scan.collection.has_primary_key() && is_by_key(scan, keys, first.descending) {
         return Ok(Some((Order::Key(direction), None)));
     }
     let first_column = bare_column(&first.expr);

@@ -258,7 +258,9 @@ impl<'a> Sources<'a> {
             return Ok(None);
         };
         let collection = &self.scan.collection;
+        // Spans of time are found faster by the zone maps than by the key of points.
         if let Some(first) = collection.key.first()
+            && collection.has_primary_key()
             && let Some(op) = ordered::of_column(collection, *first, &call)
         {
             let placed = self.scan.shards.filter(|_| collection.key.len() == 1);

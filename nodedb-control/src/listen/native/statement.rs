@@ -134,7 +134,7 @@ fn key_of(collection: &Collection) -> Result<&str> {
 }
 
 fn check_key(collection: &Collection) -> Result<()> {
-    match collection.has_key() {
+    match collection.has_primary_key() {
         true => Ok(()),
         false => Err(Failure::new(
             SqlState::ObjectNotInPrerequisiteState,

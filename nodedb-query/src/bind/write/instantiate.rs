@@ -151,7 +151,7 @@ impl WriteTemplate {
     }
 
     /// What is done at a row with the same primary key, and at one with the same values in a unique index.
-    fn on_conflict(
+    pub(super) fn on_conflict(
         &self,
         conflict: &Conflict,
         checks: &Arc<Checks>,

@@ -57,6 +57,19 @@ impl Bound {
             Template::Query(..) | Template::Lock(_) | Template::Parts(..) => Err(no_insert()),
         }
     }
+
+    /// What the `ON CONFLICT` of such an `INSERT` does with a row that has the same key.
+    pub fn on_conflict(&self, environment: &Environment) -> Result<OnConflict> {
+        let Template::Write(write) = &self.template else {
+            return Err(no_insert());
+        };
+        let WriteKind::Rows { conflict, .. } = &write.kind else {
+            return Err(no_insert());
+        };
+        let given = Given::new(&[], environment);
+        let (by_key, _) = write.on_conflict(conflict, &write.checks(&given)?, &given)?;
+        Ok(by_key)
+    }
 }
 
 fn no_insert() -> Failure {
@@ -147,13 +160,11 @@ impl RowMaker {
         })
     }
 
-    /// Whether [`RowMaker::make_of_cells`] may be used: the collection has no declared key, nothing is computed or
-    /// checked but NOT NULL, and columns that are not given are NULL.
+    /// Whether [`RowMaker::make_of_cells`] may be used: nothing is computed or checked but NOT NULL, and columns that
+    /// are not given are NULL.
     pub fn takes_cells(&self) -> bool {
         let is_plain = |cell: &Cell| matches!(cell, Cell::Given(_) | Cell::Constant(Value::Null));
-        !self.collection.has_key()
-            && self.checks.is_only_not_null()
-            && self.cells.iter().all(is_plain)
+        self.checks.is_only_not_null() && self.cells.iter().all(is_plain)
     }
 
     /// Makes a row from the bytes of all columns of the collection, as `nodedb_types::row` has them. The caller has
@@ -166,8 +177,21 @@ impl RowMaker {
             return None;
         }
         row::encode_cells_into(cells, &mut self.row).ok()?;
-        self.take_hidden_key();
+        match self.collection.has_key() {
+            true => self.encode_key_of_row().ok()?,
+            false => self.take_hidden_key(),
+        }
         Some(self.made())
+    }
+
+    fn encode_key_of_row(&mut self) -> Result<()> {
+        let row = row::RowView::new(&self.row)?;
+        self.key.clear();
+        for column in &self.collection.key {
+            let value = row.column(*column, &self.types[*column])?;
+            key::encode(&value.to_owned(), &mut self.key)?;
+        }
+        key::check_length(&self.key)
     }
 
     fn take_hidden_key(&mut self) {

@@ -1,0 +1,56 @@
+//! The id of a point: what tells it from other points of the same microsecond.
+//!
+//! It is stored in the column [`POINT_ID`](nodedb_types::schema::POINT_ID) and in dumps, so its bytes never change:
+//!
+//! | at | size | point with a timestamp | point without |
+//! |---:|---:|---|---|
+//! | 0 | 2 | nanoseconds beyond the microsecond | `FF FF` |
+//! | 2 | 14 | the last bytes of the XXH3-128 hash of the tags | a number of the request (8), that of the line (6) |
+//!
+//! Numbers are big-endian, so rows sort by their nanoseconds. Tags are hashed in the order of their names, each as
+//! name, `00`, value, `00`; neither can hold that byte. A tag that a point does not have adds nothing, so ids stay the
+//! same when a table gets more tags. A point without a timestamp cannot be recognized when it is sent again, and has an
+//! id that no other one has.
+
+use xxhash_rust::xxh3::xxh3_128;
+
+pub type PointId = [u8; 16];
+
+/// Hashes the tags of points that have the same names in the same order.
+#[derive(Default)]
+pub struct TagSet {
+    /// Each name with its place in the line, sorted.
+    names: Vec<(String, usize)>,
+    /// Kept for its memory.
+    bytes: Vec<u8>,
+}
+
+impl TagSet {
+    pub fn new(names: &[String]) -> TagSet {
+        let mut names: Vec<(String, usize)> = names.iter().cloned().zip(0..).collect();
+        names.sort_unstable();
+        TagSet {
+            names,
+            bytes: Vec::new(),
+        }
+    }
+
+    /// The id of a point with a timestamp. `value` returns the value of the tag at a place in the line.
+    pub fn id<'v>(&mut self, nanos: u16, value: impl Fn(usize) -> &'v [u8]) -> PointId {
+        self.bytes.clear();
+        for (name, place) in &self.names {
+            for part in [name.as_bytes(), value(*place)] {
+                self.bytes.extend_from_slice(part);
+                self.bytes.push(0);
+            }
+        }
+        let mut id = xxh3_128(&self.bytes).to_be_bytes();
+        id[..2].copy_from_slice(&nanos.to_be_bytes());
+        id
+    }
+}
+
+/// The id of a point without a timestamp.
+pub fn unique(request: u64, line: u64) -> PointId {
+    (0xFFFF << 112 | u128::from(request) << 48 | u128::from(line)).to_be_bytes()
+}

@@ -1,0 +1,229 @@
+//! Rows that are merged with those that have their keys: values replace what is there, and NULLs keep it.
+//!
+//! 1. Rows with one key are merged in memory, in the order of their arrival.
+//! 2. The results are written as by `INSERT … ON CONFLICT DO UPDATE`, so constraints and row policies hold.
+//! 3. A row that would change nothing is not written. It needs no `UPDATE` privilege and is no event of a stream.
+//!
+//! Rows are written in the order of cores and keys, so two writers of the same rows do not deadlock.
+//!
+//! That is several times slower than a load. Rows that share keys only among themselves are therefore merged as bytes
+//! and then loaded ([`CopyIn::expect_duplicates`]).
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use nodedb_bridge::account::Charge;
+use nodedb_bridge::expression::{Rewrite, RowRewrite};
+use nodedb_bridge::plan::{OnConflict, RowAction, RowWrite};
+use nodedb_query::NewRow;
+use nodedb_types::limits::MERGED_POINTS_BYTES_MAX;
+use nodedb_types::row::{self, RowView};
+use nodedb_types::{Collection, Failure, Result, Value, key};
+use sqlparser::ast::{self, Ident, ObjectName};
+
+use super::{CopyIn, Held, bind_insert, is_of_row};
+use crate::coordinate::IN_TURN_ROWS_MAX;
+use crate::session::Session;
+
+/// What a [`CopyIn`] needs in addition to merge its rows. It must be part of a transaction.
+pub struct Merging {
+    on_conflict: OnConflict,
+    /// Places of the key's columns among the values of a row.
+    key_places: Vec<usize>,
+    /// Rows that are not written yet, by key, each with the values that it was made from.
+    pending: BTreeMap<Vec<u8>, (Vec<Value>, RowWrite)>,
+    bytes: usize,
+    memory: Charge,
+}
+
+/// Merges a proposed row into a stored one, on its core.
+#[derive(Debug)]
+struct MergeRow {
+    /// Positions of the columns that are given, without those of the key.
+    columns: Vec<usize>,
+    /// Assigns these columns from the proposed row, or says why the role must not.
+    update: Result<Arc<dyn RowRewrite>>,
+}
+
+impl RowRewrite for MergeRow {
+    fn rewrite(&self, current: &[u8], proposed: Option<&[u8]>) -> Result<Rewrite> {
+        let proposed = proposed.ok_or_else(|| Failure::internal("a merge without a new row"))?;
+        let (old, new) = (RowView::new(current)?, RowView::new(proposed)?);
+        let mut merged = vec![None; new.columns()];
+        let mut is_changed = false;
+        for at in &self.columns {
+            let stored = old.column_bytes(*at)?;
+            merged[*at] = new.column_bytes(*at)?.or(stored);
+            is_changed |= merged[*at] != stored;
+        }
+        if !is_changed {
+            return Ok(Rewrite::Keep);
+        }
+        let update = self.update.as_ref().map_err(Failure::clone)?;
+        update.rewrite(current, Some(&row::encode_cells(&merged)?))
+    }
+}
+
+/// `ON CONFLICT ON CONSTRAINT key DO UPDATE SET column = excluded.column, …`
+fn assigning(collection: &Collection, columns: &[usize]) -> ast::OnInsert {
+    let name = |name: &str| Ident::with_quote('"', name);
+    let assignment = |at: &usize| {
+        let column = name(&collection.columns[*at].name);
+        ast::Assignment {
+            target: ast::AssignmentTarget::ColumnName(ObjectName::from(vec![column.clone()])),
+            value: ast::Expr::CompoundIdentifier(vec![name("excluded"), column]),
+        }
+    };
+    let key = ObjectName::from(vec![name(&collection.key_name())]);
+    ast::OnInsert::OnConflict(ast::OnConflict {
+        conflict_target: Some(ast::ConflictTarget::OnConstraint(key)),
+        action: ast::OnConflictAction::DoUpdate(ast::DoUpdate {
+            assignments: columns.iter().map(assignment).collect(),
+            selection: None,
+        }),
+    })
+}
+
+impl CopyIn {
+    /// Rows are held longer, and those with one key are merged where the table computes and checks nothing. Any other
+    /// duplicate fails with 23505, which is not logged: the caller writes all rows again with a [`Merging`].
+    pub fn expect_duplicates(&mut self) {
+        self.expects_duplicates = true;
+    }
+
+    /// Merges the held rows that have the same key.
+    pub(super) async fn merge_held(&mut self) -> Result<()> {
+        if !self.expects_duplicates || !self.takes_cells() {
+            return Ok(());
+        }
+        let rows = &self.held.rows;
+        let mut first_of_key = HashMap::with_capacity(rows.len());
+        // By position: what takes the place of a row. `None` for one that was merged into an earlier row.
+        let mut changed: HashMap<usize, Option<Vec<u8>>> = HashMap::new();
+        for (at, row) in rows.iter().enumerate() {
+            let first = *first_of_key.entry(row.key).or_insert(at);
+            if first != at {
+                let earlier = changed.remove(&first).flatten();
+                let merged = overlaid(earlier.as_deref().unwrap_or(rows.get(first).row), row.row)?;
+                changed.extend([(first, Some(merged)), (at, None)]);
+            }
+            if (at + 1).is_multiple_of(Held::ROWS_AT_A_TIME) {
+                tokio::task::yield_now().await;
+            }
+        }
+        drop(first_of_key);
+        if changed.is_empty() {
+            return Ok(());
+        }
+        let mut held = Held::new(&self.caller.worker);
+        for (at, (shard, old)) in self.held.iter().enumerate() {
+            if let Some(row) = changed.get(&at).map_or(Some(old.row), Option::as_deref) {
+                let (key, values) = (old.key, None);
+                held.push(
+                    NewRow {
+                        shard,
+                        key,
+                        row,
+                        values,
+                    },
+                    old.line,
+                )?;
+            }
+        }
+        self.held = held;
+        Ok(())
+    }
+}
+
+/// A later row with the values of an earlier one in the place of its NULLs.
+fn overlaid(earlier: &[u8], later: &[u8]) -> Result<Vec<u8>> {
+    let (earlier, later) = (RowView::new(earlier)?, RowView::new(later)?);
+    let cell = |at| Ok(later.column_bytes(at)?.or(earlier.column_bytes(at)?));
+    row::encode_cells(&(0..later.columns()).map(cell).collect::<Result<Vec<_>>>()?)
+}
+
+impl Merging {
+    /// For the rows of `copy`, which must give all columns of the key.
+    pub fn new(session: &Session, copy: &CopyIn) -> Result<Merging> {
+        let (table, positions) = (&copy.columns.collection, &copy.columns.positions);
+        let place = |column: &usize| positions.iter().position(|at| at == column);
+        let key_places: Option<Vec<usize>> = table.key.iter().map(place).collect();
+        let mut columns = positions.clone();
+        columns.retain(|at| !table.is_key(*at));
+        let bound = bind_insert(
+            &session.worker,
+            (&session.info, &copy.settings),
+            table,
+            positions,
+            Some(assigning(table, &columns)),
+            session.catalog(),
+        );
+        let update = bound.and_then(|bound| match bound.on_conflict(&session.environment())? {
+            OnConflict::Rewrite(update) => Ok(update),
+            OnConflict::Fail | OnConflict::Nothing => Err(Failure::internal("no update")),
+        });
+        Ok(Merging {
+            on_conflict: OnConflict::Rewrite(Arc::new(MergeRow { columns, update })),
+            key_places: key_places.ok_or_else(|| Failure::internal("a merge without a key"))?,
+            pending: BTreeMap::new(),
+            bytes: 0,
+            memory: Charge::new(session.worker.node.account()),
+        })
+    }
+
+    /// Adds a row as [`CopyIn::push`] does.
+    pub fn push(
+        &mut self,
+        copy: &mut CopyIn,
+        values: &mut [Value],
+    ) -> Result<std::result::Result<(), Failure>> {
+        let key = key::of_all(self.key_places.iter().map(|at| &values[*at]))?;
+        if let Some((earlier, _)) = self.pending.get(&key) {
+            let both = values.iter_mut().zip(earlier);
+            for (value, earlier) in both.filter(|(value, _)| value.is_null()) {
+                value.clone_from(earlier);
+            }
+        }
+        let merged = values.to_vec();
+        let made = match copy.maker.make(values) {
+            Err(failure) if is_of_row(&failure) => return Ok(Err(failure)),
+            made => made?,
+        };
+        let bytes = 2 * (key.len() + made.row.len()) + size_of_val(&merged[..]);
+        let bytes = bytes + size_of::<(Vec<u8>, Vec<Value>, RowWrite)>();
+        self.memory.add(bytes)?;
+        self.bytes += bytes;
+        let write = RowWrite {
+            shard: made.shard,
+            key: made.key.into(),
+            action: RowAction::Insert {
+                row: made.row.into(),
+                on_conflict: self.on_conflict.clone(),
+            },
+        };
+        self.pending.insert(key, (merged, write));
+        Ok(Ok(()))
+    }
+
+    /// Whether [`Merging::flush`] is due.
+    pub fn is_full(&self) -> bool {
+        self.bytes >= MERGED_POINTS_BYTES_MAX
+    }
+
+    /// Writes the rows that are pending.
+    pub async fn flush(&mut self, copy: &mut CopyIn) -> Result<()> {
+        let worker = copy.caller.worker.clone();
+        let pending = std::mem::take(&mut self.pending).into_values();
+        let mut rows: Vec<RowWrite> = pending.map(|(_, write)| write).collect();
+        rows.sort_by_key(|row| worker.dispatcher.core_of(row.shard));
+        // So many rows are locked core after core.
+        for rows in rows.chunks(IN_TURN_ROWS_MAX) {
+            // A statement of its own sees what earlier ones have written.
+            copy.caller.command = copy.caller.command.as_ref().map(|command| command.again());
+            let written = copy.write_keyed(rows.to_vec()).await;
+            written.map_err(|failure| copy.redacted(failure))?;
+        }
+        (self.bytes, self.memory) = (0, Charge::new(worker.node.account()));
+        Ok(())
+    }
+}
