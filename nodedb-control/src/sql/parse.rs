@@ -13,7 +13,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
-use nodedb_query::catalog::BEFORE_EXPRESSION;
+use nodedb_query::catalog::{BEFORE_EXPRESSION, quoted};
 use nodedb_types::budget;
 use nodedb_types::{Failure, Result, SqlState};
 use sqlparser::ast;
@@ -196,11 +196,13 @@ fn statements(text: &str) -> Result<Vec<Parsed>> {
     }
 }
 
-/// 42601 for a word that touches a number: `10k` would otherwise be read as `10 AS k`.
+/// 42601 for a word that touches a number: `10k` would otherwise be read as `10 AS k`. A reserved word is no alias,
+/// so `a > 0and b` stays valid, and so do stored views that have it.
 fn check_numbers(text: &str, tokens: &[TokenWithSpan]) -> Result<()> {
     let is_junk = |pair: &&[TokenWithSpan]| match (&pair[0].token, &pair[1].token) {
         (Token::Number(..), Token::Word(word)) => {
-            word.quote_style.is_none() && pair[0].span.end == pair[1].span.start
+            let is_free = |name: String| quoted(&name) == name || !name.is_ascii();
+            word.quote_style.is_none() && pair[0].span.end == pair[1].span.start && is_free(word.value.to_lowercase())
         }
         _ => false,
     };

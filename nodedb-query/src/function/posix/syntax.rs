@@ -418,14 +418,18 @@ impl Parser<'_> {
             'y' => return Ok(Node::Assertion(Assertion::WordBoundary)),
             'Y' => return Ok(Node::Assertion(Assertion::NotWordBoundary)),
             'a' => 0x07,
-            'b' => 0x08,
+            // A backspace and a backslash in PostgreSQL. In most dialects, and in policies that an earlier release has
+            // stored, they are word boundaries, so either reading would silently change what a pattern matches.
+            'b' | 'B' => {
+                return Err(Failure::unsupported(format!("the escape \\{c} in a regular expression"))
+                    .with_hint(r"Write \y for a word boundary, \Y for its opposite, \u0008 for a backspace or \\ for a backslash."));
+            }
             't' => 0x09,
             'n' => 0x0A,
             'v' => 0x0B,
             'f' => 0x0C,
             'r' => 0x0D,
             'e' => 0x1B,
-            'B' => u32::from('\\'),
             'c' => u32::from(self.next_char().ok_or_else(bad_escape)?) & 0x1F,
             'u' => self.code(16, 4, 4)?,
             'U' => self.code(16, 8, 8)?,
