@@ -441,7 +441,7 @@ impl Config {
             }
             let name = name.to_ascii_lowercase();
             let mut names = SETTINGS.iter().map(|setting| setting.name);
-            // For a service named nodedb-http, Kubernetes sets NODEDB_HTTP_PORT=tcp://10.0.0.1:6480.
+            // For a service named nodedb-http, Kubernetes sets NODEDB_HTTP_PORT=tcp://192.0.2.1:6480.
             if value.starts_with("tcp://") {
                 config.ignored.push((variable, None));
             } else if names.clone().any(|known| known == name) {
@@ -533,8 +533,8 @@ mod tests {
     fn variables_of_other_programs_are_ignored() {
         let environment = [
             ("NODEDB_PGPORT", "1"),
-            ("NODEDB_SERVICE_HOST", "10.0.0.1"),
-            ("NODEDB_HTTP_PORT", "tcp://10.0.0.1:6480"),
+            ("NODEDB_SERVICE_HOST", "192.0.2.1"),
+            ("NODEDB_HTTP_PORT", "tcp://192.0.2.1:6480"),
         ];
         let config = Config::load(None, pairs(&environment), pairs(&[])).unwrap();
         assert!(config.given.is_empty());
