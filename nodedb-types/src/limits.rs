@@ -163,6 +163,8 @@ pub const STREAM_RETENTION_BYTES: u64 = 1 << 30;
 /// `truncate` and `reset` events that a change stream keeps. The catalog holds a table definition
 /// for each of them in memory. Events before the oldest one are not kept.
 pub const STREAM_TABLE_EVENTS_MAX: usize = 1024;
+/// Columns in all these definitions of one stream, which bounds their memory at a few megabytes.
+pub const STREAM_HISTORY_COLUMNS_MAX: usize = 32 * STREAM_TABLE_EVENTS_MAX;
 /// Reads of change streams that are open at a time. One that waits for news holds next to nothing;
 /// one whose client has stalled holds three pieces of about [`STREAM_PAGE_BYTES`].
 pub const STREAM_READERS_MAX: usize = 1024;

@@ -129,6 +129,9 @@ pub fn read(array: &dyn Array, row: usize, to: &DataType, nanos: Nanoseconds) ->
     if *array.data_type() == Arrow::Null || array.is_null(row) {
         return Ok(Value::Null);
     }
+    if let Arrow::Dictionary(_, values) = array.data_type() {
+        return read(&cell_as(array, row, values)?, 0, to, nanos);
+    }
     match (to, items(array, row)) {
         (DataType::Vector(_), Some(items)) => return vector_of(&items)?.coerce(to),
         (DataType::Array(element), Some(items)) => {
@@ -176,13 +179,16 @@ fn items(array: &dyn Array, row: usize) -> Option<ArrayRef> {
     })
 }
 
+/// One cell as an array of another Arrow type.
+fn cell_as(array: &dyn Array, row: usize, to: &Arrow) -> Result<ArrayRef> {
+    arrow::compute::cast(&array.slice(row, 1), to)
+        .map_err(|error| Failure::new(SqlState::DataCorrupted, error.to_string()))
+}
+
 /// A cell that is neither NULL nor nested, as a value of its own type.
 fn plain(array: &dyn Array, row: usize) -> Result<Value> {
     let own = type_of(array.data_type());
-    let recast = |to: &Arrow| {
-        arrow::compute::cast(&array.slice(row, 1), to)
-            .map_err(|error| Failure::new(SqlState::DataCorrupted, error.to_string()))
-    };
+    let recast = |to: &Arrow| cell_as(array, row, to);
     let value = match array.data_type() {
         Arrow::Dictionary(_, values) => {
             return read(&recast(values)?, 0, &own, Nanoseconds::Truncated);
@@ -331,8 +337,15 @@ fn exact(value: Value, to: &DataType) -> Result<Value> {
         (Value::Numeric(v), _) if is_integer => {
             Numeric::new(v.round_to_integer(), 0).is_ok_and(|whole| whole == *v)
         }
-        (Value::Int8(v), DataType::Float8) if *v as f64 as i128 != i128::from(*v) => {
-            let message = format!("type double precision cannot hold all digits of {v}");
+        (Value::Int8(_) | Value::Numeric(_), DataType::Float8)
+            if shown(&value)
+                .parse::<i128>()
+                .is_ok_and(|whole| whole as f64 as i128 != whole) =>
+        {
+            let message = format!(
+                "type double precision cannot hold all digits of {}",
+                shown(&value)
+            );
             return Err(Failure::new(SqlState::NumericOutOfRange, message));
         }
         (Value::Timestamp(us) | Value::TimestampTz(us), DataType::Date) => us % DAY_US == 0,

@@ -439,6 +439,44 @@ async fn only_a_point_that_changes_its_row_needs_to_update_it() {
     assert_eq!(send("m w=5 1").await, 204);
     let sums = crate::load::rows(&client, "SELECT sum FROM m ORDER BY time").await;
     assert_eq!(sums, [[Some("6".to_owned())], [Some("5".to_owned())]]);
+    // An equal point is not acknowledged when the stored one is hidden from its sender.
+    run("ALTER TABLE m ADD COLUMN tenant text DEFAULT current_user; ALTER TABLE m ENABLE ROW LEVEL SECURITY").await;
+    run("CREATE POLICY own ON m USING (tenant = current_user)").await;
+    assert_eq!(send("m v=1 1").await, 403);
+    assert_eq!(send("m v=7 7000").await, 204);
+    assert_eq!(send("m v=7 7000").await, 204);
+}
+
+/// The row gets too old while the transaction that ends the retention is open, so its deletion waits for the table.
+#[tokio::test]
+async fn a_deletion_that_has_waited_heeds_the_new_definition() {
+    let folder = Folder::new("retention_ended");
+    let server = start(&folder, "data", 2);
+    let (client, other) = (server.connect().await, server.connect().await);
+    let run = async |sql: &str| client.batch_execute(sql).await.expect(sql);
+    let until = async |sql: &str| {
+        let mut ticks = tokio::time::interval(Duration::from_millis(50));
+        let begun = Instant::now();
+        while crate::load::rows(&other, sql).await.is_empty() {
+            assert!(begun.elapsed() < Duration::from_secs(60), "{sql}");
+            ticks.tick().await;
+        }
+    };
+    let options = "WITH (engine = 'timeseries', time_column = 'at', retention = '1 second')";
+    run(&format!(
+        "CREATE TABLE t (at timestamptz) {options}; CREATE TABLE witness (at timestamptz) {options}"
+    ))
+    .await;
+    run("CREATE TABLE begun AS SELECT now() AS at; INSERT INTO t VALUES (now())").await;
+    run("BEGIN; ALTER TABLE t RESET (retention)").await;
+    let before = crate::load::rows(&client, "SELECT count(*) FROM t").await;
+    until("SELECT 1 FROM begun WHERE now() > at + interval '3 seconds'").await;
+    run("COMMIT; INSERT INTO witness VALUES ('2001-01-01+00')").await;
+    until("SELECT 1 FROM witness HAVING count(*) = 0").await;
+    assert_eq!(
+        crate::load::rows(&client, "SELECT count(*) FROM t").await,
+        before
+    );
 }
 
 #[tokio::test]

@@ -11,14 +11,14 @@
 //!    announced commits, so none passes a schema change that is durable but not published yet.
 //! 3. The entry is published with the catalog. Its timestamp is that of the commit; a start reads
 //!    it from the version of the row ([`load`]).
-//! 4. A stream keeps its newest [`STREAM_TABLE_EVENTS_MAX`] entries.
+//! 4. A stream keeps its newest [`STREAM_TABLE_EVENTS_MAX`] entries, and fewer of a wide table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use nodedb_bridge::port::TableEvent;
 use nodedb_types::access::Policies;
-use nodedb_types::limits::STREAM_TABLE_EVENTS_MAX;
+use nodedb_types::limits::{STREAM_HISTORY_COLUMNS_MAX, STREAM_TABLE_EVENTS_MAX};
 use nodedb_types::schema::Stream;
 use nodedb_types::{
     Collection, CollectionId, CommitTs, DataType, Failure, Result, StreamId, Value,
@@ -171,7 +171,13 @@ async fn extend(
 
 /// How many old entries are deleted when one is added.
 fn surplus(history: &[Entry]) -> usize {
-    (history.len() + 1).saturating_sub(STREAM_TABLE_EVENTS_MAX)
+    let mut columns = 0;
+    let newest_first = history.iter().rev().take(STREAM_TABLE_EVENTS_MAX - 1);
+    let kept = newest_first.take_while(|entry| {
+        columns += entry.before.columns.len();
+        columns <= STREAM_HISTORY_COLUMNS_MAX
+    });
+    history.len() - kept.count()
 }
 
 /// A definition without the parts that readers of old events do not need.

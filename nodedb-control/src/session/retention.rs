@@ -28,8 +28,10 @@ use sqlparser::ast;
 
 use super::Session;
 use super::activity::Origin;
+use crate::coordinate::relation;
 use crate::node::Worker;
 use crate::shutdown::Stage;
+use crate::sql::transaction::Modes;
 use crate::sql::{parse, timeseries};
 use span::Span;
 
@@ -160,9 +162,12 @@ impl Pass {
         let is_own = |of: &Collection| of.id == self.table.id;
         let has_own = guards.iter().any(|(of, _)| is_own(of));
         guards.retain(|(of, _)| span.heeds_own_references || !is_own(of));
-        let failure = match ask(session, span.deletion(&guards)?, &span.values()).await {
-            Ok(_) if guards.is_empty() => return Ok(true),
-            Ok(_) => {
+        let failure = match self
+            .run_deletion(session, span.deletion(&guards)?, &span.values())
+            .await
+        {
+            Ok(()) if guards.is_empty() => return Ok(true),
+            Ok(()) => {
                 let left = ask(session, span.summary()?, &span.values()).await?;
                 if let Some(Value::Int8(left)) = left.first() {
                     self.kept += left;
@@ -186,6 +191,35 @@ impl Pass {
             }
         }
         Ok(false)
+    }
+
+    /// Runs a `DELETE` in a transaction that locks the table first. The statement has only the table's name, which may
+    /// belong to another table by now, and the retention may have been changed since the pass began.
+    async fn run_deletion(
+        &self,
+        session: &mut Session,
+        deletion: ast::Statement,
+        parameters: &[Value],
+    ) -> Result<()> {
+        session.begin_block(Modes::default())?;
+        let deleted = async {
+            let caller = session.caller([].into(), &session.limits());
+            relation::share(&caller, self.table.id).await?;
+            if session.catalog().collection_by_id(self.table.id) != Some(&self.table) {
+                return Err(Failure::new(
+                    SqlState::ObjectInUse,
+                    "the table was changed meanwhile",
+                ));
+            }
+            ask(session, deletion, parameters).await
+        };
+        match deleted.await {
+            Ok(_) => session.commit_block().await,
+            Err(failure) => {
+                session.roll_back_block().await;
+                Err(failure)
+            }
+        }
     }
 
     /// Logs the number of old rows that stay, when it has changed.

@@ -202,7 +202,9 @@ fn check_numbers(text: &str, tokens: &[TokenWithSpan]) -> Result<()> {
     let is_junk = |pair: &&[TokenWithSpan]| match (&pair[0].token, &pair[1].token) {
         (Token::Number(..), Token::Word(word)) => {
             let is_free = |name: String| quoted(&name) == name || !name.is_ascii();
-            word.quote_style.is_none() && pair[0].span.end == pair[1].span.start && is_free(word.value.to_lowercase())
+            word.quote_style.is_none()
+                && pair[0].span.end == pair[1].span.start
+                && is_free(word.value.to_lowercase())
         }
         _ => false,
     };

@@ -2,7 +2,8 @@
 //!
 //! 1. Rows with one key are merged in memory, in the order of their arrival.
 //! 2. The results are written as by `INSERT … ON CONFLICT DO UPDATE`, so constraints and row policies hold.
-//! 3. A row that would change nothing is not written. It needs no `UPDATE` privilege and is no event of a stream.
+//! 3. A row that would change nothing is not written. It is no event of a stream, and needs no `UPDATE` privilege
+//!    unless row policies hold.
 //!
 //! Rows are written in the order of cores and keys, so two writers of the same rows do not deadlock.
 //!
@@ -43,6 +44,8 @@ struct MergeRow {
     columns: Vec<usize>,
     /// Assigns these columns from the proposed row, or says why the role must not.
     update: Result<Arc<dyn RowRewrite>>,
+    /// Row policies hold for the role. An equal row may then be that of another tenant, which only `update` can tell.
+    is_guarded: bool,
 }
 
 impl RowRewrite for MergeRow {
@@ -56,11 +59,12 @@ impl RowRewrite for MergeRow {
             merged[*at] = new.column_bytes(*at)?.or(stored);
             is_changed |= merged[*at] != stored;
         }
-        if !is_changed {
+        if !is_changed && !self.is_guarded {
             return Ok(Rewrite::Keep);
         }
         let update = self.update.as_ref().map_err(Failure::clone)?;
-        update.rewrite(current, Some(&row::encode_cells(&merged)?))
+        let rewrite = update.rewrite(current, Some(&row::encode_cells(&merged)?))?;
+        Ok(if is_changed { rewrite } else { Rewrite::Keep })
     }
 }
 
@@ -162,8 +166,13 @@ impl Merging {
             OnConflict::Rewrite(update) => Ok(update),
             OnConflict::Fail | OnConflict::Nothing => Err(Failure::internal("no update")),
         });
+        let is_guarded = table.policies.hold_for(&table.access, &session.who());
         Ok(Merging {
-            on_conflict: OnConflict::Rewrite(Arc::new(MergeRow { columns, update })),
+            on_conflict: OnConflict::Rewrite(Arc::new(MergeRow {
+                columns,
+                update,
+                is_guarded,
+            })),
             key_places: key_places.ok_or_else(|| Failure::internal("a merge without a key"))?,
             pending: BTreeMap::new(),
             bytes: 0,

@@ -36,9 +36,12 @@ pub fn check_privileges(
     {
         return Err(denied("schema", name));
     }
-    let may = |column| may_read(who, stream, table, Part::Column(column));
+    // No grant can name the hidden column of a point's identity, which follows from its tags.
+    let may = |column| {
+        table.point_id() == Some(column) || may_read(who, stream, table, Part::Column(column))
+    };
     // A table may have no columns.
-    let by_columns = table.kept().next().is_some() && table.kept().all(may);
+    let by_columns = table.kept().any(|at| table.point_id() != Some(at)) && table.kept().all(may);
     match by_columns || may_read(who, stream, table, Part::Stream(stream.id)) {
         true => Ok(()),
         false => Err(denied("change stream", &stream.name)),
@@ -136,7 +139,12 @@ fn shared<T: PartialEq>(items: Vec<T>, known: Option<&Arc<[T]>>) -> Arc<[T]> {
 fn applied_to(test: &Arc<dyn RowTest>, present: &Collection, old: &Collection) -> Arc<dyn RowTest> {
     let data_type = |table: &Collection, at: usize| table.columns.get(at).map(|c| c.data_type);
     let is_same = |at: &usize| data_type(old, *at) == data_type(present, *at);
-    match test.columns().iter().all(is_same) {
+    // A field that the policy reads may have been a column then.
+    let reads_fields = present
+        .document()
+        .is_some_and(|at| test.columns().contains(&at));
+    let has_dropped = old.shown().any(|(at, _)| present.columns[at].is_hidden);
+    match test.columns().iter().all(is_same) && !(reads_fields && has_dropped) {
         true => test.clone(),
         false => Arc::new(NoRows),
     }
