@@ -284,7 +284,8 @@ async fn keyed(caller: &Caller, target: Target, rows: Vec<RowWrite>) -> Result<D
     let one_core = rows.iter().all(|r| dispatcher.core_of(r.shard) == core);
     // What RETURNING computes may fail, and then nothing is written.
     let returning = target.returning.as_ref();
-    let is_plain = returning.is_none_or(|returning| returning.projection.is_plain());
+    let is_plain =
+        returning.is_none_or(|r| r.projection.is_plain() && !r.projection.repeats_columns());
     if one_core && is_plain && bytes <= ONE_TURN_BYTES_MAX {
         return one_turn(caller, target, rows).await;
     }

@@ -208,6 +208,12 @@ impl Execution {
             (None, Some(limits)) => limits.guard(rows.next()).await.and_then(Option::transpose),
             (None, None) => rows.next().await.transpose(),
         };
+        let next = next.and_then(|batch| {
+            batch
+                .iter()
+                .try_for_each(super::row_size::check)
+                .map(|()| batch)
+        });
         if let (Err(failure), Some(running)) = (&next, &self.running) {
             running.failed(failure);
         }

@@ -47,6 +47,7 @@ pub(crate) mod program;
 pub mod read;
 pub mod registry;
 pub mod retention;
+mod row_size;
 mod schema;
 mod set_config;
 pub mod settings;

@@ -100,6 +100,13 @@ impl Projection {
         self.expressions.iter().all(is_column)
     }
 
+    /// Whether it shows an input column more than once, so that a result row can be much larger than a stored one.
+    pub fn repeats_columns(&self) -> bool {
+        let mut seen = std::collections::BTreeSet::new();
+        let is_repeated = |e: &Expr| matches!(e, Expr::Column { id, .. } if !seen.insert(*id));
+        self.expressions.iter().any(is_repeated)
+    }
+
     /// The result rows of a batch, typed as `nodedb_types::arrow_map` maps the columns.
     /// Fails with the SQLSTATE of the expression that fails.
     pub fn apply(&self, batch: &RecordBatch) -> Result<RecordBatch> {

@@ -110,12 +110,16 @@ impl KeyRead {
             expressions.push(output_positions(e, scan, &mut output)?);
         }
         let columns = query.columns.iter().map(|(_, c)| c.clone()).collect();
+        let projection = Projection::new(columns, expressions);
+        // A core would copy each repetition into the row that it sends.
+        let shown = positions.into_iter().collect::<Option<_>>();
+        let shown = shown.filter(|_| !projection.repeats_columns());
         Some(KeyRead {
             collection: scan.collection.clone(),
             key,
             output: output.into(),
-            projection: Arc::new(Projection::new(columns, expressions)),
-            shown: positions.into_iter().collect(),
+            projection: Arc::new(projection),
+            shown,
         })
     }
 

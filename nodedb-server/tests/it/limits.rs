@@ -43,6 +43,29 @@ async fn first_failure(client: &Client, statement: impl Fn(usize) -> String) -> 
 }
 
 #[test]
+fn a_result_row_is_charged_for_each_copy_of_a_value() {
+    with_clients(async |client, _| {
+        let table = "CREATE TABLE t (id int PRIMARY KEY, a text); INSERT INTO t VALUES (1, repeat('x', 400000))";
+        client.batch_execute(table).await.expect("a table");
+        let copies = ["a"; 1000].join(", ");
+        for sql in [
+            format!("SELECT {copies} FROM (SELECT repeat('x', 2000000) AS a) x"),
+            format!("SELECT {copies} FROM t"),
+            format!("SELECT {copies} FROM t WHERE id = 1"),
+            format!("DELETE FROM t WHERE id = 1 RETURNING {copies}"),
+        ] {
+            assert_eq!(
+                answer(&client, &sql).await,
+                "53200",
+                "{}",
+                &sql[sql.len() - 30..]
+            );
+        }
+        assert_eq!(answer(&client, "SELECT count(*) FROM t").await, "1");
+    });
+}
+
+#[test]
 fn nested_constructs_take_polynomial_time() {
     with_clients(async |client, _| {
         let table = "CREATE TABLE t (n int PRIMARY KEY); INSERT INTO t VALUES (2)";
