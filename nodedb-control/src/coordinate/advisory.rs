@@ -482,6 +482,7 @@ mod tests {
             Arc::new(Owner {
                 session: SessionId(session),
                 txn: AtomicU64::new(0),
+                held: AtomicUsize::new(0),
             })
         };
         let (a, b, c) = (owner(1), owner(2), owner(3));
