@@ -25,6 +25,7 @@ use crate::coordinate::batch::Batches;
 use crate::coordinate::deadlock::Victims;
 use crate::coordinate::relation::Relations;
 use crate::dispatch::Dispatcher;
+use crate::listen::buffers::Buffers;
 use crate::listen::login::Logins;
 use crate::listen::resp::scan::Cursors;
 use crate::listen::resp::watch::Watches;
@@ -62,6 +63,8 @@ pub struct Node {
     pub memory: Arc<MemoryPool>,
     /// The part of it that sessions may keep between their statements.
     pub kept: Arc<MemoryPool>,
+    /// Large messages that connections hold.
+    pub buffers: Arc<Buffers>,
     pub clock: Arc<Clock>,
     pub catalog: Published,
     /// Held by the one schema change that runs.
@@ -139,6 +142,7 @@ impl Node {
         let ids = clock.clone();
         let memory = MemoryPool::new(facts.statements_memory_max);
         Arc::new(Node {
+            buffers: Buffers::new(memory.limit()),
             kept: memory.part(memory.limit() / KEPT_SHARE_OF_NODE),
             memory,
             offload: OnceLock::new(),

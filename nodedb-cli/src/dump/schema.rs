@@ -145,6 +145,7 @@ impl Schema {
             .map(|table| all.write_table(table, &mut before));
         let tables = tables.collect::<Result<_>>()?;
         all.write_owners(&mut before)?;
+        all.write_late_defaults(&mut before)?;
         let mut after = String::new();
         // Foreign keys may refer to what only an index keeps unique.
         all.write_indexes(&mut after)?;
@@ -323,8 +324,33 @@ impl Definitions {
             None if column.text(7) == "s" => {
                 text + &format!(" GENERATED ALWAYS AS ({}) STORED", column.text(6))
             }
+            None if self.needs_identity(column) => text,
             None => text + " DEFAULT " + column.text(6),
         }
+    }
+
+    /// Whether the default of a column may name the sequence of an identity column, which is made with its table.
+    fn needs_identity(&self, column: &Row) -> bool {
+        let default = column.text(6).replace("''", "'");
+        let is_named = |sequence: &Row| {
+            default.contains(sequence.text(0).rsplit('.').next().unwrap_or_default())
+        };
+        let mut identities = self.sequences.iter().filter(|s| s.text(10) == "i");
+        column.text(5).is_empty() && column.text(7).is_empty() && identities.any(is_named)
+    }
+
+    /// The defaults that [`Definitions::column`] has left out.
+    fn write_late_defaults(&self, out: &mut String) -> Result<()> {
+        for column in self.columns.iter().filter(|c| self.needs_identity(c)) {
+            if let Some(table) = self.tables.iter().find(|t| t.text(0) == column.text(0)) {
+                let (of, name, default) = (table.text(2), column.text(2), column.text(6));
+                writeln!(
+                    out,
+                    "ALTER TABLE {of} ALTER COLUMN {name} SET DEFAULT {default};\n"
+                )?;
+            }
+        }
+        Ok(())
     }
 
     /// Which sequences go with a column.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use nodedb_server::Pieces;
 use nodedb_types::arrow_map::BatchBuilder;
+use nodedb_types::limits::COLUMNS_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, text as values};
 
 use super::infer::{Guess, Written};
@@ -112,7 +113,7 @@ impl Sample {
         if let Reader::Fields(_, names) = &reader {
             for at in 0..names.len() {
                 let known = place_of(names, at, &self.names);
-                places.push(known.unwrap_or_else(|| self.add_column(&names[at])));
+                places.push(known.map_or_else(|| self.add_column(&names[at]), Ok)?);
             }
         }
         let most = SAMPLE_ROWS.saturating_sub(self.rows);
@@ -145,7 +146,7 @@ impl Sample {
                 };
                 for (at, (name, value)) in members.into_iter().enumerate() {
                     let place = position(&self.names, &name, at);
-                    let place = place.unwrap_or_else(|| self.add_column(&name));
+                    let place = place.map_or_else(|| self.add_column(&name), Ok)?;
                     if value != "null" {
                         let (written, text) = Written::of_json(value);
                         self.guesses[place].see(written, text);
@@ -156,10 +157,16 @@ impl Sample {
         Ok(true)
     }
 
-    fn add_column(&mut self, name: &str) -> usize {
+    fn add_column(&mut self, name: &str) -> Result<usize> {
+        // Columns are matched by their names, which takes quadratic time.
+        let most = 4 * COLUMNS_MAX;
+        if self.names.len() == most {
+            let message = format!("a text file can have at most {most} columns");
+            return Err(Failure::new(SqlState::TooManyColumns, message));
+        }
         self.names.push(name.to_owned());
         self.guesses.push(Guess::default());
-        self.names.len() - 1
+        Ok(self.names.len() - 1)
     }
 
     pub(super) fn columns(self) -> Columns {

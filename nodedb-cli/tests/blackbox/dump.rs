@@ -25,6 +25,8 @@ const SCHEMA: &[&str] = &[
     "CREATE INDEX v_p ON v USING rtree (p)",
     "CREATE INDEX u_n ON u (n DESC, code)",
     "CREATE TABLE nokey (x INT, y TEXT)",
+    "CREATE TABLE counted (n INT GENERATED ALWAYS AS IDENTITY)",
+    "ALTER TABLE nokey ALTER x SET DEFAULT nextval('counted_n_seq')",
     "CREATE TABLE bare ()",
     "INSERT INTO bare DEFAULT VALUES",
     "CREATE TABLE made (id INT, low TEXT GENERATED ALWAYS AS (lower(name)) STORED, name TEXT)",

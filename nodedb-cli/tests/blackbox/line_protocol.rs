@@ -434,7 +434,7 @@ async fn only_a_point_that_changes_its_row_needs_to_update_it() {
     };
     assert_eq!(send("m v=1 1\nm v=2 2000\nm w=3 2000").await, 204);
     assert_eq!(send("m w=5 1").await, 403);
-    run("GRANT UPDATE ON m TO meter").await;
+    run("GRANT SELECT, UPDATE ON m TO meter").await;
     assert_eq!(send("m w=1 1").await, 400);
     assert_eq!(send("m w=5 1").await, 204);
     let sums = crate::load::rows(&client, "SELECT sum FROM m ORDER BY time").await;

@@ -450,9 +450,9 @@ async fn set_type(
     if collection.columns[at].is_generated && using.is_some() {
         return Err(Failure::unsupported("USING for a generated column"));
     }
+    let using = using.as_ref().map(ddl::kept).transpose()?;
     if let Some(using) = &using {
-        let text = using.to_string();
-        changer.bind(|context| nodedb_query::check_transform(collection, &text, context))?;
+        changer.bind(|context| nodedb_query::check_transform(collection, using, context))?;
         let text = format!(
             "SELECT {using} FROM {} LIMIT 0",
             qualified(&collection.name)
@@ -500,7 +500,7 @@ async fn set_type(
         if let Some(using) = &using
             && let Some((_, value)) = values.iter_mut().find(|(column, _)| *column == at)
         {
-            *value = using.to_string();
+            value.clone_from(using);
         }
         let written = rewrite::replace(changer, collection, changed, Some(&values), stop).await;
         written.map_err(|failure| match failure.code() {

@@ -9,7 +9,7 @@ use sqlparser::ast::Ident;
 use super::change::{Changer, Outcome};
 use super::comment;
 use super::stop::Stop;
-use crate::sql::ddl::fold;
+use crate::sql::ddl::{fold, kept};
 use crate::sql::policy::{Action, PolicyStatement, Said};
 
 impl Changer {
@@ -112,11 +112,11 @@ fn say(changer: &Changer, of: &Arc<Collection>, policy: &mut Policy, said: Said)
         }
         Ok::<_, Failure>(condition)
     };
-    if let Some(text) = said.using {
-        policy.using = Some(condition(text)?);
+    if let Some(using) = &said.using {
+        policy.using = Some(condition(kept(using)?)?);
     }
-    if let Some(text) = said.check {
-        policy.check = Some(condition(text)?);
+    if let Some(check) = &said.check {
+        policy.check = Some(condition(kept(check)?)?);
     }
     Ok(())
 }

@@ -320,7 +320,7 @@ impl Looked<'_> {
         let mut changed = Collection::clone(collection);
         changed.columns[at].data_type = to;
         let value = match using {
-            Some(using) => using.to_string(),
+            Some(using) => ddl::kept(using)?,
             None => quoted(&collection.columns[at].name),
         };
         changer.bind(|context| nodedb_query::check_transform(collection, &value, context))?;

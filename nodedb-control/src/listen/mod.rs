@@ -2,6 +2,7 @@
 //!
 //! One task on the first worker accepts; each connection goes to the worker with the fewest.
 
+pub mod buffers;
 mod client_certificate;
 pub mod http;
 pub mod login;

@@ -129,7 +129,9 @@ impl Session {
             return Ok(None);
         }
         let query = self.query_of(copy)?;
-        let prepared = self.prepare_tree(format!("\0{query}"), query, &[]).await?;
+        let prepared = self
+            .prepare_tree(crate::sql::ddl::cache_key(&query), query, &[])
+            .await?;
         if !prepared.parameters.is_empty() {
             let message = "there is no parameter $1";
             return Err(Failure::new(SqlState::UndefinedParameter, message));

@@ -107,11 +107,21 @@ impl Session {
             return Ok(Arc::default());
         }
         let types = &prepared.parameters;
-        let casts = arguments.iter().zip(types);
-        let casts = casts.map(|(e, t)| format!("CAST(({e}) AS {})", t.name()));
-        let text = format!("SELECT {}", casts.collect::<Vec<_>>().join(", "));
-        let query = self.prepare_client_text(&text, &[]).await?;
-        let query = query.ok_or_else(|| Failure::internal("a query without a text"))?;
+        // The arguments are put into the tree, because their printed text can have another meaning.
+        let casts = types.iter().map(|t| format!("CAST(NULL AS {})", t.name()));
+        let mut query = parse::one(&format!("SELECT {}", casts.collect::<Vec<_>>().join(", ")))?;
+        if let ast::Statement::Query(query) = &mut query
+            && let ast::SetExpr::Select(select) = &mut *query.body
+        {
+            for (item, argument) in select.projection.iter_mut().zip(arguments) {
+                if let ast::SelectItem::UnnamedExpr(ast::Expr::Cast { expr, .. }) = item {
+                    **expr = ast::Expr::Nested(Box::new(argument.clone()));
+                }
+            }
+        }
+        let query = self
+            .prepare_tree(crate::sql::ddl::cache_key(&query), query, &[])
+            .await?;
         let none = Arc::default();
         let run = Box::pin(self.run_counted(&query, &none, limits.clone()));
         let rows = run.await?.collect().await?;

@@ -284,7 +284,7 @@ async fn ask(
 ) -> Result<Vec<Value>> {
     let types: Vec<_> = parameters.iter().map(Value::data_type_hint).collect();
     let prepared = session
-        .prepare_tree(format!("\0{statement}"), statement, &types)
+        .prepare_tree(crate::sql::ddl::cache_key(&statement), statement, &types)
         .await?;
     let mut execution = session.run(&prepared, &parameters.into()).await?;
     let columns = execution.columns.clone().unwrap_or_default();

@@ -257,7 +257,7 @@ impl Session {
         let Some(query) = plain.query.take() else {
             return Err(Failure::internal("a table of no query"));
         };
-        let shape = format!("\0{query}");
+        let shape = ddl::cache_key(&query);
         let tree = ast::Statement::Query(query.clone());
         let prepared = self.prepare_tree(shape, tree, &[]).await?;
         let shown = prepared.columns.as_deref().unwrap_or_default();

@@ -19,7 +19,7 @@ impl Session {
         parameters: &Arc<[Value]>,
         limits: &Limits,
     ) -> Result<Execution> {
-        let shape = format!("\0{}", set.arguments);
+        let shape = crate::sql::ddl::cache_key(&set.arguments);
         let query = self.prepare_tree(shape, set.arguments.clone(), &[]).await?;
         let given = Box::pin(self.run_counted(&query, parameters, limits.clone()));
         let given = given.await?.collect().await?;

@@ -4,6 +4,7 @@
 //! stands in the statement.
 
 use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use nodedb_query::catalog::ResultColumn;
 use nodedb_types::limits::{COLUMNS_MAX, NAME_BYTES_MAX};
@@ -295,7 +296,15 @@ pub(super) fn key_name(constraint: &TableConstraint) -> Result<Option<String>> {
     }
 }
 
-/// An expression as the catalog keeps it, from which the same is read again.
+/// The plan cache's key for a syntax tree. Different literals can be printed alike, so it includes the tree's hash.
+pub fn cache_key(tree: &(impl std::fmt::Display + Hash)) -> String {
+    let mut hasher = DefaultHasher::new();
+    tree.hash(&mut hasher);
+    format!("\0{tree}\0{:x}", hasher.finish())
+}
+
+/// An expression as text that is parsed to the same expression. Fails with 0A000 where the printer of the SQL parser
+/// would change it, as it does for some quotes in literals. Never print an expression of a user in another way.
 pub fn kept(expression: &Expr) -> Result<String> {
     let text = expression.to_string();
     match parse::expression(&text) {

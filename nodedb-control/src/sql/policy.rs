@@ -2,7 +2,7 @@
 
 use nodedb_types::access::PolicyCommand;
 use nodedb_types::{Failure, SqlState};
-use sqlparser::ast::{Ident, ObjectName};
+use sqlparser::ast::{Expr, Ident, ObjectName};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
@@ -34,9 +34,8 @@ pub enum Action {
 #[derive(Debug, Clone, Default)]
 pub struct Said {
     pub roles: Option<Vec<Ident>>,
-    /// As SQL.
-    pub using: Option<String>,
-    pub check: Option<String>,
+    pub using: Option<Box<Expr>>,
+    pub check: Option<Box<Expr>>,
 }
 
 /// Reads a statement about a policy; `None` where another one stands.
@@ -120,11 +119,11 @@ fn said(parser: &mut Parser) -> Understood<Said> {
     Ok(said)
 }
 
-fn condition(parser: &mut Parser) -> Understood<String> {
+fn condition(parser: &mut Parser) -> Understood<Box<Expr>> {
     parser.expect_token(&Token::LParen)?;
     let condition = parser.parse_expr()?;
     parser.expect_token(&Token::RParen)?;
-    Ok(condition.to_string())
+    Ok(Box::new(condition))
 }
 
 #[cfg(test)]
@@ -143,7 +142,8 @@ mod tests {
         assert!(matches!(
             read(text),
             Action::Create { is_permissive: false, command: PolicyCommand::Update, said }
-                if said.using.as_deref() == Some("x = 1") && said.check.as_deref() == Some("x > 0")
+                if said.using.as_ref().is_some_and(|e| e.to_string() == "x = 1")
+                    && said.check.as_ref().is_some_and(|e| e.to_string() == "x > 0")
                     && said.roles.as_ref().is_some_and(|roles| roles.len() == 2)
         ));
         assert!(matches!(

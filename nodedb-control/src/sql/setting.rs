@@ -3,7 +3,6 @@
 use sqlparser::ast::{self, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, SelectItem};
 
 use super::ddl::fold;
-use super::parse;
 
 /// A query of only `set_config` calls, optionally after `current_setting` calls.
 #[derive(Debug, Clone)]
@@ -39,12 +38,26 @@ pub(super) fn set_config(statement: &ast::Statement) -> Option<SetConfig> {
     if query.to_string() != plain {
         return None;
     }
-    let casts = calls.iter().flat_map(|call| {
-        let typed = call.arguments.iter().zip(["text", "text", "boolean"]);
-        typed.map(|(argument, to)| format!("CAST(({argument}) AS {to})"))
-    });
-    let values = reads.iter().map(|read| read.whole.to_string()).chain(casts);
-    let arguments = format!("SELECT {}", values.collect::<Vec<_>>().join(", "));
+    let mut values: Vec<Expr> = reads.iter().map(|read| read.whole.clone()).collect();
+    for call in &calls {
+        let types = [
+            ast::DataType::Text,
+            ast::DataType::Text,
+            ast::DataType::Boolean,
+        ];
+        for (argument, data_type) in call.arguments.iter().zip(types) {
+            values.push(Expr::Cast {
+                kind: ast::CastKind::Cast,
+                expr: Box::new(Expr::Nested(Box::new((*argument).clone()))),
+                data_type,
+                array: false,
+                format: None,
+            });
+        }
+    }
+    let (mut arguments, mut select) = (query.clone(), select.clone());
+    select.projection = values.into_iter().map(SelectItem::UnnamedExpr).collect();
+    *arguments.body = ast::SetExpr::Select(select);
     Some(SetConfig {
         reads: reads.len(),
         names: reads
@@ -52,7 +65,7 @@ pub(super) fn set_config(statement: &ast::Statement) -> Option<SetConfig> {
             .chain(calls)
             .map(|call| call.name)
             .collect(),
-        arguments: parse::one(&arguments).ok()?,
+        arguments: ast::Statement::Query(arguments),
     })
 }
 

@@ -74,9 +74,11 @@ impl Render {
         let Some(row) = row.as_deref() else {
             return Ok(None);
         };
-        match &self.seen {
-            Some(seen) if !seen.holds(row)? => Ok(None),
-            _ => self.row(row).map(Some),
+        match self.seen.as_ref().map_or(Ok(true), |seen| seen.holds(row)) {
+            Ok(true) => self.row(row).map(Some),
+            // A policy that fails for a row does not allow it, and its message could quote the row's values.
+            Err(failure) if !failure.code().code().starts_with("22") => Err(failure),
+            Ok(false) | Err(_) => Ok(None),
         }
     }
 

@@ -14,6 +14,18 @@ use super::{ColumnId, Expr, eval};
 use crate::bind::RowCheck;
 use crate::plan::{check_not_null, failing_row};
 
+/// Fails with 22008 for an interval that could be stored and never read: batches count its time in nanoseconds.
+fn check_readable(value: &Value) -> Result<()> {
+    match value {
+        Value::Interval(interval) if interval.micros.checked_mul(1000).is_none() => Err(
+            Failure::new(SqlState::DatetimeOverflow, "interval out of range").with_hint(
+                "The time part of an interval is at most 2,562,047 hours. Write the rest as days.",
+            ),
+        ),
+        _ => Ok(()),
+    }
+}
+
 /// What the rows of a collection must satisfy.
 #[derive(Debug)]
 pub(crate) struct Checks {
@@ -155,6 +167,7 @@ impl Checks {
     pub(crate) fn check(&self, values: &[Value]) -> Result<()> {
         self.check_policies(values)?;
         check_not_null(&self.collection, values)?;
+        values.iter().try_for_each(check_readable)?;
         if self.conditions.is_empty() {
             return Ok(());
         }

@@ -7,8 +7,8 @@
 //!
 //! A time counts as the lesser of the wall time and the server's CPU time, so a busy machine fails nothing.
 //!
-//! By default a random sample runs for [`SHORT_RUN`] with wider bounds. `NODEDB_TEST_HOSTILE=n` runs everything,
-//! each function with n choices of arguments. `NODEDB_TEST_SEED` repeats a run, and `NODEDB_TEST_ONLY` selects the
+//! By default a fixed sample runs for at most [`SHORT_RUN`], with wider bounds on time and memory.
+//! `NODEDB_TEST_HOSTILE=n` runs everything with a new seed, each function with n choices of arguments. `NODEDB_TEST_SEED` repeats a run, and `NODEDB_TEST_ONLY` selects the
 //! cases whose names contain one of its words.
 
 mod calls;
@@ -29,6 +29,10 @@ const READ_MAX: Duration = Duration::from_secs(1);
 const SHORT_RUN: Duration = Duration::from_secs(30);
 /// The short form multiplies the bounds on time by this.
 const SHORT_MARGIN: u32 = 3;
+/// It allows this share above the memory limit, in percent: how much freed memory the allocator keeps varies with timing.
+const SHORT_MEMORY_PERCENT: u64 = 50;
+const SHORT_SEED: u64 = 1_798_276_035;
+const SHORT_CASES: usize = 150;
 /// CPU time after which a statement is given up and the server is started again.
 const HOPELESS: Duration = Duration::from_secs(8);
 /// Time between two reads of the other client.
@@ -191,7 +195,7 @@ async fn hostile_sizes_harm_nobody() {
             .elapsed()
             .map_or(0, |time| time.as_secs())
     };
-    let seed = variable("NODEDB_TEST_SEED").unwrap_or_else(clock);
+    let seed = variable("NODEDB_TEST_SEED").unwrap_or_else(|| full.map_or(SHORT_SEED, |_| clock()));
     let mut random = Random::new(seed);
     let mut cases = constructs::cases();
     cases.extend(calls::cases(full.unwrap_or(1), &mut random));
@@ -201,7 +205,10 @@ async fn hostile_sizes_harm_nobody() {
     for at in (1..cases.len()).rev() {
         cases.swap(at, random.below(at as u64 + 1) as usize);
     }
-    let margin = if full.is_some() { 1 } else { SHORT_MARGIN };
+    let (margin, memory_percent) = full.map_or((SHORT_MARGIN, SHORT_MEMORY_PERCENT), |_| (1, 10));
+    if full.is_none() {
+        cases.truncate(SHORT_CASES);
+    }
     let (mut target, begun) = (Target::start().await, Instant::now());
     let (mut faults, mut codes) = (Vec::new(), BTreeMap::<String, u32>::new());
     let (mut longest, mut longest_read, mut peak_mb) = (Duration::ZERO, Duration::ZERO, 0);
@@ -221,7 +228,7 @@ async fn hostile_sizes_harm_nobody() {
                 || outcome.code == "XX000"
                 || time > STATEMENT_MAX * margin
                 || read > READ_MAX * margin
-                || mb > MEMORY_MB + MEMORY_MB / 10
+                || mb > MEMORY_MB + MEMORY_MB * memory_percent / 100
             {
                 let (name, code, sql) = (&case.name, &outcome.code, sql.replace("\n", " "));
                 fault = Some(format!(

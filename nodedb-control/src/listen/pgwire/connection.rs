@@ -47,7 +47,7 @@ pub async fn serve(stream: TcpStream, worker: Rc<Worker>, secret: [u8; 32]) {
         client: stream.peer_addr().ok(),
         encryption: None,
     };
-    let mut socket = Socket::new(stream.into());
+    let mut socket = Socket::new(stream.into(), worker.node.buffers.clone());
     let shutdown = &worker.node.shutdown;
     let started = in_time(
         &worker,

@@ -29,6 +29,7 @@ use super::parameters::Decoder;
 use super::reply::{self, Severity};
 use super::socket::{End, Socket};
 use super::value;
+use crate::listen::buffers::Reservation;
 use crate::session::Session;
 use crate::session::execution::{Execution, Tag};
 use crate::session::kept::{Evicted, KeptStatement, Paused};
@@ -110,6 +111,8 @@ pub struct Portal {
     run: RefCell<Run>,
     /// Of its statement and its parameters, if it has a name.
     _memory: Option<Charge>,
+    /// Of large parameters, if it has no name.
+    _buffer: Option<Reservation>,
 }
 
 /// What is left to do of a message.
@@ -671,13 +674,15 @@ impl Extended {
         socket: &mut Socket,
         session: &Session,
     ) -> Result<()> {
+        let given: usize = bind
+            .parameters
+            .iter()
+            .flatten()
+            .map(|bytes| bytes.len())
+            .sum();
+        let unnamed_bytes = if bind.portal.is_empty() { given } else { 0 };
+        let buffer = session.worker.node.buffers.reserve(unnamed_bytes)?;
         let memory = (!bind.portal.is_empty()).then(|| {
-            let given: usize = bind
-                .parameters
-                .iter()
-                .flatten()
-                .map(|bytes| bytes.len())
-                .sum();
             let own = bind.portal.len() + given + size_of_val(&parameters[..]);
             // It keeps its statement, also when that is closed.
             session.keep(own + statement.as_ref().map_or(0, |s| s.kept_bytes()))
@@ -688,6 +693,7 @@ impl Extended {
             formats: bind.result_formats,
             run: RefCell::new(Run::Waiting),
             _memory: memory.transpose()?,
+            _buffer: buffer,
         };
         self.portals.insert(bind.portal, Rc::new(portal));
         self.answer(socket, |out| reply::empty(out, reply::BIND_COMPLETE));

@@ -1,6 +1,7 @@
 //! A client's socket with its two buffers.
 
 use std::io;
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use nodedb_types::limits::MESSAGE_BYTES_MAX;
@@ -8,6 +9,7 @@ use nodedb_types::{Failure, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::frame::{self, Frame, Opening};
+use crate::listen::buffers::{Buffers, UNCOUNTED_BYTES_MAX};
 use crate::listen::stream::Stream;
 
 /// Output that is held before it is sent, bytes.
@@ -38,22 +40,31 @@ pub struct Socket {
     /// Bytes that are read at once: as many as the client's largest message had, within bounds.
     room: usize,
     pub out: BytesMut,
+    /// Both buffers are counted here while the socket waits for its client.
+    buffers: Arc<Buffers>,
 }
 
 const ROOM_BYTES_MIN: usize = 8 << 10;
 
 impl Socket {
-    pub fn new(stream: Stream) -> Socket {
+    pub fn new(stream: Stream, buffers: Arc<Buffers>) -> Socket {
         Socket {
             stream,
             input: BytesMut::with_capacity(ROOM_BYTES_MIN),
             room: ROOM_BYTES_MIN,
             out: BytesMut::with_capacity(8 << 10),
+            buffers,
         }
     }
 
     /// Sends what is in the output buffer.
     pub async fn flush(&mut self) -> Result<(), End> {
+        let is_large = self.out.len() > UNCOUNTED_BYTES_MAX;
+        let _counted = self.buffers.reserve(self.out.len()).map_err(|failure| {
+            // The buffer holds whole messages, so the error can take their place.
+            self.out = BytesMut::new();
+            End::Broken(failure)
+        })?;
         while !self.out.is_empty() {
             match self.stream.write(&self.out).await? {
                 0 => return Err(End::Gone),
@@ -65,7 +76,7 @@ impl Socket {
         // TLS may hold some of it until the socket has room.
         self.stream.flush().await?;
         // A buffer that grew for one large row does not stay large.
-        if self.out.capacity() > 4 * OUT_BYTES {
+        if is_large || self.out.capacity() > 4 * OUT_BYTES {
             self.out = BytesMut::with_capacity(8 << 10);
         }
         Ok(())
@@ -86,6 +97,10 @@ impl Socket {
     }
 
     async fn fill(&mut self) -> Result<(), End> {
+        let _counted = self
+            .buffers
+            .reserve(self.input.len())
+            .map_err(End::Broken)?;
         let free = self.input.capacity() - self.input.len();
         if free < 4 << 10 || (self.input.is_empty() && free < self.room) {
             // Doubles while a large message arrives, bounded by the limit on a message.
@@ -138,6 +153,10 @@ impl Socket {
                 let message = held - self.input.len() + (1 << 10);
                 if message > self.room {
                     self.room = message.next_power_of_two().min(READ_AHEAD_BYTES);
+                }
+                // What follows a large message must not keep its memory.
+                if message > UNCOUNTED_BYTES_MAX && self.input.len() <= UNCOUNTED_BYTES_MAX {
+                    self.input = BytesMut::from(&self.input[..]);
                 }
                 return Ok(frame);
             }

@@ -31,7 +31,9 @@ impl Session {
         let files = self.worker.node.files.get().cloned();
         let files = files.ok_or_else(|| Failure::unsupported("COPY to a file of this node"))?;
         let query = self.query_of(copy)?;
-        let prepared = self.prepare_tree(format!("\0{query}"), query, &[]).await?;
+        let prepared = self
+            .prepare_tree(crate::sql::ddl::cache_key(&query), query, &[])
+            .await?;
         let parameters = Arc::default();
         let run = Box::pin(self.run_counted(&prepared, &parameters, limits.clone()));
         let mut execution = run.await?;

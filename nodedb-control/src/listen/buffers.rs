@@ -1,0 +1,77 @@
+//! A limit for the large messages that all connections hold together (law P5).
+//!
+//! A client can leave a message half sent or an answer unread for as long as it likes. That memory does not come from
+//! the statements' pool, so such a client can only make other large messages fail.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use nodedb_types::limits::MESSAGE_BYTES_MAX;
+use nodedb_types::{Failure, Result, SqlState};
+
+/// A buffer up to this size is not counted, bytes.
+pub const UNCOUNTED_BYTES_MAX: usize = 256 << 10;
+
+/// The bytes in large buffers of one node.
+pub struct Buffers {
+    used: AtomicUsize,
+    limit: usize,
+}
+
+/// The share of one buffer; it is released when this is dropped.
+pub struct Reservation {
+    buffers: Arc<Buffers>,
+    bytes: usize,
+}
+
+impl Buffers {
+    /// `limit`: in bytes; it is raised to the size of one message.
+    pub fn new(limit: usize) -> Arc<Buffers> {
+        Arc::new(Buffers {
+            used: AtomicUsize::new(0),
+            limit: limit.max(MESSAGE_BYTES_MAX),
+        })
+    }
+
+    /// Counts a buffer, unless it is small. Fails with 53200 at the limit; a buffer that is the only one never fails.
+    pub fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Option<Reservation>> {
+        if bytes <= UNCOUNTED_BYTES_MAX {
+            return Ok(None);
+        }
+        let others = self.used.fetch_add(bytes, Ordering::Relaxed);
+        let buffers = self.clone();
+        let reservation = Reservation { buffers, bytes };
+        if others > 0 && others + bytes > self.limit {
+            return Err(Failure::new(SqlState::OutOfMemory, "out of memory")
+                .with_detail("Large messages of connections have used up their memory.")
+                .with_hint("Try again later, or start the server with more --memory."));
+        }
+        Ok(Some(reservation))
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.buffers.used.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_large_buffers_are_limited() {
+        let buffers = Buffers::new(0);
+        let first = buffers
+            .reserve(2 * MESSAGE_BYTES_MAX)
+            .expect("it is the only one");
+        assert!(buffers.reserve(UNCOUNTED_BYTES_MAX + 1).is_err());
+        assert!(buffers.reserve(UNCOUNTED_BYTES_MAX).is_ok());
+        drop(first);
+        let _half = buffers
+            .reserve(MESSAGE_BYTES_MAX / 2)
+            .expect("there is room");
+        assert!(buffers.reserve(MESSAGE_BYTES_MAX / 2).is_ok());
+    }
+}
