@@ -457,10 +457,9 @@ fn a_row_is_read_alone_where_that_gives_what_the_plan_gives() {
     };
     let two = Value::Int8(2);
     let by_id = |columns: &str| format!("SELECT {columns} FROM packages WHERE id = $1");
-    assert_eq!(
-        read(&by_id("name, id, name AS again"), &two),
-        Some(vec![1, 0, 1])
-    );
+    assert_eq!(read(&by_id("name, id"), &two), Some(vec![1, 0]));
+    // Repeated columns could make the row far larger than the stored one.
+    assert_eq!(read(&by_id("name, id, name AS again"), &two), None);
     assert_eq!(
         read("SELECT id FROM packages WHERE id = 2", &two),
         Some(vec![0])
