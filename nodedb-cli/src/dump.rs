@@ -202,6 +202,21 @@ async fn ask(client: &Client, sql: &str) -> Result<Vec<Row>> {
     Ok(answer.into_iter().filter_map(row).collect())
 }
 
+/// The same for rows with SQL that users wrote, in these fields. Fails if `ndb load` would split a statement inside
+/// of it: the rest would run as a statement of its own, with the rights of the role that loads.
+async fn ask_definitions(client: &Client, sql: &str, fields: &[usize]) -> Result<Vec<Row>> {
+    let rows = ask(client, sql).await?;
+    for text in rows
+        .iter()
+        .flat_map(|row| fields.iter().map(|at| row.text(*at)))
+    {
+        if !crate::split::is_self_contained(text.trim_end_matches(';')) {
+            bail!("this definition cannot be written as one statement; replace it:\n  {text}");
+        }
+    }
+    Ok(rows)
+}
+
 /// A name as SQL reads it.
 fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))

@@ -9,11 +9,17 @@ pub fn end_of_statement(text: &str) -> Option<usize> {
         let rest = &bytes[at..];
         at += match rest[0] {
             b'\'' => skip_quoted(rest, b'\'')?,
-            b'"' if braces > 0 => skip_json_string(rest)?,
+            b'e' | b'E' if rest.get(1) == Some(&b'\'') => 1 + skip_escaped(&rest[1..], b'\'')?,
+            // A word may hold dollars, and may end with an E before a quote.
+            first if is_letter(first) => {
+                let is_part = |b: &&u8| is_letter(**b) || b.is_ascii_digit() || **b == b'$';
+                rest.iter().take_while(is_part).count()
+            }
+            b'"' if braces > 0 => skip_escaped(rest, b'"')?,
             b'"' => skip_quoted(rest, b'"')?,
             b'-' if rest.starts_with(b"--") => rest
                 .iter()
-                .position(|&b| b == b'\n')
+                .position(|&b| b == b'\n' || b == b'\r')
                 .map_or(rest.len(), |n| n + 1),
             b'/' if rest.starts_with(b"/*") => skip_comment(rest)?,
             b'$' => skip_dollar(rest)?,
@@ -38,6 +44,12 @@ pub fn end_of_statement(text: &str) -> Option<usize> {
         };
     }
     None
+}
+
+/// Whether a piece of a statement neither ends it nor leaves a quote, a comment or a parenthesis open.
+pub fn is_self_contained(piece: &str) -> bool {
+    let statement = format!("{piece}\n;");
+    end_of_statement(&statement) == Some(statement.len())
 }
 
 /// True when there is nothing but blanks and comments.
@@ -72,13 +84,18 @@ fn skip_quoted(rest: &[u8], quote: u8) -> Option<usize> {
     }
 }
 
-/// Length of a string in which a backslash escapes; `None` while it is open.
-fn skip_json_string(rest: &[u8]) -> Option<usize> {
+fn is_letter(byte: u8) -> bool {
+    byte.is_ascii_alphabetic() || byte == b'_' || !byte.is_ascii()
+}
+
+/// Length of a quoted run in which a backslash escapes too; `None` while it is open.
+fn skip_escaped(rest: &[u8], quote: u8) -> Option<usize> {
     let mut at = 1;
     loop {
-        at += match rest.get(at)? {
-            b'"' => return Some(at + 1),
+        at += match *rest.get(at)? {
             b'\\' => 2,
+            b if b == quote && rest.get(at + 1) == Some(&quote) => 2,
+            b if b == quote => return Some(at + 1),
             _ => 1,
         };
     }
@@ -110,7 +127,7 @@ fn skip_comment(rest: &[u8]) -> Option<usize> {
 fn skip_dollar(rest: &[u8]) -> Option<usize> {
     let tag = rest[1..]
         .iter()
-        .position(|&b| !(b.is_ascii_alphanumeric() || b == b'_'));
+        .position(|&b| !(is_letter(b) || b.is_ascii_digit()));
     let Some(length) = tag else { return Some(1) };
     let names = !rest.get(1).is_some_and(u8::is_ascii_digit);
     if rest[length + 1] != b'$' || !names {
@@ -141,6 +158,11 @@ mod tests {
             ("SELECT $$;$$;", Some(13)),
             ("SELECT $a$;$$;$a$;", Some(18)),
             ("f(;);", Some(5)),
+            (r"E'\';''\\';", Some(11)),
+            (r"date'\';", Some(8)),
+            ("a$b$;$b$;", Some(5)),
+            ("$é$;$é$;", Some(10)),
+            ("--\r';\n", None),
             ("$", None),
             (r#"{a: "\";"} "\";"#, Some(15)),
         ] {

@@ -12,7 +12,7 @@ use nodedb_types::role::OWNER;
 use nodedb_types::{RoleId, name::PUBLIC};
 use tokio_postgres::Client;
 
-use super::{Dump, Row, ask, quoted};
+use super::{Dump, Row, ask, ask_definitions, quoted};
 
 /// Kind, name as SQL reads it, owner, privileges, and whether a table or a column gives it its owner.
 const RELATIONS: &str = "SELECT c.relkind, quote_ident(n.nspname) || '.' || quote_ident(c.relname) AS name, \
@@ -62,7 +62,7 @@ pub async fn write(
     let schemas = ask(client, SCHEMAS).await?;
     let relations = ask(client, RELATIONS).await?;
     let relations: Vec<&Row> = relations.iter().filter(|r| has(r.text(1))).collect();
-    let policies = ask(client, POLICIES).await?;
+    let policies = ask_definitions(client, POLICIES, &[4, 5]).await?;
     let policies: Vec<Row> = policies.into_iter().filter(|p| has(p.text(0))).collect();
     write_policies(&policies, out)?;
     for table in ask(client, GUARDED).await? {

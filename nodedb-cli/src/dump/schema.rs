@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use nodedb_types::schema::POINT_ID;
 use tokio_postgres::Client;
 
-use super::{Dump, Row, access, ask, literal, quoted};
+use super::{Dump, Row, access, ask, ask_definitions, literal, quoted};
 
 /// Names of types that PostgreSQL has only by extensions begin so.
 const FOREIGN_TYPES: [&str; 3] = ["vector", "geography", "geometry"];
@@ -120,10 +120,10 @@ impl Schema {
         let mut all = Definitions {
             sequences: ask(client, SEQUENCES).await?,
             tables: ask(client, TABLES).await?,
-            columns: ask(client, COLUMNS).await?,
-            constraints: ask(client, CONSTRAINTS).await?,
-            indexes: ask(client, INDEXES).await?,
-            views: ask(client, VIEWS).await?,
+            columns: ask_definitions(client, COLUMNS, &[6]).await?,
+            constraints: ask_definitions(client, CONSTRAINTS, &[3]).await?,
+            indexes: ask_definitions(client, INDEXES, &[2]).await?,
+            views: ask_definitions(client, VIEWS, &[2]).await?,
             streams: ask(client, STREAMS).await?,
             engines: ask(client, ENGINES).await?,
             comments: ask(client, COMMENTS).await?,

@@ -148,6 +148,7 @@ impl Changer {
     pub(super) async fn name(&self, names: Vec<RelationName>, stop: &mut Stop) -> Result<()> {
         self.keep_role(self.caller.info.role, stop).await?;
         for name in &names {
+            crate::sql::ddl::check_printable(&name.spelling())?;
             self.may_create_in(name.schema())?;
             namespace::share(self, name.schema(), stop).await?;
         }

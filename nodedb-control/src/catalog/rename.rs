@@ -22,6 +22,7 @@ pub async fn column(
     name: String,
 ) -> Result<Outcome> {
     let table = &collection.name;
+    crate::sql::ddl::check_printable(&name)?;
     if collection.column(&name).is_some() {
         return Err(Failure::new(
             SqlState::DuplicateColumn,

@@ -296,6 +296,20 @@ pub(super) fn key_name(constraint: &TableConstraint) -> Result<Option<String>> {
     }
 }
 
+/// Fails with 0A000 for a name that [`kept`] would refuse, as an identifier or inside a literal. Stored expressions
+/// get such names by a rename or a `serial` column, and could not be loaded from a dump.
+pub fn check_printable(name: &str) -> Result<()> {
+    match ["\"\"", "\\\"", "''", "\\'"]
+        .iter()
+        .any(|pair| name.contains(pair))
+    {
+        false => Ok(()),
+        true => Err(Failure::unsupported(
+            "a name with a quote after a backslash or after the same quote",
+        )),
+    }
+}
+
 /// The plan cache's key for a syntax tree. Different literals can be printed alike, so it includes the tree's hash.
 pub fn cache_key(tree: &(impl std::fmt::Display + Hash)) -> String {
     let mut hasher = DefaultHasher::new();
