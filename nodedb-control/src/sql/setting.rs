@@ -106,7 +106,7 @@ fn call<'a>(item: &'a SelectItem, of: &str) -> Option<Call<'a>> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::sql::parse;
 
     #[test]
     fn only_calls_that_stand_alone_are_read() {
