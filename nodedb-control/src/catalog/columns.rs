@@ -429,6 +429,27 @@ fn pin_default_type(column: &mut Column, old: DataType) -> Result<()> {
     Ok(())
 }
 
+/// Fails if a literal of a check or an index would become a text, or stop being one, with a column's new type:
+/// `n > '10'` would compare in another way.
+fn check_literals_keep_meaning(
+    changer: &Changer,
+    old: &Arc<Collection>,
+    new: &Collection,
+    column: &str,
+) -> Result<()> {
+    let literals =
+        |of: &Arc<Collection>| changer.bind(|context| nodedb_query::text_literals(of, context));
+    let (before, after) = (literals(old)?, literals(&Arc::new(new.clone()))?);
+    if before == after || before.len() != after.len() {
+        return Ok(());
+    }
+    let message = format!(
+        "the new type of column \"{column}\" would change the meaning of a check constraint or an index"
+    );
+    Err(Failure::new(SqlState::DatatypeMismatch, message)
+        .with_hint("Drop it, and add it again afterwards."))
+}
+
 /// Another type for a column. `using`: its values in terms of the old rows.
 async fn set_type(
     changer: &Changer,
@@ -480,6 +501,7 @@ async fn set_type(
         ));
     }
     changer.check_definitions(&changed)?;
+    check_literals_keep_meaning(changer, collection, &changed, &name)?;
     let catalog = changer.catalog();
     for index in catalog.indexes_of(collection.id) {
         constraint::check_index(&changed, index)?;

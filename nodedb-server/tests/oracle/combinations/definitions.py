@@ -1,7 +1,7 @@
 """Statements that create, change and drop objects. Each function returns SQL or a `Statement`."""
 
 from .connection import GUEST, literal, quote
-from .draw import Statement, listed
+from .draw import NothingFits, Statement, listed
 from .schema import ENGINES, EXPIRY_COLUMN, FIELDS, SECRET, SECRET_COLUMN, TYPES, Column
 
 ACTIONS = ["NO ACTION", "RESTRICT", "CASCADE", "CASCADE", "SET NULL", "SET DEFAULT"]
@@ -143,6 +143,9 @@ def rename_column(draw):
 def change_type(draw):
     table = draw.table()
     column = draw.column(table, fields=False, written=True)
+    # PostgreSQL has a B-tree in the place of a text index, and that takes every type.
+    if any(index.method == "fulltext" and index.items[0][0] == column.sql for index in table.indexes):
+        raise NothingFits
     type_ = draw.pick(TYPES[column.type].casts)
     return f"ALTER TABLE {table.sql} ALTER {column.sql} TYPE {type_}{draw.maybe(f' USING {column.sql}::{type_}', 0.7)}"
 
