@@ -10,6 +10,7 @@
 //! * [`parse_web`]: what web search engines know: `"phrases"`, `-word`, and `or` between two words.
 //!   `or` binds tighter than words side by side.
 
+use nodedb_types::budget;
 use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::{Failure, Result, SqlState};
 
@@ -18,6 +19,8 @@ use super::Query;
 /// Terms and operators of a query that are looked at, and how deep they may be nested.
 const TERMS_MAX: usize = 1024;
 const DEPTH_MAX: usize = 48;
+/// Work of reading one token, in the units of [`budget`].
+const TOKEN_UNITS: usize = 8;
 
 #[derive(Debug)]
 enum Token {
@@ -219,6 +222,7 @@ impl<'a> Lexer<'a> {
 
     /// The next character that is no space.
     fn first(&mut self) -> Option<char> {
+        budget::spend(TOKEN_UNITS);
         self.text = self.text.trim_start();
         self.text.chars().next()
     }
