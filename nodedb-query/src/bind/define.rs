@@ -343,7 +343,7 @@ impl Binder<'_> {
     ) -> Result<Expr> {
         let written = self.context.catalog.expression(text)?;
         self.scopes.push(own_scope(collection, relation));
-        let bound = self.defining(&relation.columns, |binder| binder.expr(&written));
+        let bound = self.defining(relation, |binder| binder.expr(&written));
         self.scopes.pop();
         bound
     }
@@ -397,7 +397,7 @@ impl Binder<'_> {
         for check in &collection.checks {
             let written = self.context.catalog.expression(&check.condition)?;
             self.scopes.push(own_scope(collection, relation));
-            let bound = self.defining(&relation.columns, |binder| {
+            let bound = self.defining(relation, |binder| {
                 binder.clause_condition(&written, "CHECK", "check constraints")
             });
             self.scopes.pop();

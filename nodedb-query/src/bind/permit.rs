@@ -12,7 +12,7 @@ use nodedb_types::schema::View;
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 
 use super::Binder;
-use super::name::NamedColumn;
+use super::name::{NamedColumn, NamedRelation};
 use crate::rel::ColumnId;
 
 /// The proof that a statement's role may do what the statement says.
@@ -108,12 +108,14 @@ impl Binder<'_> {
     /// Binds an expression of a relation's definition, which names its columns on nobody's behalf.
     pub(super) fn defining<T>(
         &mut self,
-        columns: &[NamedColumn],
+        relation: &NamedRelation,
         bind: impl FnOnce(&mut Self) -> T,
     ) -> T {
         let before = self.named.len();
         let bound = bind(self);
-        let own = |id: &ColumnId| columns.iter().any(|column| column.id == *id);
+        let own = |id: &ColumnId| {
+            relation.document == Some(*id) || relation.columns.iter().any(|column| column.id == *id)
+        };
         // Their places stay, since readings count them.
         for named in &mut self.named[before..] {
             named.take_if(|id| own(id));

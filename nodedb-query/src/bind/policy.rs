@@ -190,7 +190,7 @@ impl Binder<'_> {
         let own = NamedRelation {
             name: collection.name.to_string(),
             schema: Some(collection.name.schema().to_owned()),
-            columns: named.clone(),
+            columns: named,
             merged: Vec::new(),
             scan: None,
             scalar: false,
@@ -202,10 +202,10 @@ impl Binder<'_> {
         self.guarding.push(collection.id);
         let bound = self.seeing(0, |binder| {
             binder.scopes.push(Scope {
-                relations: vec![own],
+                relations: vec![own.clone()],
                 merged: Vec::new(),
             });
-            let bound = binder.defining(&named, |binder| {
+            let bound = binder.defining(&own, |binder| {
                 binder.clause_condition(&written, "POLICY", "policy expressions")
             });
             binder.scopes.pop();
