@@ -130,7 +130,16 @@ impl Binder<'_> {
         }
         let who = self.who();
         let (mut permissive, mut restrictive) = (Vec::new(), Vec::new());
-        for policy in &collection.policies.all {
+        let (first, second): (Vec<_>, Vec<_>) = collection
+            .policies
+            .all
+            .iter()
+            .partition(|policy| policy.is_permissive);
+        for policy in first.into_iter().chain(second) {
+            // Without a permissive policy there are no rows, so what the others read needs no privileges.
+            if !policy.is_permissive && permissive.is_empty() {
+                break;
+            }
             let is_meant = [PolicyCommand::All, command].contains(&policy.command);
             let Some(condition) = condition(policy).filter(|_| is_meant && policy.is_for(&who))
             else {
