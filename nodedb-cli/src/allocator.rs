@@ -8,7 +8,7 @@ use nodedb_types::budget::note_allocation;
 /// What one thread allocates another frees here, request by request: glibc's allocator pays for that
 /// with locks, and for a large block it merges all its small free ones at once, within one turn of a
 /// core. What is free for long goes back to the system from threads of the allocator's own (its
-/// feature `background_threads`): done by whoever frees, it took a core up to three milliseconds in
+/// feature `background_threads`): done by the freeing thread, it took a core up to three milliseconds in
 /// one turn. Figures are in `docs/benchmarks.md`.
 #[cfg(feature = "jemalloc")]
 static INNER: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

@@ -1,4 +1,4 @@
-//! The id of a point: what tells it from other points of the same microsecond.
+//! The id of a point: it distinguishes points of the same microsecond.
 //!
 //! It is stored in the column [`POINT_ID`](nodedb_types::schema::POINT_ID) and in dumps, so its bytes never change:
 //!

@@ -49,7 +49,7 @@ struct Pass {
     table: Arc<Collection>,
     /// When the next pass begins, microseconds since 1970.
     due: i64,
-    /// What is left to do, the earliest last.
+    /// Spans that remain to be deleted, the earliest last.
     spans: Vec<Span>,
     /// Old rows that stay, and the last failure.
     kept: i64,

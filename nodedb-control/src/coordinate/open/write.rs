@@ -95,7 +95,7 @@ pub(in crate::coordinate) async fn try_again(
 }
 
 /// Runs one write as a transaction of its own, which waits for locks instead of failing at them. In a
-/// deadlock it gives way and begins again, since nobody has seen anything of it.
+/// deadlock it is rolled back and retried, since no client has seen any of its results.
 pub async fn write_alone(
     caller: &Caller,
     first: WritePlan,
