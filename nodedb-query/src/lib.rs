@@ -32,8 +32,8 @@ pub use bind::{
     ARBITER, ARBITER_WHERE, BindContext, Bound, EXCLUDE, EXCLUDED, MERGE_DEFAULTS, MERGE_NOTHING,
     NewRow, OVERRIDING_SYSTEM, OVERRIDING_USER, Reads, RowMaker, SYMMETRIC, Trial, UNSET_FIELD,
     USING_ALIAS, WEAKER_LOCK, bind, check_definitions, check_policy, check_transform, data_type,
-    denied, is_default_volatile, numeric_digits, policy_condition, reads_of, rows_seen,
-    text_literals, type_over, view_of, view_types, writes,
+    denied, is_default_volatile, literal_types, numeric_digits, policy_condition, reads_of,
+    rows_seen, type_over, view_of, view_types, writes,
 };
 pub use bind::{Resolution, policy_resolutions, view_resolutions};
 pub use executor::{

@@ -4,6 +4,7 @@
 //! places.
 
 use std::fs::File;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,8 +27,60 @@ use crate::load::parquet_values::{self, Nanoseconds};
 /// Rows of a piece.
 const PIECE_ROWS: usize = 8192;
 
+/// Bytes that a piece should not exceed, unless it is a single row.
+const PIECE_BYTES: usize = 4 << 20;
+
 fn builder(file: File) -> Result<Builder<File>> {
-    parquet_values::open(file).map_err(|error| unread(&error))
+    decoded(|| parquet_values::open(file))
+}
+
+/// Runs a step of the decoder, which panics on some damaged files.
+fn decoded<T, E: std::fmt::Display>(step: impl FnOnce() -> Result<T, E>) -> Result<T> {
+    match catch_unwind(AssertUnwindSafe(step)) {
+        Ok(outcome) => outcome.map_err(|error| unread(&error)),
+        Err(_) => Err(unread(&"the file is damaged")),
+    }
+}
+
+/// Rows to decode at a time, judged by the row group with the largest rows.
+fn batch_rows(builder: &Builder<File>, mask: &ProjectionMask) -> usize {
+    let row_bytes = builder.metadata().row_groups().iter().map(|group| {
+        let chunks = group.columns().iter().enumerate();
+        let bytes = chunks
+            .filter(|(leaf, _)| mask.leaf_included(*leaf))
+            .map(|(_, chunk)| {
+                // A few bytes can encode many values. The decoded size of strings is optional.
+                let values = chunk.num_values().saturating_mul(8);
+                let strings = chunk.unencoded_byte_array_data_bytes().unwrap_or(0);
+                chunk.uncompressed_size().max(values).max(strings)
+            });
+        bytes.fold(0, i64::saturating_add) / group.num_rows().max(1)
+    });
+    let row_bytes = usize::try_from(row_bytes.max().unwrap_or(0)).unwrap_or(0);
+    (PIECE_BYTES / row_bytes.max(1)).clamp(1, PIECE_ROWS)
+}
+
+/// Cuts a batch into pieces of about [`PIECE_BYTES`]. Its strings are views, and many may show one long value of a
+/// dictionary.
+fn cut(batch: &RecordBatch) -> Vec<RecordBatch> {
+    let views = batch.columns().iter().filter_map(|array| {
+        let strings = array.as_string_view_opt().map(|strings| strings.views());
+        strings.or(array.as_binary_view_opt().map(|bytes| bytes.views()))
+    });
+    let views: Vec<_> = views.collect();
+    let (mut pieces, mut first, mut bytes) = (Vec::new(), 0, 0);
+    for row in 0..batch.num_rows() {
+        // The low 32 bits of a view are its length.
+        bytes += views
+            .iter()
+            .map(|views| views[row] as u32 as usize)
+            .sum::<usize>();
+        if bytes >= PIECE_BYTES || row + 1 == batch.num_rows() {
+            pieces.push(batch.slice(first, row + 1 - first));
+            (first, bytes) = (row + 1, 0);
+        }
+    }
+    pieces
 }
 
 fn unread(error: &dyn std::fmt::Display) -> Failure {
@@ -107,15 +160,20 @@ pub(super) fn read(file: File, columns: &Columns, wanted: &Arc<[usize]>) -> Resu
     let rank = |place: &usize| places.iter().filter(|other| *other < place).count();
     let ranks: Vec<usize> = places.iter().map(rank).collect();
     let mask = ProjectionMask::roots(builder.parquet_schema(), places);
-    let reader = builder.with_projection(mask).with_batch_size(PIECE_ROWS);
-    let reader = reader.build().map_err(|error| unread(&error))?;
+    let rows = batch_rows(&builder, &mask);
+    let mut reader = decoded(|| builder.with_projection(mask).with_batch_size(rows).build())?;
+    let batches = std::iter::from_fn(move || decoded(|| reader.next().transpose()).transpose());
+    let pieces = batches.flat_map(|batch| match batch {
+        Ok(batch) => cut(&batch).into_iter().map(Ok).collect(),
+        Err(failure) => vec![Err(failure)],
+    });
     let types: Vec<_> = wanted.iter().map(|at| columns[*at].clone()).collect();
     let fields = types
         .iter()
         .map(|(name, t)| arrow_map::field(name, t, true));
     let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-    Ok(Box::new(reader.map(move |batch| {
-        let batch = batch.map_err(|error| unread(&error))?;
+    Ok(Box::new(pieces.map(move |batch| {
+        let batch = batch?;
         let arrays = ranks.iter().map(|at| batch.column(*at)).zip(&types);
         let arrays = arrays.map(|(array, (name, data_type))| {
             converted(array, data_type).map_err(|failure| {
@@ -270,6 +328,9 @@ fn converted(array: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
     let array = &match (array.data_type(), data_type) {
         (own, DataType::Text(_)) if is_string(own) => {
             cast(array, &Arrow::Utf8).map_err(|error| unread(&error))?
+        }
+        (Arrow::BinaryView, DataType::Bytea) => {
+            cast(array, &Arrow::Binary).map_err(|error| unread(&error))?
         }
         (own, DataType::Int2 | DataType::Int4 | DataType::Int8) if own.is_integer() => {
             cast(array, &arrow_type(data_type)).map_err(|error| unread(&error))?

@@ -41,15 +41,29 @@ pub fn open<R: ChunkReader + 'static>(source: R) -> parquet::errors::Result<Buil
     let leaves = metadata.parquet_schema().columns().iter();
     let is_int96 = leaves.map(|leaf| leaf.physical_type() == Physical::INT96);
     let is_int96: Vec<bool> = is_int96.collect();
-    if is_int96.contains(&true) {
-        // As nanoseconds, which is the default, times before 1677 and after 2262 would wrap around.
-        let mut is_int96 = is_int96.into_iter();
-        let fields = metadata.schema().fields().iter();
-        let fields: Vec<_> = fields.map(|f| in_micros(f, &mut is_int96)).collect();
-        let options = ArrowReaderOptions::new().with_schema(Arc::new(Schema::new(fields)));
-        metadata = ArrowReaderMetadata::try_new(metadata.metadata().clone(), options)?;
-    }
+    // As nanoseconds, which is the default, times before 1677 and after 2262 would wrap around.
+    let mut is_int96 = is_int96.into_iter();
+    let fields = metadata.schema().fields().iter();
+    let fields: Vec<_> = fields
+        .map(|f| as_views(in_micros(f, &mut is_int96)))
+        .collect();
+    let options = ArrowReaderOptions::new().with_schema(Arc::new(Schema::new(fields)));
+    metadata = ArrowReaderMetadata::try_new(metadata.metadata().clone(), options)?;
     Ok(Builder::new_with_metadata(source, metadata))
+}
+
+/// A field whose strings are read as views, so that the values of a dictionary are not copied for each row.
+fn as_views(field: FieldRef) -> FieldRef {
+    let plain = match field.data_type() {
+        Arrow::Dictionary(_, values) => values,
+        other => other,
+    };
+    let views = match plain {
+        Arrow::Utf8 | Arrow::LargeUtf8 => Arrow::Utf8View,
+        Arrow::Binary | Arrow::LargeBinary => Arrow::BinaryView,
+        _ => return field,
+    };
+    Arc::new(Field::clone(&field).with_data_type(views))
 }
 
 /// A field whose INT96 leaves are read as microseconds. `is_int96`: of each leaf from the field's first one on.
@@ -107,7 +121,7 @@ fn type_of(arrow: &Arrow) -> DataType {
         Arrow::UInt64 => DataType::Numeric(Some((20, 0))),
         Arrow::Float16 => DataType::Float4,
         Arrow::Date64 => DataType::Date,
-        Arrow::FixedSizeBinary(_) => DataType::Bytea,
+        Arrow::FixedSizeBinary(_) | Arrow::BinaryView => DataType::Bytea,
         Arrow::Decimal256(precision, _) if *precision > DIGITS_MAX => DataType::Text(None),
         Arrow::Decimal32(precision, scale) | Arrow::Decimal64(precision, scale) => {
             type_of(&Arrow::Decimal128(*precision, *scale))
@@ -200,6 +214,8 @@ fn plain(array: &dyn Array, row: usize) -> Result<Value> {
             let number = array.as_primitive::<UInt64Type>().value(row);
             Value::Numeric(Numeric::new(number.into(), 0)?)
         }
+        Arrow::Utf8View => Value::Text(array.as_string_view().value(row).to_owned()),
+        Arrow::BinaryView => Value::Bytea(array.as_binary_view().value(row).into()),
         Arrow::Float16 => Value::Float4(array.as_primitive::<Float16Type>().value(row).to_f32()),
         Arrow::Decimal256(precision, _) if *precision > DIGITS_MAX => {
             Value::Text(array.as_primitive::<Decimal256Type>().value_as_string(row))

@@ -347,3 +347,50 @@ async fn all_kinds_of_parquet_columns_are_read() {
         )
     );
 }
+
+#[tokio::test]
+async fn a_parquet_dictionary_is_not_expanded_at_once() {
+    use arrow::array::{DictionaryArray, Int32Array};
+
+    let folder = Folder::new("parquet-dictionary");
+    let server = start(&folder);
+    let client = server.connect().await;
+    let values = Arc::new(StringArray::from(vec!["x".repeat(400_000)]));
+    let column = DictionaryArray::<Int32Type>::new(Int32Array::from(vec![0; 500]), values);
+    let batch = RecordBatch::try_from_iter([("a", Arc::new(column) as ArrayRef)]);
+    let path = folder.path().join("long.parquet");
+    write_parquet(&path, &batch.expect("a batch"));
+    let before = server.peak_bytes();
+    let sql = format!("SELECT sum(octet_length(a)) FROM '{}'", path.display());
+    assert_eq!(answer(&client, &sql).await, "200000000");
+    assert!(server.peak_bytes() - before < 100 << 20);
+}
+
+#[tokio::test]
+async fn a_damaged_parquet_file_is_no_internal_error() {
+    use arrow::array::ListArray;
+
+    let folder = Folder::new("parquet-damaged");
+    let server = start(&folder);
+    let client = server.connect().await;
+    let words = StringArray::from_iter_values((0..50).map(|n| format!("abc{}", n % 4)));
+    let lists = (0..50).map(|n| Some([Some(n), None]));
+    let lists = ListArray::from_iter_primitive::<Int32Type, _, _>(lists);
+    let columns: [(_, ArrayRef); 2] = [("s", Arc::new(words)), ("l", Arc::new(lists))];
+    let path = folder.path().join("damaged.parquet");
+    write_parquet(
+        &path,
+        &RecordBatch::try_from_iter(columns).expect("a batch"),
+    );
+    let whole = fs::read(&path).expect("the file");
+    // The pages come first.
+    for at in 4..400 {
+        let mut damaged = whole.clone();
+        damaged[at] ^= 0x7f;
+        fs::write(&path, damaged).expect("the file");
+        let sql = format!("SELECT * FROM '{}'", path.display());
+        let failed = client.simple_query(&sql).await.err();
+        let code = failed.map(|error| error.code().expect("a code").code().to_owned());
+        assert_ne!(code.as_deref(), Some("XX000"), "byte {at}");
+    }
+}

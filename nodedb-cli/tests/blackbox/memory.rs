@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 
 use tokio_postgres::Client;
 
-use crate::server::{Folder, Server};
+use crate::server::{Folder, Server, address, serving};
 
 const MEMORY: &str = "32MB";
 /// Bytes of rows and keys that a core keeps, whatever the server was told.
@@ -139,6 +139,39 @@ async fn indexes_outgrow_memory() {
 }
 
 /// Rows with this `grp`.
+/// 24 clients of each protocol stop in the middle of a request: 560 MB, if the server kept it all.
+#[test]
+fn half_sent_requests_share_a_limit() {
+    const SENT: usize = 12 << 20;
+    let folder = Folder::new("half-sent");
+    let options = ["--memory", "256MB", "--cores", "1", "--resp-port", "0"];
+    let server = Server::launch(&mut serving(folder.path(), &options)).expect("a server");
+    let resp = address(&server.ready, "resp=");
+    let length = SENT + 1000;
+    let http =
+        format!("POST /v1/query HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n");
+    let word = format!("$400000\r\n{}\r\n", "x".repeat(400_000));
+    let requests = [
+        (server.http, http + &" ".repeat(SENT)),
+        (
+            resp,
+            "*100\r\n".to_owned() + &word.repeat(SENT / word.len()),
+        ),
+    ];
+    let before = server.peak_bytes();
+    for (address, request) in requests {
+        let send = |_| {
+            let mut socket = TcpStream::connect(address).expect("a connection");
+            // The server closes the connections that it has no memory for.
+            let _ = socket.write_all(request.as_bytes());
+            socket
+        };
+        let _open: Vec<_> = (0..24).map(send).collect();
+        let grown = server.peak_bytes() - before;
+        assert!(grown < 160 << 20, "{grown} bytes for {address}");
+    }
+}
+
 fn in_group(grp: i64) -> i64 {
     (0..ROWS).filter(|id| id % 100 == grp).count() as i64
 }

@@ -139,9 +139,18 @@ impl Server {
 
     /// Memory of the process that is resident, bytes.
     pub fn resident_bytes(&self) -> u64 {
+        self.status_bytes("VmRSS:")
+    }
+
+    /// The most resident memory so far, bytes.
+    pub fn peak_bytes(&self) -> u64 {
+        self.status_bytes("VmHWM:")
+    }
+
+    fn status_bytes(&self, field: &str) -> u64 {
         let path = format!("/proc/{}/status", self.child.id());
         let status = std::fs::read_to_string(path).expect("the process runs");
-        let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:"));
+        let line = status.lines().find_map(|l| l.strip_prefix(field));
         let kib = line.and_then(|l| l.trim().strip_suffix("kB"));
         kib.and_then(|n| n.trim().parse::<u64>().ok())
             .expect("its size")
@@ -162,7 +171,7 @@ impl Drop for Server {
     }
 }
 
-fn address(ready: &str, name: &str) -> SocketAddr {
+pub fn address(ready: &str, name: &str) -> SocketAddr {
     ready
         .split_whitespace()
         .find_map(|word| word.strip_prefix(name))

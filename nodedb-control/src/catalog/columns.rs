@@ -429,25 +429,42 @@ fn pin_default_type(column: &mut Column, old: DataType) -> Result<()> {
     Ok(())
 }
 
-/// Fails if a literal of a check or an index would become a text, or stop being one, with a column's new type:
-/// `n > '10'` would compare in another way.
+/// Fails if a literal of a check or an index would mean something else with a column's new type: `n > '10'` would
+/// compare texts, or `at > '2024-02-29 12:00'` would lose its time of day.
 fn check_literals_keep_meaning(
     changer: &Changer,
     old: &Arc<Collection>,
     new: &Collection,
     column: &str,
 ) -> Result<()> {
+    use DataType::{Char, Date, Text, Timestamp, TimestampTz};
     let literals =
-        |of: &Arc<Collection>| changer.bind(|context| nodedb_query::text_literals(of, context));
+        |of: &Arc<Collection>| changer.bind(|context| nodedb_query::literal_types(of, context));
     let (before, after) = (literals(old)?, literals(&Arc::new(new.clone()))?);
-    if before == after || before.len() != after.len() {
-        return Ok(());
+    let is_text = |data_type| matches!(data_type, Text(_) | Char(_));
+    for ((before, after), is_index) in before.into_iter().zip(after).zip([false, true]) {
+        if before.len() != after.len() {
+            continue;
+        }
+        for (before, after) in before.into_iter().zip(after) {
+            let code = match (before, after) {
+                _ if is_text(before) != is_text(after) => SqlState::DatatypeMismatch,
+                // The comparison would depend on the session's time zone.
+                (TimestampTz, Date | Timestamp) | (Date | Timestamp, TimestampTz) if is_index => {
+                    SqlState::InvalidObjectDefinition
+                }
+                (Timestamp | TimestampTz, Date) => SqlState::FeatureNotSupported,
+                _ => continue,
+            };
+            let message = format!(
+                "the new type of column \"{column}\" would change the meaning of a check constraint or an index"
+            );
+            return Err(
+                Failure::new(code, message).with_hint("Drop it, and add it again afterwards.")
+            );
+        }
     }
-    let message = format!(
-        "the new type of column \"{column}\" would change the meaning of a check constraint or an index"
-    );
-    Err(Failure::new(SqlState::DatatypeMismatch, message)
-        .with_hint("Drop it, and add it again afterwards."))
+    Ok(())
 }
 
 /// Another type for a column. `using`: its values in terms of the old rows.

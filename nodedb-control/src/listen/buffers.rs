@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use bytes::Bytes;
 use nodedb_types::limits::MESSAGE_BYTES_MAX;
 use nodedb_types::{Failure, Result, SqlState};
 
@@ -53,6 +54,48 @@ impl Buffers {
 impl Drop for Reservation {
     fn drop(&mut self) {
         self.buffers.used.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// The share of a buffer whose size changes.
+pub struct Counted {
+    buffers: Arc<Buffers>,
+    reservation: Option<Reservation>,
+}
+
+impl Counted {
+    pub fn new(buffers: &Arc<Buffers>) -> Counted {
+        Counted {
+            buffers: buffers.clone(),
+            reservation: None,
+        }
+    }
+
+    /// Counts `bytes` in place of the previous size. Fails like [`Buffers::reserve`].
+    pub fn resize(&mut self, bytes: usize) -> Result<()> {
+        self.reservation = None;
+        self.reservation = self.buffers.reserve(bytes)?;
+        Ok(())
+    }
+
+    /// Moves the share to `buffer`: it is counted until the last copy of the result is dropped.
+    pub fn attach(&mut self, buffer: Vec<u8>) -> Bytes {
+        struct Owner {
+            buffer: Vec<u8>,
+            _reservation: Reservation,
+        }
+        impl AsRef<[u8]> for Owner {
+            fn as_ref(&self) -> &[u8] {
+                &self.buffer
+            }
+        }
+        match self.reservation.take() {
+            Some(_reservation) => Bytes::from_owner(Owner {
+                buffer,
+                _reservation,
+            }),
+            None => buffer.into(),
+        }
     }
 }
 

@@ -127,29 +127,26 @@ pub fn reads_of(collection: &Arc<Collection>, context: &BindContext<'_>) -> Resu
     })
 }
 
-/// Whether each literal in the checks and generated columns of a collection is read as a text, in their order. A quoted
-/// literal takes the type of the column beside it, so the answer can change with that column's type.
-pub fn text_literals(collection: &Arc<Collection>, context: &BindContext<'_>) -> Result<Vec<bool>> {
+/// The types of the literals in a collection's checks, and of those in its generated columns and indexes, in their
+/// order. A quoted literal takes the type of the column beside it, so the answer can change with that column's type.
+pub fn literal_types(
+    collection: &Arc<Collection>,
+    context: &BindContext<'_>,
+) -> Result<[Vec<DataType>; 2]> {
+    fn types<T>(expressions: Vec<(T, Expr)>) -> Vec<DataType> {
+        let mut types = Vec::new();
+        for (_, e) in expressions {
+            e.visit(&mut |part| match part {
+                Expr::Constant(value, data_type) if !value.is_null() => types.push(*data_type),
+                _ => {}
+            });
+        }
+        types
+    }
     let mut binder = Binder::new(context, &[]);
     let (_, relation) = binder.scan_of(collection)?;
-    let checks = binder
-        .checks_of(collection, &relation)?
-        .into_iter()
-        .map(|(_, e)| e);
-    let generated = binder
-        .generated_of(collection, &relation)?
-        .into_iter()
-        .map(|(_, e)| e);
-    let mut are_texts = Vec::new();
-    for e in checks.chain(generated) {
-        e.visit(&mut |part| match part {
-            Expr::Constant(value, _) if !value.is_null() => {
-                are_texts.push(matches!(value, Value::Text(_)))
-            }
-            _ => {}
-        });
-    }
-    Ok(are_texts)
+    let checks = types(binder.checks_of(collection, &relation)?);
+    Ok([checks, types(binder.generated_of(collection, &relation)?)])
 }
 
 fn read_by(e: &Expr, scan: &Scan) -> BTreeSet<usize> {

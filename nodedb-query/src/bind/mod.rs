@@ -71,8 +71,8 @@ use crate::rules;
 use aggregate::Grouping;
 pub use aggregate::aggregates;
 pub use define::{
-    Reads, check_definitions, check_policy, check_transform, is_default_volatile, policy_condition,
-    reads_of, text_literals, type_over,
+    Reads, check_definitions, check_policy, check_transform, is_default_volatile, literal_types,
+    policy_condition, reads_of, type_over,
 };
 pub use frame::{EXCLUDE, EXCLUDED};
 pub use lock::WEAKER_LOCK;

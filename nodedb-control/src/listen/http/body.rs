@@ -5,6 +5,8 @@
 //! `error` line, and so does a node that stops; a JSON document is made whole before its first byte
 //! is sent, within the limit of a statement's memory, so that its status tells.
 
+use std::sync::Arc;
+
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{DataType as Arrow, Int16Type, Int32Type, Int64Type};
 use axum::body::Bytes;
@@ -15,6 +17,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, arrow_map, text};
 use serde_json::{Value as Json, json};
 use tokio::sync::mpsc;
 
+use crate::listen::buffers::{Buffers, Counted};
 use crate::session::execution::Execution;
 
 /// Largest JSON document, bytes; NDJSON has no limit.
@@ -85,6 +88,8 @@ pub struct Body {
     pub most: usize,
     /// The reply is stored, for the case that its request comes again.
     pub is_kept: bool,
+    /// The memory of `text`.
+    counted: Counted,
     pieces: mpsc::Sender<Bytes>,
     /// Told that the reply begins, or why it does not.
     begun: Option<oneshot::Sender<Begun>>,
@@ -129,13 +134,19 @@ impl Refusal {
 pub type Begun = std::result::Result<(), Refusal>;
 
 impl Body {
-    pub fn new(shape: Shape, begun: oneshot::Sender<Begun>, pieces: mpsc::Sender<Bytes>) -> Body {
+    pub fn new(
+        shape: Shape,
+        begun: oneshot::Sender<Begun>,
+        pieces: mpsc::Sender<Bytes>,
+        buffers: &Arc<Buffers>,
+    ) -> Body {
         Body {
             shape,
             text: String::new(),
             rows: 0,
             most: DOCUMENT_BYTES_MAX,
             is_kept: false,
+            counted: Counted::new(buffers),
             pieces,
             begun: Some(begun),
         }
@@ -162,7 +173,8 @@ impl Body {
                 if rows > 0 && self.shape == Shape::Json {
                     self.text.push(',');
                 }
-                if let Err(failure) = row_json(&batch, row, &columns, &mut self.text) {
+                let written = row_json(&batch, row, &columns, &mut self.text);
+                if let Err(failure) = written.and_then(|()| self.counted.resize(self.text.len())) {
                     self.text.truncate(at);
                     return Err(failure);
                 }
@@ -205,7 +217,8 @@ impl Body {
     async fn flush(&mut self) {
         // Whoever runs the statement hears when the client is gone.
         if let Ok(room) = self.pieces.reserve().await {
-            room.send(std::mem::take(&mut self.text).into());
+            let text = std::mem::take(&mut self.text);
+            room.send(self.counted.attach(text.into_bytes()));
         }
     }
 

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use axum::Extension;
 use axum::body::Bytes;
-use axum::extract::rejection::BytesRejection;
 use axum::extract::{ConnectInfo, RawQuery, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::Next;
@@ -21,8 +20,10 @@ use nodedb_types::{Failure, Result, SqlState};
 use serde_json::json;
 
 use super::gzip::{GzipError, gunzip};
+use super::received::{Received, too_long};
 use super::{BODY_BYTES_MAX, Server, failed};
 use crate::line_protocol::{self, Precision, Target, Written};
+use crate::listen::buffers::Counted;
 use crate::node::Worker;
 use crate::session::Session;
 use crate::session::activity::Origin;
@@ -99,12 +100,16 @@ fn target(query: &str) -> Result<Target> {
     Ok(Target::new(&database, precision))
 }
 
-fn contents(headers: &HeaderMap, body: Bytes) -> Result<Bytes> {
+fn contents(server: &Server, headers: &HeaderMap, body: Bytes) -> Result<Bytes> {
     let encoding = headers.get(header::CONTENT_ENCODING).map(|e| e.as_bytes());
     match encoding {
         None | Some(b"" | b"identity") => Ok(body),
         Some(b"gzip") => match gunzip(&body, BODY_BYTES_MAX) {
-            Ok(contents) => Ok(contents.into()),
+            Ok(contents) => {
+                let mut counted = Counted::new(&server.node.buffers);
+                counted.resize(contents.len())?;
+                Ok(counted.attach(contents))
+            }
             Err(GzipError::Damaged) => {
                 let message = "the body is not valid gzip";
                 Err(Failure::new(SqlState::ProtocolViolation, message))
@@ -116,27 +121,17 @@ fn contents(headers: &HeaderMap, body: Bytes) -> Result<Bytes> {
     }
 }
 
-fn too_long() -> Failure {
-    let message = format!("the body is longer than {BODY_BYTES_MAX} bytes");
-    Failure::new(SqlState::ProgramLimitExceeded, message)
-        .with_hint("Send the points in several requests.")
-}
-
 pub(super) async fn write(
     State(server): State<Server>,
     ConnectInfo(origin): ConnectInfo<Origin>,
     Extension(role): Extension<Arc<Role>>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
-    body: std::result::Result<Bytes, BytesRejection>,
+    Received(body): Received,
 ) -> Response {
-    let body = body.map_err(|rejected| match rejected.status() {
-        StatusCode::PAYLOAD_TOO_LARGE => too_long(),
-        _ => Failure::new(SqlState::ProtocolViolation, "the body did not arrive whole"),
-    });
     let read = body.and_then(|body| {
         let target = target(query.as_deref().unwrap_or_default())?;
-        Ok((target, contents(&headers, body)?))
+        Ok((target, contents(&server, &headers, body)?))
     });
     let (target, text) = match read {
         Ok(read) => read,

@@ -15,6 +15,7 @@ mod gzip;
 mod influx;
 mod listener;
 mod metrics;
+mod received;
 mod replies;
 mod request;
 mod transactions;
@@ -25,8 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
-use axum::extract::rejection::BytesRejection;
-use axum::extract::{ConnectInfo, DefaultBodyLimit, RawQuery, Request, State};
+use axum::extract::{ConnectInfo, RawQuery, Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -50,6 +50,7 @@ use crate::worker::pool::Pool;
 use answer::answer;
 use body::{Begun, Body as Reply, Refusal, Shape};
 use listener::{Certified, Listener};
+use received::Received;
 use replies::Key;
 use request::Query;
 use transactions::Transactions;
@@ -104,7 +105,6 @@ pub async fn serve(
         .route("/metrics", get(metrics))
         .fallback(|| async { problem(StatusCode::NOT_FOUND, &not_found()) })
         .method_not_allowed_fallback(other_method)
-        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(axum::middleware::from_fn_with_state(
             server.clone(),
             authenticate,
@@ -372,11 +372,11 @@ async fn query(
     Extension(role): Extension<Arc<Role>>,
     RawQuery(address): RawQuery,
     headers: HeaderMap,
-    body: Result<Bytes, BytesRejection>,
+    Received(body): Received,
 ) -> Response {
     let body = match body {
         Ok(body) => body,
-        Err(rejected) => return unread(&rejected),
+        Err(failure) => return failed(&failure),
     };
     let query = match Query::read(&headers, address.as_deref(), &body) {
         Ok(query) => query,
@@ -396,7 +396,7 @@ async fn query(
     };
     let (begun_tx, begun) = oneshot::channel::<Begun>();
     let (pieces_tx, pieces) = mpsc::channel::<Bytes>(PIECES);
-    let reply = Reply::new(shape, begun_tx, pieces_tx);
+    let reply = Reply::new(shape, begun_tx, pieces_tx, &server.node.buffers);
     let submitted = match headers.get(transactions::HEADER) {
         Some(token) => server
             .transactions
@@ -454,24 +454,6 @@ fn key(
     let key = Key::read(header.as_bytes(), role.id, body, server.replies_kept);
     key.map(Some)
         .map_err(|failure| (StatusCode::BAD_REQUEST, failure))
-}
-
-/// A body that did not come whole.
-fn unread(rejected: &BytesRejection) -> Response {
-    match rejected.status() {
-        status @ StatusCode::PAYLOAD_TOO_LARGE => {
-            let message = format!("the body is longer than {BODY_BYTES_MAX} bytes");
-            let failure = Failure::new(SqlState::ProgramLimitExceeded, message).with_hint(
-                "write many rows in several requests, or with COPY over PostgreSQL's protocol",
-            );
-            problem(status, &failure)
-        }
-        status => {
-            let failure =
-                Failure::new(SqlState::ProtocolViolation, "the body did not arrive whole");
-            problem(status, &failure)
-        }
-    }
 }
 
 /// A channel's pieces as a body.

@@ -11,7 +11,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::Extension;
-use axum::body::Bytes;
 use axum::extract::{ConnectInfo, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -24,6 +23,7 @@ use tokio::sync::mpsc;
 
 use super::answer::answer;
 use super::body::Body;
+use super::received::Received;
 use super::request::Query;
 use super::{Server, failed};
 use crate::listen;
@@ -149,9 +149,9 @@ pub(super) async fn begin(
     State(server): State<Server>,
     ConnectInfo(origin): ConnectInfo<Origin>,
     Extension(role): Extension<Arc<Role>>,
-    body: Bytes,
+    Received(body): Received,
 ) -> Response {
-    if !body.is_empty() {
+    if !body.is_ok_and(|body| body.is_empty()) {
         let failure = Failure::unsupported("a body here")
             .with_hint("SET TRANSACTION chooses the isolation level");
         return failed(&failure);

@@ -25,6 +25,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, BufWriter, ReadHalf, Wri
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
+use crate::listen::buffers::{Buffers, Counted};
 use crate::listen::login::{self, Demand};
 use crate::listen::stream::Stream;
 use crate::node::{Counters, Worker};
@@ -74,6 +75,7 @@ pub async fn serve(stream: TcpStream, worker: Rc<Worker>) {
         write: BufWriter::new(write),
         origin,
         certified,
+        buffers: worker.node.buffers.clone(),
     };
     let mut read = BufReader::new(read);
     let idle = Cell::new(true);
@@ -136,6 +138,7 @@ struct Connection {
     origin: Origin,
     /// The user that the client's certificate names.
     certified: Option<String>,
+    buffers: Arc<Buffers>,
 }
 
 impl Connection {
@@ -171,7 +174,7 @@ impl Connection {
                         Err(_) => return Err(End::Broken(idle_in_transaction())),
                     },
                 };
-                let Some((number, request)) = next else {
+                let Some((number, request, _counted)) = next else {
                     break;
                 };
                 idle.set(false);
@@ -296,7 +299,7 @@ impl Connection {
 
     /// Gives the version that both speak.
     async fn greet(&mut self, read: &mut BufReader<ReadHalf<Stream>>) -> Result<u16, End> {
-        let (header, payload) = read_frame(read, login::MESSAGE_BYTES_MAX).await?;
+        let (header, payload) = read_frame(read, login::MESSAGE_BYTES_MAX, None).await?;
         header.check(&payload).map_err(End::Broken)?;
         if header.kind != Kind::Hello {
             return Err(End::Broken(Failure::new(
@@ -321,6 +324,11 @@ impl Connection {
     }
 
     async fn send(&mut self, number: u32, kind: Kind, payload: &[u8]) -> Result<(), End> {
+        // Both the payload and its frame are held while the client reads.
+        let _counted = self
+            .buffers
+            .reserve(2 * payload.len())
+            .map_err(End::Broken)?;
         let frame = wire::frame(number, kind, payload).map_err(End::Broken)?;
         Ok(self.write.write_all(&frame).await?)
     }
@@ -476,13 +484,15 @@ fn lookup(session: &Session, name: &str) -> Result<std::sync::Arc<Collection>> {
 
 async fn read_requests(
     read: &mut BufReader<ReadHalf<Stream>>,
-    requests: &mpsc::Sender<(u32, Request)>,
+    requests: &mpsc::Sender<(u32, Request, Counted)>,
     cancelled: &Cancelled,
     sign: &crate::session::cancel::Cancel,
     worker: &Worker,
 ) -> Result<(), End> {
     loop {
-        let (header, payload) = read_frame(read, wire::PAYLOAD_BYTES_MAX).await?;
+        let mut counted = Counted::new(&worker.node.buffers);
+        let (header, payload) =
+            read_frame(read, wire::PAYLOAD_BYTES_MAX, Some(&mut counted)).await?;
         if header.kind != Kind::Request {
             header.check(&payload).map_err(End::Broken)?;
         }
@@ -499,7 +509,11 @@ async fn read_requests(
                         .and_then(|request| request),
                 };
                 let request = request.map_err(End::Broken)?;
-                if requests.send((header.request, request)).await.is_err() {
+                if requests
+                    .send((header.request, request, counted))
+                    .await
+                    .is_err()
+                {
                     return Err(End::Gone);
                 }
             }
@@ -526,7 +540,7 @@ async fn read_requests(
 
 /// A frame whose checksum is still to be checked.
 async fn login_frame(read: &mut BufReader<ReadHalf<Stream>>) -> Result<Login, End> {
-    let (header, payload) = read_frame(read, login::MESSAGE_BYTES_MAX).await?;
+    let (header, payload) = read_frame(read, login::MESSAGE_BYTES_MAX, None).await?;
     header.check(&payload).map_err(End::Broken)?;
     match header.kind {
         Kind::Login => Login::decode(&payload).map_err(End::Broken),
@@ -537,10 +551,11 @@ async fn login_frame(read: &mut BufReader<ReadHalf<Stream>>) -> Result<Login, En
     }
 }
 
-/// `most`: bytes of its payload.
+/// `most`: bytes of its payload. `counted` grows with the payload; frames before the login are too small for that.
 async fn read_frame(
     read: &mut BufReader<ReadHalf<Stream>>,
     most: usize,
+    mut counted: Option<&mut Counted>,
 ) -> Result<(Header, Vec<u8>), End> {
     let mut head = [0u8; HEADER_BYTES];
     read.read_exact(&mut head).await?;
@@ -562,6 +577,9 @@ async fn read_frame(
         let mut piece = (&mut *read).take(left.min(READ_BYTES) as u64);
         if piece.read_buf(&mut payload).await? == 0 {
             return Err(End::Gone);
+        }
+        if let Some(counted) = &mut counted {
+            counted.resize(payload.len()).map_err(End::Broken)?;
         }
         if payload.len() < header.length {
             // A client that sends much leaves the worker to others between two pieces.

@@ -44,6 +44,7 @@ mod words;
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -52,6 +53,7 @@ use tokio::net::TcpStream;
 use self::connection::Client;
 use self::reply::Reply;
 use self::request::{KNOWN, Parser, UNKNOWN};
+use crate::listen::buffers::{Buffers, Counted};
 use crate::listen::login::{self, Opening};
 use crate::listen::stream::Stream;
 use crate::node::{Counters, Worker};
@@ -89,24 +91,34 @@ pub async fn serve(stream: TcpStream, worker: Rc<Worker>) {
     Counters::add(&worker.node.counters.connections, 1);
     let client = Client::new(worker.clone(), origin, stream.certified());
     let idle = Cell::new(true);
-    let run = run(&mut stream, client, opening, &idle);
+    let run = run(&mut stream, client, opening, &idle, &worker.node.buffers);
     // A client of a node that stops sees the end of the connection, and connects again.
     worker.node.shutdown.unless_begun(run, || idle.get()).await;
     // reason: a client that does not read is not waited for any longer. It may be gone already.
     let _ = tokio::time::timeout(FAREWELL, stream.shutdown()).await;
 }
 
-async fn run(stream: &mut Stream, mut client: Client, opening: Opening, idle: &Cell<bool>) {
+async fn run(
+    stream: &mut Stream,
+    mut client: Client,
+    opening: Opening,
+    idle: &Cell<bool>,
+    buffers: &Arc<Buffers>,
+) {
     let mut opening = Some(opening);
     let (mut parser, mut buffer) = (Parser::default(), BytesMut::new());
     let mut out = Vec::new();
+    let mut counted = Counted::new(buffers);
     let begun = tokio::time::Instant::now();
     loop {
         if client.is_known() {
             opening = None;
         }
         let limits = if client.is_known() { KNOWN } else { UNKNOWN };
-        let (requests, broken) = parsed(&mut parser, &mut buffer, limits, client.is_known());
+        let (requests, mut broken) = parsed(&mut parser, &mut buffer, limits, client.is_known());
+        if let Err(failure) = counted.resize(buffer.len()) {
+            broken = Some(failure.message().to_owned());
+        }
         if !requests.is_empty() {
             idle.set(false);
             client.answer_all(requests, &mut out).await;
@@ -140,7 +152,7 @@ async fn run(stream: &mut Stream, mut client: Client, opening: Opening, idle: &C
             client.close();
         }
         if (client.is_closing() || out.len() >= REPLIES_BYTES)
-            && stream.write_all(&std::mem::take(&mut out)).await.is_err()
+            && !send_all(stream, std::mem::take(&mut out), buffers).await
         {
             return;
         }
@@ -148,6 +160,17 @@ async fn run(stream: &mut Stream, mut client: Client, opening: Opening, idle: &C
             return;
         }
     }
+}
+
+/// Sends replies that may be large. Returns false if the connection ends: the client is gone, or they cannot be held.
+async fn send_all(stream: &mut Stream, replies: Vec<u8>, buffers: &Arc<Buffers>) -> bool {
+    let Ok(_counted) = buffers.reserve(replies.len()) else {
+        drop(replies);
+        // The client may be gone.
+        let _ = stream.write_all(b"-OOM out of memory\r\n").await;
+        return false;
+    };
+    stream.write_all(&replies).await.is_ok()
 }
 
 /// The requests that have arrived, and what is wrong behind them. Of a client that is not known yet one at a time,
