@@ -8,12 +8,12 @@ use nodedb_types::{
 };
 
 use crate::account::MemoryAccount;
+use crate::key_operation::Run;
 use crate::op::EngineRank;
 use crate::plan::{
     Conclude, Decide, Get, GetRow, LoadRows, LockRows, Prepare, SchemaStep, SetQuery, StageRows,
     Undo, Validate, Within, WriteBatch,
 };
-use crate::program::Run;
 use crate::reply::ReplyWriter;
 
 /// What all requests of one statement share.

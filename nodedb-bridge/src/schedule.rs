@@ -26,8 +26,8 @@
 //! Where the system knows no such thing or refuses it, threads run as they did: these are hints, and
 //! nothing is reported.
 
-use nodedb_types::breath;
-pub use nodedb_types::breath::breathe;
+use nodedb_types::yield_point;
+pub use nodedb_types::yield_point::breathe;
 
 /// Time slice of a prompt thread, nanoseconds: the least that Linux takes (EEVDF, from 6.12 on).
 const PROMPT_SLICE_NS: u64 = 100_000;
@@ -65,7 +65,7 @@ pub fn give_way() {
 /// breathes; so do those that it starts, but they do not breathe.
 pub fn stand_back() {
     lower(BACK_NICE, BACK_SLICE_NS);
-    breath::begin();
+    yield_point::begin();
 }
 
 fn lower(nice: i32, slice_ns: u64) {

@@ -23,8 +23,8 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use nodedb_client::{Client, Failure, SqlState};
 use nodedb_server::schedule;
-use nodedb_types::breath;
 use nodedb_types::name::similar;
+use nodedb_types::yield_point;
 
 use embedded::Embedded;
 use load::source::{self, FileFormat};
@@ -185,7 +185,7 @@ fn run(cli: Cli) -> Result<Exit> {
     if let Some(Command::Import(Import { url: Some(_), .. })) = &cli.command {
         // The server often shares the machine and has other clients to answer.
         schedule::stand_back();
-        runtime.on_thread_start(breath::begin);
+        runtime.on_thread_start(yield_point::begin);
     }
     let runtime = runtime.build().context("cannot start")?;
     runtime.block_on(async {

@@ -13,10 +13,11 @@ use std::time::{Duration, Instant};
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::datatypes::Int32Type;
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::expression::{BatchExpression, Input};
+use nodedb_bridge::key_operation::{PlacedProgram, Program, ProgramRows, Run, Stop};
 use nodedb_bridge::op::{EngineOp, ordered};
 use nodedb_bridge::plan::{Order, Output, OutputColumn, SetExpr, SetQuery, Source};
-use nodedb_bridge::program::{PlacedProgram, Program, ProgramRows, Run, Stop};
 use nodedb_bridge::request::Op;
 use nodedb_types::limits::EXPIRY_SKIPPED_MAX;
 use nodedb_types::schema::IndexState;
@@ -25,7 +26,6 @@ use nodedb_types::{
 };
 
 use crate::catalog::Snapshot;
-use crate::listen::resp::collect as resp;
 use crate::node::Worker;
 use crate::session::activity::now_us;
 use crate::shutdown::Stage;
@@ -77,12 +77,28 @@ impl Program for Collect {
     }
 }
 
+/// Tables in which a protocol keeps the items of a key beside the key's own row, as RESP does.
+pub trait KeyTables: Sync {
+    /// All tables of the keys that `collection` holds; `None` if it is not such a table.
+    fn tables(&self, catalog: &Snapshot, collection: &Collection) -> Option<Arc<[CollectionId]>>;
+
+    /// The operation that deletes an expired key, given the key bytes of its row.
+    fn deletion(&self, key: &[u8]) -> Result<Arc<dyn Program>>;
+
+    /// Deletes the items of keys that no longer exist.
+    fn delete_items<'a>(
+        &self,
+        worker: &'a Rc<Worker>,
+        catalog: &'a Snapshot,
+    ) -> LocalBoxFuture<'a, Result<()>>;
+}
+
 /// Works until the node stops.
-pub async fn run(worker: Rc<Worker>) {
+pub async fn run(worker: Rc<Worker>, keys: &dyn KeyTables) {
     let mut skipped = HashMap::new();
     loop {
         let begun = Instant::now();
-        skipped = collect_all(&worker, &skipped).await;
+        skipped = collect_all(&worker, keys, &skipped).await;
         let pause = PAUSE_MIN.max(begun.elapsed() * PAUSE_FACTOR);
         tokio::select! {
             // reason: nothing happens when a row expires.
@@ -95,6 +111,7 @@ pub async fn run(worker: Rc<Worker>) {
 /// Returns the number of rows that were skipped in each table. It is logged where it differs from `before`.
 async fn collect_all(
     worker: &Rc<Worker>,
+    keys: &dyn KeyTables,
     before: &HashMap<CollectionId, usize>,
 ) -> HashMap<CollectionId, usize> {
     let catalog = worker.node.catalog.load();
@@ -104,7 +121,7 @@ async fn collect_all(
             continue;
         };
         let table = &collection.name;
-        match collect(worker, &catalog, collection, column).await {
+        match collect(worker, keys, &catalog, collection, column).await {
             Ok(0) => {}
             Ok(rows) => {
                 if before.get(&collection.id) != Some(&rows) {
@@ -116,7 +133,7 @@ async fn collect_all(
             Err(failure) => tracing::warn!(%table, "expired rows are not deleted: {failure}"),
         }
     }
-    if let Err(failure) = resp::dropped(worker, &catalog).await {
+    if let Err(failure) = keys.delete_items(worker, &catalog).await {
         tracing::warn!("items of deleted keys are not deleted: {failure}");
     }
     skipped
@@ -125,18 +142,19 @@ async fn collect_all(
 /// Deletes the expired rows of a table. Returns the number of those that are locked.
 async fn collect(
     worker: &Worker,
+    keys: &dyn KeyTables,
     catalog: &Snapshot,
     collection: &Arc<Collection>,
     column: usize,
 ) -> Result<usize> {
-    let others = resp::tables(catalog, collection);
+    let others = keys.tables(catalog, collection);
     let collections: Arc<[CollectionId]> = match &others {
         Some(tables) => tables.clone(),
         None => [collection.id].into(),
     };
     let program = |(shard, key): &(ShardId, Box<[u8]>)| {
         let program: Arc<dyn Program> = match &others {
-            Some(_) => resp::program(key)?,
+            Some(_) => keys.deletion(key)?,
             None => Arc::new(Collect(key.clone())),
         };
         let shard = *shard;

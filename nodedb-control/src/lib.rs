@@ -7,15 +7,16 @@
 //! so the simulation steps it on a plain thread.
 
 pub mod catalog;
-pub mod coordinate;
+pub mod ddl;
 pub mod dispatch;
+pub mod execute;
 pub mod expiry;
-mod line_protocol;
-pub mod listen;
 pub mod node;
+pub mod random;
 pub mod runtime;
 pub mod sequence;
 pub mod session;
 pub mod shutdown;
-pub mod sql;
+pub mod transaction;
 pub mod worker;
+pub mod write;

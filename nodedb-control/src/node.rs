@@ -1,8 +1,9 @@
 //! What the workers of a node share ([`Node`]), and what one worker works with ([`Worker`]).
 
+use std::any::Any;
 use std::cell::Cell;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use nodedb_bridge::account::{MemoryAccount, MemoryPool};
@@ -20,23 +21,18 @@ use nodedb_types::{
 
 use crate::catalog::job::Jobs;
 use crate::catalog::{Published, audit, stream_history};
-use crate::coordinate::advisory::Advisory;
-use crate::coordinate::batch::Batches;
-use crate::coordinate::deadlock::Victims;
-use crate::coordinate::relation::Relations;
 use crate::dispatch::Dispatcher;
-use crate::listen::buffers::Buffers;
-use crate::listen::login::Logins;
-use crate::listen::resp::scan::Cursors;
-use crate::listen::resp::watch::Watches;
-use crate::listen::tls::Tls;
+use crate::execute::cancel::Limits;
 use crate::runtime::Runtime;
 use crate::session::activity::Logging;
-use crate::session::cancel::Limits;
 use crate::session::plans::PlanCache;
 use crate::session::registry::Registry;
 use crate::shutdown::Shutdown;
+use crate::transaction::deadlock::Victims;
+use crate::transaction::locks::advisory::Advisory;
+use crate::transaction::locks::table::Relations;
 use crate::worker::polls::Polls;
+use crate::write::batch::Batches;
 
 /// What is fixed for the life of a node.
 #[derive(Clone)]
@@ -63,8 +59,6 @@ pub struct Node {
     pub memory: Arc<MemoryPool>,
     /// The part of it that sessions may keep between their statements.
     pub kept: Arc<MemoryPool>,
-    /// Large messages that connections hold.
-    pub buffers: Arc<Buffers>,
     pub clock: Arc<Clock>,
     pub catalog: Published,
     /// Held by the one schema change that runs.
@@ -72,11 +66,11 @@ pub struct Node {
     pub jobs: Jobs,
     pub audit: audit::Log,
     pub sessions: Arc<Registry>,
-    pub logins: Logins,
-    /// Of keys, over RESP.
-    pub scans: Cursors,
+    /// Clients from other machines may reach the node, so the superuser must have a password.
+    pub is_on_network: AtomicBool,
+    /// What the listeners share. Its type belongs to `nodedb-protocol`.
+    pub listeners: OnceLock<Box<dyn Any + Send + Sync>>,
     pub victims: Victims,
-    pub watches: Arc<Watches>,
     pub advisory: Advisory,
     pub relations: Relations,
     pub counters: Counters,
@@ -94,8 +88,6 @@ pub struct Node {
     pub backups: OnceLock<Box<dyn Backups>>,
     /// Reads files as tables; plugged in by whoever knows their formats.
     pub files: OnceLock<Arc<dyn Files>>,
-    /// Plugged in by whoever has the certificate; without it clients cannot use TLS.
-    pub tls: OnceLock<Tls>,
     /// Called when a decision may or may not be durable: the process must not go on.
     pub fatal: Box<dyn Fn(&Failure) + Send + Sync>,
 }
@@ -142,7 +134,6 @@ impl Node {
         let ids = clock.clone();
         let memory = MemoryPool::new(facts.statements_memory_max);
         Arc::new(Node {
-            buffers: Buffers::new(memory.limit()),
             kept: memory.part(memory.limit() / KEPT_SHARE_OF_NODE),
             memory,
             offload: OnceLock::new(),
@@ -152,10 +143,9 @@ impl Node {
             jobs: Jobs::default(),
             audit: audit::Log::default(),
             sessions: Arc::new(Registry::default()),
-            logins: Logins::default(),
-            scans: Cursors::default(),
+            is_on_network: AtomicBool::new(false),
+            listeners: OnceLock::new(),
             victims: Victims::default(),
-            watches: Arc::default(),
             advisory: Advisory::default(),
             relations: Relations::default(),
             counters: Counters::default(),
@@ -166,7 +156,6 @@ impl Node {
             stream_commits: stream_history::Commits::default(),
             backups: OnceLock::new(),
             files: OnceLock::new(),
-            tls: OnceLock::new(),
             // A row without a key is named by a timestamp, which no other row ever gets.
             row_ids: Arc::new(move |count| ids.reserve(count).start),
             clock,

@@ -23,9 +23,6 @@ use nodedb_types::{
 pub use nodedb_types::name::similar;
 use sqlparser::ast;
 
-/// What stands before an expression that is parsed alone.
-pub const BEFORE_EXPRESSION: &str = "SELECT ";
-
 /// A snapshot of the catalog.
 pub trait Catalog: Send + Sync {
     /// Every schema that was made; `public` is none of them.

@@ -11,9 +11,9 @@
 //! (data). Engines are known through their contracts only.
 
 pub mod catalog;
+pub mod equivalence;
 pub mod plan;
 
-mod alike;
 mod bind;
 mod catalog_tables;
 mod executor;
@@ -29,11 +29,9 @@ mod sketch;
 mod tests;
 
 pub use bind::{
-    ARBITER, ARBITER_WHERE, BindContext, Bound, EXCLUDE, EXCLUDED, MERGE_DEFAULTS, MERGE_NOTHING,
-    NewRow, OVERRIDING_SYSTEM, OVERRIDING_USER, Reads, RowMaker, SYMMETRIC, Trial, UNSET_FIELD,
-    USING_ALIAS, WEAKER_LOCK, bind, check_definitions, check_policy, check_transform, data_type,
-    denied, is_default_volatile, literal_types, numeric_digits, policy_condition, reads_of,
-    rows_seen, type_over, view_of, view_types, writes,
+    BindContext, Bound, NewRow, Reads, RowMaker, Trial, bind, check_definitions, check_policy,
+    check_transform, data_type, denied, is_default_volatile, literal_types, numeric_digits,
+    policy_condition, reads_of, rows_seen, type_over, view_of, view_types,
 };
 pub use bind::{Resolution, policy_resolutions, view_resolutions};
 pub use executor::{

@@ -7,12 +7,12 @@
 //! ordered index. What does not fit goes to the relational executor, whose leaves are made here too
 //! ([`leaf`]).
 
+pub mod composite;
+pub mod expression_index;
 mod extreme;
 pub(crate) mod grouped;
-pub(crate) mod held;
 mod key_read;
-mod leaf;
-mod several;
+pub mod scan;
 mod source;
 
 use std::collections::HashSet;
@@ -34,7 +34,7 @@ use crate::plan::{
 use crate::rel::{AggregateKind, ColumnId, Extra, Rel, Scan, SortKey};
 
 pub(crate) use key_read::{FixedKey, KeyRead};
-pub(crate) use leaf::{Leaf, LeafPlan, plan_leaf};
+pub(crate) use scan::{Leaf, LeafPlan, plan_leaf};
 pub(crate) use source::Sources;
 
 /// The plan of a query, parameters filled in.
@@ -114,7 +114,7 @@ pub(crate) struct Chain {
 impl Chain {
     /// The set query that counts the chain's rows.
     pub(crate) fn count_query(&self) -> Result<SetQuery> {
-        let held = held::Held::of(&self.scan, &self.conjuncts);
+        let held = expression_index::Held::of(&self.scan, &self.conjuncts);
         let terms = self.conjuncts.iter().map(|e| held.term(e.clone()));
         let mut sources = Sources::new(&self.scan);
         let set = sources.set_of_all(terms.collect())?;

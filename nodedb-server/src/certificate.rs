@@ -13,7 +13,7 @@ use std::net::{IpAddr, UdpSocket};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use nodedb_control::listen::tls::Tls;
+use nodedb_protocol::tls::Tls;
 use nodedb_types::{Failure, Result, SqlState};
 use rcgen::{CertificateParams, DnType, KeyPair};
 

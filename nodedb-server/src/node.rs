@@ -16,7 +16,6 @@ use nodedb_bridge::offload::Offload;
 use nodedb_bridge::port::{EventLog, OpenEventLog};
 use nodedb_bridge::wiring::{self, CoreEnds, Depths, WorkerEnds};
 use nodedb_control::catalog::boot;
-use nodedb_control::listen::{self, http, login, pgwire};
 use nodedb_control::node::Facts;
 use nodedb_control::session::retention;
 use nodedb_control::worker::pool::{self, Pool, PoolConfig, Threads};
@@ -26,6 +25,7 @@ use nodedb_data::core::{CoreConfig, Covered, NodeLatch, Shared};
 use nodedb_data::emit::log::{EventLogConfig, LogReader};
 use nodedb_data::io::uring::probe_uring;
 use nodedb_event::EventPlane;
+use nodedb_protocol::{http, login, pgwire};
 use nodedb_query::catalog::Files;
 use nodedb_query::{Executor, ExecutorConfig};
 use nodedb_types::{CoreId, Failure, Result, SqlState, limits};
@@ -39,6 +39,7 @@ use crate::log;
 use crate::memory;
 use crate::temporary;
 use crate::time::MachineTime;
+use nodedb_protocol::shared::Listening;
 
 /// Relational statements that run at a time, each on a thread of its own; more wait.
 const QUERIES_MAX: usize = 32;
@@ -189,7 +190,7 @@ impl Node {
             let _ = node.files.set(files);
         }
         if let Some(certificate) = &certificate {
-            let _ = node.tls.set(certificate.tls.clone());
+            let _ = node.shared().tls.set(certificate.tls.clone());
         }
         let (pool, workers) = start_workers(worker_ends, &node, &snapshots, &layout, depths)?;
         let served = match &config.superuser_password {
@@ -198,7 +199,7 @@ impl Node {
         };
         let served = served.and_then(|()| check_listen(config, &node));
         let served = served.and_then(|()| sockets.serve(&pool, &node));
-        let served = served.and_then(|addresses| Ok((addresses, node.logins.pass()?)));
+        let served = served.and_then(|addresses| Ok((addresses, node.shared().logins.pass()?)));
         let parts = Parts {
             workers,
             events,
@@ -331,7 +332,7 @@ fn end_process(why: &str, failure: &Failure) {
 }
 
 pub(crate) fn random_word() -> Result<u64> {
-    listen::random().map(u64::from_le_bytes)
+    nodedb_control::random::random().map(u64::from_le_bytes)
 }
 
 fn facts(config: &Config, shards: u16, key_seed: u64, layout: &Layout) -> Facts {
@@ -520,13 +521,14 @@ fn check_listen(config: &Config, node: &nodedb_control::node::Node) -> Result<()
         let message = format!("refusing to listen on {}: {why}", config.listen);
         Err(Failure::new(SqlState::InvalidAuthorization, message))
     };
-    if node.tls.get().is_none() {
+    if node.shared().tls.get().is_none() {
         return refused("connections would not be encrypted")
             .map_err(|f| f.with_hint("Give a certificate with --tls-cert and --tls-key."));
     }
     match node.catalog.load().owner().password.is_some() {
         true => {
-            node.logins.be_on_network();
+            node.is_on_network
+                .store(true, std::sync::atomic::Ordering::Relaxed);
             Ok(())
         }
         false => refused("the superuser has no password").map_err(|f| {
@@ -621,11 +623,11 @@ impl Sockets {
                 let listener = tokio::net::TcpListener::from_std(pg)
                     .expect("the worker's runtime can watch a socket");
                 let serve = |stream, worker| async move {
-                    if let Ok(secret) = listen::random() {
+                    if let Ok(secret) = nodedb_control::random::random() {
                         pgwire::connection::serve(stream, worker, secret).await;
                     }
                 };
-                listen::accept(listener, accepting, stopping, serve).await;
+                nodedb_protocol::accept(listener, accepting, stopping, serve).await;
             })
         }))?;
         let (native, accepting, stopping) = (self.native, pool.clone(), node.clone());
@@ -633,11 +635,20 @@ impl Sockets {
             Box::pin(async move {
                 let listener = tokio::net::TcpListener::from_std(native)
                     .expect("the worker's runtime can watch a socket");
-                listen::accept(listener, accepting, stopping, listen::native::serve).await;
+                nodedb_protocol::accept(
+                    listener,
+                    accepting,
+                    stopping,
+                    nodedb_protocol::native::serve,
+                )
+                .await;
             })
         }))?;
         pool.submit_to_first(Box::new(|worker| {
-            Box::pin(nodedb_control::expiry::run(worker))
+            Box::pin(nodedb_control::expiry::run(
+                worker,
+                &nodedb_protocol::resp::collect::RespTables,
+            ))
         }))?;
         if let Some(resp) = self.resp {
             let (accepting, stopping) = (pool.clone(), node.clone());
@@ -645,7 +656,13 @@ impl Sockets {
                 Box::pin(async move {
                     let listener = tokio::net::TcpListener::from_std(resp)
                         .expect("the worker's runtime can watch a socket");
-                    listen::accept(listener, accepting, stopping, listen::resp::serve).await;
+                    nodedb_protocol::accept(
+                        listener,
+                        accepting,
+                        stopping,
+                        nodedb_protocol::resp::serve,
+                    )
+                    .await;
                 })
             }))?;
         }
@@ -655,7 +672,13 @@ impl Sockets {
                 Box::pin(async move {
                     let listener = tokio::net::TcpListener::from_std(points)
                         .expect("the worker's runtime can watch a socket");
-                    listen::accept(listener, accepting, stopping, listen::points::serve).await;
+                    nodedb_protocol::accept(
+                        listener,
+                        accepting,
+                        stopping,
+                        nodedb_protocol::line::tcp::serve,
+                    )
+                    .await;
                 })
             }))?;
         }

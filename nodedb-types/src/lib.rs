@@ -9,7 +9,6 @@ pub mod access_token;
 pub mod acl;
 pub mod arrow_map;
 pub mod audit;
-pub mod breath;
 pub mod budget;
 pub mod comment;
 pub mod datetime;
@@ -22,6 +21,7 @@ pub mod key;
 pub mod limits;
 pub mod name;
 pub mod numeric;
+pub mod quote;
 pub mod role;
 pub mod row;
 pub mod schema;
@@ -33,6 +33,7 @@ pub mod text;
 pub mod value;
 pub mod vector;
 pub mod wire;
+pub mod yield_point;
 
 pub use failure::{Failure, Result};
 pub use id::{

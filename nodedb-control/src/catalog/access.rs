@@ -53,7 +53,7 @@ fn read_grants(json: &Json) -> Option<Vec<Grant>> {
 }
 
 /// Puts it into a definition, unless it says nothing.
-pub(super) fn put(definition: &mut Map<String, Json>, access: &Access) {
+pub(crate) fn put(definition: &mut Map<String, Json>, access: &Access) {
     if *access == Access::default() {
         return;
     }
@@ -66,7 +66,7 @@ pub(super) fn put(definition: &mut Map<String, Json>, access: &Access) {
 }
 
 /// That of a definition; `None` where it is not as it was written.
-pub(super) fn member(definition: &Json) -> Option<Access> {
+pub(crate) fn member(definition: &Json) -> Option<Access> {
     let Some(access) = definition.get("access") else {
         return Some(Access::default());
     };
@@ -169,13 +169,13 @@ pub(super) fn policies(definition: &Json) -> Option<Policies> {
     })
 }
 
-pub(super) fn memberships_json(memberships: &[Membership]) -> Json {
+pub(crate) fn memberships_json(memberships: &[Membership]) -> Json {
     let one = |m: &Membership| json!([m.of.0, m.by.0, m.is_admin]);
     memberships.iter().map(one).collect()
 }
 
 /// Those of a role's definition, which may have none.
-pub(super) fn memberships(definition: &Json) -> Option<Vec<Membership>> {
+pub(crate) fn memberships(definition: &Json) -> Option<Vec<Membership>> {
     let Some(all) = definition.get("member_of") else {
         return Some(Vec::new());
     };
@@ -196,7 +196,7 @@ const KINDS: [(ObjectKind, &str); 3] = [
     (ObjectKind::Schema, "schema"),
 ];
 
-pub(super) fn defaults_json(defaults: &[DefaultGrant]) -> Json {
+pub(crate) fn defaults_json(defaults: &[DefaultGrant]) -> Json {
     let one = |grant: &DefaultGrant| {
         let kind = KINDS.iter().find(|(kind, _)| *kind == grant.kind);
         json!({
@@ -210,7 +210,7 @@ pub(super) fn defaults_json(defaults: &[DefaultGrant]) -> Json {
     defaults.iter().map(one).collect()
 }
 
-pub(super) fn defaults(definition: &Json) -> Option<Vec<DefaultGrant>> {
+pub(crate) fn defaults(definition: &Json) -> Option<Vec<DefaultGrant>> {
     let Some(all) = definition.get("defaults") else {
         return Some(Vec::new());
     };

@@ -35,13 +35,13 @@ use nodedb_types::{
 use super::pending::Change;
 use super::system::AUDIT;
 use super::{Snapshot, store, system};
-use crate::coordinate::open::{self, Command, Open};
 use crate::dispatch::collect::{broken_off, unexpected};
 use crate::node::Worker;
 use crate::session::activity::{Activity, cut};
 use crate::session::{Caller, word};
-use crate::sql::transaction::Isolation;
+use crate::transaction::{self, Command, Open};
 use crate::{runtime, shutdown};
+use nodedb_sql::statement::transaction::Isolation;
 
 const TEXT: DataType = DataType::Text(None);
 
@@ -140,7 +140,7 @@ impl By {
             Value::Null,
         ];
         let row = store::row_write(AUDIT, &row)?;
-        open::write_system(&self.caller, within, AUDIT, vec![row]).await?;
+        transaction::write_system(&self.caller, within, AUDIT, vec![row]).await?;
         within.open.note_audited();
         Ok(())
     }
@@ -174,7 +174,7 @@ impl By {
         let open = Open::new(&self.caller.worker, Isolation::ReadCommitted);
         let within = open.command(self.caller.patience);
         let write = async {
-            open::write_system(&self.caller, &within, collection, vec![row]).await?;
+            transaction::write_system(&self.caller, &within, collection, vec![row]).await?;
             self.add(&within, command, object, None).await
         };
         match write.await {

@@ -14,11 +14,12 @@ use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::request::{CoreReport, Op};
 use nodedb_types::{CollectionId, CoreId, Failure, IndexId, RelationName, Result, SqlState, Value};
 
-use super::change::{emit_step, sweep};
 use super::snapshot::Snapshot;
-use super::{audit, namespace, role, sequence, store, stream_history, system};
+use super::{audit, store, stream_history, system};
+use crate::ddl::change::{emit_step, sweep};
+use crate::ddl::table::serial;
+use crate::ddl::{namespace, role, sequence};
 use crate::node::Worker;
-use crate::sql::serial;
 
 /// Reads the catalog, drops what has no row in it, and publishes it.
 pub async fn boot(worker: &Rc<Worker>) -> Result<()> {
@@ -127,7 +128,7 @@ async fn read(worker: &Worker) -> Result<Snapshot> {
 }
 
 /// Deletes a row that is left; a full disk leaves it to a later start.
-pub(super) async fn forget(worker: &Worker, collection: CollectionId, id: &Value) -> Result<()> {
+pub(crate) async fn forget(worker: &Worker, collection: CollectionId, id: &Value) -> Result<()> {
     match store::delete(worker, collection, id).await {
         Err(failure) if failure.code() != SqlState::DiskFull => Err(failure),
         _ => Ok(()),
@@ -255,12 +256,12 @@ async fn settle_names(worker: &Worker, catalog: &Snapshot) -> Result<()> {
 
 /// The next id of a kind, durable before it is used, so that no id names two objects in turn.
 /// The caller holds the lock of schema changes.
-pub(super) async fn next_id(worker: &Worker, kind: &str, first: u32) -> Result<u32> {
+pub(crate) async fn next_id(worker: &Worker, kind: &str, first: u32) -> Result<u32> {
     next_ids(worker, kind, first, 1).await
 }
 
 /// The same for several ids; gives the last of them.
-pub(super) async fn next_ids(worker: &Worker, kind: &str, first: u32, count: u32) -> Result<u32> {
+pub(crate) async fn next_ids(worker: &Worker, kind: &str, first: u32, count: u32) -> Result<u32> {
     let rows = store::scan(worker, system::COUNTERS).await?;
     let mut last = first - 1;
     for row in &rows {

@@ -6,35 +6,15 @@
 //! columns in [`columns`] and names in [`rename`]; [`computed`] are the columns behind indexes over expressions; where every row changes, [`rewrite`] puts another
 //! collection in the place of the old one. Views are in [`view`], what an `ALTER TABLE` does to their meaning in [`readers`], schemas in [`namespace`], comments in [`comment`], roles in [`role`] and [`access_token`], privileges in [`grant`], owners in [`owner`]. [`activity`] is the one table that shows sessions, [`audit`] the log of who has changed what.
 
-mod access;
-pub mod access_token;
+pub(crate) mod access;
 pub mod activity;
-pub mod alter;
 pub mod audit;
 pub mod boot;
-pub mod change;
-pub mod columns;
-pub mod comment;
-pub mod computed;
-mod entries;
-pub mod grant;
 pub mod job;
-mod locks;
-pub mod namespace;
-mod owner;
 pub mod pending;
-pub mod policy;
-pub mod preview;
-mod readers;
-pub mod rename;
-pub mod rewrite;
-pub mod role;
-pub mod sequence;
 pub mod snapshot;
-pub mod stop;
 pub mod store;
 pub mod stream_history;
 pub mod system;
-pub mod view;
 
 pub use snapshot::{Published, Snapshot};

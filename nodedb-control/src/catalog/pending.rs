@@ -12,9 +12,10 @@ use nodedb_types::role::{Right, Role};
 use nodedb_types::schema::{Namespace, View};
 use nodedb_types::{Collection, CollectionId, CommitTs, Index, IndexId, RelationName};
 
+use super::Snapshot;
 use super::snapshot::NodeSequence;
 use super::stream_history::{self, PendingEvent};
-use super::{Snapshot, change};
+use crate::ddl::change;
 use crate::node::{Node, Worker};
 use crate::sequence::Values;
 

@@ -7,6 +7,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use nodedb_query::catalog::{Catalog, Files, SequenceState, Setting, SystemTable, VirtualTable};
 use nodedb_query::denied;
+use nodedb_sql::name;
 use nodedb_types::access::{Access, Authority, ObjectKind, Privilege};
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC, SearchPath};
 use nodedb_types::role::{OWNER, Right, Role};
@@ -25,7 +26,7 @@ use super::audit;
 use super::stream_history::History;
 use crate::sequence::Values;
 use crate::session::registry::Registry;
-use crate::sql::{ddl, parse};
+use nodedb_sql::parse;
 
 /// A sequence with its values, which are the same in every snapshot.
 #[derive(Clone, Debug)]
@@ -148,7 +149,7 @@ impl Snapshot {
 
     /// The relation that a name in a statement means, whether there is one or not.
     pub fn relation(&self, name: &ast::ObjectName) -> Result<RelationName> {
-        let (schema, name) = ddl::relation(name)?;
+        let (schema, name) = name::relation(name)?;
         self.check_uses(schema.as_deref())?;
         Ok(self.find(schema.as_deref(), &name))
     }
@@ -171,7 +172,7 @@ impl Snapshot {
 
     /// The name that a new relation gets. 3F000 when there is no schema for it.
     pub fn new_relation(&self, name: &ast::ObjectName) -> Result<RelationName> {
-        let (schema, name) = ddl::relation(name)?;
+        let (schema, name) = name::relation(name)?;
         let failed = |message: String| Err(Failure::new(SqlState::InvalidSchemaName, message));
         match schema {
             Some(own) if own == OWN_TEMPORARY => match &self.path.temporary {

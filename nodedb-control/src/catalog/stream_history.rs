@@ -25,10 +25,10 @@ use nodedb_types::{
 };
 use tokio::sync::watch;
 
-use super::change::{Changer, emit_step, everywhere};
 use super::pending::{Change, Pending};
 use super::system::{self, STREAM_HISTORY};
 use super::{Snapshot, boot, store};
+use crate::ddl::change::{Changer, emit_step, everywhere};
 use crate::node::{Node, Worker};
 
 /// Columns of `sys.stream_history`. The key is the stream's id times 2^32 plus the entry's number.
@@ -91,7 +91,7 @@ fn key(stream: StreamId, number: u32) -> Value {
 
 /// Gives the streams of collection `old` an event, and moves them to `new` if that is another
 /// collection. The transaction has locked the table exclusively.
-pub(super) async fn record(
+pub(crate) async fn record(
     changer: &Changer,
     old: CollectionId,
     new: CollectionId,
@@ -257,7 +257,7 @@ pub(super) async fn load(worker: &Worker, mut catalog: Snapshot) -> Result<Snaps
 }
 
 /// Deletes the rows of a dropped stream. After a failure the next start deletes them.
-pub(super) async fn delete(worker: &Worker, stream: StreamId, history: &[Entry]) {
+pub(crate) async fn delete(worker: &Worker, stream: StreamId, history: &[Entry]) {
     let rows = history
         .iter()
         .map(|entry| store::row_delete(&key(stream, entry.number)));

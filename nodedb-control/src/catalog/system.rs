@@ -7,11 +7,11 @@
 //! | 3 | sys.streams | id | name, collection, created, retention in bytes |
 //! | 4 | sys.counters | name | value: the last id given |
 //! | 5 | sys.names | name of a relation | id of the collection, index or sequence |
-//! | 6 | sys.sequences | id | name, definition as jsonb ([`super::sequence`]) |
+//! | 6 | sys.sequences | id | name, definition as jsonb ([`crate::ddl::sequence`]) |
 //! | 7 | sys.sequence_values | as the definition names it | position that no value given so far is behind |
 //! | 8 | sys.views | id | name, query, columns and what it reads as jsonb |
-//! | 9 | sys.schemas | id | name, definition as jsonb ([`super::namespace`]) |
-//! | 10 | sys.roles | name | id, definition as jsonb ([`super::role`]) |
+//! | 9 | sys.schemas | id | name, definition as jsonb ([`crate::ddl::namespace`]) |
+//! | 10 | sys.roles | name | id, definition as jsonb ([`crate::ddl::role`]) |
 //! | 11 | sys.audit | number | who has changed what, and the hash that chains the rows ([`super::audit`]) |
 //! | 12 | sys.stream_history | stream and number | event, and the table's row of sys.collections before it ([`super::stream_history`]) |
 //! | 16 | sys.replies | what a client names its request by | when, hash of the request, reply |
@@ -31,7 +31,8 @@ use nodedb_types::{
 };
 use serde_json::{Value as Json, json};
 
-use super::{access, audit, comment, stream_history};
+use super::{access, audit, stream_history};
+use crate::ddl::comment;
 
 pub const COLLECTIONS: CollectionId = CollectionId(1);
 pub const INDEXES: CollectionId = CollectionId(2);
@@ -385,7 +386,7 @@ pub fn read_collection(row: &[Value]) -> Result<Collection> {
         comments,
     };
     // Earlier versions kept the option when its column was changed.
-    crate::sql::key_value::drop_void_ttl(&mut collection);
+    crate::ddl::table::key_value::drop_void_ttl(&mut collection);
     Ok(collection)
 }
 
@@ -654,25 +655,25 @@ fn positions(items: &[Json]) -> Option<Vec<usize>> {
     items.map(|c| Some(c.as_u64()? as usize)).collect()
 }
 
-pub(super) fn jsonb(json: Json) -> Result<Value> {
+pub(crate) fn jsonb(json: Json) -> Result<Value> {
     nodedb_types::json::canonical(&json.to_string()).map(Value::Jsonb)
 }
 
-pub(super) fn corrupt(table: &str) -> Failure {
+pub(crate) fn corrupt(table: &str) -> Failure {
     Failure::new(
         SqlState::DataCorrupted,
         format!("a row of {table} is not as it was written"),
     )
 }
 
-pub(super) fn text(value: &Value) -> Result<&str> {
+pub(crate) fn text(value: &Value) -> Result<&str> {
     match value {
         Value::Text(text) => Ok(text),
         _ => Err(corrupt("the catalog")),
     }
 }
 
-pub(super) fn integer(value: &Value) -> Result<i64> {
+pub(crate) fn integer(value: &Value) -> Result<i64> {
     match value {
         Value::Int8(v) => Ok(*v),
         Value::Int4(v) => Ok(i64::from(*v)),
@@ -680,7 +681,7 @@ pub(super) fn integer(value: &Value) -> Result<i64> {
     }
 }
 
-pub(super) fn json_of(value: &Value) -> Result<Json> {
+pub(crate) fn json_of(value: &Value) -> Result<Json> {
     match value {
         Value::Jsonb(text) => serde_json::from_str(text).map_err(|_| corrupt("the catalog")),
         _ => Err(corrupt("the catalog")),

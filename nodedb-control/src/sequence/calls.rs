@@ -18,9 +18,9 @@ use nodedb_types::{Failure, Result, SequenceId, SqlState, budget};
 use super::Values;
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::NodeSequence;
-use crate::coordinate::advisory::{Mine, Taking};
+use crate::execute::read::Rows;
 use crate::node::Worker;
-use crate::session::read::Rows;
+use crate::transaction::locks::advisory::{Mine, Taking};
 
 /// What `currval` and `lastval` give in a session.
 #[derive(Default, Debug)]

@@ -337,7 +337,7 @@ pub async fn close(worker: &Worker) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sql::serial;
+    use crate::ddl::table::serial;
 
     /// A generator of the linear kind, so that a seed gives one test.
     fn random(state: &mut u64, end: u64) -> u64 {

@@ -7,20 +7,20 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_query::catalog::ResultColumn;
+use nodedb_sql::name;
 use nodedb_types::datetime::parse_interval;
 use nodedb_types::role::{Right, Role};
 use nodedb_types::{DataType, Result, Value};
 use sqlparser::ast::Ident;
 
 use super::Session;
-use super::cancel::Limits;
 use super::execution::{Execution, Tag};
 use super::schema::role_name;
 use super::utility::{self, TEXT, rows, text};
-use crate::catalog::access_token;
-use crate::catalog::change::Outcome;
-use crate::sql::access_token::TokenStatement;
-use crate::sql::ddl;
+use crate::ddl::access_token;
+use crate::ddl::change::Outcome;
+use crate::execute::cancel::Limits;
+use nodedb_sql::statement::access_token::TokenStatement;
 
 /// The tag of the statement whose rows nobody may keep but the client.
 pub const CREATED: Tag = Tag::Plain("CREATE TOKEN");
@@ -64,7 +64,7 @@ impl Session {
                 role: of,
                 valid_for,
             } => {
-                let (name, role) = (ddl::fold(name)?, role(of)?);
+                let (name, role) = (name::fold(name)?, role(of)?);
                 let valid_for = parse_interval(valid_for)?;
                 let made = Rc::new(Cell::new(String::new()));
                 let result = made.clone();
@@ -84,7 +84,7 @@ impl Session {
                 role: of,
                 if_exists,
             } => {
-                let (name, role, if_exists) = (ddl::fold(name)?, role(of)?, *if_exists);
+                let (name, role, if_exists) = (name::fold(name)?, role(of)?, *if_exists);
                 let task = move |changer, mut stop| async move {
                     let stop = &mut stop;
                     access_token::drop_token(&changer, &name, &role, if_exists, stop).await

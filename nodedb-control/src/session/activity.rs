@@ -11,7 +11,7 @@ use nodedb_bridge::clock::Clock;
 use nodedb_types::role::Role;
 use nodedb_types::{Failure, RoleId, SessionId, SqlState, Value, text};
 
-use crate::sql::parse::without_secrets;
+use nodedb_sql::parse::without_secrets;
 
 /// What of statements goes into the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

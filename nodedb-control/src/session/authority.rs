@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::expression::RowTest;
 use nodedb_query::{BindContext, denied};
+use nodedb_sql::name;
 use nodedb_types::access::{Authority, ObjectKind, Privilege, Privileges};
 use nodedb_types::limits::RETENTION_LOCK_WAIT_MS;
 use nodedb_types::role::Role;
@@ -19,8 +20,7 @@ use super::{DATABASE, Session};
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::node::Worker;
-use crate::sql::ddl;
-use crate::sql::parse::Statement;
+use nodedb_sql::parse::Statement;
 
 /// Fails with 42501 for a role that may not connect to the database.
 pub(super) fn may_connect(catalog: &Snapshot, role: &Role) -> Result<()> {
@@ -63,7 +63,7 @@ fn not_owner(kind: &str, name: &str) -> Failure {
 impl Session {
     /// A session for the node's own maintenance. It has all rights on tables and none on sequences, because a user may
     /// replace a table by a view that calls them (S2). It waits only briefly for locks.
-    pub(crate) fn of_node(worker: &Rc<Worker>, origin: Origin) -> Result<Session> {
+    pub fn of_node(worker: &Rc<Worker>, origin: Origin) -> Result<Session> {
         let owner = worker.node.catalog.load().owner();
         let lock_wait = RETENTION_LOCK_WAIT_MS.to_string();
         let settings = [("lock_timeout", &*lock_wait)];
@@ -210,7 +210,7 @@ impl Session {
             }
             Statement::DropStream { names, .. } => {
                 for name in names {
-                    let stream = catalog.stream(&ddl::fold(name)?);
+                    let stream = catalog.stream(&name::fold(name)?);
                     let of = stream.and_then(|s| catalog.collection_by_id(s.collection));
                     of.map_or(Ok(()), |of| owns(of))?;
                 }

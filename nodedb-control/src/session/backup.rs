@@ -15,9 +15,9 @@ use nodedb_query::catalog::ResultColumn;
 use nodedb_types::{CommitTs, DataType, Failure, Result, SqlState, Value};
 
 use super::Session;
-use super::cancel::Limits;
 use super::execution::{Execution, Tag};
 use super::utility::{columns, rows};
+use crate::execute::cancel::Limits;
 
 /// Tells the thread that copies when nobody waits for it any more.
 struct Wanted(Arc<AtomicBool>);

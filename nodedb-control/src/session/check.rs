@@ -14,13 +14,15 @@ use nodedb_types::{Collection, CollectionId, DataType, Failure, Index, Result, V
 use sqlparser::ast;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::cancel::Limits;
 use super::execution::{Execution, Tag};
-use super::{Caller, Session, read, utility};
-use crate::catalog::{alter, audit};
-use crate::coordinate::open::Open;
+use super::{Caller, Session, utility};
+use crate::catalog::audit;
+use crate::ddl::table::alter;
 use crate::dispatch::collect::{broken_off, unexpected};
-use crate::sql::transaction::Isolation;
+use crate::execute::cancel::Limits;
+use crate::execute::read;
+use crate::transaction::Open;
+use nodedb_sql::statement::transaction::Isolation;
 
 /// Values with the keys of their rows, in any order.
 #[derive(Default, PartialEq, Eq)]

@@ -15,15 +15,16 @@ use nodedb_types::limits::SCOPE_FREE_BYTES;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::ast;
 
-use super::cancel::Limits;
 use super::plans::Prepared;
-use super::{Caller, Session, bulk};
+use super::{Caller, Session};
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
+use crate::execute::bulk;
+use crate::execute::cancel::Limits;
 use crate::node::Worker;
 use crate::sequence::calls::Calls;
-use crate::sql::cursor::CursorStatement;
-use crate::sql::parse::{self, Parsed, Statement};
+use nodedb_sql::parse::{self, Parsed, Statement};
+use nodedb_sql::statement::cursor::CursorStatement;
 
 /// A statement that was bound on another thread.
 pub(super) struct Offloaded {
@@ -130,10 +131,15 @@ impl Session {
     }
 
     async fn parse_aside(&self, text: &str) -> Result<Vec<Parsed>> {
-        crate::sql::limits::check_length(text)?;
+        nodedb_sql::limits::check_length(text)?;
         let text = text.to_owned();
         let (mut all, memory) = self.prepare_aside(move || parse::parse(&text)).await?;
-        let memory = memory.map(Arc::new);
+        let memory = memory.map(|charge| {
+            Arc::new(parse::TreeMemory {
+                bytes: charge.bytes(),
+                charge: Box::new(charge),
+            })
+        });
         for parsed in &mut all {
             parsed.memory.clone_from(&memory);
         }

@@ -21,6 +21,7 @@ use nodedb_bridge::plan::{LoadRow, OnConflict, RowAction, RowList, RowWrite, at_
 use nodedb_query::catalog::{SessionInfo, Setting, qualified, quoted};
 use nodedb_query::plan::{Command, WritePlan, WriteSource};
 use nodedb_query::{BindContext, Bound, NewRow, RowMaker};
+use nodedb_sql::name;
 use nodedb_types::budget;
 use nodedb_types::limits::MERGED_POINTS_BYTES_MAX;
 use nodedb_types::schema::AtCommit;
@@ -33,15 +34,14 @@ use super::execution::{Execution, Tag};
 use super::{Caller, Session};
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
-use crate::coordinate;
-use crate::coordinate::load::Load;
 use crate::node::Worker;
-use crate::sql::copy::{CopyFrom, CopyTo};
-use crate::sql::ddl;
-use crate::sql::parse::{self, Parsed};
+use crate::write;
+use crate::write::load::Load;
 pub use binary::ReadBinary;
 use columns::{Columns, Input};
 pub use merge::Merging;
+use nodedb_sql::parse::{self, Parsed};
+use nodedb_sql::statement::copy::{CopyFrom, CopyTo};
 use options::Options;
 pub use options::OutOptions;
 
@@ -130,7 +130,7 @@ impl Session {
         }
         let query = self.query_of(copy)?;
         let prepared = self
-            .prepare_tree(crate::sql::ddl::cache_key(&query), query, &[])
+            .prepare_tree(crate::ddl::table::create::cache_key(&query), query, &[])
             .await?;
         if !prepared.parameters.is_empty() {
             let message = "there is no parameter $1";
@@ -318,7 +318,7 @@ fn positions(collection: &Collection, columns: &[ast::Ident]) -> Result<Vec<usiz
     }
     let mut positions = Vec::new();
     for ident in columns {
-        let name = ddl::fold(ident)?;
+        let name = name::fold(ident)?;
         let position = position(collection, &name)?;
         if collection.columns[position].is_generated {
             return Err(Failure::new(
@@ -549,7 +549,7 @@ impl CopyIn {
                 is_conditional_upsert: false,
             };
             let again = async || Ok(plan(rows.clone()));
-            match coordinate::write(&self.caller, plan(rows.clone()), again).await {
+            match write::write(&self.caller, plan(rows.clone()), again).await {
                 Err(failure) if failure.retry() && !self.is_current() => {}
                 done => break done?,
             }

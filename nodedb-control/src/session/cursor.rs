@@ -17,13 +17,13 @@ use nodedb_types::{Failure, Result, SqlState, Value};
 use sqlparser::ast::Ident;
 
 use super::Session;
-use super::cancel::Limits;
 use super::execution::{Execution, Tag};
 use super::kept::{KeptStatement, Paused};
 use super::plans::Prepared;
-use crate::sql::cursor::{CursorStatement, Direction};
-use crate::sql::ddl::fold;
-use crate::sql::parse::{self, Parsed, Statement};
+use crate::execute::cancel::Limits;
+use nodedb_sql::name::fold;
+use nodedb_sql::parse::{self, Parsed, Statement};
+use nodedb_sql::statement::cursor::{CursorStatement, Direction};
 
 struct Batch {
     rows: RecordBatch,

@@ -6,7 +6,7 @@ use nodedb_types::schema::DOCUMENT;
 use sqlparser::ast;
 
 use super::Session;
-use crate::sql::parse;
+use nodedb_sql::parse;
 
 /// A text as SQL writes it.
 fn literal(text: &str) -> String {

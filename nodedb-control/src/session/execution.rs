@@ -14,9 +14,9 @@ use nodedb_types::row::RowView;
 use nodedb_types::{DataType, Failure, Result};
 
 use super::activity::Running;
-use super::cancel::Limits;
-use crate::coordinate::open::Cursor;
+use crate::execute::cancel::Limits;
 use crate::node::Node;
+use crate::transaction::Cursor;
 
 /// What the command tag says.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -12,17 +12,18 @@ use nodedb_types::budget;
 use nodedb_types::{Failure, Result, Value};
 use sqlparser::ast;
 
-use super::cancel::Limits;
 use super::execution::{Execution, Tag};
-use super::{Caller, Session, read, utility, word};
-use crate::catalog::change::Changer;
-use crate::catalog::preview;
+use super::{Caller, Session, utility, word};
 use crate::catalog::snapshot::SessionCatalog;
-use crate::coordinate;
-use crate::coordinate::open::Open;
+use crate::ddl::change::Changer;
+use crate::ddl::table::preview;
 use crate::dispatch::collect::unexpected;
-use crate::dispatch::leaf;
-use crate::sql::transaction::Isolation;
+use crate::execute::cancel::Limits;
+use crate::execute::read;
+use crate::execute::scan;
+use crate::transaction::Open;
+use crate::write;
+use nodedb_sql::statement::transaction::Isolation;
 
 impl Session {
     pub(super) async fn explain(
@@ -150,7 +151,7 @@ fn answer(lines: Vec<String>) -> Result<Execution> {
 /// How a relational plan will run.
 async fn outline(caller: &Caller, plan: RelationalPlan) -> Result<Reports> {
     let reports = Reports::of_plan();
-    let planned = leaf::relational(caller.clone(), plan, Some(reports.clone()));
+    let planned = scan::relational(caller.clone(), plan, Some(reports.clone()));
     let mut rows = caller.limits.guard(planned).await??;
     // A query that needs no plan gives its rows.
     while let Some(batch) = caller.limits.guard(rows.next()).await? {
@@ -168,14 +169,14 @@ async fn run(
     let limits = caller.limits.clone();
     match plan {
         Plan::Write(write) => {
-            let done = coordinate::write(caller, *write, again).await?;
+            let done = write::write(caller, *write, again).await?;
             Ok(Analyzed {
                 rows: done.affected,
                 ..Analyzed::default()
             })
         }
         Plan::Lock(lock) => {
-            let done = coordinate::lock::select(caller, &lock).await?;
+            let done = write::row_locks::select(caller, &lock).await?;
             Ok(Analyzed {
                 rows: done.returning.iter().map(|b| b.num_rows() as u64).sum(),
                 ..Analyzed::default()
@@ -184,7 +185,7 @@ async fn run(
         Plan::Set(set) => limits.guard(run_set(caller, set)).await?,
         Plan::Relational(plan) => {
             let reports = Reports::default();
-            let begin = leaf::relational(caller.clone(), *plan, Some(reports.clone()));
+            let begin = scan::relational(caller.clone(), *plan, Some(reports.clone()));
             let mut stream = limits.guard(begin).await??;
             let mut rows = 0;
             while let Some(batch) = limits.guard(stream.next()).await? {

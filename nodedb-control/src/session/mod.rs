@@ -30,8 +30,6 @@ pub mod access_token;
 pub mod activity;
 mod authority;
 mod backup;
-pub mod bulk;
-pub mod cancel;
 mod check;
 pub mod compute;
 pub mod copy;
@@ -40,22 +38,20 @@ mod document;
 pub mod execution;
 pub mod explain;
 pub mod kept;
-mod ordered;
+pub mod key_operation;
 pub mod plans;
 mod prepared;
-pub(crate) mod program;
-pub mod read;
 pub mod registry;
 pub mod retention;
 mod row_size;
 mod schema;
 mod set_config;
 pub mod settings;
-mod several;
 pub mod stream;
 mod temporary;
 pub mod transaction;
 pub mod utility;
+pub mod writable_cte;
 
 use std::any::Any;
 use std::cell::Cell;
@@ -78,20 +74,21 @@ use nodedb_types::{
 use sqlparser::ast;
 
 use crate::catalog::{Snapshot, audit, system};
-use crate::coordinate;
-use crate::coordinate::advisory::Mine;
-use crate::coordinate::open::{Command, Patience};
-use crate::coordinate::reads::Reads;
+use crate::execute::cancel::Limits;
+use crate::execute::{cancel, read};
 use crate::node::{Counters, Worker};
 use crate::sequence::calls::{Calls, Remembered};
-use crate::sql::cursor::CursorStatement;
-use crate::sql::parse::{self, Parsed, Statement};
-use crate::sql::transaction::Isolation;
+use crate::transaction::locks::advisory::Mine;
+use crate::transaction::read_set::Reads;
+use crate::transaction::{Command, Patience};
+use crate::write;
 use activity::{Activity, Origin};
 use authority::redacted;
-use cancel::Limits;
 use compute::Offloaded;
 use execution::{Execution, Tag};
+use nodedb_sql::parse::{self, Parsed, Statement};
+use nodedb_sql::statement::cursor::CursorStatement;
+use nodedb_sql::statement::transaction::Isolation;
 use plans::{Kind, Prepared};
 use registry::Registered;
 use settings::Settings;
@@ -100,7 +97,7 @@ use settings::Settings;
 pub const DATABASE: &str = "nodedb";
 
 pub struct Session {
-    pub(crate) worker: Rc<Worker>,
+    pub worker: Rc<Worker>,
     pub settings: Settings,
     /// One up with every change of them.
     settings_version: u64,
@@ -188,7 +185,7 @@ impl Session {
 
     /// Something arrives behind a statement that asked all cores one question: mostly the next such
     /// statement. Cores are woken for the first of it only, however many pieces it comes in.
-    pub(crate) fn expect(&self) {
+    pub fn expect(&self) {
         if self.asked_all.take() {
             self.worker.dispatcher.wake_ahead();
         }
@@ -582,13 +579,13 @@ impl Session {
                 let tag = write.command;
                 self.check_may_write(&write)?;
                 let again = async || written_again(again().await?);
-                let done = coordinate::write(&caller, *write, again).await?;
+                let done = write::write(&caller, *write, again).await?;
                 Ok(self.written(tag, columns, done))
             }
             Plan::Lock(lock) => {
                 self.check_writable("SELECT FOR UPDATE")?;
                 let columns = columns.unwrap_or_else(|| Vec::new().into());
-                let done = Box::pin(coordinate::lock::select(&caller, &lock)).await?;
+                let done = Box::pin(write::row_locks::select(&caller, &lock)).await?;
                 caller.settle_sequences().await?;
                 let execution = Execution::ready(columns, Tag::Rows("SELECT"), done.returning);
                 Ok(execution.with_memory(done.memory))
@@ -627,7 +624,7 @@ impl Session {
                     self.check_may_write(&write)?;
                     let command = write.command;
                     let again = async || written_again(again().await?);
-                    let done = coordinate::write(&caller, *write, again).await;
+                    let done = write::write(&caller, *write, again).await;
                     done.map(|done| self.written(command, columns.clone(), done))
                 }
                 plan => {
@@ -667,7 +664,7 @@ impl Session {
         &self,
         command: plan::Command,
         columns: Option<Arc<[ResultColumn]>>,
-        done: coordinate::Done,
+        done: write::Done,
     ) -> Execution {
         Counters::add(&self.worker.node.counters.rows_written, done.affected);
         let tag = Tag::Changed(word(command), done.affected);
@@ -680,7 +677,7 @@ impl Session {
     }
 
     /// The catalog, with what the session's transaction has changed in it.
-    pub(crate) fn catalog(&self) -> Arc<Snapshot> {
+    pub fn catalog(&self) -> Arc<Snapshot> {
         let catalog = match self.transaction() {
             Some(open) => open.catalog(),
             None => self.worker.node.catalog.load(),
@@ -773,7 +770,7 @@ pub struct Caller {
     pub patience: Patience,
     /// Of a transaction that the statement needs for itself.
     pub isolation: Isolation,
-    /// The collections ([`crate::coordinate::relation::Held`]) that a write on its own shares, for as long as any part of it runs.
+    /// The collections ([`crate::transaction::locks::table::Held`]) that a write on its own shares, for as long as any part of it runs.
     pub shared: Option<Rc<dyn Any>>,
     /// Set for a statement that calls sequences.
     pub(crate) sequences: Option<Arc<Calls>>,

@@ -24,7 +24,7 @@ use nodedb_types::limits::{
 use nodedb_types::name::SearchPath;
 use nodedb_types::{DataType, Failure, Result, RoleId};
 
-use crate::sql::parse::{Parsed, Statement};
+use nodedb_sql::parse::{Parsed, Statement};
 
 /// A statement that is ready to be given parameters.
 pub struct Prepared {
@@ -75,7 +75,7 @@ impl Prepared {
     pub fn kept_bytes(&self) -> usize {
         let text = &self.parsed.text;
         let syntax: usize = text.split('\'').step_by(2).map(str::len).sum();
-        let measured = self.parsed.memory.as_ref().map_or(0, |tree| tree.bytes());
+        let measured = self.parsed.memory.as_ref().map_or(0, |tree| tree.bytes);
         let tree = measured.max(STATEMENT_BYTES + syntax * TREE_BYTES_PER_TEXT_BYTE);
         tree + text.len() * COPIES_OF_LITERALS + self.bound_bytes()
     }
@@ -255,7 +255,7 @@ impl PlanCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sql::parse;
+    use nodedb_sql::parse;
 
     fn put(cache: &PlanCache, text: &str) {
         put_once(cache, text);

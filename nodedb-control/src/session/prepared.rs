@@ -9,13 +9,14 @@ use nodedb_types::{Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Ident};
 
 use super::Session;
-use super::cancel::Limits;
 use super::execution::{Execution, Tag};
 use super::kept::KeptStatement;
 use super::plans::{Kind, Prepared};
-use crate::sql::cursor::PreparedStatement;
-use crate::sql::ddl::{data_type, fold};
-use crate::sql::parse::{self, Parsed};
+use crate::ddl::table::create::data_type;
+use crate::execute::cancel::Limits;
+use nodedb_sql::name::fold;
+use nodedb_sql::parse::{self, Parsed};
+use nodedb_sql::statement::cursor::PreparedStatement;
 
 fn no_statement(name: &str) -> Failure {
     let message = format!("prepared statement \"{name}\" does not exist");
@@ -120,7 +121,7 @@ impl Session {
             }
         }
         let query = self
-            .prepare_tree(crate::sql::ddl::cache_key(&query), query, &[])
+            .prepare_tree(crate::ddl::table::create::cache_key(&query), query, &[])
             .await?;
         let none = Arc::default();
         let run = Box::pin(self.run_counted(&query, &none, limits.clone()));

@@ -28,11 +28,12 @@ use sqlparser::ast;
 
 use super::Session;
 use super::activity::Origin;
-use crate::coordinate::relation;
+use crate::ddl::table::timeseries;
 use crate::node::Worker;
 use crate::shutdown::Stage;
-use crate::sql::transaction::Modes;
-use crate::sql::{parse, timeseries};
+use crate::transaction::locks::table;
+use nodedb_sql::parse;
+use nodedb_sql::statement::transaction::Modes;
 use span::Span;
 
 /// How often it is asked which tables are due.
@@ -204,7 +205,7 @@ impl Pass {
         session.begin_block(Modes::default())?;
         let deleted = async {
             let caller = session.caller([].into(), &session.limits());
-            relation::share(&caller, self.table.id).await?;
+            table::share(&caller, self.table.id).await?;
             if session.catalog().collection_by_id(self.table.id) != Some(&self.table) {
                 return Err(Failure::new(
                     SqlState::ObjectInUse,
@@ -284,7 +285,11 @@ async fn ask(
 ) -> Result<Vec<Value>> {
     let types: Vec<_> = parameters.iter().map(Value::data_type_hint).collect();
     let prepared = session
-        .prepare_tree(crate::sql::ddl::cache_key(&statement), statement, &types)
+        .prepare_tree(
+            crate::ddl::table::create::cache_key(&statement),
+            statement,
+            &types,
+        )
         .await?;
     let mut execution = session.run(&prepared, &parameters.into()).await?;
     let columns = execution.columns.clone().unwrap_or_default();

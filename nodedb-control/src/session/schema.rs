@@ -5,32 +5,35 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_query::BindContext;
+use nodedb_sql::name;
 use nodedb_types::access::{Authority, ObjectKind};
 use nodedb_types::comment::Comments;
 use nodedb_types::{Collection, Failure, Result, SqlState};
 use sqlparser::ast::{self, ObjectType, SchemaName};
 
 use super::Session;
-use super::cancel::Limits;
 use super::execution::{Execution, Tag};
-use crate::catalog;
 use crate::catalog::audit::{self, By};
-use crate::catalog::change::{self, Changer, Outcome};
 use crate::catalog::snapshot::SessionCatalog;
-use crate::catalog::stop::{self, Stop};
-use crate::catalog::{alter, computed, grant, namespace, rename, rewrite, role, sequence, view};
-use crate::coordinate::open::Open;
-use crate::coordinate::relation;
+use crate::ddl::change::{self, Changer, Outcome};
+use crate::ddl::index::computed;
+use crate::ddl::stop::{self, Stop};
+use crate::ddl::table::definition::free_key_name;
+use crate::ddl::table::{alter, rename, rewrite};
+use crate::ddl::table::{constraint, create, like, serial};
+use crate::ddl::{grant, namespace, role, sequence, view};
+use crate::execute::cancel::Limits;
 use crate::node::Worker;
 use crate::runtime;
-use crate::sql::alter::free_key_name;
-use crate::sql::comment::Comment;
-use crate::sql::grant::{GrantStatement, Owned};
-use crate::sql::policy::{self, PolicyStatement};
-use crate::sql::role::RoleStatement;
-use crate::sql::sequence::{Action, SequenceStatement};
-use crate::sql::transaction::Isolation;
-use crate::sql::{constraint, ddl, like, parse, serial};
+use crate::transaction::Open;
+use crate::transaction::locks::table;
+use nodedb_sql::parse;
+use nodedb_sql::statement::comment::Comment;
+use nodedb_sql::statement::grant::{GrantStatement, Owned};
+use nodedb_sql::statement::policy::{self, PolicyStatement};
+use nodedb_sql::statement::role::RoleStatement;
+use nodedb_sql::statement::sequence::{Action, SequenceStatement};
+use nodedb_sql::statement::transaction::Isolation;
 
 impl Session {
     /// Runs a schema change as a statement of the session's transaction, or as one of its own.
@@ -130,7 +133,7 @@ impl Session {
                 let copied = std::mem::take(&mut expanded.indexes);
                 let (create, columns) = serial::expand(&expanded.table)?;
                 let catalog = self.catalog();
-                let mut collection = ddl::collection(&create, &catalog)?;
+                let mut collection = create::collection(&create, &catalog)?;
                 // One of documents, which need no definition, is not the same as an empty table.
                 if collection.columns.is_empty() && is_collection(text) {
                     return Err(Failure::unsupported("a collection without columns"));
@@ -222,7 +225,7 @@ impl Session {
                 operation: ast::AlterIndexOperation::RenameIndex { index_name },
             } => {
                 let old = self.catalog().relation(name)?;
-                let (_, new) = ddl::relation(index_name)?;
+                let (_, new) = name::relation(index_name)?;
                 let task = move |changer, mut stop| async move {
                     rename::index(&changer, &old, new, false, &mut stop).await
                 };
@@ -257,12 +260,12 @@ impl Session {
         let Some(query) = plain.query.take() else {
             return Err(Failure::internal("a table of no query"));
         };
-        let shape = ddl::cache_key(&query);
+        let shape = create::cache_key(&query);
         let tree = ast::Statement::Query(query.clone());
         let prepared = self.prepare_tree(shape, tree, &[]).await?;
         let shown = prepared.columns.as_deref().unwrap_or_default();
         let (collection, skip) = (
-            ddl::collection_as(plain, shown, &self.catalog())?,
+            create::collection_as(plain, shown, &self.catalog())?,
             create.if_not_exists,
         );
         let rows = Rc::new(Cell::new(0));
@@ -302,9 +305,9 @@ impl Session {
             loop {
                 match lock.lock_mode {
                     Some(Mode::AccessShare | Mode::RowShare | Mode::RowExclusive) => {
-                        relation::share(&caller, collection).await.map(drop)?;
+                        table::share(&caller, collection).await.map(drop)?;
                     }
-                    _ => relation::take(&caller, &command, collection).await?,
+                    _ => table::take(&caller, &command, collection).await?,
                 }
                 // Another table may have taken its place meanwhile.
                 let now = find()?;
@@ -451,7 +454,7 @@ impl Session {
     ) -> Result<Execution> {
         let (name, owner) = match name {
             SchemaName::Simple(name) => (schema_name(name)?, None),
-            SchemaName::UnnamedAuthorization(user) => (ddl::fold(user)?, Some(user.clone())),
+            SchemaName::UnnamedAuthorization(user) => (name::fold(user)?, Some(user.clone())),
             SchemaName::NamedAuthorization(name, user) => (schema_name(name)?, Some(user.clone())),
         };
         let task = move |changer, mut stop| async move {
@@ -475,7 +478,7 @@ impl Session {
     pub(super) async fn comment(&self, comment: &Comment, limits: &Limits) -> Result<Execution> {
         let comment = comment.clone();
         let task = move |changer, mut stop| async move {
-            catalog::comment::comment(&changer, comment, &mut stop).await
+            crate::ddl::comment::comment(&changer, comment, &mut stop).await
         };
         self.change_schema("COMMENT", limits, task).await
     }
@@ -518,7 +521,7 @@ impl Session {
         };
         let statement = statement.clone();
         let task = move |changer, mut stop| async move {
-            catalog::policy::run(&changer, statement, &mut stop).await
+            crate::ddl::policy::run(&changer, statement, &mut stop).await
         };
         self.change_schema(tag, limits, task).await
     }
@@ -540,13 +543,13 @@ impl Session {
             let (changer, stop) = (&changer, &mut stop);
             match statement {
                 RoleStatement::Create { name, options } => {
-                    role::create(changer, ddl::fold(&name)?, options, stop).await
+                    role::create(changer, name::fold(&name)?, options, stop).await
                 }
                 RoleStatement::Alter { name, options } => {
                     role::alter(changer, &named(&name)?, options, stop).await
                 }
                 RoleStatement::Rename { name, to } => {
-                    role::rename(changer, &named(&name)?, ddl::fold(&to)?, stop).await
+                    role::rename(changer, &named(&name)?, name::fold(&to)?, stop).await
                 }
                 RoleStatement::Drop { names, if_exists } => {
                     let names = names.iter().map(named).collect::<Result<Vec<_>>>()?;
@@ -591,7 +594,7 @@ pub(super) fn role_name(name: &ast::Ident, own: &str) -> Result<String> {
     let is_own = |word: &&str| name.value.eq_ignore_ascii_case(word);
     match name.quote_style {
         None if words.iter().any(is_own) => Ok(own.to_owned()),
-        _ => ddl::fold(name),
+        _ => name::fold(name),
     }
 }
 
@@ -602,7 +605,7 @@ fn is_collection(text: &str) -> bool {
 }
 
 fn schema_name(name: &ast::ObjectName) -> Result<String> {
-    match ddl::relation(name)? {
+    match name::relation(name)? {
         (None, name) => Ok(name),
         (Some(_), _) => Err(Failure::unsupported("a schema in another database")),
     }
@@ -621,7 +624,7 @@ fn view(create: &ast::CreateView, text: &str) -> Result<(Vec<String>, String)> {
     if let Some((_, what)) = refused.iter().find(|(is_there, _)| *is_there) {
         return Err(Failure::unsupported(*what));
     }
-    let names = create.columns.iter().map(|column| ddl::fold(&column.name));
+    let names = create.columns.iter().map(|column| name::fold(&column.name));
     let names = names.collect::<Result<_>>()?;
     Ok((names, parse::behind(text, "as")?.to_owned()))
 }

@@ -7,10 +7,10 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::Session;
-use super::cancel::Limits;
 use super::execution::{Execution, Tag};
 use super::utility::{rows, set_config_columns};
-use crate::sql::setting::SetConfig;
+use crate::execute::cancel::Limits;
+use nodedb_sql::statement::setting::SetConfig;
 
 impl Session {
     pub(super) async fn set_config(
@@ -19,7 +19,7 @@ impl Session {
         parameters: &Arc<[Value]>,
         limits: &Limits,
     ) -> Result<Execution> {
-        let shape = crate::sql::ddl::cache_key(&set.arguments);
+        let shape = crate::ddl::table::create::cache_key(&set.arguments);
         let query = self.prepare_tree(shape, set.arguments.clone(), &[]).await?;
         let given = Box::pin(self.run_counted(&query, parameters, limits.clone()));
         let given = given.await?.collect().await?;

@@ -12,8 +12,8 @@ use nodedb_types::limits::SETTINGS_BYTES_MAX;
 use nodedb_types::name::SearchPath;
 use nodedb_types::{Failure, Result, SqlState};
 
-use crate::coordinate::open::Patience;
-use crate::sql::transaction::Isolation;
+use crate::transaction::Patience;
+use nodedb_sql::statement::transaction::Isolation;
 
 /// PostgreSQL's release that we speak like, and our own.
 pub const SERVER_VERSION: &str = concat!("15.0 (NodeDB ", env!("CARGO_PKG_VERSION"), ")");

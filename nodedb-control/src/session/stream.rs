@@ -13,16 +13,17 @@ use std::sync::Arc;
 use futures::StreamExt;
 use nodedb_bridge::port::{STREAM_COLUMNS, StreamEvent};
 use nodedb_query::catalog::{ResultColumn, similar};
+use nodedb_sql::name;
 use nodedb_types::schema::Stream;
 use nodedb_types::{Collection, CommitTs, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
-use super::cancel::Limits;
 use super::execution::{Execution, Tag};
 use super::{Session, utility};
+use crate::ddl::table::create;
+use crate::execute::cancel::Limits;
 use crate::node::Node;
-use crate::sql::ddl;
-use crate::sql::stream::StreamRead;
+use nodedb_sql::statement::stream::StreamRead;
 
 /// Where the columns that are read stand in [`STREAM_COLUMNS`]. 42703 for an unknown one.
 fn chosen(read: &StreamRead) -> Result<Vec<usize>> {
@@ -30,7 +31,7 @@ fn chosen(read: &StreamRead) -> Result<Vec<usize>> {
         return Ok((0..STREAM_COLUMNS.len()).collect());
     };
     let position = |ident| {
-        let name = ddl::fold(ident)?;
+        let name = name::fold(ident)?;
         let at = STREAM_COLUMNS
             .iter()
             .position(|(column, _)| *column == name);
@@ -128,7 +129,7 @@ pub(super) async fn read(
     parameters: &[Value],
     limits: Limits,
 ) -> Result<Execution> {
-    let name = ddl::fold(&read.name)?;
+    let name = name::fold(&read.name)?;
     let number = |written: &Option<ast::Expr>, clause| match written {
         Some(written) => number(written, parameters, clause),
         None => Ok(None),
@@ -187,7 +188,7 @@ fn number(written: &ast::Expr, parameters: &[Value], clause: &str) -> Result<Opt
     };
     let Some(at) = placeholder(written) else {
         let text = match written {
-            ast::Expr::Value(_) => ddl::constant(written)?,
+            ast::Expr::Value(_) => create::constant(written)?,
             other => return Err(invalid(&other.to_string())),
         };
         return text.parse().map(Some).map_err(|_| invalid(&text));

@@ -7,19 +7,20 @@
 use std::sync::Arc;
 
 use nodedb_query::catalog::qualified;
+use nodedb_sql::name;
 use nodedb_types::name::{OWN_TEMPORARY, temporary_schema};
 use nodedb_types::schema::AtCommit;
 use nodedb_types::{Failure, RelationName, Result, SqlState};
 use sqlparser::ast::{self, Ident, ObjectName, ObjectNamePart};
 
 use super::Session;
-use super::cancel::{Cancel, Limits};
-use crate::catalog::change::{self, Changer};
-use crate::catalog::{namespace, rewrite, stop};
-use crate::coordinate::RunAs;
-use crate::coordinate::open::{Open, Patience};
-use crate::sql::ddl;
-use crate::sql::transaction::Isolation;
+use crate::ddl::change::{self, Changer};
+use crate::ddl::table::rewrite;
+use crate::ddl::{namespace, stop};
+use crate::execute::cancel::{Cancel, Limits};
+use crate::transaction::{Open, Patience};
+use crate::write::RunAs;
+use nodedb_sql::statement::transaction::Isolation;
 
 /// The name of a relation in the session's own schema. 42P16 when another schema is given.
 fn own(name: &ObjectName) -> Result<ObjectName> {
@@ -31,7 +32,7 @@ fn own(name: &ObjectName) -> Result<ObjectName> {
     let own = || Ident::new(OWN_TEMPORARY);
     let name = match &parts[..] {
         [name] => name,
-        [schema, name] if ddl::fold(schema)? == OWN_TEMPORARY => name,
+        [schema, name] if name::fold(schema)? == OWN_TEMPORARY => name,
         _ => {
             return Err(Failure::new(
                 SqlState::InvalidTableDefinition,

@@ -15,13 +15,13 @@ use nodedb_types::{CollectionId, Failure, Result, SqlState};
 use super::Session;
 use super::activity::Protocol;
 use super::authority::redacted;
-use super::cancel::Limits;
 use super::execution::{Execution, Tag};
 use super::settings::{Settings, check_settings_bytes};
-use crate::coordinate;
-use crate::coordinate::open::{self, Open};
-use crate::sql::parse::{Parsed, Statement};
-use crate::sql::transaction::{Control, Isolation, Modes};
+use crate::execute::cancel::Limits;
+use crate::transaction::{self, Open};
+use crate::write;
+use nodedb_sql::parse::{Parsed, Statement};
+use nodedb_sql::statement::transaction::{Control, Isolation, Modes};
 
 const HTTP_HINT: &str = "Send the statements as a list, or begin with POST /v1/transactions.";
 const NATIVE_HINT: &str = "The SDK's Client::transaction does it; psql takes the statements.";
@@ -141,15 +141,11 @@ impl Session {
 
     /// Writes rows of a system collection as a statement of the transaction; gives the number of those
     /// that changed.
-    pub(crate) async fn write_system(
-        &self,
-        collection: CollectionId,
-        rows: Vec<RowWrite>,
-    ) -> Result<u64> {
+    pub async fn write_system(&self, collection: CollectionId, rows: Vec<RowWrite>) -> Result<u64> {
         let limits = self.limits();
         let caller = self.caller([].into(), &limits);
         match &caller.command {
-            Some(command) => open::write_system(&caller, command, collection, rows).await,
+            Some(command) => transaction::write_system(&caller, command, collection, rows).await,
             None => Err(Failure::internal("there is no transaction to write in")),
         }
     }
@@ -507,9 +503,7 @@ impl Session {
         }
         let caller = self.caller([].into(), limits);
         match &caller.command {
-            Some(command) => {
-                coordinate::set_constraints(&caller, command, names, are_deferred).await
-            }
+            Some(command) => write::set_constraints(&caller, command, names, are_deferred).await,
             None => Ok(()),
         }
     }

@@ -5,95 +5,26 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_query::catalog::{ResultColumn, quoted, similar};
+use nodedb_sql::name;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::limits::STREAM_RETENTION_BYTES;
 use nodedb_types::name::PUBLIC;
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast::{self, Set};
 
-use super::cancel::Limits;
 use super::execution::{Execution, Tag};
 use super::plans::Prepared;
 use super::settings::Settings;
 use super::{Session, access_token, backup, check, stream};
 use crate::catalog::audit::By;
-use crate::catalog::change;
 use crate::catalog::job::JobState;
-use crate::sql::access_token::TokenStatement;
-use crate::sql::cursor::CursorStatement;
-use crate::sql::ddl;
-use crate::sql::parse::{Parsed, Statement};
-use crate::sql::sequence::Action;
-use crate::sql::setting::SetConfig;
-
-impl Statement {
-    /// Whether it matters to it, or to others, which transaction it is part of: it writes, locks, or
-    /// begins or ends one.
-    pub fn acts(&self) -> bool {
-        let locks = matches!(
-            self,
-            Statement::Sql(statement)
-                if matches!(&**statement, ast::Statement::Query(query) if !query.locks.is_empty())
-        );
-        // What was prepared may write.
-        let is_prepared = matches!(self, Statement::Prepared(_));
-        locks || is_prepared || self.writes() || matches!(self, Statement::Transaction(_))
-    }
-
-    /// Whether it changes anything durable.
-    pub fn writes(&self) -> bool {
-        match self {
-            Statement::Sql(statement) => match &**statement {
-                ast::Statement::Insert(_)
-                | ast::Statement::Update(_)
-                | ast::Statement::Delete(_)
-                | ast::Statement::Merge(_)
-                | ast::Statement::CreateTable(_)
-                | ast::Statement::CreateSchema { .. }
-                | ast::Statement::CreateIndex(_)
-                | ast::Statement::CreateView(_)
-                | ast::Statement::AlterTable(_)
-                | ast::Statement::AlterIndex { .. }
-                | ast::Statement::Truncate(_)
-                | ast::Statement::Lock(_)
-                | ast::Statement::Drop { .. } => true,
-                ast::Statement::Query(query) => nodedb_query::writes(query),
-                ast::Statement::Explain {
-                    statement, analyze, ..
-                } => match &**statement {
-                    ast::Statement::Query(query) => *analyze && nodedb_query::writes(query),
-                    // It is never run.
-                    ast::Statement::AlterTable(_) => false,
-                    _ => *analyze,
-                },
-                _ => false,
-            },
-            Statement::CreateStream { .. }
-            | Statement::DropStream { .. }
-            | Statement::Sequence(_)
-            | Statement::Comment(_)
-            | Statement::Role(_)
-            | Statement::Grant(_)
-            | Statement::Policy(_)
-            | Statement::Copy(_) => true,
-            Statement::AccessToken(token) => !matches!(**token, TokenStatement::Show),
-            Statement::ReadStream(_)
-            | Statement::SetConfig(_)
-            | Statement::CopyTo(_)
-            | Statement::Transaction(_)
-            | Statement::Cursor(_)
-            | Statement::Prepared(_)
-            | Statement::Maintain { .. }
-            | Statement::Backup { .. }
-            | Statement::Check { .. }
-            | Statement::CheckAudit
-            | Statement::ShowJobs
-            | Statement::ShowStreams
-            | Statement::ShowCollections
-            | Statement::Describe { .. } => false,
-        }
-    }
-}
+use crate::ddl::change;
+use crate::ddl::table::create;
+use crate::execute::cancel::Limits;
+use nodedb_sql::parse::{Parsed, Statement};
+use nodedb_sql::statement::cursor::CursorStatement;
+use nodedb_sql::statement::sequence::Action;
+use nodedb_sql::statement::setting::SetConfig;
 
 /// Columns of a statement's rows, for a table of this module.
 pub(super) fn columns(list: &[(&str, DataType)]) -> Arc<[ResultColumn]> {
@@ -213,7 +144,7 @@ pub fn explain_options(statement: &Statement) -> Result<bool> {
     }
     let mut analyze = *analyze;
     for option in options.iter().flatten() {
-        let value = option.arg.as_ref().map(ddl::constant).transpose()?;
+        let value = option.arg.as_ref().map(create::constant).transpose()?;
         let on = match value.as_deref().map(str::to_lowercase).as_deref() {
             None | Some("true" | "on" | "1") => true,
             Some("false" | "off" | "0") => false,
@@ -271,7 +202,7 @@ impl Session {
             Statement::Cursor(cursor) => match &**cursor {
                 CursorStatement::Fetch {
                     name, moves: false, ..
-                } => Some(self.cursor_columns(&ddl::fold(name)?)?),
+                } => Some(self.cursor_columns(&name::fold(name)?)?),
                 _ => None,
             },
             Statement::CreateStream { .. }
@@ -344,7 +275,7 @@ impl Session {
                 if self.worker.node.streams.get().is_none() {
                     return Err(Failure::unsupported("a change stream"));
                 }
-                let (name, if_not_exists) = (ddl::fold(name)?, *if_not_exists);
+                let (name, if_not_exists) = (name::fold(name)?, *if_not_exists);
                 let collection = self.catalog().relation(collection)?;
                 let retention = retention(options)?;
                 let by = By::new(self.caller([].into(), &limits), self.activity());
@@ -356,7 +287,7 @@ impl Session {
                 Box::pin(self.change("CREATE CHANGE STREAM", &limits, task)).await
             }
             Statement::DropStream { names, if_exists } => {
-                let names = names.iter().map(ddl::fold).collect::<Result<Vec<_>>>()?;
+                let names = names.iter().map(name::fold).collect::<Result<Vec<_>>>()?;
                 let mut notices = Vec::new();
                 for name in names {
                     let if_exists = *if_exists;
@@ -574,7 +505,7 @@ impl Session {
                 if is_local && !self.set_local("role")? {
                     return Ok(without_effect());
                 }
-                match role_name.as_ref().map(ddl::fold).transpose()? {
+                match role_name.as_ref().map(name::fold).transpose()? {
                     Some(name) => self.assign("role", &name, is_local)?,
                     None => self.settings.reset("role")?,
                 }
@@ -720,7 +651,7 @@ fn schema_name(value: &ast::Expr) -> Result<String> {
         ast::Expr::Identifier(ident) if ident.quote_style.is_none() => {
             Ok(ident.value.to_lowercase())
         }
-        other => ddl::constant(other).map(|name| quoted(&name)),
+        other => create::constant(other).map(|name| quoted(&name)),
     }
 }
 
@@ -730,9 +661,9 @@ fn set_value(value: &ast::Expr) -> Result<String> {
         ast::Expr::UnaryOp {
             op: ast::UnaryOperator::Minus,
             expr,
-        } => Ok(format!("-{}", ddl::constant(expr)?)),
+        } => Ok(format!("-{}", create::constant(expr)?)),
         ast::Expr::CompoundIdentifier(_) => Ok(value.to_string()),
-        other => ddl::constant(other),
+        other => create::constant(other),
     }
 }
 
@@ -743,7 +674,7 @@ fn time_zone_value(value: &ast::Expr) -> Result<Option<String>> {
         let value = set_value(value)?;
         return Ok((!value.eq_ignore_ascii_case("local")).then_some(value));
     };
-    let text = ddl::constant(&interval.value)?;
+    let text = create::constant(&interval.value)?;
     let offset = nodedb_types::datetime::parse_interval(&text)?;
     if offset.months != 0 || offset.days != 0 {
         return Err(Failure::new(
@@ -758,7 +689,7 @@ fn time_zone_value(value: &ast::Expr) -> Result<Option<String>> {
 /// `WITH (retention_bytes = n)`.
 fn retention(options: &[ast::SqlOption]) -> Result<u64> {
     let mut retention = STREAM_RETENTION_BYTES;
-    for (name, value) in ddl::key_values(options)? {
+    for (name, value) in create::key_values(options)? {
         if name != "retention_bytes" {
             let failure = Failure::new(
                 SqlState::InvalidParameterValue,

@@ -1,4 +1,4 @@
-//! Programs on this core (`nodedb_bridge::program`): all programs of a request take effect, or none does.
+//! Programs on this core (`nodedb_bridge::key_operation`): all programs of a request take effect, or none does.
 //!
 //! [`rows`] runs a program. It gets its rows from a [`snapshot`] if it only reads, else by [`locking`] them.
 
@@ -7,8 +7,8 @@ mod locking;
 mod rows;
 mod snapshot;
 
+use nodedb_bridge::key_operation::Run;
 use nodedb_bridge::plan::Within;
-use nodedb_bridge::program::Run;
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
 use nodedb_types::{Failure, Result, SqlState};

@@ -13,10 +13,11 @@ use super::from::named;
 use super::name::{NamedColumn, NamedRelation, Scope};
 use super::view::said_exactly;
 use super::{BindContext, Binder};
-use crate::catalog::{BEFORE_EXPRESSION, SessionInfo};
+use crate::catalog::SessionInfo;
 use crate::expr::Expr;
 use crate::function::Volatility;
 use crate::rel::{ColumnId, Rel, Scan};
+use nodedb_sql::extension::BEFORE_EXPRESSION;
 
 /// Checks the expressions of a new collection.
 /// Fails with the SQLSTATE that PostgreSQL gives for one that cannot stand there.

@@ -1,5 +1,7 @@
 //! Binds window frames.
 
+use nodedb_sql::extension::EXCLUDE;
+use nodedb_sql::extension::EXCLUDED;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
@@ -10,14 +12,6 @@ use crate::expr::builder::rows_only;
 use crate::expr::eval::evaluate;
 use crate::expr::types::{casts_implicitly, casts_on_assignment, plain};
 use crate::rel::{ColumnId, Exclude, Frame, FrameBound, FrameUnits, SortKey};
-
-/// The prefix of a window's name that stands for `EXCLUDE` in its frame. The parser does not support
-/// `EXCLUDE`, so the name contains it: this prefix, one of [`EXCLUDED`], a NUL, and the base name, if
-/// there is one. Users cannot write NULs.
-pub const EXCLUDE: &str = "exclude\0";
-
-/// The options of `EXCLUDE`.
-pub const EXCLUDED: [&str; 4] = ["no others", "current row", "group", "ties"];
 
 /// Splits a window's name into its `EXCLUDE` option and its base name.
 pub(super) fn exclusion(name: Option<&ast::Ident>) -> (Exclude, Option<ast::Ident>) {

@@ -5,11 +5,12 @@ use sqlparser::ast;
 use std::sync::Arc;
 
 use super::name::{MergedColumn, NamedColumn, NamedRelation, Scope, fold_case, schema_and_name};
-use super::{Binder, Query, USING_ALIAS};
+use super::{Binder, Query};
 use crate::catalog::ResultColumn;
 use crate::expr::types::{casts_implicitly, common_type, plain};
 use crate::expr::{CompareOp, Expr};
 use crate::rel::{ColumnId, JoinKind, Rel, Scan, SetKind, SortKey};
+use nodedb_sql::extension::USING_ALIAS;
 
 /// A common table expression: bound anew wherever it is named.
 #[derive(Clone)]

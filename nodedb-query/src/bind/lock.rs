@@ -5,6 +5,7 @@
 //! whoever runs the plan ([`LockPlan`]).
 
 use nodedb_bridge::plan::{Lock, LockWaiting};
+use nodedb_sql::extension::WEAKER_LOCK;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 
@@ -16,10 +17,6 @@ use crate::expr::fold::Given;
 use crate::plan::{LockPlan, LockTarget, Plan};
 use crate::rel::{JoinKind, Rel, Scan};
 use crate::rules;
-
-/// First part of the names behind `OF` for `FOR NO KEY UPDATE` and `FOR KEY SHARE`, which the parser does
-/// not know; no relation is called so.
-pub const WEAKER_LOCK: &str = "for key";
 
 /// A bound query with a locking clause.
 pub(super) struct LockTemplate {

@@ -74,8 +74,6 @@ pub use define::{
     Reads, check_definitions, check_policy, check_transform, is_default_volatile, literal_types,
     policy_condition, reads_of, type_over,
 };
-pub use frame::{EXCLUDE, EXCLUDED};
-pub use lock::WEAKER_LOCK;
 use name::Scope;
 use permit::Permitted;
 pub use permit::denied;
@@ -83,15 +81,10 @@ pub(crate) use policy::RowCheck;
 pub use policy::rows_seen;
 pub use resolution::{Resolution, policy_resolutions, view_resolutions};
 pub(crate) use resolution::{is_policy_shadowed, is_view_shadowed};
-pub use row::{SYMMETRIC, USING_ALIAS};
-pub use sequence::{OVERRIDING_SYSTEM, OVERRIDING_USER};
 pub use special::{data_type, digits as numeric_digits};
 pub use trial::Trial;
 pub use view::{view_of, view_types};
-pub use with::writes;
-pub use write::{
-    ARBITER, ARBITER_WHERE, MERGE_DEFAULTS, MERGE_NOTHING, NewRow, RowMaker, UNSET_FIELD,
-};
+pub use write::{NewRow, RowMaker};
 
 /// What a statement is bound against.
 #[derive(Clone)]
@@ -153,7 +146,9 @@ fn bind_statement(
 ) -> Result<Bound> {
     let mut binder = Binder::new(context, parameter_types);
     let (command, template, columns) = match statement {
-        ast::Statement::Query(query) if writes(query) => binder.behind_with(query)?,
+        ast::Statement::Query(query) if nodedb_sql::query::writes(query) => {
+            binder.behind_with(query)?
+        }
         ast::Statement::Query(query) if !query.locks.is_empty() => {
             let (template, columns) = binder.locking(query)?;
             (Command::Select, template, columns)

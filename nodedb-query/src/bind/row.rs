@@ -3,6 +3,7 @@
 //! A row is no value of a type here; it exists where it is compared, tested for NULL or looked for
 //! in a list or a query, and is taken apart there.
 
+use nodedb_sql::extension::SYMMETRIC;
 use nodedb_types::budget;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
@@ -12,13 +13,6 @@ use super::name::fold_case;
 use super::select::exact;
 use crate::expr::{CompareOp, Expr};
 use crate::rel::{Rel, Subquery, SubqueryKind};
-
-/// The lower bound of `BETWEEN SYMMETRIC` comes as a call of this name, which cannot be written.
-pub const SYMMETRIC: &str = "between symmetric";
-
-/// The alias of `USING (a, b) AS x` comes as one more column whose name begins with this, which
-/// cannot be written.
-pub const USING_ALIAS: &str = "using as ";
 
 /// The columns of a row constructor, however it is written.
 pub(super) fn row_of(e: &ast::Expr) -> Option<Vec<&ast::Expr>> {

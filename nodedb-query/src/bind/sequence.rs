@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use nodedb_sql::extension::OVERRIDING_SYSTEM;
+use nodedb_sql::extension::OVERRIDING_USER;
 use nodedb_types::schema::Identity;
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
@@ -12,11 +14,6 @@ use super::{Binder, Query};
 use crate::catalog_tables as tables;
 use crate::expr::{Expr, Unknown};
 use crate::rel::{ColumnId, Rel};
-
-/// `OVERRIDING SYSTEM VALUE` comes as one more column of the INSERT; users cannot write such a name.
-pub const OVERRIDING_SYSTEM: &str = "\0overriding system";
-/// The same for `OVERRIDING USER VALUE`.
-pub const OVERRIDING_USER: &str = "\0overriding user";
 
 /// What an INSERT says of values that it gives for identity columns.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
+use nodedb_sql::query::written_in;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::budget;
 use nodedb_types::{DataType, Failure, Result, SqlState};
@@ -66,23 +67,6 @@ pub(super) fn written(at: usize, part: &Part, rows: Vec<RecordBatch>) -> Arc<dyn
         columns: part.columns.clone(),
         rows: Some(rows),
     })
-}
-
-/// The INSERT, UPDATE, DELETE or MERGE that a query is when it stands behind WITH, or in it.
-fn written_in(query: &ast::Query) -> Option<&ast::Statement> {
-    match &*query.body {
-        ast::SetExpr::Insert(statement)
-        | ast::SetExpr::Update(statement)
-        | ast::SetExpr::Delete(statement)
-        | ast::SetExpr::Merge(statement) => Some(statement),
-        _ => None,
-    }
-}
-
-/// Whether a query writes: itself, behind its WITH clause, or in it.
-pub fn writes(query: &ast::Query) -> bool {
-    let tables = query.with.iter().flat_map(|with| &with.cte_tables);
-    written_in(query).is_some() || tables.into_iter().any(|t| written_in(&t.query).is_some())
 }
 
 type BoundStatement = (Command, Template, Vec<ResultColumn>);

@@ -41,13 +41,10 @@ use crate::plan::{
 };
 use crate::rel::{ColumnId, JoinKind, Rel, Scan};
 use crate::rules;
-pub use arbiter::{ARBITER, ARBITER_WHERE};
 use assignment::{single_assignments, with_generated};
 use conflict::Conflict;
 use document::Fields;
-pub use document::UNSET_FIELD;
 pub use maker::{NewRow, RowMaker};
-pub use merge::{MERGE_DEFAULTS, MERGE_NOTHING};
 
 /// Ids of an UPDATE's new values, above those that the binder gives.
 const NEW_VALUES: u32 = u32::MAX / 8;

@@ -6,8 +6,8 @@ use std::convert::Infallible;
 use nodedb_bridge::plan::{Get, SetQuery};
 use nodedb_types::{DataType, Result, Value};
 
-use super::leaf::{self, Read, ReadSource, Ready};
 use super::probe::{self, ahead, folded};
+use super::scan::{self, Read, ReadSource, Ready};
 use super::session::sizes;
 use super::{RelationalPlan, RunContext};
 use crate::expr::Expr;
@@ -161,7 +161,7 @@ impl Outline {
 
     /// A scan under conditions.
     pub(crate) fn leaf(&self, scan: &Scan, conditions: Vec<Expr>, wanted: &Wanted) -> Result<Leaf> {
-        let (inside, rest, columns) = leaf::split(scan, conditions, wanted);
+        let (inside, rest, columns) = scan::split(scan, conditions, wanted);
         let read = Read::new(scan, inside, &columns, &self.environment)?;
         Ok(Leaf {
             asked: match read.source {

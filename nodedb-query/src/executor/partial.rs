@@ -19,8 +19,8 @@ use super::cell::Form;
 use super::grouping::{Prepared, key_form, results};
 use super::key;
 use super::key_filter::ScanFilters;
-use super::leaf;
 use super::operator::Input;
+use super::scan;
 use super::stream::source;
 use crate::expr::Expr;
 use crate::expr::builder::batch_of;
@@ -60,7 +60,7 @@ pub(super) fn merge(
     let (query, leaf, context) = (grouped.query, grouped.leaf, context.clone());
     let input = source("Partial Groups", schema, move || {
         let layout = layout.clone();
-        leaf::groups(query.clone(), filters.clone(), leaf, context.clone())
+        scan::groups(query.clone(), filters.clone(), leaf, context.clone())
             .map(move |batch| layout.states(&batch?))
             .boxed()
     });

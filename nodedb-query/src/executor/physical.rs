@@ -18,10 +18,10 @@ use super::expand::{self, expand};
 use super::grouping::{Keys, group};
 use super::join::{JoinKey, JoinMode, JoinSpec, join};
 use super::key_filter::{KeyFilter, ScanFilters, below};
-use super::leaf::{self, schema_of};
 use super::operator::{Input, operator};
 use super::partial;
 use super::recursion::{Working, recursive};
+use super::scan::{self, schema_of};
 use super::series::Series;
 use super::shared::SharedRows;
 use super::sort::sort;
@@ -450,7 +450,7 @@ impl Physical {
 
     /// A part that is one set query: ordered and limited, or a count.
     fn whole(&self, rel: &Rel) -> Result<Option<Built>> {
-        let whole = leaf::whole(rel, &self.context).map_err(wrap)?;
+        let whole = scan::whole(rel, &self.context).map_err(wrap)?;
         Ok(whole.map(|(rows, columns)| Built { rows, columns }))
     }
 
@@ -495,8 +495,8 @@ impl Physical {
         wanted: &Wanted,
         filters: ScanFilters,
     ) -> Result<Built> {
-        let (inside, rest, columns) = leaf::split(scan, conditions, wanted);
-        let rows = leaf::scan(
+        let (inside, rest, columns) = scan::split(scan, conditions, wanted);
+        let rows = scan::scan(
             scan,
             inside,
             &columns,

@@ -17,10 +17,10 @@ use nodedb_types::budget;
 use nodedb_types::{Failure, Result};
 
 use super::error::unwrap;
-use super::leaf;
 use super::memory::AccountPool;
 use super::physical::Physical;
 use super::probe;
+use super::scan;
 use super::temporary::TemporaryFiles;
 use super::{Outline, RelationalPlan, Reports, RunContext};
 use crate::expr::builder::{batch_of, result_schema, rows_only};
@@ -107,7 +107,7 @@ pub(super) async fn sizes(rel: &mut Rel, context: &RunContext) -> Result<Sizes> 
     }
     let counts = collections.into_iter().map(|collection| {
         let query = SetQuery::count(collection, Vec::new(), SetExpr::All);
-        async move { Ok::<_, Failure>((collection, leaf::count(query, context).await?)) }
+        async move { Ok::<_, Failure>((collection, scan::count(query, context).await?)) }
     });
     for (collection, rows) in try_join_all(counts).await? {
         sizes.set(collection, rows);

@@ -25,7 +25,6 @@ mod null;
 mod number_template;
 mod patch;
 mod pattern;
-mod place;
 mod posix;
 mod power;
 mod privilege;
@@ -37,6 +36,7 @@ pub(crate) mod root;
 mod sequence;
 pub(crate) mod set;
 mod sketch;
+pub mod spatial;
 mod string;
 mod system;
 mod template;
@@ -339,7 +339,7 @@ static TABLES: &[&[Function]] = &[
     json_edit::FUNCTIONS,
     null::FUNCTIONS,
     vector::FUNCTIONS,
-    place::FUNCTIONS,
+    spatial::FUNCTIONS,
     array::FUNCTIONS,
     system::FUNCTIONS,
     registry::FUNCTIONS,

@@ -19,9 +19,9 @@ mod flatten;
 mod graph;
 mod operands;
 mod order;
-mod place;
 mod pull;
-mod sets;
+pub mod pushdown;
+pub mod set_operations;
 mod size;
 mod unnest;
 
@@ -53,9 +53,9 @@ pub(crate) fn plan(mut rel: Rel, sizes: Sizes) -> Result<Graph> {
     flatten::flatten(&mut graph)?;
     unnest::unnest(&mut graph)?;
     check_size(&graph)?;
-    sets::lower(&mut graph);
+    set_operations::lower(&mut graph);
     graph.domains = domain::Domains::new(&graph);
-    place::conditions(&mut graph);
+    pushdown::conditions(&mut graph);
     check_size(&graph)?;
     Ok(graph)
 }

@@ -11,7 +11,7 @@ use std::convert::Infallible;
 
 use nodedb_types::{DataType, Value};
 
-use super::{Chain, bare_column, chain_of, several};
+use super::{Chain, bare_column, chain_of, composite};
 use crate::expr::{CompareOp, Expr};
 use crate::rel::{AggregateCall, AggregateKind, ColumnId, JoinKind, Rel, SortKey};
 
@@ -182,7 +182,7 @@ fn order_by(input: &Rel, of: &Expr, descending: bool) -> Option<Known> {
         return Some(Known::Index);
     }
     let key = sort_key(meant, descending);
-    let along = several::order(scan, &chain.conjuncts, &[key]).ok()?;
+    let along = composite::order(scan, &chain.conjuncts, &[key]).ok()?;
     along.map(|_| Known::Index)
 }
 

@@ -10,7 +10,7 @@ use nodedb_bridge::plan::{
 };
 use nodedb_types::{DataType, Result};
 
-use super::held::Held;
+use super::expression_index::Held;
 use super::{Chain, Sources, chain_of, get_of, is_outside};
 use crate::expr::Expr;
 use crate::expr::compiled::Compiled;

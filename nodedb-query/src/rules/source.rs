@@ -6,7 +6,7 @@ use nodedb_bridge::op::{contract, ordered};
 use nodedb_bridge::plan::{KeyList, SetExpr, Source};
 use nodedb_types::{DataType, Result, Value};
 
-use super::{call_of, extra_call, keys_of, several};
+use super::{call_of, composite, extra_call, keys_of};
 use crate::expr::Expr;
 use crate::expr::compiled::Compiled;
 use crate::rel::{ColumnId, Extra, Scan};
@@ -130,7 +130,7 @@ impl<'a> Sources<'a> {
         let mut plain = Vec::new();
         while and
             && unknown == Unknown::IsFalse
-            && let Some((source, answered)) = several::together(self.scan, &terms)?
+            && let Some((source, answered)) = composite::together(self.scan, &terms)?
         {
             let mut at = 0..;
             let is_answered = |_: &mut Expr| at.next().is_some_and(|at| answered.contains(&at));

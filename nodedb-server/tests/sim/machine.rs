@@ -22,7 +22,6 @@ use nodedb_bridge::upcall::Upcall;
 use nodedb_bridge::wiring::{Depths, EventEnds, wire};
 use nodedb_control::catalog::boot;
 use nodedb_control::dispatch::{Dispatcher, upcall};
-use nodedb_control::listen::pgwire::value;
 use nodedb_control::node::{Facts, Node, Worker};
 use nodedb_control::runtime::Runtime;
 use nodedb_control::session::Session;
@@ -33,6 +32,7 @@ use nodedb_data::io::sim::{SimDisk, TearVariant};
 use nodedb_data::store::ids::Space;
 use nodedb_event::log::LogServer;
 use nodedb_event::{LogClient, Plane};
+use nodedb_protocol::pgwire::value;
 use nodedb_types::role::Role;
 use nodedb_types::{CollectionId, Failure, Value, arrow_map, text};
 

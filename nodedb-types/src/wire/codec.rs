@@ -3,11 +3,11 @@
 //! A reader never allocates by a declared length: it takes what is there, or fails with 08P01.
 
 use super::violation;
-use crate::breath;
 use crate::datetime::Interval;
 use crate::failure::Object;
 use crate::numeric::Numeric;
 use crate::value::{Array, ArrayView, Element};
+use crate::yield_point;
 use crate::{DataType, Failure, RelationName, Result, SqlState, Value};
 
 /// Appends fields.
@@ -62,8 +62,8 @@ impl Writer {
     pub fn list<T>(&mut self, items: &[T], mut write: impl FnMut(&mut Writer, &T)) {
         self.u32(items.len() as u32);
         for (at, item) in items.iter().enumerate() {
-            if at.is_multiple_of(breath::ITEMS) {
-                breath::breathe();
+            if at.is_multiple_of(yield_point::ITEMS) {
+                yield_point::breathe();
             }
             write(self, item);
         }
@@ -226,8 +226,8 @@ impl<'a> Reader<'a> {
         // Every item takes a byte at least, so a lying length ends the loop soon.
         let mut items = Vec::new();
         for at in 0..length {
-            if (at as usize).is_multiple_of(breath::ITEMS) {
-                breath::breathe();
+            if (at as usize).is_multiple_of(yield_point::ITEMS) {
+                yield_point::breathe();
             }
             if self.0.is_empty() {
                 return Err(violation("a message ends too early"));

@@ -18,10 +18,29 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("nodedb-bridge", &["nodedb-types"]),
     ("nodedb-data", &["nodedb-types", "nodedb-bridge"]),
     ("nodedb-event", &["nodedb-types", "nodedb-bridge"]),
-    ("nodedb-query", &["nodedb-types", "nodedb-bridge"]),
+    ("nodedb-sql", &["nodedb-types"]),
+    (
+        "nodedb-query",
+        &["nodedb-types", "nodedb-bridge", "nodedb-sql"],
+    ),
     (
         "nodedb-control",
-        &["nodedb-types", "nodedb-bridge", "nodedb-query"],
+        &[
+            "nodedb-types",
+            "nodedb-bridge",
+            "nodedb-sql",
+            "nodedb-query",
+        ],
+    ),
+    (
+        "nodedb-protocol",
+        &[
+            "nodedb-types",
+            "nodedb-bridge",
+            "nodedb-sql",
+            "nodedb-query",
+            "nodedb-control",
+        ],
     ),
     ("nodedb-client", &["nodedb-types"]),
     (
@@ -33,6 +52,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "nodedb-event",
             "nodedb-query",
             "nodedb-control",
+            "nodedb-protocol",
+            "nodedb-sql",
             "nodedb-client",
         ],
     ),

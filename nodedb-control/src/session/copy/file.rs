@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::session::execution::{Execution, Tag};
 use crate::session::{Limits, Session};
-use crate::sql::copy::{CopyTo, CopyValue};
+use nodedb_sql::statement::copy::{CopyTo, CopyValue};
 
 /// Batches that wait to be written.
 const WAITING_MAX: usize = 4;
@@ -32,7 +32,7 @@ impl Session {
         let files = files.ok_or_else(|| Failure::unsupported("COPY to a file of this node"))?;
         let query = self.query_of(copy)?;
         let prepared = self
-            .prepare_tree(crate::sql::ddl::cache_key(&query), query, &[])
+            .prepare_tree(crate::ddl::table::create::cache_key(&query), query, &[])
             .await?;
         let parameters = Arc::default();
         let run = Box::pin(self.run_counted(&prepared, &parameters, limits.clone()));

@@ -23,8 +23,8 @@ use nodedb_types::{Collection, Failure, Result, Value, key};
 use sqlparser::ast::{self, Ident, ObjectName};
 
 use super::{CopyIn, Held, bind_insert, is_of_row};
-use crate::coordinate::IN_TURN_ROWS_MAX;
 use crate::session::Session;
+use crate::write::IN_TURN_ROWS_MAX;
 
 /// What a [`CopyIn`] needs in addition to merge its rows. It must be part of a transaction.
 pub struct Merging {

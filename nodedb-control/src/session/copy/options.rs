@@ -1,12 +1,12 @@
 //! The options of COPY, checked as PostgreSQL checks them.
 
 use nodedb_query::catalog::ResultColumn;
+use nodedb_sql::name;
 use nodedb_types::delimited::{Dialect, Quoting};
 use nodedb_types::{Collection, Failure, Result, SqlState};
 use sqlparser::ast;
 
-use crate::sql::copy::CopyValue;
-use crate::sql::ddl;
+use nodedb_sql::statement::copy::CopyValue;
 
 /// Whether the first row names the columns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,7 +116,7 @@ impl OutOptions {
             None => vec![false; columns.len()],
             Some(CopyValue::Text(all)) if all == "*" => vec![true; columns.len()],
             Some(CopyValue::Columns(named)) => {
-                let names = named.iter().map(ddl::fold).collect::<Result<Vec<_>>>()?;
+                let names = named.iter().map(name::fold).collect::<Result<Vec<_>>>()?;
                 let has = |name: &String| columns.iter().any(|column| column.name == *name);
                 if let Some(unknown) = names.iter().find(|name| !has(name)) {
                     return Err(Failure::new(
@@ -323,7 +323,7 @@ fn marked(
 ) -> Result<Vec<bool>> {
     let mut marks = vec![false; positions.len()];
     for ident in named {
-        let name = ddl::fold(ident)?;
+        let name = name::fold(ident)?;
         let position = super::position(collection, &name)?;
         let at = positions.iter().position(|p| *p == position);
         let at = at.ok_or_else(|| {

@@ -10,8 +10,8 @@ use sqlparser::ast::{
     self, BinaryOperator, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Statement,
 };
 
-use crate::sql::ddl::written;
-use crate::sql::parse;
+use nodedb_sql::name::written;
+use nodedb_sql::parse;
 
 /// The aliases in the templates.
 const EXPIRED: &str = "expired";

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use nodedb_bridge::program::{LISTED_MAX, ListedRow, ProgramRow};
+use nodedb_bridge::key_operation::{LISTED_MAX, ListedRow, ProgramRow};
 use nodedb_types::{CommitTs, Failure, Result, Surrogate};
 
 use super::rows::{judged, written_now};

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
-use nodedb_bridge::program::{ListedRow, Run};
+use nodedb_bridge::key_operation::{ListedRow, Run};
 use nodedb_types::{Failure, Result};
 
 use super::fetch;

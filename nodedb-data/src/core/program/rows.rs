@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
-use nodedb_bridge::program::{ListedRow, PlacedProgram, ProgramRow, ProgramRows, Run, Stop};
+use nodedb_bridge::key_operation::{ListedRow, PlacedProgram, ProgramRow, ProgramRows, Run, Stop};
 use nodedb_types::{CollectionId, CommitTs, Failure, Result, ShardId};
 use smallvec::SmallVec;
 

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
-use nodedb_bridge::program::{ListedRow, ProgramRow, Run};
+use nodedb_bridge::key_operation::{ListedRow, ProgramRow, Run};
 use nodedb_bridge::request::Statement;
 use nodedb_types::{Failure, Result};
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use nodedb_bridge::key_operation::{PlacedProgram, Program, ProgramRows, Run, Stop};
 use nodedb_bridge::plan::Outcome;
-use nodedb_bridge::program::{PlacedProgram, Program, ProgramRows, Run, Stop};
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::Op;
 use nodedb_types::CoreId;

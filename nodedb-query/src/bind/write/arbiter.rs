@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use nodedb_sql::extension::ARBITER;
+use nodedb_sql::extension::ARBITER_WHERE;
 use nodedb_types::{Collection, Failure, Index, Result, SqlState};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
@@ -13,12 +15,7 @@ use crate::bind::Binder;
 use crate::bind::name::{NamedRelation, fold_case, schema_and_name};
 use crate::expr::Expr;
 use crate::rel::Scan;
-use crate::rules::held::partial;
-
-/// Expressions come as names behind this one, which cannot be written.
-pub const ARBITER: &str = "\0arbiter";
-/// The last name is a condition where this one stands before it.
-pub const ARBITER_WHERE: &str = "\0where";
+use crate::rules::expression_index::partial;
 
 /// What stands behind ON CONFLICT.
 struct Target {

@@ -1,6 +1,7 @@
 //! Writes of documents: fields that are named as columns are, and whole documents, whose members go to the columns
 //! of their names.
 
+use nodedb_sql::extension::UNSET_FIELD;
 use nodedb_types::schema::{DOCUMENT, Identity};
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
@@ -11,9 +12,6 @@ use crate::bind::sequence::is_default;
 use crate::bind::{Binder, document, type_of};
 use crate::expr::{Expr, Unknown};
 use crate::function::document::{CHECKED, REST, SET, UNSET};
-
-/// `UNSET field` comes as an assignment of this name, which users cannot write.
-pub const UNSET_FIELD: &str = "\0unset";
 
 /// What makes an object of names and values.
 const OBJECT: &str = "jsonb_build_object";

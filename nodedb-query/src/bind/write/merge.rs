@@ -4,6 +4,8 @@
 //! number, and a pair without one is left out; what becomes of the row is computed by that number. The
 //! [`Sink`](crate::plan::Sink) then knows for each row whether it is inserted, updated or deleted.
 
+use nodedb_sql::extension::MERGE_DEFAULTS;
+use nodedb_sql::extension::MERGE_NOTHING;
 use nodedb_types::access::Privilege;
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
@@ -19,11 +21,6 @@ use crate::catalog::ResultColumn;
 use crate::expr::{CompareOp, Expr};
 use crate::plan::Command;
 use crate::rel::{ColumnId, JoinKind, Rel, Scan};
-
-/// `DO NOTHING` comes as an assignment to this column, or as its insertion; it cannot be written.
-pub const MERGE_NOTHING: &str = "\0nothing";
-/// `INSERT DEFAULT VALUES` comes as the insertion of this column.
-pub const MERGE_DEFAULTS: &str = "\0defaults";
 
 /// What a clause does to a row.
 enum Action {

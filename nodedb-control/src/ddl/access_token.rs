@@ -1,0 +1,177 @@
+//! Access tokens: how they stand in the row of their role, and the statements that make and drop them.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use nodedb_query::add_in;
+use nodedb_types::access_token::{self, AccessToken};
+use nodedb_types::datetime::{Interval, TimeZone};
+use nodedb_types::limits::ACCESS_TOKENS_MAX;
+use nodedb_types::role::Role;
+use nodedb_types::{Failure, Result, SqlState};
+use serde_json::{Value as Json, json};
+
+use super::change::{Changer, Outcome, duplicate, missing};
+use super::role::{held, write};
+use super::stop::Stop;
+use crate::random::random;
+use crate::session::activity::now_us;
+
+/// Longest time for which a token is valid: 10 years.
+const MONTHS_MAX: i32 = 120;
+
+/// Tokens as the definition of a role has them.
+pub(super) fn definitions(tokens: &[AccessToken]) -> Json {
+    let definition = |token: &AccessToken| {
+        json!({
+            "name": token.name,
+            "sha256": STANDARD.encode(token.hash),
+            "created": token.created,
+            "valid_until": token.valid_until,
+        })
+    };
+    tokens.iter().map(definition).collect()
+}
+
+/// Inverse of [`definitions`]. Roles of older versions have no tokens.
+pub(super) fn read(definitions: &Json) -> Option<Vec<AccessToken>> {
+    if definitions.is_null() {
+        return Some(Vec::new());
+    }
+    let token = |definition: &Json| {
+        let hash = STANDARD.decode(definition["sha256"].as_str()?).ok()?;
+        Some(AccessToken {
+            name: definition["name"].as_str()?.to_owned(),
+            hash: hash.try_into().ok()?,
+            created: definition["created"].as_i64()?,
+            valid_until: definition["valid_until"].as_i64()?,
+        })
+    };
+    definitions.as_array()?.iter().map(token).collect()
+}
+
+/// When a token expires that is made now. Fails with 22023 for a time that is not positive or too long.
+fn expiry(now: i64, valid_for: Interval, zone: &TimeZone) -> Result<i64> {
+    let most = Interval {
+        months: MONTHS_MAX,
+        ..Interval::default()
+    };
+    let until = add_in(zone, now, valid_for, 1)?;
+    match now < until && until <= add_in(zone, now, most, 1)? {
+        true => Ok(until),
+        false => Err(Failure::new(
+            SqlState::InvalidParameterValue,
+            "a token must be valid for more than no time and at most 10 years",
+        )),
+    }
+}
+
+/// Fails with 42501 unless this role has logged in, or the session's is a superuser: who has a token of a role can do
+/// everything that the role can, for as long as the token is valid.
+fn check_permitted(changer: &Changer, role: &Role) -> Result<()> {
+    let user = &*changer.caller.info.session_user;
+    match *role.name == *user || changer.who().is_superuser {
+        true => Ok(()),
+        false => Err(Failure::new(
+            SqlState::InsufficientPrivilege,
+            format!("permission denied for the tokens of role \"{}\"", role.name),
+        )),
+    }
+}
+
+/// Gives the text of the new token, which is kept nowhere.
+pub async fn create(
+    changer: &Changer,
+    name: String,
+    role: &str,
+    valid_for: Interval,
+    stop: &mut Stop,
+) -> Result<String> {
+    let may = |role: &Role| check_permitted(changer, role);
+    let mut role = held(changer, role, may, stop).await?;
+    if role.tokens.iter().any(|token| token.name == name) {
+        return Err(duplicate(SqlState::DuplicateObject, "token", &name));
+    }
+    if role.tokens.len() >= ACCESS_TOKENS_MAX {
+        let message = format!("a role has at most {ACCESS_TOKENS_MAX} tokens");
+        let hint = "DROP TOKEN removes those that are not needed any more.";
+        return Err(Failure::new(SqlState::ProgramLimitExceeded, message).with_hint(hint));
+    }
+    let created = now_us(&changer.worker().node.clock);
+    let valid_until = expiry(created, valid_for, &changer.caller.info.time_zone)?;
+    let text = access_token::new_text(role.id, random()?);
+    role.tokens.push(AccessToken {
+        name,
+        hash: access_token::hash(&text),
+        created,
+        valid_until,
+    });
+    write(changer, role).await?;
+    Ok(text)
+}
+
+pub async fn drop_token(
+    changer: &Changer,
+    name: &str,
+    role: &str,
+    if_exists: bool,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let may = |role: &Role| check_permitted(changer, role);
+    let mut role = match held(changer, role, may, stop).await {
+        Err(failure) if failure.code() == SqlState::UndefinedObject => {
+            return missing(SqlState::UndefinedObject, "role", role, if_exists);
+        }
+        held => held?,
+    };
+    check_permitted(changer, &role)?;
+    let Some(at) = role.tokens.iter().position(|token| token.name == name) else {
+        return missing(SqlState::UndefinedObject, "token", name, if_exists);
+    };
+    role.tokens.remove(at);
+    write(changer, role).await?;
+    Ok(Outcome::Done)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_are_read_as_they_are_written() {
+        let token = |name: &str| AccessToken {
+            name: name.to_owned(),
+            hash: [7; 32],
+            created: 1,
+            valid_until: 2,
+        };
+        let tokens = vec![token("ci"), token("The \"other\"")];
+        assert_eq!(read(&definitions(&tokens)), Some(tokens));
+        assert_eq!(read(&definitions(&[])), Some(Vec::new()));
+        assert_eq!(read(&Json::Null), Some(Vec::new()));
+        for other in [
+            json!({}),
+            json!([{}]),
+            json!([{"name": "x", "sha256": "AA=="}]),
+        ] {
+            assert_eq!(read(&other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn tokens_expire() {
+        let zone = TimeZone::default();
+        let until = |months, micros| {
+            let valid_for = Interval {
+                months,
+                days: 0,
+                micros,
+            };
+            expiry(0, valid_for, &zone).ok()
+        };
+        assert_eq!(until(0, 1), Some(1));
+        assert!(until(MONTHS_MAX, 0).is_some());
+        for (months, micros) in [(0, 0), (0, -1), (-1, 0), (MONTHS_MAX, 1), (i32::MAX, 0)] {
+            assert_eq!(until(months, micros), None, "{months} {micros}");
+        }
+    }
+}

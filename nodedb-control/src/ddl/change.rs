@@ -1,0 +1,791 @@
+//! Schema changes, each a statement of a transaction.
+//!
+//! What is made is made on the cores at once, under an id that nobody else knows; its rows in the catalog
+//! are the transaction's ([`crate::catalog::pending`]). What is dropped goes from the cores after the commit. So a
+//! crash, a rollback or a failed step leaves on the cores at most what no row names, which is swept away:
+//! by a task of its own, else by the next start.
+//!
+//! A change runs as a task of its own: a client that goes away does not leave half of one. A client that
+//! asks for it stops a change that still waits for its turn or builds ([`Stop`]).
+//!
+//! Change streams are made and dropped outside of clients' transactions: their one row is the commit point.
+//! Both wait for a transaction that changes the table, so such a transaction knows all of its streams.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroU64;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nodedb_bridge::plan::{RowWrite, SchemaStep};
+use nodedb_bridge::reply::Frame;
+use nodedb_bridge::request::Op;
+use nodedb_types::schema::{IndexState, Reference, Stream};
+use nodedb_types::{
+    Collection, CollectionId, CommitTs, Failure, Index, IndexId, RelationName, Result, SqlState,
+    StreamId, Value,
+};
+
+use super::index::computed;
+use super::index::entries::fill;
+use super::stop::Stop;
+use super::table::key_value;
+use super::{namespace, sequence, view};
+use crate::catalog::audit::By;
+use crate::catalog::job::Job;
+use crate::catalog::pending::Change;
+use crate::catalog::{Snapshot, boot, store, stream_history, system};
+use crate::dispatch::collect::{broken_off, unexpected};
+use crate::node::Worker;
+use crate::session::Caller;
+use crate::transaction::locks::table;
+use crate::transaction::{self, Command};
+
+/// What a `CREATE … IF NOT EXISTS` or `DROP … IF EXISTS` did.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Done,
+    /// The same, with more to tell the client.
+    Noted(Vec<Failure>),
+    /// Nothing, for this reason; sent to the client as a notice.
+    Skipped(Failure),
+}
+
+impl Outcome {
+    /// Done, with these notices.
+    pub fn noted(notices: Vec<Failure>) -> Outcome {
+        match notices.is_empty() {
+            true => Outcome::Done,
+            false => Outcome::Noted(notices),
+        }
+    }
+}
+
+pub(super) fn duplicate(code: SqlState, what: &str, name: &str) -> Failure {
+    Failure::new(code, format!("{what} \"{name}\" already exists"))
+}
+
+/// Fails with `failure`, or skips with it as a notice.
+pub(super) fn exists(failure: Failure, if_not_exists: bool) -> Result<Outcome> {
+    match if_not_exists {
+        true => Ok(Outcome::Skipped(Failure::new(
+            failure.code(),
+            format!("{}, skipping", failure.message()),
+        ))),
+        false => Err(failure),
+    }
+}
+
+pub(super) fn missing(code: SqlState, what: &str, name: &str, if_exists: bool) -> Result<Outcome> {
+    let message = format!("{what} \"{name}\" does not exist");
+    match if_exists {
+        true => Ok(Outcome::Skipped(Failure::new(
+            SqlState::SuccessfulCompletion,
+            format!("{message}, skipping"),
+        ))),
+        false => Err(Failure::new(code, message)),
+    }
+}
+
+/// The 42P01 of a collection that was there when the statement began.
+pub(super) fn dropped() -> Failure {
+    Failure::new(
+        SqlState::UndefinedTable,
+        "the collection was dropped meanwhile",
+    )
+}
+
+pub(crate) async fn everywhere(worker: &Worker, step: &SchemaStep) -> Result<()> {
+    let statement = worker.system_statement(worker.node.clock.now());
+    let readers = worker
+        .dispatcher
+        .broadcast(&statement, |_| Op::Schema(step.clone()))
+        .await;
+    worker.dispatcher.all_done(readers).await
+}
+
+/// Who changes the schema.
+pub struct Changer {
+    pub caller: Caller,
+    pub command: Command,
+}
+
+impl Changer {
+    pub(crate) fn worker(&self) -> &Rc<Worker> {
+        &self.caller.worker
+    }
+
+    pub fn catalog(&self) -> Arc<Snapshot> {
+        let info = &self.caller.info;
+        Arc::new(self.command.open.catalog().along(&info.path, info.role))
+    }
+
+    /// Reads what is committed by now, and what the transaction has written.
+    pub(super) fn reader(&self) -> Caller {
+        let mut caller = self.caller.clone();
+        caller.command = Some(self.command.again().at_newest());
+        caller
+    }
+
+    /// Keeps all others from writing a collection until the transaction ends.
+    pub(super) async fn take(&self, collection: CollectionId, stop: &mut Stop) -> Result<()> {
+        let taken = table::take(&self.caller, &self.command, collection);
+        stop.unless(taken).await?
+    }
+
+    pub(crate) fn note(&self, change: Change) {
+        let number = self.command.within.command;
+        self.command.open.schema.note(number, change);
+    }
+
+    /// Writes rows of a system collection; gives the number of those that changed.
+    pub(crate) async fn write(&self, collection: CollectionId, rows: Vec<RowWrite>) -> Result<u64> {
+        transaction::write_system(&self.caller, &self.command, collection, rows).await
+    }
+
+    pub(super) async fn delete(&self, collection: CollectionId, key: Value) -> Result<u64> {
+        self.write(collection, vec![store::row_delete(&key)?]).await
+    }
+
+    /// Takes the names of a relation, once no other transaction may take them.
+    pub(super) async fn name(&self, names: Vec<RelationName>, stop: &mut Stop) -> Result<()> {
+        self.keep_role(self.caller.info.role, stop).await?;
+        for name in &names {
+            super::table::create::check_printable(&name.spelling())?;
+            self.may_create_in(name.schema())?;
+            namespace::share(self, name.schema(), stop).await?;
+        }
+        let rows = names.iter().map(|name| {
+            // Its id is not needed to tell names apart.
+            let values = [Value::Text(name.spelling()), Value::Int8(0)];
+            store::row_write(system::NAMES, &values)
+        });
+        let rows = rows.collect::<Result<Vec<_>>>()?;
+        let taken = stop.unless(self.write(system::NAMES, rows)).await?;
+        match taken {
+            Err(failure) if failure.code() == SqlState::UniqueViolation => {
+                Err(duplicate(SqlState::DuplicateTable, "relation", &names[0]))
+            }
+            taken => taken.map(drop),
+        }
+    }
+
+    /// Takes from a collection the foreign keys that refer to another.
+    async fn unrefer(&self, of: CollectionId, to: CollectionId, stop: &mut Stop) -> Result<()> {
+        let Some(of) = self.have(of, stop).await? else {
+            return Ok(());
+        };
+        let mut changed = Collection::clone(&of);
+        changed.references.retain(|reference| reference.to != to);
+        match changed == *of {
+            true => Ok(()),
+            false => self.replace(changed).await,
+        }
+    }
+
+    /// Keeps a collection from being changed or dropped until the transaction ends, while others write it.
+    pub(super) async fn hold(&self, collection: CollectionId, stop: &mut Stop) -> Result<()> {
+        let is_there = self.touch(collection, stop).await?;
+        let mut caller = self.caller.clone();
+        caller.command = Some(self.command.clone());
+        // Whoever has changed or dropped it lets go of it when that is published.
+        let shared = table::share(&caller, collection);
+        stop.unless(shared).await?.map(drop)?;
+        match is_there {
+            true => Ok(()),
+            false => Err(dropped()),
+        }
+    }
+
+    /// Keeps its row in the catalog as it is; false when it has been dropped.
+    async fn touch(&self, collection: CollectionId, stop: &mut Stop) -> Result<bool> {
+        let row = store::row_touch(&Value::Int8(i64::from(collection.0)))?;
+        let touched = self.write(system::COLLECTIONS, vec![row]);
+        Ok(stop.unless(touched).await?? > 0)
+    }
+
+    /// Has a collection alone until the transaction ends, as others have left it; `None` when they have
+    /// dropped it.
+    pub(super) async fn have(
+        &self,
+        id: CollectionId,
+        stop: &mut Stop,
+    ) -> Result<Option<Arc<Collection>>> {
+        let is_there = self.touch(id, stop).await?;
+        // As above.
+        self.take(id, stop).await?;
+        let now = self.catalog().collection_by_id(id).cloned();
+        Ok(now.filter(|_| is_there))
+    }
+
+    /// Has the table of this name alone, if the role `may`. While this waits, others may put another one in its
+    /// place.
+    pub async fn table(
+        &self,
+        name: &RelationName,
+        may: impl Fn(&Collection) -> Result<()>,
+        stop: &mut Stop,
+    ) -> Result<Arc<Collection>> {
+        loop {
+            let catalog = self.catalog();
+            let found = catalog.require(name)?;
+            // Nobody waits for whom the table is none of their business.
+            may(found)?;
+            let found = found.id;
+            let had = self.have(found, stop).await?;
+            match (had, self.catalog().collection(name)) {
+                (Some(table), _) if table.name == *name => {
+                    may(&table)?;
+                    return Ok(table);
+                }
+                (None, Some(same)) if same.id == found => return Err(dropped()),
+                _ => {}
+            }
+        }
+    }
+
+    pub(super) async fn unname(&self, names: Vec<RelationName>) -> Result<()> {
+        for name in names {
+            let name = Value::Text(name.spelling());
+            self.delete(system::NAMES, name).await?;
+        }
+        Ok(())
+    }
+}
+
+/// `collection` without its id, which is drawn here. `indexes`: its unique ones, whose ids are drawn, too.
+pub async fn create_collection(
+    changer: &Changer,
+    mut collection: Collection,
+    indexes: Vec<Index>,
+    if_not_exists: bool,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    key_value::check_constraints(&collection, indexes.iter())?;
+    let name = &collection.name;
+    if changer.catalog().has_relation(name) {
+        let failure = duplicate(SqlState::DuplicateTable, "relation", name);
+        return exists(failure, if_not_exists);
+    }
+    match changer.name(collection.relation_names(), stop).await {
+        Err(failure) if failure.code() == SqlState::DuplicateTable => {
+            return exists(failure, if_not_exists);
+        }
+        named => named?,
+    }
+    for index in &indexes {
+        changer.name(vec![index.name.clone()], stop).await?;
+    }
+    // Nobody drops what its foreign keys refer to, and whoever deletes rows there has to know of the new ones
+    // from now on.
+    let referred: BTreeSet<_> = collection.references.iter().map(|r| r.to).collect();
+    for id in referred.into_iter().filter(|id| *id != collection.id) {
+        let to = changer.have(id, stop).await?.ok_or_else(dropped)?;
+        key_value::check_referred(&to)?;
+        for reference in collection.references.iter().filter(|r| r.to == id) {
+            changer.may_refer(&to, &reference.to_columns)?;
+        }
+    }
+    let worker = changer.worker();
+    let _lock = stop.unless(worker.node.changes.lock()).await?;
+    let first = CollectionId::FIRST_USER.0;
+    let own = collection.id;
+    collection.id = CollectionId(boot::next_id(worker, "collection", first).await?);
+    let to_itself = collection.references.iter_mut().filter(|r| r.to == own);
+    to_itself.for_each(|reference| reference.to = collection.id);
+    let collection = Arc::new(collection);
+    changer.note(Change::MakeCollection(collection.clone()));
+    everywhere(worker, &SchemaStep::CreateCollection(collection.clone())).await?;
+    let row = system::collection_row(&collection)?;
+    let row = store::row_write(system::COLLECTIONS, &row)?;
+    changer.write(system::COLLECTIONS, vec![row]).await?;
+    for mut index in indexes {
+        index.collection = collection.id;
+        let job = index_job(&changer.caller, &index);
+        let built = draw_and_build(changer, &collection, index, &job, stop).await;
+        job.finish(built.as_ref().map(|_| ()));
+        let row = store::row_write(system::INDEXES, &system::index_row(&built?)?)?;
+        changer.write(system::INDEXES, vec![row]).await?;
+    }
+    Ok(Outcome::Done)
+}
+
+/// Pause before a sweep that found the disk full tries again, nanoseconds.
+const SWEEP_AGAIN_NS: u64 = 1_000_000_000;
+
+/// Takes from the cores what no row of the catalog names any more. The change itself is over
+/// already, so nobody hears of a failure: a full disk is waited for, all else is left to the next
+/// start.
+pub async fn sweep(worker: &Rc<Worker>, step: SchemaStep) {
+    let full = |swept: Result<()>| swept.is_err_and(|f| f.code() == SqlState::DiskFull);
+    // A definition that is taken back must not come behind a newer one. Cores can live with a column that
+    // nobody names; the next start tells them.
+    let can_wait = !matches!(step, SchemaStep::CreateCollection(_));
+    if !full(everywhere(worker, &step).await) || !can_wait {
+        return;
+    }
+    let worker = worker.clone();
+    let runtime = worker.runtime.clone();
+    runtime.spawn(Box::pin(async move {
+        loop {
+            let at = worker.runtime.now_ns() + SWEEP_AGAIN_NS;
+            worker.runtime.sleep_until(at).await;
+            if !full(everywhere(&worker, &step).await) {
+                return;
+            }
+        }
+    }));
+}
+
+/// The 2BP01 of what another object needs; both as in `table t`.
+pub(super) fn needed(what: &str, by: &str) -> Failure {
+    Failure::new(
+        SqlState::DependentObjectsStillExist,
+        format!("cannot drop {what} because other objects depend on it"),
+    )
+    .with_detail(format!("{by} depends on {what}"))
+    .with_hint("Use DROP ... CASCADE to drop the dependent objects too.")
+}
+
+/// Has tables alone that are to be dropped together, and drops the foreign keys between them.
+pub async fn begin_drop(changer: &Changer, names: &[RelationName], stop: &mut Stop) -> Result<()> {
+    let mut tables = Vec::new();
+    for name in names {
+        let may = |_: &Collection| changer.may_drop(name);
+        match changer.table(name, may, stop).await {
+            // Whoever drops it says so.
+            Err(failure) if failure.code() == SqlState::UndefinedTable => {}
+            table => tables.push(table?.id),
+        }
+    }
+    for to in &tables {
+        for of in tables.iter().filter(|of| *of != to) {
+            changer.unrefer(*of, *to, stop).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn drop_collection(
+    changer: &Changer,
+    name: &RelationName,
+    if_exists: bool,
+    cascade: bool,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let worker = changer.worker();
+    let lock = stop.unless(worker.node.changes.lock()).await?;
+    let now = changer.catalog();
+    let Some(collection) = now.collection(name).cloned() else {
+        if let Some(other) = now.of_other_kind(name, "table") {
+            return Err(other);
+        }
+        return missing(SqlState::UndefinedTable, "table", name, if_exists);
+    };
+    let what = format!("table {name}");
+    if let Some(stream) = now.streams_of(collection.id).next()
+        && !cascade
+    {
+        return Err(needed(&what, &format!("change stream {}", stream.name)));
+    }
+    // Foreign keys of others, by the collection that has them.
+    let others = now.references_to(collection.id);
+    let others = others.filter(|(of, _)| of.id != collection.id);
+    let others: Vec<_> = others.map(|(of, r)| (of.clone(), r.name.clone())).collect();
+    if let Some((of, reference)) = others.first()
+        && !cascade
+    {
+        let by = format!("constraint {reference} on table {}", of.name);
+        return Err(needed(&what, &by));
+    }
+    drop(lock);
+    let notices = view::drop_readers(changer, name, &what, cascade).await?;
+    for (of, _) in others {
+        changer.unrefer(of.id, collection.id, stop).await?;
+    }
+    let key = |id: u32| Value::Int8(i64::from(id));
+    let id = key(collection.id.0);
+    if changer.delete(system::COLLECTIONS, id).await? == 0 {
+        return missing(SqlState::UndefinedTable, "table", name, if_exists);
+    }
+    let mut names = collection.relation_names();
+    // Its row is locked now, so no other transaction makes another index. One that was made while this
+    // waited may not be published yet.
+    let mut indexes: Vec<Index> = Vec::new();
+    for row in store::scan(worker, system::INDEXES).await? {
+        let index = system::read_index(&row)?;
+        if index.collection == collection.id {
+            indexes.push(index);
+        }
+    }
+    for index in now.indexes_of(collection.id) {
+        if !indexes.iter().any(|known| known.id == index.id) {
+            indexes.push(Index::clone(index));
+        }
+    }
+    for index in indexes {
+        changer.delete(system::INDEXES, key(index.id.0)).await?;
+        if let Some(unique) = index.unique {
+            changer.note(Change::DropHidden(unique.entries));
+        }
+        names.push(index.name);
+    }
+    // The rows of its streams are left to the next start: streams are made and dropped outside of
+    // transactions, which must not wait for this one.
+    changer.unname(names).await?;
+    changer.note(Change::DropCollection(collection.id));
+    Ok(Outcome::noted(notices))
+}
+
+/// Drops a table that the transaction has alone, with the sequences of its columns.
+pub async fn drop_table(
+    changer: &Changer,
+    name: &RelationName,
+    if_exists: bool,
+    cascade: bool,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let owned = sequence::drop_owned(changer, name, None, cascade).await?;
+    match drop_collection(changer, name, if_exists, cascade, stop).await? {
+        Outcome::Done => Ok(owned),
+        Outcome::Noted(mut notices) => {
+            if let Outcome::Noted(more) = owned {
+                notices.extend(more);
+            }
+            Ok(Outcome::Noted(notices))
+        }
+        other => Ok(other),
+    }
+}
+
+/// `index` without its id, which is drawn here. Rows that are there already are added while writes
+/// go on; the index is public when this returns.
+pub async fn create_index(
+    changer: &Changer,
+    index: Index,
+    if_not_exists: bool,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    if changer.catalog().has_relation(&index.name) {
+        let failure = duplicate(SqlState::DuplicateTable, "relation", &index.name);
+        return exists(failure, if_not_exists);
+    }
+    if index.unique.is_some() {
+        let alone = changer.have(index.collection, stop).await?;
+        alone.ok_or_else(dropped)?;
+    } else {
+        changer.hold(index.collection, stop).await?;
+    }
+    match changer.name(vec![index.name.clone()], stop).await {
+        Err(failure) if failure.code() == SqlState::DuplicateTable => {
+            return exists(failure, if_not_exists);
+        }
+        named => named?,
+    }
+    let catalog = changer.catalog();
+    let collection = catalog.collection_by_id(index.collection);
+    let collection = collection.ok_or_else(dropped)?;
+    key_value::check_constraints(collection, [&index].into_iter())?;
+    build_index(changer, collection, index, stop).await?;
+    Ok(Outcome::Done)
+}
+
+/// Builds an index whose name is taken already.
+pub(super) async fn build_index(
+    changer: &Changer,
+    collection: &Collection,
+    mut index: Index,
+    stop: &mut Stop,
+) -> Result<()> {
+    let worker = changer.worker();
+    let _lock = stop.unless(worker.node.changes.lock()).await?;
+    index.state = IndexState::WriteOnly;
+    let job = index_job(&changer.caller, &index);
+    let mut built = draw_and_build(changer, collection, index, &job, stop).await;
+    if let Ok(index) = &built
+        && let Err(failure) = stop.unless(fill(changer, collection, index)).await?
+    {
+        built = Err(failure);
+    }
+    job.finish(built.as_ref().map(|_| ()));
+    let row = store::row_write(system::INDEXES, &system::index_row(&built?)?)?;
+    changer.write(system::INDEXES, vec![row]).await?;
+    Ok(())
+}
+
+/// Seen from its first step on: drawing the id waits for what the catalog's core is busy with.
+fn index_job(caller: &Caller, index: &Index) -> Arc<Job> {
+    let node = &caller.worker.node;
+    let name = index.name.to_string();
+    let (now, cores) = (node.clock.now(), node.facts.cores);
+    node.jobs
+        .start("create index", name, now, caller.info.role, cores)
+}
+
+/// Gives the index an id and builds it; what a failed build leaves behind goes with the transaction.
+async fn draw_and_build(
+    changer: &Changer,
+    collection: &Collection,
+    mut index: Index,
+    job: &Arc<Job>,
+    stop: &mut Stop,
+) -> Result<Index> {
+    let worker = changer.worker();
+    if let Some(unique) = &mut index.unique {
+        let first = CollectionId::FIRST_USER.0;
+        unique.entries = CollectionId(boot::next_id(worker, "collection", first).await?);
+        changer.note(Change::MakeHidden(unique.entries));
+    }
+    if let Some(entries) = index.entries(collection) {
+        everywhere(worker, &SchemaStep::CreateCollection(Arc::new(entries))).await?;
+    }
+    index.id = IndexId(boot::next_id(worker, "index", 1).await?);
+    let mut public = index.clone();
+    public.state = IndexState::Public;
+    changer.note(Change::MakeIndex(Arc::new(public)));
+    build(worker, index, job, stop).await
+}
+
+async fn build(
+    worker: &Rc<Worker>,
+    mut index: Index,
+    job: &Arc<Job>,
+    stop: &mut Stop,
+) -> Result<Index> {
+    everywhere(worker, &SchemaStep::AddIndex(Arc::new(index.clone()))).await?;
+    // Every row committed up to here is added by the build, every later one by its write.
+    let snapshot = worker.slot.acquire();
+    let filled = backfill(worker, index.id, snapshot.snapshot(), job);
+    stop.unless(filled).await??;
+    drop(snapshot);
+    // The cores write a large index into a checkpoint first. One that is stopped here may log this
+    // step still, before or behind the one that drops the index: there it says nothing.
+    let public = SchemaStep::PublishIndex(index.id);
+    stop.unless(everywhere(worker, &public)).await??;
+    index.state = IndexState::Public;
+    Ok(index)
+}
+
+async fn backfill(
+    worker: &Rc<Worker>,
+    index: IndexId,
+    snapshot: CommitTs,
+    job: &Arc<Job>,
+) -> Result<()> {
+    let statement = worker.system_statement(snapshot);
+    let step = SchemaStep::BuildIndex { index, snapshot };
+    let readers = worker
+        .dispatcher
+        .broadcast(&statement, |_| Op::Schema(step.clone()))
+        .await;
+    let builds = readers
+        .into_iter()
+        .enumerate()
+        .map(|(core, mut reader)| async move {
+            loop {
+                match reader.next().await {
+                    Some(Frame::Progress { done, total }) => job.report(core, done, total),
+                    Some(Frame::End(_)) => return Ok(()),
+                    Some(Frame::Failed(failure)) => return Err(failure),
+                    Some(other) => return Err(unexpected(&other)),
+                    None => return Err(broken_off()),
+                }
+            }
+        });
+    futures::future::join_all(builds)
+        .await
+        .into_iter()
+        .collect()
+}
+
+pub async fn drop_index(
+    changer: &Changer,
+    name: &RelationName,
+    if_exists: bool,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    // An index that is being built is not there yet.
+    drop(stop.unless(changer.worker().node.changes.lock()).await?);
+    let now = changer.catalog();
+    let Some(index) = now.index(name).cloned() else {
+        if let Some(other) = now.of_other_kind(name, "index") {
+            return Err(other);
+        }
+        return missing(SqlState::UndefinedObject, "index", name, if_exists);
+    };
+    if index.unique.is_some_and(|unique| unique.is_constraint) {
+        let of = now.collection_by_id(index.collection);
+        let table = of.map_or("", |collection| &collection.name);
+        return Err(Failure::new(
+            SqlState::DependentObjectsStillExist,
+            format!(
+                "cannot drop index {name} because constraint {name} on table {table} requires it"
+            ),
+        )
+        .with_hint(format!(
+            "You can drop constraint {name} on table {table} instead."
+        )));
+    }
+    // Open transactions write the entries of a unique one, and hidden columns.
+    let held = match index.unique.is_some() || computed::uses(&now, &index) {
+        true => changer.have(index.collection, stop).await.map(drop),
+        false => changer.hold(index.collection, stop).await,
+    };
+    if changer.catalog().index(name).map(|now| now.id) != Some(index.id) {
+        // Its table was written anew meanwhile, or is gone.
+        return Box::pin(drop_index(changer, name, if_exists, stop)).await;
+    }
+    held?;
+    match remove_index(changer, &changer.catalog(), &index).await? {
+        Outcome::Done => Ok(Outcome::Done),
+        _ => missing(SqlState::UndefinedObject, "index", name, if_exists),
+    }
+}
+
+/// Drops an index that no foreign key needs. Skipped when it has gone meanwhile.
+pub(super) async fn remove_index(
+    changer: &Changer,
+    now: &Snapshot,
+    index: &Index,
+) -> Result<Outcome> {
+    let name = &index.name;
+    if let Some((of, reference)) = references_by(now, index).next() {
+        return Err(Failure::new(
+            SqlState::DependentObjectsStillExist,
+            format!(
+                "cannot drop {name} because constraint {} on table {} depends on it",
+                reference.name, of.name
+            ),
+        ));
+    }
+    let id = Value::Int8(i64::from(index.id.0));
+    if changer.delete(system::INDEXES, id).await? == 0 {
+        return missing(SqlState::UndefinedObject, "index", name, true);
+    }
+    changer.unname(vec![name.clone()]).await?;
+    changer.note(Change::DropIndex(index.id));
+    if let Some(unique) = index.unique {
+        changer.note(Change::DropHidden(unique.entries));
+    }
+    computed::forget(changer, index).await?;
+    Ok(Outcome::Done)
+}
+
+/// Foreign keys that refer to the columns of a unique index, and to no primary key.
+pub(super) fn references_by<'a>(
+    now: &'a Snapshot,
+    index: &'a Index,
+) -> impl Iterator<Item = (&'a Arc<Collection>, &'a Reference)> {
+    let of = now.collection_by_id(index.collection);
+    let references = now.references_to(index.collection);
+    references.filter(move |(_, reference)| {
+        let is_to_key = of.is_some_and(|of| reference.is_to(&of.key));
+        index.is_key() && !is_to_key && reference.is_to(&index.columns)
+    })
+}
+
+/// Locks the table that `find` returns against schema changes. After a lock wait it is looked up again.
+async fn share_table(
+    by: &By,
+    find: impl Fn(&Snapshot) -> Option<CollectionId>,
+    stop: &mut Stop,
+) -> Result<Option<table::Held>> {
+    let node = &by.caller.worker.node;
+    while let Some(id) = find(&node.catalog.load()) {
+        let held = stop.unless(table::share(&by.caller, id)).await??;
+        let now = node.catalog.load();
+        if let Some(table) = now.collection_by_id(id).filter(|_| find(&now) == Some(id)) {
+            if table
+                .access
+                .is_owned_by(&now.authority(by.caller.info.role))
+            {
+                return Ok(held);
+            }
+            let message = format!("must be owner of table {}", table.name);
+            return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+        }
+    }
+    Ok(None)
+}
+
+pub async fn create_stream(
+    by: &By,
+    name: String,
+    collection: &RelationName,
+    retention_bytes: u64,
+    if_not_exists: bool,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let worker = &by.caller.worker;
+    let table = |catalog: &Snapshot| catalog.collection(collection).map(|table| table.id);
+    let held = share_table(by, table, stop).await?;
+    let _lock = stop.unless(worker.node.changes.lock()).await?;
+    let now = worker.node.catalog.load();
+    if now.stream(&name).is_some() {
+        let failure = duplicate(SqlState::DuplicateObject, "change stream", &name);
+        return exists(failure, if_not_exists);
+    }
+    let collection = now.require(collection)?.clone();
+    // Without the lock: the table was created after the statement had begun.
+    let _held = held.ok_or_else(dropped)?;
+    if collection.name.is_temporary() {
+        return Err(Failure::unsupported("a change stream of a temporary table"));
+    }
+    let id = StreamId(boot::next_id(worker, "stream", 1).await?);
+    let others = now.streams_of(collection.id).map(|s| s.retention_bytes);
+    let retained = others.chain([retention_bytes]).max();
+    everywhere(worker, &emit_step(collection.id, retained)).await?;
+    // From here on every commit of every core is logged with what the stream shows of it.
+    let stream = Stream {
+        id,
+        name,
+        collection: collection.id,
+        created: worker.node.clock.next(),
+        retention_bytes,
+    };
+    let row = store::row_write(system::STREAMS, &system::stream_row(&stream))?;
+    let object = format!("change stream {}", stream.name);
+    let tag = "CREATE CHANGE STREAM";
+    let written = by.write_alone(tag, &object, system::STREAMS, row).await;
+    if let Err(failure) = written {
+        let others = now.streams_of(collection.id).map(|s| s.retention_bytes);
+        sweep(worker, emit_step(collection.id, others.max())).await;
+        return Err(failure);
+    }
+    let stream = Arc::new(stream);
+    worker.node.catalog.change(|now| now.with_stream(stream));
+    Ok(Outcome::Done)
+}
+
+pub async fn drop_stream(by: &By, name: &str, if_exists: bool, stop: &mut Stop) -> Result<Outcome> {
+    let worker = &by.caller.worker;
+    let table = |catalog: &Snapshot| catalog.stream(name).map(|stream| stream.collection);
+    let held = share_table(by, table, stop).await?;
+    let _lock = stop.unless(worker.node.changes.lock()).await?;
+    let now = worker.node.catalog.load();
+    let is_locked = |stream: &&Arc<Stream>| {
+        held.as_ref()
+            .is_some_and(|held| held.is_for(stream.collection, false))
+    };
+    let Some(stream) = now.stream(name).filter(is_locked).cloned() else {
+        return missing(SqlState::UndefinedObject, "change stream", name, if_exists);
+    };
+    let id = Value::Int8(i64::from(stream.id.0));
+    let (row, object) = (store::row_delete(&id)?, format!("change stream {name}"));
+    let tag = "DROP CHANGE STREAM";
+    by.write_alone(tag, &object, system::STREAMS, row).await?;
+    let next = now.without_stream(name);
+    let others = next.streams_of(stream.collection);
+    let retention_bytes = others.map(|s| s.retention_bytes).max();
+    worker.node.catalog.change(|now| now.without_stream(name));
+    sweep(worker, emit_step(stream.collection, retention_bytes)).await;
+    stream_history::delete(worker, stream.id, &now.history(stream.id)).await;
+    Ok(Outcome::Done)
+}
+
+/// Tells the cores how much of the log the streams of a collection keep; `None`: it has none.
+pub(crate) fn emit_step(collection: CollectionId, retention_bytes: Option<u64>) -> SchemaStep {
+    SchemaStep::SetEmit {
+        collection,
+        retention_bytes: retention_bytes.and_then(NonZeroU64::new),
+    }
+}

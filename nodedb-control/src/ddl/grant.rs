@@ -1,0 +1,772 @@
+//! Who may do what with objects. Their owners are in [`super::owner`].
+//!
+//! A role that gets something is not dropped meanwhile ([`super::locks`]).
+
+use std::sync::Arc;
+
+use nodedb_query::denied;
+use nodedb_types::access::{
+    Access, Authority, Grant, ObjectKind, Part, Privilege, Privileges, merge,
+};
+use nodedb_types::role::{DefaultGrant, Membership, Right, Role};
+use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
+use sqlparser::ast::Ident;
+
+use super::change::{Changer, Outcome};
+use super::stop::Stop;
+use super::{comment, namespace, owner, role, sequence};
+use crate::session::DATABASE;
+use nodedb_sql::name::fold;
+use nodedb_sql::statement::grant::{GrantStatement, Objects, Passing, Wanted, privileges};
+
+/// Something with an owner and grants.
+#[derive(Clone, Debug)]
+pub(super) enum Object {
+    Table(RelationName),
+    View(RelationName),
+    Sequence(RelationName),
+    Schema(String),
+    Database,
+}
+
+impl Object {
+    pub(super) fn kind(&self) -> ObjectKind {
+        match self {
+            Object::Table(_) | Object::View(_) => ObjectKind::Table,
+            Object::Sequence(_) => ObjectKind::Sequence,
+            Object::Schema(_) => ObjectKind::Schema,
+            Object::Database => ObjectKind::Database,
+        }
+    }
+
+    /// As messages name it.
+    pub(super) fn shown(&self) -> (&'static str, &str) {
+        match self {
+            Object::Table(name) => ("table", name),
+            Object::View(name) => ("view", name),
+            Object::Sequence(name) => ("sequence", name),
+            Object::Schema(name) => ("schema", name),
+            Object::Database => ("database", DATABASE),
+        }
+    }
+}
+
+impl Changer {
+    /// With whose rights the schema is changed.
+    pub(super) fn who(&self) -> Authority {
+        self.catalog().authority(self.caller.info.role)
+    }
+
+    /// Fails with 42501 unless the object belongs to the role. `kind`: as in `table`.
+    pub fn owns(&self, access: &Access, kind: &str, name: &str) -> Result<()> {
+        match access.is_owned_by(&self.who()) {
+            true => Ok(()),
+            false => {
+                let message = format!("must be owner of {kind} {name}");
+                Err(Failure::new(SqlState::InsufficientPrivilege, message))
+            }
+        }
+    }
+
+    /// The same for a relation that is to be dropped, which the owner of its schema may do as well.
+    pub fn may_drop(&self, name: &RelationName) -> Result<()> {
+        // Temporary tables go with the session, whatever its role is by then.
+        if Some(name.schema()) == self.caller.info.path.temporary.as_deref() {
+            return Ok(());
+        }
+        let catalog = self.catalog();
+        let of = |index: &Arc<nodedb_types::Index>| catalog.collection_by_id(index.collection);
+        let found = if let Some(table) = catalog.collection(name) {
+            Some((&table.access, "table"))
+        } else if let Some(view) = catalog.view(name) {
+            Some((&view.access, "view"))
+        } else if let Some(sequence) = catalog.sequence(name) {
+            Some((&sequence.definition.access, "sequence"))
+        } else {
+            let table = catalog.index(name).and_then(of);
+            table.map(|table| (&table.access, "index"))
+        };
+        let Some((access, kind)) = found else {
+            return Ok(());
+        };
+        let schema = catalog.schema(name.schema());
+        match schema.is_some_and(|schema| schema.access.is_owned_by(&self.who())) {
+            true => Ok(()),
+            false => self.owns(access, kind, name),
+        }
+    }
+
+    /// Fails with 42501 unless the role may make something in a schema.
+    pub(super) fn may_create_in(&self, schema: &str) -> Result<()> {
+        let (catalog, who) = (self.catalog(), self.who());
+        if RelationName::new(schema, "").is_temporary() {
+            let may = catalog.database().access.allows(ObjectKind::Database, &who);
+            return match may.has(Privilege::Temporary) {
+                true => Ok(()),
+                false => Err(Failure::new(
+                    SqlState::InsufficientPrivilege,
+                    format!(
+                        "permission denied to create temporary tables in database \"{DATABASE}\""
+                    ),
+                )),
+            };
+        }
+        let Some(schema) = catalog.schema(schema) else {
+            return Ok(());
+        };
+        let may = schema.access.allows(ObjectKind::Schema, &who);
+        match may.has(Privilege::Create) {
+            true => Ok(()),
+            false => Err(denied("schema", &schema.name)),
+        }
+    }
+
+    /// Of an object that the role makes, with what its default privileges say.
+    pub fn access_of_new(&self, kind: ObjectKind, schema: &str) -> Access {
+        let catalog = self.catalog();
+        let mut access = Access::of(self.caller.info.role);
+        let Some(role) = catalog.role_by_id(access.owner) else {
+            return access;
+        };
+        let schema = catalog.schema(schema).map(|schema| schema.id);
+        let is_for = |grant: &&DefaultGrant| {
+            grant.kind == kind && (grant.schema.is_none() || grant.schema == schema)
+        };
+        let grants: Vec<Grant> = role
+            .defaults
+            .iter()
+            .filter(is_for)
+            .map(|grant| Grant {
+                part: Part::Whole,
+                to: grant.to,
+                by: access.owner,
+                what: grant.what,
+                passable: grant.passable,
+            })
+            .collect();
+        if !grants.is_empty() {
+            let mut whole = access.whole(kind);
+            whole.extend(grants);
+            merge(&mut whole);
+            access.whole = Some(whole);
+        }
+        access
+    }
+
+    /// The role that a statement names.
+    pub(super) fn role(&self, name: &Ident) -> Result<Arc<Role>> {
+        let (info, catalog) = (&self.caller.info, self.catalog());
+        let is = |words: &[&str]| {
+            let mut words = words.iter();
+            name.quote_style.is_none() && words.any(|word| name.value.eq_ignore_ascii_case(word))
+        };
+        let found = if is(&["current_user", "current_role"]) {
+            catalog.role_by_id(info.role)
+        } else if is(&["session_user"]) {
+            catalog.role(&info.session_user)
+        } else {
+            catalog.role(&fold(name)?)
+        };
+        found.ok_or_else(|| {
+            let message = format!("role \"{}\" does not exist", name.value);
+            Failure::new(SqlState::UndefinedObject, message)
+        })
+    }
+
+    /// The same where everybody can be meant.
+    pub(super) fn grantee(&self, name: &Ident) -> Result<RoleId> {
+        match name.quote_style.is_none() && name.value.eq_ignore_ascii_case("public") {
+            true => Ok(RoleId::PUBLIC),
+            false => Ok(self.role(name)?.id),
+        }
+    }
+}
+
+pub async fn run(changer: &Changer, statement: GrantStatement, stop: &mut Stop) -> Result<Outcome> {
+    match statement {
+        GrantStatement::Privileges { what, on, change } => {
+            on_objects(changer, &what, &on, &change, stop).await
+        }
+        GrantStatement::Roles { roles, change } => {
+            memberships(changer, &roles, &change, stop).await
+        }
+        GrantStatement::Defaults {
+            by,
+            schemas,
+            what,
+            on,
+            change,
+        } => match on {
+            Some(kind) => defaults(changer, &by, &schemas, &what, (kind, &change), stop).await,
+            None => Ok(Outcome::Done),
+        },
+        GrantStatement::Owner {
+            object,
+            to,
+            if_exists,
+        } => owner::give(changer, &object, &to, if_exists, stop).await,
+        GrantStatement::Reassign { from, to } => {
+            let to = changer.role(&to)?.id;
+            for from in &from {
+                owner::reassign(changer, changer.role(from)?.id, to, stop).await?;
+            }
+            Ok(Outcome::Done)
+        }
+        GrantStatement::DropOwned { by, cascade } => {
+            let mut notices = Vec::new();
+            for by in &by {
+                notices
+                    .extend(owner::drop_owned(changer, changer.role(by)?.id, cascade, stop).await?);
+            }
+            Ok(Outcome::noted(notices))
+        }
+    }
+}
+
+/// Changes who may do what with an object that nobody else changes meanwhile.
+pub(super) async fn change<T>(
+    changer: &Changer,
+    object: &Object,
+    change: impl Fn(&mut Access) -> Result<T>,
+    stop: &mut Stop,
+) -> Result<T> {
+    // Whoever may not keeps nobody waiting.
+    if let Some(mut now) = access_of(&changer.catalog(), object) {
+        change(&mut now)?;
+    }
+    match object {
+        Object::Table(name) => {
+            let held = comment::held(changer, name, "table", stop).await?;
+            let mut changed = Collection::clone(&held);
+            let done = change(&mut changed.access)?;
+            changer.replace(changed).await?;
+            Ok(done)
+        }
+        Object::View(name) => {
+            let held = comment::held_view(changer, name, stop).await?;
+            let mut changed = nodedb_types::schema::View::clone(&held);
+            let done = change(&mut changed.access)?;
+            comment::replace_view(changer, changed).await?;
+            Ok(done)
+        }
+        Object::Sequence(name) => {
+            sequence::change(changer, name, |sequence| change(&mut sequence.access), stop).await
+        }
+        Object::Schema(name) => {
+            namespace::redefine(changer, name, |schema| change(&mut schema.access), stop).await
+        }
+        Object::Database => {
+            namespace::redefine(changer, "", |database| change(&mut database.access), stop).await
+        }
+    }
+}
+
+pub(super) fn access_of(catalog: &crate::catalog::Snapshot, object: &Object) -> Option<Access> {
+    Some(match object {
+        Object::Table(name) => catalog.collection(name)?.access.clone(),
+        Object::View(name) => catalog.view(name)?.access.clone(),
+        Object::Sequence(name) => catalog.sequence(name)?.definition.access.clone(),
+        Object::Schema(name) => catalog.schema(name)?.access.clone(),
+        Object::Database => catalog.database().access.clone(),
+    })
+}
+
+/// The relation of a name, whatever it is.
+pub(super) fn relation(changer: &Changer, name: RelationName) -> Result<Object> {
+    let catalog = changer.catalog();
+    if catalog.view(&name).is_some() {
+        Ok(Object::View(name))
+    } else if catalog.sequence(&name).is_some() {
+        Ok(Object::Sequence(name))
+    } else {
+        catalog.require(&name)?;
+        Ok(Object::Table(name))
+    }
+}
+
+pub(super) fn schema(name: &Ident) -> Result<Object> {
+    Ok(Object::Schema(fold(name)?))
+}
+
+pub(super) fn database(name: &Ident) -> Result<Object> {
+    match fold(name)? {
+        name if name == DATABASE => Ok(Object::Database),
+        name => {
+            let message = format!("database \"{name}\" does not exist");
+            Err(Failure::new(SqlState::InvalidCatalogName, message))
+        }
+    }
+}
+
+/// Everything of a kind that lies in schemas.
+fn all_in(changer: &Changer, kind: ObjectKind, schemas: &[Ident]) -> Result<Vec<Object>> {
+    let catalog = changer.catalog();
+    let mut found = Vec::new();
+    for schema in schemas {
+        let schema = fold(schema)?;
+        if !catalog.has_namespace(&schema) {
+            let message = format!("schema \"{schema}\" does not exist");
+            return Err(Failure::new(SqlState::InvalidSchemaName, message));
+        }
+        catalog.check_uses(Some(&schema))?;
+        let is_in = |name: &&RelationName| name.schema() == schema;
+        match kind {
+            ObjectKind::Sequence => {
+                let names = catalog.all_sequences().map(|s| &s.definition.name);
+                found.extend(names.filter(is_in).cloned().map(Object::Sequence));
+            }
+            _ => {
+                let names = catalog.all_collections().map(|c| &c.name);
+                found.extend(names.filter(is_in).cloned().map(Object::Table));
+                let names = catalog.all_views().map(|v| &v.name);
+                found.extend(names.filter(is_in).cloned().map(Object::View));
+            }
+        }
+    }
+    Ok(found)
+}
+
+async fn on_objects(
+    changer: &Changer,
+    what: &[Wanted],
+    on: &Objects,
+    passing: &Passing,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let to = passing.roles.iter().map(|role| changer.grantee(role));
+    let to: Vec<RoleId> = to.collect::<Result<_>>()?;
+    for role in &to {
+        changer.keep_role(*role, stop).await?;
+    }
+    if let Objects::Streams(names) = on {
+        return on_streams(changer, what, names, &to, passing, stop).await;
+    }
+    let catalog = changer.catalog();
+    let relations = |names: &[sqlparser::ast::ObjectName]| {
+        let names = names
+            .iter()
+            .map(|name| relation(changer, catalog.relation(name)?));
+        names.collect::<Result<Vec<_>>>()
+    };
+    let objects = match on {
+        Objects::Tables(names) | Objects::Sequences(names) => relations(names)?,
+        Objects::Schemas(names) => names.iter().map(schema).collect::<Result<_>>()?,
+        Objects::Databases(names) => names.iter().map(database).collect::<Result<_>>()?,
+        Objects::AllIn(kind, schemas) => all_in(changer, *kind, schemas)?,
+        Objects::Streams(_) | Objects::Nothing => Vec::new(),
+    };
+    let mut notices = Vec::new();
+    for object in &objects {
+        let (whole, columns) = privileges(what, object.kind())?;
+        let mut parts = vec![(Part::Whole, whole)];
+        for (privileges, name) in columns {
+            parts.push((Part::Column(column(changer, object, name)?), privileges));
+        }
+        let who = changer.who();
+        let pass = |access: &mut Access| {
+            let mut notices = Vec::new();
+            for (part, what) in &parts {
+                notices.extend(pass(access, object, *part, *what, &to, passing, &who)?);
+            }
+            Ok(notices)
+        };
+        notices.extend(change(changer, object, pass, stop).await?);
+    }
+    Ok(Outcome::noted(notices))
+}
+
+/// The position of a column of a table or a view.
+fn column(changer: &Changer, object: &Object, name: &Ident) -> Result<usize> {
+    let (name, catalog) = (fold(name)?, changer.catalog());
+    let (found, of) = match object {
+        Object::Table(of) => (catalog.require(of)?.column(&name), of),
+        Object::View(of) => {
+            let view = catalog.view(of);
+            let mut columns = view.iter().flat_map(|view| &view.columns);
+            (columns.position(|(known, _)| *known == name), of)
+        }
+        _ => return Err(Failure::internal("a column of no relation")),
+    };
+    found.ok_or_else(|| {
+        let message = format!("column \"{name}\" of relation \"{of}\" does not exist");
+        Failure::new(SqlState::UndefinedColumn, message)
+    })
+}
+
+async fn on_streams(
+    changer: &Changer,
+    what: &[Wanted],
+    names: &[Ident],
+    to: &[RoleId],
+    passing: &Passing,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let (whole, _) = privileges(what, ObjectKind::Stream)?;
+    let mut notices = Vec::new();
+    for name in names {
+        let (name, catalog) = (fold(name)?, changer.catalog());
+        let stream = catalog.stream(&name);
+        let of = stream.and_then(|stream| {
+            let of = catalog.collection_by_id(stream.collection)?;
+            Some((Part::Stream(stream.id), of.name.clone()))
+        });
+        let (part, of) = of.ok_or_else(|| {
+            let message = format!("change stream \"{name}\" does not exist");
+            Failure::new(SqlState::UndefinedObject, message)
+        })?;
+        let (object, who) = (Object::Table(of), changer.who());
+        let pass = |access: &mut Access| pass(access, &object, part, whole, to, passing, &who);
+        notices.extend(change(changer, &object, pass, stop).await?);
+    }
+    Ok(Outcome::noted(notices))
+}
+
+/// Grants or revokes privileges for an object or a part of it; gives warnings.
+fn pass(
+    access: &mut Access,
+    object: &Object,
+    part: Part,
+    what: Privileges,
+    to: &[RoleId],
+    passing: &Passing,
+    who: &Authority,
+) -> Result<Vec<Failure>> {
+    if what.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (kind, name) = object.shown();
+    let by = grantor(access, part, what, who);
+    let mine = match by == access.owner {
+        true => what,
+        false => what.common(passable_by(access, part, by)),
+    };
+    let mut notices = Vec::new();
+    let any = access
+        .allows(object.kind(), who)
+        .and(access.allows_part(part, who));
+    if mine.is_empty() && any.is_empty() {
+        return Err(denied(kind, name));
+    }
+    if passing.is_grant && passing.option && to.contains(&RoleId::PUBLIC) {
+        let message = "grant options can only be granted to roles";
+        return Err(Failure::new(SqlState::InvalidGrantOperation, message));
+    }
+    if mine.is_empty() {
+        let (code, verb) = match passing.is_grant {
+            true => (SqlState::PrivilegeNotGranted, "granted"),
+            false => (SqlState::PrivilegeNotRevoked, "revoked"),
+        };
+        let message = format!("no privileges could be {verb} for \"{name}\"");
+        notices.push(Failure::new(code, message));
+        return Ok(notices);
+    }
+    let mut whole = access.whole(object.kind());
+    match (passing.is_grant, part) {
+        (true, part) => {
+            let grants = to.iter().map(|to| Grant {
+                part,
+                to: *to,
+                by,
+                what: mine,
+                passable: if passing.option {
+                    mine
+                } else {
+                    Privileges::NONE
+                },
+            });
+            match part {
+                Part::Whole => whole.extend(grants),
+                _ => access.parts.extend(grants),
+            }
+        }
+        (false, part) => {
+            let of_columns = |grant: &Grant| {
+                part == Part::Whole && matches!(grant.part, Part::Column(_)) || grant.part == part
+            };
+            let all = whole.iter_mut().chain(&mut access.parts);
+            for grant in all.filter(|g| g.by == by && to.contains(&g.to) && of_columns(g)) {
+                grant.passable = grant.passable.without(mine);
+                if !passing.option {
+                    grant.what = grant.what.without(mine);
+                }
+            }
+            settle(access.owner, &mut whole, &mut access.parts, passing.cascade)?;
+        }
+    }
+    merge(&mut whole);
+    merge(&mut access.parts);
+    // Grants for a part leave the whole as it is.
+    if part == Part::Whole {
+        access.whole = Some(whole);
+    }
+    Ok(notices)
+}
+
+/// What a role may pass on by what it was granted itself.
+fn passable_by(access: &Access, part: Part, role: RoleId) -> Privileges {
+    let all = access.whole.iter().flatten().chain(&access.parts);
+    let own = all.filter(|g| g.to == role && (g.part == Part::Whole || g.part == part));
+    own.fold(Privileges::NONE, |all, grant| all.and(grant.passable))
+}
+
+/// In whose name somebody grants: the owner's, else that of the role which may pass on most of it, the own one
+/// first.
+fn grantor(access: &Access, part: Part, what: Privileges, who: &Authority) -> RoleId {
+    if access.is_owned_by(who) {
+        return access.owner;
+    }
+    let all = access.whole.iter().flatten().chain(&access.parts);
+    let others = all.map(|grant| grant.to).filter(|role| who.has_role(*role));
+    let (mut best, mut most) = (who.role, 0);
+    for role in [who.role].into_iter().chain(others) {
+        let passable = what.common(passable_by(access, part, role)).iter().count();
+        if passable > most {
+            (best, most) = (role, passable);
+        }
+    }
+    best
+}
+
+/// Takes back what was granted by roles that may not any more, as seen from the owner on; fails with 2BP01 unless
+/// `cascade`.
+pub(super) fn settle(
+    owner: RoleId,
+    whole: &mut [Grant],
+    parts: &mut [Grant],
+    cascade: bool,
+) -> Result<()> {
+    let all: Vec<Grant> = whole.iter().chain(&*parts).copied().collect();
+    let none = (Privileges::NONE, Privileges::NONE);
+    let mut right = vec![none; all.len()];
+    loop {
+        let held = |by: RoleId, part: Part| {
+            let known = all.iter().zip(&right);
+            let own =
+                known.filter(|(g, _)| g.to == by && (g.part == Part::Whole || g.part == part));
+            own.fold(Privileges::NONE, |all, (_, (_, passable))| {
+                all.and(*passable)
+            })
+        };
+        let next = all.iter().map(|grant| match grant.by == owner {
+            true => (grant.what, grant.passable),
+            false => {
+                let held = held(grant.by, grant.part);
+                (grant.what.common(held), grant.passable.common(held))
+            }
+        });
+        let next: Vec<_> = next.collect();
+        if next == right {
+            break;
+        }
+        right = next;
+    }
+    let is_right = |(grant, right): (&Grant, &(Privileges, Privileges))| grant.what == right.0;
+    if !cascade && !all.iter().zip(&right).all(is_right) {
+        let message = "dependent privileges exist";
+        return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
+            .with_hint("Use CASCADE to revoke them too."));
+    }
+    for (grant, (what, passable)) in whole.iter_mut().chain(parts).zip(right) {
+        (grant.what, grant.passable) = (what, passable);
+    }
+    Ok(())
+}
+
+/// Whether somebody may let others into a role.
+fn administers(who: &Authority, catalog: &crate::catalog::Snapshot, of: &Role) -> bool {
+    let own = catalog.role_by_id(who.role);
+    let is_admin = |role: &Arc<Role>| {
+        let mut all = role.member_of.iter();
+        all.any(|membership| membership.of == of.id && membership.is_admin)
+    };
+    let may_create = own.as_ref().is_some_and(|own| own.has(Right::CreateRole));
+    who.is_superuser
+        || may_create && !of.has(Right::Superuser)
+        || own.as_ref().is_some_and(is_admin)
+}
+
+/// The memberships of a new role.
+pub(super) fn entered(changer: &Changer, roles: &[Ident]) -> Result<Vec<Membership>> {
+    let (catalog, who) = (changer.catalog(), changer.who());
+    let mut all: Vec<Membership> = Vec::new();
+    for name in roles {
+        let of = changer.role(name)?;
+        if !administers(&who, &catalog, &of) {
+            return Err(not_admin(&of));
+        }
+        if all.iter().all(|known| known.of != of.id) {
+            all.push(Membership {
+                of: of.id,
+                by: who.role,
+                is_admin: false,
+            });
+        }
+    }
+    Ok(all)
+}
+
+fn not_admin(of: &Role) -> Failure {
+    let message = format!("must have admin option on role \"{}\"", of.name);
+    Failure::new(SqlState::InsufficientPrivilege, message)
+}
+
+async fn memberships(
+    changer: &Changer,
+    roles: &[Ident],
+    passing: &Passing,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let mut notices = Vec::new();
+    for member in &passing.roles {
+        for role in roles {
+            let (of, member) = (changer.role(role)?, changer.role(member)?);
+            let (catalog, who) = (changer.catalog(), changer.who());
+            if !administers(&who, &catalog, &of) {
+                return Err(not_admin(&of));
+            }
+            changer.keep_role(of.id, stop).await?;
+            let name = member.name.clone();
+            let member = role::held(changer, &name, |_| Ok(()), stop).await?;
+            let catalog = changer.catalog();
+            let mut changed = member.clone();
+            let known = changed.member_of.iter().position(|m| m.of == of.id);
+            if passing.is_grant && catalog.roles_of(of.id, false).contains(&member.id) {
+                let message = format!(
+                    "role \"{}\" is a member of role \"{}\"",
+                    of.name, member.name
+                );
+                return Err(Failure::new(SqlState::InvalidGrantOperation, message));
+            }
+            match (passing.is_grant, known) {
+                (true, Some(at)) if passing.option => changed.member_of[at].is_admin = true,
+                (true, Some(_)) => {
+                    let message = format!(
+                        "role \"{}\" is already a member of role \"{}\"",
+                        member.name, of.name
+                    );
+                    notices.push(Failure::new(SqlState::SuccessfulCompletion, message));
+                }
+                (true, None) => changed.member_of.push(Membership {
+                    of: of.id,
+                    by: who.role,
+                    is_admin: passing.option,
+                }),
+                (false, Some(at)) if passing.option => changed.member_of[at].is_admin = false,
+                (false, Some(at)) => {
+                    changed.member_of.remove(at);
+                }
+                (false, None) => {
+                    let message = format!(
+                        "role \"{}\" is not a member of role \"{}\"",
+                        member.name, of.name
+                    );
+                    notices.push(Failure::new(SqlState::PrivilegeNotRevoked, message));
+                }
+            }
+            if changed != member {
+                role::write(changer, changed).await?;
+            }
+        }
+    }
+    Ok(Outcome::noted(notices))
+}
+
+/// `ALTER DEFAULT PRIVILEGES`.
+async fn defaults(
+    changer: &Changer,
+    by: &[Ident],
+    schemas: &[Ident],
+    what: &[Wanted],
+    (kind, passing): (ObjectKind, &Passing),
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let (whole, columns) = privileges(what, kind)?;
+    if !columns.is_empty() {
+        let message = "default privileges cannot be set for columns";
+        return Err(Failure::new(SqlState::InvalidGrantOperation, message));
+    }
+    let to = passing.roles.iter().map(|role| changer.grantee(role));
+    let to: Vec<RoleId> = to.collect::<Result<_>>()?;
+    let (catalog, who) = (changer.catalog(), changer.who());
+    let mut places = Vec::new();
+    for name in schemas {
+        let name = fold(name)?;
+        let schema = catalog.schema(&name).ok_or_else(|| {
+            let message = format!("schema \"{name}\" does not exist");
+            Failure::new(SqlState::InvalidSchemaName, message)
+        })?;
+        places.push(Some(schema.id));
+    }
+    if places.is_empty() {
+        places.push(None);
+    }
+    let own = || catalog.role_by_id(who.role).ok_or_else(gone);
+    let makers = match by.is_empty() {
+        true => vec![own()?],
+        false => by
+            .iter()
+            .map(|role| changer.role(role))
+            .collect::<Result<_>>()?,
+    };
+    for maker in makers {
+        if !who.is_superuser && !who.has_role(maker.id) {
+            return Err(Failure::new(
+                SqlState::InsufficientPrivilege,
+                "permission denied to change default privileges",
+            ));
+        }
+        let maker = role::held(changer, &maker.name, |_| Ok(()), stop).await?;
+        let mut changed = maker.clone();
+        for schema in &places {
+            for to in &to {
+                change_default(&mut changed.defaults, *schema, kind, *to, whole, passing);
+            }
+        }
+        if changed != maker {
+            role::write(changer, changed).await?;
+        }
+    }
+    Ok(Outcome::Done)
+}
+
+fn gone() -> Failure {
+    Failure::new(SqlState::UndefinedObject, "the current role does not exist")
+}
+
+fn change_default(
+    all: &mut Vec<DefaultGrant>,
+    schema: Option<nodedb_types::NamespaceId>,
+    kind: ObjectKind,
+    to: RoleId,
+    what: Privileges,
+    passing: &Passing,
+) {
+    let is_same = |grant: &DefaultGrant| (grant.schema, grant.kind, grant.to) == (schema, kind, to);
+    let mut grant = DefaultGrant {
+        schema,
+        kind,
+        to,
+        what: Privileges::NONE,
+        passable: Privileges::NONE,
+    };
+    if let Some(at) = all.iter().position(is_same) {
+        grant = all.remove(at);
+    }
+    match (passing.is_grant, passing.option) {
+        (true, option) => {
+            grant.what = grant.what.and(what);
+            if option {
+                grant.passable = grant.passable.and(what);
+            }
+        }
+        (false, only_option) => {
+            grant.passable = grant.passable.without(what);
+            if !only_option {
+                grant.what = grant.what.without(what);
+            }
+        }
+    }
+    if !grant.what.is_empty() {
+        all.push(grant);
+    }
+}

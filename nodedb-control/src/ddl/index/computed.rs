@@ -1,0 +1,101 @@
+//! Indexes over expressions, and partial ones that keep values unique: what they are over is held by hidden
+//! columns, which every write computes.
+
+use std::sync::Arc;
+
+use nodedb_types::comment::Comments;
+use nodedb_types::{Collection, Index, Result, SqlState};
+use sqlparser::ast::CreateIndex;
+
+use super::index;
+use crate::catalog::Snapshot;
+use crate::ddl::change::{self, Changer, Outcome, duplicate, exists};
+use crate::ddl::stop::Stop;
+use crate::ddl::table::{columns, rewrite};
+
+/// `CREATE INDEX`. `comments`: what is said of it.
+pub async fn create_index(
+    changer: &Changer,
+    create: &CreateIndex,
+    comments: Comments,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let name = changer.catalog().relation(&create.table_name)?;
+    if let Some(table) = changer.catalog().collection(&name) {
+        changer.owns(&table.access, "table", &name)?;
+    }
+    let find = || changer.catalog().collection(&name).map(|table| table.id);
+    loop {
+        let before = find();
+        match try_create(changer, create, &comments, stop).await {
+            // Another table has taken its place while this waited.
+            Err(failure) if failure.code() == SqlState::UndefinedTable && find() != before => {}
+            created => return created,
+        }
+    }
+}
+
+/// Where it needs another hidden column, all rows are written again.
+async fn try_create(
+    changer: &Changer,
+    create: &CreateIndex,
+    comments: &Comments,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let typed = |collection: &Collection, text: &str| {
+        let collection = Arc::new(collection.clone());
+        changer.bind(|context| nodedb_query::type_over(&collection, text, context))
+    };
+    let skip = create.if_not_exists;
+    let mut new = index(create, &changer.catalog(), &typed)?;
+    if new.collection.is_some() {
+        let name = &new.index.name;
+        if changer.catalog().has_relation(name) {
+            return exists(duplicate(SqlState::DuplicateTable, "relation", name), skip);
+        }
+        changer.have(new.index.collection, stop).await?;
+        changer.command.open.check_settled(new.index.collection)?;
+        // Whoever had it before may have changed it.
+        let catalog = changer.catalog();
+        new = index(create, &catalog, &typed)?;
+        if let Some(changed) = new.collection {
+            changer.check_definitions(&changed)?;
+            let old = catalog.require(&changed.name)?;
+            let all = rewrite::same(old, old.kept());
+            rewrite::replace(changer, old, changed, Some(&all), stop).await?;
+            new.index.collection = changer.catalog().require(&old.name)?.id;
+        }
+    }
+    new.index.comments = comments.clone();
+    change::create_index(changer, new.index, skip, stop).await
+}
+
+/// Whether an index is over hidden columns.
+pub fn uses(catalog: &Snapshot, index: &Index) -> bool {
+    let collection = catalog.collection_by_id(index.collection);
+    let is_hidden = |at: &usize| collection.is_some_and(|c| c.columns[*at].is_hidden);
+    index.entry_columns().iter().any(is_hidden)
+}
+
+/// Drops the hidden columns that no other index is over, once an index is gone. The change holds the
+/// collection.
+pub async fn forget(changer: &Changer, index: &Index) -> Result<()> {
+    let catalog = changer.catalog();
+    let Some(collection) = catalog.collection_by_id(index.collection) else {
+        return Ok(());
+    };
+    let mut others = catalog.indexes_of(collection.id);
+    let used = others.by_ref().flat_map(|index| index.entry_columns());
+    let used: Vec<usize> = used.collect();
+    let mut changed = Collection::clone(collection);
+    for at in index.entry_columns() {
+        let column = &mut changed.columns[at];
+        if column.is_generated && column.is_hidden && !used.contains(&at) {
+            *column = columns::dropped(at, column.data_type);
+        }
+    }
+    match changed == **collection {
+        true => Ok(()),
+        false => changer.replace(changed).await,
+    }
+}

@@ -1,0 +1,136 @@
+//! Filling the entries of a unique index from the rows that are there.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrow::array::{AsArray, RecordBatch};
+use nodedb_bridge::plan::{
+    OnConflict, Order, Output, OutputColumn, RowAction, RowWrite, SetExpr, SetQuery, WriteBatch,
+};
+use nodedb_bridge::reply::Frame;
+use nodedb_bridge::request::Op;
+use nodedb_types::arrow_map::value_at;
+use nodedb_types::{
+    Collection, CollectionId, CoreId, Failure, Index, Result, SqlState, Value, key, row,
+};
+
+use crate::ddl::change::Changer;
+use crate::dispatch::collect::{broken_off, unexpected};
+use crate::execute::read;
+use crate::node::Worker;
+use crate::write::{cut_writes, put_hidden};
+
+/// Writes an entry for each row, as the change's transaction sees them; nobody else writes the collection
+/// meanwhile. Fails with 23505 when two rows have the same values.
+pub async fn fill(changer: &Changer, collection: &Collection, index: &Index) -> Result<()> {
+    let Some(entries) = index.entries(collection) else {
+        return Ok(());
+    };
+    let columns = index.entry_columns().into_iter();
+    let columns = columns.map(OutputColumn::Column);
+    let query = Arc::new(SetQuery {
+        collection: collection.id,
+        shard: None,
+        sources: Vec::new(),
+        set: SetExpr::All,
+        order: Order::Any,
+        limit: None,
+        output: Output::Rows(columns.chain([OutputColumn::Key]).collect()),
+        explain: false,
+    });
+    let caller = changer.reader();
+    let (statement, _guard) = caller.snapshot();
+    let (worker, command) = (&caller.worker, &changer.command);
+    let mut own = changer.caller.clone();
+    own.command = Some(command.clone());
+    for mut reader in read::ask(&caller, &statement, &query).await {
+        loop {
+            match reader.next().await {
+                Some(Frame::Batch(batch)) => {
+                    let writes = writes(worker, &entries, &batch)?;
+                    // A transaction with one snapshot would not see entries that are committed beside it.
+                    let written = match command.within.keeps_snapshot {
+                        true => put_hidden(&own, command, entries.id, writes).await,
+                        false => write_alone(worker, entries.id, writes).await,
+                    };
+                    written.map_err(|failure| not_unique(&index.name, failure))?;
+                }
+                Some(Frame::End(_)) => break,
+                Some(Frame::Failed(failure)) => return Err(failure),
+                Some(other) => return Err(unexpected(&other)),
+                None => return Err(broken_off()),
+            }
+        }
+    }
+    Ok(())
+}
+
+fn writes(worker: &Worker, entries: &Collection, batch: &RecordBatch) -> Result<Vec<RowWrite>> {
+    let facts = &worker.node.facts;
+    let types: Vec<_> = entries.columns.iter().map(|c| c.data_type).collect();
+    let indexed = entries.key.len();
+    let mut writes = Vec::with_capacity(batch.num_rows());
+    for at in 0..batch.num_rows() {
+        let values = (0..indexed).map(|c| value_at(batch.column(c), at, &types[c]));
+        let mut values = values.collect::<Result<Vec<_>>>()?;
+        if values.iter().any(Value::is_null) {
+            continue;
+        }
+        let key = key::of_all(&values)?;
+        key::check_length(&key)?;
+        let of = batch.column(indexed).as_binary::<i32>().value(at);
+        values.push(Value::Bytea(of.to_vec()));
+        writes.push(RowWrite {
+            shard: key::shard_of(&key, facts.key_seed, facts.shards),
+            key: key.into(),
+            action: RowAction::Insert {
+                row: row::encode(&values, &types)?.into(),
+                on_conflict: OnConflict::Fail,
+            },
+        });
+    }
+    Ok(writes)
+}
+
+/// What a constraint says of rows that were there before it.
+pub fn not_unique(constraint: &str, failure: Failure) -> Failure {
+    if failure.code() != SqlState::UniqueViolation {
+        return failure;
+    }
+    let why = Failure::new(
+        SqlState::UniqueViolation,
+        format!("could not create unique index \"{constraint}\""),
+    );
+    match failure.detail() {
+        Some(detail) => why.with_detail(detail.replace(" already exists.", " is duplicated.")),
+        None => why,
+    }
+}
+
+/// Writes rows of a collection that nobody knows yet, in as many commits as they need.
+pub async fn write_alone(
+    worker: &Worker,
+    collection: CollectionId,
+    writes: Vec<RowWrite>,
+) -> Result<()> {
+    let dispatcher = &worker.dispatcher;
+    let statement = &worker.system_statement(worker.node.clock.now());
+    let mut by_core: BTreeMap<CoreId, Vec<RowWrite>> = BTreeMap::new();
+    for write in writes {
+        let core = dispatcher.core_of(write.shard);
+        by_core.entry(core).or_default().push(write);
+    }
+    let lanes = by_core.into_iter().map(|(core, rows)| async move {
+        for rows in cut_writes(rows) {
+            let op = Op::Write(WriteBatch {
+                collection,
+                rows,
+                returning: None,
+            });
+            let reader = dispatcher.send(core, statement, op).await;
+            dispatcher.written(reader).await?;
+        }
+        Ok(())
+    });
+    futures::future::try_join_all(lanes).await.map(drop)
+}

@@ -1,0 +1,395 @@
+//! `CREATE INDEX`: what it says, checked by the engine's contract.
+//!
+//! An expression that is indexed is held by a hidden column of the collection, and so is the condition of a
+//! partial unique index. Rows outside of a partial index have NULL there: the expression is computed only
+//! where the condition is true, since it may fail elsewhere.
+
+pub mod computed;
+pub mod entries;
+
+use nodedb_bridge::op;
+use nodedb_types::limits::NAME_BYTES_MAX;
+use nodedb_types::schema::{ColumnOrder, IndexState, Unique};
+use nodedb_types::{
+    Collection, CollectionId, Column, DataType, Failure, Index, IndexId, RelationName, Result,
+    SqlState,
+};
+use sqlparser::ast::{BinaryOperator, CreateIndex, Expr, IndexType};
+
+use super::table::create::{bad_option, check_width, constant, kept, refuse};
+use crate::catalog::Snapshot;
+use nodedb_sql::name::{fold, relation};
+
+/// An index that is to be made.
+#[derive(Debug)]
+pub struct NewIndex {
+    /// Its id is still to be drawn.
+    pub index: Index,
+    /// Its collection, if that needs further hidden columns for it.
+    pub collection: Option<Collection>,
+}
+
+/// Gives the type of an expression over a collection's columns.
+pub type Typed<'a> = &'a dyn Fn(&Collection, &str) -> Result<DataType>;
+
+/// A `CREATE INDEX`, checked by its engine's contract.
+pub fn index(create: &CreateIndex, catalog: &Snapshot, typed: Typed<'_>) -> Result<NewIndex> {
+    refuse(create.nulls_distinct == Some(false), "NULLS NOT DISTINCT")?;
+    refuse(!create.alter_options.is_empty(), "ALGORITHM and LOCK")?;
+    refuse(!create.index_options.is_empty(), "this index option")?;
+    // CONCURRENTLY asks that writes go on meanwhile, which they always do.
+    let collection = catalog.require(&catalog.relation(&create.table_name)?)?;
+    let method = match &create.using {
+        None => "btree".to_owned(),
+        Some(IndexType::Custom(name)) => fold(name)?,
+        Some(other) => other.to_string().to_lowercase(),
+    };
+    let contract = op::contract(&method).ok_or_else(|| {
+        let failure = Failure::new(
+            SqlState::UndefinedObject,
+            format!("access method \"{method}\" does not exist"),
+        );
+        let known: Vec<_> = op::CONTRACTS.iter().map(|c| c.method).collect();
+        failure.with_hint(format!("methods are {}", known.join(", ")))
+    })?;
+    let old = collection;
+    let mut changed = Collection::clone(old);
+    let condition = create.predicate.as_ref().map(bare);
+    let condition = condition.map(kept).transpose()?;
+    if let Some(condition) = &condition {
+        let found = typed(&changed, condition)?;
+        if found != DataType::Bool {
+            let found = found.plain_name();
+            return Err(Failure::new(
+                SqlState::DatatypeMismatch,
+                format!("argument of WHERE must be type boolean, not type {found}"),
+            ));
+        }
+    }
+    let (columns, operator_class) =
+        index_columns(create, &mut changed, condition.as_deref(), typed)?;
+    let mut guard = None;
+    if let Some(condition) = condition.as_ref().filter(|_| create.unique) {
+        let text = where_true(condition, "true");
+        guard = Some(computed(&mut changed, text.clone(), text, DataType::Bool)?);
+    }
+    let mut included = Vec::new();
+    for column in &create.include {
+        included.push(named_column(old, &fold(column)?)?);
+    }
+    let collection = &changed;
+    let orders = column_orders(create, contract)?;
+    let options = create
+        .with
+        .iter()
+        .map(index_option)
+        .collect::<Result<Vec<_>>>()?;
+    let name = match &create.name {
+        Some(name) => match relation(name)? {
+            (None, name) => old.name.beside(name),
+            (Some(_), _) => {
+                let message = "an index is in the schema of its table";
+                return Err(Failure::new(SqlState::SyntaxError, message));
+            }
+        },
+        None => {
+            let all = columns.iter().chain(&included).copied();
+            free_name(collection, &all.collect::<Vec<_>>(), catalog)
+        }
+    };
+    let mut index = Index {
+        id: IndexId(0),
+        name,
+        collection: collection.id,
+        method: contract.method.to_owned(),
+        columns,
+        orders,
+        operator_class,
+        options,
+        state: IndexState::WriteOnly,
+        unique: None,
+        condition,
+        included,
+        comments: Default::default(),
+    };
+    index.options = (contract.check_index)(collection, &index)?;
+    if create.unique {
+        if index.method != "btree" {
+            return Err(Failure::unsupported(format!(
+                "access method \"{}\" for unique indexes",
+                index.method
+            )));
+        }
+        index.unique = Some(Unique {
+            entries: CollectionId(0),
+            is_constraint: false,
+            guard,
+        });
+    }
+    let is_changed = changed.columns.len() > old.columns.len();
+    Ok(NewIndex {
+        index,
+        collection: is_changed.then_some(changed),
+    })
+}
+
+fn named_column(collection: &Collection, name: &str) -> Result<usize> {
+    collection.column(name).ok_or_else(|| {
+        Failure::new(
+            SqlState::UndefinedColumn,
+            format!("column \"{name}\" does not exist"),
+        )
+    })
+}
+
+/// The hidden column that holds an expression; it is added if there is none.
+fn computed(
+    collection: &mut Collection,
+    name: String,
+    text: String,
+    data_type: DataType,
+) -> Result<usize> {
+    let holds = |c: &Column| c.is_hidden && c.is_generated && c.default.as_ref() == Some(&text);
+    if let Some(at) = collection.columns.iter().position(holds) {
+        return Ok(at);
+    }
+    check_width(collection.columns.len() + 1)?;
+    collection.columns.push(Column {
+        default: Some(text),
+        is_generated: true,
+        is_hidden: true,
+        ..Column::new(name, data_type)
+    });
+    Ok(collection.columns.len() - 1)
+}
+
+/// An expression that has a value only in the rows that satisfy a condition.
+fn where_true(condition: &str, expression: &str) -> String {
+    format!("CASE WHEN {condition} THEN {expression} END")
+}
+
+/// An expression without the parentheses around it.
+fn bare(mut expression: &Expr) -> &Expr {
+    while let Expr::Nested(inner) = expression {
+        expression = inner;
+    }
+    expression
+}
+
+/// An expression as an index's definition shows it.
+pub fn shown_in_index(expression: &Expr, text: &str) -> String {
+    match expression {
+        Expr::Function(_) => text.to_owned(),
+        _ => format!("({text})"),
+    }
+}
+
+fn index_columns(
+    create: &CreateIndex,
+    collection: &mut Collection,
+    condition: Option<&str>,
+    typed: Typed<'_>,
+) -> Result<(Vec<usize>, Option<String>)> {
+    let mut columns = Vec::new();
+    let mut class = None;
+    for column in &create.columns {
+        let position = match bare(&column.column.expr) {
+            Expr::Identifier(ident)
+                if collection.document().is_none()
+                    || collection.column(&fold(ident)?).is_some() =>
+            {
+                named_column(collection, &fold(ident)?)?
+            }
+            expression => {
+                let text = kept(expression)?;
+                let name = shown_in_index(expression, &text);
+                let text = match condition {
+                    Some(condition) => where_true(condition, &text),
+                    None => text,
+                };
+                let data_type = typed(collection, &text)?;
+                computed(collection, name, text, data_type)?
+            }
+        };
+        if columns.contains(&position) {
+            let name = &collection.columns[position].name;
+            return Err(Failure::new(
+                SqlState::DuplicateColumn,
+                format!("column \"{name}\" appears twice in the index"),
+            ));
+        }
+        columns.push(position);
+        if let Some(given) = &column.operator_class {
+            refuse(
+                create.columns.len() > 1,
+                "operator classes of several columns",
+            )?;
+            class = Some(relation(given)?.1);
+        }
+    }
+    Ok((columns, class))
+}
+
+/// How the columns are to be sorted; empty when all are as they are without a word about it.
+fn column_orders(create: &CreateIndex, contract: &op::Contract) -> Result<Vec<ColumnOrder>> {
+    let mut orders = Vec::with_capacity(create.columns.len());
+    for column in &create.columns {
+        let options = &column.column.options;
+        let said = [
+            (options.asc.is_some(), "ASC/DESC"),
+            (options.nulls_first.is_some(), "NULLS FIRST/LAST"),
+        ];
+        if let Some((_, what)) = said.iter().find(|(is_said, _)| *is_said && !contract.sorts) {
+            return Err(Failure::new(
+                SqlState::FeatureNotSupported,
+                format!(
+                    "access method \"{}\" does not support {what} options",
+                    contract.method
+                ),
+            ));
+        }
+        let descending = options.asc == Some(false);
+        orders.push(ColumnOrder {
+            descending,
+            nulls_first: options.nulls_first.unwrap_or(descending),
+        });
+    }
+    if orders.iter().all(|order| *order == ColumnOrder::default()) {
+        orders.clear();
+    }
+    Ok(orders)
+}
+
+fn index_option(option: &Expr) -> Result<(String, String)> {
+    match option {
+        Expr::BinaryOp {
+            left,
+            op: BinaryOperator::Eq,
+            right,
+        } => match &**left {
+            Expr::Identifier(name) => Ok((fold(name)?, constant(right)?)),
+            other => Err(bad_option(other)),
+        },
+        other => Err(bad_option(other)),
+    }
+}
+
+/// What an index over a field of a document is called by: `(address.city)` is `address_city`.
+fn field(expression: &str) -> Option<String> {
+    let path = expression.strip_prefix('(')?.strip_suffix(')')?;
+    let is_path = |c: char| c.is_alphanumeric() || matches!(c, '_' | '.');
+    path.chars().all(is_path).then(|| path.replace('.', "_"))
+}
+
+/// `table_column_idx`, with a number when that is taken.
+fn free_name(collection: &Collection, columns: &[usize], catalog: &Snapshot) -> RelationName {
+    let name = |at: &usize| {
+        let column = &collection.columns[*at];
+        let called = column.name.split('(').next();
+        let called = called.filter(|name| !name.is_empty()).map(str::to_owned);
+        match column.is_hidden {
+            true => called
+                .or_else(|| field(&column.name))
+                .unwrap_or("expr".to_owned()),
+            false => column.name.clone(),
+        }
+    };
+    let names: Vec<String> = columns.iter().map(name).collect();
+    let mut base = format!("{}_{}", collection.name, names.join("_"));
+    while base.len() > NAME_BYTES_MAX - 8 {
+        base.pop();
+    }
+    (0u64..)
+        .map(|n| match n {
+            0 => format!("{base}_idx"),
+            n => format!("{base}_idx{n}"),
+        })
+        .map(|name| collection.name.beside(name))
+        .find(|name| !catalog.has_relation(name))
+        .unwrap_or_else(|| collection.name.beside(&*base))
+}
+
+#[cfg(test)]
+mod tests {
+    use sqlparser::ast::Statement as Ast;
+
+    use super::*;
+    use crate::ddl::table::create::collection;
+    use nodedb_sql::parse::{Statement, parse};
+
+    fn ast(text: &str) -> Ast {
+        match parse(text).expect(text).remove(0).statement {
+            Statement::Sql(ast) => *ast,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn indexes_are_checked_by_their_contracts() {
+        let table = "CREATE TABLE t (a int, v vector(3), s text, p geography(point))";
+        let Ast::CreateTable(create) = ast(table) else {
+            panic!("{table}");
+        };
+        let mut table = collection(&create, &Snapshot::default()).expect("a table");
+        table.id = CollectionId(1024);
+        let catalog = Snapshot::new(vec![table], Vec::new(), Vec::new());
+        let typed = |_: &Collection, text: &str| match text.starts_with("a >") {
+            true => Ok(DataType::Bool),
+            false => Ok(DataType::Text(None)),
+        };
+        let new = |text: &str| match ast(text) {
+            Ast::CreateIndex(create) => index(&create, &catalog, &typed),
+            other => panic!("{other:?}"),
+        };
+        let make = |text: &str| new(text).map(|new| new.index);
+        let plain = make("CREATE INDEX ON t (a)").expect("ordered");
+        assert_eq!((&*plain.name, plain.method.as_str()), ("t_a_idx", "btree"));
+        let several = make("CREATE INDEX ON t (s, a DESC)").expect("of two columns");
+        assert_eq!(
+            (&*several.name, &several.columns[..]),
+            ("t_s_a_idx", &[2, 0][..])
+        );
+        let newest = ColumnOrder {
+            descending: true,
+            nulls_first: true,
+        };
+        assert_eq!(several.orders, [ColumnOrder::default(), newest]);
+        let near = make("CREATE INDEX i ON t USING hnsw (v vector_cosine_ops)").expect("vectors");
+        assert_eq!(near.operator_class.as_deref(), Some("vector_cosine_ops"));
+        let text = make("CREATE INDEX i ON t USING fulltext (s) WITH (analyzer = 'english')")
+            .expect("text");
+        assert_eq!(
+            text.options,
+            [("analyzer".to_owned(), "english".to_owned())]
+        );
+        make("CREATE INDEX i ON t USING rtree (p)").expect("places");
+        let made =
+            new("CREATE UNIQUE INDEX ON t (a, (s || 'x'), lower(s)) INCLUDE (s) WHERE a > 1");
+        let made = made.expect("of expressions");
+        assert_eq!(&*made.index.name, "t_a_expr_lower_s_idx");
+        let columns = made.collection.expect("more columns").columns;
+        let names: Vec<&str> = columns[4..].iter().map(|c| &*c.name).collect();
+        assert_eq!(
+            names,
+            ["(s || 'x')", "lower(s)", "CASE WHEN a > 1 THEN true END"]
+        );
+        assert_eq!(made.index.entry_columns(), [0, 4, 5, 6]);
+        for (text, code) in [
+            ("CREATE UNIQUE INDEX i ON t USING hnsw (v)", "0A000"),
+            ("CREATE INDEX i ON t (a) WHERE a", "42804"),
+            ("CREATE INDEX i ON t (lower(s), (lower(s)))", "42701"),
+            ("CREATE INDEX i ON t (b)", "42703"),
+            ("CREATE INDEX i ON u (b)", "42P01"),
+            ("CREATE INDEX i ON t USING brin (a)", "42704"),
+            ("CREATE INDEX i ON t (a, v)", "42704"),
+            ("CREATE INDEX i ON t USING rtree (p DESC)", "0A000"),
+            ("CREATE INDEX i ON t USING hnsw (v) WITH (m = 16)", "0A000"),
+            (
+                "CREATE INDEX i ON t USING fulltext (s) WITH (x = 1)",
+                "22023",
+            ),
+        ] {
+            assert_eq!(make(text).expect_err(text).code().code(), code, "{text}");
+        }
+    }
+}

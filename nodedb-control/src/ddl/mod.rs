@@ -1,0 +1,16 @@
+//! Schema changes: one module for each kind of object. All run in a transaction through [`change`].
+
+pub mod access_token;
+pub mod change;
+pub mod comment;
+pub mod grant;
+pub mod index;
+pub mod locks;
+pub mod namespace;
+pub mod owner;
+pub mod policy;
+pub mod role;
+pub mod sequence;
+pub mod stop;
+pub mod table;
+pub mod view;

@@ -1,0 +1,262 @@
+//! Schemas: their rows, `CREATE SCHEMA` and `DROP SCHEMA`.
+//!
+//! A relation has its schema in its name. Whoever makes one shares the schema until the transaction ends,
+//! and whoever drops the schema has it alone.
+
+use std::sync::Arc;
+
+use nodedb_query::denied;
+use nodedb_types::access::{ObjectKind, Privilege};
+use nodedb_types::comment::{Comments, Described};
+use nodedb_types::name::PUBLIC;
+use nodedb_types::schema::Namespace;
+use nodedb_types::{CollectionId, Failure, NamespaceId, RelationName, Result, SqlState, Value};
+use serde_json::Value as Json;
+
+use super::change::{Changer, Outcome, begin_drop, drop_table, duplicate, exists, missing};
+use super::stop::Stop;
+use super::{comment, locks, sequence, view};
+use crate::catalog::pending::Change;
+use crate::catalog::{Snapshot, access, boot, store, system};
+use crate::session::DATABASE;
+use crate::transaction::locks::table;
+
+/// What a schema is locked under: an id that no collection has.
+fn lock_id(namespace: &Namespace) -> CollectionId {
+    CollectionId(u32::MAX - namespace.id.0)
+}
+
+pub fn row(namespace: &Namespace) -> Result<Vec<Value>> {
+    let mut definition = serde_json::Map::new();
+    definition.insert("comments".to_owned(), comment::json(&namespace.comments));
+    access::put(&mut definition, &namespace.access);
+    Ok(vec![
+        Value::Int8(i64::from(namespace.id.0)),
+        Value::Text(namespace.name.to_string()),
+        system::jsonb(Json::Object(definition))?,
+    ])
+}
+
+pub fn read(row: &[Value]) -> Result<Namespace> {
+    let bad = || system::corrupt("sys.schemas");
+    let [id, name, definition] = row else {
+        return Err(bad());
+    };
+    let definition = system::json_of(definition)?;
+    Ok(Namespace {
+        id: NamespaceId(system::integer(id)? as u32),
+        name: system::text(name)?.into(),
+        comments: comment::member(&definition).ok_or_else(bad)?,
+        access: access::member(&definition).ok_or_else(bad)?,
+    })
+}
+
+/// Keeps a schema until the transaction ends, which makes something in it.
+pub(super) async fn share(changer: &Changer, name: &str, stop: &mut Stop) -> Result<()> {
+    let Some(namespace) = changer.catalog().namespace(name).cloned() else {
+        // That of a session's temporary tables stays for as long as the session.
+        return Ok(());
+    };
+    let mut caller = changer.caller.clone();
+    caller.command = Some(changer.command.clone());
+    let shared = table::share(&caller, lock_id(&namespace));
+    stop.unless(shared).await?.map(drop)?;
+    match changer.catalog().has_namespace(name) {
+        true => Ok(()),
+        false => Err(undefined(name)),
+    }
+}
+
+fn undefined(name: &str) -> Failure {
+    Failure::new(
+        SqlState::InvalidSchemaName,
+        format!("schema \"{name}\" does not exist"),
+    )
+}
+
+pub async fn create(
+    changer: &Changer,
+    name: String,
+    if_not_exists: bool,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let taken = || duplicate(SqlState::DuplicateSchema, "schema", &name);
+    let database = changer.catalog().database();
+    let may = database.access.allows(ObjectKind::Database, &changer.who());
+    if !may.has(Privilege::Create) {
+        return Err(denied("database", DATABASE));
+    }
+    if name.starts_with("pg_") || ["information_schema", "sys"].contains(&&*name) {
+        let message = format!("unacceptable schema name \"{name}\"");
+        return Err(Failure::new(SqlState::ReservedName, message)
+            .with_detail("The prefix \"pg_\" is reserved for system schemas."));
+    }
+    if changer.catalog().has_namespace(&name) {
+        return exists(taken(), if_not_exists);
+    }
+    // Its name is one in no schema, so that two transactions cannot both make it.
+    let of_schema = RelationName::new(&name, "");
+    match changer.name(vec![of_schema], stop).await {
+        Err(failure) if failure.code() == SqlState::DuplicateTable => {
+            return exists(taken(), if_not_exists);
+        }
+        named => named?,
+    }
+    let lock = stop.unless(changer.worker().node.changes.lock()).await?;
+    let id = boot::next_id(changer.worker(), "schema", 1).await?;
+    drop(lock);
+    if id >= NamespaceId::MADE_MAX {
+        let message = "no schema id is left";
+        return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
+    }
+    let made = Namespace {
+        id: NamespaceId(id),
+        name: name.into(),
+        comments: Comments::new(),
+        access: changer.access_of_new(ObjectKind::Schema, ""),
+    };
+    let row = store::row_write(system::NAMESPACES, &row(&made)?)?;
+    changer.write(system::NAMESPACES, vec![row]).await?;
+    changer.note(Change::MakeNamespace(Arc::new(made)));
+    Ok(Outcome::Done)
+}
+
+/// What is in a schema, by kind, as `DROP` names it. Indexes and sequences of columns go with their tables.
+fn contents(catalog: &Snapshot, schema: &str) -> Vec<(&'static str, RelationName)> {
+    let is_free = |sequence: &&crate::catalog::snapshot::NodeSequence| {
+        let owner = sequence.definition.owner;
+        owner.is_none_or(|owner| {
+            let of = catalog.collection_by_id(owner.collection);
+            of.is_none_or(|of| of.name.schema() != schema)
+        })
+    };
+    let views = catalog.all_views().map(|view| ("view", &view.name));
+    let tables = catalog
+        .all_collections()
+        .map(|table| ("table", &table.name));
+    let sequences = catalog.all_sequences().filter(is_free);
+    let sequences = sequences.map(|sequence| ("sequence", &sequence.definition.name));
+    let all = views.chain(tables).chain(sequences);
+    let own = all.filter(|(_, name)| name.schema() == schema);
+    own.map(|(kind, name)| (kind, name.clone())).collect()
+}
+
+/// Drops everything in a schema; gives what that was.
+pub async fn clear(
+    changer: &Changer,
+    schema: &str,
+    stop: &mut Stop,
+) -> Result<Vec<(&'static str, RelationName)>> {
+    let all = contents(&changer.catalog(), schema);
+    let tables = all.iter().filter(|(kind, _)| *kind == "table");
+    let tables: Vec<RelationName> = tables.map(|(_, name)| name.clone()).collect();
+    begin_drop(changer, &tables, stop).await?;
+    for (kind, name) in &all {
+        // Some go with others.
+        match *kind {
+            "view" => view::drop_view(changer, name, true, true).await?,
+            "table" => drop_table(changer, name, true, true, stop).await?,
+            _ => sequence::drop(changer, name, true, true).await?,
+        };
+    }
+    Ok(all)
+}
+
+pub async fn drop_namespace(
+    changer: &Changer,
+    name: &str,
+    if_exists: bool,
+    cascade: bool,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    if name == PUBLIC {
+        return Err(Failure::unsupported("dropping the schema \"public\""));
+    }
+    let Some(namespace) = changer.catalog().namespace(name).cloned() else {
+        return missing(SqlState::InvalidSchemaName, "schema", name, if_exists);
+    };
+    changer.owns(&namespace.access, "schema", name)?;
+    let taken = table::take(&changer.caller, &changer.command, lock_id(&namespace));
+    stop.unless(taken).await??;
+    let all = contents(&changer.catalog(), name);
+    if !cascade && !all.is_empty() {
+        let lines = all
+            .iter()
+            .map(|(kind, of)| format!("{kind} {} depends on schema {name}", of.wanted()));
+        return Err(Failure::new(
+            SqlState::DependentObjectsStillExist,
+            format!("cannot drop schema {name} because other objects depend on it"),
+        )
+        .with_detail(lines.collect::<Vec<_>>().join("\n"))
+        .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
+    }
+    let all = clear(changer, name, stop).await?;
+    let id = Value::Int8(i64::from(namespace.id.0));
+    if changer.delete(system::NAMESPACES, id).await? == 0 {
+        return missing(SqlState::InvalidSchemaName, "schema", name, if_exists);
+    }
+    changer.unname(vec![RelationName::new(name, "")]).await?;
+    changer.note(Change::DropNamespace(name.into()));
+    let notice = |text: String| Failure::new(SqlState::SuccessfulCompletion, text);
+    let lines = all.iter();
+    let lines = lines.map(|(kind, of)| format!("drop cascades to {kind} {}", of.wanted()));
+    let lines: Vec<String> = lines.collect();
+    Ok(match &lines[..] {
+        [] => Outcome::Done,
+        [one] => Outcome::Noted(vec![notice(one.clone())]),
+        several => {
+            let text = format!("drop cascades to {} other objects", several.len());
+            Outcome::Noted(vec![notice(text).with_detail(several.join("\n"))])
+        }
+    })
+}
+
+/// `COMMENT ON SCHEMA`.
+pub(super) async fn describe(
+    changer: &Changer,
+    name: &str,
+    text: Option<String>,
+    stop: &mut Stop,
+) -> Result<()> {
+    if name == PUBLIC {
+        return Err(Failure::unsupported("a comment on the schema \"public\""));
+    }
+    let describe = |namespace: &mut Namespace| {
+        changer.owns(&namespace.access, "schema", name)?;
+        comment::set(&mut namespace.comments, Described::Object, text);
+        Ok(())
+    };
+    redefine(changer, name, describe, stop).await
+}
+
+/// Gives a schema another definition; the empty name stands for the database.
+pub(super) async fn redefine<T>(
+    changer: &Changer,
+    name: &str,
+    change: impl FnOnce(&mut Namespace) -> Result<T>,
+    stop: &mut Stop,
+) -> Result<T> {
+    share(changer, name, stop).await?;
+    let find = || match name {
+        "" => Ok(changer.catalog().database()),
+        name => changer
+            .catalog()
+            .schema(name)
+            .ok_or_else(|| undefined(name)),
+    };
+    let row_id = Value::Int8(i64::from(find()?.id.0));
+    let held = changer.write(system::NAMESPACES, vec![store::row_touch(&row_id)?]);
+    let is_there = stop.unless(held).await?? > 0;
+    changer.take(locks::schema(find()?.id), stop).await?;
+    let mut changed = Namespace::clone(&*find()?);
+    let done = change(&mut changed)?;
+    let values = row(&changed)?;
+    // `public` and the database have no row before something of them is changed.
+    let row = match is_there {
+        true => store::row_replace(system::NAMESPACES, &values)?,
+        false => store::row_write(system::NAMESPACES, &values)?,
+    };
+    changer.write(system::NAMESPACES, vec![row]).await?;
+    changer.note(Change::MakeNamespace(Arc::new(changed)));
+    Ok(done)
+}

@@ -1,0 +1,268 @@
+//! Who owns objects: owners change, and a role's objects are given to another one or dropped.
+
+use std::sync::Arc;
+
+use nodedb_query::denied;
+use nodedb_types::access::{Access, Authority, Grant, ObjectKind, Privilege, merge};
+use nodedb_types::role::Role;
+use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState};
+use sqlparser::ast::Ident;
+
+use super::change::{Changer, Outcome, begin_drop, drop_table};
+use super::grant::{Object, access_of, change, database, relation, schema, settle};
+use super::stop::Stop;
+use super::{namespace, role, sequence, view};
+use crate::session::DATABASE;
+use nodedb_sql::statement::grant::Owned;
+
+/// Fails with 42501 where somebody gives an object to a role that could not have made it.
+fn may_own(changer: &Changer, object: &Object, who: &Authority, to: RoleId) -> Result<()> {
+    if who.is_superuser {
+        return Ok(());
+    }
+    let (catalog, create) = (changer.catalog(), Privilege::Create);
+    match object {
+        Object::Schema(_) => {
+            let may = catalog.database().access.allows(ObjectKind::Database, who);
+            match may.has(create) {
+                true => Ok(()),
+                false => Err(denied("database", DATABASE)),
+            }
+        }
+        Object::Database => Ok(()),
+        Object::Table(name) | Object::View(name) | Object::Sequence(name) => {
+            let schema = catalog.schema(name.schema());
+            let owner = catalog.authority(to);
+            let may = |schema: &Arc<nodedb_types::schema::Namespace>| {
+                schema.access.allows(ObjectKind::Schema, &owner).has(create)
+            };
+            match schema.is_none_or(|schema| may(&schema)) {
+                true => Ok(()),
+                false => Err(denied("schema", name.schema())),
+            }
+        }
+    }
+}
+
+/// `ALTER … OWNER TO`.
+pub(super) async fn give(
+    changer: &Changer,
+    object: &Owned,
+    to: &Ident,
+    if_exists: bool,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let to = changer.role(to)?;
+    let catalog = changer.catalog();
+    let object = match object {
+        Owned::Relation(name, _) => {
+            let name = catalog.relation(name)?;
+            if if_exists && !catalog.has_relation(&name) {
+                let message = format!("relation \"{name}\" does not exist, skipping");
+                return Ok(Outcome::Skipped(Failure::new(
+                    SqlState::SuccessfulCompletion,
+                    message,
+                )));
+            }
+            relation(changer, name)?
+        }
+        Owned::Schema(name) => schema(name)?,
+        Owned::Database(name) => database(name)?,
+    };
+    let now = access_of(&changer.catalog(), &object);
+    if now.is_some_and(|access| access.owner == to.id) {
+        return Ok(Outcome::Done);
+    }
+    changer.keep_role(to.id, stop).await?;
+    let who = changer.who();
+    may_own(changer, &object, &who, to.id)?;
+    let (kind, name) = object.shown();
+    let may_give = who.is_superuser || catalog.roles_of(who.role, false).contains(&to.id);
+    let give = |access: &mut Access| {
+        changer.owns(access, kind, name)?;
+        if !may_give {
+            let message = format!("must be member of role \"{}\"", to.name);
+            return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+        }
+        access.give_to(to.id);
+        Ok(())
+    };
+    change(changer, &object, give, stop).await?;
+    if let Object::Table(name) = &object {
+        let table = catalog.require(name)?.id;
+        let owned = catalog
+            .sequences_of(table)
+            .map(|s| s.definition.name.clone());
+        for sequence in owned.map(Object::Sequence).collect::<Vec<_>>() {
+            let give = |access: &mut Access| {
+                access.give_to(to.id);
+                Ok(())
+            };
+            change(changer, &sequence, give, stop).await?;
+        }
+    }
+    Ok(Outcome::Done)
+}
+
+/// Everything that has access, with it.
+fn all_objects(catalog: &crate::catalog::Snapshot) -> Vec<(Object, Access)> {
+    let mut all: Vec<(Object, Access)> = Vec::new();
+    let tables = catalog.all_collections();
+    all.extend(tables.map(|c| (Object::Table(c.name.clone()), c.access.clone())));
+    let views = catalog.all_views();
+    all.extend(views.map(|v| (Object::View(v.name.clone()), v.access.clone())));
+    let sequences = catalog.all_sequences().map(|s| &s.definition);
+    all.extend(sequences.map(|s| (Object::Sequence(s.name.clone()), s.access.clone())));
+    let schemas = catalog
+        .all_namespaces()
+        .into_iter()
+        .chain([catalog.public()]);
+    all.extend(schemas.map(|n| (Object::Schema(n.name.to_string()), n.access.clone())));
+    all.push((Object::Database, catalog.database().access.clone()));
+    let is_temporary = |object: &Object| match object {
+        Object::Table(name) | Object::View(name) | Object::Sequence(name) => name.is_temporary(),
+        Object::Schema(name) => RelationName::new(name, "").is_temporary(),
+        Object::Database => false,
+    };
+    all.retain(|(object, _)| !is_temporary(object));
+    all
+}
+
+/// Why a role cannot be dropped: what it owns, and what it was granted.
+pub(super) fn dependents(catalog: &crate::catalog::Snapshot, role: RoleId) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (object, access) in all_objects(catalog) {
+        let (kind, name) = object.shown();
+        if access.owner == role {
+            lines.push(format!("owner of {kind} {name}"));
+        } else if access.roles().any(|named| named == role) {
+            lines.push(format!("privileges for {kind} {name}"));
+        }
+    }
+    for collection in catalog.all_collections() {
+        for policy in &collection.policies.all {
+            if policy.roles.contains(&role) {
+                lines.push(format!(
+                    "target of policy {} on table {}",
+                    policy.name, collection.name
+                ));
+            }
+        }
+    }
+    for other in catalog.all_roles() {
+        if other.defaults.iter().any(|grant| grant.to == role) {
+            lines.push(format!("default privileges of role {}", other.name));
+        }
+    }
+    lines
+}
+
+pub(super) async fn reassign(
+    changer: &Changer,
+    from: RoleId,
+    to: RoleId,
+    stop: &mut Stop,
+) -> Result<()> {
+    let (catalog, who) = (changer.catalog(), changer.who());
+    let own = catalog.roles_of(who.role, false);
+    if !(who.is_superuser || own.contains(&from) && own.contains(&to)) {
+        let message = "permission denied to reassign objects";
+        return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+    }
+    if from == RoleId::OWNER {
+        return Err(Failure::new(
+            SqlState::DependentObjectsStillExist,
+            "cannot reassign ownership of objects because they are required by the database system",
+        ));
+    }
+    for (object, access) in all_objects(&catalog) {
+        if access.owner == from {
+            if let Object::Schema(_) = object {
+                may_own(changer, &object, &who, to)?;
+            }
+            let give = |access: &mut Access| {
+                access.give_to(to);
+                Ok(())
+            };
+            change(changer, &object, give, stop).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Drops what a role owns, and takes from it what it was granted.
+pub(super) async fn drop_owned(
+    changer: &Changer,
+    role: RoleId,
+    cascade: bool,
+    stop: &mut Stop,
+) -> Result<Vec<Failure>> {
+    let (catalog, who) = (changer.catalog(), changer.who());
+    if role == RoleId::OWNER || !(who.is_superuser || who.has_role(role)) {
+        let message = "permission denied to drop objects";
+        return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+    }
+    let all = all_objects(&catalog);
+    let owned = all.iter().filter(|(_, access)| access.owner == role);
+    let owned: Vec<&Object> = owned.map(|(object, _)| object).collect();
+    let tables = owned.iter().filter_map(|object| match object {
+        Object::Table(name) => Some(name.clone()),
+        _ => None,
+    });
+    begin_drop(changer, &tables.collect::<Vec<_>>(), stop).await?;
+    let (mut notices, broken) = (Vec::new(), changer.broken_policies());
+    // Views go before what they read, schemas last.
+    let order = |object: &&Object| match object {
+        Object::View(_) => 0,
+        Object::Table(_) => 1,
+        Object::Sequence(_) => 2,
+        Object::Schema(_) | Object::Database => 3,
+    };
+    let mut sorted = owned;
+    sorted.sort_by_key(order);
+    for object in sorted {
+        let dropped = match object {
+            Object::View(name) => view::drop_view(changer, name, true, cascade).await?,
+            Object::Table(name) => drop_table(changer, name, true, cascade, stop).await?,
+            Object::Sequence(name) => sequence::drop(changer, name, true, cascade).await?,
+            Object::Schema(name) => {
+                namespace::drop_namespace(changer, name, true, cascade, stop).await?
+            }
+            Object::Database => Outcome::Done,
+        };
+        if let Outcome::Noted(more) = dropped {
+            notices.extend(more);
+        }
+    }
+    notices.extend(changer.settle_policies(&broken, cascade, stop).await?);
+    for (object, access) in all_objects(&changer.catalog()) {
+        if access.roles().all(|named| named != role) {
+            continue;
+        }
+        let take = |access: &mut Access| {
+            let is_other = |grant: &Grant| grant.to != role && grant.by != role;
+            if let Some(whole) = &mut access.whole {
+                whole.retain(is_other);
+            }
+            access.parts.retain(is_other);
+            let mut whole = access.whole(object.kind());
+            settle(access.owner, &mut whole, &mut access.parts, true)?;
+            merge(&mut whole);
+            merge(&mut access.parts);
+            access.whole = access.whole.is_some().then_some(whole);
+            Ok(())
+        };
+        change(changer, &object, take, stop).await?;
+    }
+    for other in changer.catalog().all_roles() {
+        let mut changed = Role::clone(&other);
+        changed.defaults.retain(|grant| grant.to != role);
+        if changed.id == role {
+            changed.defaults.clear();
+        }
+        if changed != *other {
+            role::write(changer, changed).await?;
+        }
+    }
+    Ok(notices)
+}

@@ -1,0 +1,210 @@
+//! Row policies: the statements that make, change and drop them, and what becomes of them when tables change.
+
+use std::sync::Arc;
+
+use nodedb_types::access::{Policies, Policy, PolicyCommand};
+use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
+use sqlparser::ast::Ident;
+
+use super::change::{Changer, Outcome};
+use super::comment;
+use super::stop::Stop;
+use super::table::create::kept;
+use nodedb_sql::name::fold;
+use nodedb_sql::statement::policy::{Action, PolicyStatement, Said};
+
+impl Changer {
+    /// Binds the conditions of a collection's policies.
+    fn check_policies(&self, of: &Collection) -> Result<()> {
+        let collection = Arc::new(of.clone());
+        for policy in &of.policies.all {
+            for condition in [&policy.using, &policy.check].into_iter().flatten() {
+                self.bind(|context| nodedb_query::check_policy(&collection, condition, context))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Policies, each with its table, that cannot be understood.
+    pub fn broken_policies(&self) -> Vec<(RelationName, String)> {
+        let catalog = self.catalog();
+        let mut broken = Vec::new();
+        for table in catalog.all_collections() {
+            for policy in &table.policies.all {
+                let conditions = [&policy.using, &policy.check].into_iter().flatten();
+                let mut bound = conditions.map(|condition| {
+                    self.bind(|context| nodedb_query::check_policy(table, condition, context))
+                });
+                if bound.any(|bound| bound.is_err()) {
+                    broken.push((table.name.clone(), policy.name.clone()));
+                }
+            }
+        }
+        broken
+    }
+
+    /// Looks after the policies when tables have changed or gone. `before`: those that were broken until then. Drops
+    /// what is broken now if `cascade`; else fails with 2BP01.
+    pub async fn settle_policies(
+        &self,
+        before: &[(RelationName, String)],
+        cascade: bool,
+        stop: &mut Stop,
+    ) -> Result<Vec<Failure>> {
+        let mut broken = self.broken_policies();
+        broken.retain(|policy| !before.contains(policy));
+        self.drop_dependent_policies(broken, cascade, stop).await
+    }
+
+    /// Drops policies that depend on what has changed if `cascade`; else fails with 2BP01.
+    pub(super) async fn drop_dependent_policies(
+        &self,
+        policies: Vec<(RelationName, String)>,
+        cascade: bool,
+        stop: &mut Stop,
+    ) -> Result<Vec<Failure>> {
+        let mut notices = Vec::new();
+        for (table, policy) in policies {
+            let what = format!("policy {policy} on table {table}");
+            if !cascade {
+                let message = "cannot do this because other objects depend on it";
+                return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
+                    .with_detail(format!("{what} would lose its meaning."))
+                    .with_hint("Drop the policy first, and make it again afterwards."));
+            }
+            let held = comment::held(self, &table, "table", stop).await?;
+            let mut changed = Collection::clone(&held);
+            changed.policies.all.retain(|known| known.name != policy);
+            self.replace(changed).await?;
+            let notice = format!("drop cascades to {what}");
+            notices.push(Failure::new(SqlState::SuccessfulCompletion, notice));
+        }
+        Ok(notices)
+    }
+}
+
+fn roles(changer: &Changer, names: &[Ident]) -> Result<Vec<RoleId>> {
+    names.iter().map(|role| changer.grantee(role)).collect()
+}
+
+fn say(changer: &Changer, of: &Arc<Collection>, policy: &mut Policy, said: Said) -> Result<()> {
+    if let Some(named) = &said.roles {
+        policy.roles = roles(changer, named)?;
+    }
+    let is_new = policy.command == PolicyCommand::Insert;
+    if said.using.is_some() && is_new {
+        let message = "only WITH CHECK expression allowed for INSERT";
+        return Err(Failure::new(SqlState::SyntaxError, message));
+    }
+    let is_old = matches!(
+        policy.command,
+        PolicyCommand::Select | PolicyCommand::Delete
+    );
+    if said.check.is_some() && is_old {
+        let message = "WITH CHECK cannot be applied to SELECT or DELETE";
+        return Err(Failure::new(SqlState::SyntaxError, message));
+    }
+    let condition = |text: String| {
+        let condition =
+            changer.bind(|context| nodedb_query::policy_condition(of, &text, context))?;
+        // A view over the table does not check these schemas again.
+        for (read, _) in &condition.reads {
+            changer.catalog().check_uses(Some(read.schema()))?;
+        }
+        Ok::<_, Failure>(condition)
+    };
+    if let Some(using) = &said.using {
+        policy.using = Some(condition(kept(using)?)?);
+    }
+    if let Some(check) = &said.check {
+        policy.check = Some(condition(kept(check)?)?);
+    }
+    Ok(())
+}
+
+fn taken(name: &str, table: &RelationName) -> Failure {
+    let message = format!("policy \"{name}\" for table \"{table}\" already exists");
+    Failure::new(SqlState::DuplicateObject, message)
+}
+
+pub async fn run(
+    changer: &Changer,
+    statement: PolicyStatement,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let table = changer.catalog().relation(&statement.table)?;
+    let name = fold(&statement.name)?;
+    // Whoever may not keeps nobody waiting.
+    changer.owns(&changer.catalog().require(&table)?.access, "table", &table)?;
+    if let Action::Create { said, .. } | Action::Alter(said) = &statement.action {
+        for role in roles(changer, said.roles.as_deref().unwrap_or_default())? {
+            changer.keep_role(role, stop).await?;
+        }
+    }
+    let held = comment::held(changer, &table, "table", stop).await?;
+    changer.owns(&held.access, "table", &table)?;
+    let mut changed = Collection::clone(&held);
+    let all = &mut changed.policies.all;
+    let found = all.iter().position(|policy| policy.name == name);
+    let missing = || {
+        let message = format!("policy \"{name}\" for table \"{table}\" does not exist");
+        Failure::new(SqlState::UndefinedObject, message)
+    };
+    match statement.action {
+        Action::Create { .. } if found.is_some() => return Err(taken(&name, &table)),
+        Action::Create {
+            is_permissive,
+            command,
+            said,
+        } => {
+            let mut policy = Policy {
+                name: name.clone(),
+                command,
+                is_permissive,
+                roles: vec![RoleId::PUBLIC],
+                using: None,
+                check: None,
+            };
+            say(changer, &held, &mut policy, said)?;
+            all.push(policy);
+        }
+        Action::Alter(said) => {
+            let at = found.ok_or_else(missing)?;
+            say(changer, &held, &mut all[at], said)?;
+        }
+        Action::Rename(to) => {
+            let (at, to) = (found.ok_or_else(missing)?, fold(&to)?);
+            if all.iter().any(|policy| policy.name == to) {
+                return Err(taken(&to, &table));
+            }
+            all[at].name = to;
+        }
+        Action::Drop { if_exists } => match found {
+            Some(at) => {
+                all.remove(at);
+            }
+            None if if_exists => {
+                let message = format!("{}, skipping", missing().message());
+                let notice = Failure::new(SqlState::SuccessfulCompletion, message);
+                return Ok(Outcome::Skipped(notice));
+            }
+            None => return Err(missing()),
+        },
+    }
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    changer.check_policies(&changed)?;
+    changer.replace(changed).await?;
+    Ok(Outcome::Done)
+}
+
+/// `ALTER TABLE … ROW LEVEL SECURITY`.
+pub(super) async fn switch(
+    changer: &Changer,
+    collection: &Collection,
+    set: impl FnOnce(&mut Policies),
+) -> Result<Outcome> {
+    let mut changed = collection.clone();
+    set(&mut changed.policies);
+    changer.replace(changed).await?;
+    Ok(Outcome::Done)
+}

@@ -1,0 +1,371 @@
+//! Roles: their rows, and the statements that make, change and drop them.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use nodedb_types::datetime::parse_timestamptz_in;
+use nodedb_types::role::{OWNER, Right, Role};
+use nodedb_types::scram::Verifier;
+use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
+use serde_json::{Value as Json, json};
+
+use super::change::{Changer, Outcome};
+use super::stop::Stop;
+use super::{access_token, grant, locks, owner};
+use crate::catalog::pending::Change;
+use crate::catalog::{access, boot, store, system};
+use crate::execute::bulk;
+use crate::random::random;
+use nodedb_sql::statement::role::Options;
+
+pub fn row(role: &Role) -> Result<Vec<Value>> {
+    let rights: Vec<&str> = role.rights.iter().map(|right| right.word()).collect();
+    let definition = json!({
+        "rights": rights,
+        "connections_max": role.connections_max,
+        "valid_until": role.valid_until,
+        "password": role.password.as_ref().map(ToString::to_string),
+        "member_of": access::memberships_json(&role.member_of),
+        "defaults": access::defaults_json(&role.defaults),
+        "tokens": access_token::definitions(&role.tokens),
+    });
+    Ok(vec![
+        Value::Text(role.name.to_string()),
+        Value::Int8(i64::from(role.id.0)),
+        system::jsonb(definition)?,
+    ])
+}
+
+pub fn read(row: &[Value]) -> Result<Role> {
+    let bad = || system::corrupt("sys.roles");
+    let [name, id, definition] = row else {
+        return Err(bad());
+    };
+    let definition = system::json_of(definition)?;
+    let rights = definition["rights"].as_array().ok_or_else(bad)?.iter();
+    let right = |word: &Json| Right::ALL.into_iter().find(|right| *word == right.word());
+    let password = match &definition["password"] {
+        Json::Null => None,
+        password => Some(
+            password
+                .as_str()
+                .and_then(Verifier::parse)
+                .ok_or_else(bad)?,
+        ),
+    };
+    Ok(Role {
+        id: RoleId(system::integer(id)? as u32),
+        name: system::text(name)?.into(),
+        rights: rights.map(right).collect::<Option<_>>().ok_or_else(bad)?,
+        connections_max: definition["connections_max"]
+            .as_u64()
+            .map(|most| most as u32),
+        valid_until: definition["valid_until"].as_i64(),
+        password,
+        member_of: access::memberships(&definition).ok_or_else(bad)?,
+        defaults: access::defaults(&definition).ok_or_else(bad)?,
+        tokens: access_token::read(&definition["tokens"]).ok_or_else(bad)?,
+    })
+}
+
+fn undefined(name: &str) -> Failure {
+    let message = format!("role \"{name}\" does not exist");
+    Failure::new(SqlState::UndefinedObject, message)
+}
+
+fn taken(name: &str) -> Failure {
+    let message = format!("role \"{name}\" already exists");
+    Failure::new(SqlState::DuplicateObject, message)
+}
+
+/// Fails with 42939 for a name that means something else.
+fn check_name(name: &str) -> Result<()> {
+    let failure = |message: String| Err(Failure::new(SqlState::ReservedName, message));
+    if name.starts_with("pg_") {
+        return failure(format!("role name \"{name}\" is reserved"))
+            .map_err(|f| f.with_detail("Role names starting with \"pg_\" are reserved."));
+    }
+    match name {
+        "public" | "none" => failure(format!("role name \"{name}\" is reserved")),
+        _ => Ok(()),
+    }
+}
+
+fn refused(message: &str) -> Failure {
+    Failure::new(SqlState::InsufficientPrivilege, message)
+}
+
+/// Fails with 42501 unless the changer's role may make, change or drop this one. `options`: what is to change;
+/// `None` for everything else than that.
+fn check_may(changer: &Changer, role: &Role, options: Option<&Options>, what: &str) -> Result<()> {
+    let who = changer.who();
+    if who.is_superuser {
+        return Ok(());
+    }
+    let changes = |right: Right| {
+        let mut given = options.into_iter().flat_map(|options| &options.rights);
+        role.has(right) || given.any(|(known, _)| *known == right)
+    };
+    if changes(Right::Superuser) {
+        let message = "must be superuser to alter superuser roles or change superuser attribute";
+        return Err(refused(message));
+    }
+    if changes(Right::Replication) {
+        let message =
+            "must be superuser to alter replication roles or change replication attribute";
+        return Err(refused(message));
+    }
+    if changes(Right::BypassRls) {
+        return Err(refused("must be superuser to change bypassrls attribute"));
+    }
+    let own = changer.catalog().role_by_id(who.role);
+    let is_password_only = options.is_some_and(Options::is_password_only);
+    match own.is_some_and(|own| own.has(Right::CreateRole))
+        || role.id == who.role && is_password_only
+    {
+        true => Ok(()),
+        false => Err(refused(what)),
+    }
+}
+
+/// Sets what a statement says; gives notices.
+async fn apply(changer: &Changer, role: &mut Role, options: Options) -> Result<Vec<Failure>> {
+    let mut notices = Vec::new();
+    let is_cleared = matches!(options.password, Some(None));
+    for (right, is_given) in options.rights {
+        role.set(right, is_given);
+    }
+    if let Some(most) = options.connections_max {
+        role.connections_max = most;
+    }
+    if let Some(until) = options.valid_until {
+        let zone = &changer.caller.info.time_zone;
+        role.valid_until = match until.trim().eq_ignore_ascii_case("infinity") {
+            true => None,
+            false => Some(parse_timestamptz_in(&until, zone)?),
+        };
+    }
+    if let Some(password) = options.password {
+        role.password = match password {
+            None => None,
+            Some(secret) => verifier(changer, secret.0).await?,
+        };
+        let mut notice = |message: &str| {
+            notices.push(Failure::new(SqlState::SuccessfulCompletion, message));
+        };
+        if role.password.is_none() && !is_cleared {
+            notice("empty string is not a valid password, clearing password");
+        }
+        if role.password.is_none() && role.id == RoleId::OWNER {
+            notice("from now on everybody on this machine may connect as superuser");
+        }
+    }
+    let is_on_network = changer.worker().node.is_on_network.load(Ordering::Relaxed);
+    if role.id == RoleId::OWNER && role.password.is_none() && is_on_network {
+        let message =
+            format!("role \"{OWNER}\" needs a password while the server listens on a network");
+        return Err(Failure::new(SqlState::ObjectInUse, message));
+    }
+    let is_usable = role.has(Right::Superuser) && role.has(Right::Login);
+    if role.id == RoleId::OWNER && !(is_usable && role.valid_until.is_none()) {
+        let message = format!("permission denied to alter role \"{OWNER}\"");
+        return Err(
+            Failure::new(SqlState::InsufficientPrivilege, message).with_detail(
+                "It stays a superuser that may log in at any time, so that somebody can help.",
+            ),
+        );
+    }
+    Ok(notices)
+}
+
+/// A verifier as clients send it that do not want to say the password, or that of a password; `None` for the
+/// empty one.
+async fn verifier(changer: &Changer, password: String) -> Result<Option<Verifier>> {
+    if password.is_empty() {
+        return Ok(None);
+    }
+    if let Some(verifier) = Verifier::parse(&password) {
+        let not_empty = move || (!verifier.fits("")).then_some(verifier);
+        return bulk::aside(changer.worker(), not_empty).await;
+    }
+    let is_digest = |text: &str| text.len() == 32 && text.bytes().all(|b| b.is_ascii_hexdigit());
+    if password.strip_prefix("md5").is_some_and(is_digest) {
+        return Err(Failure::unsupported("a password as an MD5 digest"));
+    }
+    let salt = random()?;
+    let new = move || Some(Verifier::new(&password, salt));
+    bulk::aside(changer.worker(), new).await
+}
+
+pub(super) async fn write(changer: &Changer, role: Role) -> Result<()> {
+    let values = row(&role)?;
+    let replaced = store::row_replace(system::ROLES, &values)?;
+    // The superuser has no row before something of it is changed.
+    if changer.write(system::ROLES, vec![replaced]).await? == 0 {
+        let new = store::row_write(system::ROLES, &values)?;
+        changer.write(system::ROLES, vec![new]).await?;
+    }
+    changer.note(Change::MakeRole(Arc::new(role)));
+    Ok(())
+}
+
+/// A role that nobody else changes until the transaction ends, if the changer `may`.
+pub(super) async fn held(
+    changer: &Changer,
+    name: &str,
+    may: impl Fn(&Role) -> Result<()>,
+    stop: &mut Stop,
+) -> Result<Role> {
+    let find = || changer.catalog().role(name).ok_or_else(|| undefined(name));
+    // Whoever may not keeps nobody waiting.
+    let found = find()?;
+    may(&found)?;
+    changer.take(locks::role(found.id), stop).await?;
+    // Whoever had it is published by now.
+    let now = find()?;
+    may(&now)?;
+    match now.id == found.id {
+        true => Ok(Role::clone(&now)),
+        false => Err(undefined(name)),
+    }
+}
+
+pub async fn create(
+    changer: &Changer,
+    name: String,
+    options: Options,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    check_name(&name)?;
+    if changer.catalog().role(&name).is_some() {
+        return Err(taken(&name));
+    }
+    let mut role = Role {
+        id: RoleId(0),
+        name: (&*name).into(),
+        rights: vec![Right::Inherit],
+        connections_max: None,
+        valid_until: None,
+        password: None,
+        member_of: Vec::new(),
+        defaults: Vec::new(),
+        tokens: Vec::new(),
+    };
+    check_may(
+        changer,
+        &role,
+        Some(&options),
+        "permission denied to create role",
+    )?;
+    role.member_of = grant::entered(changer, &options.in_roles)?;
+    let notices = apply(changer, &mut role, options).await?;
+    let lock = stop.unless(changer.worker().node.changes.lock()).await?;
+    role.id = RoleId(boot::next_id(changer.worker(), "role", RoleId::MADE_MIN).await?);
+    drop(lock);
+    let row = store::row_write(system::ROLES, &row(&role)?)?;
+    let written = stop.unless(changer.write(system::ROLES, vec![row])).await?;
+    written.map_err(|failure| match failure.code() {
+        SqlState::UniqueViolation => taken(&name),
+        _ => failure,
+    })?;
+    changer.note(Change::MakeRole(Arc::new(role)));
+    Ok(Outcome::noted(notices))
+}
+
+pub async fn alter(
+    changer: &Changer,
+    name: &str,
+    options: Options,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let may = |role: &Role| check_may(changer, role, Some(&options), "permission denied");
+    let mut role = held(changer, name, may, stop).await?;
+    let notices = apply(changer, &mut role, options).await?;
+    write(changer, role).await?;
+    Ok(Outcome::noted(notices))
+}
+
+pub async fn rename(changer: &Changer, name: &str, to: String, stop: &mut Stop) -> Result<Outcome> {
+    check_name(&to)?;
+    let may = |role: &Role| check_may(changer, role, None, "permission denied to rename role");
+    let mut role = held(changer, name, may, stop).await?;
+    if role.id == RoleId::OWNER {
+        return Err(Failure::unsupported(format!(
+            "renaming the role \"{OWNER}\""
+        )));
+    }
+    if *role.name == *changer.caller.info.user {
+        return Err(Failure::unsupported("renaming the session's own user"));
+    }
+    if changer.catalog().role(&to).is_some() {
+        return Err(taken(&to));
+    }
+    remove(changer, name).await?;
+    role.name = to.into();
+    write(changer, role).await?;
+    Ok(Outcome::Done)
+}
+
+async fn remove(changer: &Changer, name: &str) -> Result<()> {
+    let key = Value::Text(name.to_owned());
+    changer.delete(system::ROLES, key).await?;
+    changer.note(Change::DropRole(name.into()));
+    Ok(())
+}
+
+pub async fn drop_roles(
+    changer: &Changer,
+    names: &[String],
+    if_exists: bool,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let mut notices = Vec::new();
+    for name in names {
+        let may = |role: &Role| check_may(changer, role, None, "permission denied to drop role");
+        let role = match held(changer, name, may, stop).await {
+            Err(failure) if if_exists && failure.code() == SqlState::UndefinedObject => {
+                let message = format!("{}, skipping", failure.message());
+                notices.push(Failure::new(SqlState::SuccessfulCompletion, message));
+                continue;
+            }
+            role => role?,
+        };
+        let info = &changer.caller.info;
+        if [&info.user, &info.session_user].contains(&&role.name.to_string()) {
+            return Err(Failure::new(
+                SqlState::ObjectInUse,
+                "current user cannot be dropped",
+            ));
+        }
+        if role.id == RoleId::OWNER {
+            let message =
+                format!("cannot drop role {name} because it is required by the database system");
+            return Err(Failure::new(SqlState::DependentObjectsStillExist, message));
+        }
+        changer.end_role(role.id, stop).await?;
+        let dependents = owner::dependents(&changer.catalog(), role.id);
+        if !dependents.is_empty() {
+            let message =
+                format!("role \"{name}\" cannot be dropped because some objects depend on it");
+            let hint = "REASSIGN OWNED gives them to another role, DROP OWNED takes the rest back.";
+            return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
+                .with_detail(dependents.join("\n"))
+                .with_hint(hint));
+        }
+        remove(changer, name).await?;
+        for other in changer.catalog().all_roles() {
+            if other
+                .member_of
+                .iter()
+                .any(|membership| membership.of == role.id)
+            {
+                let mut changed = Role::clone(&other);
+                changed
+                    .member_of
+                    .retain(|membership| membership.of != role.id);
+                write(changer, changed).await?;
+            }
+        }
+    }
+    Ok(Outcome::noted(notices))
+}

@@ -1,0 +1,633 @@
+//! Sequences in the catalog: their rows, and `CREATE`, `ALTER` and `DROP SEQUENCE` as schema changes.
+//!
+//! A definition is a row of a transaction like a collection's. Where the sequence stands is none of it
+//! ([`crate::sequence`]), so others go on calling it while a transaction changes it; a `RESTART` gives it
+//! other [`Values`] with the commit.
+
+use std::sync::Arc;
+
+use nodedb_types::access::ObjectKind;
+use nodedb_types::comment::Described;
+use nodedb_types::sequence::{Owner, Position, Sequence};
+use nodedb_types::{
+    Collection, CollectionId, DataType, Failure, RelationName, Result, SequenceId, SqlState, Value,
+};
+use serde_json::{Value as Json, json};
+
+use super::change::{Changer, Outcome, duplicate, exists, missing};
+use super::stop::Stop;
+use super::table::serial;
+use super::{comment, locks};
+use crate::catalog::pending::Change;
+use crate::catalog::snapshot::NodeSequence;
+use crate::catalog::{Snapshot, access, boot, store, system};
+use crate::node::Worker;
+use crate::sequence::Values;
+use nodedb_sql::name::relation;
+use nodedb_sql::statement::sequence::Options;
+
+/// A row of `sys.sequences`.
+pub fn sequence_row(s: &Sequence) -> Result<Vec<Value>> {
+    let mut definition = json!({
+        "type": s.data_type.spelling(),
+        "start": s.start,
+        "increment": s.increment,
+        "min": s.min,
+        "max": s.max,
+        "cache": s.cache,
+        "cycle": s.is_cycle,
+        "values": s.values,
+        "first": s.first,
+        "owner": s.owner.map(|o| json!([o.collection.0, o.column, o.is_identity])),
+        "comments": comment::json(&s.comments),
+    });
+    if let Json::Object(definition) = &mut definition {
+        access::put(definition, &s.access);
+    }
+    Ok(vec![
+        Value::Int8(i64::from(s.id.0)),
+        Value::Text(s.name.spelling()),
+        system::jsonb(definition)?,
+    ])
+}
+
+pub fn read_sequence(row: &[Value]) -> Result<Sequence> {
+    let bad = || system::corrupt("sys.sequences");
+    let [id, name, definition] = row else {
+        return Err(bad());
+    };
+    let definition = system::json_of(definition)?;
+    let number = |name: &str| definition[name].as_i64().ok_or_else(bad);
+    let data_type = definition["type"].as_str();
+    let owner = match &definition["owner"] {
+        Json::Null => None,
+        Json::Array(owner) => match &owner[..] {
+            [collection, column, is_identity] => Some(Owner {
+                collection: CollectionId(collection.as_u64().ok_or_else(bad)? as u32),
+                column: column.as_u64().ok_or_else(bad)? as usize,
+                is_identity: is_identity.as_bool().ok_or_else(bad)?,
+            }),
+            _ => return Err(bad()),
+        },
+        _ => return Err(bad()),
+    };
+    Ok(Sequence {
+        id: SequenceId(system::integer(id)? as u32),
+        name: RelationName::from_spelling(system::text(name)?),
+        data_type: data_type
+            .and_then(DataType::from_spelling)
+            .ok_or_else(bad)?,
+        start: number("start")?,
+        increment: number("increment")?,
+        min: number("min")?,
+        max: number("max")?,
+        cache: number("cache")?,
+        is_cycle: definition["cycle"].as_bool().ok_or_else(bad)?,
+        owner,
+        values: number("values")? as u32,
+        first: number("first")?,
+        comments: comment::member(&definition).ok_or_else(bad)?,
+        access: access::member(&definition).ok_or_else(bad)?,
+    })
+}
+
+/// Every sequence of the catalog with its values, for a start. Rows that nothing names any more are left
+/// from a change that was cut short; they are deleted.
+pub(crate) async fn read(
+    worker: &Worker,
+    exists: impl Fn(CollectionId) -> bool,
+) -> Result<Vec<NodeSequence>> {
+    let mut definitions = Vec::new();
+    for row in store::scan(worker, system::SEQUENCES).await? {
+        let sequence = read_sequence(&row)?;
+        let has_owner = sequence.owner.is_none_or(|owner| exists(owner.collection));
+        match has_owner && !sequence.name.is_temporary() {
+            true => definitions.push(sequence),
+            false => boot::forget(worker, system::SEQUENCES, &row[0]).await?,
+        }
+    }
+    let mut positions = std::collections::HashMap::new();
+    for row in store::scan(worker, system::SEQUENCE_VALUES).await? {
+        let [id, Value::Int8(last_value), Value::Bool(is_called)] = &row[..] else {
+            return Err(system::corrupt("sys.sequence_values"));
+        };
+        let key = system::integer(id)? as u32;
+        if !definitions.iter().any(|s| s.values == key) {
+            boot::forget(worker, system::SEQUENCE_VALUES, id).await?;
+            continue;
+        }
+        let (last_value, is_called) = (*last_value, *is_called);
+        positions.insert(
+            key,
+            Position {
+                last_value,
+                is_called,
+            },
+        );
+    }
+    let with_values = definitions.into_iter().map(|definition| {
+        let position = positions.get(&definition.values).copied();
+        NodeSequence {
+            values: Values::new(&definition, position),
+            definition: Arc::new(definition),
+        }
+    });
+    Ok(with_values.collect())
+}
+
+fn key(id: SequenceId) -> Value {
+    Value::Int8(i64::from(id.0))
+}
+
+/// Numbers that no sequence and no values ever had; the first of `count`.
+async fn draw(changer: &Changer, count: u32, stop: &mut Stop) -> Result<u32> {
+    let worker = changer.worker();
+    let _lock = stop.unless(worker.node.changes.lock()).await?;
+    let last = boot::next_ids(worker, "sequence", 1, count).await?;
+    Ok(last - (count - 1))
+}
+
+/// Holds the collection for the transaction, so that nobody drops it meanwhile.
+async fn hold_collection(changer: &Changer, id: CollectionId) -> Result<()> {
+    let row = store::row_touch(&Value::Int8(i64::from(id.0)))?;
+    match changer.write(system::COLLECTIONS, vec![row]).await? {
+        0 => Err(Failure::new(
+            SqlState::UndefinedTable,
+            "the collection was dropped meanwhile",
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Makes sequences whose names nobody has yet; their ids are drawn here.
+async fn make(changer: &Changer, mut sequences: Vec<Sequence>, stop: &mut Stop) -> Result<()> {
+    for sequence in &mut sequences {
+        changer.name(vec![sequence.name.clone()], stop).await?;
+        let schema = sequence.name.schema();
+        sequence.access = changer.access_of_new(ObjectKind::Sequence, schema);
+        // Those of a column belong to whom the table belongs.
+        let of = sequence.owner.map(|owner| owner.collection);
+        if let Some(of) = of.and_then(|id| changer.catalog().collection_by_id(id).cloned()) {
+            sequence.access.give_to(of.access.owner);
+        }
+    }
+    let first = draw(changer, sequences.len() as u32, stop).await?;
+    let mut rows = Vec::with_capacity(sequences.len());
+    for (id, sequence) in (first..).zip(&mut sequences) {
+        (sequence.id, sequence.values) = (SequenceId(id), id);
+        rows.push(store::row_write(
+            system::SEQUENCES,
+            &sequence_row(sequence)?,
+        )?);
+    }
+    changer.write(system::SEQUENCES, rows).await?;
+    for sequence in sequences {
+        changer.note(Change::MakeSequence(NodeSequence::new(sequence)));
+    }
+    Ok(())
+}
+
+/// Makes the sequences of new columns, and holds those that the collection's defaults call.
+pub async fn make_owned(
+    changer: &Changer,
+    collection: &Collection,
+    mut sequences: Vec<Sequence>,
+    stop: &mut Stop,
+) -> Result<()> {
+    let catalog = changer.catalog();
+    let defaults = collection.columns.iter().filter_map(|c| c.default.as_ref());
+    for name in defaults.flat_map(|text| serial::called(text, serial::kept).0) {
+        let Some(called) = catalog.sequence(&name) else {
+            continue;
+        };
+        let row = store::row_touch(&key(called.definition.id))?;
+        if changer.write(system::SEQUENCES, vec![row]).await? == 0 {
+            return Err(undefined(&name));
+        }
+    }
+    if sequences.is_empty() {
+        return Ok(());
+    }
+    for owner in sequences.iter_mut().filter_map(|s| s.owner.as_mut()) {
+        owner.collection = collection.id;
+    }
+    make(changer, sequences, stop).await
+}
+
+fn undefined(name: &RelationName) -> Failure {
+    Failure::new(
+        SqlState::UndefinedTable,
+        format!("relation \"{}\" does not exist", name.wanted()),
+    )
+}
+
+/// The owner that `OWNED BY` names; `Some(None)` for NONE.
+async fn owner(
+    changer: &Changer,
+    sequence: &RelationName,
+    options: &Options,
+) -> Result<Option<Option<Owner>>> {
+    let Some(named) = options.owned_by() else {
+        return Ok(None);
+    };
+    let Some(named) = named else {
+        return Ok(Some(None));
+    };
+    let mut table = named.clone();
+    let column = table.0.pop();
+    let column = column.filter(|_| !table.0.is_empty()).ok_or_else(|| {
+        Failure::new(SqlState::SyntaxError, "invalid OWNED BY option")
+            .with_hint("Specify OWNED BY table.column or OWNED BY NONE.")
+    })?;
+    let (_, column) = relation(&sqlparser::ast::ObjectName(vec![column]))?;
+    let catalog = changer.catalog();
+    let collection = catalog.require(&catalog.relation(&table)?)?;
+    changer.owns(&collection.access, "table", &collection.name)?;
+    let position = collection.column(&column).ok_or_else(|| {
+        let table = &collection.name;
+        Failure::new(
+            SqlState::UndefinedColumn,
+            format!("column \"{column}\" of relation \"{table}\" does not exist"),
+        )
+    })?;
+    if collection.name.schema() != sequence.schema() {
+        let message = "sequence must be in same schema as table it is linked to";
+        return Err(Failure::new(
+            SqlState::ObjectNotInPrerequisiteState,
+            message,
+        ));
+    }
+    hold_collection(changer, collection.id).await?;
+    Ok(Some(Some(Owner {
+        collection: collection.id,
+        column: position,
+        is_identity: false,
+    })))
+}
+
+pub async fn create(
+    changer: &Changer,
+    name: RelationName,
+    options: Options,
+    if_not_exists: bool,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    if changer.catalog().has_relation(&name) {
+        let failure = duplicate(SqlState::DuplicateTable, "relation", &name);
+        return exists(failure, if_not_exists);
+    }
+    let mut sequence = serial::new(name);
+    let first = options.define(&mut sequence, None, None, nodedb_query::data_type)?;
+    sequence.first = first.unwrap_or(sequence.start);
+    sequence.owner = owner(changer, &sequence.name, &options).await?.flatten();
+    match make(changer, vec![sequence], stop).await {
+        Err(failure) if failure.code() == SqlState::DuplicateTable => {
+            exists(failure, if_not_exists)
+        }
+        made => made.map(|()| Outcome::Done),
+    }
+}
+
+/// The sequence of this name. `Err(None)` when there is none.
+fn find(
+    catalog: &Snapshot,
+    name: &RelationName,
+) -> std::result::Result<NodeSequence, Option<Failure>> {
+    let found = catalog.sequence(name).cloned();
+    found.ok_or_else(|| catalog.of_other_kind(name, "sequence"))
+}
+
+/// Locks the definition's row, and makes sure that the catalog knows what it says.
+async fn lock(changer: &Changer, sequence: &Sequence) -> Result<bool> {
+    let row = store::row_touch(&key(sequence.id))?;
+    if changer.write(system::SEQUENCES, vec![row]).await? == 0 {
+        return Ok(false);
+    }
+    let worker = changer.worker();
+    let published = worker.node.catalog.load();
+    let Some(published) = published.sequence_by_id(sequence.id) else {
+        // Its own.
+        return Ok(true);
+    };
+    for row in store::scan(worker, system::SEQUENCES).await? {
+        if row[0] == key(sequence.id) && read_sequence(&row)? != *published.definition {
+            return Err(Failure::new(
+                SqlState::SerializationFailure,
+                "could not serialize access due to concurrent update",
+            ));
+        }
+    }
+    Ok(true)
+}
+
+pub async fn alter(
+    changer: &Changer,
+    name: RelationName,
+    options: Options,
+    if_exists: bool,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let catalog = changer.catalog();
+    let old = match find(&catalog, &name) {
+        Ok(found) => found,
+        Err(Some(other)) => return Err(Failure::new(other.code(), other.message())),
+        Err(None) => return missing(SqlState::UndefinedTable, "relation", &name, if_exists),
+    };
+    changer.owns(&old.definition.access, "sequence", &name)?;
+    if !lock(changer, &old.definition).await? {
+        return missing(SqlState::UndefinedTable, "relation", &name, if_exists);
+    }
+    let mut sequence = Sequence::clone(&old.definition);
+    let restart = options.define(
+        &mut sequence,
+        Some(old.values.position()),
+        None,
+        nodedb_query::data_type,
+    )?;
+    if options.owned_by().is_some()
+        && let Some(own) = sequence.owner.filter(|own| own.is_identity)
+    {
+        let table = catalog.collection_by_id(own.collection);
+        let table = table.map_or("", |c| &c.name);
+        return Err(Failure::new(
+            SqlState::FeatureNotSupported,
+            "cannot change ownership of identity sequence",
+        )
+        .with_detail(format!(
+            "Sequence \"{name}\" is linked to table \"{table}\"."
+        )));
+    }
+    if let Some(owner) = owner(changer, &name, &options).await? {
+        sequence.owner = owner;
+    }
+    redefine(changer, old, sequence, restart, stop).await?;
+    Ok(Outcome::Done)
+}
+
+/// Gives the sequence of an identity column the column's new type; other columns are left alone.
+pub(super) async fn retype_identity(
+    changer: &Changer,
+    table: CollectionId,
+    column: usize,
+    to: DataType,
+    stop: &mut Stop,
+) -> Result<()> {
+    let is_its = |s: &&NodeSequence| {
+        let owner = s.definition.owner;
+        owner.is_some_and(|owner| owner.is_identity && owner.column == column)
+    };
+    let Some(old) = changer.catalog().sequences_of(table).find(is_its).cloned() else {
+        return Ok(());
+    };
+    let position = Some(old.values.position());
+    let retype = |sequence: &mut Sequence| {
+        Options::default().define(sequence, position, Some(to), nodedb_query::data_type)
+    };
+    change(changer, &old.definition.name, retype, stop).await?;
+    Ok(())
+}
+
+/// What is said of a sequence.
+pub(super) async fn describe(
+    changer: &Changer,
+    name: &RelationName,
+    text: Option<String>,
+    stop: &mut Stop,
+) -> Result<()> {
+    let describe = |sequence: &mut Sequence| {
+        changer.owns(&sequence.access, "sequence", name)?;
+        comment::set(&mut sequence.comments, Described::Object, text);
+        Ok(())
+    };
+    change(changer, name, describe, stop).await
+}
+
+/// Gives a sequence, which goes on where it stands, another definition.
+pub(super) async fn change<T>(
+    changer: &Changer,
+    name: &RelationName,
+    change: impl FnOnce(&mut Sequence) -> Result<T>,
+    stop: &mut Stop,
+) -> Result<T> {
+    let old = find(&changer.catalog(), name).map_err(|other| match other {
+        Some(other) => Failure::new(other.code(), other.message()),
+        None => undefined(name),
+    })?;
+    let lock_id = locks::sequence(old.definition.id);
+    changer.take(lock_id, stop).await?;
+    let old = find(&changer.catalog(), name).map_err(|_| undefined(name))?;
+    if !lock(changer, &old.definition).await? {
+        return Err(undefined(name));
+    }
+    let mut sequence = Sequence::clone(&old.definition);
+    let done = change(&mut sequence)?;
+    redefine(changer, old, sequence, None, stop).await?;
+    Ok(done)
+}
+
+/// Another definition of a sequence. `restart`: the value that it goes on with, if it is to.
+async fn redefine(
+    changer: &Changer,
+    old: NodeSequence,
+    mut sequence: Sequence,
+    restart: Option<i64>,
+    stop: &mut Stop,
+) -> Result<()> {
+    if let Some(first) = restart {
+        (sequence.first, sequence.values) = (first, draw(changer, 1, stop).await?);
+    }
+    let row = store::row_replace(system::SEQUENCES, &sequence_row(&sequence)?)?;
+    changer.write(system::SEQUENCES, vec![row]).await?;
+    let new = match restart {
+        Some(_) => NodeSequence::new(sequence),
+        None => NodeSequence {
+            definition: Arc::new(sequence),
+            values: old.values.clone(),
+        },
+    };
+    changer.note(Change::AlterSequence { old, new });
+    Ok(())
+}
+
+/// The sequences of one collection belong to another from now on, which has taken its place.
+pub(super) async fn follow(
+    changer: &Changer,
+    from: CollectionId,
+    to: CollectionId,
+    stop: &mut Stop,
+) -> Result<()> {
+    let owned: Vec<NodeSequence> = changer.catalog().sequences_of(from).cloned().collect();
+    for old in owned {
+        lock(changer, &old.definition).await?;
+        let mut sequence = Sequence::clone(&old.definition);
+        if let Some(owner) = &mut sequence.owner {
+            owner.collection = to;
+        }
+        redefine(changer, old, sequence, None, stop).await?;
+    }
+    Ok(())
+}
+
+/// The sequences of a collection begin again.
+pub(super) async fn restart_owned(
+    changer: &Changer,
+    of: CollectionId,
+    stop: &mut Stop,
+) -> Result<()> {
+    let owned: Vec<NodeSequence> = changer.catalog().sequences_of(of).cloned().collect();
+    for old in owned {
+        lock(changer, &old.definition).await?;
+        let sequence = Sequence::clone(&old.definition);
+        let start = sequence.start;
+        redefine(changer, old, sequence, Some(start), stop).await?;
+    }
+    Ok(())
+}
+
+/// Columns whose defaults call one of the sequences, but those of the collection that is dropped with
+/// them.
+fn dependents(
+    catalog: &Snapshot,
+    sequences: &[NodeSequence],
+    dropped: Option<CollectionId>,
+) -> Vec<(Arc<Collection>, usize, RelationName)> {
+    let mut found = Vec::new();
+    for collection in catalog.all_collections() {
+        for (at, column) in collection.columns.iter().enumerate() {
+            let called = column
+                .default
+                .as_deref()
+                .map(|text| serial::called(text, serial::kept).0);
+            let mut called = called.into_iter().flatten();
+            let named = called.find(|name| sequences.iter().any(|s| s.definition.name == *name));
+            if let Some(name) = named.filter(|_| Some(collection.id) != dropped) {
+                found.push((collection.clone(), at, name));
+            }
+        }
+    }
+    found
+}
+
+/// Drops sequences, and the defaults that call them if `cascade`. `what`: the object that is dropped, as
+/// messages name it.
+async fn drop_all(
+    changer: &Changer,
+    what: &str,
+    sequences: Vec<NodeSequence>,
+    dropped: Option<CollectionId>,
+    cascade: bool,
+) -> Result<Outcome> {
+    let dependents = dependents(&changer.catalog(), &sequences, dropped);
+    let default = |(collection, at, _): &(Arc<Collection>, usize, RelationName)| {
+        let (column, table) = (&collection.columns[*at].name, &collection.name);
+        format!("default value for column {column} of table {table}")
+    };
+    if !cascade && !dependents.is_empty() {
+        let lines = dependents.iter();
+        let lines = lines.map(|d| format!("{} depends on sequence {}", default(d), d.2));
+        return Err(Failure::new(
+            SqlState::DependentObjectsStillExist,
+            format!("cannot drop {what} because other objects depend on it"),
+        )
+        .with_detail(lines.collect::<Vec<_>>().join("\n"))
+        .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
+    }
+    for (collection, at, _) in &dependents {
+        hold_collection(changer, collection.id).await?;
+        // Another of its defaults may be gone already.
+        let catalog = changer.catalog();
+        let Some(now) = catalog.collection_by_id(collection.id) else {
+            continue;
+        };
+        let mut without = Collection::clone(now);
+        without.columns[*at].default = None;
+        let row = store::row_replace(system::COLLECTIONS, &system::collection_row(&without)?)?;
+        changer.write(system::COLLECTIONS, vec![row]).await?;
+        changer.note(Change::ChangeCollection(Arc::new(without)));
+    }
+    for sequence in sequences {
+        let definition = &sequence.definition;
+        changer
+            .delete(system::SEQUENCES, key(definition.id))
+            .await?;
+        changer.unname(vec![definition.name.clone()]).await?;
+        changer.note(Change::DropSequence(sequence));
+    }
+    Ok(match &dependents[..] {
+        [] => Outcome::Done,
+        [one] => Outcome::Noted(vec![cascades(format!("drop cascades to {}", default(one)))]),
+        many => {
+            let lines = many
+                .iter()
+                .map(|d| format!("drop cascades to {}", default(d)));
+            let notice = cascades(format!("drop cascades to {} other objects", many.len()));
+            Outcome::Noted(vec![
+                notice.with_detail(lines.collect::<Vec<_>>().join("\n")),
+            ])
+        }
+    })
+}
+
+fn cascades(message: String) -> Failure {
+    Failure::new(SqlState::SuccessfulCompletion, message)
+}
+
+pub async fn drop(
+    changer: &Changer,
+    name: &RelationName,
+    if_exists: bool,
+    cascade: bool,
+) -> Result<Outcome> {
+    let catalog = changer.catalog();
+    let sequence = match find(&catalog, name) {
+        Ok(found) => found,
+        Err(Some(other)) => return Err(other),
+        Err(None) => return missing(SqlState::UndefinedTable, "sequence", name, if_exists),
+    };
+    if let Some(owner) = sequence.definition.owner.filter(|owner| owner.is_identity)
+        && let Some(table) = catalog.collection_by_id(owner.collection)
+    {
+        let (column, table) = (&table.columns[owner.column].name, &table.name);
+        return Err(Failure::new(
+            SqlState::DependentObjectsStillExist,
+            format!(
+                "cannot drop sequence {name} because column {column} of table {table} requires it"
+            ),
+        )
+        .with_hint(format!(
+            "You can drop column {column} of table {table} instead."
+        )));
+    }
+    if !lock(changer, &sequence.definition).await? {
+        return missing(SqlState::UndefinedTable, "sequence", name, if_exists);
+    }
+    let what = format!("sequence {name}");
+    drop_all(changer, &what, vec![sequence], None, cascade).await
+}
+
+/// Drops the sequences of a collection that is about to be dropped, or of a column of it.
+pub async fn drop_owned(
+    changer: &Changer,
+    name: &RelationName,
+    column: Option<usize>,
+    cascade: bool,
+) -> Result<Outcome> {
+    let catalog = changer.catalog();
+    let Some(collection) = catalog.collection(name) else {
+        return Ok(Outcome::Done);
+    };
+    let is_its = |sequence: &&NodeSequence| {
+        let own = sequence.definition.owner.map(|owner| owner.column);
+        column.is_none() || own == column
+    };
+    let owned = catalog.sequences_of(collection.id).filter(is_its);
+    let owned: Vec<NodeSequence> = owned.cloned().collect();
+    if owned.is_empty() {
+        return Ok(Outcome::Done);
+    }
+    for sequence in &owned {
+        lock(changer, &sequence.definition).await?;
+    }
+    let what = format!("table {name}");
+    drop_all(changer, &what, owned, Some(collection.id), cascade).await
+}

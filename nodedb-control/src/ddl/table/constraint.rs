@@ -1,0 +1,397 @@
+//! `UNIQUE` and `REFERENCES` in a `CREATE TABLE`: from the parsed constraints to unique indexes and
+//! foreign keys.
+
+use nodedb_bridge::op;
+use nodedb_types::limits::NAME_BYTES_MAX;
+use nodedb_types::schema::{
+    AtCommit, IndexState, Reference, ReferenceAction, ReferenceTiming, Unique,
+};
+use nodedb_types::{Collection, CollectionId, DataType, Failure, Index, IndexId, Result, SqlState};
+use sqlparser::ast::{
+    ColumnDef, ColumnOption, ConstraintCharacteristics, ConstraintReferenceMatchKind, Expr,
+    ForeignKeyConstraint, Ident, IndexColumn, NullsDistinctOption, ReferentialAction,
+    TableConstraint, UniqueConstraint,
+};
+
+use super::create::refuse;
+use crate::catalog::Snapshot;
+use nodedb_sql::name::{fold, relation};
+
+/// The unique indexes and the foreign keys that a collection gets by definitions of columns and by
+/// constraints. A new one gets its id later: what refers to the collection itself has its present id. Ids of
+/// indexes and of their entries are still to be drawn.
+pub fn constraints(
+    columns: &[ColumnDef],
+    constraints: &[TableConstraint],
+    collection: &Collection,
+    catalog: &Snapshot,
+) -> Result<(Vec<Index>, Vec<Reference>)> {
+    let mut unique = Vec::new();
+    let mut foreign = Vec::new();
+    for definition in columns {
+        for option in &definition.options {
+            let own = || vec![definition.name.clone()];
+            match &option.option {
+                ColumnOption::Unique(constraint) => {
+                    let name = option.name.as_ref().or(constraint.name.as_ref());
+                    unique.push((name, own(), constraint));
+                }
+                ColumnOption::ForeignKey(constraint) => {
+                    let name = option.name.as_ref().or(constraint.name.as_ref());
+                    foreign.push((name, own(), constraint));
+                }
+                _ => {}
+            }
+        }
+    }
+    for constraint in constraints {
+        match constraint {
+            TableConstraint::Unique(constraint) => {
+                let columns = constraint
+                    .columns
+                    .iter()
+                    .map(ident)
+                    .collect::<Result<_>>()?;
+                unique.push((constraint.name.as_ref(), columns, constraint));
+            }
+            TableConstraint::ForeignKey(constraint) => {
+                let columns = constraint.columns.clone();
+                foreign.push((constraint.name.as_ref(), columns, constraint));
+            }
+            _ => {}
+        }
+    }
+    let mut indexes: Vec<Index> = Vec::new();
+    for (name, columns, constraint) in unique {
+        refuse_unique_clauses(constraint)?;
+        let columns = positions(collection, &columns, "key")?;
+        let is_taken = |name: &str| {
+            let name = collection.name.beside(name);
+            catalog.has_relation(&name)
+                || collection.relation_names().contains(&name)
+                || indexes.iter().any(|index| index.name == name)
+                || is_check_or_reference(collection, &name)
+        };
+        let name = match name {
+            Some(name) if is_check_or_reference(collection, &fold(name)?) => {
+                return Err(duplicate(collection, &fold(name)?));
+            }
+            Some(name) => fold(name)?,
+            None => constraint_name(collection, &columns, "key", is_taken),
+        };
+        indexes.push(unique_index(collection, name, columns, true)?);
+    }
+    let mut references: Vec<Reference> = Vec::new();
+    for (name, columns, constraint) in foreign {
+        let columns = positions(collection, &columns, "foreign key constraint")?;
+        let is_taken = |name: &str| {
+            let checks = collection.checks.iter().map(|check| &check.name);
+            let others = collection.references.iter().chain(&references);
+            let others = others.map(|reference| &reference.name);
+            checks.chain(others).any(|taken| taken == name)
+                || is_key_constraint(collection, catalog, name)
+                || indexes.iter().any(|index| *index.name == *name)
+        };
+        let name = match name {
+            Some(name) => {
+                let name = fold(name)?;
+                if is_taken(&name) {
+                    return Err(duplicate(collection, &name));
+                }
+                name
+            }
+            None => constraint_name(collection, &columns, "fkey", is_taken),
+        };
+        references.push(reference(
+            collection, &indexes, catalog, constraint, name, columns,
+        )?);
+    }
+    Ok((indexes, references))
+}
+
+/// A unique index whose ids are still to be drawn.
+pub fn unique_index(
+    collection: &Collection,
+    name: String,
+    columns: Vec<usize>,
+    is_constraint: bool,
+) -> Result<Index> {
+    let contract = op::contract("btree").ok_or_else(|| Failure::internal("no ordered index"))?;
+    let index = Index {
+        id: IndexId(0),
+        name: collection.name.beside(name),
+        collection: collection.id,
+        method: contract.method.to_owned(),
+        columns,
+        orders: Vec::new(),
+        operator_class: None,
+        options: Vec::new(),
+        state: IndexState::WriteOnly,
+        unique: Some(Unique {
+            entries: CollectionId(0),
+            is_constraint,
+            guard: None,
+        }),
+        condition: None,
+        included: Vec::new(),
+        comments: Default::default(),
+    };
+    (contract.check_index)(collection, &index)?;
+    Ok(index)
+}
+
+/// Whether a collection can have an index that another definition of it had.
+pub fn check_index(collection: &Collection, index: &Index) -> Result<()> {
+    let contract = op::contract(&index.method).ok_or_else(|| Failure::internal("no such index"))?;
+    (contract.check_index)(collection, index).map(drop)
+}
+
+fn ident(column: &IndexColumn) -> Result<Ident> {
+    match &column.column.expr {
+        Expr::Identifier(ident) => Ok(ident.clone()),
+        _ => Err(Failure::unsupported("a constraint over an expression")),
+    }
+}
+
+fn positions(collection: &Collection, columns: &[Ident], what: &str) -> Result<Vec<usize>> {
+    let mut positions = Vec::new();
+    for ident in columns {
+        let name = fold(ident)?;
+        let position = collection.column(&name).ok_or_else(|| {
+            let message = match what {
+                "key" => format!("column \"{name}\" named in key does not exist"),
+                what => format!("column \"{name}\" referenced in {what} does not exist"),
+            };
+            Failure::new(SqlState::UndefinedColumn, message)
+        })?;
+        if positions.contains(&position) {
+            let constraint = match what {
+                "key" => "unique constraint",
+                what => what,
+            };
+            return Err(Failure::new(
+                SqlState::DuplicateColumn,
+                format!("column \"{name}\" appears twice in {constraint}"),
+            ));
+        }
+        positions.push(position);
+    }
+    Ok(positions)
+}
+
+/// `table_column_key` and the like, with a number behind it where that is taken.
+fn constraint_name(
+    collection: &Collection,
+    columns: &[usize],
+    kind: &str,
+    is_taken: impl Fn(&str) -> bool,
+) -> String {
+    let names: Vec<&str> = columns
+        .iter()
+        .map(|c| &*collection.columns[*c].name)
+        .collect();
+    let mut stem = format!("{}_{}", collection.name, names.join("_"));
+    while stem.len() > NAME_BYTES_MAX - kind.len() - 4 {
+        stem.pop();
+    }
+    let stem = format!("{stem}_{kind}");
+    let mut names = std::iter::once(stem.clone()).chain((1..).map(|n| format!("{stem}{n}")));
+    names.find(|name| !is_taken(name)).unwrap_or(stem)
+}
+
+fn refuse_unique_clauses(constraint: &UniqueConstraint) -> Result<()> {
+    let is_equal = constraint.nulls_distinct == NullsDistinctOption::NotDistinct;
+    refuse(is_equal, "UNIQUE NULLS NOT DISTINCT")?;
+    refuse(constraint.index_type.is_some(), "USING in a constraint")?;
+    refuse(!constraint.index_options.is_empty(), "this index option")?;
+    check_characteristics(constraint.characteristics.as_ref())
+}
+
+fn check_characteristics(characteristics: Option<&ConstraintCharacteristics>) -> Result<()> {
+    let Some(given) = characteristics else {
+        return Ok(());
+    };
+    refuse(given.deferrable == Some(true), "a deferrable constraint")?;
+    let is_deferred = given.initially == Some(sqlparser::ast::DeferrableInitial::Deferred);
+    refuse(is_deferred, "a deferred constraint")?;
+    refuse(given.enforced == Some(false), "NOT ENFORCED")
+}
+
+fn timing(given: Option<&ConstraintCharacteristics>) -> ReferenceTiming {
+    let is_deferred = |given: &ConstraintCharacteristics| {
+        given.initially == Some(sqlparser::ast::DeferrableInitial::Deferred)
+    };
+    match given {
+        Some(given) if is_deferred(given) => ReferenceTiming::Deferred,
+        Some(given) if given.deferrable == Some(true) => ReferenceTiming::Immediate,
+        _ => ReferenceTiming::Always,
+    }
+}
+
+fn action(given: Option<ReferentialAction>) -> ReferenceAction {
+    match given {
+        None | Some(ReferentialAction::NoAction) => ReferenceAction::NoAction,
+        Some(ReferentialAction::Restrict) => ReferenceAction::Restrict,
+        Some(ReferentialAction::Cascade) => ReferenceAction::Cascade,
+        Some(ReferentialAction::SetNull) => ReferenceAction::SetNull,
+        Some(ReferentialAction::SetDefault) => ReferenceAction::SetDefault,
+    }
+}
+
+/// Whether values of the one type can refer to keys of the other.
+fn fits(from: DataType, to: DataType) -> bool {
+    let is_integer = |t| matches!(t, DataType::Int2 | DataType::Int4 | DataType::Int8);
+    let is_text = |t| matches!(t, DataType::Text(_) | DataType::Char(_));
+    from.plain_name() == to.plain_name()
+        || is_integer(from) && (is_integer(to) || matches!(to, DataType::Numeric(_)))
+        || is_text(from) && is_text(to)
+}
+
+/// A foreign key, checked against the collection that it refers to. `indexes`: of the new collection.
+fn reference(
+    collection: &Collection,
+    indexes: &[Index],
+    catalog: &Snapshot,
+    constraint: &ForeignKeyConstraint,
+    name: String,
+    columns: Vec<usize>,
+) -> Result<Reference> {
+    let enforced = constraint.characteristics.and_then(|given| given.enforced);
+    refuse(enforced == Some(false), "NOT ENFORCED")?;
+    let is_simple = |kind| kind == ConstraintReferenceMatchKind::Simple;
+    refuse(!constraint.match_kind.is_none_or(is_simple), "this MATCH")?;
+    let (schema, foreign) = relation(&constraint.foreign_table)?;
+    let mut table = catalog.find(schema.as_deref(), &foreign);
+    // A new one is not in the catalog yet.
+    if schema.is_none() && !catalog.has_relation(&table) && foreign == *collection.name {
+        table = collection.name.clone();
+    }
+    let is_own = table == collection.name;
+    let to = match is_own {
+        true => collection,
+        false => catalog.require(&table)?,
+    };
+    if collection.name.is_temporary() != to.name.is_temporary() {
+        let kind = match collection.name.is_temporary() {
+            true => "temporary",
+            false => "permanent",
+        };
+        let message = format!("constraints on {kind} tables may reference only {kind} tables");
+        return Err(Failure::new(SqlState::InvalidTableDefinition, message));
+    }
+    if to.at_commit == AtCommit::LosesRows && collection.at_commit != AtCommit::LosesRows {
+        return Err(Failure::new(
+            SqlState::FeatureNotSupported,
+            "unsupported ON COMMIT and foreign key combination",
+        )
+        .with_detail(format!(
+            "Table \"{}\" references \"{}\", but they do not have the same ON COMMIT setting.",
+            collection.name, to.name
+        )));
+    }
+    let to_columns = match constraint.referred_columns.is_empty() {
+        false => positions(to, &constraint.referred_columns, "foreign key constraint")?,
+        true if to.has_primary_key() => to.key.clone(),
+        true => {
+            return Err(Failure::new(
+                SqlState::UndefinedObject,
+                format!("there is no primary key for referenced table \"{table}\""),
+            ));
+        }
+    };
+    if columns.len() != to_columns.len() {
+        return Err(Failure::new(
+            SqlState::InvalidForeignKey,
+            "number of referencing and referenced columns for foreign key disagree",
+        ));
+    }
+    let reference = Reference {
+        name,
+        columns,
+        to: to.id,
+        to_columns,
+        on_delete: action(constraint.on_delete),
+        on_update: action(constraint.on_update),
+        timing: timing(constraint.characteristics.as_ref()),
+    };
+    let is_generated = |column: &usize| collection.columns[*column].is_generated;
+    if reference.columns.iter().any(is_generated) {
+        use ReferenceAction::{Cascade, SetDefault, SetNull};
+        let refused = |what: &str| {
+            Err(Failure::new(
+                SqlState::SyntaxError,
+                format!(
+                    "invalid ON {what} action for foreign key constraint containing generated column"
+                ),
+            ))
+        };
+        if matches!(reference.on_delete, SetNull | SetDefault) {
+            return refused("DELETE");
+        }
+        if matches!(reference.on_update, SetNull | SetDefault | Cascade) {
+            return refused("UPDATE");
+        }
+    }
+    let is_unique = |index: &Index| index.is_key() && reference.is_to(&index.columns);
+    let has_index = is_own && indexes.iter().any(is_unique)
+        || catalog.indexes_of(to.id).any(|index| is_unique(index));
+    if !reference.is_to(&to.key) && !has_index {
+        return Err(Failure::new(
+            SqlState::InvalidForeignKey,
+            format!(
+                "there is no unique constraint matching given keys for referenced table \"{table}\""
+            ),
+        ));
+    }
+    check_types(collection, &reference, to)?;
+    Ok(reference)
+}
+
+/// Fails with 42804 when values of a foreign key are of another kind than what it refers to.
+pub fn check_types(of: &Collection, reference: &Reference, to: &Collection) -> Result<()> {
+    for (own, other) in reference.columns.iter().zip(&reference.to_columns) {
+        let (own, other) = (&of.columns[*own], &to.columns[*other]);
+        if !fits(own.data_type, other.data_type) {
+            return Err(Failure::new(
+                SqlState::DatatypeMismatch,
+                format!(
+                    "foreign key constraint \"{}\" cannot be implemented",
+                    reference.name
+                ),
+            )
+            .with_detail(format!(
+                "Key columns \"{}\" and \"{}\" are of incompatible types: {} and {}.",
+                own.name,
+                other.name,
+                own.data_type.plain_name(),
+                other.data_type.plain_name()
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn is_check_or_reference(collection: &Collection, name: &str) -> bool {
+    collection.checks.iter().any(|check| check.name == name)
+        || collection.references.iter().any(|r| r.name == name)
+}
+
+fn is_key_constraint(collection: &Collection, catalog: &Snapshot, name: &str) -> bool {
+    let mut indexes = catalog.indexes_of(collection.id);
+    collection.has_primary_key() && collection.key_name() == name
+        || indexes.any(|i| *i.name == *name && i.unique.is_some_and(|u| u.is_constraint))
+}
+
+/// Fails with 42710 if a constraint of the table, of any kind, has this name.
+pub fn check_name_is_free(collection: &Collection, catalog: &Snapshot, name: &str) -> Result<()> {
+    if is_check_or_reference(collection, name) || is_key_constraint(collection, catalog, name) {
+        return Err(duplicate(collection, name));
+    }
+    Ok(())
+}
+
+fn duplicate(collection: &Collection, name: &str) -> Failure {
+    let table = &collection.name;
+    let message = format!("constraint \"{name}\" for relation \"{table}\" already exists");
+    Failure::new(SqlState::DuplicateObject, message)
+}

@@ -1,0 +1,16 @@
+//! `CREATE TABLE` and `ALTER TABLE`.
+
+pub mod alter;
+pub mod columns;
+pub mod constraint;
+pub mod create;
+pub mod definition;
+pub mod key_value;
+pub mod like;
+pub mod options;
+pub mod preview;
+pub mod readers;
+pub mod rename;
+pub mod rewrite;
+pub mod serial;
+pub mod timeseries;

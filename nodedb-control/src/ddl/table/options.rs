@@ -1,0 +1,175 @@
+//! Options of a table: `CREATE TABLE … WITH (…)`, `ALTER TABLE … SET (…)` and `… RESET (…)`.
+
+use nodedb_sql::extension::RESET;
+use nodedb_types::{Engine, Failure, Result, SqlState};
+use sqlparser::ast::{CreateTableOptions, SqlOption};
+
+use super::create::key_values;
+use super::key_value::{DURABILITY, TTL};
+use super::timeseries;
+
+fn invalid(message: String) -> Failure {
+    Failure::new(SqlState::InvalidParameterValue, message)
+}
+
+/// Engines that a table can have, with the names of their own options.
+const ENGINES: &[(Engine, &[&str])] = &[
+    (Engine::DocumentStrict, &[]),
+    (Engine::Kv, &[DURABILITY, TTL]),
+    (Engine::Document, &[]),
+    (Engine::Columnar, &[]),
+    (
+        Engine::Timeseries,
+        &[
+            timeseries::MERGE_POINTS,
+            timeseries::PERIOD,
+            timeseries::RETENTION,
+            timeseries::TIME_COLUMN,
+        ],
+    ),
+];
+
+/// What a list of options says.
+#[derive(Default, Debug, PartialEq)]
+pub struct Given {
+    /// Whether writes of the table's rows are in the audit log.
+    pub is_audited: Option<bool>,
+    pub engine: Option<Engine>,
+    /// Options of the engine with their values, in the order of their names. Those that `RESET` names are
+    /// not among them.
+    pub of_engine: Vec<(String, String)>,
+    /// The names of all options of the engine that the list has.
+    pub names_of_engine: Vec<String>,
+}
+
+/// The `WITH` list of a new table.
+pub fn of_new(options: &CreateTableOptions) -> Result<Given> {
+    match options {
+        CreateTableOptions::None => Ok(Given::default()),
+        CreateTableOptions::With(options) => read(options, Engine::DocumentStrict),
+        CreateTableOptions::Options(_)
+        | CreateTableOptions::Plain(_)
+        | CreateTableOptions::TableProperties(_) => {
+            Err(Failure::unsupported("options outside WITH"))
+        }
+    }
+}
+
+/// Reads a list of options for a table; `engine`: what it has if they do not say it.
+pub fn read(options: &[SqlOption], engine: Engine) -> Result<Given> {
+    let mut given = Given::default();
+    let mut others = Vec::new();
+    for (name, value) in key_values(options)? {
+        match (name.as_str(), value.to_lowercase().as_str()) {
+            ("audit", "true" | "on" | "yes" | "1") => given.is_audited = Some(true),
+            ("audit", "false" | "off" | "no" | "0" | RESET) => given.is_audited = Some(false),
+            ("audit", _) => {
+                let message = format!("invalid value for boolean option \"audit\": {value}");
+                return Err(invalid(message));
+            }
+            ("engine" | "fillfactor", RESET) => {}
+            ("engine", name) => given.engine = Some(engine_of(name)?),
+            // Rows are not kept in pages that could be left partly free.
+            ("fillfactor", value) => {
+                let percent = value.parse::<u8>();
+                if !percent.is_ok_and(|percent| (10..=100).contains(&percent)) {
+                    let message = format!("value {value} out of bounds for option \"fillfactor\"");
+                    let detail = "Valid values are between \"10\" and \"100\".";
+                    return Err(invalid(message).with_detail(detail));
+                }
+            }
+            _ => others.push((name, value)),
+        }
+    }
+    let engine = given.engine.unwrap_or(engine);
+    let own = ENGINES.iter().find(|(of, _)| *of == engine);
+    let own = own.map_or(&[][..], |(_, names)| names);
+    for (name, value) in others {
+        if !own.contains(&&*name) {
+            let message = format!("unrecognized parameter \"{name}\"");
+            let mut known = own.to_vec();
+            known.extend(["audit", "engine", "fillfactor"]);
+            known.sort_unstable();
+            let hint = format!(
+                "The parameters of a table with the engine {} are {}.",
+                engine.name(),
+                known.join(", ")
+            );
+            return Err(invalid(message).with_hint(hint));
+        }
+        if value != RESET {
+            given.of_engine.push((name.clone(), value));
+        }
+        given.names_of_engine.push(name);
+    }
+    given.of_engine.sort();
+    Ok(given)
+}
+
+fn engine_of(name: &str) -> Result<Engine> {
+    let mut known = ENGINES.iter().map(|(engine, _)| *engine);
+    if let Some(engine) = known.find(|engine| engine.name() == name) {
+        return Ok(engine);
+    }
+    let names = ENGINES.iter().map(|(engine, _)| engine.name());
+    let hint = format!("Engines are: {}.", names.collect::<Vec<_>>().join(", "));
+    Err(Failure::unsupported(format!("the engine \"{name}\"")).with_hint(hint))
+}
+
+#[cfg(test)]
+mod tests {
+    use sqlparser::ast::{AlterTableOperation, Statement as Ast};
+
+    use super::*;
+    use nodedb_sql::parse::{Statement, parse};
+
+    fn altered(text: &str) -> Vec<Result<Option<bool>>> {
+        let statement = parse(text).expect(text).remove(0).statement;
+        let Statement::Sql(statement) = statement else {
+            panic!("{text} is {statement:?}");
+        };
+        let Ast::AlterTable(altered) = *statement else {
+            panic!("{text} is {statement:?}");
+        };
+        let of_one = |operation: &AlterTableOperation| match operation {
+            AlterTableOperation::SetOptionsParens { options } => {
+                read(options, Engine::DocumentStrict).map(|given| given.is_audited)
+            }
+            other => panic!("{other:?}"),
+        };
+        altered.operations.iter().map(of_one).collect()
+    }
+
+    #[test]
+    fn options_are_set_and_reset() {
+        assert_eq!(
+            altered("ALTER TABLE t SET (audit = true)"),
+            [Ok(Some(true))]
+        );
+        assert_eq!(
+            altered("ALTER TABLE t SET (audit = off)"),
+            [Ok(Some(false))]
+        );
+        assert_eq!(altered("ALTER TABLE t SET (fillfactor = 70)"), [Ok(None)]);
+        assert_eq!(altered("ALTER TABLE t RESET (audit)"), [Ok(Some(false))]);
+        assert_eq!(
+            altered("alter table s.t reset (fillfactor, audit), set (audit = 'on')"),
+            [Ok(Some(false)), Ok(Some(true))]
+        );
+        for (text, code) in [
+            ("ALTER TABLE t SET (audit = maybe)", "22023"),
+            ("ALTER TABLE t SET (fillfactor = 5)", "22023"),
+            ("ALTER TABLE t RESET (nothing)", "22023"),
+            ("ALTER TABLE t SET (engine = nothing)", "0A000"),
+        ] {
+            let failure = altered(text).remove(0).expect_err(text);
+            assert_eq!(failure.code().code(), code, "{text}");
+        }
+    }
+
+    #[test]
+    fn other_words_stay_as_they_are() {
+        parse("SELECT reset (a) FROM t").expect("a call");
+        parse("ALTER TABLE t RESET ()").expect_err("no name");
+    }
+}

@@ -1,0 +1,156 @@
+//! The views and row policies that read a table, and whether an `ALTER TABLE` has changed their meaning.
+//!
+//! Their text can stay valid and still mean something else: a dropped column's name resolves to an outer query or to
+//! a document field, a renamed column captures a name, or a field's values move to a new column. [`Readers`] records
+//! what the names resolve to before the change, and compares after it.
+
+use std::sync::Arc;
+
+use nodedb_query::Resolution;
+use nodedb_types::access::{Authority, Policy};
+use nodedb_types::schema::View;
+use nodedb_types::{Collection, CollectionId, DataType, RelationName};
+
+use crate::ddl::change::Changer;
+
+/// A policy, by its table and its name.
+pub type PolicyName = (RelationName, String);
+
+/// A name that an operation gives to a column.
+pub enum NewName {
+    Added(String),
+    Renamed(String),
+}
+
+/// What the readers of a table meant before an operation.
+pub struct Readers {
+    table: RelationName,
+    /// Set only for a document collection, where the name was a field until now.
+    new_name: Option<NewName>,
+    views: Vec<(CollectionId, Vec<Resolution>)>,
+    /// The types that the views gave. A view of an older release may have recorded others.
+    view_types: Vec<(CollectionId, Vec<DataType>)>,
+    policies: Vec<(PolicyName, Vec<Resolution>)>,
+}
+
+impl Readers {
+    /// The caller holds the table, so no reader is created meanwhile.
+    pub fn of(changer: &Changer, table: &Collection, new_name: Option<NewName>) -> Readers {
+        let catalog = changer.catalog();
+        let is_read = |reads: &[(RelationName, usize)]| reads.iter().any(|r| r.0 == table.name);
+        let views = catalog.all_views().filter(|view| is_read(&view.reads));
+        let views: Vec<_> = views.collect();
+        let view_types = views
+            .iter()
+            .filter_map(|view| Some((view.id, types_of(changer, view)?)));
+        let views = views
+            .iter()
+            .filter_map(|view| Some((view.id, of_view(changer, view)?)));
+        let mut policies = Vec::new();
+        for owner in catalog.all_collections() {
+            for policy in &owner.policies.all {
+                let mut conditions = [&policy.using, &policy.check].into_iter().flatten();
+                if (owner.id == table.id || conditions.any(|c| is_read(&c.reads)))
+                    && let Some(resolutions) = of_policy(changer, owner, policy)
+                {
+                    policies.push(((owner.name.clone(), policy.name.clone()), resolutions));
+                }
+            }
+        }
+        Readers {
+            table: table.name.clone(),
+            new_name: new_name.filter(|_| table.document().is_some()),
+            views: views.collect(),
+            view_types: view_types.collect(),
+            policies,
+        }
+    }
+
+    /// Whether a view binds no more, or gives other types.
+    pub fn is_view_retyped(&self, changer: &Changer, view: &Arc<View>) -> bool {
+        let before = self.view_types.iter().find(|(id, _)| *id == view.id);
+        types_of(changer, view).is_none_or(|types| match before {
+            Some((_, before)) => types != *before,
+            None => !types.iter().eq(view.columns.iter().map(|(_, t)| t)),
+        })
+    }
+
+    /// Whether a view still binds, but with another meaning.
+    pub fn is_view_changed(&self, changer: &Changer, view: &Arc<View>) -> bool {
+        let before = self.views.iter().find(|(id, _)| *id == view.id);
+        let both = before.zip(of_view(changer, view));
+        both.is_some_and(|((_, before), after)| self.differ(before, &after, true))
+    }
+
+    /// The policies that still bind, but with another meaning.
+    pub fn changed_policies(&self, changer: &Changer) -> Vec<PolicyName> {
+        let catalog = changer.catalog();
+        let changed = |((table, name), before): &(PolicyName, Vec<Resolution>)| {
+            let owner = catalog.collection(table)?;
+            let policy = owner.policies.all.iter().find(|p| p.name == *name)?;
+            let after = of_policy(changer, owner, policy)?;
+            let differ = self.differ(before, &after, *table == self.table);
+            differ.then(|| (table.clone(), name.clone()))
+        };
+        self.policies.iter().filter_map(changed).collect()
+    }
+
+    /// `is_own`: a field whose table is not recorded may belong to the altered table.
+    fn differ(&self, before: &[Resolution], after: &[Resolution], is_own: bool) -> bool {
+        let is_same = |(before, after)| before == after || self.follows_field(before, after);
+        before.len() != after.len()
+            || !before.iter().zip(after).all(is_same)
+            || after.iter().any(|after| self.misses_field(after, is_own))
+    }
+
+    /// Whether a name of a field now resolves to the column that has taken over the field's values.
+    fn follows_field(&self, before: &Resolution, after: &Resolution) -> bool {
+        match (&self.new_name, before, after) {
+            (
+                Some(NewName::Added(added)),
+                Resolution::Field { origin, name, .. },
+                Resolution::Column { origin: now, .. },
+            ) => origin == now && name.as_ref() == Some(added),
+            _ => false,
+        }
+    }
+
+    /// Whether a name still looks in the document for a field that is stored in a column from now on.
+    fn misses_field(&self, after: &Resolution, is_own: bool) -> bool {
+        let (
+            Some(NewName::Added(new) | NewName::Renamed(new)),
+            Resolution::Field { table, name, .. },
+        ) = (&self.new_name, after)
+        else {
+            return false;
+        };
+        table.as_ref().map_or(is_own, |table| *table == self.table)
+            && name.as_ref().is_none_or(|name| name == new)
+    }
+}
+
+fn types_of(changer: &Changer, view: &Arc<View>) -> Option<Vec<DataType>> {
+    let types = changer.bind_as(Authority::of_node(), |context| {
+        nodedb_query::view_types(view, context)
+    });
+    types.ok()
+}
+
+fn of_view(changer: &Changer, view: &Arc<View>) -> Option<Vec<Resolution>> {
+    let resolved = changer.bind(|context| nodedb_query::view_resolutions(view, context));
+    resolved.ok()
+}
+
+fn of_policy(
+    changer: &Changer,
+    table: &Arc<Collection>,
+    policy: &Policy,
+) -> Option<Vec<Resolution>> {
+    let mut all = Vec::new();
+    for condition in [&policy.using, &policy.check].into_iter().flatten() {
+        let resolved =
+            changer.bind(|context| nodedb_query::policy_resolutions(table, condition, context));
+        all.extend(resolved.ok()?);
+    }
+    Some(all)
+}

@@ -1,0 +1,359 @@
+//! Another collection in the place of one: for `TRUNCATE`, and for what `ALTER TABLE` does to every row.
+//!
+//! The new collection is made under an id that nobody knows and filled in commits of its own, beside the
+//! old one's readers. The transaction's commit puts it under the old one's name, so a million rows need no
+//! more memory than a few, and a crash or a rollback leaves nothing behind. A transaction whose snapshot is
+//! older than that commit can see neither the old rows nor all of the new ones, so it cannot use the table
+//! any more (40001). Change streams move to the new collection ([`stream_history`]).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use arrow::array::AsArray;
+use arrow::datatypes::Int64Type;
+use futures::StreamExt;
+use nodedb_bridge::plan::SchemaStep;
+use nodedb_bridge::port::TableEvent;
+use nodedb_query::catalog::{qualified, quoted};
+use nodedb_query::denied;
+use nodedb_query::plan::{Folded, Plan, WriteSource};
+use nodedb_types::access::{Access, ObjectKind, Privilege};
+use nodedb_types::failure::Object;
+use nodedb_types::{
+    Collection, CollectionId, Failure, Index, IndexId, RelationName, Result, SqlState, Value,
+};
+use sqlparser::ast;
+
+use crate::catalog::job::Job;
+use crate::catalog::pending::Change;
+use crate::catalog::{Snapshot, boot, store, stream_history, system};
+use crate::ddl::change::{self, Changer, Outcome, everywhere};
+use crate::ddl::index::entries::{not_unique, write_alone};
+use crate::ddl::stop::Stop;
+use crate::ddl::{comment, sequence};
+use crate::execute::read;
+use crate::write::RunAs;
+use nodedb_sql::parse;
+
+/// The old collection's name while its rows are read, which no statement can say.
+const SOURCE: &str = "........old........";
+
+/// Columns and the SQL of their values in terms of the old rows; other columns get their defaults.
+pub type Values = Vec<(usize, String)>;
+
+/// The values of columns as they are; generated ones are computed again.
+pub fn same(collection: &Collection, columns: impl Iterator<Item = usize>) -> Values {
+    let value = |at: usize| (at, quoted(&collection.columns[at].name));
+    let given = columns.filter(|at| !collection.columns[*at].is_generated);
+    given.map(value).collect()
+}
+
+/// Puts a collection as `new` defines it in the place of `old`, which the transaction has alone. It gets an
+/// id of its own; positions of columns mean the same in both. `values`: `None` leaves it without rows.
+pub async fn replace(
+    changer: &Changer,
+    old: &Arc<Collection>,
+    mut new: Collection,
+    values: Option<&Values>,
+    stop: &mut Stop,
+) -> Result<()> {
+    changer.fit_to_engine(&mut new)?;
+    let catalog = changer.catalog();
+    if values.is_some() {
+        check_snapshot(changer)?;
+    }
+    // What refers to its rows has locked them in the old collection.
+    let others = catalog.references_to(old.id).map(|(of, _)| of.id);
+    let others: BTreeSet<_> = others.filter(|id| *id != old.id).collect();
+    for id in &others {
+        changer.have(*id, stop).await?;
+    }
+    let worker = changer.worker();
+    let lock = stop.unless(worker.node.changes.lock()).await?;
+    let first = CollectionId::FIRST_USER.0;
+    new.id = CollectionId(boot::next_id(worker, "collection", first).await?);
+    drop(lock);
+    new.added = None;
+    comment::prune(&mut new);
+    let to_itself = new.references.iter_mut().filter(|r| r.to == old.id);
+    to_itself.for_each(|reference| reference.to = new.id);
+    let new = Arc::new(new);
+    changer.note(Change::MakeHidden(new.id));
+    let step = SchemaStep::CreateCollection(Arc::new(new.of_cores()));
+    everywhere(worker, &step).await?;
+    if let Some(values) = values {
+        let node = &worker.node;
+        let (name, now) = (old.name.to_string(), node.clock.now());
+        let job = node
+            .jobs
+            .start("rewrite table", name, now, changer.caller.info.role, 1);
+        let filled = stop.unless(fill(changer, old, &new, values, &job)).await;
+        let filled = filled.flatten();
+        job.finish(filled.as_ref().map(|_| ()));
+        filled?;
+    }
+    let event = match values {
+        Some(_) => TableEvent::Reset,
+        None => TableEvent::Truncate,
+    };
+    stream_history::record(changer, old.id, new.id, event).await?;
+    put_in_place(changer, &catalog, old, &new, stop).await
+}
+
+/// Copies the rows, as the change's transaction sees them.
+async fn fill(
+    changer: &Changer,
+    old: &Collection,
+    new: &Collection,
+    values: &Values,
+    job: &Job,
+) -> Result<()> {
+    let count = format!("SELECT count(*) FROM {}", qualified(&old.name));
+    let counted = changer.first_row(&old.name, &count).await?;
+    let total = counted.map_or(0, |row| row.column(0).as_primitive::<Int64Type>().value(0));
+    // The role may read and write all of the table for this. Whatever else an expression needs is its own matter.
+    let own = Access::of(changer.caller.info.role);
+    // Keys that refer to others, or are referred to, stay; who changes them looks at them afterwards.
+    let source = Collection {
+        name: old.name.beside(SOURCE),
+        key_name: Some(SOURCE.to_owned()),
+        access: own.clone(),
+        policies: Default::default(),
+        ..old.clone()
+    };
+    let target = Collection {
+        references: Vec::new(),
+        access: own,
+        policies: Default::default(),
+        ..new.clone()
+    };
+    let catalog = changer.catalog();
+    let catalog = catalog.without_collection(old.id);
+    let catalog = catalog.with_collection(Arc::new(source));
+    let catalog = Arc::new(catalog.with_collection(Arc::new(target)));
+    let columns = values.iter().map(|(at, _)| quoted(&new.columns[*at].name));
+    let columns: Vec<String> = columns.collect();
+    let columns = match &columns[..] {
+        [] => String::new(),
+        named => format!("({})", named.join(", ")),
+    };
+    let values: Vec<&str> = values.iter().map(|(_, value)| value.as_str()).collect();
+    let text = format!(
+        "INSERT INTO {} {columns} OVERRIDING SYSTEM VALUE SELECT {} FROM {} AS {}",
+        qualified(&old.name),
+        values.join(", "),
+        qualified(&old.name.beside(SOURCE)),
+        quoted(&old.name),
+    );
+    let insert = parse::one(&text)?;
+    copy(changer, catalog, &insert, new, |done| {
+        job.report(0, done, done.max(total as u64));
+    })
+    .await
+    .map(drop)
+}
+
+/// Writes the rows of an `INSERT … SELECT` to a collection that nobody else knows yet, in commits of their
+/// own; gives their number.
+async fn copy(
+    changer: &Changer,
+    catalog: Arc<Snapshot>,
+    insert: &ast::Statement,
+    new: &Collection,
+    report: impl Fn(u64),
+) -> Result<u64> {
+    let mut caller = changer.reader();
+    let planned = RunAs::role_of(&caller).plan_over(catalog, &mut caller, insert, Vec::new());
+    let Plan::Write(plan) = planned? else {
+        return Err(Failure::internal("a write became a read"));
+    };
+    let (WriteSource::Read { read, sink }, true) = (plan.source, plan.watched.is_empty()) else {
+        return Err(Failure::internal("a copy of a table that is no plain one"));
+    };
+    let mut done = 0;
+    let mut batches = read::start(caller.clone(), *read).await?;
+    while let Some(batch) = batches.next().await {
+        let Folded::Writes(rows) = sink.fold(&batch?)? else {
+            return Err(Failure::internal("a copy that changes rows"));
+        };
+        done += rows.len() as u64;
+        caller.settle_sequences().await?;
+        let written = write_alone(&caller.worker, new.id, rows).await;
+        written.map_err(|failure| not_unique(&new.key_name(), failure))?;
+        report(done);
+    }
+    Ok(done)
+}
+
+/// `CREATE TABLE … AS`: a new collection with the rows of a query; gives their number.
+pub async fn create_as(
+    changer: &Changer,
+    collection: Collection,
+    query: Box<ast::Query>,
+    if_not_exists: bool,
+    stop: &mut Stop,
+) -> Result<(Outcome, u64)> {
+    check_snapshot(changer)?;
+    let name = collection.name.clone();
+    let (schema, kind) = (collection.name.schema(), ObjectKind::Table);
+    let collection = Collection {
+        access: changer.access_of_new(kind, schema),
+        ..collection
+    };
+    let made = change::create_collection(changer, collection, Vec::new(), if_not_exists, stop);
+    let made = made.await?;
+    if made != Outcome::Done {
+        return Ok((made, 0));
+    }
+    let mut insert = parse::one(&format!("INSERT INTO {} SELECT 1", qualified(&name)))?;
+    if let ast::Statement::Insert(insert) = &mut insert
+        && let Some(source) = &mut insert.source
+    {
+        // In parentheses, VALUES is a query like any other and not a list of writes by key.
+        *source.body = ast::SetExpr::Query(query);
+    }
+    let catalog = changer.catalog();
+    let new = catalog.require(&name)?.clone();
+    changer.note(Change::FillCollection(new.id));
+    // Its query reads what the role may read.
+    let copied = copy(changer, catalog, &insert, &new, |_| {});
+    Ok((made, stop.unless(copied).await??))
+}
+
+/// Refuses rows that are committed beside the transaction to one that would not see them.
+fn check_snapshot(changer: &Changer) -> Result<()> {
+    match changer.command.within.keeps_snapshot {
+        false => Ok(()),
+        true => Err(Failure::unsupported(
+            "rewriting a table in a transaction that keeps its snapshot",
+        )
+        .with_hint("Use a transaction at READ COMMITTED.")),
+    }
+}
+
+/// The new collection takes the place of the old one in the catalog, with its indexes, sequences and all
+/// that refers to it.
+async fn put_in_place(
+    changer: &Changer,
+    catalog: &Snapshot,
+    old: &Collection,
+    new: &Arc<Collection>,
+    stop: &mut Stop,
+) -> Result<()> {
+    let key = |id: u32| Value::Int8(i64::from(id));
+    if changer.delete(system::COLLECTIONS, key(old.id.0)).await? == 0 {
+        return Err(change::dropped());
+    }
+    let row = store::row_write(system::COLLECTIONS, &system::collection_row(new)?)?;
+    changer.write(system::COLLECTIONS, vec![row]).await?;
+    changer.note(Change::DropCollection(old.id));
+    changer.note(Change::MakeCollection(new.clone()));
+    changer.note(Change::FillCollection(new.id));
+    for index in catalog.indexes_of(old.id) {
+        changer.delete(system::INDEXES, key(index.id.0)).await?;
+        if let Some(unique) = index.unique {
+            changer.note(Change::DropHidden(unique.entries));
+        }
+        let index = Index {
+            id: IndexId(0),
+            collection: new.id,
+            ..Index::clone(index)
+        };
+        change::build_index(changer, new, index, stop).await?;
+    }
+    for (of, _) in catalog.references_to(old.id) {
+        if of.id == old.id {
+            continue;
+        }
+        // Another of its foreign keys may have been changed already.
+        let now = changer.catalog();
+        let Some(of) = now.collection_by_id(of.id) else {
+            continue;
+        };
+        let mut changed = Collection::clone(of);
+        let references = changed.references.iter_mut().filter(|r| r.to == old.id);
+        references.for_each(|reference| reference.to = new.id);
+        changer.replace(changed).await?;
+    }
+    sequence::follow(changer, old.id, new.id, stop).await
+}
+
+/// What `ADD PRIMARY KEY` says of a row that has a NULL there.
+pub fn nulls_in(collection: &Collection, failure: Failure) -> Failure {
+    let column = failure.object().column.clone();
+    let Some(column) = column.filter(|_| failure.code() == SqlState::NotNullViolation) else {
+        return failure;
+    };
+    let table = &collection.name;
+    let message = format!("column \"{column}\" of relation \"{table}\" contains null values");
+    Failure::new(SqlState::NotNullViolation, message).with_object(Object {
+        table: Some(table.clone()),
+        column: Some(column),
+        constraint: None,
+    })
+}
+
+/// `TRUNCATE`: each table gets an empty one in its place.
+pub async fn truncate(
+    changer: &Changer,
+    names: Vec<RelationName>,
+    restart: bool,
+    cascade: bool,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let mut notices = Vec::new();
+    let mut tables: Vec<CollectionId> = Vec::new();
+    let may = |table: &Collection| {
+        let may = table.access.allows(ObjectKind::Table, &changer.who());
+        match may.has(Privilege::Truncate) {
+            true => Ok(()),
+            false => Err(denied("table", &table.name)),
+        }
+    };
+    for name in &names {
+        let id = changer.table(name, may, stop).await?.id;
+        if !tables.contains(&id) {
+            tables.push(id);
+        }
+    }
+    let mut at = 0;
+    while at < tables.len() {
+        changer.have(tables[at], stop).await?;
+        changer.command.open.check_settled(tables[at])?;
+        let catalog = changer.catalog();
+        for (of, _) in catalog.references_to(tables[at]) {
+            if tables.contains(&of.id) {
+                continue;
+            }
+            if !cascade {
+                let to = catalog.collection_by_id(tables[at]);
+                let to = to.map_or("", |to| &to.name);
+                return Err(Failure::new(
+                    SqlState::FeatureNotSupported,
+                    "cannot truncate a table referenced in a foreign key constraint",
+                )
+                .with_detail(format!("Table \"{}\" references \"{to}\".", of.name))
+                .with_hint(format!(
+                    "Truncate table \"{}\" at the same time, or use TRUNCATE ... CASCADE.",
+                    of.name
+                )));
+            }
+            may(of)?;
+            let notice = format!("truncate cascades to table \"{}\"", of.name);
+            notices.push(Failure::new(SqlState::SuccessfulCompletion, notice));
+            tables.push(of.id);
+        }
+        at += 1;
+    }
+    for id in tables {
+        let catalog = changer.catalog();
+        let Some(old) = catalog.collection_by_id(id) else {
+            continue;
+        };
+        if restart {
+            sequence::restart_owned(changer, id, stop).await?;
+        }
+        replace(changer, old, Collection::clone(old), None, stop).await?;
+    }
+    Ok(Outcome::noted(notices))
+}

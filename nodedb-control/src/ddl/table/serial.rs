@@ -1,0 +1,290 @@
+//! Columns with a sequence of their own: `serial` and its like, and `GENERATED … AS IDENTITY`.
+//!
+//! As in PostgreSQL they are columns of an integer type that are NOT NULL, with a default that calls the
+//! sequence. [`expand`] writes that out before the table is understood.
+
+use nodedb_query::catalog::{qualified, quoted};
+use nodedb_types::limits::NAME_BYTES_MAX;
+use nodedb_types::name::PUBLIC;
+use nodedb_types::schema::Identity;
+use nodedb_types::sequence::{Owner, Sequence};
+use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SequenceId, SqlState};
+use sqlparser::ast::{self, ColumnDef, ColumnOption, ColumnOptionDef, CreateTable};
+use sqlparser::parser::Parser;
+use sqlparser::tokenizer::Token;
+
+use crate::catalog::Snapshot;
+use nodedb_sql::spelling::is_word;
+use nodedb_sql::statement::sequence::{self, Options};
+use nodedb_sql::tokens::{DIALECT, LineStarts, tokenize};
+
+/// A column that is to get a sequence.
+pub struct SerialColumn {
+    pub(super) column: usize,
+    identity: Option<Identity>,
+    options: Options,
+}
+
+fn contradiction(what: &str, column: &ColumnDef, table: &CreateTable) -> Failure {
+    let (column, table) = (&column.name.value, &table.name);
+    Failure::new(
+        SqlState::SyntaxError,
+        format!("{what} for column \"{column}\" of table \"{table}\""),
+    )
+}
+
+/// The integer type behind `serial` and its like.
+fn serial_type(written: &ast::DataType) -> Option<ast::DataType> {
+    let ast::DataType::Custom(name, modifiers) = written else {
+        return None;
+    };
+    if !modifiers.is_empty() {
+        return None;
+    }
+    Some(match name.to_string().to_lowercase().as_str() {
+        "smallserial" | "serial2" => ast::DataType::SmallInt(None),
+        "serial" | "serial4" => ast::DataType::Integer(None),
+        "bigserial" | "serial8" => ast::DataType::BigInt(None),
+        _ => return None,
+    })
+}
+
+/// What an option says if it is `GENERATED … AS IDENTITY`.
+fn identity(option: &ColumnOption) -> Option<(Identity, Options)> {
+    let ColumnOption::DialectSpecific(tokens) = option else {
+        return None;
+    };
+    let mut parser = Parser::new(&DIALECT).with_tokens(tokens.clone());
+    let (is_always, options) = sequence::identity(&mut parser).ok()??;
+    let identity = match is_always {
+        true => Identity::Always,
+        false => Identity::ByDefault,
+    };
+    Some((identity, options))
+}
+
+/// A `CREATE TABLE` with plain columns in place of those that get a sequence, and these.
+pub fn expand(create: &CreateTable) -> Result<(CreateTable, Vec<SerialColumn>)> {
+    let mut plain = create.clone();
+    let mut found = Vec::new();
+    for (at, column) in plain.columns.iter_mut().enumerate() {
+        let wrong = |what: &str| contradiction(what, &create.columns[at], create);
+        let mut identities = Vec::new();
+        column.options.retain(|option| {
+            let identity = identity(&option.option);
+            let is_identity = identity.is_some();
+            identities.extend(identity);
+            !is_identity
+        });
+        let has = |test: fn(&ColumnOption) -> bool| column.options.iter().any(|o| test(&o.option));
+        let has_default = has(|o| matches!(o, ColumnOption::Default(_)));
+        let is_nullable = has(|o| matches!(o, ColumnOption::Null));
+        let serial = serial_type(&column.data_type);
+        let (identity, options) = match (identities.pop(), &serial) {
+            (None, None) => continue,
+            (None, Some(_)) if has_default => {
+                return Err(wrong("multiple default values specified"));
+            }
+            (None, Some(_)) => (None, Options::default()),
+            (Some(_), _) if !identities.is_empty() => {
+                return Err(wrong("multiple identity specifications"));
+            }
+            (Some(_), serial) if has_default || serial.is_some() => {
+                return Err(wrong("both default and identity specified"));
+            }
+            (Some((identity, options)), _) => (Some(identity), options),
+        };
+        if has(|o| matches!(o, ColumnOption::Generated { .. })) {
+            return Err(wrong(match identity {
+                Some(_) => "both identity and generation expression specified",
+                None => "both default and generation expression specified",
+            }));
+        }
+        if is_nullable {
+            return Err(wrong("conflicting NULL/NOT NULL declarations"));
+        }
+        column.data_type = serial.unwrap_or_else(|| column.data_type.clone());
+        column.options.push(ColumnOptionDef {
+            name: None,
+            option: ColumnOption::NotNull,
+        });
+        found.push(SerialColumn {
+            column: at,
+            identity,
+            options,
+        });
+    }
+    Ok((plain, found))
+}
+
+/// `table_column_seq`, each name cut so that the whole is one, as PostgreSQL does.
+fn stem(table: &str, column: &str, behind: &str) -> String {
+    let (mut table, mut column) = (table.to_owned(), column.to_owned());
+    while table.len() + column.len() + behind.len() + 1 > NAME_BYTES_MAX {
+        match table.len() > column.len() {
+            true => table.pop(),
+            false => column.pop(),
+        };
+    }
+    format!("{table}_{column}{behind}")
+}
+
+/// The sequences of a new table's columns, their ids still to be drawn. The columns get their defaults.
+pub fn sequences(
+    collection: &mut Collection,
+    columns: &[SerialColumn],
+    catalog: &Snapshot,
+) -> Result<Vec<Sequence>> {
+    let mut sequences: Vec<Sequence> = Vec::with_capacity(columns.len());
+    for serial in columns {
+        let column = &collection.columns[serial.column];
+        let name = match serial.options.name() {
+            Some(name) => catalog.new_relation(name)?,
+            None => {
+                let own = collection.relation_names();
+                let is_taken = |name: &RelationName| {
+                    catalog.has_relation(name)
+                        || own.contains(name)
+                        || sequences.iter().any(|s| s.name == *name)
+                };
+                let behind = |n: u64| match n {
+                    0 => "_seq".to_owned(),
+                    n => format!("_seq{n}"),
+                };
+                let names = (0..u64::MAX).map(|n| {
+                    let name = stem(&collection.name, &column.name, &behind(n));
+                    collection.name.beside(name)
+                });
+                let mut free = names.filter(|name| !is_taken(name));
+                free.next().unwrap_or_else(|| collection.name.clone())
+            }
+        };
+        let mut sequence = new(name);
+        let first = serial.options.define(
+            &mut sequence,
+            None,
+            Some(column.data_type),
+            nodedb_query::data_type,
+        )?;
+        sequence.first = first.unwrap_or(sequence.start);
+        sequence.owner = Some(Owner {
+            collection: collection.id,
+            column: serial.column,
+            is_identity: serial.identity.is_some(),
+        });
+        let column = &mut collection.columns[serial.column];
+        column.identity = serial.identity;
+        column.default = Some(next_value(&sequence.name));
+        sequences.push(sequence);
+    }
+    Ok(sequences)
+}
+
+/// A sequence as it is without options.
+pub fn new(name: RelationName) -> Sequence {
+    Sequence {
+        id: SequenceId(0),
+        name,
+        data_type: DataType::Int8,
+        start: 1,
+        increment: 1,
+        min: 1,
+        max: i64::MAX,
+        cache: 1,
+        is_cycle: false,
+        owner: None,
+        values: 0,
+        first: 1,
+        comments: Default::default(),
+        access: Default::default(),
+    }
+}
+
+/// A sequence as a default names it: what is kept means the same to every session.
+fn literal(name: &RelationName) -> String {
+    let shown = match name.schema() {
+        PUBLIC => quoted(name),
+        _ => qualified(name),
+    };
+    format!("'{}'::regclass", shown.replace('\'', "''"))
+}
+
+fn next_value(sequence: &RelationName) -> String {
+    format!("nextval({})", literal(sequence))
+}
+
+/// The relation that a name in a default means which the catalog keeps.
+pub fn kept(schema: Option<&str>, name: &str) -> RelationName {
+    RelationName::new(schema.unwrap_or(PUBLIC), name)
+}
+
+/// The sequences that a default calls, and its text with their names as the catalog keeps them. `meant`: the
+/// relation that a schema and a name mean.
+pub fn called(
+    default: &str,
+    meant: impl Fn(Option<&str>, &str) -> RelationName,
+) -> (Vec<RelationName>, String) {
+    let Ok(tokens) = tokenize(default) else {
+        return (Vec::new(), default.to_owned());
+    };
+    let places: Vec<usize> = (0..tokens.len())
+        .filter(|&i| !matches!(tokens[i].token, Token::Whitespace(_)))
+        .collect();
+    let token = |n: usize| places.get(n).map_or(&Token::EOF, |&i| &tokens[i].token);
+    let mut starts = LineStarts::new(default);
+    let (mut names, mut text, mut kept) = (Vec::new(), String::new(), 0);
+    for n in 0..places.len() {
+        let calls = ["nextval", "currval", "setval"];
+        let is_call = calls.iter().any(|name| is_word(token(n), name));
+        if let (true, Token::LParen, Token::SingleQuotedString(name)) =
+            (is_call, token(n + 1), token(n + 2))
+            && let Ok((schema, name)) = nodedb_query::catalog::relation_name(name)
+        {
+            let name = meant(schema.as_deref(), &name);
+            let is_cast = *token(n + 3) == Token::DoubleColon && is_word(token(n + 4), "regclass");
+            let last = places[if is_cast { n + 4 } else { n + 2 }];
+            text.push_str(&default[kept..starts.byte(tokens[places[n + 2]].span.start)]);
+            text.push_str(&literal(&name));
+            kept = starts.byte(tokens[last].span.end);
+            names.push(name);
+        }
+    }
+    text.push_str(&default[kept..]);
+    (names, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn defaults_tell_their_sequences() {
+        let (names, text) = called("nextval('public.s') + 1", kept);
+        assert_eq!(
+            (names, text.as_str()),
+            (vec!["s".into()], "nextval('s'::regclass) + 1")
+        );
+        let (names, text) = called("nextval('public.\"S x\"'::REGCLASS)", kept);
+        assert_eq!(
+            (names, text.as_str()),
+            (vec!["S x".into()], "nextval('\"S x\"'::regclass)")
+        );
+        let (names, text) = called("nextval('o.s')", kept);
+        assert_eq!(
+            (names, text.as_str()),
+            (
+                vec![RelationName::new("o", "s")],
+                "nextval('o.s'::regclass)"
+            )
+        );
+        let other = "'nextval(''s'')' || 'é'";
+        assert_eq!(called(other, kept), (Vec::new(), other.to_owned()));
+    }
+
+    #[test]
+    fn names_are_cut_at_the_longer_part() {
+        assert_eq!(stem("t", "id", "_seq"), "t_id_seq");
+        let name = stem(&"t".repeat(60), "id", "_seq");
+        assert_eq!(name, format!("{}_id_seq", "t".repeat(56)));
+    }
+}

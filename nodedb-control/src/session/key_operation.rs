@@ -1,0 +1,240 @@
+//! Rows by their keys for protocols that have commands of their own, instead of SQL.
+
+use std::sync::Arc;
+
+use nodedb_bridge::key_operation::{PlacedProgram, Program};
+use nodedb_query::catalog::qualified;
+use nodedb_types::access::{ObjectKind, Privilege};
+use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState};
+
+use super::{Pins, Session};
+use crate::ddl::table::key_value;
+use crate::node::Counters;
+use crate::write::batch::{Kind, Outcome};
+use crate::write::key_operation::{self, On};
+
+/// Tables that programs work on, with what the session's role may do there.
+#[derive(Clone)]
+pub struct Tables {
+    catalog_version: u64,
+    on: On,
+    pins: Pins,
+    /// The first of them, whose key places the rows of all.
+    first: Arc<Collection>,
+    /// Why rows cannot be read, and why they cannot be written.
+    denied: [Option<Failure>; 2],
+}
+
+/// A table as programs expect it.
+pub struct Shape {
+    pub name: RelationName,
+    pub columns: &'static [(&'static str, DataType)],
+}
+
+impl Session {
+    /// The tables of these names, or `None` when the first is not there. They are looked up again when the catalog
+    /// has changed. Fails with 42809 when one of them has another definition.
+    pub fn tables<const N: usize>(
+        &self,
+        known: Option<&Tables>,
+        shapes: impl Fn() -> [Shape; N],
+    ) -> Result<Option<Tables>> {
+        let catalog_version = self.catalog_version();
+        if let Some(known) = known.filter(|known| known.catalog_version == catalog_version) {
+            return Ok(Some(known.clone()));
+        }
+        let shapes = shapes();
+        let catalog = self.catalog();
+        let who = self.who();
+        let (mut all, mut denied) = (Vec::new(), [None, None]);
+        for shape in &shapes {
+            let Some(table) = catalog.collection(&shape.name) else {
+                break;
+            };
+            check(table, shape)?;
+            let has_others = table.policies.is_enabled
+                && table.policies.hold_for(&table.access, &who)
+                || table.is_audited
+                || catalog
+                    .indexes_of(table.id)
+                    .any(|index| index.unique.is_some())
+                || catalog.references_to(table.id).next().is_some();
+            if has_others {
+                return Err(other_definition(&shape.name));
+            }
+            let allowed = table.access.allows(ObjectKind::Table, &who);
+            let has = |privileges: &[Privilege]| privileges.iter().all(|p| allowed.has(*p));
+            let writes = [Privilege::Insert, Privilege::Update, Privilege::Delete];
+            for (denied, may) in denied
+                .iter_mut()
+                .zip([has(&[Privilege::Select]), has(&writes)])
+            {
+                if !may && denied.is_none() {
+                    *denied = Some(nodedb_query::denied("table", &table.name));
+                }
+            }
+            all.push(table.clone());
+        }
+        let Some(first) = all.first().cloned() else {
+            return Ok(None);
+        };
+        if let Some(schema) = shapes.first().map(|shape| shape.name.schema()) {
+            catalog.check_uses(Some(schema))?;
+        }
+        Ok(Some(Tables {
+            catalog_version,
+            on: On {
+                collections: all.iter().map(|table| table.id).collect(),
+                is_lazy: key_value::is_lazy(&first),
+            },
+            pins: all.iter().map(|table| (table.id, table.version)).collect(),
+            first,
+            denied,
+        }))
+    }
+
+    /// A program on the rows of one key. `key`: bytes of the key of its row in the first table.
+    pub fn placed(&self, tables: &Tables, key: &[u8], program: Arc<dyn Program>) -> PlacedProgram {
+        let facts = &self.worker.node.facts;
+        PlacedProgram {
+            shard: tables.first.shard_of(key, facts.key_seed, facts.shards),
+            program,
+        }
+    }
+
+    /// Runs programs in a batch with those of other sessions. Those that write count one by one. `None`: they have
+    /// to run by themselves. `bytes`: of their requests.
+    pub async fn run_in_batch(
+        &self,
+        tables: &Tables,
+        programs: impl Iterator<Item = PlacedProgram>,
+        bytes: usize,
+        command: &Arc<str>,
+        writes: bool,
+    ) -> Option<Vec<Outcome>> {
+        let [reading, writing] = &tables.denied;
+        let is_denied = reading.is_some()
+            || writes && (writing.is_some() || self.check_writable(command).is_err());
+        if is_denied || self.is_in_transaction() || tables.catalog_version != self.catalog_version()
+        {
+            return None;
+        }
+        let running = self.activity().run(command, &Arc::default());
+        let kind = Kind {
+            on: &tables.on,
+            catalog_version: tables.catalog_version,
+            writes,
+        };
+        let caller = || self.caller(tables.pins.clone(), &self.limits());
+        let outcomes = self.worker.batches.add(kind, programs, bytes, caller).await;
+        let counters = &self.worker.node.counters;
+        Counters::add(
+            &counters.statements,
+            outcomes.iter().flatten().count() as u64,
+        );
+        if let Some(Err(failure)) = outcomes.iter().flatten().find(|answer| answer.is_err()) {
+            Counters::add(&counters.failures, 1);
+            running.failed(failure);
+        }
+        Some(outcomes)
+    }
+
+    /// Runs programs that write, of which each may count without the others. Gives what has come of each.
+    pub async fn run_programs_apart(
+        &self,
+        tables: &Tables,
+        programs: &[PlacedProgram],
+        command: &Arc<str>,
+    ) -> Vec<Result<Box<[u8]>>> {
+        let counters = &self.worker.node.counters;
+        Counters::add(&counters.statements, programs.len() as u64);
+        let running = self.activity().run(command, &Arc::default());
+        let refused = tables.denied.iter().flatten().next().cloned();
+        let refused = refused.or_else(|| self.check_writable(command).err());
+        let found = match refused {
+            Some(failure) => programs.iter().map(|_| Err(failure.clone())).collect(),
+            None => {
+                let limits = self.limits();
+                let mut caller = self.caller(tables.pins.clone(), &limits);
+                caller.catalog_version = tables.catalog_version;
+                key_operation::run_apart(&caller, &tables.on, programs).await
+            }
+        };
+        if let Some(failure) = found.iter().find_map(|found| found.as_ref().err()) {
+            Counters::add(&counters.failures, 1);
+            running.failed(failure);
+        }
+        found
+    }
+
+    /// Runs programs as one statement. `command`: what the log and `pg_stat_activity` show.
+    pub async fn run_programs(
+        &self,
+        tables: &Tables,
+        programs: &[PlacedProgram],
+        command: &Arc<str>,
+        writes: bool,
+    ) -> Result<Vec<Box<[u8]>>> {
+        let counters = &self.worker.node.counters;
+        Counters::add(&counters.statements, programs.len() as u64);
+        let running = self.activity().run(command, &Arc::default());
+        let run = async {
+            let [reading, writing] = &tables.denied;
+            let denied = reading
+                .iter()
+                .chain(writing.iter().filter(|_| writes))
+                .next();
+            if let Some(failure) = denied {
+                return Err(failure.clone());
+            }
+            let limits = self.limits();
+            let mut caller = self.caller(tables.pins.clone(), &limits);
+            caller.catalog_version = tables.catalog_version;
+            if !writes {
+                return key_operation::look(&caller, &tables.on, programs).await;
+            }
+            self.check_writable(command)?;
+            key_operation::run(&caller, &tables.on, programs).await
+        };
+        let run = run.await;
+        if let Err(failure) = &run {
+            Counters::add(&counters.failures, 1);
+            running.failed(failure);
+        }
+        run
+    }
+}
+
+/// Fails with 42809 unless a table has these columns, the first ones being its key.
+fn check(table: &Collection, shape: &Shape) -> Result<()> {
+    let mut columns = table.columns.iter();
+    let same = shape.columns.iter().all(|(name, data_type)| {
+        let column = columns.next();
+        column.is_some_and(|column| {
+            column.name == *name
+                && column.data_type == *data_type
+                && !column.is_hidden
+                && !column.is_generated
+        })
+    });
+    let is_key = table
+        .key
+        .iter()
+        .enumerate()
+        .all(|(at, column)| at == *column);
+    let is_plain = table.checks.is_empty() && table.references.is_empty();
+    match same && columns.next().is_none() && is_key && table.has_key() && is_plain {
+        true => Ok(()),
+        false => Err(other_definition(&shape.name)),
+    }
+}
+
+fn other_definition(name: &RelationName) -> Failure {
+    let message = format!(
+        "table {} has another definition than the server gave it",
+        qualified(name)
+    );
+    Failure::new(SqlState::WrongObjectType, message).with_hint(
+        "Commands work without columns, constraints, policies and audits that were added.",
+    )
+}

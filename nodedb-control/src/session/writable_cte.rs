@@ -1,0 +1,84 @@
+//! Statements whose WITH clause writes.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use nodedb_query::Bound;
+use nodedb_query::catalog::{ResultColumn, VirtualTable};
+use nodedb_query::plan::{Command, Environment, Plan};
+use nodedb_types::{CollectionId, Failure, Result, Value};
+
+use super::compute::Planner;
+use super::execution::{Execution, Tag};
+use super::{Session, word};
+use crate::execute::cancel::Limits;
+use crate::sequence::calls::Calls;
+use crate::write::writable_cte::{self, Parts};
+
+struct Planned<'a> {
+    planner: Planner<'a>,
+    environment: Environment,
+    before: usize,
+}
+
+impl Parts for Planned<'_> {
+    fn before(&self) -> usize {
+        self.before
+    }
+
+    fn collections(&self) -> Vec<CollectionId> {
+        self.planner.bound.written_collections()
+    }
+
+    async fn plan(&self, at: usize, written: &[Arc<dyn VirtualTable>]) -> Result<Plan> {
+        let mut environment = self.environment.clone();
+        environment.written = written.to_vec();
+        self.planner.plan_part(at, &environment).await
+    }
+
+    fn written(&self, at: usize, rows: Vec<RecordBatch>) -> Result<Arc<dyn VirtualTable>> {
+        self.planner.bound.written(at, rows)
+    }
+
+    fn again(&self) {
+        self.planner.give_back();
+    }
+}
+
+impl Session {
+    /// `writes`: those of the WITH clause.
+    pub(super) async fn run_several(
+        &self,
+        bound: &Arc<Bound>,
+        writes: &[Command],
+        columns: Option<Arc<[ResultColumn]>>,
+        parameters: &Arc<[Value]>,
+        limits: &Limits,
+        sequences: Option<Arc<Calls>>,
+    ) -> Result<Execution> {
+        self.check_writable(word(writes[0]))?;
+        if bound.takes_locks() {
+            let what = "an advisory lock in a statement whose WITH clause writes";
+            return Err(Failure::unsupported(what));
+        }
+        let mut environment = self.environment();
+        environment.sequences = sequences.clone().map(|calls| calls as _);
+        let mut caller = self.caller(bound.pins().clone(), limits);
+        caller.sequences.clone_from(&sequences);
+        let parts = Planned {
+            planner: self.planner(bound, parameters, limits, sequences.as_ref()),
+            environment,
+            before: writes.len(),
+        };
+        let done = writable_cte::run(&caller, &parts).await?;
+        match bound.command() {
+            Command::Select => {
+                caller.settle_sequences().await?;
+                let columns = columns.unwrap_or_else(|| [].into());
+                let execution = Execution::ready(columns, Tag::Rows("SELECT"), done.returning);
+                Ok(execution.with_memory(done.memory))
+            }
+            command => Ok(self.written(command, columns, done)),
+        }
+    }
+}

@@ -1,0 +1,599 @@
+//! Transactions that clients begin and end.
+//!
+//! A statement of such a transaction writes at once: the cores lock its rows and keep what becomes of
+//! them ([`Within`]). The commit prepares and decides as that of a statement over several cores does
+//! ([`two_phase`]); where one core has all rows, that core commits in one step.
+//!
+//! At READ COMMITTED a write by key is decided on the newest version in place. Any other write has
+//! read first; when one of its rows was changed meanwhile, what it has written is taken back, its
+//! locks stay, and it runs again at a new snapshot, of which the client sees nothing.
+
+pub mod deadlock;
+pub mod locks;
+pub mod read_set;
+pub mod two_phase;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nodedb_bridge::clock::SnapshotGuard;
+use nodedb_bridge::plan::{
+    CommandNumber, Conclude, Expected, Outcome, SchemaStep, StagedRow, Undo, Validate, Within,
+};
+use nodedb_bridge::request::Op;
+use nodedb_types::{
+    CollectionId, CoreId, Failure, Result, SchemaVersion, ShardId, SqlState, TxnId,
+};
+
+use crate::catalog::pending::{Leftover, Pending};
+use crate::catalog::{Snapshot, audit, stream_history};
+use crate::node::Worker;
+use crate::session::Caller;
+use crate::transaction::locks::advisory;
+use crate::transaction::locks::table::Held;
+use crate::write::constraints::{Deferred, settle_deferred};
+pub(super) use crate::write::staged::{CONFLICT_TRIES, is_unseen_duplicate, stage, try_again};
+pub use crate::write::staged::{write, write_alone, write_system};
+use nodedb_sql::statement::transaction::Isolation;
+use read_set::Reads;
+
+/// Rows that a transaction writes at most for its cores to log them one after the other, which saves a flush
+/// and two messages. Larger ones are logged by all at once.
+const SMALL_ROWS_MAX: u64 = 256;
+
+/// How long a statement waits for a lock before it looks for a deadlock, unless the session says it.
+const DEADLOCK_AFTER_NS: u64 = 100_000_000;
+
+/// How long statements wait for locks.
+#[derive(Clone, Copy, Debug)]
+pub struct Patience {
+    /// Then they fail.
+    pub lock_timeout_ns: Option<u64>,
+    /// Then they look for a deadlock; `None`: never.
+    pub deadlock_after_ns: Option<u64>,
+}
+
+impl Default for Patience {
+    fn default() -> Patience {
+        Patience {
+            lock_timeout_ns: None,
+            deadlock_after_ns: Some(DEADLOCK_AFTER_NS),
+        }
+    }
+}
+
+struct Savepoint {
+    name: String,
+    /// The statement that followed it.
+    command: CommandNumber,
+}
+
+/// A transaction that has begun and not ended.
+pub struct Open {
+    pub id: TxnId,
+    worker: Rc<Worker>,
+    isolation: Cell<Isolation>,
+    /// Rows are locked by core and key. Set for a statement that runs again after a deadlock.
+    pub(crate) sorts_locks: Cell<bool>,
+    /// What all statements read at, from the first on, unless they read what is committed by then.
+    snapshot: RefCell<Option<SnapshotGuard>>,
+    /// The last statement's number.
+    last: Cell<CommandNumber>,
+    /// Statements whose rows are still being read, by number.
+    reading: Rc<RefCell<BTreeMap<CommandNumber, u32>>>,
+    savepoints: RefCell<Vec<Savepoint>>,
+    /// Statements that were taken back, from one number to another.
+    lost: Rc<RefCell<Vec<(CommandNumber, CommandNumber)>>>,
+    /// Those with rows that it has locked.
+    shards: RefCell<BTreeSet<ShardId>>,
+    /// Rows that were written, some more than once.
+    written: Cell<u64>,
+    /// `now()` of all its statements, microseconds since 1970.
+    pub now_us: i64,
+    pub schema: Pending,
+    pub deferred: Deferred,
+    reads: Reads,
+    /// Its table locks, by the statement that has taken them.
+    relations: RefCell<Vec<(CommandNumber, Held)>>,
+    /// Its advisory locks, by the statement that has taken them. They go with it.
+    advisory: RefCell<Vec<(CommandNumber, advisory::Held)>>,
+    /// It has rows of the audit log.
+    is_audited: Cell<bool>,
+}
+
+/// A statement of an open transaction.
+#[derive(Clone)]
+pub struct Command {
+    pub open: Rc<Open>,
+    pub within: Arc<Within>,
+    pub(super) patience: Patience,
+    /// It reads what is committed by now, whatever the isolation.
+    is_newest: bool,
+    /// All its parts read here.
+    snapshot: Option<SnapshotGuard>,
+}
+
+/// Keeps what a statement sees for as long as its rows are read.
+pub struct Cursor {
+    reading: Rc<RefCell<BTreeMap<CommandNumber, u32>>>,
+    lost: Rc<RefCell<Vec<(CommandNumber, CommandNumber)>>>,
+    command: CommandNumber,
+}
+
+impl Cursor {
+    /// Fails with 34000 once its statement was taken back, or the transaction has ended.
+    pub fn check(&self) -> Result<()> {
+        let lost = self.lost.borrow();
+        let is_lost = |(from, to): &(_, _)| (*from..=*to).contains(&self.command);
+        match lost.iter().any(is_lost) {
+            false => Ok(()),
+            true => Err(Failure::new(
+                SqlState::InvalidCursorName,
+                "the portal belongs to a transaction that is over",
+            )),
+        }
+    }
+}
+
+impl Drop for Cursor {
+    fn drop(&mut self) {
+        let mut reading = self.reading.borrow_mut();
+        if let Some(count) = reading.get_mut(&self.command) {
+            *count -= 1;
+            if *count == 0 {
+                reading.remove(&self.command);
+            }
+        }
+    }
+}
+
+impl Open {
+    pub fn new(worker: &Rc<Worker>, isolation: Isolation) -> Rc<Open> {
+        let clock = &worker.node.clock;
+        Rc::new(Open {
+            id: TxnId(clock.next().0),
+            worker: worker.clone(),
+            isolation: Cell::new(isolation),
+            sorts_locks: Cell::new(false),
+            snapshot: RefCell::default(),
+            last: Cell::new(0),
+            reading: Rc::default(),
+            savepoints: RefCell::default(),
+            lost: Rc::default(),
+            shards: RefCell::default(),
+            written: Cell::new(0),
+            now_us: clock.time().unix_ms() as i64 * 1000,
+            schema: Pending::default(),
+            deferred: Deferred::default(),
+            reads: Reads::default(),
+            relations: RefCell::default(),
+            advisory: RefCell::default(),
+            is_audited: Cell::new(false),
+        })
+    }
+
+    /// The catalog as its statements see it.
+    pub fn catalog(&self) -> Arc<Snapshot> {
+        self.schema.catalog(&self.worker.node)
+    }
+
+    /// The version of that.
+    pub fn catalog_version(&self) -> u64 {
+        match self.schema.is_empty() {
+            true => self.worker.node.catalog.version(),
+            false => self.catalog().version(),
+        }
+    }
+
+    pub(crate) fn has_relation(&self, collection: CollectionId, is_alone: bool) -> bool {
+        let relations = self.relations.borrow();
+        relations
+            .iter()
+            .any(|(_, held)| held.is_for(collection, is_alone))
+    }
+
+    pub(super) fn keep_relation(&self, command: CommandNumber, held: Held) {
+        self.relations.borrow_mut().push((command, held));
+    }
+
+    /// Keeps advisory locks that its last statement has taken.
+    pub fn keep_advisory(&self, locks: Vec<advisory::Held>) {
+        let last = self.last.get();
+        let locks = locks.into_iter().map(|held| (last, held));
+        self.advisory.borrow_mut().extend(locks);
+    }
+
+    /// It has written a row of the audit log, which is to be sealed after the commit.
+    pub fn note_audited(&self) {
+        self.is_audited.set(true);
+    }
+
+    pub fn isolation(&self) -> Isolation {
+        self.isolation.get()
+    }
+
+    /// The number of its last statement; 0 before the first.
+    pub fn last_command(&self) -> CommandNumber {
+        self.last.get()
+    }
+
+    /// Fails with 25001 once a statement has run, and after a savepoint.
+    pub fn set_isolation(&self, isolation: Isolation) -> Result<()> {
+        let rule = match isolation == self.isolation() {
+            false if self.last_command() > 0 => "must be called before any query",
+            false if self.has_savepoints() => "must not be called in a subtransaction",
+            _ => {
+                self.isolation.set(isolation);
+                return Ok(());
+            }
+        };
+        let message = format!("SET TRANSACTION ISOLATION LEVEL {rule}");
+        Err(Failure::new(SqlState::ActiveTransaction, message))
+    }
+
+    /// Begins its next statement.
+    pub fn command(self: &Rc<Self>, patience: Patience) -> Command {
+        let command = self.last.get() + 1;
+        self.last.set(command);
+        let savepoints = self.savepoints.borrow();
+        let reading = self.reading.borrow();
+        let points = savepoints.iter().map(|s| s.command);
+        let points: BTreeSet<_> = points.chain(reading.keys().copied()).collect();
+        let within = Within {
+            txn: self.id,
+            command,
+            points: points.into_iter().collect(),
+            keeps_snapshot: self.isolation() != Isolation::ReadCommitted,
+            lock_timeout_ns: patience.lock_timeout_ns,
+        };
+        Command {
+            open: self.clone(),
+            within: Arc::new(within),
+            patience,
+            is_newest: false,
+            snapshot: None,
+        }
+    }
+
+    /// Where a statement reads.
+    pub fn snapshot(&self) -> SnapshotGuard {
+        if self.isolation() == Isolation::ReadCommitted {
+            return self.worker.slot.acquire();
+        }
+        let mut snapshot = self.snapshot.borrow_mut();
+        let guard = snapshot.get_or_insert_with(|| self.worker.slot.acquire());
+        guard.clone()
+    }
+
+    /// Fails with 40001 when one of the collections got its rows since the snapshot that it keeps.
+    pub fn check_filled(&self, pins: &[(CollectionId, SchemaVersion)]) -> Result<()> {
+        if self.isolation() == Isolation::ReadCommitted {
+            return Ok(());
+        }
+        let Some(snapshot) = self.snapshot.borrow().as_ref().map(SnapshotGuard::snapshot) else {
+            return Ok(());
+        };
+        let catalog = self.catalog();
+        let is_late = |(id, _): &&(CollectionId, _)| catalog.is_filled_after(*id, snapshot);
+        let Some((id, _)) = pins.iter().find(is_late) else {
+            return Ok(());
+        };
+        let name = catalog.collection_by_id(*id).map_or("", |c| &c.name);
+        let message = format!(
+            "could not serialize access: table \"{name}\" was written anew by a schema change"
+        );
+        Err(Failure::new(SqlState::SerializationFailure, message)
+            .with_hint("The transaction might succeed if retried.")
+            .without_retry())
+    }
+
+    /// Rows of this shard are about to be locked.
+    pub(super) fn enter(&self, shard: ShardId) {
+        self.shards.borrow_mut().insert(shard);
+    }
+
+    /// Rows of this shard are about to be written.
+    pub(super) fn write(&self, shard: ShardId) {
+        self.enter(shard);
+        self.written.set(self.written.get() + 1);
+    }
+
+    pub fn savepoint(&self, name: String) {
+        let command = self.last.get() + 1;
+        let mut savepoints = self.savepoints.borrow_mut();
+        savepoints.push(Savepoint { name, command });
+    }
+
+    /// Where the newest savepoint of this name stands; 3B001 when there is none.
+    fn find(&self, name: &str) -> Result<usize> {
+        let savepoints = self.savepoints.borrow();
+        savepoints
+            .iter()
+            .rposition(|s| s.name == name)
+            .ok_or_else(|| {
+                Failure::new(
+                    SqlState::InvalidSavepoint,
+                    format!("savepoint \"{name}\" does not exist"),
+                )
+            })
+    }
+
+    /// Forgets a savepoint and those after it; what was done since stays.
+    pub fn release(&self, name: &str) -> Result<()> {
+        let at = self.find(name)?;
+        self.savepoints.borrow_mut().truncate(at);
+        Ok(())
+    }
+
+    /// Takes back what was done since the savepoint, which stays. Returns the number of the first statement after it.
+    pub async fn roll_back_to(&self, name: &str) -> Result<CommandNumber> {
+        let at = self.find(name)?;
+        let from = {
+            let mut savepoints = self.savepoints.borrow_mut();
+            savepoints.truncate(at + 1);
+            savepoints[at].command
+        };
+        self.lost.borrow_mut().push((from, self.last.get()));
+        self.undo(from, false).await?;
+        // It may have given way in a deadlock, and holds other locks still.
+        self.worker.node.victims.remove(self.id);
+        Ok(from)
+    }
+
+    pub fn has_savepoints(&self) -> bool {
+        !self.savepoints.borrow().is_empty()
+    }
+
+    fn cores(&self) -> BTreeSet<CoreId> {
+        let shards = self.shards.borrow();
+        let dispatcher = &self.worker.dispatcher;
+        shards.iter().map(|s| dispatcher.core_of(*s)).collect()
+    }
+
+    /// Takes back what statements from this number on have done. `keeps_locks`: of the rows that they
+    /// have written.
+    pub async fn undo(&self, from: CommandNumber, keeps_locks: bool) -> Result<()> {
+        let dispatcher = &self.worker.dispatcher;
+        let statement = self.worker.system_statement(self.worker.node.clock.now());
+        let mut readers = Vec::new();
+        for core in self.cores() {
+            let op = Op::Undo(Undo {
+                txn: self.id,
+                from,
+                keeps_locks,
+            });
+            readers.push(dispatcher.send(core, &statement, op).await);
+        }
+        dispatcher.all_done(readers).await?;
+        self.deferred.undo(from);
+        self.advisory
+            .borrow_mut()
+            .retain(|(taken, _)| *taken < from);
+        let leftovers = self.schema.undo(from);
+        for leftover in &leftovers {
+            if let Leftover::OfCores(SchemaStep::DropCollection(id)) = leftover {
+                self.reads.forget(*id);
+            }
+        }
+        sweep(&self.worker, leftovers).await;
+        if !keeps_locks {
+            // Last, so that the next holder finds the table as it was.
+            self.relations
+                .borrow_mut()
+                .retain(|(taken, _)| *taken < from);
+        }
+        Ok(())
+    }
+
+    /// Makes all of it durable and visible, or nothing. `caller`: of the statement that ends it.
+    pub async fn commit(self: &Rc<Self>, caller: &Caller) -> Result<()> {
+        self.end_cursors();
+        if self.written.get() == 0 {
+            Box::pin(self.roll_back()).await;
+            return Ok(());
+        }
+        if !self.deferred.is_empty()
+            && let Err(failure) = Box::pin(settle_deferred(caller, self)).await
+        {
+            Box::pin(self.roll_back()).await;
+            return Err(failure);
+        }
+        let shards: Vec<ShardId> = self.shards.take().into_iter().collect();
+        if shards.is_empty() {
+            self.relations.take();
+            return Ok(());
+        }
+        let (open, by) = (self.clone(), caller.clone());
+        let check = self.validate();
+        let task = async move {
+            let is_small = open.written.get() <= SMALL_ROWS_MAX;
+            let announced = stream_history::announce(&open.worker.node, &open.schema);
+            let committed = two_phase::end(by, open.id, shards, check, is_small).await;
+            let steps = match &committed {
+                Ok(commit_ts) => open.schema.commit(&open.worker.node, *commit_ts),
+                Err(_) => open.schema.undo(0),
+            };
+            drop(announced);
+            sweep(&open.worker, steps).await;
+            open.worker.node.victims.remove(open.id);
+            // Whoever waits for one of them finds the catalog changed.
+            open.relations.take();
+            if committed.is_ok() && open.is_audited.get() {
+                audit::seal_soon(&open.worker);
+            }
+            committed.map(drop)
+        };
+        crate::write::unhindered(caller, Box::pin(task)).await
+    }
+
+    fn end_cursors(&self) {
+        self.lost.borrow_mut().push((0, CommandNumber::MAX));
+    }
+
+    /// What must still be so at the commit.
+    fn validate(&self) -> Option<Validate> {
+        let snapshot = self.snapshot.borrow();
+        let since = snapshot.as_ref()?.snapshot();
+        let reads = match self.isolation() {
+            Isolation::Serializable => self.reads.take(self.worker.node.facts.shards),
+            Isolation::ReadCommitted | Isolation::RepeatableRead => return None,
+        };
+        (!reads.is_empty()).then(|| Validate {
+            txn: self.id,
+            since,
+            reads: reads.into(),
+        })
+    }
+
+    /// Ends it without an effect.
+    pub async fn roll_back(&self) {
+        if let Some(end) = self.abort() {
+            Box::pin(end).await;
+        }
+    }
+
+    /// What is to be done to end it without an effect.
+    fn abort(&self) -> Option<impl Future<Output = ()> + 'static> {
+        self.end_cursors();
+        let cores = self.cores();
+        self.shards.take();
+        let steps = self.schema.undo(0);
+        let relations = self.relations.take();
+        let is_empty = cores.is_empty() && steps.is_empty();
+        let (worker, txn) = (self.worker.clone(), self.id);
+        (!is_empty).then_some(async move {
+            abort(worker, txn, cores, steps).await;
+            drop(relations);
+        })
+    }
+}
+
+impl Open {
+    /// The same, without waiting for it.
+    pub fn abort_later(&self) {
+        if let Some(end) = self.abort() {
+            self.worker.runtime.spawn(Box::pin(end));
+        }
+    }
+}
+
+impl Drop for Open {
+    /// Its client has gone.
+    fn drop(&mut self) {
+        self.abort_later();
+    }
+}
+
+async fn sweep(worker: &Rc<Worker>, leftovers: Vec<Leftover>) {
+    for leftover in leftovers {
+        Box::pin(leftover.sweep(worker)).await;
+    }
+}
+
+async fn abort(worker: Rc<Worker>, txn: TxnId, cores: BTreeSet<CoreId>, steps: Vec<Leftover>) {
+    let statement = worker.system_statement(worker.node.clock.now());
+    let mut readers = Vec::new();
+    for core in cores {
+        let outcome = Outcome::Aborted;
+        let op = Op::Conclude(Conclude { txn, outcome });
+        readers.push(worker.dispatcher.send(core, &statement, op).await);
+    }
+    // Nothing was logged, so nothing can be left of it.
+    let _ = worker.dispatcher.all_done(readers).await;
+    worker.node.victims.remove(txn);
+    sweep(&worker, steps).await;
+}
+
+impl Command {
+    /// Keeps what it sees until the result is dropped.
+    pub fn cursor(&self) -> Cursor {
+        let (reading, command) = (self.open.reading.clone(), self.within.command);
+        *reading.borrow_mut().entry(command).or_insert(0) += 1;
+        Cursor {
+            reading,
+            lost: self.open.lost.clone(),
+            command,
+        }
+    }
+
+    /// What it has read, where that matters.
+    pub fn reads(&self) -> Option<&Reads> {
+        let is_serializable = self.open.isolation() == Isolation::Serializable;
+        (is_serializable && !self.is_newest).then_some(&self.open.reads)
+    }
+
+    /// The same, reading what is committed by now.
+    pub(crate) fn at_newest(mut self) -> Command {
+        self.is_newest = true;
+        self
+    }
+
+    /// The same for a statement of several parts: each reads what the first one does.
+    pub(super) fn at_one_snapshot(mut self) -> Command {
+        self.snapshot = Some(self.snapshot());
+        self
+    }
+
+    /// Where it reads.
+    pub fn snapshot(&self) -> SnapshotGuard {
+        match &self.snapshot {
+            Some(snapshot) => snapshot.clone(),
+            None if self.is_newest => self.open.worker.slot.acquire(),
+            None => self.open.snapshot(),
+        }
+    }
+
+    /// Fails with 40001 when a transaction that reads at one snapshot is about to change a row that it
+    /// does not see.
+    pub(super) fn check_seen(&self, rows: &[StagedRow]) -> Result<()> {
+        if !self.is_newest || !self.within.keeps_snapshot {
+            return Ok(());
+        }
+        let snapshot = self.open.snapshot().snapshot();
+        let is_seen = |row: &StagedRow| match row.expected {
+            Expected::Version { version, .. } => version <= snapshot,
+            Expected::Absent => true,
+        };
+        match rows.iter().all(is_seen) {
+            true => Ok(()),
+            false => Err(changed_meanwhile()),
+        }
+    }
+
+    /// The error for a key that another transaction has inserted since the snapshot. It is 40001 where 23505 would
+    /// contradict what the statement says or the transaction has seen: the statement has an `ON CONFLICT` on one of
+    /// `arbiters`, or a serializable transaction has read the table without that row.
+    pub(super) fn unseen_duplicate(&self, failure: Failure, arbiters: &[String]) -> Failure {
+        let object = failure.object();
+        let is_arbiter = object
+            .constraint
+            .as_ref()
+            .is_some_and(|name| arbiters.contains(name));
+        let catalog = self.open.catalog();
+        let table = object
+            .table
+            .as_ref()
+            .and_then(|name| catalog.collection(name));
+        let is_read = table.is_some_and(|table| self.open.reads.has_read(table.id));
+        match is_arbiter || is_read {
+            true => changed_meanwhile(),
+            false => failure.without_retry(),
+        }
+    }
+
+    /// The statement that runs in its place, at a new snapshot.
+    pub(crate) fn again(&self) -> Command {
+        self.open.command(self.patience)
+    }
+}
+
+/// Of a row that a transaction which reads at one snapshot does not see as it is now.
+pub(super) fn changed_meanwhile() -> Failure {
+    Failure::new(
+        SqlState::SerializationFailure,
+        "could not serialize access due to concurrent update",
+    )
+    .without_retry()
+}

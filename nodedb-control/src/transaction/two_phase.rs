@@ -1,0 +1,326 @@
+//! Two phases over several cores.
+//!
+//! Rows are staged by core in chunks; then every participant prepares: it checks, locks, logs and
+//! votes. With all votes in, the commit timestamp is drawn and the decision made durable on the
+//! lowest participating shard; that is the commit. In a small transaction the core with that shard
+//! is asked last, and logs its rows and the decision in one frame. The statement is acknowledged then; the
+//! participants hear the outcome from a task of its own, and until a participant has applied it
+//! its readers wait for it.
+//!
+//! Before the decision anything that fails aborts, and so does a decision that was refused: the
+//! disk was full or the node read-only, so it is not in the log. A decision whose fate is unknown
+//! must not be outlived (`Node::fatal`): after a restart the log tells.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use nodedb_bridge::plan::{
+    Conclude, Decide, Expected, Outcome, Prepare, StageRows, StagedRow, Validate,
+};
+use nodedb_bridge::request::{Op, Statement};
+use nodedb_types::limits::{LOAD_PIECES_MAX, STAGE_CHUNK_BYTES_MAX};
+use nodedb_types::{CollectionId, CommitTs, CoreId, Failure, Result, ShardId, SqlState, TxnId};
+
+use crate::dispatch::Dispatcher;
+use crate::dispatch::collect::Vote;
+use crate::session::Caller;
+
+/// What a staged row takes of a chunk.
+pub(crate) fn staged_bytes(row: &StagedRow) -> usize {
+    let expected = match row.expected {
+        Expected::Absent => 0,
+        Expected::Version { .. } => 16,
+    };
+    row.key.len() + row.row.as_ref().map_or(0, |r| r.len()) + expected + 64
+}
+
+/// Who takes part: the cores that own the rows' shards.
+struct Transaction {
+    dispatcher: Dispatcher,
+    statement: Arc<Statement>,
+    /// For the decision and the outcome: no deadline and no schema version may stop these.
+    outcome: Arc<Statement>,
+    txn: TxnId,
+    shards: Arc<[ShardId]>,
+    cores: Vec<CoreId>,
+    /// The core with the lowest shard is asked when the others have voted, and commits.
+    last_decides: bool,
+}
+
+/// Commits a statement's rows.
+pub(crate) async fn commit(
+    caller: Caller,
+    collection: CollectionId,
+    rows: Vec<StagedRow>,
+) -> Result<()> {
+    let mut shards: Vec<ShardId> = rows.iter().map(|row| row.shard).collect();
+    shards.sort_unstable();
+    shards.dedup();
+    let txn = TxnId(caller.worker.node.clock.next().0);
+    let transaction = Transaction::new(&caller, txn, shards);
+    match transaction.stage(collection, rows).await {
+        Ok(()) => transaction.finish(&caller, None).await.map(drop),
+        Err(failure) => transaction.abort(&caller, failure).await,
+    }
+}
+
+/// Commits an open transaction, whose rows the cores have. `shards`: ascending. `check`: what a
+/// serializable one has read. `is_small`: one core after the other logs it as fast as all at once.
+/// Returns the commit timestamp.
+pub(super) async fn end(
+    caller: Caller,
+    txn: TxnId,
+    shards: Vec<ShardId>,
+    check: Option<Validate>,
+    is_small: bool,
+) -> Result<CommitTs> {
+    let mut transaction = Transaction::new(&caller, txn, shards);
+    transaction.last_decides = is_small && check.is_none();
+    transaction.finish(&caller, check).await
+}
+
+impl Transaction {
+    /// `shards`: ascending, each once.
+    fn new(caller: &Caller, txn: TxnId, shards: Vec<ShardId>) -> Transaction {
+        let dispatcher = caller.worker.dispatcher.clone();
+        let mut cores: Vec<CoreId> = shards.iter().map(|s| dispatcher.core_of(*s)).collect();
+        cores.sort_unstable();
+        cores.dedup();
+        Transaction {
+            dispatcher,
+            statement: caller.write_statement(),
+            outcome: caller
+                .worker
+                .system_statement(caller.worker.node.clock.now()),
+            txn,
+            shards: shards.into(),
+            cores,
+            last_decides: false,
+        }
+    }
+
+    /// Prepares, decides and tells.
+    async fn finish(mut self, caller: &Caller, check: Option<Validate>) -> Result<CommitTs> {
+        // The last moment at which a client that went away, or ran out of time, stops it.
+        if let Err(failure) = caller.limits.check() {
+            return self.abort(caller, failure).await;
+        }
+        let pieces = match self.prepare(check.is_none()).await {
+            Ok(Vote::Committed(commit_ts)) => {
+                let committed = self.dispatcher.core_of(self.shards[0]);
+                self.cores.retain(|core| *core != committed);
+                if !self.cores.is_empty() {
+                    self.conclude_later(caller, Outcome::Committed(commit_ts));
+                }
+                return Ok(commit_ts);
+            }
+            Err(failure) if failure.code() == SqlState::StatementCompletionUnknown => {
+                (caller.worker.node.fatal)(&failure);
+                return Err(failure);
+            }
+            Ok(Vote::Ready(pieces)) if pieces.len() > LOAD_PIECES_MAX => {
+                let message = "the transaction has loaded more rows than one decision can be for";
+                let failure = Failure::new(SqlState::ProgramLimitExceeded, message);
+                return self.abort(caller, failure).await;
+            }
+            Ok(Vote::Ready(pieces)) => pieces,
+            Err(failure) => return self.abort(caller, failure).await,
+        };
+        let commit_ts = caller.worker.node.clock.next();
+        if let Some(check) = check
+            && let Err(failure) = Box::pin(self.validate(caller, check, commit_ts)).await
+        {
+            return self.abort(caller, failure).await;
+        }
+        if let Err(failure) = self.decide(commit_ts, pieces).await {
+            if [SqlState::DiskFull, SqlState::ReadOnly].contains(&failure.code()) {
+                return self.abort(caller, failure).await;
+            }
+            (caller.worker.node.fatal)(&failure);
+            return Err(failure);
+        }
+        self.conclude_later(caller, Outcome::Committed(commit_ts));
+        Ok(commit_ts)
+    }
+
+    /// Brings every row to its core; one chunk a core is under way at a time.
+    async fn stage(&self, collection: CollectionId, rows: Vec<StagedRow>) -> Result<()> {
+        let mut by_core: BTreeMap<CoreId, Vec<StagedRow>> = BTreeMap::new();
+        for row in rows {
+            let core = self.dispatcher.core_of(row.shard);
+            by_core.entry(core).or_default().push(row);
+        }
+        let lanes = by_core.into_iter().map(|(core, rows)| async move {
+            for rows in cut(rows, staged_bytes) {
+                let op = Op::Stage(StageRows {
+                    txn: self.txn,
+                    collection,
+                    rows,
+                });
+                let reader = self.dispatcher.send(core, &self.statement, op).await;
+                self.dispatcher.done(reader).await?;
+            }
+            Ok(())
+        });
+        futures::future::join_all(lanes).await.into_iter().collect()
+    }
+
+    /// Asks for every vote. `may_commit`: what was read need not be looked at again.
+    async fn prepare(&self, may_commit: bool) -> Result<Vote> {
+        let last = self.dispatcher.core_of(self.shards[0]);
+        if !self.last_decides || self.cores.len() == 1 {
+            let may_commit = may_commit && self.cores.len() == 1;
+            return self.votes(self.cores.iter().copied(), may_commit).await;
+        }
+        let others = self.cores.iter().copied().filter(|core| *core != last);
+        let Vote::Ready(mut pieces) = self.votes(others, false).await? else {
+            return Err(Failure::internal(
+                "a core has committed before others have voted",
+            ));
+        };
+        let may_commit = pieces.is_empty();
+        let vote = self.votes([last].into_iter(), may_commit).await;
+        let mut vote = vote.map_err(|failure| match failure.code() {
+            // The core may have broken after it had logged the commit.
+            SqlState::Internal if may_commit => {
+                Failure::new(SqlState::StatementCompletionUnknown, failure.message())
+            }
+            _ => failure,
+        })?;
+        if let Vote::Ready(more) = &mut vote {
+            more.append(&mut pieces);
+        }
+        Ok(vote)
+    }
+
+    /// Asks cores for their votes and waits for all of them, so that none is under way when the outcome
+    /// is told. Gives the failure that says most: one that another try may cure comes last.
+    async fn votes(&self, cores: impl Iterator<Item = CoreId>, may_commit: bool) -> Result<Vote> {
+        let mut readers = Vec::new();
+        for core in cores {
+            let op = Op::Prepare(Prepare {
+                txn: self.txn,
+                participants: self.shards.clone(),
+                may_commit,
+            });
+            readers.push(self.dispatcher.send(core, &self.statement, op).await);
+        }
+        let mut pieces = Vec::new();
+        let mut committed = None;
+        let mut failures = Vec::new();
+        for reader in readers {
+            match self.dispatcher.vote(reader).await {
+                Ok(Vote::Ready(more)) => pieces.extend(more),
+                Ok(Vote::Committed(commit_ts)) => committed = Some(commit_ts),
+                Err(failure) => failures.push(failure),
+            }
+        }
+        match (failures.into_iter().min_by_key(Failure::retry), committed) {
+            (Some(failure), _) => Err(failure),
+            (None, Some(commit_ts)) => Ok(Vote::Committed(commit_ts)),
+            (None, None) => Ok(Vote::Ready(pieces)),
+        }
+    }
+
+    /// Asks every core whether what was read is still so at the commit.
+    async fn validate(&self, caller: &Caller, check: Validate, commit_ts: CommitTs) -> Result<()> {
+        let limits = &caller.limits;
+        let statement = caller
+            .worker
+            .statement(caller.session, commit_ts, limits, [].into(), None);
+        let readers = self
+            .dispatcher
+            .broadcast(&statement, |_| Op::Validate(check.clone()))
+            .await;
+        self.dispatcher.all_done(readers).await
+    }
+
+    async fn decide(&self, commit_ts: CommitTs, pieces: Vec<TxnId>) -> Result<()> {
+        let core = self.dispatcher.core_of(self.shards[0]);
+        let op = Op::Decide(Decide {
+            txn: self.txn,
+            commit_ts,
+            participants: self.shards.clone(),
+            pieces: pieces.into(),
+        });
+        let reader = self.dispatcher.send(core, &self.outcome, op).await;
+        self.dispatcher.done(reader).await
+    }
+
+    /// Aborts and gives the failure that was the reason. While the disk is full a participant that
+    /// has voted cannot log the outcome; the statement's end does not wait for that.
+    async fn abort<T>(self, caller: &Caller, why: Failure) -> Result<T> {
+        match why.code() {
+            SqlState::DiskFull => self.conclude_later(caller, Outcome::Aborted),
+            _ => Box::pin(self.conclude(Outcome::Aborted)).await,
+        }
+        Err(why)
+    }
+
+    /// Tells every participant in a task of its own.
+    fn conclude_later(self, caller: &Caller, outcome: Outcome) {
+        let runtime = caller.worker.runtime.clone();
+        runtime.spawn(Box::pin(async move {
+            self.conclude(outcome).await;
+        }));
+    }
+
+    /// Tells every participant. One that cannot log the outcome is read-only from then on and
+    /// learns it from the log at its next start.
+    async fn conclude(&self, outcome: Outcome) {
+        let mut readers = Vec::new();
+        for core in &self.cores {
+            let op = Op::Conclude(Conclude {
+                txn: self.txn,
+                outcome,
+            });
+            readers.push(self.dispatcher.send(*core, &self.outcome, op).await);
+        }
+        let _ = self.dispatcher.all_done(readers).await;
+    }
+}
+
+/// Cuts rows, of which each takes so many bytes, into chunks that a core takes in one request.
+pub(crate) fn cut<T>(rows: Vec<T>, bytes_of: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
+    let mut chunks = Vec::new();
+    let (mut chunk, mut bytes) = (Vec::new(), 0);
+    for row in rows {
+        let size = bytes_of(&row);
+        if bytes + size > STAGE_CHUNK_BYTES_MAX && !chunk.is_empty() {
+            chunks.push(std::mem::take(&mut chunk));
+            bytes = 0;
+        }
+        bytes += size;
+        chunk.push(row);
+    }
+    chunks.push(chunk);
+    chunks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chunks_keep_order_and_size() {
+        let row = |n: u8, size: usize| StagedRow {
+            shard: ShardId(0),
+            key: vec![n].into(),
+            expected: Expected::Absent,
+            row: Some(vec![n; size].into()),
+        };
+        let rows: Vec<_> = (0..10).map(|n| row(n, 300 << 10)).collect();
+        let chunks = cut(rows, staged_bytes);
+        assert_eq!(
+            chunks.iter().map(Vec::len).collect::<Vec<_>>(),
+            [3, 3, 3, 1]
+        );
+        for chunk in &chunks {
+            assert!(chunk.iter().map(staged_bytes).sum::<usize>() <= STAGE_CHUNK_BYTES_MAX);
+        }
+        let order: Vec<u8> = chunks.iter().flatten().map(|r| r.key[0]).collect();
+        assert_eq!(order, (0..10).collect::<Vec<_>>());
+        // A row above the chunk's size still goes, alone.
+        assert_eq!(cut(vec![row(0, 2 << 20), row(1, 1)], staged_bytes).len(), 2);
+    }
+}

@@ -1,0 +1,244 @@
+//! Batches: the programs of all clients of a worker that arrive together, in one request for each core.
+//!
+//! A request and a commit cost several times as much as a short program. So clients share them:
+//!
+//! 1. The first client opens a batch and starts its task. The task runs after those that are ready already.
+//! 2. These add their programs, if they use the same tables in the same way. While another such batch is on the cores,
+//!    the task waits for up to [`GATHER_NS`], and more clients join. So batches grow with the load, and a single client
+//!    never waits.
+//! 3. The task closes the batch and sends it. Programs that read see one snapshot, which is taken now. Programs that
+//!    write are one commit on each core.
+//! 4. If a request fails without an effect, each client sends its programs again by itself. So the error of one client
+//!    fails no other, and its wait for a lock delays others by [`WAIT_NS`] at most (P5).
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use futures::channel::oneshot;
+use nodedb_bridge::key_operation::{PlacedProgram, Run};
+use nodedb_bridge::request::Op;
+use nodedb_types::{CoreId, Failure, Result, SqlState};
+use tokio::sync::Notify;
+
+use super::key_operation::On;
+use crate::runtime::until;
+use crate::session::Caller;
+use crate::transaction::locks::table;
+
+/// A batch takes no more clients from so many programs on, or from so many bytes of their requests.
+const PROGRAMS_MAX: usize = 512;
+const BYTES_MAX: usize = 128 << 10;
+/// How long a batch waits for another one, nanoseconds. That one may have programs that take long (P5).
+const GATHER_NS: u64 = 1_000_000;
+/// How long a batch waits for locks, nanoseconds.
+const WAIT_NS: u64 = 20_000_000;
+
+/// What has come of a program. `None`: it had no effect, and is to be sent again by itself.
+pub type Outcome = Option<Result<Box<[u8]>>>;
+
+/// The batches of a worker.
+#[derive(Default)]
+pub struct Batches {
+    open: RefCell<Vec<Rc<Batch>>>,
+    /// Those that are on the cores.
+    sent: RefCell<Vec<Rc<Batch>>>,
+}
+
+/// What the programs of a batch have in common.
+#[derive(Clone, Copy)]
+pub struct Kind<'a> {
+    pub on: &'a On,
+    pub catalog_version: u64,
+    pub writes: bool,
+}
+
+struct Batch {
+    /// Of the first client, with limits of its own.
+    caller: Caller,
+    on: On,
+    writes: bool,
+    content: RefCell<Content>,
+    /// It is full, or a batch that it waits for has ended.
+    may_go: Notify,
+}
+
+/// Keeps a batch among those that are sent.
+struct Sent(Rc<Batch>);
+
+impl Drop for Sent {
+    fn drop(&mut self) {
+        let Batches { open, sent } = &self.0.caller.worker.batches;
+        sent.borrow_mut().retain(|sent| !Rc::ptr_eq(sent, &self.0));
+        for batch in open.borrow().iter() {
+            batch.may_go.notify_one();
+        }
+    }
+}
+
+#[derive(Default)]
+struct Content {
+    programs: Vec<PlacedProgram>,
+    bytes: usize,
+    /// In the order of their programs, each with the number of these.
+    clients: Vec<(usize, oneshot::Sender<Vec<Outcome>>)>,
+}
+
+impl Content {
+    fn is_full(&self) -> bool {
+        self.programs.len() >= PROGRAMS_MAX || self.bytes >= BYTES_MAX
+    }
+}
+
+impl Batches {
+    /// Adds programs of a client that has the rights for them and is in no transaction. Those that write count one by
+    /// one. `bytes`: of their requests.
+    pub fn add(
+        &self,
+        kind: Kind<'_>,
+        programs: impl Iterator<Item = PlacedProgram>,
+        bytes: usize,
+        caller: impl FnOnce() -> Caller,
+    ) -> impl Future<Output = Vec<Outcome>> {
+        let mut open = self.open.borrow_mut();
+        let found = open.iter().rposition(|batch| batch.takes(kind));
+        let at = found.unwrap_or_else(|| {
+            open.push(Batch::open(kind, caller()));
+            open.len() - 1
+        });
+        let content = &mut *open[at].content.borrow_mut();
+        let before = content.programs.len();
+        content.programs.extend(programs);
+        content.bytes += bytes;
+        let (sender, outcomes) = oneshot::channel();
+        let count = content.programs.len() - before;
+        content.clients.push((count, sender));
+        if content.is_full() {
+            open[at].may_go.notify_one();
+        }
+        let lost = move |_| vec![Some(Err(Failure::internal("the task of a batch failed"))); count];
+        async move { outcomes.await.unwrap_or_else(lost) }
+    }
+}
+
+impl Batch {
+    fn open(kind: Kind<'_>, mut caller: Caller) -> Rc<Batch> {
+        let runtime = caller.worker.runtime.clone();
+        caller.catalog_version = kind.catalog_version;
+        caller.limits.cancel = Arc::default();
+        let batch = Rc::new(Batch {
+            caller,
+            on: kind.on.clone(),
+            writes: kind.writes,
+            content: RefCell::default(),
+            may_go: Notify::new(),
+        });
+        runtime.spawn(Box::pin(batch.clone().run()));
+        batch
+    }
+
+    fn is_like(&self, on: &On, writes: bool) -> bool {
+        self.writes == writes && self.on.collections == on.collections
+    }
+
+    fn takes(&self, kind: Kind<'_>) -> bool {
+        self.is_like(kind.on, kind.writes)
+            && self.caller.catalog_version == kind.catalog_version
+            && !self.content.borrow().is_full()
+    }
+
+    async fn run(self: Rc<Batch>) {
+        let Batches { open, sent } = &self.caller.worker.batches;
+        let is_behind_another = || {
+            let sent = sent.borrow();
+            sent.iter().any(|sent| sent.is_like(&self.on, self.writes))
+        };
+        let runtime = &*self.caller.worker.runtime;
+        let gathered = async {
+            while is_behind_another() && !self.content.borrow().is_full() {
+                self.may_go.notified().await;
+            }
+        };
+        if is_behind_another() {
+            until(runtime, Some(runtime.now_ns() + GATHER_NS), gathered).await;
+        }
+        open.borrow_mut().retain(|batch| !Rc::ptr_eq(batch, &self));
+        sent.borrow_mut().push(self.clone());
+        let on_cores = Sent(self.clone());
+        let content = self.content.take();
+        let count = content.programs.len();
+        let outcomes = self.send(content.programs).await;
+        // The next batch goes before the clients of this one write their replies.
+        drop(on_cores);
+        let mut outcomes = outcomes.unwrap_or_else(|_| vec![None; count]).into_iter();
+        for (count, client) in content.clients {
+            // The client may have gone.
+            let _ = client.send(outcomes.by_ref().take(count).collect());
+        }
+    }
+
+    /// Fails only before anything is sent.
+    async fn send(&self, programs: Vec<PlacedProgram>) -> Result<Vec<Outcome>> {
+        let mut caller = self.caller.clone();
+        caller.limits.deadline_ns = Some(caller.worker.runtime.now_ns() + WAIT_NS);
+        let (caller, dispatcher) = (&caller, &self.caller.worker.dispatcher);
+        let mut shared = Vec::new();
+        let (statement, _guard) = match self.writes {
+            true => {
+                for collection in &*self.on.collections {
+                    shared.extend(table::enter_planned(caller, *collection).await?);
+                }
+                (caller.write_statement(), None)
+            }
+            false => {
+                let (statement, guard) = caller.snapshot();
+                (statement, Some(guard))
+            }
+        };
+        let core_of = |program: &PlacedProgram| usize::from(dispatcher.core_of(program.shard).0);
+        let cores: Vec<usize> = programs.iter().map(core_of).collect();
+        let mut by_core = vec![Vec::new(); usize::from(dispatcher.cores())];
+        for (program, core) in programs.into_iter().zip(&cores) {
+            by_core[*core].push(program);
+        }
+        let mut answers = vec![Ok(Vec::new().into_iter()); by_core.len()];
+        let mut readers = Vec::new();
+        for (core, programs) in by_core.into_iter().enumerate() {
+            if !programs.is_empty() {
+                let sent = dispatcher.send(CoreId(core as u16), &statement, self.op(programs));
+                readers.push((core, sent.await));
+            }
+        }
+        for (core, reader) in readers {
+            answers[core] = dispatcher.answers(reader).await.map(Vec::into_iter);
+        }
+        let outcome = |core: usize| match &mut answers[core] {
+            Ok(answers) => Some(
+                answers
+                    .next()
+                    .ok_or_else(|| Failure::internal("a program without an answer")),
+            ),
+            Err(failure) if self.writes && may_have_written(failure) => Some(Err(failure.clone())),
+            Err(_) => None,
+        };
+        Ok(cores.into_iter().map(outcome).collect())
+    }
+
+    fn op(&self, programs: Vec<PlacedProgram>) -> Op {
+        let run = Run {
+            collections: self.on.collections.clone(),
+            programs,
+            is_lazy: self.on.is_lazy,
+            is_batch: true,
+        };
+        match self.writes {
+            true => Op::Run(run),
+            false => Op::Look(run),
+        }
+    }
+}
+
+/// Whether a request that has failed like this may be in the log.
+fn may_have_written(failure: &Failure) -> bool {
+    matches!(failure.code(), SqlState::IoError | SqlState::Internal)
+}

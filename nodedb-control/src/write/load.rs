@@ -1,0 +1,257 @@
+//! Loads: new rows of one table in any number, written while they come.
+//!
+//! The rows go to their cores in requests of some hundred kilobytes, and a core has a few of them at a time.
+//! So the client sends, the worker reads and the cores write at once, and control holds next to nothing. The
+//! entries of unique indexes go the same way. A load is part of the client's transaction, or has one of its own.
+//! What the cores do with it: `nodedb_data::core::transaction::load`.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use nodedb_bridge::plan::{LoadRow, LoadRows, RowList};
+use nodedb_bridge::reply::ReplyReader;
+use nodedb_bridge::request::{Op, Statement};
+use nodedb_query::{NewRow, plan};
+use nodedb_types::row::RowView;
+use nodedb_types::{
+    Collection, CollectionId, CoreId, DataType, Failure, Result, ShardId, SqlState, key,
+};
+
+use super::constraints::NewRows;
+use crate::catalog::audit;
+use crate::session::Caller;
+use crate::transaction::deadlock::unless_deadlocked;
+use crate::transaction::locks::advisory::WithinTxn;
+use crate::transaction::locks::table;
+use crate::transaction::{Command, Open};
+
+/// Requests that a core has at a time.
+const UNDER_WAY_MAX: usize = 3;
+/// What a row takes beside its key and content, bytes.
+const ROW_BYTES: usize = 64;
+
+/// Rows of one collection that are not sent yet, by shard. The first is the table, the others have the entries of
+/// its unique indexes.
+struct Target {
+    collection: CollectionId,
+    shards: Vec<RowList>,
+}
+
+/// Rows on their way to one core.
+#[derive(Default)]
+struct Lane {
+    /// Of rows that are not sent yet.
+    bytes: usize,
+    /// Each with its target's place.
+    under_way: VecDeque<(usize, ReplyReader)>,
+}
+
+/// See the module.
+pub struct Load {
+    caller: Caller,
+    command: Command,
+    /// Until the end of a load with a transaction of its own.
+    alone: Option<WithinTxn>,
+    table: Arc<Collection>,
+    types: Vec<DataType>,
+    relation: Arc<str>,
+    dependents: NewRows,
+    statement: Arc<Statement>,
+    targets: Vec<Target>,
+    lanes: Vec<Lane>,
+    rows: u64,
+}
+
+impl Load {
+    /// Begins to write rows; `None` for a table whose rows may refer to one another. Fails with 40001 (retry)
+    /// when the catalog is another one than `caller` says.
+    pub async fn begin(caller: &Caller, table: &Arc<Collection>) -> Result<Option<Load>> {
+        let mut caller = caller.clone();
+        let mut alone = None;
+        let command = match &caller.command {
+            Some(command) => command.clone(),
+            None => {
+                let open = Open::new(&caller.worker, caller.isolation);
+                alone = Some(caller.locks.owner.within(open.id));
+                open.command(caller.patience)
+            }
+        };
+        caller.command = Some(command.clone());
+        table::enter_planned(&caller, table.id).await?;
+        let Some(dependents) = NewRows::new(&command.open.catalog(), table)? else {
+            return Ok(None);
+        };
+        let facts = &caller.worker.node.facts;
+        let entries = dependents.entries.iter().map(|entries| entries.collection);
+        let target = |collection| Target {
+            collection,
+            shards: vec![RowList::default(); usize::from(facts.shards)],
+        };
+        Ok(Some(Load {
+            statement: caller.within_statement(),
+            command,
+            alone,
+            relation: (&*table.name).into(),
+            table: table.clone(),
+            types: table.columns.iter().map(|c| c.data_type).collect(),
+            targets: [table.id].into_iter().chain(entries).map(target).collect(),
+            dependents,
+            lanes: (0..facts.cores).map(|_| Lane::default()).collect(),
+            rows: 0,
+            caller,
+        }))
+    }
+
+    fn core_of(&self, shard: ShardId) -> CoreId {
+        self.caller.worker.dispatcher.core_of(shard)
+    }
+
+    /// Adds a row; [`Load::send_full`] follows before very many.
+    pub fn push(&mut self, row: NewRow<'_>, line: u64) -> Result<()> {
+        if !self.dependents.is_empty() {
+            self.push_dependents(row, line)?;
+        }
+        let NewRow {
+            shard, key, row, ..
+        } = row;
+        self.put(0, shard, LoadRow { key, row, line });
+        self.rows += 1;
+        Ok(())
+    }
+
+    /// Notes what a row refers to, and adds its entries of unique indexes.
+    fn push_dependents(&mut self, row: NewRow<'_>, line: u64) -> Result<()> {
+        let decoded;
+        let values = match row.values {
+            Some(values) => values,
+            None => {
+                decoded = RowView::new(row.row)?.to_values(&self.types)?;
+                &decoded
+            }
+        };
+        self.dependents.note(values)?;
+        for at in 0..self.dependents.entries.len() {
+            let Some((key, entry)) = self.dependents.entries[at].of(values, row.key)? else {
+                continue;
+            };
+            let facts = &self.caller.worker.node.facts;
+            let shard = key::shard_of(&key, facts.key_seed, facts.shards);
+            let (key, row) = (&key[..], &entry[..]);
+            self.put(at + 1, shard, LoadRow { key, row, line });
+        }
+        Ok(())
+    }
+
+    fn put(&mut self, target: usize, shard: ShardId, row: LoadRow<'_>) {
+        let core = self.core_of(shard);
+        self.lanes[usize::from(core.0)].bytes += row.key.len() + row.row.len() + ROW_BYTES;
+        self.targets[target].shards[usize::from(shard.0)].push(row);
+    }
+
+    /// Sends what makes a request. Waits while a core has enough to do.
+    pub async fn send_full(&mut self) -> Result<()> {
+        let request_bytes = self.caller.worker.node.facts.load_bytes_min / 2;
+        let mut is_sent = false;
+        for core in 0..self.lanes.len() {
+            if self.lanes[core].bytes > request_bytes {
+                self.send(CoreId(core as u16)).await?;
+                is_sent = true;
+            }
+        }
+        match is_sent {
+            true => self.dependents.settle(&self.caller, &self.command).await,
+            false => Ok(()),
+        }
+    }
+
+    async fn send(&mut self, core: CoreId) -> Result<()> {
+        // A start must not give a value of a sequence again that a row has.
+        self.caller.settle_sequences().await?;
+        self.lanes[usize::from(core.0)].bytes = 0;
+        for target in 0..self.targets.len() {
+            let mut shards = Vec::new();
+            for shard in 0..self.targets[target].shards.len() {
+                let id = ShardId(shard as u16);
+                let rows = &mut self.targets[target].shards[shard];
+                if rows.is_empty() || self.caller.worker.dispatcher.core_of(id) != core {
+                    continue;
+                }
+                // The next request will have about as many.
+                let next = RowList::with_room_of(rows);
+                shards.push((id, std::mem::replace(rows, next)));
+                self.command.open.write(id);
+            }
+            if shards.is_empty() {
+                continue;
+            }
+            while self.lanes[usize::from(core.0)].under_way.len() >= UNDER_WAY_MAX {
+                self.await_first(core).await?;
+            }
+            let op = Op::Load(LoadRows {
+                collection: self.targets[target].collection,
+                relation: self.relation.clone(),
+                shards,
+            });
+            let dispatcher = &self.caller.worker.dispatcher;
+            let reader = dispatcher.send(core, &self.statement, op).await;
+            let lane = &mut self.lanes[usize::from(core.0)];
+            lane.under_way.push_back((target, reader));
+        }
+        Ok(())
+    }
+
+    /// Waits until a core has done with its oldest request.
+    async fn await_first(&mut self, core: CoreId) -> Result<()> {
+        let lane = &mut self.lanes[usize::from(core.0)];
+        let Some((target, reader)) = lane.under_way.pop_front() else {
+            return Ok(());
+        };
+        let done = self.caller.worker.dispatcher.done(reader);
+        let done = unless_deadlocked(&self.caller, &self.command, done).await;
+        done.map_err(|failure| match failure.code() {
+            SqlState::UniqueViolation if target > 0 => {
+                self.dependents.entries[target - 1].failure(&self.table, failure)
+            }
+            _ => failure,
+        })
+    }
+
+    /// There are no more rows: makes them durable, unless the client's transaction does so. Gives their
+    /// number.
+    pub async fn finish(mut self) -> Result<u64> {
+        match self.end().await {
+            Ok(()) => Ok(self.rows),
+            Err(failure) => Err(self.give_up(failure).await),
+        }
+    }
+
+    async fn end(&mut self) -> Result<()> {
+        let cores = (0..self.lanes.len()).map(|core| CoreId(core as u16));
+        for core in cores.clone() {
+            self.send(core).await?;
+        }
+        for core in cores {
+            while !self.lanes[usize::from(core.0)].under_way.is_empty() {
+                self.await_first(core).await?;
+            }
+        }
+        self.dependents.settle(&self.caller, &self.command).await?;
+        if self.table.is_audited && self.rows > 0 {
+            let (within, table) = (&self.command, &self.table);
+            let command = plan::Command::Copy;
+            audit::written(&self.caller, within, table, command, self.rows).await?;
+        }
+        match self.alone {
+            Some(_) => self.command.open.commit(&self.caller).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Leaves nothing of a load that has failed; gives the failure back.
+    pub async fn give_up(self, failure: Failure) -> Failure {
+        if self.alone.is_some() {
+            self.command.open.roll_back().await;
+        }
+        failure
+    }
+}

@@ -1,0 +1,513 @@
+//! Writes: in one turn of one core where that is possible, else by two phases over several.
+//!
+//! A write whose rows all lie on one core and fit one frame of its log is one [`Op::Write`]. Any
+//! other write is staged by core in chunks, prepared everywhere, decided on the lowest shard's
+//! core, acknowledged, and concluded everywhere ([`transaction`]). Both forms are atomic over the
+//! statement. A participant that votes no because another statement was in the way makes the
+//! whole statement run again at a new snapshot. When that happens again it runs as a transaction of
+//! its own, which waits for others' locks ([`open`]), as do the statements of clients' transactions.
+//! A write whose expressions are too slow for a turn of its core takes the same way.
+//!
+//! [`Op::Write`]: nodedb_bridge::request::Op::Write
+
+pub mod batch;
+pub mod constraints;
+pub mod core_parts;
+pub mod key_operation;
+pub mod load;
+pub mod row_locks;
+pub mod staged;
+pub mod writable_cte;
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+pub(crate) use crate::execute::nested::RunAs;
+pub(crate) use constraints::put as put_hidden;
+pub(crate) use constraints::{not_present, set_constraints};
+pub(crate) use core_parts::IN_TURN_ROWS_MAX;
+
+use arrow::array::RecordBatch;
+use futures::StreamExt;
+use nodedb_bridge::account::Charge;
+use nodedb_bridge::plan::{Get, RowAction, RowWrite, StagedRow, WriteBatch};
+use nodedb_bridge::request::{Op, Statement};
+use nodedb_query::plan::{
+    Arbiters, Change, Folded, Plan, Returning, Staged, Staging, Taken, WritePlan, WriteSource,
+    existing_output,
+};
+use nodedb_types::limits::{STATEMENT_RETRIES_MAX, WAL_FRAME_BYTES_MAX};
+use nodedb_types::{Failure, Result, ShardId, SqlState};
+
+use crate::execute::read;
+use crate::node::Counters;
+use crate::session::Caller;
+use crate::session::activity::now_us;
+use crate::transaction::locks::table;
+use crate::transaction::{self, two_phase};
+use nodedb_sql::statement::transaction::Isolation;
+
+/// Rows of one turn's write: they fit one frame of the log, with their before images beside them.
+const ONE_TURN_BYTES_MAX: usize = WAL_FRAME_BYTES_MAX / 2 - 4096;
+
+/// First pause before a statement is tried again, nanoseconds; it doubles with each try.
+const BACKOFF_NS: u64 = 500_000;
+
+/// Runs of a statement that meets rows locked by others, before it waits for their locks.
+const UNLOCKED_TRIES: u32 = 2;
+
+/// How often a statement with ON CONFLICT is tried again when a key is there at its Prepare that was
+/// not when it was looked for.
+const CONFLICT_RETRIES_MAX: u32 = 8;
+
+/// What a write did.
+#[derive(Debug, Default)]
+pub struct Done {
+    pub affected: u64,
+    /// The rows of `RETURNING`, projected.
+    pub returning: Vec<RecordBatch>,
+    /// Theirs.
+    pub memory: Option<Charge>,
+}
+
+/// Runs a write until it is durable or has failed. `again` makes the plan anew for another try.
+pub async fn write(
+    caller: &Caller,
+    first: WritePlan,
+    again: impl AsyncFn() -> Result<WritePlan>,
+) -> Result<Done> {
+    if let Some(command) = &caller.command {
+        table::enter_planned(caller, first.collection.id).await?;
+        return Box::pin(transaction::write(caller, command, first, again)).await;
+    }
+    // Only transactions write several collections, count how long they wait for a lock, and remember what
+    // they read. The audit log is another collection.
+    let is_watched = !first.watched.is_empty();
+    // Only the core that owns a row can wait for its lock, and one plain row goes straight to that core.
+    let is_one_row = matches!(&first.source, WriteSource::Keyed(rows) if rows.len() == 1);
+    let needs_locks = first.is_conditional_upsert && !(is_one_row && first.returning.is_none());
+    // A transaction waits for locks, where this path would plan again and repeat the call.
+    let has_set = caller.sequences.as_ref().is_some_and(|s| s.has_set());
+    if is_watched
+        || has_set
+        || needs_locks
+        || first.collection.is_audited
+        || caller.patience.lock_timeout_ns.is_some()
+        || caller.isolation == Isolation::Serializable
+    {
+        return Box::pin(transaction::write_alone(caller, first, again)).await;
+    }
+    let mut caller = caller.clone();
+    let shared = table::enter_planned(&caller, first.collection.id).await?;
+    caller.shared = shared.map(|held| Rc::new(held) as _);
+    let takes_conflicts = first.takes_conflicts();
+    // With ON CONFLICT a key is there already only if it came since it was looked for, or if the
+    // statement itself changes another row's key to it.
+    let mut conflicts = 0;
+    let mut came_between = |failure: &Failure| {
+        let is_conflict = takes_conflicts && failure.code() == SqlState::UniqueViolation;
+        conflicts += u32::from(is_conflict);
+        is_conflict && conflicts <= CONFLICT_RETRIES_MAX
+    };
+    let mut plan = first;
+    let mut tries = 0;
+    loop {
+        caller.limits.check()?;
+        let failure = match attempt(&caller, plan).await {
+            Err(failure) if failure.retry() && tries < STATEMENT_RETRIES_MAX => failure,
+            Err(failure) if came_between(&failure) => failure,
+            other => return other,
+        };
+        // A changed schema is the session's to deal with: it binds the statement again.
+        if caller.stale() {
+            return Err(failure);
+        }
+        tries += 1;
+        Counters::add(&caller.worker.node.counters.retries, 1);
+        Box::pin(pause(&caller, tries)).await?;
+        plan = Box::pin(again()).await?;
+        if tries >= UNLOCKED_TRIES && failure.code() == SqlState::SerializationFailure {
+            caller.shared = None;
+            return Box::pin(transaction::write_alone(&caller, plan, again)).await;
+        }
+    }
+}
+
+/// Waits longer with each try; the session's number sets colliding statements apart.
+async fn pause(caller: &Caller, tries: u32) -> Result<()> {
+    let spread = caller.session.0 % 7 + 1;
+    let ns = (BACKOFF_NS << tries.min(8)) * (8 + spread) / 16;
+    let at = caller.worker.runtime.now_ns() + ns;
+    let sleep = caller.worker.runtime.sleep_until(at);
+    caller.limits.guard(sleep).await
+}
+
+async fn attempt(caller: &Caller, plan: WritePlan) -> Result<Done> {
+    caller.settle_sequences().await?;
+    match plan.source {
+        WriteSource::Keyed(rows) => {
+            keyed(
+                caller,
+                Target {
+                    collection: plan.collection,
+                    returning: plan.returning,
+                },
+                rows,
+            )
+            .await
+        }
+        WriteSource::Read { read, sink } => {
+            let target = Target {
+                collection: plan.collection,
+                returning: plan.returning,
+            };
+            // On the heap like all that is longer than a write by key, which most writes are: their
+            // future is moved, and should have no room for the others.
+            Box::pin(from_read(caller, target, *read, &sink)).await
+        }
+    }
+}
+
+/// What is written.
+pub(crate) struct Target {
+    collection: Arc<nodedb_types::Collection>,
+    returning: Option<Arc<nodedb_query::plan::Returning>>,
+}
+
+/// What a write has read.
+enum Drained {
+    /// Writes by full key, each key once.
+    Writes(Vec<RowWrite>),
+    Staged {
+        rows: Vec<StagedRow>,
+        /// What the client is told once they are written.
+        done: Done,
+        changes: Vec<Change>,
+    },
+}
+
+async fn from_read(
+    caller: &Caller,
+    target: Target,
+    plan: Plan,
+    sink: &Arc<nodedb_query::plan::Sink>,
+) -> Result<Done> {
+    match drain(caller, plan, sink).await? {
+        Drained::Writes(writes) => keyed(caller, target, writes).await,
+        Drained::Staged { rows, done, .. } => {
+            commit(caller, &target, rows).await?;
+            Ok(done)
+        }
+    }
+}
+
+/// Reads all that a write is made from.
+async fn drain(
+    caller: &Caller,
+    plan: Plan,
+    sink: &Arc<nodedb_query::plan::Sink>,
+) -> Result<Drained> {
+    let limits = caller.limits.clone();
+    let mut batches = read::start(caller.clone(), plan).await?;
+    let mut writes = Vec::new();
+    let mut staged = Staged::default();
+    let mut returning = Vec::new();
+    let account = caller.worker.node.account();
+    let (mut held, mut memory) = (Charge::new(account.clone()), Charge::new(account));
+    let mut bytes = 0;
+    while let Some(batch) = limits.guard(batches.next()).await? {
+        let (own, batch) = (sink.clone(), batch?);
+        let fold = move || own.fold(&batch);
+        let more = match caller.computer().run(sink.cost(), fold).await? {
+            Folded::Writes(rows) => {
+                let more = rows.iter().map(write_bytes).sum();
+                writes.extend(rows);
+                more
+            }
+            Folded::Staged(part) => {
+                let more = part.rows.iter().map(two_phase::staged_bytes).sum();
+                staged.rows.extend(part.rows);
+                staged.affected += part.affected;
+                staged.changes.extend(part.changes);
+                if let Some(rows) = part.returning {
+                    memory.add(rows.get_array_memory_size())?;
+                    returning.push(rows);
+                }
+                more
+            }
+        };
+        bytes += more;
+        check_size(caller, bytes)?;
+        held.add(more)?;
+    }
+    caller.settle_sequences().await?;
+    if !writes.is_empty() {
+        return sink.check_distinct(writes).map(Drained::Writes);
+    }
+    sink.check_once(&staged.rows)?;
+    Ok(Drained::Staged {
+        rows: staged.rows,
+        done: Done {
+            affected: staged.affected,
+            returning,
+            memory: Some(memory),
+        },
+        changes: staged.changes,
+    })
+}
+
+/// What the client is told of rows that were staged at once.
+fn done_of(caller: &Caller, affected: u64, returning: Option<RecordBatch>) -> Result<Done> {
+    let mut memory = Charge::new(caller.worker.node.account());
+    if let Some(rows) = &returning {
+        memory.add(rows.get_array_memory_size())?;
+    }
+    Ok(Done {
+        affected,
+        returning: returning.into_iter().collect(),
+        memory: Some(memory),
+    })
+}
+
+/// Writes by full key.
+async fn keyed(caller: &Caller, target: Target, rows: Vec<RowWrite>) -> Result<Done> {
+    if rows.is_empty() {
+        return Ok(Done::default());
+    }
+    let bytes: usize = rows.iter().map(write_bytes).sum();
+    check_size(caller, bytes)?;
+    let dispatcher = &caller.worker.dispatcher;
+    let core = dispatcher.core_of(rows[0].shard);
+    let one_core = rows.iter().all(|r| dispatcher.core_of(r.shard) == core);
+    // What RETURNING computes may fail, and then nothing is written.
+    let returning = target.returning.as_ref();
+    let is_plain =
+        returning.is_none_or(|r| r.projection.is_plain() && !r.projection.repeats_columns());
+    if one_core && is_plain && bytes <= ONE_TURN_BYTES_MAX {
+        return one_turn(caller, target, rows).await;
+    }
+    Box::pin(over_cores(caller, target, rows)).await
+}
+
+/// Writes by full key that one turn of one core does not take.
+async fn over_cores(caller: &Caller, target: Target, rows: Vec<RowWrite>) -> Result<Done> {
+    let (statement, _guard) = caller.snapshot();
+    let existing = existing(caller, &statement, &target, &rows, Vec::new()).await?;
+    let staged = stage(caller, &target, &[], None, rows, existing).await?;
+    let done = done_of(caller, staged.affected, staged.returning)?;
+    commit(caller, &target, staged.rows).await?;
+    Ok(done)
+}
+
+/// Decides on writes by key from the rows that are there.
+async fn stage(
+    caller: &Caller,
+    target: &Target,
+    watched: &[usize],
+    arbiters: Option<(Arbiters, Vec<Taken>)>,
+    writes: Vec<RowWrite>,
+    existing: Vec<RecordBatch>,
+) -> Result<Staged> {
+    let (collection, returning) = (target.collection.clone(), target.returning.clone());
+    let (now_us, watched) = (now_us(&caller.worker.node.clock), watched.to_vec());
+    let computes = arbiters.is_some()
+        || writes.iter().any(RowWrite::reads)
+        || returning.as_ref().is_some_and(|r| !r.projection.is_plain());
+    let cost = Returning::cost_of_write(returning.as_deref());
+    let stage = move |writes| {
+        let staging = Staging {
+            collection: &collection,
+            now_us,
+            returning: returning.as_deref(),
+            watched: &watched,
+            arbiters: arbiters.as_ref().map(|(all, taken)| (all, taken.clone())),
+        };
+        staging.stage(writes, &existing)
+    };
+    if !computes {
+        return stage(writes);
+    }
+    caller
+        .computer()
+        .run(cost, move || stage(writes.clone()))
+        .await
+}
+
+async fn one_turn(caller: &Caller, target: Target, rows: Vec<RowWrite>) -> Result<Done> {
+    let dispatcher = &caller.worker.dispatcher;
+    let core = dispatcher.core_of(rows[0].shard);
+    let statement = caller.write_statement();
+    let op = Op::Write(WriteBatch {
+        collection: target.collection.id,
+        rows,
+        returning: target.returning.as_ref().map(|r| r.output.clone()),
+    });
+    // Not given up once it is sent: what became of it must be known. The core ends it at its
+    // deadline if it has not begun by then.
+    let reader = dispatcher.send(core, &statement, op).await;
+    let under_way = table::UnderWay::new(caller, &statement);
+    let written = dispatcher.written(reader).await;
+    under_way.end();
+    let (batches, affected) = written?;
+    let returning = match &target.returning {
+        None => Vec::new(),
+        Some(returning) => batches
+            .iter()
+            .map(|batch| returning.projection.apply(batch))
+            .collect::<Result<_>>()?,
+    };
+    Ok(Done {
+        affected,
+        returning,
+        memory: None,
+    })
+}
+
+/// The rows that are there already under the keys of `writes` and under others. Plain inserts need not know them:
+/// that their keys are free is checked when they are prepared.
+async fn existing(
+    caller: &Caller,
+    statement: &Arc<Statement>,
+    target: &Target,
+    writes: &[RowWrite],
+    others: Vec<(ShardId, Box<[u8]>)>,
+) -> Result<Vec<RecordBatch>> {
+    let mut keys: Vec<_> = writes
+        .iter()
+        .filter(|write| {
+            !matches!(
+                write.action,
+                RowAction::Insert {
+                    on_conflict: nodedb_bridge::plan::OnConflict::Fail,
+                    ..
+                }
+            )
+        })
+        .map(|write| (write.shard, write.key.clone()))
+        .collect();
+    if !others.is_empty() {
+        keys.extend(others);
+        keys.sort_unstable();
+        keys.dedup();
+    }
+    let get = Get {
+        collection: target.collection.id,
+        keys,
+        filter: None,
+        output: existing_output(&target.collection),
+    };
+    let fetch = read::fetch(caller, statement, get);
+    caller.limits.guard(fetch).await?
+}
+
+/// Commits staged rows.
+async fn commit(caller: &Caller, target: &Target, rows: Vec<StagedRow>) -> Result<()> {
+    if rows.is_empty() {
+        return Ok(());
+    }
+    let task = two_phase::commit(caller.clone(), target.collection.id, rows);
+    unhindered(caller, task).await
+}
+
+/// Runs a commit in a task of its own: a client that goes away stops it only before the first
+/// Prepare.
+pub(crate) async fn unhindered(
+    caller: &Caller,
+    task: impl Future<Output = Result<()>> + 'static,
+) -> Result<()> {
+    crate::runtime::spawn(&*caller.worker.runtime, task)
+        .await
+        .unwrap_or_else(|| {
+            Err(Failure::new(
+                SqlState::AdminShutdown,
+                "terminating connection due to administrator command",
+            ))
+        })
+}
+
+/// Rows that one core writes, in parts that each fit a frame of its log.
+pub(crate) fn cut_writes(rows: Vec<RowWrite>) -> Vec<Vec<RowWrite>> {
+    let mut parts = vec![Vec::new()];
+    let mut bytes = 0;
+    for row in rows {
+        let more = write_bytes(&row);
+        if bytes + more > ONE_TURN_BYTES_MAX && bytes > 0 {
+            parts.push(Vec::new());
+            bytes = 0;
+        }
+        bytes += more;
+        if let Some(part) = parts.last_mut() {
+            part.push(row);
+        }
+    }
+    parts
+}
+
+pub(crate) fn write_bytes(write: &RowWrite) -> usize {
+    let row = match &write.action {
+        RowAction::Insert { row, .. } | RowAction::Put { row } => row.len(),
+        RowAction::Rewrite(_) => 0,
+    };
+    write.key.len() + row + 64
+}
+
+fn check_size(caller: &Caller, bytes: usize) -> Result<()> {
+    let max = caller.worker.node.facts.statement_bytes_max;
+    if bytes <= max {
+        return Ok(());
+    }
+    Err(Failure::new(
+        SqlState::ProgramLimitExceeded,
+        format!("the statement writes more than {max} bytes"),
+    )
+    .with_hint("split the statement; each part is atomic"))
+}
+
+impl Caller {
+    /// A statement that writes by key: it reads the newest versions, so it holds no snapshot.
+    pub(crate) fn write_statement(&self) -> Arc<Statement> {
+        self.worker.statement(
+            self.session,
+            self.worker.node.clock.now(),
+            &self.limits,
+            self.pins.clone(),
+            None,
+        )
+    }
+
+    /// A statement that writes within its transaction, and looks at what that has read.
+    fn within_statement(&self) -> Arc<Statement> {
+        let within = self.command.as_ref().map(|command| command.within.clone());
+        let snapshot = match &self.command {
+            Some(command) if command.within.keeps_snapshot => command.open.snapshot().snapshot(),
+            _ => self.worker.node.clock.now(),
+        };
+        self.worker.statement(
+            self.session,
+            snapshot,
+            &self.limits,
+            self.pins.clone(),
+            within,
+        )
+    }
+
+    /// Waits until no start can give a value of a sequence again that the statement has taken.
+    pub(crate) async fn settle_sequences(&self) -> Result<()> {
+        let Some(calls) = &self.sequences else {
+            return Ok(());
+        };
+        let settled = Box::pin(calls.settled(&self.worker));
+        self.limits.guard(settled).await?
+    }
+
+    /// Whether one of the collections has another schema version by now.
+    fn stale(&self) -> bool {
+        let catalog = match &self.command {
+            Some(command) => command.open.catalog(),
+            None => self.worker.node.catalog.load(),
+        };
+        self.pins.iter().any(|(id, version)| {
+            !id.is_system() && catalog.collection_by_id(*id).map(|c| c.version) != Some(*version)
+        })
+    }
+}

@@ -1,0 +1,195 @@
+//! `SELECT … FOR UPDATE` and its like: rows are read, locked in their order, and shown when they are held.
+//!
+//! A row that was changed since it was read is locked, and the query runs again at a new snapshot, as a
+//! write does ([`crate::transaction`]). With a limit as many rows are read as are wanted, and more only when
+//! some of them were skipped.
+
+use std::collections::BTreeMap;
+
+use arrow::array::{BooleanArray, RecordBatch};
+use arrow::compute::filter_record_batch;
+use futures::StreamExt;
+use nodedb_bridge::account::Charge;
+use nodedb_bridge::plan::{LockRow, LockRows, LockWaiting, Locked};
+use nodedb_bridge::request::Op;
+use nodedb_query::plan::LockPlan;
+use nodedb_types::{CoreId, Failure, Result};
+
+use super::Done;
+use super::core_parts::{self, IN_TURN_ROWS_MAX};
+use crate::execute::read;
+use crate::node::Counters;
+use crate::session::Caller;
+use crate::transaction::deadlock::unless_deadlocked;
+use crate::transaction::locks::table;
+use crate::transaction::{Command, Open};
+use nodedb_sql::statement::transaction::Isolation;
+
+/// Rows that are locked at a time where all are wanted.
+const CHUNK: u64 = 1024;
+
+/// Runs the query for the session's transaction; outside of one the locks end with the statement.
+pub async fn select(caller: &Caller, plan: &LockPlan) -> Result<Done> {
+    if let Some(command) = &caller.command {
+        return rows(caller, command.clone(), plan).await;
+    }
+    let open = Open::new(&caller.worker, Isolation::ReadCommitted);
+    let command = open.command(caller.patience);
+    let mut caller = caller.clone();
+    caller.command = Some(command.clone());
+    let done = rows(&caller, command, plan).await;
+    open.roll_back().await;
+    done
+}
+
+async fn rows(caller: &Caller, command: Command, plan: &LockPlan) -> Result<Done> {
+    let (mut caller, mut command) = (caller.clone(), command);
+    for target in &plan.targets {
+        // The transaction keeps what is held here.
+        table::enter_planned(&caller, target.collection.id).await?;
+    }
+    let wanted = plan.limit.map(|limit| limit.saturating_add(plan.offset));
+    let mut most = wanted;
+    loop {
+        caller.limits.check()?;
+        let mut memory = Charge::new(caller.worker.node.account());
+        let mut batches = Vec::new();
+        let mut read = 0;
+        let mut stream = read::start(caller.clone(), plan.read(most)?).await?;
+        while let Some(batch) = caller.limits.guard(stream.next()).await? {
+            let batch = batch?;
+            memory.add(batch.get_array_memory_size())?;
+            read += batch.num_rows() as u64;
+            batches.push(batch);
+        }
+        drop(stream);
+        let mut left = wanted.unwrap_or(u64::MAX);
+        let mut shown = Vec::new();
+        let mut is_changed = false;
+        for batch in &batches {
+            let held = hold(&caller, &command, plan, batch, &mut left).await?;
+            let Some(held) = held else {
+                is_changed = true;
+                break;
+            };
+            let kept = filter_record_batch(batch, &BooleanArray::from(held));
+            let kept = kept.map_err(|error| Failure::internal(error.to_string()))?;
+            shown.push(plan.shown(&kept)?);
+        }
+        let is_all = most.is_none_or(|most| read < most);
+        if !is_changed && (left == 0 || is_all) {
+            return Ok(Done {
+                affected: 0,
+                returning: behind(shown, plan.offset),
+                memory: Some(memory),
+            });
+        }
+        if !is_changed {
+            most = most.map(|most| most.saturating_mul(4).max(16));
+        }
+        Counters::add(&caller.worker.node.counters.retries, 1);
+        command = command.again();
+        caller.command = Some(command.clone());
+    }
+}
+
+/// Locks rows of a batch, in order, until so many are held; says which are. `None`: one was changed since.
+async fn hold(
+    caller: &Caller,
+    command: &Command,
+    plan: &LockPlan,
+    batch: &RecordBatch,
+    left: &mut u64,
+) -> Result<Option<Vec<bool>>> {
+    let mut held = vec![false; batch.num_rows()];
+    let mut from = 0;
+    while from < batch.num_rows() && *left > 0 {
+        let count = (batch.num_rows() - from).min((*left).min(CHUNK) as usize);
+        held[from..from + count].fill(true);
+        for target in &plan.targets {
+            let rows = target.rows(batch, from, count)?;
+            let outcomes = lock_rows(
+                caller,
+                command,
+                LockRows {
+                    collection: target.collection.id,
+                    rows,
+                    lock: plan.lock,
+                    waiting: plan.waiting,
+                },
+            )
+            .await?;
+            for (at, outcome) in outcomes.into_iter().enumerate() {
+                match outcome {
+                    Locked::Held => {}
+                    Locked::Skipped => held[from + at] = false,
+                    Locked::Changed => return Ok(None),
+                }
+            }
+        }
+        let some = held[from..from + count].iter().filter(|held| **held);
+        *left -= some.count() as u64;
+        from += count;
+    }
+    Ok(Some(held))
+}
+
+/// Asks each core for its rows; gives the outcomes in the rows' order.
+pub(super) async fn lock_rows(
+    caller: &Caller,
+    command: &Command,
+    all: LockRows,
+) -> Result<Vec<Locked>> {
+    let LockRows {
+        collection,
+        rows,
+        lock,
+        waiting,
+    } = all;
+    let dispatcher = &caller.worker.dispatcher;
+    let statement = caller.within_statement();
+    let mut outcomes = vec![Locked::Skipped; rows.len()];
+    let mut by_core: BTreeMap<CoreId, (Vec<usize>, Vec<LockRow>)> = BTreeMap::new();
+    for (at, row) in rows.into_iter().enumerate() {
+        command.open.enter(row.shard);
+        let part = by_core.entry(dispatcher.core_of(row.shard)).or_default();
+        part.0.push(at);
+        part.1.push(row);
+    }
+    let cores: Vec<CoreId> = by_core.keys().copied().collect();
+    let (places, rows): (Vec<_>, Vec<_>) = by_core.into_values().unzip();
+    let statement = &statement;
+    let lanes = cores.into_iter().zip(rows).map(|(core, rows)| async move {
+        let op = Op::Lock(LockRows {
+            collection,
+            rows,
+            lock,
+            waiting,
+        });
+        let reader = dispatcher.send(core, statement, op).await;
+        dispatcher.locked(reader).await
+    });
+    let in_turn = waiting == LockWaiting::Wait && outcomes.len() <= IN_TURN_ROWS_MAX;
+    let locked = unless_deadlocked(caller, command, core_parts::run(lanes, in_turn)).await?;
+    for (at, found) in places
+        .into_iter()
+        .flatten()
+        .zip(locked.into_iter().flatten())
+    {
+        outcomes[at] = found;
+    }
+    Ok(outcomes)
+}
+
+/// Without the first rows.
+fn behind(batches: Vec<RecordBatch>, mut offset: u64) -> Vec<RecordBatch> {
+    let mut kept = Vec::new();
+    for batch in batches {
+        let skipped = offset.min(batch.num_rows() as u64) as usize;
+        offset -= skipped as u64;
+        if skipped < batch.num_rows() {
+            kept.push(batch.slice(skipped, batch.num_rows() - skipped));
+        }
+    }
+    kept
+}

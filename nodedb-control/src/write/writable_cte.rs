@@ -1,0 +1,155 @@
+//! A statement of several parts: the writes of its WITH clause, then itself.
+//!
+//! All parts have one number and one snapshot, so each sees the tables as they were before the statement. Keys
+//! that depend on their rows are looked after when all have run. A conflict with another transaction takes the
+//! whole statement back, and it runs again.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use nodedb_bridge::account::Charge;
+use nodedb_query::catalog::VirtualTable;
+use nodedb_query::plan::Plan;
+use nodedb_types::{CollectionId, Failure, Result, SqlState};
+
+use super::{Done, constraints, pause};
+use crate::execute::read;
+use crate::node::Counters;
+use crate::session::Caller;
+use crate::transaction::locks::table;
+use crate::transaction::{CONFLICT_TRIES, Command, Open, is_unseen_duplicate, try_again};
+
+/// What the parts of a statement are planned from.
+pub trait Parts {
+    /// Writes before the last part.
+    fn before(&self) -> usize;
+
+    /// The collections that they write.
+    fn collections(&self) -> Vec<CollectionId>;
+
+    /// Plans a part. `written`: what those before it have returned.
+    fn plan(
+        &self,
+        at: usize,
+        written: &[Arc<dyn VirtualTable>],
+    ) -> impl Future<Output = Result<Plan>>;
+
+    /// The rows that a write has returned, for [`Parts::plan`].
+    fn written(&self, at: usize, rows: Vec<RecordBatch>) -> Result<Arc<dyn VirtualTable>>;
+
+    /// All parts are going to be planned again.
+    fn again(&self);
+}
+
+/// Runs them, in the caller's transaction or in one of their own; gives what the last one did.
+pub async fn run(caller: &Caller, parts: &impl Parts) -> Result<Done> {
+    if let Some(command) = &caller.command {
+        return within(caller, command, parts).await;
+    }
+    let mut tries = 0;
+    loop {
+        let open = Open::new(&caller.worker, caller.isolation);
+        let command = open.command(caller.patience);
+        let _within = caller.locks.owner.within(open.id);
+        let mut caller = caller.clone();
+        caller.command = Some(command.clone());
+        let failure = match within(&caller, &command, parts).await {
+            Ok(done) => {
+                open.commit(&caller).await?;
+                return Ok(done);
+            }
+            Err(failure) => failure,
+        };
+        open.roll_back().await;
+        if failure.code() != SqlState::DeadlockDetected {
+            return Err(failure);
+        }
+        tries += 1;
+        Counters::add(&caller.worker.node.counters.retries, 1);
+        Box::pin(pause(&caller, tries)).await?;
+        parts.again();
+    }
+}
+
+async fn within(caller: &Caller, command: &Command, parts: &impl Parts) -> Result<Done> {
+    for collection in parts.collections() {
+        table::enter_planned(caller, collection).await?;
+    }
+    let (mut caller, mut command) = (caller.clone(), command.clone());
+    let (mut tries, mut conflicts) = (0, 0);
+    loop {
+        caller.limits.check()?;
+        let mut arbiters = Vec::new();
+        let done = attempt(&caller, &command, parts, &mut arbiters).await;
+        // An ON CONFLICT may meet a key that has come since its snapshot.
+        let came_between = |failure: &Failure| {
+            !arbiters.is_empty()
+                && !command.within.keeps_snapshot
+                && failure.code() == SqlState::UniqueViolation
+        };
+        let failure = match done {
+            Err(failure) if came_between(&failure) && conflicts < CONFLICT_TRIES => {
+                conflicts += 1;
+                failure
+            }
+            Err(failure) if is_unseen_duplicate(&failure) => {
+                return Err(command.unseen_duplicate(failure, &arbiters));
+            }
+            Err(failure) if failure.retry() => failure,
+            other => return other,
+        };
+        tries += 1;
+        try_again(&mut caller, &mut command, tries, failure).await?;
+        parts.again();
+    }
+}
+
+async fn attempt(
+    caller: &Caller,
+    command: &Command,
+    parts: &impl Parts,
+    arbiters: &mut Vec<String>,
+) -> Result<Done> {
+    let command = &command.clone().at_one_snapshot();
+    let mut caller = caller.clone();
+    caller.command = Some(command.clone());
+    let caller = &caller;
+    // What follows from the writes has higher numbers, and leaves what the parts see.
+    let _cursor = command.cursor();
+    let (mut written, mut steps) = (Vec::new(), VecDeque::new());
+    // Rows that parts hold for those behind them.
+    let mut memory = Vec::new();
+    let mut last = Done::default();
+    for at in 0..=parts.before() {
+        let plan = parts.plan(at, &written).await?;
+        let done = match plan {
+            Plan::Write(plan) => {
+                arbiters.extend(plan.takes_conflicts_of());
+                caller.settle_sequences().await?;
+                let (done, step) = Box::pin(constraints::rows(caller, command, *plan)).await?;
+                steps.push_back(step);
+                done
+            }
+            Plan::Lock(_) => return Err(Failure::internal("a part that locks rows")),
+            plan => {
+                let rows = read::collect(caller.clone(), plan).await?;
+                let mut memory = Charge::new(caller.worker.node.account());
+                memory.add(rows.iter().map(RecordBatch::get_array_memory_size).sum())?;
+                Done {
+                    affected: 0,
+                    returning: rows,
+                    memory: Some(memory),
+                }
+            }
+        };
+        if at < parts.before() {
+            written.push(parts.written(at, done.returning)?);
+            memory.extend(done.memory);
+        } else {
+            last = done;
+        }
+    }
+    constraints::settle(caller, command, steps).await?;
+    Ok(last)
+}

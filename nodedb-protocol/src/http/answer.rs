@@ -1,0 +1,96 @@
+//! Runs what a request holds in a session, and sends the reply.
+
+use nodedb_types::{Failure, Result};
+use serde_json::json;
+
+use super::body::{Body, Refusal, Shape};
+use super::request::Query;
+use nodedb_control::node::Counters;
+use nodedb_control::session::{Session, access_token};
+use nodedb_control::shutdown::{Stage, stopping};
+use nodedb_sql::statement::transaction::Modes;
+
+/// Runs a query and sends its reply. A list is one transaction, unless the session is in one already.
+/// When the client goes away, the statement stops.
+pub(super) async fn answer(session: &mut Session, query: &Query, mut body: Body) {
+    let node = session.worker.node.clone();
+    let is_whole = query.is_list && !session.is_in_transaction();
+    let mut statement = None;
+    let closed = body.closed();
+    let ended = tokio::select! {
+        ended = run(session, query, is_whole, &mut body, &mut statement) => Some(ended),
+        () = closed => None,
+        () = node.shutdown.reached(Stage::Over) => Some(Err(stopping())),
+    };
+    if !matches!(ended, Some(Ok(()))) {
+        session.fail();
+        if is_whole {
+            session.roll_back_block().await;
+        }
+    }
+    Counters::add(&node.counters.rows_sent, body.rows);
+    if let Some(ended) = ended {
+        let refusal = |failure| Refusal::from(failure).in_statement(statement);
+        body.end(ended.map_err(refusal)).await;
+    }
+}
+
+/// `at`: the statement of a list that runs, from 1.
+async fn run(
+    session: &mut Session,
+    query: &Query,
+    is_whole: bool,
+    body: &mut Body,
+    at: &mut Option<usize>,
+) -> Result<()> {
+    if is_whole {
+        session.begin_block(Modes::default())?;
+    }
+    write(session, query, body, at).await?;
+    if is_whole {
+        session.commit_block().await?;
+        if body.shape == Shape::Lines {
+            body.line(&json!({"end": {"command": "COMMIT"}}));
+        }
+    }
+    Ok(())
+}
+
+/// Writes what the statements give.
+pub(super) async fn write(
+    session: &mut Session,
+    query: &Query,
+    body: &mut Body,
+    at: &mut Option<usize>,
+) -> Result<()> {
+    let runtime = session.worker.runtime.clone();
+    let timeout_ns = query.timeout_ms.map(|ms| ms.saturating_mul(1_000_000));
+    let deadline_ns = timeout_ns.map(|ns| runtime.now_ns().saturating_add(ns));
+    let is_document = body.shape == Shape::Json;
+    if is_document && query.is_list {
+        body.text.push_str("{\"results\":[");
+    }
+    for (number, statement) in query.statements.iter().enumerate() {
+        if query.is_list {
+            *at = Some(number + 1);
+        }
+        if is_document && number > 0 {
+            body.text.push(',');
+        }
+        // A time that is over ends the statement at once.
+        session.timeout_ns = deadline_ns.map(|ns| ns.saturating_sub(runtime.now_ns()));
+        let mut execution = statement.run(session).await?;
+        if body.is_kept && execution.tag == access_token::CREATED {
+            // The transaction is rolled back, so the token never counts.
+            return Err(Failure::unsupported("CREATE TOKEN with an Idempotency-Key")
+                .with_detail("The reply would be stored with the token in it."));
+        }
+        body.result(&mut execution).await?;
+    }
+    *at = None;
+    if is_document {
+        let end = if query.is_list { "]}\n" } else { "\n" };
+        body.text.push_str(end);
+    }
+    Ok(())
+}

@@ -1,0 +1,391 @@
+//! The reply's body: one JSON document, or a line per row (NDJSON), made piece by piece.
+//!
+//! int8 is a number, numeric a string, bytea `\x…`, a vector an array, jsonb itself; everything
+//! else that JSON has no form for is its text. An error in mid-stream ends an NDJSON body with an
+//! `error` line, and so does a node that stops; a JSON document is made whole before its first byte
+//! is sent, within the limit of a statement's memory, so that its status tells.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, AsArray, RecordBatch};
+use arrow::datatypes::{DataType as Arrow, Int16Type, Int32Type, Int64Type};
+use axum::body::Bytes;
+use axum::http::{HeaderMap, StatusCode, header};
+use futures::channel::oneshot;
+use nodedb_query::catalog::ResultColumn;
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, arrow_map, text};
+use serde_json::{Value as Json, json};
+use tokio::sync::mpsc;
+
+use crate::buffers::{Buffers, Counted};
+use nodedb_control::session::execution::Execution;
+
+/// Largest JSON document, bytes; NDJSON has no limit.
+const DOCUMENT_BYTES_MAX: usize = 256 << 20;
+
+/// Bytes of a piece.
+const PIECE_BYTES: usize = 32 << 10;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Shape {
+    Json,
+    Lines,
+}
+
+impl Shape {
+    /// The shape that the client likes best, the first of several; `None` when it accepts none.
+    pub fn of(headers: &HeaderMap) -> Option<Shape> {
+        let mut best: Option<(f32, Shape)> = None;
+        let mut is_open = true;
+        for accept in headers.get_all(header::ACCEPT) {
+            is_open = false;
+            for kind in accept.to_str().ok()?.split(',') {
+                let mut parts = kind.split(';').map(str::trim);
+                let name = parts.next().unwrap_or_default().to_ascii_lowercase();
+                let weight = parts.find_map(|p| p.strip_prefix("q=")?.parse().ok());
+                let weight: f32 = weight.unwrap_or(1.0);
+                let shape = match name.as_str() {
+                    "" | "*/*" | "application/*" | "application/json" => Shape::Json,
+                    "application/x-ndjson"
+                    | "application/ndjson"
+                    | "application/jsonlines"
+                    | "application/x-jsonlines" => Shape::Lines,
+                    _ => continue,
+                };
+                if weight > best.map_or(0.0, |(weight, _)| weight) {
+                    best = Some((weight, shape));
+                }
+            }
+        }
+        match is_open {
+            true => Some(Shape::Json),
+            false => best.map(|(_, shape)| shape),
+        }
+    }
+
+    pub fn content_type(self) -> &'static str {
+        match self {
+            Shape::Json => "application/json",
+            Shape::Lines => "application/x-ndjson",
+        }
+    }
+}
+
+fn columns_json(columns: &[ResultColumn]) -> Json {
+    columns
+        .iter()
+        .map(|c| json!({"name": c.name, "type": c.data_type.name()}))
+        .collect()
+}
+
+/// The body of a reply: what is not sent yet, and the way to the client.
+pub struct Body {
+    pub shape: Shape,
+    pub text: String,
+    /// Rows so far.
+    pub rows: u64,
+    /// The longest document.
+    pub most: usize,
+    /// The reply is stored, for the case that its request comes again.
+    pub is_kept: bool,
+    /// The memory of `text`.
+    counted: Counted,
+    pieces: mpsc::Sender<Bytes>,
+    /// Told that the reply begins, or why it does not.
+    begun: Option<oneshot::Sender<Begun>>,
+}
+
+/// Why a request has failed, and which statement of a list it was, from 1.
+#[derive(Debug)]
+pub struct Refusal {
+    pub failure: Failure,
+    pub statement: Option<usize>,
+    /// Unless it follows from the failure.
+    pub status: Option<StatusCode>,
+}
+
+impl From<Failure> for Refusal {
+    fn from(failure: Failure) -> Refusal {
+        Refusal {
+            failure,
+            statement: None,
+            status: None,
+        }
+    }
+}
+
+impl Refusal {
+    #[must_use]
+    pub fn in_statement(mut self, statement: Option<usize>) -> Refusal {
+        self.statement = statement;
+        self
+    }
+
+    pub fn json(&self) -> Json {
+        let mut json = failure_json(&self.failure);
+        if let Some(statement) = self.statement {
+            json["statement"] = statement.into();
+        }
+        json
+    }
+}
+
+/// What a worker sends back first: that the reply begins, or a failure.
+pub type Begun = std::result::Result<(), Refusal>;
+
+impl Body {
+    pub fn new(
+        shape: Shape,
+        begun: oneshot::Sender<Begun>,
+        pieces: mpsc::Sender<Bytes>,
+        buffers: &Arc<Buffers>,
+    ) -> Body {
+        Body {
+            shape,
+            text: String::new(),
+            rows: 0,
+            most: DOCUMENT_BYTES_MAX,
+            is_kept: false,
+            counted: Counted::new(buffers),
+            pieces,
+            begun: Some(begun),
+        }
+    }
+
+    /// Writes what a statement gives. Of a document nothing is sent before it is whole.
+    pub async fn result(&mut self, execution: &mut Execution) -> Result<()> {
+        let columns = execution.columns.clone().unwrap_or_else(|| [].into());
+        let names = columns_json(&columns);
+        match self.shape {
+            Shape::Json => {
+                let rows = format!("{{\"columns\":{names},\"rows\":[");
+                self.text.push_str(&rows);
+            }
+            Shape::Lines => {
+                self.begin();
+                self.line(&json!({ "columns": names }));
+            }
+        }
+        let mut rows = 0;
+        while let Some(batch) = execution.next().await? {
+            for row in 0..batch.num_rows() {
+                let at = self.text.len();
+                if rows > 0 && self.shape == Shape::Json {
+                    self.text.push(',');
+                }
+                let written = row_json(&batch, row, &columns, &mut self.text);
+                if let Err(failure) = written.and_then(|()| self.counted.resize(self.text.len())) {
+                    self.text.truncate(at);
+                    return Err(failure);
+                }
+                rows += 1;
+                self.rows += 1;
+                if self.shape == Shape::Lines {
+                    self.text.push('\n');
+                    if self.text.len() >= PIECE_BYTES {
+                        self.flush().await;
+                    }
+                }
+            }
+            if self.shape == Shape::Json && self.text.len() > self.most {
+                return Err(too_long(self.most));
+            }
+        }
+        let command = execution.tag.text(rows);
+        match self.shape {
+            Shape::Json => {
+                let end = format!("],\"command\":{}}}", json!(command));
+                self.text.push_str(&end);
+            }
+            Shape::Lines => self.line(&json!({"end": {"command": command}})),
+        }
+        Ok(())
+    }
+
+    pub fn line(&mut self, json: &Json) {
+        self.text.push_str(&format!("{json}\n"));
+    }
+
+    fn begin(&mut self) {
+        if let Some(begun) = self.begun.take() {
+            // The client may be gone.
+            let _ = begun.send(Ok(()));
+        }
+    }
+
+    /// Sends what there is. Nothing is lost when this is dropped before its end.
+    async fn flush(&mut self) {
+        // Whoever runs the statement hears when the client is gone.
+        if let Ok(room) = self.pieces.reserve().await {
+            let text = std::mem::take(&mut self.text);
+            room.send(self.counted.attach(text.into_bytes()));
+        }
+    }
+
+    /// The client has gone.
+    pub fn closed(&self) -> impl Future<Output = ()> + 'static {
+        let pieces = self.pieces.clone();
+        async move { pieces.closed().await }
+    }
+
+    /// Sends the last of it. Before anything was sent a failure decides the status; later it is a line.
+    pub async fn end(mut self, ended: std::result::Result<(), Refusal>) {
+        if let Err(refusal) = ended {
+            if let Some(begun) = self.begun.take() {
+                let _ = begun.send(Err(refusal));
+                return;
+            }
+            self.line(&json!({"error": refusal.json()}));
+        }
+        self.begin();
+        self.flush().await;
+    }
+}
+
+pub fn too_long(most: usize) -> Failure {
+    let hint = match most {
+        DOCUMENT_BYTES_MAX => "ask for application/x-ndjson, which comes row by row",
+        _ => "with an Idempotency-Key the reply is kept: return less",
+    };
+    let message = format!("the reply is longer than {most} bytes");
+    Failure::new(SqlState::ProgramLimitExceeded, message).with_hint(hint)
+}
+
+fn row_json(
+    batch: &RecordBatch,
+    row: usize,
+    columns: &[ResultColumn],
+    out: &mut String,
+) -> Result<()> {
+    out.push('[');
+    for (i, column) in columns.iter().enumerate() {
+        if i > 0 {
+            out.push(',');
+        }
+        cell_json(batch.column(i).as_ref(), row, &column.data_type, out)?;
+    }
+    out.push(']');
+    Ok(())
+}
+
+fn cell_json(array: &dyn Array, row: usize, data_type: &DataType, out: &mut String) -> Result<()> {
+    if array.is_null(row) || matches!(array.data_type(), Arrow::Null) {
+        out.push_str("null");
+        return Ok(());
+    }
+    let integer = match array.data_type() {
+        Arrow::Int16 => Some(i64::from(array.as_primitive::<Int16Type>().value(row))),
+        Arrow::Int32 => Some(i64::from(array.as_primitive::<Int32Type>().value(row))),
+        Arrow::Int64 => Some(array.as_primitive::<Int64Type>().value(row)),
+        _ => None,
+    };
+    match integer {
+        Some(n) => out.push_str(&n.to_string()),
+        None => value_json(&arrow_map::value_at(array, row, data_type)?, out),
+    }
+    Ok(())
+}
+
+fn value_json(value: &Value, out: &mut String) {
+    match value {
+        Value::Null => out.push_str("null"),
+        Value::Bool(v) => out.push_str(if *v { "true" } else { "false" }),
+        Value::Int2(v) => out.push_str(&v.to_string()),
+        Value::Int4(v) => out.push_str(&v.to_string()),
+        Value::Int8(v) => out.push_str(&v.to_string()),
+        Value::Float4(v) if v.is_finite() => text::format(value, out),
+        Value::Float8(v) if v.is_finite() => text::format(value, out),
+        Value::Jsonb(json) => out.push_str(json),
+        // Elements are finite, and their text form is that of a JSON array.
+        Value::Vector(_) => text::format(value, out),
+        Value::Array(array) => {
+            out.push('[');
+            for at in 0..array.len() {
+                if at > 0 {
+                    out.push(',');
+                }
+                value_json(&array.get(at).unwrap_or(Value::Null), out);
+            }
+            out.push(']');
+        }
+        other => {
+            let mut written = String::new();
+            text::format(other, &mut written);
+            out.push_str(&Json::String(written).to_string());
+        }
+    }
+}
+
+/// The members that describe a failure in problem documents and error lines.
+pub fn failure_json(failure: &Failure) -> Json {
+    let mut json = json!({
+        "code": failure.code().code(),
+        "message": failure.message(),
+    });
+    let optional = [
+        ("detail", failure.detail().map(Json::from)),
+        ("hint", failure.hint().map(Json::from)),
+        ("position", failure.position().map(Json::from)),
+        ("table", failure.object().table.as_deref().map(Json::from)),
+        ("column", failure.object().column.clone().map(Json::from)),
+        (
+            "constraint",
+            failure.object().constraint.clone().map(Json::from),
+        ),
+    ];
+    for (name, value) in optional {
+        if let Some(value) = value {
+            json[name] = value;
+        }
+    }
+    json
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_best_accepted_shape_is_taken() {
+        let of = |accept: &[&str]| {
+            let mut headers = HeaderMap::new();
+            for kinds in accept {
+                headers.append(header::ACCEPT, kinds.parse().expect("a header"));
+            }
+            Shape::of(&headers)
+        };
+        assert_eq!(of(&[]), Some(Shape::Json));
+        assert_eq!(of(&["text/html, */*;q=0.8"]), Some(Shape::Json));
+        assert_eq!(of(&["application/x-ndjson"]), Some(Shape::Lines));
+        let lines = ["application/json;q=0.5, application/x-ndjson"];
+        assert_eq!(of(&lines), Some(Shape::Lines));
+        assert_eq!(of(&["text/csv", "application/json"]), Some(Shape::Json));
+        assert_eq!(of(&["text/csv"]), None);
+        assert_eq!(of(&["application/json;q=0"]), None);
+    }
+
+    #[test]
+    fn values_take_their_json_forms() {
+        let shown = |value: Value| {
+            let mut out = String::new();
+            value_json(&value, &mut out);
+            serde_json::from_str::<Json>(&out).unwrap_or_else(|e| panic!("{out}: {e}"))
+        };
+        assert_eq!(shown(Value::Int8(i64::MAX)), json!(i64::MAX));
+        assert_eq!(
+            shown(Value::Numeric(
+                nodedb_types::numeric::Numeric::parse("1.50").expect("fits")
+            )),
+            json!("1.50")
+        );
+        assert_eq!(shown(Value::Bytea(vec![1, 255])), json!("\\x01ff"));
+        assert_eq!(shown(Value::Vector(vec![1.5, -2.5])), json!([1.5, -2.5]));
+        assert_eq!(shown(Value::Float8(f64::NAN)), json!("NaN"));
+        assert_eq!(shown(Value::Float8(1e300)), json!(1e300));
+        assert_eq!(shown(Value::Text("a\"b\n".into())), json!("a\"b\n"));
+        assert_eq!(
+            shown(Value::Jsonb("{\"a\": [1]}".into())),
+            json!({"a": [1]})
+        );
+    }
+}

@@ -1,0 +1,240 @@
+//! Points in line protocol, as clients of InfluxDB send them: `POST /write` of version 1, `POST /api/v2/write` of version
+//! 2, and `/ping`.
+//!
+//! `db` and `bucket` name a schema; without one points go to `public`. `org`, `rp` and `consistency` are read and mean
+//! nothing here. Answers are those of InfluxDB: 204 when all points are written, and otherwise a JSON document in the form
+//! of the version. Bad lines are named with 400 while the others are written.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::body::Bytes;
+use axum::extract::{ConnectInfo, RawQuery, Request, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use futures::channel::oneshot;
+use nodedb_types::role::Role;
+use nodedb_types::{Failure, Result, SqlState};
+use serde_json::json;
+
+use super::gzip::{GzipError, gunzip};
+use super::received::{Received, too_long};
+use super::{BODY_BYTES_MAX, Server, failed};
+use crate::buffers::Counted;
+use crate::line::{self, Precision, Target, Written};
+use crate::shared::Listening;
+use nodedb_control::node::Worker;
+use nodedb_control::session::Session;
+use nodedb_control::session::activity::Origin;
+use nodedb_control::shutdown::stopping;
+
+const VERSION_1: &str = "/write";
+const VERSION_2: &str = "/api/v2/write";
+
+pub(super) async fn ping() -> Response {
+    StatusCode::NO_CONTENT.into_response()
+}
+
+/// The parameters of an address, decoded.
+fn parameters(query: &str) -> Vec<(String, String)> {
+    let pairs = query.split('&').filter(|pair| !pair.is_empty());
+    let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs
+        .map(|(name, value)| (decoded(name), decoded(value)))
+        .collect()
+}
+
+/// Text without `%20` and `+`. What is no escape stays as it is.
+fn decoded(text: &str) -> String {
+    let bytes = text.as_bytes();
+    let (mut out, mut at) = (Vec::with_capacity(bytes.len()), 0);
+    while let Some(byte) = bytes.get(at) {
+        let escaped = text.get(at + 1..at + 3).filter(|_| *byte == b'%');
+        match escaped.and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
+            Some(escaped) => {
+                out.push(escaped);
+                at += 3;
+            }
+            None => {
+                out.push(if *byte == b'+' { b' ' } else { *byte });
+                at += 1;
+            }
+        }
+    }
+    String::from_utf8_lossy(&out).into_owned()
+}
+
+/// Where the points of a request go.
+fn target(query: &str) -> Result<Target> {
+    let (mut database, mut precision) = (String::new(), Precision::NANOSECONDS);
+    for (name, value) in parameters(query) {
+        match name.as_str() {
+            // A bucket of version 2 may name a retention policy behind the database.
+            "db" | "bucket" => {
+                value
+                    .split('/')
+                    .next()
+                    .unwrap_or_default()
+                    .clone_into(&mut database);
+            }
+            "precision" => {
+                precision = Precision::named(&value).ok_or_else(|| {
+                    let message = format!("invalid precision \"{value}\"");
+                    Failure::new(SqlState::InvalidParameterValue, message)
+                        .with_hint("The precisions are ns, us, ms, s, m and h.")
+                })?;
+            }
+            "org" | "orgID" | "rp" | "consistency" => {}
+            "u" | "p" => {
+                let message = "credentials in the address are not supported";
+                return Err(Failure::new(SqlState::FeatureNotSupported, message)
+                    .with_hint("Send them in the Authorization header."));
+            }
+            _ => {
+                let message = format!("\"{name}\" is no parameter of a write");
+                return Err(Failure::new(SqlState::InvalidParameterValue, message));
+            }
+        }
+    }
+    Ok(Target::new(&database, precision))
+}
+
+fn contents(server: &Server, headers: &HeaderMap, body: Bytes) -> Result<Bytes> {
+    let encoding = headers.get(header::CONTENT_ENCODING).map(|e| e.as_bytes());
+    match encoding {
+        None | Some(b"" | b"identity") => Ok(body),
+        Some(b"gzip") => match gunzip(&body, BODY_BYTES_MAX) {
+            Ok(contents) => {
+                let mut counted = Counted::new(&server.node.shared().buffers);
+                counted.resize(contents.len())?;
+                Ok(counted.attach(contents))
+            }
+            Err(GzipError::Damaged) => {
+                let message = "the body is not valid gzip";
+                Err(Failure::new(SqlState::ProtocolViolation, message))
+            }
+            Err(GzipError::TooLong) => Err(too_long()),
+        },
+        Some(_) => Err(Failure::unsupported("this encoding of a body")
+            .with_hint("Send it with gzip, or as it is.")),
+    }
+}
+
+pub(super) async fn write(
+    State(server): State<Server>,
+    ConnectInfo(origin): ConnectInfo<Origin>,
+    Extension(role): Extension<Arc<Role>>,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+    Received(body): Received,
+) -> Response {
+    let read = body.and_then(|body| {
+        let target = target(query.as_deref().unwrap_or_default())?;
+        Ok((target, contents(&server, &headers, body)?))
+    });
+    let (target, text) = match read {
+        Ok(read) => read,
+        Err(failure) => return failed(&failure),
+    };
+    let (told, telling) = oneshot::channel();
+    let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
+        Box::pin(async move {
+            let written = async {
+                let mut session = Session::new(&worker, origin, &role, [], Vec::new())?;
+                line::write(&mut session, &target, &text).await
+            };
+            // The client may be gone.
+            let _ = told.send(written.await);
+        })
+    }));
+    if let Err(failure) = submitted {
+        return failed(&failure);
+    }
+    match telling.await {
+        Ok(Ok(written)) if written.refused_count == 0 => StatusCode::NO_CONTENT.into_response(),
+        Ok(Ok(written)) => failed(&partial(&written)),
+        Ok(Err(failure)) => failed(&failure),
+        Err(_) => failed(&stopping()),
+    }
+}
+
+fn partial(written: &Written) -> Failure {
+    let message = format!(
+        "partial write: {} dropped={}",
+        written.complaint(),
+        written.refused_count
+    );
+    Failure::new(SqlState::InvalidParameterValue, message)
+}
+
+/// Gives failures of these addresses the forms of InfluxDB, wherever they come from.
+pub(super) async fn as_influx(request: Request, next: Next) -> Response {
+    let is_first = request.uri().path() == VERSION_1;
+    let is_second = request.uri().path() == VERSION_2;
+    let response = next.run(request).await;
+    let Some(failure) = response.extensions().get::<Failure>().cloned() else {
+        return response;
+    };
+    if !is_first && !is_second {
+        return response;
+    }
+    let status = match (response.status(), failure.code()) {
+        (StatusCode::BAD_REQUEST, SqlState::InvalidSchemaName) => StatusCode::NOT_FOUND,
+        (status, _) => status,
+    };
+    let message = match failure.hint() {
+        Some(hint) => format!("{} ({hint})", failure.message()),
+        None => failure.message().to_owned(),
+    };
+    let body = match is_first {
+        true => json!({"error": message}),
+        false => json!({"code": code(status), "message": message}),
+    };
+    let mut shaped = (status, axum::Json(body)).into_response();
+    let challenges = response.headers().get_all(header::WWW_AUTHENTICATE);
+    for challenge in challenges {
+        let headers = shaped.headers_mut();
+        headers.append(header::WWW_AUTHENTICATE, challenge.clone());
+    }
+    shaped
+}
+
+/// What version 2 calls a status.
+fn code(status: StatusCode) -> &'static str {
+    match status {
+        StatusCode::UNAUTHORIZED => "unauthorized",
+        StatusCode::FORBIDDEN => "forbidden",
+        StatusCode::NOT_FOUND => "not found",
+        StatusCode::CONFLICT => "conflict",
+        StatusCode::PAYLOAD_TOO_LARGE => "request too large",
+        StatusCode::SERVICE_UNAVAILABLE => "unavailable",
+        status if status.is_server_error() => "internal error",
+        _ => "invalid",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameters_are_decoded() {
+        let read = parameters("db=a%20b+c&precision=&x&%zz=%C3%A9");
+        let expected = [("db", "a b c"), ("precision", ""), ("x", ""), ("%zz", "é")];
+        assert_eq!(read, expected.map(|(n, v)| (n.to_owned(), v.to_owned())));
+    }
+
+    #[test]
+    fn targets() {
+        let schema = |query: &str| target(query).map(|target| target.schema);
+        assert_eq!(schema("").as_deref(), Ok("public"));
+        assert_eq!(
+            schema("org=o&bucket=metrics/autogen&precision=s").as_deref(),
+            Ok("metrics")
+        );
+        assert!(schema("precision=d").is_err());
+        assert!(schema("dp=x").is_err());
+    }
+}

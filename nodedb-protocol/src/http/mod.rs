@@ -1,0 +1,573 @@
+//! HTTP: `POST /v1/query`, `/v1/transactions`, `/v1/streams`, `/v1/streams/{name}/events`,
+//! `/healthz`, `/readyz`, `/metrics`; and `/write`, `/api/v2/write` for clients of InfluxDB ([`influx`]).
+//!
+//! A request is one statement, or a list of them, in a session of its own, unless it names a
+//! transaction ([`transactions`]). The server's futures may move between
+//! threads, sessions may not; so a request is handed to a worker, whose session sends the body's
+//! pieces back over a bounded channel. When the client goes away the channel closes and the
+//! statement stops. Every request must name this server as its `Host`, so that a page of another
+//! site cannot reach it through a name that it controls, and an `Origin` must be this server.
+
+mod answer;
+mod body;
+mod events;
+mod gzip;
+mod influx;
+mod listener;
+mod metrics;
+mod received;
+mod replies;
+mod request;
+mod transactions;
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use axum::extract::{ConnectInfo, RawQuery, Request, State};
+use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Extension, Router};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use futures::channel::oneshot;
+use nodedb_types::limits::STATEMENT_TEXT_BYTES_MAX;
+use nodedb_types::role::{OWNER, Right, Role};
+use nodedb_types::{Failure, SqlState};
+use tokio::net::TcpListener;
+use tokio::sync::mpsc;
+
+use crate::login::{self, Demand};
+use crate::shared::Listening;
+use answer::answer;
+use body::{Begun, Body as Reply, Refusal, Shape};
+use listener::{Certified, Listener};
+use nodedb_control::node::{Node, Worker};
+use nodedb_control::session::Session;
+use nodedb_control::session::activity::Origin;
+use nodedb_control::shutdown::{Stage, stopping};
+use nodedb_control::worker::pool::Pool;
+use received::Received;
+use replies::Key;
+use request::Query;
+use transactions::Transactions;
+
+/// Pieces of a body that wait for a slow client.
+const PIECES: usize = 4;
+
+/// Largest body: a statement and its parameters.
+const BODY_BYTES_MAX: usize = 2 * STATEMENT_TEXT_BYTES_MAX;
+
+#[derive(Clone)]
+struct Server {
+    pool: Pool,
+    node: Arc<Node>,
+    address: SocketAddr,
+    transactions: Arc<Transactions>,
+    /// How long replies to requests with an `Idempotency-Key` are kept.
+    replies_kept: Duration,
+}
+
+/// Serves until the node stops and every request has its answer. `replies_kept`: how long replies are
+/// kept for requests that come again.
+pub async fn serve(
+    listener: TcpListener,
+    pool: Pool,
+    node: Arc<Node>,
+    replies_kept: Duration,
+) -> std::io::Result<()> {
+    // A node that has stopped needs no cleaning.
+    let _ = pool.submit_to_first(Box::new(move |worker| {
+        Box::pin(replies::clean(worker, replies_kept))
+    }));
+    let server = Server {
+        pool,
+        node: node.clone(),
+        address: listener.local_addr()?,
+        transactions: Arc::default(),
+        replies_kept,
+    };
+    let router = Router::new()
+        .route("/v1/query", post(query))
+        .route("/v1/transactions", post(transactions::begin))
+        .route("/v1/transactions/commit", post(transactions::commit))
+        .route("/v1/transactions/rollback", post(transactions::rollback))
+        .route("/v1/streams", get(events::list))
+        .route("/v1/streams/{name}/events", get(events::events))
+        .route("/write", post(influx::write))
+        .route("/api/v2/write", post(influx::write))
+        .route("/ping", get(influx::ping))
+        .route("/healthz", get(healthz))
+        .route("/readyz", get(readyz))
+        .route("/metrics", get(metrics))
+        .fallback(|| async { problem(StatusCode::NOT_FOUND, &not_found()) })
+        .method_not_allowed_fallback(other_method)
+        .layer(axum::middleware::from_fn_with_state(
+            server.clone(),
+            authenticate,
+        ))
+        .layer(axum::middleware::from_fn_with_state(
+            server.clone(),
+            check_host,
+        ))
+        .layer(axum::middleware::from_fn(influx::as_influx))
+        .with_state(server);
+    let listener = Listener::new(listener, node.clone());
+    let stopped = async move { node.shutdown.reached(Stage::Stopping).await };
+    listener::serve(listener, router, stopped).await;
+    Ok(())
+}
+
+/// Answers what a resource does not do; axum adds `Allow` with what it does.
+async fn other_method(method: Method) -> Response {
+    if method == Method::OPTIONS {
+        return StatusCode::NO_CONTENT.into_response();
+    }
+    let message = format!("the method {method} is not allowed here");
+    let failure = Failure::new(SqlState::ProtocolViolation, message);
+    problem(StatusCode::METHOD_NOT_ALLOWED, &failure)
+}
+
+fn not_found() -> Failure {
+    Failure::new(SqlState::UndefinedObject, "no such resource").with_hint(
+        "POST /v1/query, POST /v1/transactions, GET /v1/streams, \
+             GET /v1/streams/{name}/events, POST /write, POST /api/v2/write, GET /healthz, \
+             GET /readyz, GET /metrics",
+    )
+}
+
+/// Lets a request pass that names this server by address or as localhost, that no page of another
+/// site has sent, and that comes before the node stops.
+async fn check_host(
+    State(server): State<Server>,
+    ConnectInfo(client): ConnectInfo<Origin>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if server.node.shutdown.has_begun() {
+        let mut response = failed(&stopping());
+        let close = header::HeaderValue::from_static("close");
+        response.headers_mut().insert(header::CONNECTION, close);
+        return response;
+    }
+    let host = request.headers().get(header::HOST);
+    let host = host
+        .and_then(|h| h.to_str().ok())
+        .or(request.uri().authority().map(|a| a.as_str()));
+    // On a network it has names that it does not know of, and asks everybody for a password.
+    let is_local = server.address.ip().is_loopback();
+    let origin = request.headers().get(header::ORIGIN);
+    let foreign = origin.is_some_and(|origin| {
+        let origin = origin.to_str().ok().and_then(|o| o.split_once("://"));
+        !origin.is_some_and(|(scheme, from)| match is_local {
+            true => is_ours(scheme, from, server.address),
+            false => Some(from) == host,
+        })
+    });
+    if foreign {
+        let failure = Failure::new(
+            SqlState::InvalidAuthorization,
+            "pages of other sites may not use this server",
+        );
+        return problem(StatusCode::FORBIDDEN, &failure);
+    }
+    let scheme = match client.encryption {
+        Some(_) => "https",
+        None => "http",
+    };
+    match host {
+        Some(host) if !is_local || is_ours(scheme, host, server.address) => next.run(request).await,
+        _ => {
+            let failure = Failure::new(
+                SqlState::InvalidAuthorization,
+                "the Host header does not name this server",
+            )
+            .with_hint(format!("use {scheme}://{}", server.address));
+            problem(StatusCode::MISDIRECTED_REQUEST, &failure)
+        }
+    }
+}
+
+fn is_ours(scheme: &str, host: &str, address: SocketAddr) -> bool {
+    let default_port = match scheme {
+        "http" => 80,
+        "https" => 443,
+        _ => return false,
+    };
+    let (name, port) = match host.rsplit_once(':') {
+        Some((name, port)) if !port.contains(']') => (name, port.parse().ok()),
+        _ => (host, Some(default_port)),
+    };
+    let bare = name.trim_start_matches('[').trim_end_matches(']');
+    let known = bare.eq_ignore_ascii_case("localhost")
+        || bare.parse() == Ok(address.ip())
+        || (address.ip().is_loopback() && matches!(bare, "127.0.0.1" | "::1"));
+    known && port == Some(address.port())
+}
+
+/// Finds out as which role a request comes, for the handlers behind this.
+async fn authenticate(
+    State(server): State<Server>,
+    ConnectInfo(origin): ConnectInfo<Origin>,
+    Extension(Certified(certified)): Extension<Certified>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    if ["/healthz", "/readyz"].contains(&request.uri().path()) {
+        return next.run(request).await;
+    }
+    if let Err(failure) = login::check_encrypted(origin) {
+        // Without a challenge: nobody should send a password now.
+        return problem(StatusCode::FORBIDDEN, &failure);
+    }
+    let header = request.headers().get(header::AUTHORIZATION);
+    let certified = certified.as_deref();
+    let demand = |user, certified| login::demand(&server.node, user, origin, certified);
+    let is_open = || matches!(demand(OWNER, None), Ok(Demand::Nothing(_)));
+    if is_forwarded(request.headers()) && is_open() {
+        let message = "requests through a proxy need a user and a password";
+        let failure = Failure::new(SqlState::InvalidAuthorization, message)
+            .with_hint("Set the superuser's password with ndb passwd.");
+        return problem(StatusCode::FORBIDDEN, &failure);
+    }
+    let role = match header.map(|header| Credentials::read(header.as_bytes())) {
+        Some(Some(Credentials::Password { user, password })) => {
+            login::with_password(&server.node, &user, &password, origin, certified).await
+        }
+        Some(Some(Credentials::Token(token))) => {
+            login::with_token(&server.node, &token, origin).await
+        }
+        Some(None) => Err(Failure::new(
+            SqlState::InvalidAuthorization,
+            "the Authorization header is not understood",
+        )
+        .with_hint("Basic needs a user and a password, Bearer a token")),
+        None => match demand(certified.unwrap_or(OWNER), certified) {
+            Ok(Demand::Nothing(role)) => Ok(role),
+            Ok(Demand::Password(_)) => Err(Failure::new(
+                SqlState::InvalidAuthorization,
+                "a user and a password, or a token, are needed",
+            )
+            .with_hint("curl -u user, or Authorization: Bearer")),
+            Err(failure) => Err(failure),
+        },
+    };
+    match role {
+        Ok(role) => {
+            request.extensions_mut().insert(role);
+            next.run(request).await
+        }
+        Err(failure) => {
+            let mut response = problem(StatusCode::UNAUTHORIZED, &failure);
+            for wanted in CHALLENGES {
+                let wanted = header::HeaderValue::from_static(wanted);
+                let headers = response.headers_mut();
+                headers.append(header::WWW_AUTHENTICATE, wanted);
+            }
+            response
+        }
+    }
+}
+
+/// Whether a proxy says that it sends the request for somebody else.
+fn is_forwarded(headers: &HeaderMap) -> bool {
+    let names = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
+    names.iter().any(|name| headers.contains_key(*name))
+}
+
+/// What a client that is not known may send, each in a header of its own.
+const CHALLENGES: [&str; 2] = [
+    "Basic realm=\"nodedb\", charset=\"UTF-8\"",
+    "Bearer realm=\"nodedb\"",
+];
+
+/// What an `Authorization` header holds.
+#[derive(PartialEq)]
+pub(super) enum Credentials {
+    /// `Basic`
+    Password { user: String, password: String },
+    /// `Bearer`
+    Token(String),
+}
+
+impl Credentials {
+    /// `None` for a header that is not understood.
+    pub(super) fn read(header: &[u8]) -> Option<Credentials> {
+        let (scheme, credentials) = std::str::from_utf8(header).ok()?.split_once(' ')?;
+        let credentials = credentials.trim();
+        if scheme.eq_ignore_ascii_case("bearer") {
+            return Some(Credentials::Token(credentials.to_owned()));
+        }
+        // Clients of InfluxDB send a token, or a user and a password.
+        if scheme.eq_ignore_ascii_case("token") {
+            return Some(match credentials.split_once(':') {
+                Some((user, password)) => Credentials::Password {
+                    user: user.to_owned(),
+                    password: password.to_owned(),
+                },
+                None => Credentials::Token(credentials.to_owned()),
+            });
+        }
+        if !scheme.eq_ignore_ascii_case("basic") {
+            return None;
+        }
+        let credentials = String::from_utf8(STANDARD.decode(credentials).ok()?).ok()?;
+        let (user, password) = credentials.split_once(':')?;
+        Some(Credentials::Password {
+            user: user.to_owned(),
+            password: password.to_owned(),
+        })
+    }
+}
+
+async fn healthz(State(server): State<Server>) -> Response {
+    let latched = &server.node.counters.latched;
+    match latched.load(std::sync::atomic::Ordering::Relaxed) {
+        0 => (StatusCode::OK, "ok\n").into_response(),
+        _ => (StatusCode::SERVICE_UNAVAILABLE, "read-only until restart\n").into_response(),
+    }
+}
+
+/// 200 when writes are accepted, otherwise 503 with the reason.
+async fn readyz(State(server): State<Server>) -> Response {
+    match server.node.counters.refuses_writes() {
+        None => (StatusCode::OK, "ready\n").into_response(),
+        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
+    }
+}
+
+async fn metrics(State(server): State<Server>, Extension(role): Extension<Arc<Role>>) -> Response {
+    if !role.has(Right::Superuser) {
+        // They tell how many rows there are.
+        let message = "must be superuser to read the metrics";
+        let failure = Failure::new(SqlState::InsufficientPrivilege, message);
+        return problem(StatusCode::FORBIDDEN, &failure);
+    }
+    let (tx, rx) = oneshot::channel();
+    let submitted = server.pool.submit(Box::new(|worker: Rc<Worker>| {
+        Box::pin(async move {
+            // The client may be gone.
+            let _ = tx.send(metrics::text(&worker).await);
+        })
+    }));
+    if let Err(failure) = submitted {
+        return failed(&failure);
+    }
+    match rx.await {
+        Ok(Ok(text)) => {
+            let kind = "text/plain; version=0.0.4; charset=utf-8";
+            ([(header::CONTENT_TYPE, kind)], text).into_response()
+        }
+        Ok(Err(failure)) => failed(&failure),
+        Err(_) => failed(&stopping()),
+    }
+}
+
+async fn query(
+    State(server): State<Server>,
+    ConnectInfo(origin): ConnectInfo<Origin>,
+    Extension(role): Extension<Arc<Role>>,
+    RawQuery(address): RawQuery,
+    headers: HeaderMap,
+    Received(body): Received,
+) -> Response {
+    let body = match body {
+        Ok(body) => body,
+        Err(failure) => return failed(&failure),
+    };
+    let query = match Query::read(&headers, address.as_deref(), &body) {
+        Ok(query) => query,
+        Err((status, failure)) => return problem(status, &failure),
+    };
+    let Some(shape) = Shape::of(&headers) else {
+        let failure = Failure::new(
+            SqlState::FeatureNotSupported,
+            "no form of the reply that is accepted is supported",
+        )
+        .with_hint("accept application/json or application/x-ndjson");
+        return problem(StatusCode::NOT_ACCEPTABLE, &failure);
+    };
+    let key = match key(&server, &headers, &role, shape, &body) {
+        Ok(key) => key,
+        Err((status, failure)) => return problem(status, &failure),
+    };
+    let (begun_tx, begun) = oneshot::channel::<Begun>();
+    let (pieces_tx, pieces) = mpsc::channel::<Bytes>(PIECES);
+    let reply = Reply::new(shape, begun_tx, pieces_tx, &server.node.shared().buffers);
+    let submitted = match headers.get(transactions::HEADER) {
+        Some(token) => server
+            .transactions
+            .query(token.as_bytes(), role.id, query, reply),
+        None => server.pool.submit(Box::new(move |worker: Rc<Worker>| {
+            Box::pin(async move {
+                match Session::new(&worker, origin, &role, [], Vec::new()) {
+                    Ok(mut session) => match key {
+                        Some(key) => replies::answer(&mut session, &query, &key, reply).await,
+                        None => answer(&mut session, &query, reply).await,
+                    },
+                    Err(failure) => reply.end(Err(failure.into())).await,
+                }
+            })
+        })),
+    };
+    if let Err(failure) = submitted {
+        return failed(&failure);
+    }
+    match begun.await {
+        Ok(Ok(())) => {
+            let kind = [(header::CONTENT_TYPE, shape.content_type())];
+            (kind, Body::from_stream(self::pieces(pieces))).into_response()
+        }
+        Ok(Err(refusal)) => {
+            let status = refusal.status;
+            let status = status.unwrap_or_else(|| status_of(refusal.failure.code()));
+            refused(status, &refusal)
+        }
+        Err(_) => failed(&transactions::ended(&server)),
+    }
+}
+
+/// The `Idempotency-Key` of a request, if it has one.
+fn key(
+    server: &Server,
+    headers: &HeaderMap,
+    role: &Role,
+    shape: Shape,
+    body: &[u8],
+) -> Result<Option<Key>, (StatusCode, Failure)> {
+    let Some(header) = headers.get(replies::HEADER) else {
+        return Ok(None);
+    };
+    if headers.contains_key(transactions::HEADER) {
+        let failure = Failure::unsupported("Idempotency-Key within a transaction")
+            .with_hint("Send the statements as a list, in one request.");
+        return Err((StatusCode::NOT_IMPLEMENTED, failure));
+    }
+    if shape == Shape::Lines {
+        let failure = Failure::unsupported("Idempotency-Key with a reply row by row")
+            .with_hint("accept application/json");
+        return Err((StatusCode::NOT_ACCEPTABLE, failure));
+    }
+    let key = Key::read(header.as_bytes(), role.id, body, server.replies_kept);
+    key.map(Some)
+        .map_err(|failure| (StatusCode::BAD_REQUEST, failure))
+}
+
+/// A channel's pieces as a body.
+fn pieces(
+    pieces: mpsc::Receiver<Bytes>,
+) -> impl futures::Stream<Item = Result<Bytes, std::convert::Infallible>> {
+    futures::stream::unfold(pieces, |mut pieces| async move {
+        let piece = pieces.recv().await?;
+        Some((Ok(piece), pieces))
+    })
+}
+
+/// A failure as a reply, with the status that its class has.
+fn failed(failure: &Failure) -> Response {
+    problem(status_of(failure.code()), failure)
+}
+
+fn status_of(code: SqlState) -> StatusCode {
+    match code {
+        SqlState::InvalidAuthorization | SqlState::InsufficientPrivilege => StatusCode::FORBIDDEN,
+        SqlState::UndefinedTable | SqlState::InvalidCatalogName | SqlState::NoActiveTransaction => {
+            StatusCode::NOT_FOUND
+        }
+        SqlState::UniqueViolation
+        | SqlState::NotNullViolation
+        | SqlState::DuplicateTable
+        | SqlState::DuplicateObject
+        | SqlState::DeadlockDetected
+        | SqlState::InFailedTransaction
+        | SqlState::SerializationFailure => StatusCode::CONFLICT,
+        SqlState::FeatureNotSupported => StatusCode::NOT_IMPLEMENTED,
+        SqlState::QueryCanceled => StatusCode::REQUEST_TIMEOUT,
+        SqlState::ProgramLimitExceeded | SqlState::StatementTooComplex => {
+            StatusCode::PAYLOAD_TOO_LARGE
+        }
+        SqlState::DiskFull | SqlState::OutOfMemory | SqlState::ConfigurationLimitExceeded => {
+            StatusCode::INSUFFICIENT_STORAGE
+        }
+        SqlState::TooManyConnections
+        | SqlState::AdminShutdown
+        | SqlState::CannotConnectNow
+        | SqlState::ReadOnly => StatusCode::SERVICE_UNAVAILABLE,
+        SqlState::IoError | SqlState::Internal | SqlState::DataCorrupted => {
+            StatusCode::INTERNAL_SERVER_ERROR
+        }
+        _ => StatusCode::BAD_REQUEST,
+    }
+}
+
+fn problem(status: StatusCode, failure: &Failure) -> Response {
+    refused(status, &failure.clone().into())
+}
+
+fn refused(status: StatusCode, refusal: &Refusal) -> Response {
+    let mut json = refusal.json();
+    json["status"] = status.as_u16().into();
+    json["title"] = status.canonical_reason().unwrap_or_default().into();
+    let kind = [(header::CONTENT_TYPE, "application/problem+json")];
+    let mut response = (status, kind, json.to_string()).into_response();
+    response.extensions_mut().insert(refusal.failure.clone());
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials() {
+        let token = |text: &str| Some(Credentials::Token(text.to_owned()));
+        let password = Some(Credentials::Password {
+            user: "ada".to_owned(),
+            password: "a:b".to_owned(),
+        });
+        for (header, expected) in [
+            ("Bearer ndbt_1", token("ndbt_1")),
+            ("bearer  x ", token("x")),
+            ("Token x", token("x")),
+            ("Basic YWRhOmE6Yg==", password),
+            ("Basic YWRh", None),
+            ("Basic !", None),
+            ("Digest x", None),
+            ("Bearer", None),
+        ] {
+            assert!(Credentials::read(header.as_bytes()) == expected, "{header}");
+        }
+    }
+
+    #[test]
+    fn foreign_hosts_are_told_from_ours() {
+        let v4: SocketAddr = "127.0.0.1:8080".parse().expect("an address");
+        for ours in [
+            "127.0.0.1:8080",
+            "localhost:8080",
+            "LOCALHOST:8080",
+            "[::1]:8080",
+        ] {
+            assert!(is_ours("http", ours, v4), "{ours}");
+        }
+        for foreign in [
+            "evil.example:8080",
+            "127.0.0.1:81",
+            "127.0.0.1",
+            "localhost.evil.example:8080",
+            "192.168.0.1:8080",
+            "",
+            ":8080",
+        ] {
+            assert!(!is_ours("http", foreign, v4), "{foreign}");
+        }
+        let v4: SocketAddr = "127.0.0.1:443".parse().expect("an address");
+        assert!(is_ours("https", "localhost", v4));
+        assert!(!is_ours("http", "localhost", v4));
+        assert!(!is_ours("ftp", "localhost:443", v4));
+    }
+}

@@ -1,0 +1,250 @@
+//! `Idempotency-Key`: a request that comes again gets the reply of the first.
+//!
+//! 1. The request's transaction begins by inserting a row for the key (`sys.replies`). Another request
+//!    with the key waits there until this one has ended.
+//! 2. The statements run, and the reply is made whole.
+//! 3. The reply is written into the row, and the transaction commits.
+//!
+//! So the reply is there exactly if what the statements have written is, also after a crash. Whoever
+//! finds a row gives its reply back. A failed request leaves none, and runs when it comes again.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
+use arrow::datatypes::Int64Type;
+use axum::http::StatusCode;
+use nodedb_bridge::expression::{BatchExpression, Input, Rewrite, RowRewrite};
+use nodedb_bridge::plan::Source;
+use nodedb_types::limits::{REPLY_BYTES_MAX, REPLY_KEY_BYTES_MAX};
+use nodedb_types::row::{RowView, ValueRef};
+use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::answer::write;
+use super::body::{Body, Refusal, too_long};
+use super::request::Query;
+use nodedb_control::catalog::{store, system};
+use nodedb_control::node::{Counters, Worker};
+use nodedb_control::session::Session;
+use nodedb_control::shutdown::{Stage, stopping};
+use nodedb_sql::statement::transaction::Modes;
+
+/// Names the key of a request.
+pub(super) const HEADER: &str = "idempotency-key";
+
+/// Pauses between two looks for replies whose time is over: an hour, or a part of their time.
+const CLEANING_MAX: Duration = Duration::from_secs(3600);
+/// Rows that are deleted at a time.
+const CLEANED_AT_A_TIME: u64 = 512;
+
+/// Where `created_ms` stands.
+const CREATED: usize = 1;
+
+/// What a client has named its request by.
+pub(super) struct Key {
+    name: Value,
+    /// A hash of the request's body.
+    request: Value,
+    /// How long replies are kept.
+    kept: Duration,
+}
+
+impl Key {
+    /// 22023 for a name that is empty, too long, or not of visible characters.
+    /// `role`: who asks; nobody gets a reply that was for somebody else.
+    pub(super) fn read(header: &[u8], role: RoleId, body: &[u8], kept: Duration) -> Result<Key> {
+        let name = std::str::from_utf8(header).ok();
+        let name = name.filter(|n| !n.is_empty() && n.len() <= REPLY_KEY_BYTES_MAX);
+        let name = name.filter(|n| n.bytes().all(|byte| (b' '..=b'~').contains(&byte)));
+        let name = name.ok_or_else(|| {
+            Failure::new(
+                SqlState::InvalidParameterValue,
+                format!("an Idempotency-Key has 1 to {REPLY_KEY_BYTES_MAX} visible characters"),
+            )
+        })?;
+        let name = match role {
+            RoleId::OWNER => name.to_owned(),
+            role => format!("\n{role}\n{name}"),
+        };
+        Ok(Key {
+            name: Value::Text(name),
+            request: Value::Uuid(xxh3_128(body).to_be_bytes()),
+            kept,
+        })
+    }
+
+    fn row(&self, now_ms: i64, reply: Value) -> Vec<Value> {
+        vec![
+            self.name.clone(),
+            Value::Int8(now_ms),
+            self.request.clone(),
+            reply,
+        ]
+    }
+}
+
+/// What a request with a key finds.
+enum Found {
+    /// Nothing: its transaction has the key now.
+    Nothing,
+    Reply(String),
+}
+
+fn now_ms(worker: &Worker) -> i64 {
+    worker.node.clock.time().unix_ms() as i64
+}
+
+/// The replies from before this moment are not kept any longer.
+fn oldest_ms(worker: &Worker, kept: Duration) -> i64 {
+    now_ms(worker).saturating_sub(kept.as_millis() as i64)
+}
+
+/// Runs a query whose reply is kept, or gives the reply that is there.
+pub(super) async fn answer(session: &mut Session, query: &Query, key: &Key, mut body: Body) {
+    let node = session.worker.node.clone();
+    let mut statement = None;
+    body.most = REPLY_BYTES_MAX;
+    body.is_kept = true;
+    let closed = body.closed();
+    let ended = tokio::select! {
+        ended = run(session, query, key, &mut body, &mut statement) => Some(ended),
+        () = closed => None,
+        () = node.shutdown.reached(Stage::Over) => Some(Err(stopping().into())),
+    };
+    if !matches!(ended, Some(Ok(()))) {
+        session.roll_back_block().await;
+    }
+    Counters::add(&node.counters.rows_sent, body.rows);
+    if let Some(ended) = ended {
+        body.end(ended.map_err(|refusal| refusal.in_statement(statement)))
+            .await;
+    }
+}
+
+async fn run(
+    session: &mut Session,
+    query: &Query,
+    key: &Key,
+    body: &mut Body,
+    at: &mut Option<usize>,
+) -> Result<(), Refusal> {
+    session.timeout_ns = query.timeout_ms.map(|ms| ms.saturating_mul(1_000_000));
+    if let Found::Reply(reply) = claim(session, key).await? {
+        body.text = reply;
+        return Ok(());
+    }
+    write(session, query, body, at).await?;
+    if body.text.len() > REPLY_BYTES_MAX {
+        return Err(too_long(REPLY_BYTES_MAX).into());
+    }
+    let row = key.row(now_ms(&session.worker), Value::Text(body.text.clone()));
+    let row = store::row_replace(system::REPLIES, &row)?;
+    session.write_system(system::REPLIES, vec![row]).await?;
+    Ok(session.commit_block().await?)
+}
+
+/// Begins the transaction with the key's row. Waits for another that has it.
+async fn claim(session: &mut Session, key: &Key) -> Result<Found, Refusal> {
+    loop {
+        session.begin_block(Modes::default())?;
+        let worker = session.worker.clone();
+        let row = store::row_write(system::REPLIES, &key.row(now_ms(&worker), Value::Null))?;
+        match session.write_system(system::REPLIES, vec![row]).await {
+            Ok(_) => return Ok(Found::Nothing),
+            Err(failure) if failure.code() == SqlState::UniqueViolation => {}
+            Err(failure) => return Err(failure.into()),
+        }
+        session.roll_back_block().await;
+        let Some(row) = store::get(&worker, system::REPLIES, &key.name).await? else {
+            // Its time was over.
+            continue;
+        };
+        let [_, Value::Int8(created_ms), request, reply] = &row[..] else {
+            return Err(Failure::internal("a reply is not as it was written").into());
+        };
+        if *created_ms < oldest_ms(&worker, key.kept) {
+            let expired = Arc::new(Expired(oldest_ms(&worker, key.kept)));
+            let row = store::row_rewrite(&key.name, expired)?;
+            store::write(&worker, system::REPLIES, vec![row]).await?;
+            continue;
+        }
+        if *request != key.request {
+            let message = "the Idempotency-Key was sent with another request";
+            let failure = Failure::new(SqlState::InvalidParameterValue, message)
+                .with_hint("Each request needs a key of its own.");
+            let mut refusal = Refusal::from(failure);
+            refusal.status = Some(StatusCode::UNPROCESSABLE_ENTITY);
+            return Err(refusal);
+        }
+        return match reply {
+            Value::Text(reply) => Ok(Found::Reply(reply.clone())),
+            _ => Err(Failure::internal("a reply was not written").into()),
+        };
+    }
+}
+
+/// Deletes a row if it is from before this moment, milliseconds since 1970.
+#[derive(Debug)]
+struct Expired(i64);
+
+impl RowRewrite for Expired {
+    fn rewrite(&self, current: &[u8], _proposed: Option<&[u8]>) -> Result<Rewrite> {
+        let created = RowView::new(current)?.column(CREATED, &DataType::Int8)?;
+        match created {
+            ValueRef::Int8(ms) if ms < self.0 => Ok(Rewrite::Delete),
+            _ => Ok(Rewrite::Keep),
+        }
+    }
+}
+
+impl BatchExpression for Expired {
+    fn inputs(&self) -> Vec<Input> {
+        vec![Input::column(CREATED)]
+    }
+
+    fn output(&self) -> DataType {
+        DataType::Bool
+    }
+
+    fn evaluate(&self, batch: &RecordBatch) -> Result<ArrayRef> {
+        let created = batch.column(0).as_primitive::<Int64Type>();
+        let expired: BooleanArray = created.iter().map(|ms| ms.map(|ms| ms < self.0)).collect();
+        Ok(Arc::new(expired))
+    }
+}
+
+/// Deletes replies whose time is over, until the node stops.
+pub(super) async fn clean(worker: Rc<Worker>, kept: Duration) {
+    let pause = (kept / 4).clamp(Duration::from_millis(100), CLEANING_MAX);
+    loop {
+        if let Err(failure) = clean_once(&worker, kept).await {
+            // A full disk, for one: it is tried again.
+            tracing::warn!("old replies are not deleted: {failure}");
+        }
+        tokio::select! {
+            // reason: nothing happens when a reply's time is over.
+            () = tokio::time::sleep(pause) => {}
+            () = worker.node.shutdown.reached(Stage::Stopping) => return,
+        }
+    }
+}
+
+async fn clean_once(worker: &Worker, kept: Duration) -> Result<()> {
+    let expired = Arc::new(Expired(oldest_ms(worker, kept)));
+    while !worker.node.shutdown.has_begun() {
+        let condition = Source::Expression(expired.clone());
+        let most = Some(CLEANED_AT_A_TIME);
+        let rows = store::read(worker, system::REPLIES, Some(condition), 1, most).await?;
+        if rows.is_empty() {
+            break;
+        }
+        let deletions = rows
+            .iter()
+            .map(|row| store::row_rewrite(&row[0], expired.clone()));
+        let deletions = deletions.collect::<Result<_>>()?;
+        store::write(worker, system::REPLIES, deletions).await?;
+    }
+    Ok(())
+}

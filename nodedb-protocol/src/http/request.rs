@@ -1,0 +1,411 @@
+//! A query as `POST /v1/query` has it: declared JSON, or declared SQL text.
+//!
+//! What a client sends and this server does not know of (members, parameters of the address, encodings)
+//! is refused by name, since it would otherwise be ignored.
+
+use axum::http::{HeaderMap, StatusCode, header};
+use nodedb_query::catalog::similar;
+use nodedb_types::value::Array;
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
+use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
+use serde_json::Value as Json;
+use sqlparser::ast;
+
+use nodedb_control::session::Session;
+use nodedb_control::session::execution::{Execution, Tag};
+use nodedb_sql::parse::Statement;
+
+/// One statement.
+#[derive(Debug, Default, PartialEq)]
+pub struct Text {
+    pub sql: String,
+    pub params: Vec<Json>,
+}
+
+/// A request: a statement, or a list of them that takes effect as a whole.
+#[derive(Debug, Default, PartialEq)]
+pub struct Query {
+    pub statements: Vec<Text>,
+    pub is_list: bool,
+    pub timeout_ms: Option<u64>,
+}
+
+/// A refusal with its status.
+type Refused = (StatusCode, Failure);
+
+/// Members of the body.
+const MEMBERS: [&str; 4] = ["sql", "params", "statements", "timeout_ms"];
+/// Members of a statement in a list.
+const STATEMENT_MEMBERS: [&str; 2] = ["sql", "params"];
+
+const HINT: &str = "send {\"sql\": \"…\", \"params\": […], \"timeout_ms\": n}, or a list of \
+                    {\"sql\", \"params\"} as \"statements\"";
+
+impl Query {
+    /// Reads a request's body. `address`: the part of the address behind `?`.
+    pub fn read(
+        headers: &HeaderMap,
+        address: Option<&str>,
+        body: &[u8],
+    ) -> std::result::Result<Query, Refused> {
+        check_address(address)?;
+        check_headers(headers)?;
+        let declared = header(headers, header::CONTENT_TYPE);
+        let (kind, parameters) = declared.split_once(';').unwrap_or((declared, ""));
+        match kind.trim().to_ascii_lowercase().as_str() {
+            "application/json" => json(body).map_err(|failure| (StatusCode::BAD_REQUEST, failure)),
+            "application/sql" | "text/sql" | "application/x-sql" => {
+                check_charset(parameters)?;
+                let sql = std::str::from_utf8(body).map_err(|_| {
+                    let failure = Failure::new(
+                        SqlState::CharacterNotInRepertoire,
+                        "invalid byte sequence for encoding \"UTF8\"",
+                    );
+                    (StatusCode::BAD_REQUEST, failure)
+                })?;
+                let statement = Text {
+                    sql: sql.to_owned(),
+                    params: Vec::new(),
+                };
+                Ok(Query {
+                    statements: vec![statement],
+                    ..Query::default()
+                })
+            }
+            _ => {
+                let failure = Failure::new(
+                    SqlState::ProtocolViolation,
+                    "the body must be declared as JSON or SQL text",
+                )
+                .with_hint("set Content-Type to application/json or application/sql");
+                Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, failure))
+            }
+        }
+    }
+}
+
+impl Text {
+    pub async fn run(&self, session: &mut Session) -> Result<Execution> {
+        let hints = vec![None; self.params.len()];
+        let Some(prepared) = session.prepare_client_text(&self.sql, &hints).await? else {
+            return Ok(Execution::done(Tag::Empty));
+        };
+        if !session.is_in_transaction() {
+            check_alone(&prepared.parsed.statement)?;
+        }
+        if prepared.parameters.len() != self.params.len() {
+            return Err(Failure::new(
+                SqlState::ProtocolViolation,
+                format!(
+                    "the request has {} parameters, but the statement requires {}",
+                    self.params.len(),
+                    prepared.parameters.len()
+                ),
+            ));
+        }
+        let values = self
+            .params
+            .iter()
+            .zip(&prepared.parameters)
+            .map(|(json, data_type)| parameter(json, data_type));
+        let values = nodedb_types::budget::scope(|| values.collect())?;
+        session.run(&prepared, &values).await
+    }
+}
+
+/// A header's text; empty when it is not there or not ASCII.
+fn header(headers: &HeaderMap, name: header::HeaderName) -> &str {
+    let value = headers.get(name).and_then(|value| value.to_str().ok());
+    value.unwrap_or_default()
+}
+
+fn check_address(query: Option<&str>) -> std::result::Result<(), Refused> {
+    match query.unwrap_or_default().split(['&', '=']).next() {
+        None | Some("") => Ok(()),
+        Some(name) => {
+            let failure = Failure::new(
+                SqlState::InvalidParameterValue,
+                format!("the address takes no parameters, such as \"{name}\""),
+            )
+            .with_hint("parameters are members of a JSON body");
+            Err((StatusCode::BAD_REQUEST, failure))
+        }
+    }
+}
+
+/// Refuses what a client must not believe to be in force.
+fn check_headers(headers: &HeaderMap) -> std::result::Result<(), Refused> {
+    let encoding = header(headers, header::CONTENT_ENCODING).trim();
+    if headers.contains_key(header::CONTENT_ENCODING) && !encoding.eq_ignore_ascii_case("identity")
+    {
+        let failure = Failure::unsupported(format!("a body in the encoding \"{encoding}\""))
+            .with_hint("send it as it is, without Content-Encoding");
+        return Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, failure));
+    }
+    Ok(())
+}
+
+fn check_charset(parameters: &str) -> std::result::Result<(), Refused> {
+    let charset = parameters.split(';').find_map(|parameter| {
+        let (name, value) = parameter.split_once('=')?;
+        let is_charset = name.trim().eq_ignore_ascii_case("charset");
+        is_charset.then(|| value.trim().trim_matches('"'))
+    });
+    match charset {
+        Some(name) if !["utf-8", "utf8", "us-ascii"].contains(&&*name.to_ascii_lowercase()) => {
+            let failure = Failure::unsupported(format!("a body in the character set \"{name}\""))
+                .with_hint("send UTF-8");
+            Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, failure))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A session's settings end with the request, if that is one statement. `RESET` is fine: they are as
+/// it wants them.
+fn check_alone(statement: &Statement) -> Result<()> {
+    match statement {
+        Statement::Sql(statement) if matches!(**statement, ast::Statement::Set(_)) => Err(
+            Failure::unsupported("SET over HTTP, where every request is a session,").with_hint(
+                "timeout_ms limits one request; other settings need a transaction, or a session over \
+                 PostgreSQL's protocol",
+            ),
+        ),
+        _ => Ok(()),
+    }
+}
+
+/// The members of a JSON object as they were sent, in order: of two with one name a map would keep
+/// the later, and nobody would hear of the other.
+struct Members(Vec<(String, Member)>);
+
+enum Member {
+    Json(Json),
+    Statements(Vec<Members>),
+}
+
+impl<'de> Deserialize<'de> for Members {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> std::result::Result<Members, D::Error> {
+        struct Reader;
+        impl<'de> Visitor<'de> for Reader {
+            type Value = Members;
+
+            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.write_str("an object")
+            }
+
+            fn visit_map<A: MapAccess<'de>>(
+                self,
+                mut map: A,
+            ) -> std::result::Result<Members, A::Error> {
+                let mut members = Vec::new();
+                while let Some(name) = map.next_key::<String>()? {
+                    let member = match name.as_str() {
+                        "statements" => Member::Statements(map.next_value()?),
+                        _ => Member::Json(map.next_value()?),
+                    };
+                    members.push((name, member));
+                }
+                Ok(Members(members))
+            }
+        }
+        from.deserialize_map(Reader)
+    }
+}
+
+impl Members {
+    /// Each at most once, and only these.
+    fn check(&self, known: &[&str], of: &str) -> Result<()> {
+        let Members(members) = self;
+        for (at, (name, _)) in members.iter().enumerate() {
+            if !known.contains(&name.as_str()) {
+                let failure = invalid(format!("\"{name}\" is no member of {of}"));
+                return Err(match similar(name, known.iter().copied()) {
+                    Some(near) => failure.with_hint(format!("did you mean \"{near}\"?")),
+                    None => failure,
+                });
+            }
+            if members[..at].iter().any(|(earlier, _)| earlier == name) {
+                return Err(invalid(format!("\"{name}\" is sent more than once")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes `sql` and `params` out.
+    fn statement(&mut self) -> Result<Text> {
+        let Members(members) = self;
+        let mut take = |wanted: &str| {
+            let at = members.iter().position(|(name, _)| name == wanted)?;
+            match members.swap_remove(at).1 {
+                Member::Json(json) => Some(json),
+                Member::Statements(_) => None,
+            }
+        };
+        let sql = match take("sql") {
+            Some(Json::String(sql)) => sql,
+            Some(_) => return Err(invalid("\"sql\" must be a string".to_owned())),
+            None => return Err(malformed("the body lacks \"sql\"".to_owned())),
+        };
+        let params = match take("params") {
+            Some(Json::Array(params)) => params,
+            None | Some(Json::Null) => Vec::new(),
+            Some(_) => return Err(invalid("\"params\" must be an array".to_owned())),
+        };
+        Ok(Text { sql, params })
+    }
+}
+
+fn invalid(message: String) -> Failure {
+    Failure::new(SqlState::InvalidParameterValue, message).with_hint(HINT)
+}
+
+fn malformed(message: String) -> Failure {
+    Failure::new(SqlState::ProtocolViolation, message).with_hint(HINT)
+}
+
+fn json(body: &[u8]) -> Result<Query> {
+    let mut members: Members = serde_json::from_slice(body)
+        .map_err(|e| malformed(format!("the body is no JSON object of a query: {e}")))?;
+    members.check(&MEMBERS, "a query")?;
+    let Members(all) = &mut members;
+    let mut query = Query::default();
+    if let Some(at) = all.iter().position(|(name, _)| name == "timeout_ms")
+        && let (_, Member::Json(value)) = all.swap_remove(at)
+        && value != Json::Null
+    {
+        query.timeout_ms = value.as_u64().filter(|ms| *ms > 0);
+        if query.timeout_ms.is_none() {
+            let wanted = "a whole number of milliseconds, at least 1";
+            return Err(invalid(format!("\"timeout_ms\" must be {wanted}")));
+        }
+    }
+    let Some(at) = all.iter().position(|(name, _)| name == "statements") else {
+        query.statements.push(members.statement()?);
+        return Ok(query);
+    };
+    if all.len() > 1 {
+        let message = "\"statements\" goes without \"sql\" and \"params\" beside it";
+        return Err(invalid(message.to_owned()));
+    }
+    let (_, Member::Statements(statements)) = all.swap_remove(at) else {
+        return Err(Failure::internal("a list that is none"));
+    };
+    if statements.is_empty() {
+        return Err(invalid("\"statements\" is empty".to_owned()));
+    }
+    query.is_list = true;
+    for mut statement in statements {
+        statement.check(&STATEMENT_MEMBERS, "a statement")?;
+        query.statements.push(statement.statement()?);
+    }
+    Ok(query)
+}
+
+/// A parameter as JSON has it: its text is read as a literal of the type would be. An array of
+/// numbers is a vector or an array, as the type says; for jsonb anything is a value, strings included.
+fn parameter(json: &Json, data_type: &DataType) -> Result<Value> {
+    let written = match json {
+        Json::Null => return Ok(Value::Null),
+        json if *data_type == DataType::Jsonb => match json {
+            // A string is JSON text, as it would be in SQL.
+            Json::String(text) => text.clone(),
+            json => json.to_string(),
+        },
+        Json::String(text) => text.clone(),
+        Json::Bool(_) | Json::Number(_) => json.to_string(),
+        Json::Array(_) if matches!(data_type, DataType::Vector(_)) => json.to_string(),
+        Json::Array(items) if let DataType::Array(element) = data_type => {
+            let items = items.iter().map(|item| parameter(item, &(*element).into()));
+            let items = items.collect::<Result<Vec<Value>>>()?;
+            return Array::new(*element, &items).map(Value::Array);
+        }
+        Json::Array(_) | Json::Object(_) => {
+            return Err(Failure::new(
+                SqlState::DatatypeMismatch,
+                format!(
+                    "a parameter of type {} cannot be given so",
+                    data_type.name()
+                ),
+            ));
+        }
+    };
+    text::parse(&written, data_type)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(kind: &str, body: &str) -> std::result::Result<Query, StatusCode> {
+        let mut headers = HeaderMap::new();
+        if let Ok(kind) = kind.parse() {
+            headers.insert(header::CONTENT_TYPE, kind);
+        }
+        Query::read(&headers, None, body.as_bytes()).map_err(|(status, _)| status)
+    }
+
+    #[test]
+    fn bodies_must_be_declared() {
+        let query = read(
+            "application/json; charset=utf-8",
+            r#"{"sql": "SELECT $1", "params": [1]}"#,
+        );
+        assert_eq!(query.expect("reads").statements[0].params.len(), 1);
+        let query = read("application/sql", "SELECT 1").expect("reads");
+        assert_eq!(query.statements[0].sql, "SELECT 1");
+        let body = r#"{"statements": [{"sql": "a"}, {"sql": "b", "params": [1]}]}"#;
+        let query = read("application/json", body).expect("reads");
+        assert!(query.is_list && query.statements.len() == 2);
+        let refused = |kind, body| read(kind, body).expect_err("refused");
+        assert_eq!(
+            refused("text/plain", "SELECT 1"),
+            StatusCode::UNSUPPORTED_MEDIA_TYPE
+        );
+        assert_eq!(refused("", "SELECT 1"), StatusCode::UNSUPPORTED_MEDIA_TYPE);
+        assert_eq!(refused("application/json", "{"), StatusCode::BAD_REQUEST);
+        for body in [
+            r#"{"sql": "", "x": 1}"#,
+            r#"{"sql": "SELECT 1", "params": [], "sql": "SELECT 2"}"#,
+            r#"{"sql": "SELECT 1", "timeout_ms": 1, "timeout_ms": null}"#,
+            r#"{"statements": []}"#,
+            r#"{"statements": "SELECT 1"}"#,
+            r#"{"statements": [{"sql": "SELECT 1"}], "sql": "SELECT 2"}"#,
+            r#"{"statements": [{"sql": "SELECT 1", "sql": "SELECT 2"}]}"#,
+            r#"{"statements": [{"sql": "SELECT 1", "timeout_ms": 2}]}"#,
+            r#"{"statements": [{"statements": []}]}"#,
+        ] {
+            assert_eq!(
+                refused("application/json", body),
+                StatusCode::BAD_REQUEST,
+                "{body}"
+            );
+        }
+        // Within a value the last one counts, as in PostgreSQL's jsonb.
+        let body = r#"{"sql": "SELECT $1::jsonb", "params": [{"a": 1, "a": 2}]}"#;
+        let query = read("application/json", body).expect("reads");
+        assert_eq!(query.statements[0].params, [serde_json::json!({"a": 2})]);
+    }
+
+    #[test]
+    fn parameters_take_their_types() {
+        let value =
+            |json: &str, t: DataType| parameter(&serde_json::from_str(json).expect("json"), &t);
+        assert_eq!(value("7", DataType::Int8).expect("fits"), Value::Int8(7));
+        assert_eq!(
+            value("\"7\"", DataType::Int4).expect("fits"),
+            Value::Int4(7)
+        );
+        assert_eq!(value("null", DataType::Int4).expect("fits"), Value::Null);
+        assert_eq!(
+            value("[1, 2.5]", DataType::Vector(Some(2))).expect("fits"),
+            Value::Vector(vec![1.0, 2.5])
+        );
+        assert_eq!(
+            value("{\"a\":1}", DataType::Jsonb).expect("fits"),
+            Value::Jsonb("{\"a\": 1}".into())
+        );
+        value("[1]", DataType::Int4).expect_err("no vector");
+        value("[1]", DataType::Vector(Some(2))).expect_err("another dimension");
+    }
+}

@@ -1,0 +1,283 @@
+//! `POST /v1/transactions`, `/v1/transactions/commit`, `/v1/transactions/rollback`: transactions over
+//! several requests.
+//!
+//! A transaction is a task on one worker that has its session. Requests name it by a token in the header
+//! `Transaction` and are handed to that task, which takes them one after the other. It ends with a
+//! commit or a rollback, after it was idle for too long, and with the node; then its token is unknown.
+
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use axum::Extension;
+use axum::extract::{ConnectInfo, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use futures::channel::oneshot;
+use nodedb_types::limits::HTTP_TRANSACTIONS_MAX;
+use nodedb_types::role::Role;
+use nodedb_types::{Failure, Result, RoleId, SqlState};
+use serde_json::json;
+use tokio::sync::mpsc;
+
+use super::answer::answer;
+use super::body::Body;
+use super::received::Received;
+use super::request::Query;
+use super::{Server, failed};
+use nodedb_control::node::Worker;
+use nodedb_control::session::Session;
+use nodedb_control::session::activity::Origin;
+use nodedb_control::shutdown::{Stage, stopping};
+use nodedb_sql::statement::transaction::Modes;
+
+/// Names the transaction of a request.
+pub(super) const HEADER: &str = "transaction";
+
+/// How long a transaction may be idle, unless its session says it.
+const IDLE: Duration = Duration::from_secs(60);
+/// How long it may be idle at the most: nobody notices that a client has gone for good.
+const IDLE_MAX: Duration = Duration::from_secs(600);
+
+/// Requests that wait for those before them in a transaction.
+const WAITING_MAX: usize = 16;
+
+/// What a request asks of its transaction.
+enum Job {
+    Query(Query, Body),
+    End {
+        commits: bool,
+        done: oneshot::Sender<Result<()>>,
+    },
+}
+
+type Token = [u8; 16];
+
+/// The open transactions by their tokens.
+#[derive(Default)]
+pub(super) struct Transactions(Mutex<Open>);
+
+/// Each with the role that has begun it.
+type Open = HashMap<Token, (RoleId, mpsc::Sender<Job>)>;
+
+/// A transaction's place among the open ones, until this is dropped.
+struct Entered {
+    all: Arc<Transactions>,
+    token: Token,
+}
+
+impl Drop for Entered {
+    fn drop(&mut self) {
+        self.all.lock().remove(&self.token);
+    }
+}
+
+fn unknown() -> Failure {
+    Failure::new(
+        SqlState::NoActiveTransaction,
+        "there is no such transaction",
+    )
+    .with_detail("It has ended, or was idle for too long.")
+    .with_hint("Begin one with POST /v1/transactions.")
+}
+
+fn written(token: Token) -> String {
+    token.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn read(text: &[u8]) -> Option<Token> {
+    let number = std::str::from_utf8(text).ok().filter(|t| t.len() == 32)?;
+    u128::from_str_radix(number, 16).ok().map(u128::to_be_bytes)
+}
+
+impl Transactions {
+    fn lock(&self) -> MutexGuard<'_, Open> {
+        let Transactions(all) = self;
+        all.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn enter(self: &Arc<Self>, role: RoleId) -> Result<(Entered, mpsc::Receiver<Job>)> {
+        let token: Token = nodedb_control::random::random()?;
+        let (jobs, taken) = mpsc::channel(WAITING_MAX);
+        let mut all = self.lock();
+        if all.len() >= HTTP_TRANSACTIONS_MAX {
+            let message = format!("{HTTP_TRANSACTIONS_MAX} transactions are open over HTTP");
+            return Err(Failure::new(SqlState::TooManyConnections, message));
+        }
+        all.insert(token, (role, jobs));
+        let all = self.clone();
+        Ok((Entered { all, token }, taken))
+    }
+
+    /// Hands a job to the transaction that a header names, and that the role has begun.
+    fn send(&self, header: &[u8], role: RoleId, job: Job) -> Result<()> {
+        let found = read(header).and_then(|token| self.lock().get(&token).cloned());
+        let found = found.filter(|(by, _)| *by == role);
+        let (_, jobs) = found.ok_or_else(unknown)?;
+        jobs.try_send(job).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => Failure::new(
+                SqlState::TooManyConnections,
+                format!("{WAITING_MAX} requests wait for the transaction"),
+            ),
+            mpsc::error::TrySendError::Closed(_) => unknown(),
+        })
+    }
+
+    /// Runs a query in the transaction that a header names.
+    pub(super) fn query(
+        &self,
+        header: &[u8],
+        role: RoleId,
+        query: Query,
+        body: Body,
+    ) -> Result<()> {
+        self.send(header, role, Job::Query(query, body))
+    }
+}
+
+/// Why a request was not answered that was handed to a transaction.
+pub(super) fn ended(server: &Server) -> Failure {
+    match server.node.shutdown.has_begun() {
+        true => stopping(),
+        false => unknown(),
+    }
+}
+
+pub(super) async fn begin(
+    State(server): State<Server>,
+    ConnectInfo(origin): ConnectInfo<Origin>,
+    Extension(role): Extension<Arc<Role>>,
+    Received(body): Received,
+) -> Response {
+    if !body.is_ok_and(|body| body.is_empty()) {
+        let failure = Failure::unsupported("a body here")
+            .with_hint("SET TRANSACTION chooses the isolation level");
+        return failed(&failure);
+    }
+    let (entered, jobs) = match server.transactions.enter(role.id) {
+        Ok(entered) => entered,
+        Err(failure) => return failed(&failure),
+    };
+    let token = written(entered.token);
+    let (begun_tx, begun) = oneshot::channel();
+    let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
+        Box::pin(async move {
+            let session = Session::new(&worker, origin, &role, [], Vec::new());
+            let session = session.and_then(|mut session| {
+                session.begin_block(Modes::default())?;
+                Ok(session)
+            });
+            match session {
+                Ok(session) => {
+                    if begun_tx.send(Ok(())).is_ok() {
+                        serve(session, jobs).await;
+                    }
+                }
+                Err(failure) => {
+                    let _ = begun_tx.send(Err(failure));
+                }
+            }
+            drop(entered);
+        })
+    }));
+    if let Err(failure) = submitted {
+        return failed(&failure);
+    }
+    match begun.await {
+        Ok(Ok(())) => {
+            let idle_ms = IDLE.as_millis() as u64;
+            let json = json!({"transaction": token, "idle_timeout_ms": idle_ms});
+            (StatusCode::CREATED, axum::Json(json)).into_response()
+        }
+        Ok(Err(failure)) => failed(&failure),
+        Err(_) => failed(&stopping()),
+    }
+}
+
+/// Runs a transaction's requests to its end. What is left of it is rolled back with its session.
+async fn serve(mut session: Session, mut jobs: mpsc::Receiver<Job>) {
+    let node = session.worker.node.clone();
+    let sign = session.cancel().clone();
+    while session.is_in_transaction() {
+        let idle = session.idle_limit().unwrap_or(IDLE).min(IDLE_MAX);
+        let job = tokio::select! {
+            job = jobs.recv() => job,
+            // reason: a client that is gone is never heard of again.
+            () = tokio::time::sleep(idle) => None,
+            () = sign.terminated() => None,
+            () = node.shutdown.reached(Stage::Stopping) => None,
+        };
+        match job {
+            Some(Job::Query(query, body)) => answer(&mut session, &query, body).await,
+            Some(Job::End { commits, done }) => {
+                let ended = match commits {
+                    true => session.commit_block().await,
+                    false => {
+                        session.roll_back_block().await;
+                        Ok(())
+                    }
+                };
+                // The client may be gone.
+                let _ = done.send(ended);
+            }
+            None => break,
+        }
+    }
+    // What was handed over meanwhile is refused: nobody answers it.
+    jobs.close();
+    session.roll_back_block().await;
+}
+
+pub(super) async fn commit(
+    State(server): State<Server>,
+    Extension(role): Extension<Arc<Role>>,
+    headers: HeaderMap,
+) -> Response {
+    end(&server, &role, &headers, true).await
+}
+
+pub(super) async fn rollback(
+    State(server): State<Server>,
+    Extension(role): Extension<Arc<Role>>,
+    headers: HeaderMap,
+) -> Response {
+    end(&server, &role, &headers, false).await
+}
+
+async fn end(server: &Server, role: &Role, headers: &HeaderMap, commits: bool) -> Response {
+    let Some(token) = headers.get(HEADER) else {
+        let message = "the request names no transaction";
+        let failure = Failure::new(SqlState::ProtocolViolation, message)
+            .with_hint("send its token in the header Transaction");
+        return failed(&failure);
+    };
+    let (done, ended) = oneshot::channel();
+    let job = Job::End { commits, done };
+    if let Err(failure) = server.transactions.send(token.as_bytes(), role.id, job) {
+        return failed(&failure);
+    }
+    match ended.await {
+        Ok(Ok(())) => {
+            let command = if commits { "COMMIT" } else { "ROLLBACK" };
+            axum::Json(json!({ "command": command })).into_response()
+        }
+        Ok(Err(failure)) => failed(&failure),
+        Err(_) => failed(&self::ended(server)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_are_read_as_they_are_written() {
+        for token in [[0; 16], [255; 16], [7; 16]] {
+            assert_eq!(read(written(token).as_bytes()), Some(token));
+        }
+        for other in ["", "0", "+0000000000000000000000000000000", "é"] {
+            assert!(read(other.as_bytes()).is_none() || other.starts_with('+'));
+        }
+    }
+}

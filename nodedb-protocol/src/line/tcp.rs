@@ -1,0 +1,190 @@
+//! Points in InfluxDB's line protocol over a TCP connection of their own.
+//!
+//! The client sends lines and hears nothing: whoever wants to know that points are durable writes them over HTTP. Lines
+//! are written in batches, as soon as no more come or enough are there. Those that are left out are logged. When nothing
+//! can be written, the connection is closed, so that the client keeps its points.
+//!
+//! Where the node asks for a password, the first line is the `Authorization` header of a request over HTTP, for example
+//! `Authorization: Token ndbt_…`, unless the client's certificate names a user. As a point such a line would have no field.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nodedb_types::role::{OWNER, Role};
+use nodedb_types::{Failure, Result, SqlState};
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+
+use super::{Precision, Target, complete};
+use crate::http::Credentials;
+use crate::line;
+use crate::login::{self, Demand};
+use crate::shared::Listening;
+use crate::stream::Stream;
+use nodedb_control::node::{Node, Worker};
+use nodedb_control::session::Session;
+use nodedb_control::session::activity::{Origin, Protocol};
+
+/// What the first line begins with when the client logs in.
+const LOGIN: &[u8] = b"authorization:";
+/// A batch is written when there are so many bytes.
+const BATCH_BYTES: usize = 1 << 20;
+/// Bytes that are read at a time.
+const READ_BYTES: usize = 64 << 10;
+/// How long a batch waits for more lines.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Serves one client until it goes or the node stops.
+pub async fn serve(socket: TcpStream, worker: Rc<Worker>) {
+    let client = socket.peer_addr().ok();
+    let idle = Cell::new(true);
+    let served = run(socket, &worker, &idle);
+    let served = worker.node.shutdown.unless_begun(served, || idle.get());
+    if let Some(Err(failure)) = served.await {
+        let client = client.map(|client| client.to_string());
+        tracing::warn!(client, "points over TCP are refused: {failure}");
+    }
+}
+
+/// What a client has sent and what of it is not written yet.
+struct Incoming {
+    stream: Stream,
+    bytes: Vec<u8>,
+}
+
+impl Incoming {
+    /// Waits for more; false at the end.
+    async fn read(&mut self) -> bool {
+        self.bytes.reserve(READ_BYTES);
+        // A connection that is broken has ended, too.
+        matches!(self.stream.read_buf(&mut self.bytes).await, Ok(1..))
+    }
+
+    /// The first line, if it is a login.
+    async fn first_line(&mut self) -> Result<Option<Vec<u8>>> {
+        if !self.read().await {
+            return Ok(None);
+        }
+        loop {
+            let end = self.bytes.iter().position(|byte| *byte == b'\n');
+            let known = self.bytes.len().min(LOGIN.len());
+            if !self.bytes[..known].eq_ignore_ascii_case(&LOGIN[..known]) {
+                return Ok(None);
+            }
+            if let Some(end) = end {
+                return Ok(Some(self.bytes.drain(..=end).collect()));
+            }
+            if self.bytes.len() > login::MESSAGE_BYTES_MAX || !self.read().await {
+                let message = "the first line does not end";
+                return Err(Failure::new(SqlState::ProtocolViolation, message));
+            }
+        }
+    }
+}
+
+async fn run(socket: TcpStream, worker: &Rc<Worker>, idle: &Cell<bool>) -> Result<()> {
+    let client = socket.peer_addr().ok();
+    let node = &worker.node;
+    let mut incoming = Incoming {
+        stream: Stream::from(socket),
+        bytes: Vec::new(),
+    };
+    let opening = node.shared().logins.opening(client)?;
+    let opened = async {
+        let tls = node.shared().tls.get();
+        // Why a handshake has failed is logged there.
+        if incoming.stream.open(tls, Protocol::Points).await.is_err() {
+            return Ok::<_, Failure>(None);
+        }
+        let origin = Origin {
+            protocol: Protocol::Points,
+            client,
+            encryption: incoming.stream.encryption(),
+        };
+        login::check_encrypted(origin)?;
+        let role = known(node, &mut incoming, origin).await?;
+        Ok(Some((role, origin)))
+    };
+    let Some((role, origin)) = opened.await? else {
+        return Ok(());
+    };
+    drop(opening);
+    let mut session = Session::new(worker, origin, &role, [], Vec::new())?;
+    let target = Target::new("", Precision::NANOSECONDS);
+    // Whether there are lines to write.
+    let (mut is_open, mut is_due) = (true, !incoming.bytes.is_empty());
+    while is_open {
+        let more = match is_due {
+            // reason: nothing tells whether more lines are to come.
+            true => tokio::time::timeout(PAUSE, incoming.read()).await.ok(),
+            false => Some(incoming.read().await),
+        };
+        is_open = more != Some(false);
+        is_due = more == Some(true);
+        if is_due && incoming.bytes.len() < BATCH_BYTES {
+            continue;
+        }
+        let end = match complete(&incoming.bytes) {
+            // The last line need not end. One that is longer than a batch is bad.
+            _ if !is_open => incoming.bytes.len(),
+            0 if incoming.bytes.len() >= BATCH_BYTES => incoming.bytes.len(),
+            end => end,
+        };
+        if end == 0 {
+            continue;
+        }
+        idle.set(false);
+        let written = line::write(&mut session, &target, &incoming.bytes[..end]).await?;
+        idle.set(true);
+        incoming.bytes.drain(..end);
+        if written.refused_count > 0 {
+            let client = client.map(|client| client.to_string());
+            let count = written.refused_count;
+            tracing::warn!(
+                client,
+                count,
+                "points are left out: {}",
+                written.complaint()
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Finds out as which role a client writes.
+async fn known(node: &Node, incoming: &mut Incoming, origin: Origin) -> Result<Arc<Role>> {
+    let certified = incoming.stream.certified();
+    let certified = certified.as_deref();
+    let demand = login::demand(node, certified.unwrap_or(OWNER), origin, certified)?;
+    let line = match &demand {
+        // It may have nothing to write for a long time.
+        Demand::Nothing(_) => incoming.first_line().await?,
+        // reason: a client that does not say who it is holds a connection.
+        Demand::Password(_) => {
+            let line = tokio::time::timeout(login::PATIENCE, incoming.first_line());
+            line.await.unwrap_or(Ok(None))?
+        }
+    };
+    let Some(line) = line else {
+        return match demand {
+            Demand::Nothing(role) => Ok(role),
+            Demand::Password(_) => Err(Failure::new(
+                SqlState::InvalidAuthorization,
+                "a user and a password, or a token, are needed",
+            )
+            .with_hint("The first line is \"Authorization: Token …\".")),
+        };
+    };
+    match Credentials::read(line[LOGIN.len()..].trim_ascii()) {
+        Some(Credentials::Password { user, password }) => {
+            login::with_password(node, &user, &password, origin, certified).await
+        }
+        Some(Credentials::Token(token)) => login::with_token(node, &token, origin).await,
+        None => Err(Failure::new(
+            SqlState::InvalidAuthorization,
+            "the first line is not understood",
+        )),
+    }
+}

@@ -1,0 +1,431 @@
+//! Who connects, and what a client has to show for it, over every protocol.
+//!
+//! As long as the superuser has no password, whoever is on this machine may use the server: under the name
+//! of a role without a password as that role, under any other name as the superuser. After that everybody
+//! needs the password of a role, or a certificate that names it ([`crate::client_certificate`]). A name that nobody
+//! has is asked for a password like any other.
+//!
+//! An address from which wrong passwords came waits for its next answers, right or wrong, longer with each
+//! failure.
+//!
+//! A client can send an access token instead ([`with_token`]). It is always checked, also where no password is
+//! needed.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use nodedb_types::access_token;
+use nodedb_types::role::{OWNER, Right, Role};
+use nodedb_types::scram::{Exchange, Verifier, authenticated, is_same};
+use nodedb_types::{Failure, Result, SqlState};
+use tokio::sync::Semaphore;
+
+use crate::shared::Listening;
+use nodedb_control::execute::bulk;
+use nodedb_control::node::{Node, Worker};
+use nodedb_control::random::random;
+use nodedb_control::session::Session;
+use nodedb_control::session::activity::{Origin, Protocol, now_us};
+
+/// Bytes of a message before its sender is known.
+pub const MESSAGE_BYTES_MAX: usize = 16 << 10;
+/// How long a client has to say who it is.
+pub const PATIENCE: Duration = Duration::from_secs(10);
+/// Connections of one address whose clients have not said yet who they are.
+const OPENING_MAX: usize = 1000;
+/// Passwords that are computed at a time, for clients that send them.
+const CHECKS_MAX: usize = 2;
+
+/// The first failure costs this; each further one doubles it.
+const DELAY: Duration = Duration::from_millis(100);
+const DOUBLED_MAX: u32 = 4;
+/// Failures are forgotten after this time without another.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
+/// Addresses whose failures are counted, and passwords that are remembered as right.
+const REMEMBERED_MAX: usize = 10_000;
+
+/// What a node remembers of those who connect.
+pub struct Logins {
+    /// Random bytes of this start.
+    secret: OnceLock<[u8; 32]>,
+    failures: Mutex<HashMap<IpAddr, Failed>>,
+    /// By a keyed hash of user and password, the verifier that it fits.
+    right: Mutex<HashMap<[u8; 32], Verifier>>,
+    checks: Semaphore,
+    opening: Arc<Mutex<HashMap<IpAddr, usize>>>,
+}
+
+impl Default for Logins {
+    fn default() -> Logins {
+        Logins {
+            secret: OnceLock::new(),
+            failures: Mutex::default(),
+            right: Mutex::default(),
+            checks: Semaphore::new(CHECKS_MAX),
+            opening: Arc::default(),
+        }
+    }
+}
+
+struct Failed {
+    times: u32,
+    last: Instant,
+}
+
+/// A connection whose client has not said yet who it is.
+pub struct Opening {
+    all: Arc<Mutex<HashMap<IpAddr, usize>>>,
+    from: IpAddr,
+}
+
+impl Drop for Opening {
+    fn drop(&mut self) {
+        let mut all = lock(&self.all);
+        if let Some(count) = all.get_mut(&self.from) {
+            *count -= 1;
+            if *count == 0 {
+                all.remove(&self.from);
+            }
+        }
+    }
+}
+
+/// What a client has to show.
+pub enum Demand {
+    Nothing(Arc<Role>),
+    Password(Asked),
+}
+
+/// A client that is asked for the password of a user.
+pub struct Asked {
+    user: String,
+    origin: Origin,
+    /// `None` where there is nobody who could connect.
+    role: Option<Arc<Role>>,
+    verifier: Verifier,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Logins {
+    fn secret(&self) -> Result<&[u8; 32]> {
+        if self.secret.get().is_none() {
+            let bytes = random()?;
+            // Another thread may have been first.
+            let _ = self.secret.set(bytes);
+        }
+        let secret = self.secret.get();
+        secret.ok_or_else(|| Failure::internal("a secret that was set is not there"))
+    }
+
+    /// By which the process that runs the node connects to it, whatever passwords there are.
+    pub fn pass(&self) -> Result<String> {
+        let pass = authenticated(self.secret()?, b"the node's own process");
+        Ok(pass.iter().map(|byte| format!("{byte:02x}")).collect())
+    }
+
+    /// Counts a connection until its client is known. 53300 when there are too many from its address.
+    pub fn opening(&self, client: Option<SocketAddr>) -> Result<Opening> {
+        let from = client.map_or(IpAddr::from([0; 4]), |client| client.ip());
+        let mut all = lock(&self.opening);
+        let count = all.entry(from).or_default();
+        if *count >= OPENING_MAX {
+            return Err(Failure::new(
+                SqlState::TooManyConnections,
+                "too many clients are connecting",
+            ));
+        }
+        *count += 1;
+        Ok(Opening {
+            all: self.opening.clone(),
+            from,
+        })
+    }
+
+    /// How long an address has to wait for an answer to a password.
+    fn delay(&self, from: IpAddr) -> Duration {
+        let failures = lock(&self.failures);
+        let failed = failures.get(&from);
+        let recent = failed.filter(|failed| failed.last.elapsed() < FORGOTTEN_AFTER);
+        recent.map_or(Duration::ZERO, |failed| {
+            DELAY * 2_u32.pow((failed.times - 1).min(DOUBLED_MAX))
+        })
+    }
+
+    fn note_failure(&self, from: IpAddr) {
+        let mut failures = lock(&self.failures);
+        if failures.len() >= REMEMBERED_MAX {
+            failures.retain(|_, failed| failed.last.elapsed() < FORGOTTEN_AFTER);
+        }
+        if failures.len() >= REMEMBERED_MAX {
+            return;
+        }
+        let new = Failed {
+            times: 0,
+            last: Instant::now(),
+        };
+        let failed = failures.entry(from).or_insert(new);
+        if failed.last.elapsed() >= FORGOTTEN_AFTER {
+            failed.times = 0;
+        }
+        failed.times = failed.times.saturating_add(1);
+        failed.last = Instant::now();
+    }
+}
+
+/// Fails with 28000 when somebody else could read or change what a client sends.
+pub fn check_encrypted(origin: Origin) -> Result<()> {
+    match is_near(origin) || origin.encryption.is_some() {
+        true => Ok(()),
+        false => Err(Failure::new(
+            SqlState::InvalidAuthorization,
+            "connections from other machines have to be encrypted",
+        )
+        .with_hint("psql and drivers: sslmode=verify-ca; HTTP: https://; ndb: ndbs://")),
+    }
+}
+
+/// Whether a client is on this machine.
+fn is_near(origin: Origin) -> bool {
+    let address = origin.client.map(|client| client.ip().to_canonical());
+    address.is_some_and(|address| address.is_loopback())
+}
+
+/// What a client that calls itself `user` has to show. `certified`: the user that its certificate names.
+pub fn demand(node: &Node, user: &str, origin: Origin, certified: Option<&str>) -> Result<Demand> {
+    let catalog = node.catalog.load();
+    check_encrypted(origin)?;
+    let owner = catalog.owner();
+    let is_open =
+        is_near(origin) && owner.password.is_none() && !node.is_on_network.load(Ordering::Relaxed);
+    let found = catalog.role(user);
+    let now = now_us(&node.clock);
+    let is_valid = |role: &Arc<Role>| role.valid_until.is_none_or(|until| now < until);
+    if certified == Some(user)
+        && let Some(role) = found.clone().filter(is_valid)
+    {
+        return check(&role).map(|()| Demand::Nothing(role));
+    }
+    let password = found.as_ref().and_then(|role| role.password.clone());
+    if is_open && password.is_none() {
+        let role = found.unwrap_or(owner);
+        return check(&role).map(|()| Demand::Nothing(role));
+    }
+    // The same after a restart, as a user's own is.
+    let seed = authenticated(&node.facts.key_seed.to_le_bytes(), user.as_bytes());
+    Ok(Demand::Password(Asked {
+        user: user.to_owned(),
+        origin,
+        role: found.filter(is_valid).filter(|_| password.is_some()),
+        verifier: match password {
+            Some(password) => password,
+            None => Verifier::of_nobody(&seed),
+        },
+    }))
+}
+
+/// Fails with 28000 when the role is no user.
+fn check(role: &Role) -> Result<()> {
+    match role.has(Right::Login) {
+        true => Ok(()),
+        false => Err(Failure::new(
+            SqlState::InvalidAuthorization,
+            format!("role \"{}\" is not permitted to log in", role.name),
+        )),
+    }
+}
+
+impl Asked {
+    /// Begins an exchange with the client's first message. `certificate`: the hash that it may be bound to.
+    pub fn exchange(&self, first: &str, certificate: Option<&[u8]>) -> Result<Exchange> {
+        Exchange::begin(first, self.verifier.clone(), random()?, certificate)
+    }
+
+    /// The role, if the client has shown its password; otherwise 28P01.
+    pub async fn shown(self, node: &Node, is_right: bool) -> Result<Arc<Role>> {
+        wait(node, self.origin).await;
+        self.judged(node, is_right)
+    }
+
+    fn judged(self, node: &Node, is_right: bool) -> Result<Arc<Role>> {
+        if let Some(role) = self.role.filter(|_| is_right) {
+            return check(&role).map(|()| role);
+        }
+        note_failure(node, self.origin, &self.user);
+        Err(Failure::new(
+            SqlState::InvalidPassword,
+            format!("password authentication failed for user \"{}\"", self.user),
+        ))
+    }
+}
+
+/// Waits as long as the failed logins from the client's address demand.
+async fn wait(node: &Node, origin: Origin) {
+    let from = origin.client.map(|client| client.ip());
+    let delay = from.map_or(Duration::ZERO, |from| node.shared().logins.delay(from));
+    if !delay.is_zero() {
+        // reason: whoever guesses passwords waits for each answer, and learns nothing by giving up early.
+        tokio::time::sleep(delay).await;
+    }
+}
+
+/// Counts and logs a failed login.
+fn note_failure(node: &Node, origin: Origin, user: &str) {
+    if let Some(client) = origin.client {
+        node.shared().logins.note_failure(client.ip());
+    }
+    let client = origin.client.map(|client| client.to_string());
+    let protocol = origin.protocol.name();
+    tracing::warn!(user, client, protocol, "a login has failed");
+}
+
+/// The role of a client that says its password, which HTTP's do with each request.
+pub async fn with_password(
+    node: &Node,
+    user: &str,
+    password: &str,
+    origin: Origin,
+    certified: Option<&str>,
+) -> Result<Arc<Role>> {
+    let asked = match demand(node, user, origin, certified)? {
+        Demand::Nothing(role) => return Ok(role),
+        Demand::Password(asked) => asked,
+    };
+    let both = format!("{}:{user}{password}", user.len());
+    let known = authenticated(node.shared().logins.secret()?, both.as_bytes());
+    let verifier = asked.verifier.clone();
+    if lock(&node.shared().logins.right).get(&known) == Some(&verifier) {
+        return asked.judged(node, true);
+    }
+    // Nobody closes it.
+    let turn = node.shared().logins.checks.acquire().await;
+    let (tried, password) = (verifier.clone(), password.to_owned());
+    let fits = move || tried.fits(&password);
+    let is_right = match &node.executor {
+        Some(executor) => executor.compute(fits).await?,
+        None => fits(),
+    };
+    drop(turn);
+    if is_right {
+        let mut right = lock(&node.shared().logins.right);
+        if right.len() >= REMEMBERED_MAX {
+            right.clear();
+        }
+        right.insert(known, verifier);
+    }
+    asked.shown(node, is_right).await
+}
+
+/// The role of a client that sends an access token. Fails with the same 28P01 for a wrong and an expired one.
+pub async fn with_token(node: &Node, token: &str, origin: Origin) -> Result<Arc<Role>> {
+    check_encrypted(origin)?;
+    let catalog = node.catalog.load();
+    let role = access_token::role_of(token).and_then(|id| catalog.role_by_id(id));
+    let (hash, now) = (access_token::hash(token), now_us(&node.clock));
+    if let Some(role) = &role
+        && has_token(role, &hash, now)
+    {
+        // Without a delay, because nobody can guess a token.
+        return check(role).map(|()| role.clone());
+    }
+    wait(node, origin).await;
+    let user = role.as_ref().map_or("", |role| &role.name);
+    note_failure(node, origin, user);
+    Err(Failure::new(
+        SqlState::InvalidPassword,
+        "token authentication failed",
+    ))
+}
+
+/// A login that a long response depends on.
+pub struct Admitted {
+    /// As it was at the login.
+    pub role: Arc<Role>,
+    pub origin: Origin,
+    /// The user that the client's certificate names.
+    pub certified: Option<Arc<str>>,
+    /// Hash of the access token, if the client sent one.
+    pub token: Option<[u8; 32]>,
+}
+
+impl Admitted {
+    /// Fails with 28000 if the same credentials would be refused now.
+    pub fn check(&self, node: &Node) -> Result<()> {
+        let role = match &self.token {
+            Some(hash) => {
+                let (role, now) = (
+                    node.catalog.load().role_by_id(self.role.id),
+                    now_us(&node.clock),
+                );
+                role.filter(|role| has_token(role, hash, now))
+            }
+            None => match demand(
+                node,
+                &self.role.name,
+                self.origin,
+                self.certified.as_deref(),
+            )? {
+                Demand::Nothing(role) => Some(role),
+                Demand::Password(asked) => asked
+                    .role
+                    .filter(|role| role.password == self.role.password),
+            },
+        };
+        match role.filter(|role| role.id == self.role.id) {
+            Some(role) => check(&role),
+            None => Err(Failure::new(
+                SqlState::InvalidAuthorization,
+                format!(
+                    "credentials of role \"{}\" are no longer valid",
+                    self.role.name
+                ),
+            )),
+        }
+    }
+}
+
+/// Whether the role is valid and has a valid access token with this hash.
+fn has_token(role: &Role, hash: &[u8; 32], now_us: i64) -> bool {
+    role.valid_until.is_none_or(|until| now_us < until)
+        && role.tokens.iter().any(|known| known.fits(hash, now_us))
+}
+
+/// The superuser, for whoever has [`Logins::pass`].
+pub fn with_pass(node: &Node, pass: &str) -> Result<Arc<Role>> {
+    match is_same(node.shared().logins.pass()?.as_bytes(), pass.as_bytes()) {
+        true => Ok(node.catalog.load().owner()),
+        false => Err(Failure::new(
+            SqlState::InvalidPassword,
+            "the pass is not that of this start of the node",
+        )),
+    }
+}
+
+/// Gives the superuser this password, unless it has it already.
+pub async fn set_password(worker: &Rc<Worker>, password: String) -> Result<()> {
+    let owner = worker.node.catalog.load().owner();
+    let (known, salt) = (owner.password.clone(), random()?);
+    let new = bulk::aside(worker, move || {
+        let is_known = known.is_some_and(|known| known.fits(&password));
+        (!is_known).then(|| Verifier::new(&password, salt))
+    });
+    let Some(verifier) = new.await? else {
+        return Ok(());
+    };
+    let origin = Origin {
+        protocol: Protocol::Native,
+        ..Origin::default()
+    };
+    let mut session = Session::new(worker, origin, &owner, [], Vec::new())?;
+    let text = format!("ALTER ROLE {OWNER} PASSWORD '{verifier}'");
+    if let Some(prepared) = session.prepare_text(&text, &[])? {
+        session.run(&prepared, &Arc::default()).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,593 @@
+//! The native protocol: what `nodedb-client` speaks.
+//!
+//! One session per connection. Requests are read ahead (a few, B1) and answered one after the
+//! other; a cancel frame stops the request it names whether it runs or waits. Frames are in
+//! `nodedb_types::wire`. All requests between `Begin` and `Commit` are in one transaction, so the SDK
+//! uses a connection of its own for each transaction.
+
+mod answer;
+mod statement;
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashSet;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::{Either, select};
+use nodedb_types::access_token;
+use nodedb_types::role::{OWNER, Role};
+use nodedb_types::wire::{
+    self, Challenge, Done, HEADER_BYTES, Header, Hello, Kind, Login, Request, Writer,
+};
+use nodedb_types::{Collection, Failure, Result, SqlState};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf};
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+
+use crate::buffers::{Buffers, Counted};
+use crate::login::{self, Demand};
+use crate::shared::Listening;
+use crate::stream::Stream;
+use answer::{PIECE_BYTES, RowWriter};
+use nodedb_control::execute::bulk;
+use nodedb_control::node::{Counters, Worker};
+use nodedb_control::session::Session;
+use nodedb_control::session::activity::{Origin, Protocol};
+use nodedb_control::session::execution::{Execution, Tag};
+use nodedb_control::session::transaction::idle_in_transaction;
+use nodedb_control::shutdown::{self, FAREWELL};
+use nodedb_sql::statement::transaction::Modes;
+
+/// Requests read ahead of the one that runs.
+const AHEAD_MAX: usize = 64;
+
+/// Bytes of a request that are read at a stretch.
+const READ_BYTES: usize = 64 << 10;
+/// Bytes of memory that a request has before anything of it has arrived.
+const AT_ONCE_BYTES: usize = 512 << 10;
+
+/// Serves one client until it goes or breaks the protocol.
+pub async fn serve(stream: TcpStream, worker: Rc<Worker>) {
+    // Small answers must not wait for one another.
+    let _ = stream.set_nodelay(true);
+    let client = stream.peer_addr().ok();
+    let mut stream = Stream::from(stream);
+    // Too many that say nothing are closed without a word.
+    let Ok(opening) = worker.node.shared().logins.opening(client) else {
+        return;
+    };
+    let opened = stream.open(worker.node.shared().tls.get(), Protocol::Native);
+    // reason: a client that says nothing holds a connection.
+    let opened = tokio::time::timeout(login::PATIENCE, opened);
+    // Where the node stops meanwhile, the client is told below.
+    let opened = worker.node.shutdown.unless_begun(opened, || true).await;
+    if !matches!(opened, None | Some(Ok(Ok(())))) {
+        return;
+    }
+    drop(opening);
+    let origin = Origin {
+        protocol: Protocol::Native,
+        client,
+        encryption: stream.encryption(),
+    };
+    let certified = stream.certified();
+    let (read, write) = tokio::io::split(stream);
+    let mut connection = Connection {
+        write: BufWriter::new(write),
+        origin,
+        certified,
+        buffers: worker.node.shared().buffers.clone(),
+    };
+    let mut read = BufReader::new(read);
+    let idle = Cell::new(true);
+    let run = connection.run(&mut read, &worker, &idle);
+    let end = match worker.node.shutdown.unless_begun(run, || idle.get()).await {
+        Some(end) => end,
+        None if idle.get() => Err(End::Broken(shutdown::terminated())),
+        // In the midst of an answer nothing else can be said.
+        None => Err(End::Gone),
+    };
+    // What ends the connection was told to the client as far as that is possible.
+    if let Err(End::Broken(failure)) = end {
+        let told = async {
+            connection.fail(0, &failure).await?;
+            Ok::<_, End>(connection.write.shutdown().await?)
+        };
+        // reason: a client that does not read is not waited for any longer. It may be gone already.
+        let _ = tokio::time::timeout(FAREWELL, told).await;
+    }
+}
+
+enum End {
+    Gone,
+    Broken(Failure),
+}
+
+impl From<std::io::Error> for End {
+    fn from(_: std::io::Error) -> End {
+        End::Gone
+    }
+}
+
+/// What the reading half knows and the running half acts upon.
+#[derive(Default)]
+struct Cancelled {
+    running: Cell<u32>,
+    /// The client has stopped the request that runs.
+    was_stopped: Cell<bool>,
+    waiting: RefCell<HashSet<u32>>,
+}
+
+/// Why a request has no answer.
+struct Failed {
+    failure: Failure,
+    /// It happened while rows of a query were read.
+    was_read: bool,
+}
+
+impl From<Failure> for Failed {
+    fn from(failure: Failure) -> Failed {
+        Failed {
+            failure,
+            was_read: false,
+        }
+    }
+}
+
+struct Connection {
+    write: BufWriter<WriteHalf<Stream>>,
+    origin: Origin,
+    /// The user that the client's certificate names.
+    certified: Option<String>,
+    buffers: Arc<Buffers>,
+}
+
+impl Connection {
+    async fn run(
+        &mut self,
+        read: &mut BufReader<ReadHalf<Stream>>,
+        worker: &Rc<Worker>,
+        idle: &Cell<bool>,
+    ) -> Result<(), End> {
+        let role = self.known(read, worker).await?;
+        let session = Session::new(worker, self.origin, &role, [], Vec::new());
+        let mut session = session.map_err(End::Broken)?;
+        Counters::add(&worker.node.counters.connections, 1);
+        let _connected = session.activity().connected();
+        let cancelled = Rc::new(Cancelled::default());
+        let sign = session.cancel().clone();
+        let ended = sign.clone();
+        let (requests, mut ahead) = mpsc::channel(AHEAD_MAX);
+        let seen = cancelled.clone();
+        let reading = async move {
+            let end = read_requests(read, &requests, &seen, &sign, worker).await;
+            // The client is gone or cannot be followed: nobody waits for what runs.
+            sign.raise();
+            end
+        };
+        let serving = async {
+            loop {
+                let next = match session.idle_limit() {
+                    None => ahead.recv().await,
+                    // reason: a client that is idle in a transaction holds locks.
+                    Some(most) => match tokio::time::timeout(most, ahead.recv()).await {
+                        Ok(next) => next,
+                        Err(_) => return Err(End::Broken(idle_in_transaction())),
+                    },
+                };
+                let Some((number, request, _counted)) = next else {
+                    break;
+                };
+                idle.set(false);
+                cancelled.running.set(number);
+                cancelled.was_stopped.set(false);
+                let was_cancelled = cancelled.waiting.borrow_mut().remove(&number);
+                let outcome = match was_cancelled {
+                    true => Err(Failed::from(Failure::new(
+                        SqlState::QueryCanceled,
+                        "canceling statement due to user request",
+                    ))),
+                    false => {
+                        let answer = self.answer(number, request, &mut session, worker);
+                        answer.await?
+                    }
+                };
+                match outcome {
+                    Ok(done) => self.send(number, Kind::Done, &done.encode()).await?,
+                    Err(Failed { failure, was_read }) => {
+                        // A client that has read enough rows goes on with its transaction.
+                        if !(was_read && cancelled.was_stopped.get()) {
+                            session.fail();
+                        }
+                        self.fail(number, &failure).await?;
+                    }
+                }
+                cancelled.running.set(0);
+                if ahead.is_empty() {
+                    self.write.flush().await?;
+                    idle.set(ahead.is_empty());
+                }
+            }
+            Ok::<(), End>(())
+        };
+        let (reading, serving) = (std::pin::pin!(reading), std::pin::pin!(serving));
+        let both = select(reading, serving);
+        match select(both, std::pin::pin!(ended.terminated())).await {
+            Either::Left((Either::Left((end, _)) | Either::Right((end, _)), _)) => end,
+            // In the midst of an answer nothing else can be said.
+            Either::Right(_) if idle.get() => Err(End::Broken(shutdown::terminated())),
+            Either::Right(_) => Err(End::Gone),
+        }
+    }
+
+    /// Greets a client and finds out as which role it connects, within some seconds.
+    async fn known(
+        &mut self,
+        read: &mut BufReader<ReadHalf<Stream>>,
+        worker: &Worker,
+    ) -> Result<Arc<Role>, End> {
+        let _opening = worker
+            .node
+            .shared()
+            .logins
+            .opening(self.origin.client)
+            .map_err(End::Broken)?;
+        let known = async {
+            let version = self.greet(read).await?;
+            self.authenticate(read, worker, version).await
+        };
+        // reason: a client that says nothing holds a connection.
+        let known = tokio::time::timeout(login::PATIENCE, known).await;
+        known.unwrap_or(Err(End::Gone))
+    }
+
+    async fn authenticate(
+        &mut self,
+        read: &mut BufReader<ReadHalf<Stream>>,
+        worker: &Worker,
+        version: u16,
+    ) -> Result<Arc<Role>, End> {
+        let (node, origin) = (&worker.node, self.origin);
+        let demand = |user| login::demand(node, user, origin, self.certified.as_deref());
+        if version < wire::LOGIN_VERSION {
+            // Older clients cannot say who they are.
+            return match demand(OWNER).map_err(End::Broken)? {
+                Demand::Nothing(role) => Ok(role),
+                Demand::Password(_) => Err(End::Broken(Failure::new(
+                    SqlState::InvalidAuthorization,
+                    "this version of the native protocol has no passwords",
+                ))),
+            };
+        }
+        let begun = login_frame(read).await?;
+        let done = |data: String| Challenge {
+            data,
+            is_done: true,
+        };
+        if !begun.pass.is_empty() {
+            let role = match begun.pass.starts_with(access_token::PREFIX) {
+                true => login::with_token(node, &begun.pass, origin).await,
+                false => login::with_pass(node, &begun.pass),
+            };
+            let role = role.map_err(End::Broken)?;
+            self.challenge(&done(String::new())).await?;
+            return Ok(role);
+        }
+        let asked = match demand(&begun.user).map_err(End::Broken)? {
+            Demand::Nothing(role) => {
+                self.challenge(&done(String::new())).await?;
+                return Ok(role);
+            }
+            Demand::Password(asked) => asked,
+        };
+        let exchange = asked.exchange(&begun.proof, None).map_err(End::Broken)?;
+        let challenge = Challenge {
+            data: exchange.challenge().to_owned(),
+            is_done: false,
+        };
+        self.challenge(&challenge).await?;
+        let answer = exchange.finish(&login_frame(read).await?.proof);
+        let answer = answer.map_err(End::Broken)?;
+        let role = asked.shown(node, answer.is_some()).await;
+        let role = role.map_err(End::Broken)?;
+        self.challenge(&done(answer.unwrap_or_default())).await?;
+        Ok(role)
+    }
+
+    async fn challenge(&mut self, challenge: &Challenge) -> Result<(), End> {
+        self.send(0, Kind::Login, &challenge.encode()).await?;
+        Ok(self.write.flush().await?)
+    }
+
+    /// Gives the version that both speak.
+    async fn greet(&mut self, read: &mut BufReader<ReadHalf<Stream>>) -> Result<u16, End> {
+        let (header, payload) = read_frame(read, login::MESSAGE_BYTES_MAX, None).await?;
+        header.check(&payload).map_err(End::Broken)?;
+        if header.kind != Kind::Hello {
+            return Err(End::Broken(Failure::new(
+                SqlState::ProtocolViolation,
+                "the first frame is a greeting",
+            )));
+        }
+        let hello = Hello::decode(&payload).map_err(End::Broken)?;
+        if hello.version == 0 {
+            return Err(End::Broken(Failure::unsupported(
+                "version 0 of the native protocol",
+            )));
+        }
+        let agent = concat!("nodedb/", env!("CARGO_PKG_VERSION")).to_owned();
+        let chosen = Hello {
+            version: hello.version.min(wire::VERSION),
+            agent,
+        };
+        self.send(0, Kind::Hello, &chosen.encode()).await?;
+        self.write.flush().await?;
+        Ok(chosen.version)
+    }
+
+    async fn send(&mut self, number: u32, kind: Kind, payload: &[u8]) -> Result<(), End> {
+        // Both the payload and its frame are held while the client reads.
+        let _counted = self
+            .buffers
+            .reserve(2 * payload.len())
+            .map_err(End::Broken)?;
+        let frame = wire::frame(number, kind, payload).map_err(End::Broken)?;
+        Ok(self.write.write_all(&frame).await?)
+    }
+
+    async fn fail(&mut self, number: u32, failure: &Failure) -> Result<(), End> {
+        let mut writer = Writer::new();
+        writer.failure(failure);
+        self.send(number, Kind::Failed, &writer.finish()).await
+    }
+
+    /// Runs a request and sends its rows. The outer result ends the connection.
+    async fn answer(
+        &mut self,
+        number: u32,
+        request: Request,
+        session: &mut Session,
+        worker: &Rc<Worker>,
+    ) -> Result<Result<Done, Failed>, End> {
+        let controlled = match request {
+            Request::Ping => Some(Ok(())),
+            Request::Begin => Some(session.begin_block(Modes::default())),
+            Request::Commit => Some(session.commit_block().await),
+            Request::Rollback => {
+                session.roll_back_block().await;
+                Some(Ok(()))
+            }
+            _ => None,
+        };
+        if let Some(done) = controlled {
+            return Ok(done.map(|()| Done::default()).map_err(Failed::from));
+        }
+        match start(request, session, worker).await {
+            Ok(execution) => {
+                let is_query = matches!(execution.tag, Tag::Rows(_));
+                let rows = self.rows(number, execution).await?;
+                Ok(rows.map_err(|failure| Failed {
+                    failure,
+                    was_read: is_query,
+                }))
+            }
+            Err(failure) => Ok(Err(failure.into())),
+        }
+    }
+
+    async fn rows(&mut self, number: u32, mut execution: Execution) -> Result<Result<Done>, End> {
+        let mut sent = 0;
+        if let Some(columns) = execution.columns.clone() {
+            let mut rows = match RowWriter::new(columns) {
+                Ok(rows) => rows,
+                Err(failure) => return Ok(Err(failure)),
+            };
+            loop {
+                let next = match execution.next().await {
+                    Ok(Some(batch)) => {
+                        sent += batch.num_rows() as u64;
+                        rows.write(&batch).map(|()| true)
+                    }
+                    Ok(None) => rows.finish().map(|()| false),
+                    Err(failure) => Err(failure),
+                };
+                match next {
+                    Ok(more) => {
+                        let bytes = Bytes::from(rows.take());
+                        for piece in bytes.chunks(PIECE_BYTES) {
+                            self.send(number, Kind::Rows, piece).await?;
+                        }
+                        if !more {
+                            break;
+                        }
+                        self.write.flush().await?;
+                    }
+                    Err(failure) => return Ok(Err(failure)),
+                }
+            }
+        }
+        let command = execution.tag.text(sent);
+        let rows = match &execution.tag {
+            Tag::Changed(_, rows) => *rows,
+            _ => sent,
+        };
+        Ok(Ok(Done { command, rows }))
+    }
+}
+
+async fn start(request: Request, session: &mut Session, worker: &Rc<Worker>) -> Result<Execution> {
+    let collection = match &request {
+        Request::Get { collection, .. }
+        | Request::Put { collection, .. }
+        | Request::Delete { collection, .. } => Some(lookup(session, collection)?),
+        Request::Query(query) => Some(lookup(session, &query.collection)?),
+        _ => None,
+    };
+    let (prepared, values) = match (request, collection) {
+        (Request::Sql { text, params }, _) => {
+            let hints: Vec<_> = params.iter().map(statement::hint).collect();
+            let prepared = session.prepare_client_text(&text, &hints).await?;
+            (
+                prepared.ok_or_else(|| {
+                    Failure::new(SqlState::SyntaxError, "the text holds no statement")
+                })?,
+                params,
+            )
+        }
+        (request, Some(collection)) => {
+            let mut native = statement::native(request, &collection)?
+                .ok_or_else(|| Failure::internal("a native request without a statement"))?;
+            statement::name_key(&mut native.statement, &collection)?;
+            let hints = native.hints();
+            (
+                session
+                    .prepare_tree(native.shape, native.statement, &hints)
+                    .await?,
+                native.values,
+            )
+        }
+        (_, None) => return Err(Failure::internal("a native request without a collection")),
+    };
+    if values.len() != prepared.parameters.len() {
+        return Err(Failure::new(
+            SqlState::ProtocolViolation,
+            format!(
+                "{} parameters are given, the statement needs {}",
+                values.len(),
+                prepared.parameters.len()
+            ),
+        ));
+    }
+    let values = match bulk::is_large(&values) {
+        false => statement::fit(values, &prepared.parameters)?,
+        true => {
+            let types = prepared.parameters.clone();
+            bulk::aside(worker, move || statement::fit(values, &types)).await??
+        }
+    };
+    session.run(&prepared, &values).await
+}
+
+fn lookup(session: &Session, name: &str) -> Result<std::sync::Arc<Collection>> {
+    let catalog = session.catalog();
+    let mut found = catalog.find(None, name);
+    if !catalog.has_relation(&found)
+        && let Some((schema, name)) = name.split_once('.')
+    {
+        found = catalog.find(Some(schema), name);
+    }
+    catalog.collection(&found).cloned().ok_or_else(|| {
+        Failure::new(
+            SqlState::UndefinedTable,
+            format!("relation \"{name}\" does not exist"),
+        )
+    })
+}
+
+async fn read_requests(
+    read: &mut BufReader<ReadHalf<Stream>>,
+    requests: &mpsc::Sender<(u32, Request, Counted)>,
+    cancelled: &Cancelled,
+    sign: &nodedb_control::execute::cancel::Cancel,
+    worker: &Worker,
+) -> Result<(), End> {
+    loop {
+        let mut counted = Counted::new(&worker.node.shared().buffers);
+        let (header, payload) =
+            read_frame(read, wire::PAYLOAD_BYTES_MAX, Some(&mut counted)).await?;
+        if header.kind != Kind::Request {
+            header.check(&payload).map_err(End::Broken)?;
+        }
+        match header.kind {
+            Kind::Request => {
+                let decode = move || {
+                    header.check(&payload)?;
+                    Request::decode(&payload)
+                };
+                let request = match header.length < bulk::BYTES {
+                    true => decode(),
+                    false => bulk::aside(worker, decode)
+                        .await
+                        .and_then(|request| request),
+                };
+                let request = request.map_err(End::Broken)?;
+                if requests
+                    .send((header.request, request, counted))
+                    .await
+                    .is_err()
+                {
+                    return Err(End::Gone);
+                }
+            }
+            Kind::Cancel if cancelled.running.get() == header.request => {
+                cancelled.was_stopped.set(true);
+                sign.raise();
+            }
+            Kind::Cancel => {
+                let mut waiting = cancelled.waiting.borrow_mut();
+                // A cancel for what is over already is kept for nobody.
+                if waiting.len() < AHEAD_MAX {
+                    waiting.insert(header.request);
+                }
+            }
+            _ => {
+                return Err(End::Broken(Failure::new(
+                    SqlState::ProtocolViolation,
+                    "a client sends requests and cancels",
+                )));
+            }
+        }
+    }
+}
+
+/// A frame whose checksum is still to be checked.
+async fn login_frame(read: &mut BufReader<ReadHalf<Stream>>) -> Result<Login, End> {
+    let (header, payload) = read_frame(read, login::MESSAGE_BYTES_MAX, None).await?;
+    header.check(&payload).map_err(End::Broken)?;
+    match header.kind {
+        Kind::Login => Login::decode(&payload).map_err(End::Broken),
+        _ => Err(End::Broken(Failure::new(
+            SqlState::ProtocolViolation,
+            "a client says who it is before it asks for something",
+        ))),
+    }
+}
+
+/// `most`: bytes of its payload. `counted` grows with the payload; frames before the login are too small for that.
+async fn read_frame(
+    read: &mut BufReader<ReadHalf<Stream>>,
+    most: usize,
+    mut counted: Option<&mut Counted>,
+) -> Result<(Header, Vec<u8>), End> {
+    let mut head = [0u8; HEADER_BYTES];
+    read.read_exact(&mut head).await?;
+    let header = Header::decode(&head).map_err(End::Broken)?;
+    if header.length > most {
+        let message = "the frame is longer than one may be here";
+        return Err(End::Broken(Failure::new(
+            SqlState::ProtocolViolation,
+            message,
+        )));
+    }
+    let mut payload = Vec::new();
+    while payload.len() < header.length {
+        let left = header.length - payload.len();
+        // Grows with what arrives, not with what was announced.
+        if payload.len() == payload.capacity() {
+            payload.reserve_exact(left.min(payload.len().max(AT_ONCE_BYTES)));
+        }
+        let mut piece = (&mut *read).take(left.min(READ_BYTES) as u64);
+        if piece.read_buf(&mut payload).await? == 0 {
+            return Err(End::Gone);
+        }
+        if let Some(counted) = &mut counted {
+            counted.resize(payload.len()).map_err(End::Broken)?;
+        }
+        if payload.len() < header.length {
+            // A client that sends much leaves the worker to others between two pieces.
+            tokio::task::yield_now().await;
+        }
+    }
+    Ok((header, payload))
+}

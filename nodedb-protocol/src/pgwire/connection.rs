@@ -1,0 +1,682 @@
+//! One connection: start-up, then messages until the client goes.
+//!
+//! A simple query's statements run one after the other, as one transaction where several of them write.
+//! Errors of a statement or a message leave the connection usable; only a stream of bytes that cannot be
+//! followed ends it. While a statement runs, the socket is watched: when the client goes away the
+//! statement is cancelled. When the node stops, the client is told (57P01) once it is idle, or has had
+//! its time.
+
+use std::cell::Cell;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use futures::future::{Either, select};
+use nodedb_query::catalog::ResultColumn;
+use nodedb_types::role::Role;
+use nodedb_types::scram::{BOUND_MECHANISM, MECHANISM};
+use nodedb_types::{Failure, Result, SqlState};
+use tokio::net::TcpStream;
+
+use super::encryption;
+use super::extended::{Extended, Left, execute};
+use super::frame::{self, Format, Message, Opening};
+use super::reply::{self, Authentication, Severity};
+use super::socket::{End, OUT_BYTES, Socket};
+use super::value::{self, Form};
+use crate::login::{self, Demand};
+use crate::shared::Listening;
+use nodedb_control::execute::bulk;
+use nodedb_control::node::{Counters, Worker};
+use nodedb_control::session::activity::{Origin, Protocol};
+use nodedb_control::session::copy::{CopyIn, CopyOut, OutOptions, binary};
+use nodedb_control::session::execution::{Execution, Tag};
+use nodedb_control::session::transaction::idle_in_transaction;
+use nodedb_control::session::{DATABASE, Session};
+use nodedb_control::shutdown::{self, FAREWELL};
+
+/// The newest protocol version that is spoken: 3.2.
+const VERSION: u32 = 3 << 16 | 2;
+
+/// Serves one client until it goes, the stream breaks, or the node stops. `secret`: random bytes
+/// for its cancel key, 32 of them.
+pub async fn serve(stream: TcpStream, worker: Rc<Worker>, secret: [u8; 32]) {
+    // Small answers must not wait for one another.
+    let _ = stream.set_nodelay(true);
+    let origin = Origin {
+        protocol: Protocol::Postgres,
+        client: stream.peer_addr().ok(),
+        encryption: None,
+    };
+    let mut socket = Socket::new(stream.into(), worker.node.shared().buffers.clone());
+    let shutdown = &worker.node.shutdown;
+    let started = in_time(
+        &worker,
+        origin,
+        start(&mut socket, &worker, origin, &secret),
+    );
+    let started = shutdown.unless_begun(started, || true);
+    let end = match started.await {
+        Some(Ok(Some(session))) => {
+            Counters::add(&worker.node.counters.connections, 1);
+            let _connected = session.activity().connected();
+            let idle = Cell::new(false);
+            let mut connection = Connection {
+                extended: Extended::default(),
+                socket,
+                session,
+                idle: &idle,
+            };
+            let sign = connection.session.cancel().clone();
+            let run = shutdown.unless_begun(connection.run(), || idle.get());
+            // In this order, since the statement that is stopped would report the same error.
+            let end = match select(pin!(sign.terminated()), pin!(run)).await {
+                Either::Right((Some(end), _)) => end,
+                _ => Err(End::Broken(shutdown::terminated())),
+            };
+            socket = connection.socket;
+            end
+        }
+        Some(Ok(None)) => Ok(()),
+        Some(Err(end)) => Err(end),
+        None => Err(End::Broken(Failure::new(
+            SqlState::CannotConnectNow,
+            "the database system is shutting down",
+        ))),
+    };
+    if let Err(End::Broken(failure)) = end {
+        let client = origin.client.map(|address| address.to_string());
+        tracing::info!(
+            client,
+            code = failure.code().code(),
+            why = failure.message(),
+            "connection ended"
+        );
+        reply::failure(&mut socket.out, Severity::Fatal, &failure, 0);
+        // reason: a client that does not read is not waited for any longer. It may be gone already.
+        let _ = tokio::time::timeout(FAREWELL, socket.close()).await;
+    }
+}
+
+/// Ends a start-up that takes too long, and one more than may be under way.
+async fn in_time<T>(
+    worker: &Worker,
+    origin: Origin,
+    start: impl Future<Output = Result<T, End>>,
+) -> Result<T, End> {
+    let _opening = worker
+        .node
+        .shared()
+        .logins
+        .opening(origin.client)
+        .map_err(End::Broken)?;
+    // reason: a client that says nothing holds a connection.
+    let started = tokio::time::timeout(login::PATIENCE, start).await;
+    started.unwrap_or_else(|_| {
+        Err(End::Broken(Failure::new(
+            SqlState::QueryCanceled,
+            "canceling authentication due to timeout",
+        )))
+    })
+}
+
+/// The start-up; `None` when the connection only carried a cancel request.
+async fn start(
+    socket: &mut Socket,
+    worker: &Rc<Worker>,
+    origin: Origin,
+    secret: &[u8; 32],
+) -> Result<Option<Session>, End> {
+    let tls = worker.node.shared().tls.get();
+    encryption::direct(socket, tls).await?;
+    let (major, minor, parameters) = loop {
+        match socket.opening().await? {
+            Opening::Tls => encryption::answer(socket, tls).await?,
+            Opening::Gssapi => encryption::answer(socket, None).await?,
+            Opening::Cancel { process, secret } => {
+                worker.node.sessions.cancel(process, &secret);
+                return Ok(None);
+            }
+            Opening::Startup {
+                major,
+                minor,
+                parameters,
+            } => break (major, minor, parameters),
+        }
+    };
+    let origin = Origin {
+        encryption: socket.stream.encryption(),
+        ..origin
+    };
+    if major != 3 {
+        return Err(End::Broken(Failure::unsupported(format!(
+            "frontend protocol {major}.{minor}: server supports 3.0 to 3.2; it"
+        ))));
+    }
+    // The longer key came with 3.2; older clients take four bytes.
+    let secret = if minor >= 2 {
+        &secret[..]
+    } else {
+        &secret[..4]
+    };
+    let role = authenticate(socket, worker, origin, &parameters).await?;
+    let session = open(worker, origin, &role, &parameters, secret.to_vec());
+    let session = session.map_err(End::Broken)?;
+    let out = &mut socket.out;
+    let unknown: Vec<&str> = parameters
+        .iter()
+        .map(|(name, _)| name.as_str())
+        .filter(|name| name.starts_with("_pq_."))
+        .collect();
+    if minor > 2 || minor == 1 || !unknown.is_empty() {
+        let spoken = if minor == 1 {
+            3 << 16
+        } else {
+            VERSION.min(3 << 16 | u32::from(minor))
+        };
+        reply::negotiate(out, spoken, &unknown);
+    }
+    reply::authentication(out, &Authentication::Ok);
+    for (name, value) in session.settings.all_reported() {
+        reply::parameter_status(out, name, &value);
+    }
+    reply::backend_key(out, session.process(), secret);
+    reply::ready(out, session.status());
+    Ok(Some(session))
+}
+
+fn parameter<'a>(parameters: &'a [(String, String)], wanted: &str) -> Option<&'a str> {
+    let found = parameters.iter().find(|(name, _)| name == wanted);
+    found.map(|(_, value)| value.as_str())
+}
+
+fn user(parameters: &[(String, String)]) -> Result<&str> {
+    let user = parameter(parameters, "user").filter(|user| !user.is_empty());
+    user.ok_or_else(|| {
+        Failure::new(
+            SqlState::InvalidAuthorization,
+            "no PostgreSQL user name specified in startup packet",
+        )
+    })
+}
+
+/// Finds out as which role the client connects.
+async fn authenticate(
+    socket: &mut Socket,
+    worker: &Worker,
+    origin: Origin,
+    parameters: &[(String, String)],
+) -> Result<Arc<Role>, End> {
+    let user = user(parameters).map_err(End::Broken)?;
+    let certified = socket.stream.certified();
+    let demand = login::demand(&worker.node, user, origin, certified.as_deref());
+    let asked = match demand.map_err(End::Broken)? {
+        Demand::Nothing(role) => return Ok(role),
+        Demand::Password(asked) => asked,
+    };
+    let certificate = socket.stream.certificate_hash().map(<[u8]>::to_vec);
+    let offered = match certificate {
+        Some(_) => &[BOUND_MECHANISM, MECHANISM][..],
+        None => &[MECHANISM],
+    };
+    reply::authentication(&mut socket.out, &Authentication::Mechanisms(offered));
+    let first = frame::first_proof(socket.proof().await?);
+    let (mechanism, first) = first.map_err(End::Broken)?;
+    let is_bound = mechanism == BOUND_MECHANISM;
+    if !offered.contains(&&*mechanism) || is_bound != first.starts_with("p=") {
+        let message = "client selected an invalid SASL authentication mechanism";
+        let failure = Failure::new(SqlState::ProtocolViolation, message);
+        return Err(End::Broken(failure));
+    }
+    let exchange = asked
+        .exchange(&first, certificate.as_deref())
+        .map_err(End::Broken)?;
+    let challenge = Authentication::Challenge(exchange.challenge());
+    reply::authentication(&mut socket.out, &challenge);
+    let last = socket.proof().await?;
+    let answer = frame::said(&last).and_then(|last| exchange.finish(&last));
+    let answer = answer.map_err(End::Broken)?;
+    let role = asked.shown(&worker.node, answer.is_some()).await;
+    let role = role.map_err(End::Broken)?;
+    let answer = answer.unwrap_or_default();
+    reply::authentication(&mut socket.out, &Authentication::Final(&answer));
+    Ok(role)
+}
+
+/// Checks what the client connects to, and opens the session.
+fn open(
+    worker: &Rc<Worker>,
+    origin: Origin,
+    role: &Role,
+    parameters: &[(String, String)],
+    secret: Vec<u8>,
+) -> Result<Session> {
+    let of = |wanted: &str| parameter(parameters, wanted);
+    let user = user(parameters)?;
+    let database = of("database").filter(|d| !d.is_empty()).unwrap_or(user);
+    if ![DATABASE, "postgres", user].contains(&database) {
+        return Err(Failure::new(
+            SqlState::InvalidCatalogName,
+            format!("database \"{database}\" does not exist"),
+        )
+        .with_hint(format!("the database is called {DATABASE}")));
+    }
+    if of("replication").is_some_and(|r| !matches!(r, "false" | "off" | "no" | "0")) {
+        return Err(Failure::unsupported("the replication protocol"));
+    }
+    let mut settings: Vec<(String, String)> = parameters
+        .iter()
+        .filter(|(name, _)| {
+            !matches!(
+                name.as_str(),
+                "user" | "database" | "options" | "replication"
+            ) && !name.starts_with("_pq_.")
+        })
+        .cloned()
+        .collect();
+    settings.extend(options(of("options").unwrap_or_default())?);
+    let settings = settings.iter().map(|(n, v)| (n.as_str(), v.as_str()));
+    Session::new(worker, origin, role, settings, secret)
+}
+
+/// `-c name=value` and `--name=value` of the start-up's options.
+fn options(text: &str) -> Result<Vec<(String, String)>> {
+    let mut words = text.split_whitespace();
+    let mut settings = Vec::new();
+    while let Some(word) = words.next() {
+        let pair = match word.strip_prefix("--").or(word.strip_prefix("-c")) {
+            Some("") => words.next().unwrap_or_default(),
+            Some(pair) => pair,
+            None => word,
+        };
+        let Some((name, value)) = pair.split_once('=') else {
+            return Err(Failure::new(
+                SqlState::SyntaxError,
+                format!("invalid command-line argument for server process: {word}"),
+            ));
+        };
+        settings.push((name.replace('-', "_"), value.to_owned()));
+    }
+    Ok(settings)
+}
+
+struct Connection<'a> {
+    socket: Socket,
+    session: Session,
+    extended: Extended,
+    /// Nothing is asked for that is not answered.
+    idle: &'a Cell<bool>,
+}
+
+impl Connection<'_> {
+    async fn run(&mut self) -> Result<(), End> {
+        loop {
+            self.idle.set(true);
+            let session = &self.session;
+            let next = self.socket.frame_after(|| session.expect());
+            let frame = match session.idle_limit() {
+                None => next.await?,
+                // reason: a client that is idle in a transaction holds locks.
+                Some(most) => match tokio::time::timeout(most, next).await {
+                    Ok(frame) => frame?,
+                    Err(_) => return Err(End::Broken(idle_in_transaction())),
+                },
+            };
+            self.idle.set(false);
+            let kind = frame.kind;
+            match frame.decode() {
+                Ok(Message::Terminate) => return Ok(()),
+                Ok(Message::Query(text)) => {
+                    self.extended.sync(&self.session);
+                    // On the heap, as all that is long: the future of the read of a row, which is
+                    // moved for every message, should have no room for it.
+                    Box::pin(self.simple(&text)).await?;
+                    self.ready();
+                }
+                // Left over from a COPY that has failed already.
+                Ok(Message::CopyData(_) | Message::CopyDone | Message::CopyFail(_)) => {}
+                Ok(message) => {
+                    let Connection {
+                        socket,
+                        session,
+                        extended,
+                        idle: _,
+                    } = self;
+                    match extended.at_once(message, socket, session) {
+                        Left::Nothing => {}
+                        Left::Run {
+                            portal,
+                            rows_max,
+                            ends,
+                        } => {
+                            let run = execute(&portal, rows_max, socket, session).await;
+                            match ends {
+                                true => extended.ended(run, socket, session)?,
+                                false => extended.ran(run, socket, session)?,
+                            }
+                        }
+                        Left::Message(message) => {
+                            Box::pin(extended.handle(message, socket, session)).await?;
+                        }
+                    }
+                }
+                Err(failure) if kind == b'Q' => {
+                    reply::failure(&mut self.socket.out, Severity::Error, &failure, 0);
+                    self.session.fail();
+                    self.ready();
+                }
+                Err(failure) => {
+                    let Connection {
+                        socket,
+                        session,
+                        extended,
+                        idle: _,
+                    } = self;
+                    extended.fail(&mut socket.out, &failure, session);
+                }
+            }
+        }
+    }
+
+    fn ready(&mut self) {
+        for (name, value) in self.session.settings.take_reported() {
+            reply::parameter_status(&mut self.socket.out, name, &value);
+        }
+        // The portals of a transaction that the message has ended go with it.
+        self.extended.sync(&self.session);
+        reply::ready(&mut self.socket.out, self.session.status());
+    }
+
+    /// A simple query: its statements in turn, until one fails.
+    async fn simple(&mut self, text: &str) -> Result<(), End> {
+        let mut at = 0;
+        match self.statements(text, &mut at).await {
+            Ok(()) => Ok(()),
+            Err(Stop::Failed(failure)) => {
+                reply::failure(&mut self.socket.out, Severity::Error, &failure, at);
+                self.session.fail();
+                Ok(())
+            }
+            Err(Stop::End(end)) => Err(end),
+        }
+    }
+
+    /// `at`: characters in front of the statement that runs, for positions.
+    async fn statements(&mut self, text: &str, at: &mut u32) -> Result<(), Stop> {
+        let all = watched(&mut self.socket, pin!(self.session.parse(text))).await??;
+        if all.is_empty() {
+            reply::empty(&mut self.socket.out, reply::EMPTY_QUERY);
+            return Ok(());
+        }
+        let are_together = Session::are_together(&all);
+        for parsed in all {
+            *at = parsed.offset;
+            // Statements that never wait must not keep the worker from other sessions.
+            if parsed.offset > 0 {
+                tokio::task::coop::consume_budget().await;
+            }
+            if are_together {
+                self.session.begin_implicit();
+            }
+            if let Some(data) = self.session.copy_in(&parsed, value::decode_binary)? {
+                Box::pin(copy(&mut self.socket, &self.session, data)).await?;
+                continue;
+            }
+            if let Some(rows) = Box::pin(self.session.copy_out(&parsed)).await? {
+                Box::pin(copy_to(&mut self.socket, &self.session, rows)).await?;
+                continue;
+            }
+            self.extended.forget(&parsed.statement, &self.session)?;
+            let prepared = {
+                let prepare = pin!(self.session.prepare(&parsed, &[]));
+                watched(&mut self.socket, prepare).await??
+            };
+            if !prepared.parameters.is_empty() {
+                return Err(Stop::Failed(Failure::new(
+                    SqlState::UndefinedParameter,
+                    "there is no parameter $1",
+                )));
+            }
+            let none = Arc::default();
+            let mut execution = {
+                let run = pin!(self.session.run(&prepared, &none));
+                watched(&mut self.socket, run).await??
+            };
+            show(&mut self.socket, &self.session, &mut execution).await?;
+        }
+        self.session.end_implicit().await?;
+        Ok(())
+    }
+}
+
+/// Why a message's work stops.
+pub(super) enum Stop {
+    /// The client is told, and the connection goes on.
+    Failed(Failure),
+    End(End),
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Stop {
+        Stop::Failed(failure)
+    }
+}
+
+impl From<End> for Stop {
+    fn from(end: End) -> Stop {
+        Stop::End(end)
+    }
+}
+
+/// Receives a COPY's data and runs it. Its messages are part of the statement; a Sync among them,
+/// which clients send behind their Execute, means nothing.
+pub(super) async fn copy(
+    socket: &mut Socket,
+    session: &Session,
+    mut copy: CopyIn,
+) -> Result<(), Stop> {
+    let format = match copy.is_binary() {
+        true => Format::Binary,
+        false => Format::Text,
+    };
+    reply::copy_in(&mut socket.out, copy.columns(), format);
+    let mut failed = None;
+    let mut taken = 0;
+    loop {
+        let frame = socket.frame().await?;
+        match frame.decode() {
+            Ok(Message::CopyData(data)) if failed.is_none() => {
+                for piece in data.chunks(bulk::BYTES) {
+                    failed = watched(socket, pin!(copy.feed(piece))).await?.err();
+                    if failed.is_some() {
+                        break;
+                    }
+                    taken += piece.len();
+                    // A client that sends without a pause does not keep other sessions waiting.
+                    if taken >= bulk::BYTES {
+                        taken = 0;
+                        tokio::task::yield_now().await;
+                    }
+                }
+            }
+            Ok(Message::CopyData(_) | Message::Flush | Message::Sync) => {}
+            Ok(Message::CopyDone) => break,
+            Ok(Message::CopyFail(why)) => {
+                let failure = Failure::new(
+                    SqlState::QueryCanceled,
+                    format!("COPY from stdin failed: {why}"),
+                );
+                return Err(Stop::Failed(copy.give_up(failure).await));
+            }
+            Ok(Message::Terminate) => return Err(Stop::End(End::Gone)),
+            // The client waits for an answer to that message and may never send a Sync, so the connection ends.
+            Ok(_) => {
+                let message = "unexpected message type during COPY from stdin";
+                let failure = Failure::new(SqlState::ProtocolViolation, message);
+                return Err(Stop::End(End::Broken(copy.give_up(failure).await)));
+            }
+            Err(failure) => failed = failed.or(Some(failure)),
+        }
+    }
+    if let Some(failure) = failed {
+        return Err(Stop::Failed(copy.give_up(failure).await));
+    }
+    let mut execution = watched(socket, pin!(copy.finish())).await??;
+    show(socket, session, &mut execution).await
+}
+
+/// Sends the rows of a COPY.
+pub(super) async fn copy_to(
+    socket: &mut Socket,
+    session: &Session,
+    mut copy: CopyOut,
+) -> Result<(), Stop> {
+    let columns = copy.execution.columns.clone().unwrap_or_default();
+    let OutOptions {
+        dialect,
+        has_header,
+        quoted,
+    } = &copy.options;
+    let Some(dialect) = dialect else {
+        return copy_binary(socket, session, copy.execution, &columns).await;
+    };
+    reply::copy_out(&mut socket.out, columns.len(), Format::Text);
+    let mut line = Vec::new();
+    if *has_header {
+        let names = columns.iter().map(|column| Some(column.name.as_str()));
+        dialect.write(names, &[], &mut line);
+        reply::copy_data(&mut socket.out, &line);
+    }
+    let mut sent = 0;
+    let mut cells: Vec<Option<String>> = vec![None; columns.len()];
+    while let Some(batch) = watched(socket, pin!(copy.execution.next())).await?? {
+        for row in 0..batch.num_rows() {
+            for (at, cell) in cells.iter_mut().enumerate() {
+                let array = batch.column(at);
+                *cell = value::shown(array, row, &columns[at].data_type, session.time_zone())?;
+            }
+            line.clear();
+            dialect.write(cells.iter().map(Option::as_deref), quoted, &mut line);
+            reply::copy_data(&mut socket.out, &line);
+            socket.flush_if_full().await?;
+        }
+        sent += batch.num_rows() as u64;
+    }
+    reply::copy_done(&mut socket.out);
+    count_rows(session, sent);
+    complete(socket, &Tag::Changed("COPY", sent), sent);
+    Ok(())
+}
+
+/// The same in the binary format.
+async fn copy_binary(
+    socket: &mut Socket,
+    session: &Session,
+    mut execution: Execution,
+    columns: &[ResultColumn],
+) -> Result<(), Stop> {
+    reply::copy_out(&mut socket.out, columns.len(), Format::Binary);
+    reply::copy_data(&mut socket.out, binary::HEADER);
+    let mut sent = 0;
+    let mut row_bytes = BytesMut::new();
+    while let Some(batch) = watched(socket, pin!(execution.next())).await?? {
+        for row in 0..batch.num_rows() {
+            row_bytes.clear();
+            value::copy_row(&mut row_bytes, &batch, columns, row)?;
+            reply::copy_data(&mut socket.out, &row_bytes);
+            socket.flush_if_full().await?;
+        }
+        sent += batch.num_rows() as u64;
+    }
+    reply::copy_data(&mut socket.out, &binary::END);
+    reply::copy_done(&mut socket.out);
+    count_rows(session, sent);
+    complete(socket, &Tag::Changed("COPY", sent), sent);
+    Ok(())
+}
+
+/// Awaits work unless the client goes away first.
+pub(super) async fn watched<T>(
+    socket: &mut Socket,
+    work: Pin<&mut impl Future<Output = T>>,
+) -> Result<T, End> {
+    let gone = std::pin::pin!(socket.gone());
+    match select(work, gone).await {
+        Either::Left((output, _)) => Ok(output),
+        Either::Right(((), _)) => Err(End::Gone),
+    }
+}
+
+/// Sends notices, rows as text, and the tag.
+async fn show(
+    socket: &mut Socket,
+    session: &Session,
+    execution: &mut Execution,
+) -> Result<(), Stop> {
+    notices(socket, session, execution);
+    let columns = execution.columns.clone();
+    let mut sent = 0;
+    if let Some(columns) = &columns {
+        reply::row_description(&mut socket.out, columns, &[]);
+        let mut scratch = String::new();
+        let form = Form {
+            formats: &[],
+            zone: session.time_zone(),
+        };
+        if let Some(row) = execution.take_row() {
+            value::data_row(&mut socket.out, &row, columns, form, &mut scratch)?;
+            socket.flush_if_full().await?;
+            sent = 1;
+        }
+        while let Some(batch) = watched(socket, pin!(execution.next())).await?? {
+            let mut from = 0;
+            while from < batch.num_rows() {
+                let rows = from..batch.num_rows();
+                from += value::data_rows(
+                    &mut socket.out,
+                    &batch,
+                    columns,
+                    form,
+                    rows,
+                    OUT_BYTES,
+                    &mut scratch,
+                )?;
+                socket.flush_if_full().await?;
+            }
+            sent += batch.num_rows() as u64;
+        }
+    }
+    count_rows(session, sent);
+    complete(socket, &execution.tag, sent);
+    Ok(())
+}
+
+pub(super) fn notices(socket: &mut Socket, session: &Session, execution: &mut Execution) {
+    for notice in execution.notices.drain(..) {
+        let severity = match notice.code() {
+            SqlState::ActiveTransaction | SqlState::NoActiveTransaction => Severity::Warning,
+            _ => Severity::Notice,
+        };
+        if severity == Severity::Warning || session.settings.wants_notices() {
+            reply::failure(&mut socket.out, severity, &notice, 0);
+        }
+    }
+}
+
+pub(super) fn count_rows(session: &Session, sent: u64) {
+    Counters::add(&session.worker.node.counters.rows_sent, sent);
+}
+
+pub(super) fn complete(socket: &mut Socket, tag: &Tag, sent: u64) {
+    match tag {
+        Tag::Empty => reply::empty(&mut socket.out, reply::EMPTY_QUERY),
+        Tag::Rows(word) => reply::rows_complete(&mut socket.out, word, sent),
+        Tag::Changed("INSERT", rows) => reply::rows_complete(&mut socket.out, "INSERT 0", *rows),
+        Tag::Changed(word, rows) => reply::rows_complete(&mut socket.out, word, *rows),
+        Tag::Plain(word) => reply::command_complete(&mut socket.out, word),
+    }
+}
+
+/// Columns of a statement as its description sends them.
+pub(super) type Columns = Arc<[nodedb_query::catalog::ResultColumn]>;

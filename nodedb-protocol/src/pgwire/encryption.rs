@@ -1,0 +1,46 @@
+//! How a connection of PostgreSQL's protocol becomes encrypted.
+//!
+//! 1. A client may begin with the TLS handshake (`sslnegotiation=direct`, since PostgreSQL 17). It must
+//!    name the protocol in it (ALPN), so that a client of another protocol cannot be led to this port.
+//! 2. Other clients send an SSLRequest. After the answer `S` they begin the handshake. After `N` they go
+//!    on without encryption, or give up.
+//! 3. A request for encryption by GSSAPI is always answered `N`. The client may then send an SSLRequest.
+
+use nodedb_types::{Failure, SqlState};
+
+use super::socket::{End, Socket};
+use crate::tls::Tls;
+use nodedb_control::session::activity::Protocol;
+
+fn violation(message: &str) -> End {
+    End::Broken(Failure::new(SqlState::ProtocolViolation, message))
+}
+
+/// Does the TLS handshake if the client begins with it.
+pub async fn direct(socket: &mut Socket, tls: Option<&Tls>) -> Result<(), End> {
+    socket.stream.open(tls, Protocol::Postgres).await?;
+    if socket.stream.encryption().is_some() && !socket.stream.has_named_protocol() {
+        return Err(violation(
+            "received direct SSL connection request without ALPN protocol negotiation extension",
+        ));
+    }
+    Ok(())
+}
+
+/// Answers a request for encryption, and does the handshake if the answer is yes. `tls` is `None` when
+/// that kind of encryption is not there.
+pub async fn answer(socket: &mut Socket, tls: Option<&Tls>) -> Result<(), End> {
+    if socket.has_input() {
+        // Whoever sends more before the answer may be somebody in the middle.
+        return Err(violation("received unencrypted data after SSL request"));
+    }
+    // A connection is encrypted once.
+    let tls = tls.filter(|_| socket.stream.encryption().is_none());
+    let answer = if tls.is_some() { b"S" } else { b"N" };
+    socket.out.extend_from_slice(answer);
+    socket.flush().await?;
+    match tls {
+        Some(tls) => Ok(socket.stream.encrypt(tls, Protocol::Postgres).await?),
+        None => Ok(()),
+    }
+}

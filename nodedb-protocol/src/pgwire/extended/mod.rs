@@ -1,0 +1,799 @@
+//! The extended protocol: prepared statements, portals, and what waits for a Sync.
+//!
+//! Outside of a transaction a write runs when its Sync has arrived, because until then more may follow
+//! that are one transaction with it: then they run as one ([`Session::begin_implicit`]). What comes
+//! after the write waits behind it, so answers keep their order. After an error everything up to the
+//! next Sync is skipped.
+
+mod run;
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use bytes::BytesMut;
+use nodedb_bridge::account::Charge;
+use nodedb_query::catalog::CatalogType;
+use nodedb_sql::name;
+use nodedb_types::budget;
+use nodedb_types::limits::PREPARED_PER_SESSION_MAX;
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use sqlparser::ast;
+
+pub(super) use self::run::execute;
+use super::connection::{Columns, Stop, copy, copy_to, watched};
+use super::frame::{Bind, Format, Message, Target};
+use super::parameters::Decoder;
+use super::reply::{self, Severity};
+use super::socket::{End, Socket};
+use super::value;
+use crate::buffers::Reservation;
+use crate::shared::Listening;
+use nodedb_control::session::Session;
+use nodedb_control::session::execution::{Execution, Tag};
+use nodedb_control::session::kept::{Evicted, KeptStatement, Paused};
+use nodedb_control::session::plans::{Kind, Prepared};
+use nodedb_control::session::transaction::Status;
+use nodedb_sql::parse;
+
+/// OID that a client gives a parameter whose type it leaves open: none, or `unknown`.
+const UNKNOWN_OIDS: [u32; 2] = [0, 705];
+
+/// Messages that wait for their Sync, at the most.
+const DEFERRED_MAX: usize = 256;
+
+/// By name, of which the empty one is the most used.
+struct Named<T> {
+    unnamed: Option<T>,
+    named: HashMap<String, T>,
+}
+
+impl<T> Default for Named<T> {
+    fn default() -> Named<T> {
+        Named {
+            unnamed: None,
+            named: HashMap::new(),
+        }
+    }
+}
+
+impl<T> Named<T> {
+    fn get(&self, name: &str) -> Option<&T> {
+        match name {
+            "" => self.unnamed.as_ref(),
+            name => self.named.get(name),
+        }
+    }
+
+    fn insert(&mut self, name: String, value: T) {
+        if name.is_empty() {
+            self.unnamed = Some(value);
+        } else {
+            self.named.insert(name, value);
+        }
+    }
+
+    fn remove(&mut self, name: &str) {
+        match name {
+            "" => self.unnamed = None,
+            name => drop(self.named.remove(name)),
+        }
+    }
+
+    fn clear(&mut self) {
+        self.unnamed = None;
+        self.named.clear();
+    }
+
+    fn len(&self) -> usize {
+        self.named.len() + usize::from(self.unnamed.is_some())
+    }
+}
+
+/// A statement's name stands for nothing when its text was blank.
+type Statement = Option<Rc<Prepared>>;
+
+/// A statement that the session keeps.
+struct Kept {
+    statement: Option<KeptStatement>,
+    /// As the client declared them.
+    types: Vec<u32>,
+    /// The unnamed statement is charged only if it is large, when the session becomes idle.
+    memory: Option<Charge>,
+}
+
+/// A statement with its parameters, and how far its rows have been sent.
+pub struct Portal {
+    statement: Statement,
+    parameters: Arc<[Value]>,
+    formats: Vec<Format>,
+    run: RefCell<Run>,
+    /// Of its statement and its parameters, if it has a name.
+    _memory: Option<Charge>,
+    /// Of large parameters, if it has no name.
+    _buffer: Option<Reservation>,
+}
+
+/// What is left to do of a message.
+pub enum Left {
+    Nothing,
+    /// To [`execute`] this portal, then [`Extended::ran`]. `ends`: it waited for this Sync, so the
+    /// session is ready afterwards.
+    Run {
+        portal: Rc<Portal>,
+        rows_max: u32,
+        ends: bool,
+    },
+    /// To [`Extended::handle`] it.
+    Message(Message),
+}
+
+/// Where a portal's execution stands.
+enum Run {
+    Waiting,
+    Open {
+        execution: Box<Execution>,
+        /// Rows of a batch that was sent in part.
+        rest: Option<RecordBatch>,
+        _paused: Paused,
+    },
+    Ended {
+        /// Tag for an Execute after the end, which gives no rows.
+        tag: Tag,
+        /// A write cannot run again; a query is at its end.
+        wrote: bool,
+    },
+}
+
+/// What waits for the Sync.
+enum Deferred {
+    Output(BytesMut),
+    Execute { portal: Rc<Portal>, rows_max: u32 },
+}
+
+#[derive(Default)]
+pub struct Extended {
+    statements: Named<Kept>,
+    portals: Named<Rc<Portal>>,
+    /// Skipping up to the Sync.
+    failed: Cell<bool>,
+    deferred: Vec<Deferred>,
+}
+
+impl Extended {
+    /// A Sync, or a simple query, which acts as one. Portals end with their transaction.
+    pub fn sync(&mut self, session: &Session) {
+        self.failed.set(false);
+        if session.status() == Status::Idle {
+            self.portals.clear();
+        }
+        self.deferred.clear();
+        session.forget_preparing();
+        if let Some(kept) = &mut self.statements.unnamed
+            && let Some(KeptStatement::Whole(prepared)) = &kept.statement
+            && kept.memory.is_none()
+            && (prepared.memory.is_some() || prepared.parsed.memory.is_some())
+        {
+            kept.memory = session.keep(prepared.kept_bytes()).ok();
+            if kept.memory.is_none() {
+                let evicted = Evicted::new(&prepared.parsed.text, prepared);
+                kept.statement = Some(KeptStatement::Evicted(Rc::new(evicted)));
+            }
+        }
+    }
+
+    /// Tells the client and skips what follows. Nothing that waited runs.
+    pub fn fail(&mut self, out: &mut BytesMut, failure: &Failure, session: &mut Session) {
+        if self.failed.replace(true) {
+            return;
+        }
+        for deferred in self.deferred.drain(..) {
+            match deferred {
+                Deferred::Output(bytes) => out.extend_from_slice(&bytes),
+                // It is as if it had been rolled back.
+                Deferred::Execute { .. } => break,
+            }
+        }
+        self.deferred.clear();
+        reply::failure(out, Severity::Error, failure, 0);
+        session.fail();
+    }
+
+    /// `DEALLOCATE` and `DISCARD ALL` forget statements, which are kept here; the session does the
+    /// rest. Fails with 26000 when there is no statement of that name.
+    pub fn forget(&mut self, statement: &parse::Statement, session: &Session) -> Result<()> {
+        let parse::Statement::Sql(statement) = statement else {
+            return Ok(());
+        };
+        match &**statement {
+            ast::Statement::Deallocate { name, .. } if is_all(name) => self.statements.clear(),
+            ast::Statement::Deallocate { name, .. } => {
+                let name = name::fold(name)?;
+                if session.has_statement(&name) {
+                    return Ok(());
+                }
+                self.kept(&name)?;
+                self.statements.remove(&name);
+            }
+            ast::Statement::Discard {
+                object_type: ast::DiscardObject::ALL,
+            } => self.statements.clear(),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Does of a message other than a simple query what takes no waiting.
+    pub fn at_once(
+        &mut self,
+        message: Message,
+        socket: &mut Socket,
+        session: &mut Session,
+    ) -> Left {
+        if matches!(message, Message::Sync) {
+            return match &self.deferred[..] {
+                // A message's own transaction is to be committed.
+                _ if session.is_in_implicit() => Left::Message(message),
+                [] => {
+                    self.end(socket, session);
+                    Left::Nothing
+                }
+                // One write, as is common, with nothing behind it.
+                [Deferred::Execute { portal, rows_max }] => {
+                    let (portal, rows_max) = (portal.clone(), *rows_max);
+                    self.deferred.clear();
+                    Left::Run {
+                        portal,
+                        rows_max,
+                        ends: true,
+                    }
+                }
+                _ => Left::Message(message),
+            };
+        }
+        if self.failed.get() {
+            return Left::Nothing;
+        }
+        self.answered(message, socket, session)
+            .unwrap_or_else(|failure| {
+                self.fail(&mut socket.out, &failure, session);
+                Left::Nothing
+            })
+    }
+
+    /// Tells the client when the run of a portal that waited for its Sync has failed, and that the
+    /// session is ready; only the end of the connection is left.
+    pub(super) fn ended(
+        &mut self,
+        run: Result<(), Stop>,
+        socket: &mut Socket,
+        session: &mut Session,
+    ) -> Result<(), End> {
+        match run {
+            Ok(()) => {}
+            Err(Stop::Failed(failure)) => {
+                reply::failure(&mut socket.out, Severity::Error, &failure, 0);
+                session.fail();
+            }
+            Err(Stop::End(end)) => return Err(end),
+        }
+        self.end(socket, session);
+        Ok(())
+    }
+
+    /// Tells the client when a portal's run has failed; only the end of the connection is left.
+    pub(super) fn ran(
+        &mut self,
+        run: Result<(), Stop>,
+        socket: &mut Socket,
+        session: &mut Session,
+    ) -> Result<(), End> {
+        match run {
+            Ok(()) => Ok(()),
+            Err(Stop::Failed(failure)) => {
+                self.fail(&mut socket.out, &failure, session);
+                Ok(())
+            }
+            Err(Stop::End(end)) => Err(end),
+        }
+    }
+
+    /// A message that [`Extended::at_once`] left.
+    pub async fn handle(
+        &mut self,
+        message: Message,
+        socket: &mut Socket,
+        session: &mut Session,
+    ) -> Result<(), End> {
+        if matches!(message, Message::Sync) {
+            return self.finish(socket, session).await;
+        }
+        let run = self.step(message, socket, session).await;
+        self.ran(run, socket, session)
+    }
+
+    /// Runs what waited for the Sync, then says that the session is ready.
+    async fn finish(&mut self, socket: &mut Socket, session: &mut Session) -> Result<(), End> {
+        let mut run = self.run_deferred(socket, session, 1).await;
+        if run.is_ok() {
+            run = session.end_implicit().await.map_err(Stop::Failed);
+        }
+        self.ended(run, socket, session)
+    }
+
+    /// Runs what waits. More than `alone` statements are one transaction, which goes on.
+    async fn run_deferred(
+        &mut self,
+        socket: &mut Socket,
+        session: &mut Session,
+        alone: usize,
+    ) -> Result<(), Stop> {
+        let deferred = std::mem::take(&mut self.deferred);
+        let portals = deferred.iter().filter_map(|d| match d {
+            Deferred::Execute { portal, .. } => Some(portal),
+            Deferred::Output(_) => None,
+        });
+        let are_together = portals.clone().count() > alone && portals.clone().any(|p| p.acts());
+        for one in deferred {
+            match one {
+                Deferred::Output(bytes) => socket.out.extend_from_slice(&bytes),
+                Deferred::Execute { portal, rows_max } => {
+                    // Also behind a COMMIT among them.
+                    if are_together {
+                        session.begin_implicit();
+                    }
+                    execute(&portal, rows_max, socket, session).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The answer to a Sync.
+    fn end(&mut self, socket: &mut Socket, session: &mut Session) {
+        self.sync(session);
+        for (name, value) in session.settings.take_reported() {
+            reply::parameter_status(&mut socket.out, name, &value);
+        }
+        reply::ready(&mut socket.out, session.status());
+    }
+
+    /// Where answers go: behind the write that waits, if there is one.
+    fn answer(&mut self, socket: &mut Socket, write: impl FnOnce(&mut BytesMut)) {
+        match self.deferred.last_mut() {
+            None => write(&mut socket.out),
+            Some(Deferred::Output(bytes)) => write(bytes),
+            Some(Deferred::Execute { .. }) => {
+                let mut bytes = BytesMut::new();
+                write(&mut bytes);
+                self.deferred.push(Deferred::Output(bytes));
+            }
+        }
+    }
+
+    /// Answers a message that concerns statements and portals by name alone, and finds the portal
+    /// of an Execute that need not wait for its Sync.
+    fn answered(
+        &mut self,
+        message: Message,
+        socket: &mut Socket,
+        session: &Session,
+    ) -> Result<Left, Failure> {
+        match message {
+            Message::Bind(bind) => {
+                let Some(statement) = self.whole(&bind.statement)? else {
+                    return Ok(Left::Message(Message::Bind(bind)));
+                };
+                let decoder = self.decoder(&bind, &statement, session)?;
+                let Some(parameters) = budget::attempt(|| decoder.decode(&bind)) else {
+                    return Ok(Left::Message(Message::Bind(bind)));
+                };
+                self.bind(bind, statement, parameters?, socket, session)?;
+            }
+            Message::Describe(Target::Statement(name)) => {
+                let Some(statement) = self.whole(&name)? else {
+                    return Ok(Left::Message(Message::Describe(Target::Statement(name))));
+                };
+                self.describe(&name, &statement, socket);
+            }
+            Message::Describe(Target::Portal(name)) => {
+                // A cursor that SQL has declared is a portal, too.
+                if self.portals.get(&name).is_none()
+                    && let Ok(columns) = session.cursor_columns(&name)
+                {
+                    self.answer(socket, |out| describe(out, Some(&columns), &[]));
+                    return Ok(Left::Nothing);
+                }
+                let portal = self.portal(&name)?.clone();
+                let columns = columns(&portal.statement);
+                self.answer(socket, |out| describe(out, columns, &portal.formats));
+            }
+            Message::Close(Target::Statement(name)) => {
+                self.statements.remove(&name);
+                self.answer(socket, |out| reply::empty(out, reply::CLOSE_COMPLETE));
+            }
+            Message::Close(Target::Portal(name)) => {
+                self.portals.remove(&name);
+                self.answer(socket, |out| reply::empty(out, reply::CLOSE_COMPLETE));
+            }
+            Message::Execute { portal, rows_max } => {
+                let found = self.portal(&portal)?.clone();
+                if !self.runs_now(&found, session) {
+                    return Ok(Left::Message(Message::Execute { portal, rows_max }));
+                }
+                if let Some(statement) = &found.statement
+                    && found.is_waiting()
+                {
+                    self.forget(&statement.parsed.statement, session)?;
+                }
+                return Ok(Left::Run {
+                    portal: found,
+                    rows_max,
+                    ends: false,
+                });
+            }
+            other => return Ok(Left::Message(other)),
+        }
+        Ok(Left::Nothing)
+    }
+
+    /// Whether a schema change waits for its Sync.
+    fn has_deferred_schema(&self) -> bool {
+        self.deferred.iter().any(|d| match d {
+            Deferred::Execute { portal, .. } => {
+                let statement = portal.statement.as_ref();
+                statement.is_some_and(|s| s.writes() && matches!(s.kind, Kind::Utility))
+            }
+            Deferred::Output(_) => false,
+        })
+    }
+
+    /// Whether an Execute need not wait for its Sync: it is in a transaction, or writes nothing, or has
+    /// done so already; it is no COPY; and no write waits in front of it.
+    fn runs_now(&self, portal: &Portal, session: &Session) -> bool {
+        let is_copy = portal.statement.as_ref().is_some_and(|s| s.is_copy());
+        let waits = portal.acts() && !portal.controls() && !session.is_in_transaction();
+        !(portal.is_waiting() && (waits || is_copy)) && self.deferred.is_empty()
+    }
+
+    async fn step(
+        &mut self,
+        message: Message,
+        socket: &mut Socket,
+        session: &mut Session,
+    ) -> Result<(), Stop> {
+        match message {
+            Message::Execute { portal, rows_max } => {
+                self.execute(&portal, rows_max, socket, session).await?;
+            }
+            Message::Flush => {
+                self.run_deferred(socket, session, 0).await?;
+                socket.flush().await?;
+            }
+            Message::Parse { name, text, types } => {
+                // It may name what the change makes.
+                if self.has_deferred_schema() {
+                    self.run_deferred(socket, session, 0).await?;
+                }
+                watched(socket, pin!(self.parse(name, &text, types, session))).await??;
+                self.answer(socket, |out| reply::empty(out, reply::PARSE_COMPLETE));
+            }
+            Message::Bind(bind) => {
+                let statement = self.restore(&bind.statement, socket, session).await?;
+                let decoder = self.decoder(&bind, &statement, session)?;
+                let ((parameters, bind), _memory) = match budget::attempt(|| decoder.decode(&bind))
+                {
+                    Some(parameters) => ((parameters?, bind), None),
+                    None => {
+                        let decode = move || Ok((decoder.decode(&bind)?, bind));
+                        watched(socket, pin!(session.prepare_aside(decode))).await??
+                    }
+                };
+                self.bind(bind, statement, parameters, socket, session)?;
+            }
+            Message::Describe(Target::Statement(name)) => {
+                let statement = self.restore(&name, socket, session).await?;
+                self.describe(&name, &statement, socket);
+            }
+            // They were answered at once, or the connection deals with them itself.
+            Message::Close(_)
+            | Message::Describe(Target::Portal(_))
+            | Message::Sync
+            | Message::Query(_)
+            | Message::CopyData(_)
+            | Message::CopyDone
+            | Message::CopyFail(_)
+            | Message::Terminate => {}
+        }
+        Ok(())
+    }
+
+    /// The statement of this name, prepared again if it was evicted.
+    async fn restore(
+        &mut self,
+        name: &str,
+        socket: &mut Socket,
+        session: &mut Session,
+    ) -> Result<Statement, Stop> {
+        let Some(kept) = self.kept(name)?.statement.clone() else {
+            return Ok(None);
+        };
+        // As for a Parse.
+        if matches!(kept, KeptStatement::Evicted(_)) && self.has_deferred_schema() {
+            self.run_deferred(socket, session, 0).await?;
+        }
+        let prepared = watched(socket, pin!(session.restore(&kept))).await??;
+        Ok(Some(prepared))
+    }
+
+    fn describe(&mut self, name: &str, statement: &Statement, socket: &mut Socket) {
+        let types = statement.as_ref().map_or(&[][..], |s| &s.parameters);
+        let oid = |(at, data_type): (usize, &DataType)| {
+            let shown = self.shown(name, statement, at);
+            shown.map_or_else(|| data_type.oid(), CatalogType::oid)
+        };
+        let oids: Vec<u32> = types.iter().enumerate().map(oid).collect();
+        self.answer(socket, |out| describe_statement(out, statement, &oids));
+    }
+
+    async fn parse(
+        &mut self,
+        name: String,
+        text: &str,
+        types: Vec<u32>,
+        session: &Session,
+    ) -> Result<(), Failure> {
+        if !name.is_empty() && self.statements.get(&name).is_some() {
+            return Err(Failure::new(
+                SqlState::DuplicatePreparedStatement,
+                format!("prepared statement \"{name}\" already exists"),
+            ));
+        }
+        self.check_room()?;
+        let hints = types
+            .iter()
+            .map(|oid| match DataType::from_oid(*oid) {
+                _ if UNKNOWN_OIDS.contains(oid) => Ok(None),
+                _ if let Some(shown) = CatalogType::from_oid(*oid) => Ok(Some(shown.computed_as())),
+                Some(data_type) => Ok(Some(data_type)),
+                None => Err(Failure::new(
+                    SqlState::UndefinedObject,
+                    format!("type with OID {oid} does not exist"),
+                )),
+            })
+            .collect::<Result<Vec<_>>>()?;
+        // As PostgreSQL does, a failed Parse leaves no unnamed statement.
+        self.statements.remove(&name);
+        let more = name.len() + size_of_val(&types[..]);
+        let (statement, memory) = match session.prepare_client_text(text, &hints).await? {
+            prepared if name.is_empty() => (prepared.map(KeptStatement::Whole), None),
+            Some(prepared) => {
+                let (statement, memory) = session.keep_statement(text, prepared, more)?;
+                (Some(statement), Some(memory))
+            }
+            None => (None, Some(session.keep(more)?)),
+        };
+        let kept = Kept {
+            memory,
+            statement,
+            types,
+        };
+        self.statements.insert(name, kept);
+        Ok(())
+    }
+
+    fn check_room(&self) -> Result<()> {
+        match self.statements.len() + self.portals.len() < PREPARED_PER_SESSION_MAX {
+            true => Ok(()),
+            false => Err(Failure::new(
+                SqlState::ProgramLimitExceeded,
+                format!(
+                    "a session has at most {PREPARED_PER_SESSION_MAX} prepared statements and portals"
+                ),
+            )),
+        }
+    }
+
+    /// What a client sees parameter `at` of a statement as, if not as its own type.
+    fn shown(&self, name: &str, statement: &Statement, at: usize) -> Option<CatalogType> {
+        let kept = self.statements.get(name)?;
+        let declared = kept
+            .types
+            .get(at)
+            .and_then(|oid| CatalogType::from_oid(*oid));
+        declared.or_else(|| statement.as_ref()?.parameter_shown(at))
+    }
+
+    /// The statement of this name; `None` if it was evicted.
+    fn whole(&self, name: &str) -> Result<Option<Statement>> {
+        Ok(match &self.kept(name)?.statement {
+            None => Some(None),
+            Some(KeptStatement::Whole(prepared)) => Some(Some(prepared.clone())),
+            Some(KeptStatement::Evicted(_)) => None,
+        })
+    }
+
+    fn kept(&self, name: &str) -> Result<&Kept> {
+        self.statements.get(name).ok_or_else(|| {
+            let what = match name {
+                "" => "unnamed prepared statement does not exist".to_owned(),
+                name => format!("prepared statement \"{name}\" does not exist"),
+            };
+            Failure::new(SqlState::InvalidStatementName, what)
+        })
+    }
+
+    fn portal(&self, name: &str) -> Result<&Rc<Portal>> {
+        self.portals.get(name).ok_or_else(|| {
+            Failure::new(
+                SqlState::InvalidCursorName,
+                format!("portal \"{name}\" does not exist"),
+            )
+        })
+    }
+
+    /// Checks a Bind against its statement.
+    fn decoder(&self, bind: &Bind, statement: &Statement, session: &Session) -> Result<Decoder> {
+        if !bind.portal.is_empty() && self.portals.get(&bind.portal).is_some() {
+            return Err(Failure::new(
+                SqlState::DuplicateCursor,
+                format!("cursor \"{}\" already exists", bind.portal),
+            ));
+        }
+        self.check_room()?;
+        let types = statement.as_ref().map_or(&[][..], |s| &s.parameters);
+        if bind.parameters.len() != types.len() {
+            return Err(Failure::new(
+                SqlState::ProtocolViolation,
+                format!(
+                    "bind message supplies {} parameters, but prepared statement \"{}\" requires {}",
+                    bind.parameters.len(),
+                    bind.statement,
+                    types.len()
+                ),
+            ));
+        }
+        check_formats(&bind.parameter_formats, types.len(), "parameter formats")?;
+        let width = columns(statement).map_or(0, |c| c.len());
+        check_formats(&bind.result_formats, width, "result formats")?;
+        let shown = |(at, data_type): (usize, &DataType)| {
+            (*data_type, self.shown(&bind.statement, statement, at))
+        };
+        Ok(Decoder {
+            types: types.iter().enumerate().map(shown).collect(),
+            zone: session.time_zone().clone(),
+        })
+    }
+
+    fn bind(
+        &mut self,
+        bind: Bind,
+        statement: Statement,
+        parameters: Vec<Value>,
+        socket: &mut Socket,
+        session: &Session,
+    ) -> Result<()> {
+        let given: usize = bind
+            .parameters
+            .iter()
+            .flatten()
+            .map(|bytes| bytes.len())
+            .sum();
+        let unnamed_bytes = if bind.portal.is_empty() { given } else { 0 };
+        let buffer = session
+            .worker
+            .node
+            .shared()
+            .buffers
+            .reserve(unnamed_bytes)?;
+        let memory = (!bind.portal.is_empty()).then(|| {
+            let own = bind.portal.len() + given + size_of_val(&parameters[..]);
+            // It keeps its statement, also when that is closed.
+            session.keep(own + statement.as_ref().map_or(0, |s| s.kept_bytes()))
+        });
+        let portal = Portal {
+            statement,
+            parameters: parameters.into(),
+            formats: bind.result_formats,
+            run: RefCell::new(Run::Waiting),
+            _memory: memory.transpose()?,
+            _buffer: buffer,
+        };
+        self.portals.insert(bind.portal, Rc::new(portal));
+        self.answer(socket, |out| reply::empty(out, reply::BIND_COMPLETE));
+        Ok(())
+    }
+
+    /// An Execute that waits for its Sync, or a COPY.
+    async fn execute(
+        &mut self,
+        name: &str,
+        rows_max: u32,
+        socket: &mut Socket,
+        session: &mut Session,
+    ) -> Result<(), Stop> {
+        let portal = self.portal(name)?.clone();
+        if let Some(statement) = &portal.statement
+            && statement.is_copy()
+            && portal.is_waiting()
+        {
+            // It runs now, for its client waits to send the rows.
+            session.begin_implicit();
+            self.run_deferred(socket, session, 0).await?;
+            if let Some(data) = session.copy_in(&statement.parsed, value::decode_binary)? {
+                portal.run.replace(Run::Ended {
+                    tag: Tag::Empty,
+                    wrote: true,
+                });
+                return Box::pin(copy(socket, session, data)).await;
+            }
+            if let Some(rows) = Box::pin(session.copy_out(&statement.parsed)).await? {
+                portal.run.replace(Run::Ended {
+                    tag: Tag::Empty,
+                    wrote: false,
+                });
+                return Box::pin(copy_to(socket, session, rows)).await;
+            }
+        }
+        self.deferred.push(Deferred::Execute { portal, rows_max });
+        if self.deferred.len() >= DEFERRED_MAX {
+            // A long pipeline: its client may wait for answers before it sends the rest.
+            self.run_deferred(socket, session, 0).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Portal {
+    /// It matters which transaction it is part of.
+    fn acts(&self) -> bool {
+        let statement = self.statement.as_ref();
+        statement.is_some_and(|s| s.parsed.statement.acts())
+    }
+
+    /// It begins or ends a transaction.
+    fn controls(&self) -> bool {
+        let statement = self.statement.as_ref().map(|s| &s.parsed.statement);
+        matches!(statement, Some(parse::Statement::Transaction(_)))
+    }
+
+    /// It has not been run.
+    fn is_waiting(&self) -> bool {
+        matches!(*self.run.borrow(), Run::Waiting)
+    }
+}
+
+/// `DEALLOCATE ALL`, unless a statement is called "all" in quotes.
+fn is_all(name: &ast::Ident) -> bool {
+    name.quote_style.is_none() && name.value.eq_ignore_ascii_case("all")
+}
+
+fn check_formats(formats: &[Format], wanted: usize, what: &str) -> Result<()> {
+    match formats.len() {
+        0 | 1 => Ok(()),
+        n if n == wanted => Ok(()),
+        n => Err(Failure::new(
+            SqlState::ProtocolViolation,
+            format!("bind message has {n} {what} but {wanted} are needed"),
+        )),
+    }
+}
+
+fn columns(statement: &Statement) -> Option<&Columns> {
+    statement.as_ref().and_then(|s| s.columns.as_ref())
+}
+
+fn describe_statement(out: &mut BytesMut, statement: &Statement, oids: &[u32]) {
+    reply::parameter_description(out, oids.iter().copied());
+    describe(out, columns(statement), &[]);
+}
+
+fn describe(out: &mut BytesMut, columns: Option<&Columns>, formats: &[Format]) {
+    match columns {
+        Some(columns) => reply::row_description(out, columns, formats),
+        None => reply::empty(out, reply::NO_DATA),
+    }
+}

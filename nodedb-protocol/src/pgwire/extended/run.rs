@@ -1,0 +1,144 @@
+//! Running a portal and sending its rows.
+
+use std::pin::pin;
+use std::rc::Rc;
+
+use arrow::array::RecordBatch;
+use nodedb_types::{Failure, Result, SqlState};
+
+use super::{Portal, Run};
+use crate::pgwire::connection::{Stop, complete, count_rows, notices, watched};
+use crate::pgwire::reply;
+use crate::pgwire::socket::{OUT_BYTES, Socket};
+use crate::pgwire::value::{self, Form};
+use nodedb_control::session::Session;
+use nodedb_control::session::execution::{Execution, Tag};
+
+/// Runs a portal, or goes on with it, and sends at most `rows_max` rows (0: all).
+pub(in crate::pgwire) async fn execute(
+    portal: &Rc<Portal>,
+    rows_max: u32,
+    socket: &mut Socket,
+    session: &mut Session,
+) -> Result<(), Stop> {
+    let Some(statement) = &portal.statement else {
+        reply::empty(&mut socket.out, reply::EMPTY_QUERY);
+        return Ok(());
+    };
+    let state = portal.run.replace(Run::Ended {
+        tag: Tag::Empty,
+        wrote: true,
+    });
+    let (mut execution, rest) = match state {
+        Run::Waiting => {
+            session.is_pausing = rows_max > 0 && session.is_in_transaction() && !statement.writes();
+            let run = {
+                let run = pin!(session.run(statement, &portal.parameters));
+                watched(socket, run).await
+            };
+            session.is_pausing = false;
+            let mut execution = run??;
+            notices(socket, session, &mut execution);
+            (execution, None)
+        }
+        Run::Open {
+            execution, rest, ..
+        } => (*execution, rest),
+        Run::Ended { wrote: true, .. } => {
+            return Err(Stop::Failed(Failure::new(
+                SqlState::ObjectNotInPrerequisiteState,
+                "portal cannot be run anymore",
+            )));
+        }
+        Run::Ended { tag, wrote } => {
+            complete(socket, &tag, 0);
+            portal.run.replace(Run::Ended { tag, wrote });
+            return Ok(());
+        }
+    };
+    let limit = match rows_max {
+        0 => u64::MAX,
+        n => u64::from(n),
+    };
+    let form = Form {
+        formats: &portal.formats,
+        zone: session.time_zone(),
+    };
+    let (sent, rest) = match rest.is_none() && !execution.has_batches() {
+        true => (row(form, &mut execution, socket)?, None),
+        // On the heap, so that the read of a row is not moved about with room for it.
+        false => Box::pin(rows(form, &mut execution, rest, limit, socket)).await?,
+    };
+    count_rows(session, sent);
+    if sent == limit {
+        let _paused = session.pause()?;
+        // The end is not known until another row is asked for, as in PostgreSQL.
+        reply::empty(&mut socket.out, reply::PORTAL_SUSPENDED);
+        let execution = Box::new(execution);
+        portal.run.replace(Run::Open {
+            execution,
+            rest,
+            _paused,
+        });
+        return Ok(());
+    }
+    complete(socket, &execution.tag, sent);
+    portal.run.replace(Run::Ended {
+        tag: execution.tag.clone(),
+        wrote: statement.writes(),
+    });
+    Ok(())
+}
+
+/// Sends the only row, if there is one; gives the number of rows.
+fn row(form: Form<'_>, execution: &mut Execution, socket: &mut Socket) -> Result<u64> {
+    let (Some(columns), Some(row)) = (execution.columns.clone(), execution.take_row()) else {
+        return Ok(0);
+    };
+    let mut scratch = String::new();
+    value::data_row(&mut socket.out, &row, &columns, form, &mut scratch)?;
+    Ok(1)
+}
+
+/// Sends up to `limit` rows; gives their number and what is left of the last batch.
+async fn rows(
+    form: Form<'_>,
+    execution: &mut Execution,
+    mut rest: Option<RecordBatch>,
+    limit: u64,
+    socket: &mut Socket,
+) -> Result<(u64, Option<RecordBatch>), Stop> {
+    let Some(columns) = execution.columns.clone() else {
+        return Ok((0, None));
+    };
+    let mut sent = 0;
+    let mut scratch = String::new();
+    while sent < limit {
+        let batch = match rest.take() {
+            Some(batch) => batch,
+            None => match watched(socket, pin!(execution.next())).await?? {
+                Some(batch) => batch,
+                None => break,
+            },
+        };
+        let wanted = (limit - sent).min(batch.num_rows() as u64) as usize;
+        let mut from = 0;
+        while from < wanted {
+            from += value::data_rows(
+                &mut socket.out,
+                &batch,
+                &columns,
+                form,
+                from..wanted,
+                OUT_BYTES,
+                &mut scratch,
+            )?;
+            socket.flush_if_full().await?;
+        }
+        sent += wanted as u64;
+        if wanted < batch.num_rows() {
+            rest = Some(batch.slice(wanted, batch.num_rows() - wanted));
+        }
+    }
+    Ok((sent, rest))
+}

@@ -1,0 +1,118 @@
+//! What the background job (`nodedb_control::expiry`) does in the tables behind RESP: it deletes keys that have expired, and
+//! the items of those that are gone.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use arrow::array::AsArray;
+use arrow::datatypes::Int64Type;
+use bytes::Bytes;
+use futures::future::LocalBoxFuture;
+use nodedb_bridge::key_operation::Program;
+use nodedb_control::expiry::KeyTables;
+use nodedb_types::{Collection, CollectionId, DataType, Result, SqlState, Value, key};
+
+use super::command::Step;
+use super::database::{DATABASES, shapes, sql, table};
+use super::generic;
+use super::reply::Version;
+use super::words::Call;
+use nodedb_control::catalog::Snapshot;
+use nodedb_control::node::Worker;
+use nodedb_control::session::Session;
+use nodedb_control::session::activity::{Origin, Protocol};
+
+/// How long items stay after their key has gone, for commands that still read them.
+const KEPT: &str = "1 minute";
+/// Keys whose items are deleted in one go.
+const KEYS_MAX: usize = 256;
+
+/// The tables behind RESP.
+pub struct RespTables;
+
+impl KeyTables for RespTables {
+    fn tables(&self, catalog: &Snapshot, collection: &Collection) -> Option<Arc<[CollectionId]>> {
+        tables(catalog, collection)
+    }
+
+    fn deletion(&self, key: &[u8]) -> Result<Arc<dyn Program>> {
+        program(key)
+    }
+
+    fn delete_items<'a>(
+        &self,
+        worker: &'a Rc<Worker>,
+        catalog: &'a Snapshot,
+    ) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(dropped(worker, catalog))
+    }
+}
+
+/// The tables of the database whose keys a collection has.
+fn tables(catalog: &Snapshot, collection: &Collection) -> Option<Arc<[CollectionId]>> {
+    let mut all = (0..DATABASES).map(shapes);
+    let own = all.find(|shapes| shapes[0].name == collection.name)?;
+    let ids = own
+        .iter()
+        .map(|shape| catalog.collection(&shape.name).map(|table| table.id));
+    ids.collect()
+}
+
+/// Deletes a key that has expired. `place`: the bytes of its row's key.
+fn program(place: &[u8]) -> Result<Arc<dyn Program>> {
+    let (Value::Bytea(name), _) = key::decode(place, &DataType::Bytea)? else {
+        return Err(nodedb_types::Failure::internal("a key that is no bytes"));
+    };
+    let call = Call {
+        words: [Bytes::new(), name.into()].into(),
+        version: Version::Resp2,
+        seed: 0,
+        is_together: false,
+        is_part: false,
+    };
+    Ok(Step::new(generic::collect, call))
+}
+
+/// Deletes the items of keys that are gone.
+async fn dropped(worker: &Rc<Worker>, catalog: &Snapshot) -> Result<()> {
+    let has_tables = |at: &usize| {
+        shapes(*at)
+            .iter()
+            .all(|s| catalog.collection(&s.name).is_some())
+    };
+    let databases: Vec<usize> = (0..DATABASES).filter(has_tables).collect();
+    if databases.is_empty() {
+        return Ok(());
+    }
+    let origin = Origin {
+        protocol: Protocol::Resp,
+        ..Origin::default()
+    };
+    let mut session = Session::of_node(worker, origin)?;
+    for database in databases {
+        let dropped = table(database, "_dropped");
+        let text = format!(
+            "SELECT \"key\", \"id\" FROM {dropped} WHERE dropped_at < now() - interval '{KEPT}' LIMIT {KEYS_MAX}"
+        );
+        for batch in sql(&mut session, &text, Vec::new()).await? {
+            let keys = batch.column(0).as_binary::<i32>();
+            let ids = batch.column(1).as_primitive::<Int64Type>();
+            for row in 0..batch.num_rows() {
+                let which = [
+                    Value::Bytea(keys.value(row).to_vec()),
+                    Value::Int8(ids.value(row)),
+                ];
+                for of in ["_items", "_scores", "_dropped"] {
+                    let table = table(database, of);
+                    let text = format!("DELETE FROM {table} WHERE \"key\" = $1 AND \"id\" = $2");
+                    match sql(&mut session, &text, which.to_vec()).await {
+                        // The next pass tries this key again.
+                        Err(failure) if failure.code() == SqlState::LockNotAvailable => break,
+                        done => done?,
+                    };
+                }
+            }
+        }
+    }
+    Ok(())
+}

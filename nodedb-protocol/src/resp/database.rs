@@ -1,0 +1,418 @@
+//! Commands on keys, run on the tables of a database.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use bytes::Bytes;
+use nodedb_bridge::key_operation::{PlacedProgram, Program, Stop};
+use nodedb_types::{Failure, RelationName, Result, SqlState, Value};
+
+use super::command::{NoRows, Step, Unit};
+use super::generic;
+use super::keys::{DROPPED_COLUMNS, ITEM_COLUMNS, KEY_COLUMNS, SCORE_COLUMNS};
+use super::reply::{Reply, Version};
+use super::watch::MissingKey;
+use super::words::Call;
+use crate::shared::Listening;
+use nodedb_control::session::Session;
+use nodedb_control::session::activity::now_us;
+use nodedb_control::session::key_operation::{Shape, Tables};
+use nodedb_control::write::batch::Outcome;
+use nodedb_sql::statement::transaction::Modes;
+
+pub const DATABASES: usize = 16;
+const SCHEMA: &str = "redis";
+/// Times that commands are tried again when the schema has changed, or a transaction was in the way.
+const TRIES_MAX: u32 = 100;
+
+/// Commands that run together: their programs, and bytes of their words.
+const GROUP_STEPS_MAX: usize = 512;
+const GROUP_BYTES_MAX: usize = 128 << 10;
+
+/// What `EXEC` fails with when a key is another one than at its `WATCH`.
+const WATCHED: &str = "a watched key has changed";
+
+/// A key of a database, with its version at the `WATCH`.
+pub struct Watched {
+    pub database: usize,
+    pub key: Bytes,
+    pub version: u64,
+    /// Set where the key did not exist.
+    missing: Option<MissingKey>,
+}
+
+impl Watched {
+    /// Whether it did not exist and was written since. It may be gone again.
+    pub fn was_created(&self) -> bool {
+        self.missing.as_ref().is_some_and(MissingKey::was_written)
+    }
+}
+
+/// The tables of the databases that a client has used.
+#[derive(Default)]
+pub struct Databases {
+    known: [Option<Tables>; DATABASES],
+}
+
+/// Neighbours in a pipeline that run together.
+#[derive(Default)]
+pub struct Group {
+    pub units: Vec<Unit>,
+    steps: usize,
+    bytes: usize,
+}
+
+impl Group {
+    pub fn takes(&self, unit: &Unit) -> bool {
+        let Some(first) = self.units.first() else {
+            return true;
+        };
+        first.writes == unit.writes
+            && !first.is_alone
+            && !unit.is_alone
+            && self.steps + unit.steps.len() <= GROUP_STEPS_MAX
+            && self.bytes + unit.bytes <= GROUP_BYTES_MAX
+    }
+
+    pub fn push(&mut self, unit: Unit) {
+        self.steps += unit.steps.len();
+        self.bytes += unit.bytes;
+        self.units.push(unit);
+    }
+}
+
+/// A table of a database.
+pub fn table(database: usize, of: &str) -> String {
+    format!("{SCHEMA}.db{database}{of}")
+}
+
+pub fn shapes(database: usize) -> [Shape; 4] {
+    let shape = |of: &str, columns| Shape {
+        name: RelationName::new(SCHEMA, format!("db{database}{of}")),
+        columns,
+    };
+    [
+        shape("", &KEY_COLUMNS[..]),
+        shape("_items", &ITEM_COLUMNS[..]),
+        shape("_scores", &SCORE_COLUMNS[..]),
+        shape("_dropped", &DROPPED_COLUMNS[..]),
+    ]
+}
+
+/// The statements that make the tables of a database.
+fn definitions(database: usize) -> Vec<String> {
+    let keys: [&[&str]; 4] = [
+        &["key"],
+        &["key", "id", "item"],
+        &["key", "id", "item"],
+        &["key", "id"],
+    ];
+    let mut all = vec![format!("CREATE SCHEMA IF NOT EXISTS {SCHEMA}")];
+    for (shape, key) in shapes(database).iter().zip(keys) {
+        let columns = shape.columns.iter().map(|(name, data_type)| {
+            let data_type = data_type.name();
+            format!("\"{name}\" {data_type}")
+        });
+        let columns = columns.collect::<Vec<_>>().join(", ");
+        let key = key.iter().map(|name| format!("\"{name}\""));
+        let key = key.collect::<Vec<_>>().join(", ");
+        let name = nodedb_query::catalog::qualified(&shape.name);
+        all.push(format!(
+            "CREATE TABLE IF NOT EXISTS {name} ({columns}, PRIMARY KEY ({key})) WITH (engine = 'kv')"
+        ));
+    }
+    let scores = table(database, "_scores");
+    all.push(format!(
+        "CREATE INDEX IF NOT EXISTS db{database}_scores_order ON {scores} (\"key\", \"id\", \"score\", \"item\")"
+    ));
+    all
+}
+
+/// An error as clients of Redis know them.
+pub fn error_of(failure: &Failure) -> Reply {
+    let code = match failure.code() {
+        SqlState::InsufficientPrivilege => "NOPERM",
+        SqlState::ReadOnly => "READONLY",
+        SqlState::DiskFull => "MISCONF",
+        _ => "ERR",
+    };
+    Reply::error(format!("{code} {}", failure.message()))
+}
+
+/// Runs a statement that is given as text.
+pub async fn sql(
+    session: &mut Session,
+    text: &str,
+    parameters: Vec<Value>,
+) -> Result<Vec<RecordBatch>> {
+    let hints: Vec<_> = parameters.iter().map(Value::data_type_hint).collect();
+    let Some(prepared) = session.prepare_text(text, &hints)? else {
+        return Ok(Vec::new());
+    };
+    let parameters: Arc<[Value]> = parameters
+        .into_iter()
+        .zip(&prepared.parameters)
+        .map(|(value, data_type)| value.coerce(data_type))
+        .collect::<Result<_>>()?;
+    session.run(&prepared, &parameters).await?.collect().await
+}
+
+impl Databases {
+    /// The tables of a database; `None` when it has none.
+    pub fn tables(&mut self, session: &Session, database: usize) -> Result<Option<Tables>> {
+        let known = &mut self.known[database];
+        *known = session.tables(known.as_ref(), || shapes(database))?;
+        Ok(known.clone())
+    }
+
+    /// The same, made where there are none.
+    pub async fn make(&mut self, session: &mut Session, database: usize) -> Result<Tables> {
+        if let Some(tables) = self.tables(session, database)? {
+            return Ok(tables);
+        }
+        let made = define(session, database).await;
+        match self.tables(session, database)? {
+            // Another client may have been first.
+            Some(tables) => Ok(tables),
+            None => Err(made.err().unwrap_or_else(|| {
+                Failure::internal("the tables of a database are not there after they were made")
+            })),
+        }
+    }
+
+    /// Runs a group in a batch with those of other clients. Returns the outcome of each program, or `None` when the
+    /// group has to run by itself.
+    pub async fn run_in_batch(
+        &self,
+        session: &Session,
+        database: usize,
+        group: &Group,
+        command: &Arc<str>,
+    ) -> Option<Vec<Outcome>> {
+        let first = group.units.first().filter(|unit| !unit.is_alone)?;
+        let tables = self.known[database].as_ref()?;
+        let steps = group.units.iter().flat_map(|unit| &unit.steps);
+        let programs = steps.map(|step| placed(session, database, tables, step));
+        let run = session.run_in_batch(tables, programs, group.bytes, command, first.writes);
+        run.await
+    }
+
+    /// Runs the programs of all units together, and gives the answers of each.
+    pub async fn run(
+        &mut self,
+        session: &mut Session,
+        database: usize,
+        units: &[Unit],
+        command: &Arc<str>,
+    ) -> Result<Vec<Vec<Box<[u8]>>>> {
+        let writes = units.iter().any(|unit| unit.writes);
+        let steps = units.iter().flat_map(|unit| &unit.steps);
+        let steps: Vec<&Arc<Step>> = steps.collect();
+        let answers = self.run_steps(session, database, &steps, command, writes);
+        let mut answers = answers.await?.into_iter();
+        let each = units.iter().map(|unit| {
+            let own = answers.by_ref().take(unit.steps.len());
+            own.collect()
+        });
+        Ok(each.collect())
+    }
+
+    /// Runs the programs of commands that write one key each. Each counts by itself, and those on one key keep their
+    /// order. Gives what has come of each. `found`: the outcomes of those that have run in a batch.
+    pub async fn run_apart(
+        &mut self,
+        session: &mut Session,
+        database: usize,
+        units: &[Unit],
+        mut found: Vec<Outcome>,
+        command: &Arc<str>,
+    ) -> Vec<Result<Box<[u8]>>> {
+        let steps: Vec<&Arc<Step>> = units.iter().flat_map(|unit| &unit.steps).collect();
+        found.resize(steps.len(), None);
+        let mut left: Vec<usize> = (0..steps.len()).filter(|at| found[*at].is_none()).collect();
+        for _ in 0..TRIES_MAX {
+            let tables = match self.make(session, database).await {
+                Ok(tables) => tables,
+                Err(failure) => {
+                    left.iter()
+                        .for_each(|at| found[*at] = Some(Err(failure.clone())));
+                    break;
+                }
+            };
+            let programs = left
+                .iter()
+                .map(|at| placed(session, database, &tables, steps[*at]));
+            let programs: Vec<PlacedProgram> = programs.collect();
+            let run = session.run_programs_apart(&tables, &programs, command);
+            let mut again = Vec::new();
+            for (at, answer) in left.into_iter().zip(run.await) {
+                match answer {
+                    // The schema has changed.
+                    Err(failure) if failure.retry() => again.push(at),
+                    answer => found[at] = Some(answer),
+                }
+            }
+            left = again;
+            if left.is_empty() {
+                break;
+            }
+        }
+        let endless = || Err(Failure::internal("commands were tried without end"));
+        found
+            .into_iter()
+            .map(|found| found.unwrap_or_else(endless))
+            .collect()
+    }
+
+    async fn run_steps(
+        &mut self,
+        session: &mut Session,
+        database: usize,
+        steps: &[&Arc<Step>],
+        command: &Arc<str>,
+        writes: bool,
+    ) -> Result<Vec<Box<[u8]>>> {
+        for _ in 0..TRIES_MAX {
+            let tables = match writes {
+                true => Some(self.make(session, database).await?),
+                false => self.tables(session, database)?,
+            };
+            let Some(tables) = tables else {
+                let now_us = now_us(&session.worker.node.clock);
+                let none = |step: &&Arc<Step>| without_rows(&***step, now_us);
+                return steps.iter().map(none).collect();
+            };
+            let programs = steps
+                .iter()
+                .map(|step| placed(session, database, &tables, step));
+            let programs: Vec<PlacedProgram> = programs.collect();
+            match session
+                .run_programs(&tables, &programs, command, writes)
+                .await
+            {
+                // The schema has changed, unless a transaction of the client is in the way.
+                Err(failure) if failure.retry() && !session.is_in_transaction() => {}
+                other => return other,
+            }
+        }
+        Err(Failure::internal("commands were tried without end"))
+    }
+
+    /// The version of a key; 0 where there is none.
+    pub async fn version(
+        &mut self,
+        session: &mut Session,
+        database: usize,
+        key: &Bytes,
+        command: &Arc<str>,
+    ) -> Result<u64> {
+        let step = Step::new(generic::version, about(key, 0));
+        // In a transaction it locks the key.
+        let steps = [&step];
+        let answers = self.run_steps(session, database, &steps, command, false);
+        let answer = answers.await?.pop().unwrap_or_default();
+        let bytes = answer.first_chunk::<8>();
+        Ok(bytes.map_or(0, |bytes| u64::from_le_bytes(*bytes)))
+    }
+
+    /// `WATCH` for one key.
+    pub async fn watch(
+        &mut self,
+        session: &mut Session,
+        database: usize,
+        key: &Bytes,
+        command: &Arc<str>,
+    ) -> Result<Watched> {
+        // Registered first, so that no write comes between the read and the registration.
+        let watches = &session.worker.node.shared().watches;
+        let place = super::keys::place(key).ok();
+        let missing = place.map(|place| watches.watch(database, &place));
+        let version = self.version(session, database, key, command).await?;
+        Ok(Watched {
+            database,
+            key: key.clone(),
+            version,
+            missing: missing.filter(|_| version == 0),
+        })
+    }
+
+    /// Runs what a `MULTI` has queued, if no watched key has changed; else gives `None`.
+    pub async fn run_unless_changed(
+        &mut self,
+        session: &mut Session,
+        database: usize,
+        watched: &[Watched],
+        mut units: Vec<Unit>,
+        command: &Arc<str>,
+    ) -> Result<Option<(Vec<Unit>, Vec<Vec<Box<[u8]>>>)>> {
+        let checks = watched.iter().map(|watched| {
+            let call = about(&watched.key, watched.version);
+            Step::new(unchanged, call)
+        });
+        let checks = Unit::of(checks.collect());
+        units.insert(0, checks);
+        match self.run(session, database, &units, command).await {
+            Err(failure) if failure.message() == WATCHED => Ok(None),
+            Err(failure) => Err(failure),
+            Ok(mut answers) => {
+                units.remove(0);
+                answers.remove(0);
+                Ok(Some((units, answers)))
+            }
+        }
+    }
+}
+
+fn placed(session: &Session, database: usize, tables: &Tables, step: &Arc<Step>) -> PlacedProgram {
+    // The program itself refuses a key that is too long.
+    let place = step.first_key().unwrap_or_default();
+    let watches = &session.worker.node.shared().watches;
+    session.placed(
+        tables,
+        place,
+        watches.observed(database, place, step.clone()),
+    )
+}
+
+/// Words that say a key and a version of it.
+fn about(key: &Bytes, version: u64) -> Call {
+    let version = Bytes::copy_from_slice(&version.to_le_bytes());
+    Call {
+        words: [Bytes::new(), key.clone(), version].into(),
+        version: Version::Resp2,
+        seed: 0,
+        is_together: false,
+        is_part: false,
+    }
+}
+
+/// Fails everything that runs with it when a key has changed since its `WATCH`.
+fn unchanged(keys: &mut super::keys::Keys<'_>, call: &Call) -> super::keys::Answer {
+    let version = keys.version(call.word(1))?.to_le_bytes();
+    match version == *call.word(2) {
+        true => Ok(super::reply::OK),
+        false => {
+            let failure = Failure::new(SqlState::SerializationFailure, WATCHED);
+            Err(failure.without_retry().into())
+        }
+    }
+}
+
+fn without_rows(program: &dyn Program, now_us: i64) -> Result<Box<[u8]>> {
+    match program.run(&mut NoRows { now_us }) {
+        Ok(answer) | Err(Stop::Refused(answer)) => Ok(answer),
+        Err(Stop::Failed(failure)) => Err(failure),
+        Err(Stop::Unread) => Err(Failure::internal("a program waits for nothing")),
+    }
+}
+
+async fn define(session: &mut Session, database: usize) -> Result<()> {
+    session.begin_block(Modes::default())?;
+    for text in definitions(database) {
+        if let Err(failure) = sql(session, &text, Vec::new()).await {
+            session.roll_back_block().await;
+            return Err(failure);
+        }
+    }
+    session.commit_block().await
+}

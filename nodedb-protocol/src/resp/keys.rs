@@ -1,0 +1,533 @@
+//! The keys of one database as commands see them, and how they lie in its tables.
+//!
+//! `redis.dbN` has a row for each key:
+//!
+//! | column | meaning |
+//! |---|---|
+//! | `key` | |
+//! | `type` | `string`, `hash`, `list`, `set` or `zset` |
+//! | `value` | of a string |
+//! | `id`, `length` | of the others: the name and the number of their items |
+//! | `first` | where a list begins; of a sorted set the members whose names are shortened |
+//! | `expires_at` | |
+//!
+//! `redis.dbN_items` has the fields, members and elements, `redis.dbN_scores` the members of sorted sets. Each
+//! belongs to a key and an id. A new value gets a new id, so a key is deleted or replaced in one row: what belongs
+//! to the old id is noted in `redis.dbN_dropped`, and deleted later.
+//!
+//! All rows of a key are on one shard, so a command on a key is one program there.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use nodedb_bridge::key_operation::{LISTED_MAX, ProgramRows, Stop};
+use nodedb_types::limits::KEY_BYTES_MAX;
+use nodedb_types::row::{self, RowView, ValueRef};
+use nodedb_types::{DataType, Failure, Value, key};
+use ring::digest::{SHA256, digest};
+
+use super::items::Item;
+use super::reply::Reply;
+
+/// Positions of the tables in a program's collections.
+pub const KEYS: usize = 0;
+pub const ITEMS: usize = 1;
+pub const SCORES: usize = 2;
+pub const DROPPED: usize = 3;
+
+/// Longest item that is part of its row's key. Of a longer one the key has the beginning and a hash.
+const SHORT_MAX: usize = 256;
+const HASH_BYTES: usize = 32;
+
+pub const KEY_COLUMNS: [(&str, DataType); 7] = [
+    ("key", DataType::Bytea),
+    ("type", DataType::Text(None)),
+    ("value", DataType::Bytea),
+    ("id", DataType::Int8),
+    ("length", DataType::Int8),
+    ("first", DataType::Int8),
+    ("expires_at", DataType::TimestampTz),
+];
+pub const ITEM_COLUMNS: [(&str, DataType); 5] = [
+    ("key", DataType::Bytea),
+    ("id", DataType::Int8),
+    ("item", DataType::Bytea),
+    ("whole", DataType::Bytea),
+    ("value", DataType::Bytea),
+];
+pub const SCORE_COLUMNS: [(&str, DataType); 5] = [
+    ("key", DataType::Bytea),
+    ("id", DataType::Int8),
+    ("item", DataType::Bytea),
+    ("whole", DataType::Bytea),
+    ("score", DataType::Float8),
+];
+pub const DROPPED_COLUMNS: [(&str, DataType); 3] = [
+    ("key", DataType::Bytea),
+    ("id", DataType::Int8),
+    ("dropped_at", DataType::TimestampTz),
+];
+
+/// What a key holds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    String,
+    Hash,
+    List,
+    Set,
+    Sorted,
+}
+
+impl Kind {
+    pub fn name(self) -> &'static str {
+        match self {
+            Kind::String => "string",
+            Kind::Hash => "hash",
+            Kind::List => "list",
+            Kind::Set => "set",
+            Kind::Sorted => "zset",
+        }
+    }
+
+    fn named(name: &str) -> Option<Kind> {
+        let all = [
+            Kind::String,
+            Kind::Hash,
+            Kind::List,
+            Kind::Set,
+            Kind::Sorted,
+        ];
+        all.into_iter().find(|kind| kind.name() == name)
+    }
+}
+
+/// The row of a key.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Entry {
+    pub kind: Kind,
+    /// Of a string.
+    pub value: Vec<u8>,
+    /// What its items belong to.
+    pub id: i64,
+    pub length: i64,
+    /// The position of a list's first element; of a sorted set the members whose names are shortened.
+    pub first: i64,
+    /// Microseconds since 1970.
+    pub expires_us: Option<i64>,
+}
+
+/// Why a command ends early.
+#[derive(Debug)]
+pub enum Halt {
+    Stop(Stop),
+    /// With an error, having written nothing.
+    Error(Reply),
+    /// There are more items than a program can list.
+    Large,
+}
+
+impl From<Stop> for Halt {
+    fn from(stop: Stop) -> Halt {
+        Halt::Stop(stop)
+    }
+}
+
+impl From<Failure> for Halt {
+    fn from(failure: Failure) -> Halt {
+        Halt::Stop(Stop::Failed(failure))
+    }
+}
+
+pub type Answer<T = Reply> = Result<T, Halt>;
+
+pub fn fail<T>(text: &'static str) -> Answer<T> {
+    Err(Halt::Error(Reply::error(text)))
+}
+
+pub fn wrong_type<T>() -> Answer<T> {
+    fail("WRONGTYPE Operation against a key holding the wrong kind of value")
+}
+
+impl Entry {
+    pub fn string(value: Vec<u8>) -> Entry {
+        Entry {
+            kind: Kind::String,
+            value,
+            id: 0,
+            length: 0,
+            first: 0,
+            expires_us: None,
+        }
+    }
+
+    /// Reads the row of a key. XX001 when it is none.
+    pub fn decode(bytes: &[u8]) -> Result<Entry, Failure> {
+        let view = RowView::new(bytes)?;
+        let column = |at: usize| view.column(at, &KEY_COLUMNS[at].1);
+        let integer = |at: usize| match column(at)? {
+            ValueRef::Int8(n) => Ok::<_, Failure>(n),
+            _ => Ok(0),
+        };
+        let kind = match column(1)? {
+            ValueRef::Text(name) => Kind::named(name),
+            _ => None,
+        };
+        let Some(kind) = kind else {
+            let code = nodedb_types::SqlState::DataCorrupted;
+            return Err(Failure::new(code, "the row of a key has an unknown type"));
+        };
+        let value = match column(2)? {
+            ValueRef::Bytea(value) => value.to_vec(),
+            _ => Vec::new(),
+        };
+        let expires_us = match column(6)? {
+            ValueRef::TimestampTz(at) => Some(at),
+            _ => None,
+        };
+        Ok(Entry {
+            kind,
+            value,
+            id: integer(3)?,
+            length: integer(4)?,
+            first: integer(5)?,
+            expires_us,
+        })
+    }
+
+    fn encode(&self, key: &[u8]) -> Result<Vec<u8>, Failure> {
+        let has_items = self.kind != Kind::String;
+        let [id, length, first] = [self.id, self.length, self.first].map(i64::to_le_bytes);
+        let expires = self.expires_us.map(i64::to_le_bytes);
+        row::encode_cells(&[
+            Some(key),
+            Some(self.kind.name().as_bytes()),
+            (!has_items).then_some(&self.value[..]),
+            has_items.then_some(&id[..]),
+            has_items.then_some(&length[..]),
+            has_items.then_some(&first[..]),
+            expires.as_ref().map(|at| &at[..]),
+        ])
+    }
+}
+
+/// The key bytes of a key's row.
+pub fn place(name: &[u8]) -> Answer<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(name.len() + 4);
+    key::encode_bytes(name, &mut bytes);
+    match bytes.len() <= KEY_BYTES_MAX {
+        true => Ok(bytes),
+        false => fail("ERR the key is too long, the limit is 1024 bytes"),
+    }
+}
+
+/// What an item is called in the key of its row; `None`: as it is.
+fn shortened(item: &[u8]) -> Option<Vec<u8>> {
+    is_shortened(item).then(|| {
+        let mut short = item[..SHORT_MAX + 1 - HASH_BYTES].to_vec();
+        short.extend_from_slice(digest(&SHA256, item).as_ref());
+        short
+    })
+}
+
+/// Whether the row of an item has only a shortened name in its key.
+pub fn is_shortened(item: &[u8]) -> bool {
+    item.len() > SHORT_MAX
+}
+
+/// The bytes of an item's row in the key index.
+fn place_of_item(name: &[u8], id: i64, item: &[u8]) -> Answer<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(name.len() + item.len() + 24);
+    key::encode_bytes(name, &mut bytes);
+    key::encode(&Value::Int8(id), &mut bytes)?;
+    key::encode_bytes(item, &mut bytes);
+    match bytes.len() <= KEY_BYTES_MAX {
+        true => Ok(bytes),
+        false => fail("ERR the key is too long for one with items"),
+    }
+}
+
+/// The rows of one shard, for the commands of one key.
+pub struct Keys<'a> {
+    rows: &'a mut dyn ProgramRows,
+    /// The name of the command's key, and its [`place`].
+    own: Option<(&'a [u8], &'a [u8])>,
+}
+
+impl<'a> Keys<'a> {
+    pub fn new(rows: &'a mut dyn ProgramRows, own: Option<(&'a [u8], &'a [u8])>) -> Keys<'a> {
+        Keys { rows, own }
+    }
+
+    fn place(&self, name: &[u8]) -> Answer<Cow<'a, [u8]>> {
+        match self.own {
+            Some((own, place)) if std::ptr::eq(own, name) || own == name => Ok(place.into()),
+            _ => Ok(place(name)?.into()),
+        }
+    }
+
+    pub fn now_ms(&self) -> i64 {
+        self.rows.now_us() / 1000
+    }
+
+    pub fn find(&mut self, name: &[u8]) -> Answer<Option<Entry>> {
+        let found = self.rows.get(KEYS, &self.place(name)?)?;
+        let found = found.filter(|found| !found.is_expired);
+        Ok(found.map(|found| Entry::decode(&found.row)).transpose()?)
+    }
+
+    /// The version of the key's row, for `WATCH`; 0 where there is none.
+    pub fn version(&mut self, name: &[u8]) -> Answer<u64> {
+        let found = self.rows.get(KEYS, &self.place(name)?)?;
+        let found = found.filter(|found| !found.is_expired);
+        Ok(found.map_or(0, |found| found.version.0))
+    }
+
+    /// The key if it has this kind of value.
+    pub fn of_kind(&mut self, name: &[u8], kind: Kind) -> Answer<Option<Entry>> {
+        match self.find(name)? {
+            Some(entry) if entry.kind != kind => wrong_type(),
+            found => Ok(found),
+        }
+    }
+
+    /// Writes the row of a key. One that has expired already is deleted.
+    pub fn save(&mut self, name: &[u8], entry: &Entry) -> Answer<()> {
+        if entry.expires_us.is_some_and(|at| at <= self.rows.now_us()) {
+            return self.delete(name);
+        }
+        let row = match entry.encode(name) {
+            Ok(row) => row,
+            Err(failure) => return too_big(failure),
+        };
+        let place = self.place(name)?;
+        self.drop_expired(name, &place)?;
+        Ok(self.rows.put(KEYS, &place, Some(row))?)
+    }
+
+    /// Notes the items of a value that has expired and is about to be replaced.
+    fn drop_expired(&mut self, name: &[u8], place: &[u8]) -> Answer<()> {
+        let found = self.rows.get(KEYS, place)?;
+        match found.filter(|found| found.is_expired) {
+            Some(found) => self.drop_items(name, Some(&Entry::decode(&found.row)?)),
+            None => Ok(()),
+        }
+    }
+
+    /// Deletes a key that has expired.
+    pub fn collect(&mut self, name: &[u8]) -> Answer<()> {
+        if self.find(name)?.is_none() {
+            let place = self.place(name)?;
+            self.drop_expired(name, &place)?;
+            self.rows.put(KEYS, &place, None)?;
+        }
+        Ok(())
+    }
+
+    /// Puts a string where there may be another value.
+    pub fn replace(&mut self, name: &[u8], old: Option<&Entry>, entry: &Entry) -> Answer<()> {
+        self.drop_items(name, old)?;
+        self.save(name, entry)
+    }
+
+    /// Deletes a key with what it holds, if it is there.
+    pub fn delete(&mut self, name: &[u8]) -> Answer<()> {
+        let Some(old) = self.find(name)? else {
+            return Ok(());
+        };
+        self.drop_items(name, Some(&old))?;
+        Ok(self.rows.put(KEYS, &self.place(name)?, None)?)
+    }
+
+    /// Notes that items belong to nothing any more.
+    fn drop_items(&mut self, name: &[u8], old: Option<&Entry>) -> Answer<()> {
+        let Some(old) = old.filter(|old| old.length > 0) else {
+            return Ok(());
+        };
+        let mut bytes = place(name)?;
+        key::encode(&Value::Int8(old.id), &mut bytes)?;
+        let values = [
+            Value::Bytea(name.to_vec()),
+            Value::Int8(old.id),
+            Value::TimestampTz(self.rows.now_us()),
+        ];
+        let types = DROPPED_COLUMNS.map(|(_, data_type)| data_type);
+        let row = row::encode(&values, &types)?;
+        Ok(self.rows.put(DROPPED, &bytes, Some(row))?)
+    }
+
+    /// A value with items for a key that has none. `seed`: another one for each command.
+    pub fn new_entry(&self, kind: Kind, seed: u64) -> Entry {
+        Entry {
+            kind,
+            value: Vec::new(),
+            // Commands have different seeds, also those that make a key in one millisecond.
+            id: seed as i64,
+            length: 0,
+            first: 0,
+            expires_us: None,
+        }
+    }
+
+    /// Writes a value whose number of items has changed; without any the key goes.
+    pub fn save_counted(&mut self, name: &[u8], entry: &Entry) -> Answer<()> {
+        match entry.length {
+            0 => Ok(self.rows.put(KEYS, &self.place(name)?, None)?),
+            _ => self.save(name, entry),
+        }
+    }
+
+    /// Says which items a command will ask for, so that they are read together.
+    pub fn expect<'i>(
+        &mut self,
+        table: usize,
+        name: &[u8],
+        id: i64,
+        items: impl IntoIterator<Item = &'i [u8]>,
+    ) -> Answer<()> {
+        let place = |item: &[u8]| {
+            let short = shortened(item);
+            place_of_item(name, id, short.as_deref().unwrap_or(item))
+        };
+        let places = items.into_iter().map(place).collect::<Answer<Vec<_>>>()?;
+        Ok(self.rows.expect(table, &places)?)
+    }
+
+    fn item_row(
+        &mut self,
+        table: usize,
+        name: &[u8],
+        id: i64,
+        item: &[u8],
+    ) -> Answer<Option<Arc<[u8]>>> {
+        let short = shortened(item);
+        let bytes = place_of_item(name, id, short.as_deref().unwrap_or(item))?;
+        Ok(self.rows.get(table, &bytes)?.map(|found| found.row))
+    }
+
+    /// The value of a field, member or element; an empty one for members. `None` when it is not there.
+    pub fn item(&mut self, name: &[u8], id: i64, item: &[u8]) -> Answer<Option<Vec<u8>>> {
+        let Some(row) = self.item_row(ITEMS, name, id, item)? else {
+            return Ok(None);
+        };
+        Ok(match RowView::new(&row)?.column(4, &DataType::Bytea)? {
+            ValueRef::Bytea(value) => Some(value.to_vec()),
+            _ => Some(Vec::new()),
+        })
+    }
+
+    pub fn has_item(&mut self, table: usize, name: &[u8], id: i64, item: &[u8]) -> Answer<bool> {
+        Ok(self.item_row(table, name, id, item)?.is_some())
+    }
+
+    pub fn score(&mut self, name: &[u8], id: i64, member: &[u8]) -> Answer<Option<f64>> {
+        let Some(row) = self.item_row(SCORES, name, id, member)? else {
+            return Ok(None);
+        };
+        Ok(match RowView::new(&row)?.column(4, &DataType::Float8)? {
+            ValueRef::Float8(score) => Some(score),
+            _ => None,
+        })
+    }
+
+    /// All items of a value, those of a sorted set by score.
+    pub fn items(&mut self, name: &[u8], entry: &Entry) -> Answer<Vec<Item>> {
+        if entry.length as usize > LISTED_MAX / 2 {
+            return Err(Halt::Large);
+        }
+        let is_sorted = entry.kind == Kind::Sorted;
+        let table = if is_sorted { SCORES } else { ITEMS };
+        let mut prefix = place(name)?;
+        key::encode(&Value::Int8(entry.id), &mut prefix)?;
+        let rows = self.rows.list(table, &prefix)?;
+        let mut items = Vec::with_capacity(rows.len());
+        for (_, row) in &*rows {
+            items.push(item_of(&row.row, is_sorted)?);
+        }
+        if is_sorted {
+            items.sort_by(|a, b| {
+                a.score
+                    .total_cmp(&b.score)
+                    .then_with(|| a.name.cmp(&b.name))
+            });
+        }
+        Ok(items)
+    }
+
+    pub fn put_item(
+        &mut self,
+        name: &[u8],
+        id: i64,
+        item: &[u8],
+        value: Option<&[u8]>,
+    ) -> Answer<()> {
+        self.put(ITEMS, name, id, item, value)
+    }
+
+    pub fn put_score(&mut self, name: &[u8], id: i64, member: &[u8], score: f64) -> Answer<()> {
+        self.put(SCORES, name, id, member, Some(&score.to_le_bytes()))
+    }
+
+    fn put(
+        &mut self,
+        table: usize,
+        name: &[u8],
+        id: i64,
+        item: &[u8],
+        last: Option<&[u8]>,
+    ) -> Answer<()> {
+        let short = shortened(item);
+        let called = short.as_deref().unwrap_or(item);
+        let bytes = place_of_item(name, id, called)?;
+        let (id, whole) = (id.to_le_bytes(), short.is_some().then_some(item));
+        let row = match row::encode_cells(&[Some(name), Some(&id), Some(called), whole, last]) {
+            Ok(row) => row,
+            Err(failure) => return too_big(failure),
+        };
+        Ok(self.rows.put(table, &bytes, Some(row))?)
+    }
+
+    pub fn remove_item(&mut self, table: usize, name: &[u8], id: i64, item: &[u8]) -> Answer<()> {
+        let short = shortened(item);
+        let bytes = place_of_item(name, id, short.as_deref().unwrap_or(item))?;
+        Ok(self.rows.put(table, &bytes, None)?)
+    }
+}
+
+/// Reads the row of an item.
+fn item_of(row: &[u8], is_sorted: bool) -> Result<Item, Failure> {
+    let view = RowView::new(row)?;
+    let bytes = |at: usize| match view.column(at, &DataType::Bytea)? {
+        ValueRef::Bytea(bytes) => Ok::<_, Failure>(Some(bytes.to_vec())),
+        _ => Ok(None),
+    };
+    let name = match bytes(3)? {
+        Some(whole) => whole,
+        None => bytes(2)?.unwrap_or_default(),
+    };
+    let (mut value, mut score) = (Vec::new(), 0.0);
+    if is_sorted {
+        if let ValueRef::Float8(given) = view.column(4, &DataType::Float8)? {
+            // As -0 they would be apart in an order of all doubles.
+            score = given + 0.0;
+        }
+    } else {
+        value = bytes(4)?.unwrap_or_default();
+    }
+    Ok(Item { name, value, score })
+}
+
+/// A value that does not fit a row fails its command, not those that were sent with it.
+fn too_big<T>(failure: Failure) -> Answer<T> {
+    match failure.code() {
+        nodedb_types::SqlState::ProgramLimitExceeded => Err(Halt::Error(Reply::error(format!(
+            "ERR {}",
+            failure.message()
+        )))),
+        _ => Err(failure.into()),
+    }
+}
+
+/// The name of a list's element: positions ascend as their bytes do.
+pub fn position(at: i64) -> [u8; 8] {
+    ((at as u64) ^ (1 << 63)).to_be_bytes()
+}

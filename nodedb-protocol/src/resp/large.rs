@@ -1,0 +1,222 @@
+//! Commands on all items of a value that has more of them than a program on a core can list. They are a transaction:
+//! of queries, or for lists of programs that each have a part.
+
+use std::ops::Range;
+
+use arrow::array::{Array, AsArray};
+use arrow::datatypes::Float64Type;
+use bytes::Bytes;
+use futures::FutureExt;
+use nodedb_types::{Failure, Result, Value};
+
+use super::command::{Run, named};
+use super::connection::Client;
+use super::database::table;
+use super::items::Item;
+use super::keys::{Halt, Kind};
+use super::lists::take_out;
+use super::multi_key::{Answer, ask_for};
+use super::parts::ITEMS_MAX;
+use super::ranks::{self, Found};
+use super::reply::{OK, Reply, joined};
+use super::together;
+use super::words::{Call, exact_integer, is, range};
+
+/// Items that one command removes.
+const REMOVED_MAX: usize = 500;
+
+/// Answers a command that a program has refused for its size.
+pub async fn answer(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
+    let command = named(&words[0]);
+    if command.is_some_and(|command| matches!(command.run, Run::Key(_))) {
+        // Also where it only reads, it locks its key.
+        return together::run(client, words, true, |client, words| {
+            of_list(client, words).boxed_local()
+        })
+        .await;
+    }
+    let writes = command.is_some_and(|command| command.writes);
+    together::run(client, words, writes, |client, words| {
+        within(client, words).boxed_local()
+    })
+    .await
+}
+
+async fn within(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
+    let command = named(&words[0]);
+    let Some((Run::Items(kind, run), writes)) =
+        command.map(|command| (command.run, command.writes))
+    else {
+        return Err(Failure::internal("a command without items is too large"));
+    };
+    if writes {
+        // Nobody changes it from now on.
+        client.lock(&words[1]).await?;
+    }
+    let done = |items: &[Item], call: &Call| match run(items, call) {
+        Ok(done) => Ok(Ok(done)),
+        Err(Halt::Error(error)) => Ok(Err(error)),
+        Err(_) => Err(Failure::internal("a function of items has read rows")),
+    };
+    let call = client.call(words.to_vec(), false);
+    // Errors in its words come first.
+    if let Err(error) = done(&[], &call)? {
+        return Ok(error);
+    }
+    let found = match kind {
+        Kind::Sorted => ranks::find(client, &call).await?,
+        _ => Found::All,
+    };
+    let (items, call) = match found {
+        Found::Reply(reply) => return Ok(reply),
+        Found::Members(members, call) => (members, call),
+        Found::All => (all(client, kind, &words[1]).await?, call),
+    };
+    let (reply, gone) = match done(&items, &call)? {
+        Ok(done) => done,
+        Err(error) => return Ok(error),
+    };
+    let removal: &[u8] = match kind {
+        Kind::Hash => b"hdel",
+        Kind::Set => b"srem",
+        _ => b"zrem",
+    };
+    for part in gone.chunks(REMOVED_MAX) {
+        let names = part.iter().map(|at| Bytes::from(items[*at].name.clone()));
+        let own = [Bytes::from_static(removal), words[1].clone()];
+        client.alone(own.into_iter().chain(names).collect()).await?;
+    }
+    Ok(reply)
+}
+
+/// The items of a key, in their order.
+async fn all(client: &mut Client, kind: Kind, key: &Bytes) -> Result<Vec<Item>> {
+    let is_sorted = kind == Kind::Sorted;
+    let (of, value) = if is_sorted {
+        ("_scores", "score")
+    } else {
+        ("_items", "value")
+    };
+    let keys = table(client.database, "");
+    let items = table(client.database, of);
+    let text = format!(
+        "SELECT coalesce(i.\"whole\", i.\"item\"), i.\"{value}\" FROM {keys} k JOIN {items} i \
+         ON i.\"key\" = k.\"key\" AND i.\"id\" = k.\"id\" WHERE k.\"key\" = $1 AND i.\"key\" = $1"
+    );
+    let batches = client.sql(&text, vec![Value::Bytea(key.to_vec())]).await?;
+    let mut all = Vec::new();
+    for batch in &batches {
+        let names = batch.column(0).as_binary::<i32>();
+        for row in 0..batch.num_rows() {
+            let name = names.value(row).to_vec();
+            let second = batch.column(1);
+            let (mut value, mut score) = (Vec::new(), 0.0);
+            if is_sorted {
+                score = second.as_primitive::<Float64Type>().value(row) + 0.0;
+            } else if !second.is_null(row) {
+                value = second.as_binary::<i32>().value(row).to_vec();
+            }
+            all.push(Item { name, value, score });
+        }
+    }
+    all.sort_by(|a, b| {
+        a.score
+            .total_cmp(&b.score)
+            .then_with(|| a.name.cmp(&b.name))
+    });
+    Ok(all)
+}
+
+/// Answers a command on a long list, part by part.
+async fn of_list(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
+    let key = &words[1];
+    client.lock(key).await?;
+    let Answer::Number(length) = ask_for(client, "llen", &[key]).await? else {
+        return Err(Failure::internal("a list without a length"));
+    };
+    // The program has read these words already.
+    let integer = |at: usize| words.get(at).and_then(|word| exact_integer(word));
+    let [first, second] = [integer(2).unwrap_or(0), integer(3).unwrap_or(0)];
+    match &words[0].to_ascii_lowercase()[..] {
+        b"lrange" => {
+            let places = range(first, second, length as usize);
+            Ok(joined(&read(client, key, places).await?))
+        }
+        name @ (b"lpop" | b"rpop") => {
+            let name = Bytes::copy_from_slice(name);
+            let popped = pop(client, &name, key, first.min(length)).await?;
+            Ok(joined(&popped))
+        }
+        b"ltrim" => {
+            let kept = range(first, second, length as usize);
+            pop(client, &LEFT, key, kept.start as i64).await?;
+            pop(client, &RIGHT, key, length - kept.end as i64).await?;
+            Ok(OK)
+        }
+        name => {
+            let parts = read(client, key, 0..length as usize).await?;
+            let parts = parts.into_iter().map(|part| Answer::read(part).texts());
+            let old: Vec<Bytes> = parts.flat_map(Result::unwrap_or_default).collect();
+            let mut new = old.clone();
+            let reply = if name == b"lrem" {
+                take_out(&mut new, first, &words[3]);
+                old.len() - new.len()
+            } else {
+                let Some(at) = new.iter().position(|value| *value == words[3]) else {
+                    return Ok(Reply::Integer(-1));
+                };
+                new.insert(at + usize::from(is(&words[2], "after")), words[4].clone());
+                new.len()
+            };
+            rewrite(client, key, &old, &new).await?;
+            Ok(Reply::Integer(reply as i64))
+        }
+    }
+}
+
+const LEFT: Bytes = Bytes::from_static(b"lpop");
+const RIGHT: Bytes = Bytes::from_static(b"rpop");
+
+/// Elements of a list, as arrays that are encoded.
+async fn read(client: &mut Client, key: &Bytes, places: Range<usize>) -> Result<Vec<Vec<u8>>> {
+    let mut parts = Vec::new();
+    for from in places.clone().step_by(ITEMS_MAX) {
+        let last = (from + ITEMS_MAX).min(places.end) - 1;
+        let place = |at: usize| Bytes::from(at.to_string());
+        let words = vec!["lrange".into(), key.clone(), place(from), place(last)];
+        parts.push(client.alone(words).await?);
+    }
+    Ok(parts)
+}
+
+/// The same for elements that go.
+async fn pop(client: &mut Client, name: &Bytes, key: &Bytes, count: i64) -> Result<Vec<Vec<u8>>> {
+    let mut parts = Vec::new();
+    for from in (0..count).step_by(ITEMS_MAX) {
+        let part = (count - from).min(ITEMS_MAX as i64).to_string();
+        let words = vec![name.clone(), key.clone(), part.into()];
+        parts.push(client.alone(words).await?);
+    }
+    Ok(parts)
+}
+
+/// Makes a list of `old` one of `new`, which differs by some elements.
+async fn rewrite(client: &mut Client, key: &Bytes, old: &[Bytes], new: &[Bytes]) -> Result<()> {
+    let mut commands = Vec::new();
+    for (at, value) in new.iter().enumerate() {
+        let (key, value) = (key.clone(), value.clone());
+        match old.get(at) {
+            Some(old) if *old == value => continue,
+            Some(_) => commands.push(vec!["lset".into(), key, at.to_string().into(), value]),
+            None => commands.push(vec!["rpush".into(), key, value]),
+        }
+        if commands.len() == ITEMS_MAX {
+            client.all(std::mem::take(&mut commands)).await?;
+        }
+    }
+    if !commands.is_empty() {
+        client.all(commands).await?;
+    }
+    let gone = old.len().saturating_sub(new.len());
+    pop(client, &RIGHT, key, gone as i64).await.map(drop)
+}

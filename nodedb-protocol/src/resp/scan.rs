@@ -1,0 +1,239 @@
+//! Commands on all keys of a database. They are queries.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Mutex, PoisonError};
+
+use arrow::array::{Array, AsArray, RecordBatch, StringArray};
+use arrow::datatypes::Int64Type;
+use bytes::Bytes;
+use nodedb_types::{Failure, Result, Value};
+
+use super::connection::Client;
+use super::database::{DATABASES, table};
+use super::reply::{OK, Reply};
+use super::words::{exact_integer, is, matches};
+use crate::shared::Listening;
+
+/// Scans that may be under way. Beyond that the oldest are forgotten.
+const CURSORS_MAX: usize = 10_000;
+/// Keys that one `SCAN` looks at, unless it says how many.
+const COUNT: i64 = 10;
+const COUNT_MAX: i64 = 10_000;
+
+/// Where scans go on. A cursor is a number that any connection may bring.
+#[derive(Default)]
+pub struct Cursors(Mutex<Places>);
+
+#[derive(Default)]
+struct Places {
+    last: u64,
+    by_cursor: HashMap<u64, Bytes>,
+    oldest_first: VecDeque<u64>,
+}
+
+impl Cursors {
+    fn remember(&self, place: Bytes) -> u64 {
+        let Cursors(places) = self;
+        let mut places = places.lock().unwrap_or_else(PoisonError::into_inner);
+        if places.oldest_first.len() >= CURSORS_MAX
+            && let Some(oldest) = places.oldest_first.pop_front()
+        {
+            places.by_cursor.remove(&oldest);
+        }
+        places.last += 1;
+        let cursor = places.last;
+        places.by_cursor.insert(cursor, place);
+        places.oldest_first.push_back(cursor);
+        cursor
+    }
+
+    fn find(&self, cursor: u64) -> Option<Bytes> {
+        let Cursors(places) = self;
+        let places = places.lock().unwrap_or_else(PoisonError::into_inner);
+        places.by_cursor.get(&cursor).cloned()
+    }
+}
+
+/// Answers a command on all keys.
+pub async fn answer(client: &mut Client, name: &[u8], words: &[Bytes]) -> Result<Reply> {
+    match name {
+        b"keys" => {
+            let keys = all_keys(client).await?;
+            let kept = keys.into_iter().filter(|key| matches(&words[1], key));
+            Ok(Reply::Array(kept.map(Reply::Bulk).collect()))
+        }
+        b"dbsize" => {
+            let (keys, _) = counts(client, client.database).await?;
+            Ok(Reply::Integer(keys))
+        }
+        b"randomkey" => random_key(client).await,
+        b"scan" => scan(client, words).await,
+        b"flushdb" | b"flushall" => {
+            let all = match name {
+                b"flushall" => 0..DATABASES,
+                _ => client.database..client.database + 1,
+            };
+            for database in all {
+                flush(client, database).await?;
+            }
+            Ok(OK)
+        }
+        _ => Err(Failure::internal("a command that nobody answers")),
+    }
+}
+
+/// The keys of a database, and how many of them expire.
+pub async fn counts(client: &mut Client, database: usize) -> Result<(i64, i64)> {
+    let (_, has_tables) = client.opened(database)?;
+    if !has_tables {
+        return Ok((0, 0));
+    }
+    let text = format!(
+        "SELECT count(*), count(expires_at) FROM {}",
+        table(database, "")
+    );
+    let batches = client.sql(&text, Vec::new()).await?;
+    let number = |column: usize| {
+        let batch = batches.iter().find(|batch| batch.num_rows() > 0);
+        batch.map_or(0, |batch| {
+            batch.column(column).as_primitive::<Int64Type>().value(0)
+        })
+    };
+    Ok((number(0), number(1)))
+}
+
+fn keys_of(batches: &[RecordBatch]) -> Vec<Vec<u8>> {
+    let columns = batches
+        .iter()
+        .map(|batch| batch.column(0).as_binary::<i32>());
+    let keys = columns.flat_map(|column| column.iter().flatten());
+    keys.map(<[u8]>::to_vec).collect()
+}
+
+async fn all_keys(client: &mut Client) -> Result<Vec<Vec<u8>>> {
+    let database = client.database;
+    if !client.opened(database)?.1 {
+        return Ok(Vec::new());
+    }
+    let text = format!("SELECT \"key\" FROM {}", table(database, ""));
+    Ok(keys_of(&client.sql(&text, Vec::new()).await?))
+}
+
+async fn random_key(client: &mut Client) -> Result<Reply> {
+    let mut keys = all_keys(client).await?;
+    if keys.is_empty() {
+        return Ok(Reply::Null);
+    }
+    let random = u64::from_le_bytes(nodedb_control::random::random()?);
+    let at = (random % keys.len() as u64) as usize;
+    Ok(Reply::Bulk(keys.swap_remove(at)))
+}
+
+/// All tables of a database together, so that nobody sees a part.
+async fn flush(client: &mut Client, database: usize) -> Result<()> {
+    let (session, has_tables) = client.opened(database)?;
+    if !has_tables {
+        return Ok(());
+    }
+    let begins = !session.is_in_transaction();
+    if begins {
+        session.begin_block(nodedb_sql::statement::transaction::Modes::default())?;
+    }
+    let mut done = Ok(());
+    for of in ["", "_items", "_scores", "_dropped"] {
+        let text = format!("DELETE FROM {}", table(database, of));
+        done = client.sql(&text, Vec::new()).await.map(drop);
+        if done.is_err() {
+            break;
+        }
+    }
+    let (session, _) = client.opened(database)?;
+    match done {
+        Err(failure) if begins => {
+            session.roll_back_block().await;
+            Err(failure)
+        }
+        Ok(()) if begins => session.commit_block().await,
+        done => done,
+    }
+}
+
+async fn scan(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
+    let cursor = std::str::from_utf8(&words[1])
+        .ok()
+        .and_then(|text| text.parse::<u64>().ok());
+    let Some(cursor) = cursor else {
+        return Ok(Reply::error("ERR invalid cursor"));
+    };
+    let (mut pattern, mut kind, mut count) = (None, None, COUNT);
+    for option in words[2..].chunks(2) {
+        match option {
+            [word, value] if is(word, "match") => pattern = Some(value.clone()),
+            [word, value] if is(word, "type") => kind = Some(value.to_ascii_lowercase()),
+            [word, value] if is(word, "count") => match exact_integer(value) {
+                Some(given) if given > 0 => count = given.min(COUNT_MAX),
+                Some(_) => return Ok(Reply::error("ERR syntax error")),
+                None => {
+                    let text = "ERR value is not an integer or out of range";
+                    return Ok(Reply::error(text));
+                }
+            },
+            _ => return Ok(Reply::error("ERR syntax error")),
+        }
+    }
+    let cursors = &client.worker.node.shared().scans;
+    let from = match cursor {
+        0 => None,
+        cursor => match cursors.find(cursor) {
+            Some(place) => Some(place),
+            None => {
+                return Ok(Reply::error(
+                    "ERR the cursor is not known any more, scan again",
+                ));
+            }
+        },
+    };
+    let database = client.database;
+    if !client.opened(database)?.1 {
+        return Ok(scanned(0, Vec::new()));
+    }
+    let table = table(database, "");
+    let (condition, mut parameters) = match from {
+        Some(from) => (" WHERE \"key\" > $2", vec![Value::Bytea(from.to_vec())]),
+        None => ("", Vec::new()),
+    };
+    parameters.insert(0, Value::Int8(count));
+    let text =
+        format!("SELECT \"key\", \"type\" FROM {table}{condition} ORDER BY \"key\" LIMIT $1");
+    let batches = client.sql(&text, parameters).await?;
+    let keys = keys_of(&batches);
+    let kinds = batches.iter().flat_map(|batch| {
+        let column = batch.column(1);
+        let column = column.as_any().downcast_ref::<StringArray>();
+        let values = column
+            .into_iter()
+            .flat_map(|column| column.iter().flatten());
+        values
+            .map(|value| value.as_bytes().to_vec())
+            .collect::<Vec<_>>()
+    });
+    let next = match keys.last() {
+        Some(last) if keys.len() as i64 == count => client
+            .worker
+            .node
+            .shared()
+            .scans
+            .remember(Bytes::copy_from_slice(last)),
+        _ => 0,
+    };
+    let kept = keys.iter().zip(kinds).filter(|(key, of)| {
+        pattern.as_ref().is_none_or(|pattern| matches(pattern, key))
+            && kind.as_ref().is_none_or(|kind| kind == of)
+    });
+    let kept = kept.map(|(key, _)| Reply::Bulk(key.clone())).collect();
+    Ok(scanned(next, kept))
+}
+
+pub fn scanned(cursor: u64, found: Vec<Reply>) -> Reply {
+    Reply::Array(vec![Reply::text(cursor.to_string()), Reply::Array(found)])
+}

@@ -1,0 +1,67 @@
+//! Commands that need several steps: they are a transaction, unless the client has one.
+
+use bytes::Bytes;
+use futures::future::LocalBoxFuture;
+use nodedb_types::{Failure, Result, SqlState};
+
+use super::connection::Client;
+use super::reply::Reply;
+use nodedb_sql::statement::transaction::{Isolation, Modes};
+
+/// Times that a transaction begins again when others were in the way.
+pub const TRIES_MAX: u32 = 100;
+
+/// The steps of a command.
+pub type Steps = for<'a> fn(&'a mut Client, &'a [Bytes]) -> LocalBoxFuture<'a, Result<Reply>>;
+
+/// Whether a transaction has only met others, so that it can run again.
+pub fn is_in_the_way(failure: &Failure) -> bool {
+    [SqlState::SerializationFailure, SqlState::DeadlockDetected].contains(&failure.code())
+}
+
+/// Runs the steps of a command. What it has written counts only if it does not answer with an error.
+pub async fn run(
+    client: &mut Client,
+    words: &[Bytes],
+    writes: bool,
+    steps: Steps,
+) -> Result<Reply> {
+    for _ in 0..TRIES_MAX {
+        match once(client, words, writes, steps).await {
+            Err(failure) if is_in_the_way(&failure) && !client.is_in_transaction() => {}
+            other => return other,
+        }
+    }
+    Ok(Reply::error("ERR the command was tried too often"))
+}
+
+async fn once(client: &mut Client, words: &[Bytes], writes: bool, steps: Steps) -> Result<Reply> {
+    if client.is_in_transaction() {
+        return steps(client, words).await;
+    }
+    if writes {
+        client.make_tables().await?;
+    }
+    let isolation = match writes {
+        // Each step locks its keys, and reads them as they are then.
+        true => Isolation::ReadCommitted,
+        false => Isolation::RepeatableRead,
+    };
+    let modes = Modes {
+        isolation: Some(isolation),
+        is_read_only: None,
+    };
+    client.session()?.begin_block(modes)?;
+    let done = steps(client, words).await;
+    let session = client.session()?;
+    match done {
+        Ok(reply) if !reply.is_error() => {
+            session.commit_block().await?;
+            Ok(reply)
+        }
+        other => {
+            session.roll_back_block().await;
+            other
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! `WATCH` of keys that do not exist.
+//!
+//! `EXEC` compares the versions of watched keys. A key that was created and deleted again has no version before and
+//! after, so such watches are registered with the node. A command on a registered key is wrapped in a program that notes
+//! whether it writes the key. While nobody watches a missing key, a command pays one atomic load.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use nodedb_bridge::key_operation::{ListedRow, Program, ProgramRow, ProgramRows, Stop};
+
+use super::keys::KEYS;
+
+/// A database, and the bytes of a key in its table.
+type Place = (usize, Box<[u8]>);
+
+/// The missing keys that clients of a node watch. Only workers take its lock.
+#[derive(Default)]
+pub struct Watches {
+    /// For each key the number of its watchers, and how often it was written.
+    keys: Mutex<HashMap<Place, (usize, Arc<AtomicU64>)>>,
+    /// The length of `keys`.
+    count: AtomicUsize,
+}
+
+/// One client's watch of a missing key; it ends when it is dropped.
+pub struct MissingKey {
+    watches: Arc<Watches>,
+    place: Place,
+    writes: Arc<AtomicU64>,
+    writes_before: u64,
+}
+
+impl Watches {
+    fn keys(&self) -> MutexGuard<'_, HashMap<Place, (usize, Arc<AtomicU64>)>> {
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn watch(self: &Arc<Self>, database: usize, key: &[u8]) -> MissingKey {
+        let (mut keys, place) = (self.keys(), (database, Box::from(key)));
+        let (watchers, writes) = keys.entry(place.clone()).or_default();
+        *watchers += 1;
+        let writes = writes.clone();
+        self.count.store(keys.len(), Ordering::SeqCst);
+        MissingKey {
+            watches: self.clone(),
+            place,
+            writes_before: writes.load(Ordering::SeqCst),
+            writes,
+        }
+    }
+
+    /// The program of a command on a key, so that those who watch the key learn of its writes.
+    pub(super) fn observed(
+        &self,
+        database: usize,
+        key: &[u8],
+        program: Arc<dyn Program>,
+    ) -> Arc<dyn Program> {
+        if self.count.load(Ordering::SeqCst) == 0 {
+            return program;
+        }
+        match self.keys().get(&(database, Box::from(key))) {
+            Some((_, writes)) => {
+                let writes = writes.clone();
+                Arc::new(Observed { program, writes })
+            }
+            None => program,
+        }
+    }
+}
+
+impl MissingKey {
+    pub fn was_written(&self) -> bool {
+        self.writes.load(Ordering::SeqCst) != self.writes_before
+    }
+}
+
+impl Drop for MissingKey {
+    fn drop(&mut self) {
+        let mut keys = self.watches.keys();
+        match keys.get_mut(&self.place) {
+            Some((watchers @ 2.., _)) => *watchers -= 1,
+            _ => drop(keys.remove(&self.place)),
+        }
+        self.watches.count.store(keys.len(), Ordering::SeqCst);
+    }
+}
+
+#[derive(Debug)]
+struct Observed {
+    program: Arc<dyn Program>,
+    writes: Arc<AtomicU64>,
+}
+
+impl Program for Observed {
+    fn run(&self, rows: &mut dyn ProgramRows) -> Result<Box<[u8]>, Stop> {
+        let mut rows = NotingRows {
+            rows,
+            is_written: false,
+        };
+        let answer = self.program.run(&mut rows)?;
+        let written = u64::from(rows.is_written);
+        self.writes.fetch_add(written, Ordering::SeqCst);
+        Ok(answer)
+    }
+
+    fn first_key(&self) -> Option<&[u8]> {
+        self.program.first_key()
+    }
+}
+
+/// Notes whether the row of a key is written.
+struct NotingRows<'a> {
+    rows: &'a mut dyn ProgramRows,
+    is_written: bool,
+}
+
+impl ProgramRows for NotingRows<'_> {
+    fn now_us(&self) -> i64 {
+        self.rows.now_us()
+    }
+
+    fn expect(&mut self, table: usize, keys: &[Vec<u8>]) -> Result<(), Stop> {
+        self.rows.expect(table, keys)
+    }
+
+    fn get(&mut self, table: usize, key: &[u8]) -> Result<Option<ProgramRow>, Stop> {
+        self.rows.get(table, key)
+    }
+
+    fn list(&mut self, table: usize, prefix: &[u8]) -> Result<Arc<[ListedRow]>, Stop> {
+        self.rows.list(table, prefix)
+    }
+
+    fn put(&mut self, table: usize, key: &[u8], row: Option<Vec<u8>>) -> Result<(), Stop> {
+        self.is_written |= table == KEYS && row.is_some();
+        self.rows.put(table, key, row)
+    }
+}

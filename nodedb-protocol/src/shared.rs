@@ -1,0 +1,44 @@
+//! What the listeners of one node share.
+
+use std::sync::{Arc, OnceLock};
+
+use nodedb_control::node::Node;
+
+use crate::buffers::Buffers;
+use crate::login::Logins;
+use crate::resp::scan::Cursors;
+use crate::resp::watch::Watches;
+use crate::tls::Tls;
+
+/// The state of a node's listeners. It is made on first use and lives as long as the node.
+pub struct Shared {
+    /// Large messages that connections hold.
+    pub buffers: Arc<Buffers>,
+    pub logins: Logins,
+    /// The cursors of RESP's `SCAN`.
+    pub scans: Cursors,
+    /// The missing keys of RESP's `WATCH`.
+    pub watches: Arc<Watches>,
+    /// Set by the server if it has a certificate. Without it clients cannot use TLS.
+    pub tls: OnceLock<Tls>,
+}
+
+/// Gives a node its listeners' state.
+pub trait Listening {
+    fn shared(&self) -> &Shared;
+}
+
+impl Listening for Node {
+    fn shared(&self) -> &Shared {
+        let shared = self.listeners.get_or_init(|| {
+            Box::new(Shared {
+                buffers: Buffers::new(self.memory.limit()),
+                logins: Logins::default(),
+                scans: Cursors::default(),
+                watches: Arc::default(),
+                tls: OnceLock::new(),
+            })
+        });
+        shared.downcast_ref().expect("only this function sets it")
+    }
+}

@@ -1,0 +1,190 @@
+//! TLS: the certificate that all listeners show, and the settings of a handshake for each protocol.
+//!
+//! The certificate can be replaced while the node runs. Handshakes use the new one from then on;
+//! connections that are open are not affected. Sessions are not resumed, as in PostgreSQL: connections
+//! live long, so a cache of sessions would cost memory and save little.
+//!
+//! Clients may show certificates, too ([`crate::client_certificate`]).
+
+use std::sync::{Arc, PoisonError, RwLock};
+
+use nodedb_types::{Failure, Result, SqlState, wire};
+use ring::digest::{Algorithm, SHA256, SHA384, SHA512, digest};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::crypto::{self, CryptoProvider};
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
+use tokio_rustls::rustls::sign::CertifiedKey;
+use tokio_rustls::rustls::{self, ServerConfig};
+
+use crate::client_certificate::{Clients, verifier};
+use nodedb_control::session::activity::Protocol;
+
+/// Identifiers of signatures in a certificate, with the hash functions for them: ECDSA and RSA.
+const SIGNATURES: [(&[u8], &Algorithm); 6] = [
+    (&[0x2A, 0x86, 0x48, 0xCE, 0x3D, 4, 3, 2], &SHA256),
+    (&[0x2A, 0x86, 0x48, 0xCE, 0x3D, 4, 3, 3], &SHA384),
+    (&[0x2A, 0x86, 0x48, 0xCE, 0x3D, 4, 3, 4], &SHA512),
+    (&[0x2A, 0x86, 0x48, 0x86, 0xF7, 0x0D, 1, 1, 11], &SHA256),
+    (&[0x2A, 0x86, 0x48, 0x86, 0xF7, 0x0D, 1, 1, 12], &SHA384),
+    (&[0x2A, 0x86, 0x48, 0x86, 0xF7, 0x0D, 1, 1, 13], &SHA512),
+];
+
+/// TLS of a node. Clones share the certificate.
+#[derive(Clone)]
+pub struct Tls {
+    certificate: Arc<Certificate>,
+    /// `None` when clients are not asked for certificates.
+    clients: Option<Arc<Clients>>,
+    postgres: TlsAcceptor,
+    native: TlsAcceptor,
+    http: TlsAcceptor,
+    resp: TlsAcceptor,
+    points: TlsAcceptor,
+}
+
+/// The certificate that handshakes use, with its key.
+#[derive(Debug)]
+struct Certificate(RwLock<Arc<CertifiedKey>>);
+
+impl Certificate {
+    fn current(&self) -> Arc<CertifiedKey> {
+        let Certificate(current) = self;
+        let current = current.read().unwrap_or_else(PoisonError::into_inner);
+        current.clone()
+    }
+}
+
+impl ResolvesServerCert for Certificate {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.current())
+    }
+}
+
+impl Tls {
+    /// `certificate`: the server's certificate as PEM, followed by those between it and its authority.
+    /// `key`: its private key as PEM. `authorities`: the certificates of those who sign for clients, if clients
+    /// are asked for certificates. Fails with 22023 when they cannot be used.
+    pub fn new(certificate: &[u8], key: &[u8], authorities: Option<&[u8]>) -> Result<Tls> {
+        let provider = Arc::new(provider());
+        let current = read(certificate, key, &provider)?;
+        let certificate = Arc::new(Certificate(RwLock::new(Arc::new(current))));
+        let verifier = authorities.map(|of| verifier(of, provider.clone()));
+        let clients = verifier.transpose()?.map(Clients::new).map(Arc::new);
+        let acceptor = |protocol| {
+            let acceptor = acceptor(&provider, certificate.clone(), clients.clone(), protocol);
+            acceptor.map_err(|e| Failure::internal(format!("TLS cannot be set up: {e}")))
+        };
+        Ok(Tls {
+            postgres: acceptor(Protocol::Postgres)?,
+            native: acceptor(Protocol::Native)?,
+            http: acceptor(Protocol::Http)?,
+            resp: acceptor(Protocol::Resp)?,
+            points: acceptor(Protocol::Points)?,
+            certificate,
+            clients,
+        })
+    }
+
+    /// Uses another certificate and other authorities from now on. When it fails, the old ones stay.
+    pub fn replace(
+        &self,
+        certificate: &[u8],
+        key: &[u8],
+        authorities: Option<&[u8]>,
+    ) -> Result<()> {
+        let provider = Arc::new(provider());
+        let new = Arc::new(read(certificate, key, &provider)?);
+        if let (Some(clients), Some(authorities)) = (&self.clients, authorities) {
+            clients.replace(verifier(authorities, provider)?);
+        }
+        let Certificate(current) = &*self.certificate;
+        *current.write().unwrap_or_else(PoisonError::into_inner) = new;
+        Ok(())
+    }
+
+    /// SHA-256 of the certificate, in the form of `openssl x509 -fingerprint -sha256`.
+    pub fn fingerprint(&self) -> String {
+        let current = self.certificate.current();
+        let certificate = current.cert.first().map_or(&[][..], |c| c.as_ref());
+        let sum = digest(&SHA256, certificate);
+        let bytes = sum.as_ref().iter().map(|byte| format!("{byte:02X}"));
+        bytes.collect::<Vec<_>>().join(":")
+    }
+
+    /// The certificate's hash, by the function with which it is signed but at least SHA-256, as RFC 5929 binds
+    /// logins to it; `None` where that function is not known.
+    pub(super) fn certificate_hash(&self) -> Option<Vec<u8>> {
+        let current = self.certificate.current();
+        let certificate = current.cert.first()?.as_ref();
+        let has = |id: &[u8]| certificate.windows(id.len()).any(|place| place == id);
+        let signed = SIGNATURES.iter().find(|(id, _)| has(id));
+        signed.map(|(_, function)| digest(function, certificate).as_ref().to_vec())
+    }
+
+    pub(super) fn acceptor(&self, protocol: Protocol) -> &TlsAcceptor {
+        match protocol {
+            Protocol::Postgres => &self.postgres,
+            Protocol::Native => &self.native,
+            Protocol::Http => &self.http,
+            Protocol::Resp => &self.resp,
+            Protocol::Points => &self.points,
+        }
+    }
+}
+
+/// The cryptography of the crate `ring`. It is named here because other crates of the process may bring
+/// another provider.
+#[expect(
+    deprecated,
+    reason = "it lacks post-quantum key exchange; the provider that has it takes minutes to compile"
+)]
+fn provider() -> CryptoProvider {
+    crypto::ring::default_provider()
+}
+
+fn read(certificate: &[u8], key: &[u8], provider: &CryptoProvider) -> Result<CertifiedKey> {
+    let bad = |why: String| Failure::new(SqlState::InvalidParameterValue, why);
+    let chain = CertificateDer::pem_slice_iter(certificate).collect::<Result<Vec<_>, _>>();
+    let chain = chain.map_err(|e| bad(format!("the TLS certificate is not valid PEM: {e}")))?;
+    if chain.is_empty() {
+        return Err(bad("the file has no TLS certificate".to_owned()));
+    }
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|e| {
+        bad(format!(
+            "the key of the TLS certificate cannot be read: {e}"
+        ))
+        .with_hint("It must be PEM and must not be encrypted with a password.")
+    })?;
+    CertifiedKey::from_der(chain, key, provider)
+        .map_err(|e| bad(format!("the TLS certificate cannot be used: {e}")))
+}
+
+fn acceptor(
+    provider: &Arc<CryptoProvider>,
+    certificate: Arc<Certificate>,
+    clients: Option<Arc<Clients>>,
+    protocol: Protocol,
+) -> Result<TlsAcceptor, rustls::Error> {
+    let config = ServerConfig::builder_with_provider(provider.clone());
+    let config = config.with_safe_default_protocol_versions()?;
+    let config = match clients {
+        Some(clients) => config.with_client_cert_verifier(clients),
+        None => config.with_no_client_auth(),
+    };
+    let mut config = config.with_cert_resolver(certificate);
+    // A client that names another protocol is refused. So nobody can redirect a connection from one
+    // port to another, which shows the same certificate.
+    let name: &[u8] = match protocol {
+        Protocol::Postgres => b"postgresql",
+        Protocol::Native => wire::ALPN,
+        Protocol::Http => b"http/1.1",
+        Protocol::Resp => b"redis",
+        Protocol::Points => b"nodedb-points",
+    };
+    config.alpn_protocols = vec![name.to_owned()];
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(TlsAcceptor::from(Arc::new(config)))
+}

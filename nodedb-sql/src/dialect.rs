@@ -1,0 +1,355 @@
+//! PostgreSQL's grammar for expressions, on top of sqlparser's PostgreSQL dialect.
+//!
+//! sqlparser gives some operators another precedence than PostgreSQL does. This dialect follows the
+//! table of `gram.y` (PostgreSQL 15), from loose to tight:
+//!
+//! | operators | associates |
+//! |---|---|
+//! | `OR` | left |
+//! | `AND` | left |
+//! | `NOT` | right |
+//! | `IS`, `ISNULL`, `NOTNULL` | not |
+//! | `<` `>` `=` `<=` `>=` `<>` | not |
+//! | `BETWEEN` `IN` `LIKE` `ILIKE` `SIMILAR` | not |
+//! | every other operator, also in front of its operand (`~ 1 + 1` is `~ (1 + 1)`) | left |
+//! | `+` `-` | left |
+//! | `*` `/` `%` | left |
+//! | `^` | left |
+//! | `AT TIME ZONE` | left |
+//! | `COLLATE` | left |
+//! | a sign in front of its operand | right |
+//! | `[ ]`, `::`, `.` | left |
+//!
+//! What does not associate is a syntax error when it is repeated without parentheses (`a = b = c`).
+
+use std::any::TypeId;
+
+use sqlparser::ast::{BinaryOperator, CastKind, ColumnOption, Expr, UnaryOperator};
+use sqlparser::dialect::{Dialect, PostgreSqlDialect, Precedence};
+use sqlparser::keywords::Keyword;
+use sqlparser::parser::{Parser, ParserError};
+use sqlparser::tokenizer::Token;
+
+use crate::backtracking::Backtracking;
+use crate::spelling::is_word;
+use crate::statement::sequence::identity;
+
+const POSTGRES: PostgreSqlDialect = PostgreSqlDialect {};
+
+/// Between `COLLATE` and `[ ]`.
+const SIGN_PRECEDENCE: u8 = 125;
+
+/// The dialect that statements are parsed with.
+#[derive(Debug)]
+pub struct NodeDialect(Option<Box<Backtracking>>);
+
+/// For the tokenizer, and for tokens that have been parsed before.
+pub const DIALECT: NodeDialect = NodeDialect(None);
+
+impl NodeDialect {
+    /// For one parser over so many tokens.
+    pub(super) fn limited(tokens: usize) -> NodeDialect {
+        NodeDialect(Some(Box::new(Backtracking::new(tokens))))
+    }
+}
+
+/// Passes questions about the grammar on to sqlparser's PostgreSQL dialect.
+macro_rules! as_postgres {
+    ($($question:ident)*) => {
+        $(fn $question(&self) -> bool {
+            POSTGRES.$question()
+        })*
+    };
+}
+
+impl Dialect for NodeDialect {
+    /// The parser compares this with the dialects that it knows.
+    fn dialect(&self) -> TypeId {
+        // It asks at nearly every step, and in every recursion.
+        if let Some(backtracking) = &self.0 {
+            backtracking.step();
+        }
+        POSTGRES.dialect()
+    }
+
+    fn identifier_quote_style(&self, identifier: &str) -> Option<char> {
+        POSTGRES.identifier_quote_style(identifier)
+    }
+
+    fn is_delimited_identifier_start(&self, ch: char) -> bool {
+        POSTGRES.is_delimited_identifier_start(ch)
+    }
+
+    fn is_identifier_start(&self, ch: char) -> bool {
+        POSTGRES.is_identifier_start(ch)
+    }
+
+    fn is_identifier_part(&self, ch: char) -> bool {
+        POSTGRES.is_identifier_part(ch)
+    }
+
+    fn is_custom_operator_part(&self, ch: char) -> bool {
+        POSTGRES.is_custom_operator_part(ch)
+    }
+
+    fn is_reserved_for_identifier(&self, keyword: Keyword) -> bool {
+        POSTGRES.is_reserved_for_identifier(keyword)
+    }
+
+    fn prec_value(&self, precedence: Precedence) -> u8 {
+        POSTGRES.prec_value(precedence)
+    }
+
+    as_postgres! {
+        supports_unicode_string_literal
+        supports_filter_during_aggregation
+        supports_group_by_expr
+        allow_extract_custom
+        allow_extract_single_quotes
+        supports_create_index_with_clause
+        supports_explain_with_utility_options
+        supports_listen_notify
+        supports_factorial_operator
+        supports_bitwise_shift_operators
+        supports_comment_on
+        supports_load_extension
+        supports_named_fn_args_with_colon_operator
+        supports_named_fn_args_with_expr_name
+        supports_empty_projections
+        supports_nested_comments
+        supports_string_escape_constant
+        supports_numeric_literal_underscores
+        supports_array_typedef_with_brackets
+        supports_geometric_types
+        supports_set_names
+        supports_alter_column_type_using
+        supports_notnull_operator
+        supports_interval_options
+        supports_insert_table_alias
+        supports_create_table_like_parenthesized
+        supports_select_wildcard_with_alias
+        supports_comma_separated_trim
+        supports_xml_expressions
+        supports_comment_optimizer_hint
+    }
+
+    fn get_next_precedence(&self, parser: &Parser) -> Option<Result<u8, ParserError>> {
+        let other = || Some(Ok(self.prec_value(Precedence::PgOther)));
+        match &parser.peek_token_ref().token {
+            Token::Tilde
+            | Token::TildeAsterisk
+            | Token::ExclamationMarkTilde
+            | Token::ExclamationMarkTildeAsterisk
+            | Token::DoubleTilde
+            | Token::DoubleTildeAsterisk
+            | Token::ExclamationMarkDoubleTilde
+            | Token::ExclamationMarkDoubleTildeAsterisk
+            | Token::Ampersand
+            | Token::Pipe => other(),
+            Token::Word(word) if word.keyword == Keyword::OPERATOR => other(),
+            token if is_word(token, "isnull") => Some(Ok(self.prec_value(Precedence::Is))),
+            _ => POSTGRES.get_next_precedence(parser),
+        }
+    }
+
+    /// Identity columns, whose options sqlparser reads in one order only. What is read here is kept as
+    /// tokens.
+    fn parse_column_option(
+        &self,
+        parser: &mut Parser,
+    ) -> Result<Option<Result<Option<ColumnOption>, ParserError>>, ParserError> {
+        let from = parser.index();
+        if identity(parser)?.is_none() {
+            return Ok(None);
+        }
+        let read = (from..parser.index()).map(|at| parser.token_at(at).token.clone());
+        let option = ColumnOption::DialectSpecific(read.collect());
+        Ok(Some(Ok(Some(option))))
+    }
+
+    fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+        if let Some(operand) = self.0.as_ref().and_then(|known| known.operand(parser)) {
+            return Some(operand);
+        }
+        let other = self.prec_value(Precedence::PgOther);
+        let (op, precedence) = match &parser.peek_token_ref().token {
+            Token::Plus => (UnaryOperator::Plus, SIGN_PRECEDENCE),
+            Token::Minus => (UnaryOperator::Minus, SIGN_PRECEDENCE),
+            Token::Tilde => (UnaryOperator::BitwiseNot, other),
+            Token::AtSign => (UnaryOperator::PGAbs, other),
+            Token::PGSquareRoot => (UnaryOperator::PGSquareRoot, other),
+            Token::PGCubeRoot => (UnaryOperator::PGCubeRoot, other),
+            token if is_word(token, "interval") => return rounded_interval(parser),
+            _ => return None,
+        };
+        parser.advance_token();
+        let operand = parser.parse_subexpr(precedence);
+        Some(operand.map(|operand| Expr::UnaryOp {
+            op,
+            expr: Box::new(operand),
+        }))
+    }
+
+    fn parse_infix(
+        &self,
+        parser: &mut Parser,
+        left: &Expr,
+        precedence: u8,
+    ) -> Option<Result<Expr, ParserError>> {
+        if level(left) == Some(precedence) {
+            return Some(parser.expected_ref("no second such operator", parser.peek_token_ref()));
+        }
+        if is_word(&parser.peek_token_ref().token, "isnull") {
+            parser.advance_token();
+            return Some(Ok(Expr::IsNull(Box::new(left.clone()))));
+        }
+        let same = if parser.parse_keywords(&[Keyword::IS, Keyword::DISTINCT, Keyword::FROM]) {
+            Expr::IsDistinctFrom
+        } else if parser.parse_keywords(&[
+            Keyword::IS,
+            Keyword::NOT,
+            Keyword::DISTINCT,
+            Keyword::FROM,
+        ]) {
+            Expr::IsNotDistinctFrom
+        } else {
+            return None;
+        };
+        let right = parser.parse_subexpr(precedence);
+        Some(right.map(|right| same(Box::new(left.clone()), Box::new(right))))
+    }
+}
+
+/// The precedence of an expression's outermost operator when that does not associate. An expression
+/// in parentheses is an [`Expr::Nested`] and has none.
+fn level(e: &Expr) -> Option<u8> {
+    let precedence = match e {
+        Expr::IsNull(_)
+        | Expr::IsNotNull(_)
+        | Expr::IsTrue(_)
+        | Expr::IsNotTrue(_)
+        | Expr::IsFalse(_)
+        | Expr::IsNotFalse(_)
+        | Expr::IsUnknown(_)
+        | Expr::IsNotUnknown(_)
+        | Expr::IsDistinctFrom(..)
+        | Expr::IsNotDistinctFrom(..) => Precedence::Is,
+        Expr::BinaryOp {
+            op:
+                BinaryOperator::Eq
+                | BinaryOperator::NotEq
+                | BinaryOperator::Lt
+                | BinaryOperator::LtEq
+                | BinaryOperator::Gt
+                | BinaryOperator::GtEq,
+            ..
+        } => Precedence::Eq,
+        Expr::Between { .. }
+        | Expr::InList { .. }
+        | Expr::InSubquery { .. }
+        | Expr::Like { .. }
+        | Expr::ILike { .. }
+        | Expr::SimilarTo { .. } => Precedence::Between,
+        _ => return None,
+    };
+    Some(POSTGRES.prec_value(precedence))
+}
+
+/// `INTERVAL (digits) 'text'` as a cast: sqlparser drops the digits.
+fn rounded_interval(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+    let ahead = [1, 2, 3].map(|n| &parser.peek_nth_token_ref(n).token);
+    let [Token::LParen, Token::Number(..), Token::RParen] = ahead else {
+        return None;
+    };
+    Some(parser.parse_data_type().and_then(|data_type| {
+        Ok(Expr::Cast {
+            kind: CastKind::Cast,
+            expr: Box::new(Expr::Value(parser.parse_value()?)),
+            data_type,
+            format: None,
+            array: false,
+        })
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An expression with a parenthesis around every operation.
+    fn grouped(text: &str) -> String {
+        fn show(e: &Expr) -> String {
+            match e {
+                Expr::BinaryOp { left, op, right } => {
+                    format!("({} {op} {})", show(left), show(right))
+                }
+                Expr::UnaryOp { op, expr } => format!("({op} {})", show(expr)),
+                Expr::Nested(inner) => show(inner),
+                Expr::IsDistinctFrom(l, r) => format!("({} IS DISTINCT FROM {})", show(l), show(r)),
+                Expr::IsNotDistinctFrom(l, r) => {
+                    format!("({} IS NOT DISTINCT FROM {})", show(l), show(r))
+                }
+                Expr::IsNull(e) => format!("({} IS NULL)", show(e)),
+                Expr::Like { expr, pattern, .. } => {
+                    format!("({} LIKE {})", show(expr), show(pattern))
+                }
+                other => other.to_string(),
+            }
+        }
+        let parser = Parser::new(&DIALECT);
+        let mut parser = parser.try_with_sql(text).expect(text);
+        let e = parser.parse_expr().expect(text);
+        assert_eq!(parser.peek_token_ref().token, Token::EOF, "{text}");
+        show(&e)
+    }
+
+    #[test]
+    fn operators_bind_as_in_postgresql() {
+        let expected = [
+            (
+                "a IS DISTINCT FROM b AND c",
+                "((a IS DISTINCT FROM b) AND c)",
+            ),
+            (
+                "a IS NOT DISTINCT FROM b OR c",
+                "((a IS NOT DISTINCT FROM b) OR c)",
+            ),
+            ("a IS DISTINCT FROM b = c", "(a IS DISTINCT FROM (b = c))"),
+            ("NOT a IS DISTINCT FROM b", "(NOT (a IS DISTINCT FROM b))"),
+            ("~1 + 1", "(~ (1 + 1))"),
+            ("~1 | 1", "((~ 1) | 1)"),
+            ("a + 1 ~ b || c", "(((a + 1) ~ b) || c)"),
+            ("a ~ b = c", "((a ~ b) = c)"),
+            ("a LIKE b || c", "(a LIKE (b || c))"),
+            ("a || b LIKE c", "((a || b) LIKE c)"),
+            ("a = b LIKE c", "(a = (b LIKE c))"),
+            ("a = b ISNULL", "((a = b) IS NULL)"),
+            ("-2 ^ 2", "((- 2) ^ 2)"),
+            ("2 ^ 3 ^ 2", "((2 ^ 3) ^ 2)"),
+            ("- a * b", "((- a) * b)"),
+            ("1 + 2 & 3", "((1 + 2) & 3)"),
+            ("1 | 2 << 3", "((1 | 2) << 3)"),
+            ("a & b = c", "((a & b) = c)"),
+            ("@ -5 + 2", "(@ ((- 5) + 2))"),
+        ];
+        for (text, right) in expected {
+            assert_eq!(grouped(text), right, "{text}");
+        }
+    }
+
+    #[test]
+    fn comparisons_do_not_associate() {
+        for text in [
+            "a = b = c",
+            "a < b < c",
+            "a LIKE b LIKE c",
+            "a IS NULL IS NULL",
+            "a IN (1) IN (true)",
+        ] {
+            let parser = Parser::new(&DIALECT);
+            let mut parser = parser.try_with_sql(text).expect(text);
+            assert!(parser.parse_expr().is_err(), "{text}");
+        }
+        assert_eq!(grouped("(a = b) = c"), "((a = b) = c)");
+    }
+}

@@ -1,0 +1,57 @@
+//! Names as statements write them.
+
+use nodedb_types::limits::NAME_BYTES_MAX;
+use nodedb_types::{Failure, RelationName, Result, SqlState};
+use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
+
+/// A name as PostgreSQL folds it: lower case unless quoted; too long is refused, not cut.
+pub fn fold(ident: &Ident) -> Result<String> {
+    let name = match ident.quote_style {
+        Some(_) => ident.value.clone(),
+        None => ident.value.to_lowercase(),
+    };
+    if name.is_empty() {
+        return Err(Failure::new(
+            SqlState::SyntaxError,
+            "zero-length delimited identifier",
+        ));
+    }
+    if name.len() > NAME_BYTES_MAX {
+        return Err(Failure::new(
+            SqlState::ProgramLimitExceeded,
+            format!("the name \"{name}\" is longer than {NAME_BYTES_MAX} bytes"),
+        ));
+    }
+    Ok(name)
+}
+
+/// The schema, if one is given, and the name of a relation.
+pub fn relation(name: &ObjectName) -> Result<(Option<String>, String)> {
+    let parts = name
+        .0
+        .iter()
+        .map(|part| match part {
+            ObjectNamePart::Identifier(ident) => fold(ident),
+            ObjectNamePart::Function(_) => Err(Failure::unsupported("a function as a name")),
+        })
+        .collect::<Result<Vec<_>>>()?;
+    let (schema, name) = match &parts[..] {
+        [name] => return Ok((None, name.clone())),
+        [schema, name] => (schema, name),
+        [database, schema, name] if database == "nodedb" => (schema, name),
+        _ => return Err(Failure::unsupported("a name in another database")),
+    };
+    match schema.as_str() {
+        "pg_catalog" | "information_schema" | "sys" => Err(Failure::new(
+            SqlState::InsufficientPrivilege,
+            format!("schema \"{schema}\" belongs to the system"),
+        )),
+        _ => Ok((Some(schema.clone()), name.clone())),
+    }
+}
+
+/// A relation as a statement names it.
+pub fn written(name: &RelationName) -> ObjectName {
+    let parts = [name.schema(), name].map(|part| Ident::with_quote('"', part));
+    ObjectName::from(parts.to_vec())
+}

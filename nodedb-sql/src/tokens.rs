@@ -1,0 +1,284 @@
+//! Text to tokens.
+//!
+//! The tokenizer is sqlparser's, but for two rules. In PostgreSQL an operator ends where a comment
+//! begins in it, and the tokenizer reads `>--` as one operator and the comment's text as SQL. So
+//! such an operator is cut, and the text is read again from the comment on. What comes behind it
+//! is read in pieces of twice the length each, which keeps the work linear in the text's length
+//! however many such comments there are.
+//!
+//! Between braces a text in double quotes is a JSON string, which `\"` does not end. Such a string is
+//! read here, and the text behind it is read again in the same way.
+
+use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan, Tokenizer, TokenizerError};
+
+use nodedb_types::budget;
+
+pub use crate::dialect::DIALECT;
+
+/// Bytes of the first piece that is read behind a cut operator.
+const PIECE_BYTES: usize = 64;
+
+/// Work of reading one token, in the units of [`budget`].
+const TOKEN_UNITS: usize = 8;
+
+/// The tokens of `text`, each where it stands in it.
+pub fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError> {
+    let mut tokens = Vec::new();
+    let mut from = Location::new(1, 1);
+    let mut rest = text;
+    let mut piece = rest.len();
+    let mut braces = 0;
+    loop {
+        let part = &rest[..rest.floor_char_boundary(piece)];
+        let mut read = Vec::new();
+        let counted = |token| {
+            budget::spend(TOKEN_UNITS);
+            token
+        };
+        budget::scan(part.len());
+        let outcome = Tokenizer::new(&DIALECT, part)
+            .tokenize_with_location_into_buf_with_mapper(&mut read, counted);
+        let comment = commented(&read);
+        let trusted = comment.map_or(read.len(), |(at, _)| at);
+        let has_failed = comment.is_none() && outcome.is_err();
+        if let Some(at) = doubtful_string(&read[..trusted], braces, has_failed) {
+            let start = read[..at]
+                .last()
+                .map_or(Location::new(1, 1), |token| token.span.end);
+            let begin = LineStarts::new(rest).byte(start);
+            if let Some((string, length)) = json_string(&rest[begin..], moved(start, from)) {
+                braces = read[..at].iter().fold(braces, open_braces);
+                tokens.extend(read.drain(..at).map(|token| token_moved(token, from)));
+                from = string.span.end;
+                tokens.push(string);
+                (rest, piece) = (&rest[begin + length..], PIECE_BYTES);
+                continue;
+            }
+            if at < read.len() {
+                return Err(TokenizerError {
+                    message: "Unterminated string literal".to_owned(),
+                    location: moved(start, from),
+                });
+            }
+        }
+        // Of a part's tokens only the last may be another one in the whole, and an operator with a
+        // comment in it is cut in the same place however long it is.
+        let Some((at, length)) = comment else {
+            if part.len() < rest.len() {
+                piece *= 2;
+                continue;
+            }
+            outcome.map_err(|error| TokenizerError {
+                location: moved(error.location, from),
+                ..error
+            })?;
+            if rest.len() == text.len() {
+                return Ok(read);
+            }
+            budget::reserve(size_of_val(&read[..]));
+            tokens.extend(read.into_iter().map(|token| token_moved(token, from)));
+            return Ok(tokens);
+        };
+        let start = read[at].span.start;
+        let begin = LineStarts::new(rest).byte(start);
+        let end = begin + length;
+        braces = read[..at].iter().fold(braces, open_braces);
+        let kept = read.drain(..at);
+        tokens.extend(kept.map(|token| token_moved(token, from)));
+        let start = moved(start, from);
+        tokens.extend(operators(&rest[begin..end], start));
+        from = behind(start, length);
+        rest = &rest[end..];
+        piece = PIECE_BYTES;
+    }
+}
+
+/// The number of braces that are open behind a token.
+fn open_braces(before: usize, token: &TokenWithSpan) -> usize {
+    match token.token {
+        Token::LBrace => before + 1,
+        Token::RBrace => before.saturating_sub(1),
+        _ => before,
+    }
+}
+
+/// The first token between braces that may be a misread JSON string: one with a backslash, or the one
+/// at which the tokenizer has failed.
+fn doubtful_string(tokens: &[TokenWithSpan], mut braces: usize, has_failed: bool) -> Option<usize> {
+    let found = tokens.iter().position(|token| {
+        braces = open_braces(braces, token);
+        braces > 0 && matches!(&token.token, Token::Word(word) if word.value.contains('\\'))
+    });
+    found.or((has_failed && braces > 0).then_some(tokens.len()))
+}
+
+/// The JSON string that a text begins with, as a quoted word that keeps its escapes, and its bytes.
+fn json_string(text: &str, start: Location) -> Option<(TokenWithSpan, usize)> {
+    let mut chars = text.strip_prefix('"')?.chars();
+    let mut value = String::new();
+    loop {
+        match chars.next()? {
+            '\\' => value.extend(['\\', chars.next()?]),
+            '"' if chars.as_str().starts_with('"') => value.extend(chars.next()),
+            '"' => break,
+            other => value.push(other),
+        }
+    }
+    let length = text.len() - chars.as_str().len();
+    let end = text[..length].chars().fold(start, |at, c| match c {
+        '\n' => Location::new(at.line + 1, 1),
+        _ => behind(at, 1),
+    });
+    let word = Token::make_word(&value, Some('"'));
+    Some((TokenWithSpan::new(word, Span::new(start, end)), length))
+}
+
+/// The first operator with a comment in it, and the bytes in front of that.
+fn commented(tokens: &[TokenWithSpan]) -> Option<(usize, usize)> {
+    tokens.iter().enumerate().find_map(|(i, token)| {
+        let Token::CustomBinaryOperator(text) = &token.token else {
+            return None;
+        };
+        let comment = [text.find("--"), text.find("/*")];
+        Some((i, comment.into_iter().flatten().min()?))
+    })
+}
+
+/// The tokens of an operator's text at a place.
+pub(super) fn operators(text: &str, at: Location) -> Vec<TokenWithSpan> {
+    match Tokenizer::new(&DIALECT, text).tokenize_with_location() {
+        Ok(tokens) => tokens
+            .into_iter()
+            .map(|token| token_moved(token, at))
+            .collect(),
+        // One that the tokenizer has no use for: the parser refuses it by its name.
+        Err(_) => {
+            let token = Token::CustomBinaryOperator(text.to_owned());
+            let span = Span::new(at, behind(at, text.len()));
+            vec![TokenWithSpan::new(token, span)]
+        }
+    }
+}
+
+/// A place some characters further in the same line.
+pub(super) fn behind(at: Location, length: usize) -> Location {
+    Location::new(at.line, at.column + length as u64)
+}
+
+fn token_moved(token: TokenWithSpan, from: Location) -> TokenWithSpan {
+    let span = Span::new(moved(token.span.start, from), moved(token.span.end, from));
+    TokenWithSpan::new(token.token, span)
+}
+
+/// A place in a piece of the text that begins at `from`, as one in the text.
+fn moved(at: Location, from: Location) -> Location {
+    match at.line {
+        1 => Location::new(from.line, from.column + at.column - 1),
+        line => Location::new(from.line + line - 1, at.column),
+    }
+}
+
+/// Byte offsets of the lines' starts, to turn the tokenizer's locations into offsets.
+pub struct LineStarts<'a> {
+    text: &'a str,
+    line: u64,
+    start: usize,
+    /// The last column that was asked for in this line, from 0, and its byte.
+    last: (usize, usize),
+}
+
+impl<'a> LineStarts<'a> {
+    pub fn new(text: &'a str) -> LineStarts<'a> {
+        LineStarts {
+            text,
+            line: 1,
+            start: 0,
+            last: (0, 0),
+        }
+    }
+
+    /// Locations must not go back in lines between calls, which the order of statements gives.
+    pub fn byte(&mut self, at: Location) -> usize {
+        while self.line < at.line {
+            match self.text[self.start..].find('\n') {
+                Some(n) => self.start += n + 1,
+                None => return self.text.len(),
+            }
+            self.line += 1;
+            self.last = (0, self.start);
+        }
+        let column = at.column.saturating_sub(1) as usize;
+        let (passed, from) = match self.last.0 <= column {
+            true => self.last,
+            false => (0, self.start),
+        };
+        let rest = &self.text[from..];
+        let within = rest.char_indices().nth(column - passed);
+        self.last = (column, from + within.map_or(rest.len(), |(i, _)| i));
+        self.last.1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The visible tokens and where they begin.
+    fn read(text: &str) -> Vec<(String, u64, u64)> {
+        tokenize(text)
+            .unwrap()
+            .into_iter()
+            .filter(|t| !matches!(t.token, Token::Whitespace(_)))
+            .map(|t| {
+                let at = t.span.start;
+                (t.token.to_string(), at.line, at.column)
+            })
+            .collect()
+    }
+
+    fn of(tokens: &[(&str, u64, u64)]) -> Vec<(String, u64, u64)> {
+        let owned = |&(text, line, column): &(&str, u64, u64)| (text.to_owned(), line, column);
+        tokens.iter().map(owned).collect()
+    }
+
+    #[test]
+    fn a_comment_ends_an_operator() {
+        let expected = of(&[
+            ("é", 1, 1),
+            (">", 1, 2),
+            ("é", 2, 1),
+            ("-", 2, 2),
+            ("1", 2, 7),
+        ]);
+        assert_eq!(read("é>--it's\né-/**/1"), expected);
+        let expected = of(&[("a", 1, 1), ("->>", 1, 2), ("1", 1, 10)]);
+        assert_eq!(read("a->>/*;*/1"), expected);
+        assert_eq!(
+            read("'>--' \">--\" $$>--$$ /*>--*/ -- >--"),
+            of(&[("'>--'", 1, 1), ("\">--\"", 1, 7), ("$$>--$$", 1, 13),])
+        );
+        assert_eq!(
+            tokenize("1>-- '\n '").unwrap_err().location,
+            Location::new(2, 2)
+        );
+    }
+
+    #[test]
+    fn many_comments_are_read_in_linear_time() {
+        // Longer than a piece, so that strings and comments are cut by its end.
+        let term = format!(
+            "1>--it's {}\n'{}'<>/*'*/\n",
+            "é".repeat(90),
+            "x--y".repeat(50)
+        );
+        let tokens = read(&term.repeat(3000));
+        assert_eq!(tokens.len(), 4 * 3000);
+        for (i, four) in tokens.chunks(4).enumerate() {
+            let line = 2 * i as u64 + 1;
+            let text = format!("'{}'", "x--y".repeat(50));
+            let expected = of(&[("1", line, 1), (">", line, 2), (&text, line + 1, 1)]);
+            assert_eq!(four[..3], expected);
+            assert_eq!(four[3], ("<>".to_owned(), line + 1, 203));
+        }
+    }
+}
