@@ -10,9 +10,9 @@ use std::sync::Arc;
 use nodedb_types::{CollectionId, CommitTs, Failure, ShardId};
 
 /// A command. Its outcome depends on the rows and on the time alone, since it may run several times.
-pub trait Program: Send + Sync + Debug {
+pub trait KeyOperation: Send + Sync + Debug {
     /// Gives the answer for the client.
-    fn run(&self, rows: &mut dyn ProgramRows) -> Result<Box<[u8]>, Stop>;
+    fn run(&self, rows: &mut dyn KeyRows) -> Result<Box<[u8]>, Stop>;
 
     /// The key of a row of the first table that it will read. A hint: the core loads the rows of several programs
     /// into the processor's cache at once.
@@ -40,7 +40,7 @@ impl From<Failure> for Stop {
 
 /// A row that a program has read.
 #[derive(Debug, Clone)]
-pub struct ProgramRow {
+pub struct KeyRow {
     /// Encoded by `nodedb_types::row`.
     pub row: Arc<[u8]>,
     /// Another one with each commit that writes the row. 0: the request itself has written it.
@@ -53,10 +53,10 @@ pub struct ProgramRow {
 pub const LISTED_MAX: usize = 2048;
 
 /// A row with the bytes of its key.
-pub type ListedRow = (Arc<[u8]>, ProgramRow);
+pub type ListedRow = (Arc<[u8]>, KeyRow);
 
 /// The rows that a program works on. All of them are on one shard.
-pub trait ProgramRows {
+pub trait KeyRows {
     /// Microseconds since 1970.
     fn now_us(&self) -> i64;
 
@@ -64,7 +64,7 @@ pub trait ProgramRows {
     fn expect(&mut self, table: usize, keys: &[Vec<u8>]) -> Result<(), Stop>;
 
     /// The row under a key; `None` when there is none. `table`: a position in [`Run::collections`].
-    fn get(&mut self, table: usize, key: &[u8]) -> Result<Option<ProgramRow>, Stop>;
+    fn get(&mut self, table: usize, key: &[u8]) -> Result<Option<KeyRow>, Stop>;
 
     /// The rows whose keys begin like this, in the order of their keys; at most [`LISTED_MAX`], or the request
     /// fails. The program must have read a row that all who write these rows write with them.
@@ -78,7 +78,7 @@ pub trait ProgramRows {
 #[derive(Debug, Clone)]
 pub struct Run {
     pub collections: Arc<[CollectionId]>,
-    pub programs: Vec<PlacedProgram>,
+    pub programs: Vec<PlacedOperation>,
     /// Answers need not be durable: a crash may lose what was written last. Reads see it all the same.
     pub is_lazy: bool,
     /// The programs are of several clients, which send them again one by one if the request fails without an effect.
@@ -86,8 +86,8 @@ pub struct Run {
 }
 
 #[derive(Debug, Clone)]
-pub struct PlacedProgram {
+pub struct PlacedOperation {
     /// Of all its rows.
     pub shard: ShardId,
-    pub program: Arc<dyn Program>,
+    pub program: Arc<dyn KeyOperation>,
 }

@@ -25,7 +25,7 @@ use futures::task::AtomicWaker;
 use nodedb_types::{CommitTs, Failure, TxnId};
 
 use crate::flag::{Countdown, Queued, Waiting};
-use crate::plan::{LeafReport, LockWait, Locked, TextStatistics};
+use crate::plan::{LockWait, Locked, ScanReport, TextStatistics};
 use crate::wake::Wake;
 
 /// One message of a reply.
@@ -60,7 +60,7 @@ pub enum Frame {
     /// How far a long work has come: done and total units.
     Progress { done: u64, total: u64 },
     /// The last frame of a stream that succeeded.
-    End(Option<Box<LeafReport>>),
+    End(Option<Box<ScanReport>>),
     /// The last frame of a stream that failed.
     Failed(Failure),
 }

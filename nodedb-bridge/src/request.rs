@@ -11,8 +11,8 @@ use crate::account::MemoryAccount;
 use crate::key_operation::Run;
 use crate::op::EngineRank;
 use crate::plan::{
-    Conclude, Decide, Get, GetRow, LoadRows, LockRows, Prepare, SchemaStep, SetQuery, StageRows,
-    Undo, Validate, Within, WriteBatch,
+    CommitDecision, Finish, Get, GetRow, LoadRows, LockRows, Prepare, SchemaStep, SetQuery,
+    StageRows, TransactionRef, Undo, Validate, WriteBatch,
 };
 use crate::reply::ReplyWriter;
 
@@ -28,10 +28,10 @@ pub struct Statement {
     pub snapshot: CommitTs,
     /// Collections it names, each with the schema version it was planned for. A core refuses
     /// with 40001 (retry) when one of them has changed, and control plans again.
-    pub pins: Arc<[(CollectionId, SchemaVersion)]>,
+    pub schema_versions: Arc<[(CollectionId, SchemaVersion)]>,
     pub account: Arc<MemoryAccount>,
     /// The open transaction that it belongs to. Reads see what that has written; writes stay with it.
-    pub within: Option<Arc<Within>>,
+    pub within: Option<Arc<TransactionRef>>,
 }
 
 pub struct Request {
@@ -76,9 +76,9 @@ pub enum Op {
     /// Nothing.
     Validate(Validate),
     /// Nothing: the decision is durable.
-    Decide(Decide),
+    CommitDecision(CommitDecision),
     /// Nothing: logged, applied, and durable.
-    Conclude(Conclude),
+    Finish(Finish),
     /// `Progress*` for a build; durable at the end.
     Schema(SchemaStep),
     /// `CHECK COLLECTION` over this core's shards: `Batch*` of findings, with columns
@@ -110,8 +110,8 @@ impl Op {
             | Op::Waits
             | Op::Prepare(_)
             | Op::Validate(_)
-            | Op::Decide(_)
-            | Op::Conclude(_)
+            | Op::CommitDecision(_)
+            | Op::Finish(_)
             | Op::Schema(_)
             | Op::Report
             | Op::Checkpoint
@@ -133,7 +133,7 @@ pub struct MemoryReport {
 
 /// Rows and pages of indexes, which checkpoints write and which need not all be in memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct LeafReport {
+pub struct PageReport {
     /// Bytes of them in memory.
     pub bytes: u64,
     /// Bytes of those that no checkpoint has written yet, which therefore stay.
@@ -183,7 +183,7 @@ pub struct CoreReport {
     pub events_left_to_log: u64,
     /// Bytes of memory by what they are for.
     pub memory: MemoryReport,
-    pub leaves: LeafReport,
+    pub leaves: PageReport,
     pub checkpoints: CheckpointReport,
     /// Set when the core is read-only until restart.
     pub latched: Option<nodedb_types::Failure>,

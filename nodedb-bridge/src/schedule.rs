@@ -17,7 +17,7 @@
 //! ([`stand_back`]) has a smaller share still and the shortest slices, and it yields: once it runs,
 //! it would otherwise keep its processor until the next tick, four milliseconds where there are 250
 //! of them a second, from those who were ready before, or who are woken and had more than their
-//! share of late. So such computations [`breathe`] between their pieces.
+//! share of late. So such computations [`yield_point`] between their pieces.
 //!
 //! Cores that are asked together are kept on processors of their own ([`keep`]) where there are just
 //! enough of them. Left to itself the system wakes two of them on the same one now and then, as it
@@ -27,7 +27,7 @@
 //! nothing is reported.
 
 use nodedb_types::yield_point;
-pub use nodedb_types::yield_point::breathe;
+pub use nodedb_types::yield_point::yield_point;
 
 /// Time slice of a prompt thread, nanoseconds: the least that Linux takes (EEVDF, from 6.12 on).
 const PROMPT_SLICE_NS: u64 = 100_000;

@@ -15,7 +15,7 @@ use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::datatypes::Int32Type;
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::expression::{BatchExpression, Input};
-use nodedb_bridge::key_operation::{PlacedProgram, Program, ProgramRows, Run, Stop};
+use nodedb_bridge::key_operation::{KeyOperation, KeyRows, PlacedOperation, Run, Stop};
 use nodedb_bridge::op::{EngineOp, ordered};
 use nodedb_bridge::plan::{Order, Output, OutputColumn, SetExpr, SetQuery, Source};
 use nodedb_bridge::request::Op;
@@ -67,8 +67,8 @@ impl BatchExpression for Expired {
 #[derive(Debug)]
 struct Collect(Box<[u8]>);
 
-impl Program for Collect {
-    fn run(&self, rows: &mut dyn ProgramRows) -> Result<Box<[u8]>, Stop> {
+impl KeyOperation for Collect {
+    fn run(&self, rows: &mut dyn KeyRows) -> Result<Box<[u8]>, Stop> {
         let Collect(key) = self;
         if rows.get(0, key)?.is_some_and(|row| row.is_expired) {
             rows.put(0, key, None)?;
@@ -83,7 +83,7 @@ pub trait KeyTables: Sync {
     fn tables(&self, catalog: &Snapshot, collection: &Collection) -> Option<Arc<[CollectionId]>>;
 
     /// The operation that deletes an expired key, given the key bytes of its row.
-    fn deletion(&self, key: &[u8]) -> Result<Arc<dyn Program>>;
+    fn deletion(&self, key: &[u8]) -> Result<Arc<dyn KeyOperation>>;
 
     /// Deletes the items of keys that no longer exist.
     fn delete_items<'a>(
@@ -153,12 +153,12 @@ async fn collect(
         None => [collection.id].into(),
     };
     let program = |(shard, key): &(ShardId, Box<[u8]>)| {
-        let program: Arc<dyn Program> = match &others {
+        let program: Arc<dyn KeyOperation> = match &others {
             Some(_) => keys.deletion(key)?,
             None => Arc::new(Collect(key.clone())),
         };
         let shard = *shard;
-        Ok::<_, Failure>(PlacedProgram { shard, program })
+        Ok::<_, Failure>(PlacedOperation { shard, program })
     };
     let mut locked = HashSet::new();
     while !worker.node.shutdown.has_begun() && locked.len() < EXPIRY_SKIPPED_MAX {
@@ -197,7 +197,7 @@ async fn run_on(
     worker: &Worker,
     core: CoreId,
     collections: &Arc<[CollectionId]>,
-    programs: Vec<PlacedProgram>,
+    programs: Vec<PlacedOperation>,
 ) -> Result<()> {
     let statement = worker.system_statement(worker.node.clock.now());
     let run = Op::Run(Run {

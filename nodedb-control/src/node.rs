@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use nodedb_bridge::account::{MemoryAccount, MemoryPool};
 use nodedb_bridge::clock::{Clock, SnapshotSlot};
 use nodedb_bridge::offload::Offload;
-use nodedb_bridge::plan::Within;
+use nodedb_bridge::plan::TransactionRef;
 use nodedb_bridge::port::{Backups, StreamReader};
 use nodedb_bridge::request::Statement;
 use nodedb_query::catalog::{Files, SessionInfo, Sessions, Signal};
@@ -22,7 +22,7 @@ use nodedb_types::{
 use crate::catalog::job::Jobs;
 use crate::catalog::{Published, audit, stream_history};
 use crate::dispatch::Dispatcher;
-use crate::execute::cancel::Limits;
+use crate::execute::cancel::Deadline;
 use crate::runtime::Runtime;
 use crate::session::activity::Logging;
 use crate::session::plans::PlanCache;
@@ -36,7 +36,7 @@ use crate::write::batch::Batches;
 
 /// What is fixed for the life of a node.
 #[derive(Clone)]
-pub struct Facts {
+pub struct NodeConfig {
     pub cores: u16,
     pub shards: u16,
     /// Seed of the hash that places keys on shards.
@@ -54,7 +54,7 @@ pub struct Facts {
 
 /// Shared by all workers.
 pub struct Node {
-    pub facts: Facts,
+    pub facts: NodeConfig,
     /// Of which statements hold theirs.
     pub memory: Arc<MemoryPool>,
     /// The part of it that sessions may keep between their statements.
@@ -102,7 +102,7 @@ pub struct Counters {
     pub retries: AtomicU64,
     pub connections: AtomicU64,
     /// 1 when a core is read-only until restart.
-    pub latched: AtomicU64,
+    pub read_only: AtomicU64,
     /// Cores that refuse writes because the disk is full.
     pub disk_full: AtomicU64,
 }
@@ -114,7 +114,7 @@ impl Counters {
 
     /// Why the node refuses writes; `None` when it accepts them.
     pub fn refuses_writes(&self) -> Option<&'static str> {
-        if self.latched.load(Ordering::Relaxed) > 0 {
+        if self.read_only.load(Ordering::Relaxed) > 0 {
             Some("read-only until restart: a write to the disk failed")
         } else if self.disk_full.load(Ordering::Relaxed) > 0 {
             Some("the disk is full: writes fail until there is space")
@@ -126,7 +126,7 @@ impl Counters {
 
 impl Node {
     pub fn new(
-        facts: Facts,
+        facts: NodeConfig,
         clock: Arc<Clock>,
         executor: Option<nodedb_query::Executor>,
         fatal: Box<dyn Fn(&Failure) + Send + Sync>,
@@ -224,7 +224,7 @@ impl Worker {
             trace: self.trace(),
             deadline_ns: None,
             snapshot,
-            pins: [].into(),
+            schema_versions: [].into(),
             account: self.node.account(),
             within: None,
         })
@@ -234,9 +234,9 @@ impl Worker {
         &self,
         session: SessionId,
         snapshot: CommitTs,
-        limits: &Limits,
-        pins: Arc<[(CollectionId, SchemaVersion)]>,
-        within: Option<Arc<Within>>,
+        limits: &Deadline,
+        schema_versions: Arc<[(CollectionId, SchemaVersion)]>,
+        within: Option<Arc<TransactionRef>>,
     ) -> Arc<Statement> {
         Arc::new(Statement {
             session,
@@ -244,7 +244,7 @@ impl Worker {
             trace: self.trace(),
             deadline_ns: limits.deadline_ns,
             snapshot,
-            pins,
+            schema_versions,
             account: limits.account(&self.node),
             within,
         })

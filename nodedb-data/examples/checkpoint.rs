@@ -119,7 +119,7 @@ impl Node {
             trace: TraceId(1),
             deadline_ns: None,
             snapshot: self.clock.now(),
-            pins: [].into(),
+            schema_versions: [].into(),
             account: Arc::new(MemoryAccount::new(64 << 20)),
             within: None,
         });

@@ -6,12 +6,12 @@ mod tree;
 use std::sync::Arc;
 
 use nodedb_bridge::op::EngineOp;
-use nodedb_bridge::plan::{Direction, LeafReport, Order, Output, SetExpr, SetQuery, Source};
+use nodedb_bridge::plan::{Direction, Order, Output, ScanReport, SetExpr, SetQuery, Source};
 use nodedb_types::{Collection, Index, IndexId, Result};
 
 use crate::catalog::Catalog;
 use crate::plan::{GetPlan, Plan, SetPlan, WritePlan, WriteSource};
-use crate::{LeafRun, Outline};
+use crate::{Outline, ScanRun};
 
 /// What a run of the plan has shown.
 #[derive(Debug, Default, Clone)]
@@ -20,7 +20,7 @@ pub struct Analyzed {
     pub rows: u64,
     pub elapsed_ns: u64,
     /// What each core did for each leaf.
-    pub runs: Vec<LeafRun>,
+    pub runs: Vec<ScanRun>,
 }
 
 /// The lines of `EXPLAIN`, or of `EXPLAIN ANALYZE` when the plan was run. `outline`: of its
@@ -119,7 +119,7 @@ impl Lines<'_> {
         self.limits(plan.limit, plan.offset, depth);
         // What a write read was read by its own rules, and was not watched.
         let watched = self.analyzed.filter(|run| !run.runs.is_empty());
-        let runs: Option<Vec<&LeafRun>> = watched.map(|run| run.runs.iter().collect());
+        let runs: Option<Vec<&ScanRun>> = watched.map(|run| run.runs.iter().collect());
         self.query(&plan.collection, &plan.query, runs.as_deref(), depth);
     }
 
@@ -137,7 +137,7 @@ impl Lines<'_> {
         &mut self,
         collection: &Collection,
         query: &SetQuery,
-        runs: Option<&[&LeafRun]>,
+        runs: Option<&[&ScanRun]>,
         depth: usize,
     ) {
         // What was looked at would tell how many rows policies hide.
@@ -174,7 +174,7 @@ impl Lines<'_> {
                 Source::Expression(e) => format!("{e:?} by rows"),
             };
             if let Some(runs) = runs {
-                let of = |r: &LeafReport| r.sources.get(i).map_or((0, 0), |s| (s.rows, s.blocks));
+                let of = |r: &ScanReport| r.sources.get(i).map_or((0, 0), |s| (s.rows, s.blocks));
                 let total = runs.iter().map(|run| of(&run.report));
                 let (rows, blocks) = total.fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1));
                 line.push_str(&format!(" (rows={rows} blocks={blocks})"));
@@ -187,7 +187,7 @@ impl Lines<'_> {
     }
 
     /// What one core did.
-    fn core(&mut self, report: &LeafReport, depth: usize) {
+    fn core(&mut self, report: &ScanReport, depth: usize) {
         let mut line = format!("Core {}:", report.core);
         if let Some(rows) = report.set_rows {
             line.push_str(&format!(" set of {rows} rows,"));

@@ -4,7 +4,7 @@
 //! A parsed statement is [`bind`]-ed against a [`catalog::Catalog`] snapshot into a [`Bound`]
 //! statement with typed parameters and result columns. [`Bound::instantiate`] fills in parameters and
 //! gives a [`plan::Plan`]: rows by key, a set query, a write, or a relational plan that
-//! [`Executor`] runs over [`Leaves`]. Control parses, dispatches and merges; cores evaluate the
+//! [`Executor`] runs over [`Scans`]. Control parses, dispatches and merges; cores evaluate the
 //! expressions that they are handed through the traits of the bridge.
 //!
 //! Deliberately absent: sessions, the wire, DDL and transactions (control), storage and indexes
@@ -35,8 +35,8 @@ pub use bind::{
 };
 pub use bind::{Resolution, policy_resolutions, view_resolutions};
 pub use executor::{
-    Executor, ExecutorConfig, LeafItem, LeafRun, LeafStream, Leaves, Outline, RelationalPlan,
-    Reports, RowStream, RunContext, TemporaryFiles, TemporaryFilesConfig, run_inline,
+    Executor, ExecutorConfig, Outline, RelationalPlan, Reports, RowStream, RunContext, ScanItem,
+    ScanRun, ScanStream, Scans, TemporaryFiles, TemporaryFilesConfig, run_inline,
 };
 pub use explain::{Analyzed, explain};
 pub use expr::types::casts_on_assignment;

@@ -34,7 +34,7 @@ use crate::plan::{
 use crate::rel::{AggregateKind, ColumnId, Extra, Rel, Scan, SortKey};
 
 pub(crate) use key_read::{FixedKey, KeyRead};
-pub(crate) use scan::{Leaf, LeafPlan, plan_leaf};
+pub(crate) use scan::{Leaf, ScanPlan, plan_leaf};
 pub(crate) use source::Sources;
 
 /// The plan of a query, parameters filled in.
@@ -338,7 +338,7 @@ fn short_path(query: &Query, chain: Chain, given: &Given<'_>) -> Result<Option<P
     let Some(leaf) = plan_leaf(&chain, &shown)? else {
         return Ok(None);
     };
-    let LeafPlan {
+    let ScanPlan {
         query,
         merge,
         expressions,

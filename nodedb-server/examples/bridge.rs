@@ -25,7 +25,7 @@ use nodedb_bridge::plan::GetRow;
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_bridge::wiring::{self, Depths};
 use nodedb_control::catalog::{boot, system};
-use nodedb_control::node::{Facts, Node, Worker};
+use nodedb_control::node::{Node, NodeConfig, Worker};
 use nodedb_control::worker::pool::{self, PoolConfig};
 use nodedb_data::core::run::{CoreThread, IoChoice, ThreadConfig};
 use nodedb_data::core::{CoreConfig, Covered, NodeLatch, Shared};
@@ -123,7 +123,7 @@ fn measure(dir: &Path, spins: bool, length: Duration, outstanding: usize) -> Res
     .map_err(system)?;
     rx.recv()
         .map_err(|_| Failure::internal("the core ended before it began"))?;
-    let facts = Facts {
+    let facts = NodeConfig {
         cores: 1,
         shards: SHARDS,
         key_seed: 0,

@@ -16,7 +16,7 @@ use nodedb_bridge::offload::Offload;
 use nodedb_bridge::port::{EventLog, OpenEventLog};
 use nodedb_bridge::wiring::{self, CoreEnds, Depths, WorkerEnds};
 use nodedb_control::catalog::boot;
-use nodedb_control::node::Facts;
+use nodedb_control::node::NodeConfig;
 use nodedb_control::session::retention;
 use nodedb_control::worker::pool::{self, Pool, PoolConfig, Threads};
 use nodedb_data::backup::make::Source;
@@ -335,10 +335,10 @@ pub(crate) fn random_word() -> Result<u64> {
     nodedb_control::random::random().map(u64::from_le_bytes)
 }
 
-fn facts(config: &Config, shards: u16, key_seed: u64, layout: &Layout) -> Facts {
+fn facts(config: &Config, shards: u16, key_seed: u64, layout: &Layout) -> NodeConfig {
     // A quarter of the node's memory is the most that one statement may hold.
     let memory = usize::try_from(memory::of_node(config) / 4).unwrap_or(usize::MAX);
-    Facts {
+    NodeConfig {
         cores: layout.cores,
         shards,
         key_seed,

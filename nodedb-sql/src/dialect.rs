@@ -41,15 +41,15 @@ const SIGN_PRECEDENCE: u8 = 125;
 
 /// The dialect that statements are parsed with.
 #[derive(Debug)]
-pub struct NodeDialect(Option<Box<Backtracking>>);
+pub struct NodeDialect(Option<Box<Backtracking>>, pub(crate) Vec<Expr>);
 
 /// For the tokenizer, and for tokens that have been parsed before.
-pub const DIALECT: NodeDialect = NodeDialect(None);
+pub const DIALECT: &NodeDialect = &NodeDialect(None, Vec::new());
 
 impl NodeDialect {
     /// For one parser over so many tokens.
     pub(super) fn limited(tokens: usize) -> NodeDialect {
-        NodeDialect(Some(Box::new(Backtracking::new(tokens))))
+        NodeDialect(Some(Box::new(Backtracking::new(tokens))), Vec::new())
     }
 }
 
@@ -170,6 +170,12 @@ impl Dialect for NodeDialect {
     fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
         if let Some(operand) = self.0.as_ref().and_then(|known| known.operand(parser)) {
             return Some(operand);
+        }
+        if let Token::Placeholder(hole) = &parser.peek_token_ref().token
+            && let Ok(at) = hole.trim_matches(['{', '}']).parse::<usize>()
+        {
+            parser.advance_token();
+            return Some(Ok(self.1[at].clone()));
         }
         let other = self.prec_value(Precedence::PgOther);
         let (op, precedence) = match &parser.peek_token_ref().token {
@@ -296,7 +302,7 @@ mod tests {
                 other => other.to_string(),
             }
         }
-        let parser = Parser::new(&DIALECT);
+        let parser = Parser::new(DIALECT);
         let mut parser = parser.try_with_sql(text).expect(text);
         let e = parser.parse_expr().expect(text);
         assert_eq!(parser.peek_token_ref().token, Token::EOF, "{text}");
@@ -346,7 +352,7 @@ mod tests {
             "a IS NULL IS NULL",
             "a IN (1) IN (true)",
         ] {
-            let parser = Parser::new(&DIALECT);
+            let parser = Parser::new(DIALECT);
             let mut parser = parser.try_with_sql(text).expect(text);
             assert!(parser.parse_expr().is_err(), "{text}");
         }

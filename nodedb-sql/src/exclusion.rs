@@ -164,7 +164,7 @@ mod tests {
 
     fn window(text: &str) -> Option<(Option<Ident>, Option<WindowFrame>)> {
         let tokens = frame_exclusions(tokenize(text).expect(text));
-        let mut parser = Parser::new(&DIALECT).with_tokens_with_locations(tokens);
+        let mut parser = Parser::new(DIALECT).with_tokens_with_locations(tokens);
         let Ok(Expr::Function(call)) = parser.parse_expr() else {
             return None;
         };

@@ -3,6 +3,7 @@
 pub mod arbiter;
 pub mod asof;
 pub mod backtracking;
+pub mod build;
 pub mod dialect;
 pub mod document;
 pub mod exclusion;

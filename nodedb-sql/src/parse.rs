@@ -245,8 +245,8 @@ fn statements(text: &str) -> Result<Vec<Parsed>> {
         }
         let from = starts.byte(first.span.start);
         let statement = parse_one(&mut parser).map_err(|wrong| match wrong {
-            Wrong::Grammar(error) => failure(text, &parser, error),
-            Wrong::Refused(failure) => failure,
+            ParseError::Grammar(error) => failure(text, &parser, error),
+            ParseError::Refused(failure) => failure,
         })?;
         let end = parser.peek_token_ref().clone();
         if !matches!(end.token, Token::SemiColon | Token::EOF) {
@@ -271,6 +271,26 @@ fn statements(text: &str) -> Result<Vec<Parsed>> {
             memory: None,
         });
     }
+}
+
+/// The statement of a template. `trees` fill the holes among its tokens.
+pub(crate) fn built(tokens: Vec<TokenWithSpan>, trees: Vec<ast::Expr>) -> Result<Statement> {
+    budget::scope(|| {
+        let tokens = respell(tokens);
+        let mut dialect = NodeDialect::limited(tokens.len());
+        dialect.1 = trees;
+        let mut parser = Parser::new(&dialect)
+            .with_recursion_limit(PARSER_RECURSION_MAX)
+            .with_tokens_with_locations(tokens);
+        let statement = parse_one(&mut parser).map_err(|error| match error {
+            ParseError::Grammar(error) => failure("", &parser, error),
+            ParseError::Refused(failure) => failure,
+        })?;
+        match &parser.peek_token_ref().token {
+            Token::EOF => Ok(statement),
+            _ => Err(near("", parser.peek_token_ref())),
+        }
+    })
 }
 
 /// 42601 for a word that touches a number: `10k` would otherwise be read as `10 AS k`. A reserved word is no alias,
@@ -362,19 +382,19 @@ pub fn expression(text: &str) -> Result<ast::Expr> {
 }
 
 /// Why a statement was not understood.
-pub(super) enum Wrong {
+pub(super) enum ParseError {
     Grammar(ParserError),
     /// It was understood, and is not supported.
     Refused(Failure),
 }
 
-impl From<ParserError> for Wrong {
-    fn from(error: ParserError) -> Wrong {
-        Wrong::Grammar(error)
+impl From<ParserError> for ParseError {
+    fn from(error: ParserError) -> ParseError {
+        ParseError::Grammar(error)
     }
 }
 
-pub(super) type Understood<T> = std::result::Result<T, Wrong>;
+pub(super) type ParseResult<T> = std::result::Result<T, ParseError>;
 
 /// True when the next tokens are these unquoted words; they are consumed then.
 pub(super) fn words(parser: &mut Parser, wanted: &[&str]) -> bool {
@@ -389,7 +409,7 @@ pub(super) fn words(parser: &mut Parser, wanted: &[&str]) -> bool {
     true
 }
 
-pub(super) fn parse_one(parser: &mut Parser) -> Understood<Statement> {
+pub(super) fn parse_one(parser: &mut Parser) -> ParseResult<Statement> {
     if words(parser, &["create", "change", "stream"]) {
         return create_stream(parser);
     }
@@ -495,7 +515,7 @@ fn into_table(mut statement: ast::Statement) -> ast::Statement {
 }
 
 /// What follows `VACUUM` or `ANALYZE`: options, then tables, each with columns or without.
-fn maintain(parser: &mut Parser, is_vacuum: bool) -> Understood<Statement> {
+fn maintain(parser: &mut Parser, is_vacuum: bool) -> ParseResult<Statement> {
     let mut tables = Vec::new();
     let has_list = parser.consume_token(&Token::LParen);
     if has_list {
@@ -522,7 +542,7 @@ fn maintain(parser: &mut Parser, is_vacuum: bool) -> Understood<Statement> {
     Ok(Statement::Maintain { is_vacuum, tables })
 }
 
-fn create_stream(parser: &mut Parser) -> Understood<Statement> {
+fn create_stream(parser: &mut Parser) -> ParseResult<Statement> {
     let if_not_exists = parser.parse_keywords(&[Keyword::IF, Keyword::NOT, Keyword::EXISTS]);
     let name = parser.parse_identifier()?;
     parser.expect_keyword(Keyword::ON)?;

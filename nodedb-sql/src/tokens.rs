@@ -36,7 +36,7 @@ pub fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError> {
             token
         };
         budget::scan(part.len());
-        let outcome = Tokenizer::new(&DIALECT, part)
+        let outcome = Tokenizer::new(DIALECT, part)
             .tokenize_with_location_into_buf_with_mapper(&mut read, counted);
         let comment = commented(&read);
         let trusted = comment.map_or(read.len(), |(at, _)| at);
@@ -146,7 +146,7 @@ fn commented(tokens: &[TokenWithSpan]) -> Option<(usize, usize)> {
 
 /// The tokens of an operator's text at a place.
 pub(super) fn operators(text: &str, at: Location) -> Vec<TokenWithSpan> {
-    match Tokenizer::new(&DIALECT, text).tokenize_with_location() {
+    match Tokenizer::new(DIALECT, text).tokenize_with_location() {
         Ok(tokens) => tokens
             .into_iter()
             .map(|token| token_moved(token, at))

@@ -6,7 +6,7 @@
 
 pub mod elements;
 pub mod ordered;
-pub mod place;
+pub mod spatial;
 pub mod text;
 pub mod vector;
 
@@ -18,7 +18,7 @@ use nodedb_types::{Result, Value};
 pub enum EngineOp {
     Ordered(ordered::Op),
     Text(text::Op),
-    Place(place::Op),
+    Place(spatial::Op),
     Elements(elements::Op),
 }
 
@@ -39,7 +39,7 @@ impl EngineOp {
 pub enum EngineRank {
     Text(text::Rank),
     Vector(vector::Rank),
-    Place(place::Rank),
+    Place(spatial::Rank),
 }
 
 impl EngineRank {
@@ -48,7 +48,7 @@ impl EngineRank {
         match self {
             EngineRank::Text(rank) => format!("bm25 of {}", rank.query),
             EngineRank::Vector(rank) => format!("nearest by {}", rank.metric.operator()),
-            EngineRank::Place(rank) => format!("nearest to {}", place::shown(&rank.shape)),
+            EngineRank::Place(rank) => format!("nearest to {}", spatial::shown(&rank.shape)),
         }
     }
 }
@@ -119,7 +119,7 @@ pub struct Contract {
 pub static CONTRACTS: &[&Contract] = &[
     &ordered::CONTRACT,
     &text::CONTRACT,
-    &place::CONTRACT,
+    &spatial::CONTRACT,
     &vector::CONTRACT,
     &elements::CONTRACT,
 ];

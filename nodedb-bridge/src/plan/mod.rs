@@ -8,11 +8,11 @@ mod write;
 pub use row_list::{LoadRow, RowList};
 pub use schema_step::SchemaStep;
 pub use set_query::{
-    Direction, Grouping, KeyList, LeafReport, Measure, Operand, Order, Output, OutputColumn,
-    PartialAggregate, RankSpec, SetExpr, SetQuery, Source, SourceReport, TextStatistics,
+    Direction, Grouping, KeyList, Measure, Operand, Order, Output, OutputColumn, PartialAggregate,
+    RankSpec, ScanReport, SetExpr, SetQuery, Source, SourceReport, TextStatistics,
 };
 pub use write::{
-    CommandNumber, Conclude, Decide, Expected, Get, GetRow, LoadRows, Lock, LockRow, LockRows,
-    LockWait, LockWaiting, Locked, OnConflict, Outcome, Prepare, RowAction, RowWrite, StageRows,
-    StagedRow, Undo, Validate, Within, WriteBatch, at_line,
+    CommandNumber, CommitDecision, Expected, Finish, Get, GetRow, LoadRows, Lock, LockRow,
+    LockRows, LockWait, LockWaiting, Locked, OnConflict, Outcome, Prepare, RowAction, RowWrite,
+    StageRows, StagedRow, TransactionRef, Undo, Validate, WriteBatch, at_line,
 };

@@ -262,7 +262,7 @@ impl TextStatistics {
 
 /// What one core did for a set query; sent with the last frame when asked for.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct LeafReport {
+pub struct ScanReport {
     pub core: u16,
     /// In the order of the query's sources.
     pub sources: Vec<SourceReport>,

@@ -85,7 +85,7 @@ pub type CommandNumber = u32;
 
 /// The open transaction that a statement belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Within {
+pub struct TransactionRef {
     pub txn: TxnId,
     pub command: CommandNumber,
     /// Numbers that savepoints and cursors refer to, ascending: what statements with them see is kept.
@@ -253,7 +253,7 @@ pub struct Validate {
 
 /// Makes the decision to commit durable. Sent to the core of the lowest participating shard.
 #[derive(Debug, Clone)]
-pub struct Decide {
+pub struct CommitDecision {
     pub txn: TxnId,
     pub commit_ts: CommitTs,
     pub participants: Arc<[ShardId]>,
@@ -263,7 +263,7 @@ pub struct Decide {
 
 /// Tells a participating core how a transaction ended; it logs that for its shards.
 #[derive(Debug, Clone, Copy)]
-pub struct Conclude {
+pub struct Finish {
     pub txn: TxnId,
     pub outcome: Outcome,
 }

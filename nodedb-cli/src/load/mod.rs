@@ -171,7 +171,7 @@ impl<'a> Loader<'a> {
 
     /// Adds a row, its values in the order of the source's columns.
     pub async fn add(&mut self, row: Vec<Value>) -> Result<()> {
-        schedule::breathe();
+        schedule::yield_point();
         self.pending_bytes += row.iter().map(weight).sum::<usize>();
         self.pending.extend(row);
         self.pending_rows += 1;

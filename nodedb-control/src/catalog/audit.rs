@@ -38,8 +38,8 @@ use super::{Snapshot, store, system};
 use crate::dispatch::collect::{broken_off, unexpected};
 use crate::node::Worker;
 use crate::session::activity::{Activity, cut};
-use crate::session::{Caller, word};
-use crate::transaction::{self, Command, Open};
+use crate::session::{StatementContext, word};
+use crate::transaction::{self, Command, Transaction};
 use crate::{runtime, shutdown};
 use nodedb_sql::statement::transaction::Isolation;
 
@@ -92,7 +92,7 @@ pub fn table() -> Arc<Collection> {
 /// Who runs a statement, and what it says.
 #[derive(Clone)]
 pub struct By {
-    pub caller: Caller,
+    pub caller: StatementContext,
     activity: Arc<Activity>,
     statement: Arc<str>,
     executed_us: i64,
@@ -100,7 +100,7 @@ pub struct By {
 
 impl By {
     /// `activity`: of the caller's session, which runs the statement.
-    pub fn new(caller: Caller, activity: &Arc<Activity>) -> By {
+    pub fn new(caller: StatementContext, activity: &Arc<Activity>) -> By {
         let present = activity.present();
         By {
             caller,
@@ -164,14 +164,14 @@ impl By {
     }
 
     /// Writes a row of the catalog in a transaction of its own, with the log's row.
-    pub async fn write_alone(
+    pub async fn autocommit(
         &self,
         command: &str,
         object: &str,
         collection: CollectionId,
         row: RowWrite,
     ) -> Result<()> {
-        let open = Open::new(&self.caller.worker, Isolation::ReadCommitted);
+        let open = Transaction::new(&self.caller.worker, Isolation::ReadCommitted);
         let within = open.command(self.caller.patience);
         let write = async {
             transaction::write_system(&self.caller, &within, collection, vec![row]).await?;
@@ -189,7 +189,7 @@ impl By {
 
 /// Adds the row of a statement that has changed rows of a table which asks for it.
 pub async fn written(
-    caller: &Caller,
+    caller: &StatementContext,
     within: &Command,
     table: &Collection,
     command: plan::Command,

@@ -28,7 +28,7 @@ use tokio::sync::watch;
 use super::pending::{Change, Pending};
 use super::system::{self, STREAM_HISTORY};
 use super::{Snapshot, boot, store};
-use crate::ddl::change::{Changer, emit_step, everywhere};
+use crate::ddl::change::{DdlContext, emit_step, everywhere};
 use crate::node::{Node, Worker};
 
 /// Columns of `sys.stream_history`. The key is the stream's id times 2^32 plus the entry's number.
@@ -92,18 +92,18 @@ fn key(stream: StreamId, number: u32) -> Value {
 /// Gives the streams of collection `old` an event, and moves them to `new` if that is another
 /// collection. The transaction has locked the table exclusively.
 pub(crate) async fn record(
-    changer: &Changer,
+    ddl: &DdlContext,
     old: CollectionId,
     new: CollectionId,
     event: TableEvent,
 ) -> Result<()> {
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let retention_bytes = catalog.streams_of(old).map(|s| s.retention_bytes).max();
     if new != old && retention_bytes.is_some() {
         // This also waits until earlier commits to the old collection have been emitted.
-        everywhere(changer.worker(), &emit_step(new, retention_bytes)).await?;
+        everywhere(ddl.worker(), &emit_step(new, retention_bytes)).await?;
     }
-    let pending = changer.command.open.schema.stream_events();
+    let pending = ddl.command.open.schema.stream_events();
     for stream in catalog.streams_of(old) {
         let stream = Arc::new(Stream {
             collection: new,
@@ -111,14 +111,14 @@ pub(crate) async fn record(
         });
         if new != old {
             let row = store::row_replace(system::STREAMS, &system::stream_row(&stream))?;
-            changer.write(system::STREAMS, vec![row]).await?;
+            ddl.write(system::STREAMS, vec![row]).await?;
         }
         let earlier = pending.iter().find(|p| p.stream.id == stream.id);
         let recorded = match earlier {
-            Some(earlier) => extend(changer, earlier, stream, event).await?,
-            None => append(changer, old, stream, event).await?,
+            Some(earlier) => extend(ddl, earlier, stream, event).await?,
+            None => append(ddl, old, stream, event).await?,
         };
-        changer.note(Change::Stream(recorded));
+        ddl.note(Change::Stream(recorded));
     }
     Ok(())
 }
@@ -126,12 +126,12 @@ pub(crate) async fn record(
 /// Writes the entry for the transaction's first change of the table, and deletes the oldest one
 /// if there are too many.
 async fn append(
-    changer: &Changer,
+    ddl: &DdlContext,
     table: CollectionId,
     stream: Arc<Stream>,
     event: TableEvent,
 ) -> Result<PendingEvent> {
-    let published = changer.worker().node.catalog.load();
+    let published = ddl.worker().node.catalog.load();
     let table = published.collection_by_id(table);
     let table = table.ok_or_else(|| Failure::internal("a change stream without its table"))?;
     let history = published.history(stream.id);
@@ -145,14 +145,14 @@ async fn append(
     for entry in &history[..surplus(&history)] {
         rows.push(store::row_delete(&key(pending.stream.id, entry.number))?);
     }
-    changer.write(STREAM_HISTORY, rows).await?;
+    ddl.write(STREAM_HISTORY, rows).await?;
     Ok(pending)
 }
 
 /// Merges a further change into the transaction's entry. It remains a `truncate` only if all
 /// changes are.
 async fn extend(
-    changer: &Changer,
+    ddl: &DdlContext,
     earlier: &PendingEvent,
     stream: Arc<Stream>,
     event: TableEvent,
@@ -164,7 +164,7 @@ async fn extend(
     if event != pending.event {
         pending.event = TableEvent::Reset;
         let row = store::row_replace(STREAM_HISTORY, &row(&pending)?)?;
-        changer.write(STREAM_HISTORY, vec![row]).await?;
+        ddl.write(STREAM_HISTORY, vec![row]).await?;
     }
     Ok(pending)
 }

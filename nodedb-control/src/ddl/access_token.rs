@@ -10,7 +10,7 @@ use nodedb_types::role::Role;
 use nodedb_types::{Failure, Result, SqlState};
 use serde_json::{Value as Json, json};
 
-use super::change::{Changer, Outcome, duplicate, missing};
+use super::change::{DdlContext, Outcome, duplicate, missing};
 use super::role::{held, write};
 use super::stop::Stop;
 use crate::random::random;
@@ -67,9 +67,9 @@ fn expiry(now: i64, valid_for: Interval, zone: &TimeZone) -> Result<i64> {
 
 /// Fails with 42501 unless this role has logged in, or the session's is a superuser: who has a token of a role can do
 /// everything that the role can, for as long as the token is valid.
-fn check_permitted(changer: &Changer, role: &Role) -> Result<()> {
-    let user = &*changer.caller.info.session_user;
-    match *role.name == *user || changer.who().is_superuser {
+fn check_permitted(ddl: &DdlContext, role: &Role) -> Result<()> {
+    let user = &*ddl.caller.info.session_user;
+    match *role.name == *user || ddl.who().is_superuser {
         true => Ok(()),
         false => Err(Failure::new(
             SqlState::InsufficientPrivilege,
@@ -80,14 +80,14 @@ fn check_permitted(changer: &Changer, role: &Role) -> Result<()> {
 
 /// Gives the text of the new token, which is kept nowhere.
 pub async fn create(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: String,
     role: &str,
     valid_for: Interval,
     stop: &mut Stop,
 ) -> Result<String> {
-    let may = |role: &Role| check_permitted(changer, role);
-    let mut role = held(changer, role, may, stop).await?;
+    let may = |role: &Role| check_permitted(ddl, role);
+    let mut role = held(ddl, role, may, stop).await?;
     if role.tokens.iter().any(|token| token.name == name) {
         return Err(duplicate(SqlState::DuplicateObject, "token", &name));
     }
@@ -96,8 +96,8 @@ pub async fn create(
         let hint = "DROP TOKEN removes those that are not needed any more.";
         return Err(Failure::new(SqlState::ProgramLimitExceeded, message).with_hint(hint));
     }
-    let created = now_us(&changer.worker().node.clock);
-    let valid_until = expiry(created, valid_for, &changer.caller.info.time_zone)?;
+    let created = now_us(&ddl.worker().node.clock);
+    let valid_until = expiry(created, valid_for, &ddl.caller.info.time_zone)?;
     let text = access_token::new_text(role.id, random()?);
     role.tokens.push(AccessToken {
         name,
@@ -105,30 +105,30 @@ pub async fn create(
         created,
         valid_until,
     });
-    write(changer, role).await?;
+    write(ddl, role).await?;
     Ok(text)
 }
 
 pub async fn drop_token(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &str,
     role: &str,
     if_exists: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let may = |role: &Role| check_permitted(changer, role);
-    let mut role = match held(changer, role, may, stop).await {
+    let may = |role: &Role| check_permitted(ddl, role);
+    let mut role = match held(ddl, role, may, stop).await {
         Err(failure) if failure.code() == SqlState::UndefinedObject => {
             return missing(SqlState::UndefinedObject, "role", role, if_exists);
         }
         held => held?,
     };
-    check_permitted(changer, &role)?;
+    check_permitted(ddl, &role)?;
     let Some(at) = role.tokens.iter().position(|token| token.name == name) else {
         return missing(SqlState::UndefinedObject, "token", name, if_exists);
     };
     role.tokens.remove(at);
-    write(changer, role).await?;
+    write(ddl, role).await?;
     Ok(Outcome::Done)
 }
 

@@ -36,7 +36,7 @@ use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, boot, store, stream_history, system};
 use crate::dispatch::collect::{broken_off, unexpected};
 use crate::node::Worker;
-use crate::session::Caller;
+use crate::session::StatementContext;
 use crate::transaction::locks::table;
 use crate::transaction::{self, Command};
 
@@ -104,12 +104,12 @@ pub(crate) async fn everywhere(worker: &Worker, step: &SchemaStep) -> Result<()>
 }
 
 /// Who changes the schema.
-pub struct Changer {
-    pub caller: Caller,
+pub struct DdlContext {
+    pub caller: StatementContext,
     pub command: Command,
 }
 
-impl Changer {
+impl DdlContext {
     pub(crate) fn worker(&self) -> &Rc<Worker> {
         &self.caller.worker
     }
@@ -120,7 +120,7 @@ impl Changer {
     }
 
     /// Reads what is committed by now, and what the transaction has written.
-    pub(super) fn reader(&self) -> Caller {
+    pub(super) fn reader(&self) -> StatementContext {
         let mut caller = self.caller.clone();
         caller.command = Some(self.command.again().at_newest());
         caller
@@ -171,7 +171,7 @@ impl Changer {
 
     /// Takes from a collection the foreign keys that refer to another.
     async fn unrefer(&self, of: CollectionId, to: CollectionId, stop: &mut Stop) -> Result<()> {
-        let Some(of) = self.have(of, stop).await? else {
+        let Some(of) = self.lock_exclusive(of, stop).await? else {
             return Ok(());
         };
         let mut changed = Collection::clone(&of);
@@ -205,7 +205,7 @@ impl Changer {
 
     /// Has a collection alone until the transaction ends, as others have left it; `None` when they have
     /// dropped it.
-    pub(super) async fn have(
+    pub(super) async fn lock_exclusive(
         &self,
         id: CollectionId,
         stop: &mut Stop,
@@ -231,7 +231,7 @@ impl Changer {
             // Nobody waits for whom the table is none of their business.
             may(found)?;
             let found = found.id;
-            let had = self.have(found, stop).await?;
+            let had = self.lock_exclusive(found, stop).await?;
             match (had, self.catalog().collection(name)) {
                 (Some(table), _) if table.name == *name => {
                     may(&table)?;
@@ -254,7 +254,7 @@ impl Changer {
 
 /// `collection` without its id, which is drawn here. `indexes`: its unique ones, whose ids are drawn, too.
 pub async fn create_collection(
-    changer: &Changer,
+    ddl: &DdlContext,
     mut collection: Collection,
     indexes: Vec<Index>,
     if_not_exists: bool,
@@ -262,30 +262,30 @@ pub async fn create_collection(
 ) -> Result<Outcome> {
     key_value::check_constraints(&collection, indexes.iter())?;
     let name = &collection.name;
-    if changer.catalog().has_relation(name) {
+    if ddl.catalog().has_relation(name) {
         let failure = duplicate(SqlState::DuplicateTable, "relation", name);
         return exists(failure, if_not_exists);
     }
-    match changer.name(collection.relation_names(), stop).await {
+    match ddl.name(collection.relation_names(), stop).await {
         Err(failure) if failure.code() == SqlState::DuplicateTable => {
             return exists(failure, if_not_exists);
         }
         named => named?,
     }
     for index in &indexes {
-        changer.name(vec![index.name.clone()], stop).await?;
+        ddl.name(vec![index.name.clone()], stop).await?;
     }
     // Nobody drops what its foreign keys refer to, and whoever deletes rows there has to know of the new ones
     // from now on.
     let referred: BTreeSet<_> = collection.references.iter().map(|r| r.to).collect();
     for id in referred.into_iter().filter(|id| *id != collection.id) {
-        let to = changer.have(id, stop).await?.ok_or_else(dropped)?;
+        let to = ddl.lock_exclusive(id, stop).await?.ok_or_else(dropped)?;
         key_value::check_referred(&to)?;
         for reference in collection.references.iter().filter(|r| r.to == id) {
-            changer.may_refer(&to, &reference.to_columns)?;
+            ddl.may_refer(&to, &reference.to_columns)?;
         }
     }
-    let worker = changer.worker();
+    let worker = ddl.worker();
     let _lock = stop.unless(worker.node.changes.lock()).await?;
     let first = CollectionId::FIRST_USER.0;
     let own = collection.id;
@@ -293,18 +293,18 @@ pub async fn create_collection(
     let to_itself = collection.references.iter_mut().filter(|r| r.to == own);
     to_itself.for_each(|reference| reference.to = collection.id);
     let collection = Arc::new(collection);
-    changer.note(Change::MakeCollection(collection.clone()));
+    ddl.note(Change::MakeCollection(collection.clone()));
     everywhere(worker, &SchemaStep::CreateCollection(collection.clone())).await?;
     let row = system::collection_row(&collection)?;
     let row = store::row_write(system::COLLECTIONS, &row)?;
-    changer.write(system::COLLECTIONS, vec![row]).await?;
+    ddl.write(system::COLLECTIONS, vec![row]).await?;
     for mut index in indexes {
         index.collection = collection.id;
-        let job = index_job(&changer.caller, &index);
-        let built = draw_and_build(changer, &collection, index, &job, stop).await;
+        let job = index_job(&ddl.caller, &index);
+        let built = draw_and_build(ddl, &collection, index, &job, stop).await;
         job.finish(built.as_ref().map(|_| ()));
         let row = store::row_write(system::INDEXES, &system::index_row(&built?)?)?;
-        changer.write(system::INDEXES, vec![row]).await?;
+        ddl.write(system::INDEXES, vec![row]).await?;
     }
     Ok(Outcome::Done)
 }
@@ -347,11 +347,11 @@ pub(super) fn needed(what: &str, by: &str) -> Failure {
 }
 
 /// Has tables alone that are to be dropped together, and drops the foreign keys between them.
-pub async fn begin_drop(changer: &Changer, names: &[RelationName], stop: &mut Stop) -> Result<()> {
+pub async fn begin_drop(ddl: &DdlContext, names: &[RelationName], stop: &mut Stop) -> Result<()> {
     let mut tables = Vec::new();
     for name in names {
-        let may = |_: &Collection| changer.may_drop(name);
-        match changer.table(name, may, stop).await {
+        let may = |_: &Collection| ddl.may_drop(name);
+        match ddl.table(name, may, stop).await {
             // Whoever drops it says so.
             Err(failure) if failure.code() == SqlState::UndefinedTable => {}
             table => tables.push(table?.id),
@@ -359,22 +359,22 @@ pub async fn begin_drop(changer: &Changer, names: &[RelationName], stop: &mut St
     }
     for to in &tables {
         for of in tables.iter().filter(|of| *of != to) {
-            changer.unrefer(*of, *to, stop).await?;
+            ddl.unrefer(*of, *to, stop).await?;
         }
     }
     Ok(())
 }
 
 async fn drop_collection(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &RelationName,
     if_exists: bool,
     cascade: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let worker = changer.worker();
+    let worker = ddl.worker();
     let lock = stop.unless(worker.node.changes.lock()).await?;
-    let now = changer.catalog();
+    let now = ddl.catalog();
     let Some(collection) = now.collection(name).cloned() else {
         if let Some(other) = now.of_other_kind(name, "table") {
             return Err(other);
@@ -398,13 +398,13 @@ async fn drop_collection(
         return Err(needed(&what, &by));
     }
     drop(lock);
-    let notices = view::drop_readers(changer, name, &what, cascade).await?;
+    let notices = view::drop_readers(ddl, name, &what, cascade).await?;
     for (of, _) in others {
-        changer.unrefer(of.id, collection.id, stop).await?;
+        ddl.unrefer(of.id, collection.id, stop).await?;
     }
     let key = |id: u32| Value::Int8(i64::from(id));
     let id = key(collection.id.0);
-    if changer.delete(system::COLLECTIONS, id).await? == 0 {
+    if ddl.delete(system::COLLECTIONS, id).await? == 0 {
         return missing(SqlState::UndefinedTable, "table", name, if_exists);
     }
     let mut names = collection.relation_names();
@@ -423,29 +423,29 @@ async fn drop_collection(
         }
     }
     for index in indexes {
-        changer.delete(system::INDEXES, key(index.id.0)).await?;
+        ddl.delete(system::INDEXES, key(index.id.0)).await?;
         if let Some(unique) = index.unique {
-            changer.note(Change::DropHidden(unique.entries));
+            ddl.note(Change::DropHidden(unique.entries));
         }
         names.push(index.name);
     }
     // The rows of its streams are left to the next start: streams are made and dropped outside of
     // transactions, which must not wait for this one.
-    changer.unname(names).await?;
-    changer.note(Change::DropCollection(collection.id));
+    ddl.unname(names).await?;
+    ddl.note(Change::DropCollection(collection.id));
     Ok(Outcome::noted(notices))
 }
 
 /// Drops a table that the transaction has alone, with the sequences of its columns.
 pub async fn drop_table(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &RelationName,
     if_exists: bool,
     cascade: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let owned = sequence::drop_owned(changer, name, None, cascade).await?;
-    match drop_collection(changer, name, if_exists, cascade, stop).await? {
+    let owned = sequence::drop_owned(ddl, name, None, cascade).await?;
+    match drop_collection(ddl, name, if_exists, cascade, stop).await? {
         Outcome::Done => Ok(owned),
         Outcome::Noted(mut notices) => {
             if let Outcome::Noted(more) = owned {
@@ -460,60 +460,60 @@ pub async fn drop_table(
 /// `index` without its id, which is drawn here. Rows that are there already are added while writes
 /// go on; the index is public when this returns.
 pub async fn create_index(
-    changer: &Changer,
+    ddl: &DdlContext,
     index: Index,
     if_not_exists: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    if changer.catalog().has_relation(&index.name) {
+    if ddl.catalog().has_relation(&index.name) {
         let failure = duplicate(SqlState::DuplicateTable, "relation", &index.name);
         return exists(failure, if_not_exists);
     }
     if index.unique.is_some() {
-        let alone = changer.have(index.collection, stop).await?;
+        let alone = ddl.lock_exclusive(index.collection, stop).await?;
         alone.ok_or_else(dropped)?;
     } else {
-        changer.hold(index.collection, stop).await?;
+        ddl.hold(index.collection, stop).await?;
     }
-    match changer.name(vec![index.name.clone()], stop).await {
+    match ddl.name(vec![index.name.clone()], stop).await {
         Err(failure) if failure.code() == SqlState::DuplicateTable => {
             return exists(failure, if_not_exists);
         }
         named => named?,
     }
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let collection = catalog.collection_by_id(index.collection);
     let collection = collection.ok_or_else(dropped)?;
     key_value::check_constraints(collection, [&index].into_iter())?;
-    build_index(changer, collection, index, stop).await?;
+    build_index(ddl, collection, index, stop).await?;
     Ok(Outcome::Done)
 }
 
 /// Builds an index whose name is taken already.
 pub(super) async fn build_index(
-    changer: &Changer,
+    ddl: &DdlContext,
     collection: &Collection,
     mut index: Index,
     stop: &mut Stop,
 ) -> Result<()> {
-    let worker = changer.worker();
+    let worker = ddl.worker();
     let _lock = stop.unless(worker.node.changes.lock()).await?;
     index.state = IndexState::WriteOnly;
-    let job = index_job(&changer.caller, &index);
-    let mut built = draw_and_build(changer, collection, index, &job, stop).await;
+    let job = index_job(&ddl.caller, &index);
+    let mut built = draw_and_build(ddl, collection, index, &job, stop).await;
     if let Ok(index) = &built
-        && let Err(failure) = stop.unless(fill(changer, collection, index)).await?
+        && let Err(failure) = stop.unless(fill(ddl, collection, index)).await?
     {
         built = Err(failure);
     }
     job.finish(built.as_ref().map(|_| ()));
     let row = store::row_write(system::INDEXES, &system::index_row(&built?)?)?;
-    changer.write(system::INDEXES, vec![row]).await?;
+    ddl.write(system::INDEXES, vec![row]).await?;
     Ok(())
 }
 
 /// Seen from its first step on: drawing the id waits for what the catalog's core is busy with.
-fn index_job(caller: &Caller, index: &Index) -> Arc<Job> {
+fn index_job(caller: &StatementContext, index: &Index) -> Arc<Job> {
     let node = &caller.worker.node;
     let name = index.name.to_string();
     let (now, cores) = (node.clock.now(), node.facts.cores);
@@ -523,17 +523,17 @@ fn index_job(caller: &Caller, index: &Index) -> Arc<Job> {
 
 /// Gives the index an id and builds it; what a failed build leaves behind goes with the transaction.
 async fn draw_and_build(
-    changer: &Changer,
+    ddl: &DdlContext,
     collection: &Collection,
     mut index: Index,
     job: &Arc<Job>,
     stop: &mut Stop,
 ) -> Result<Index> {
-    let worker = changer.worker();
+    let worker = ddl.worker();
     if let Some(unique) = &mut index.unique {
         let first = CollectionId::FIRST_USER.0;
         unique.entries = CollectionId(boot::next_id(worker, "collection", first).await?);
-        changer.note(Change::MakeHidden(unique.entries));
+        ddl.note(Change::MakeHidden(unique.entries));
     }
     if let Some(entries) = index.entries(collection) {
         everywhere(worker, &SchemaStep::CreateCollection(Arc::new(entries))).await?;
@@ -541,7 +541,7 @@ async fn draw_and_build(
     index.id = IndexId(boot::next_id(worker, "index", 1).await?);
     let mut public = index.clone();
     public.state = IndexState::Public;
-    changer.note(Change::MakeIndex(Arc::new(public)));
+    ddl.note(Change::MakeIndex(Arc::new(public)));
     build(worker, index, job, stop).await
 }
 
@@ -598,14 +598,14 @@ async fn backfill(
 }
 
 pub async fn drop_index(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &RelationName,
     if_exists: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
     // An index that is being built is not there yet.
-    drop(stop.unless(changer.worker().node.changes.lock()).await?);
-    let now = changer.catalog();
+    drop(stop.unless(ddl.worker().node.changes.lock()).await?);
+    let now = ddl.catalog();
     let Some(index) = now.index(name).cloned() else {
         if let Some(other) = now.of_other_kind(name, "index") {
             return Err(other);
@@ -627,15 +627,15 @@ pub async fn drop_index(
     }
     // Open transactions write the entries of a unique one, and hidden columns.
     let held = match index.unique.is_some() || computed::uses(&now, &index) {
-        true => changer.have(index.collection, stop).await.map(drop),
-        false => changer.hold(index.collection, stop).await,
+        true => ddl.lock_exclusive(index.collection, stop).await.map(drop),
+        false => ddl.hold(index.collection, stop).await,
     };
-    if changer.catalog().index(name).map(|now| now.id) != Some(index.id) {
+    if ddl.catalog().index(name).map(|now| now.id) != Some(index.id) {
         // Its table was written anew meanwhile, or is gone.
-        return Box::pin(drop_index(changer, name, if_exists, stop)).await;
+        return Box::pin(drop_index(ddl, name, if_exists, stop)).await;
     }
     held?;
-    match remove_index(changer, &changer.catalog(), &index).await? {
+    match remove_index(ddl, &ddl.catalog(), &index).await? {
         Outcome::Done => Ok(Outcome::Done),
         _ => missing(SqlState::UndefinedObject, "index", name, if_exists),
     }
@@ -643,7 +643,7 @@ pub async fn drop_index(
 
 /// Drops an index that no foreign key needs. Skipped when it has gone meanwhile.
 pub(super) async fn remove_index(
-    changer: &Changer,
+    ddl: &DdlContext,
     now: &Snapshot,
     index: &Index,
 ) -> Result<Outcome> {
@@ -658,15 +658,15 @@ pub(super) async fn remove_index(
         ));
     }
     let id = Value::Int8(i64::from(index.id.0));
-    if changer.delete(system::INDEXES, id).await? == 0 {
+    if ddl.delete(system::INDEXES, id).await? == 0 {
         return missing(SqlState::UndefinedObject, "index", name, true);
     }
-    changer.unname(vec![name.clone()]).await?;
-    changer.note(Change::DropIndex(index.id));
+    ddl.unname(vec![name.clone()]).await?;
+    ddl.note(Change::DropIndex(index.id));
     if let Some(unique) = index.unique {
-        changer.note(Change::DropHidden(unique.entries));
+        ddl.note(Change::DropHidden(unique.entries));
     }
-    computed::forget(changer, index).await?;
+    computed::forget(ddl, index).await?;
     Ok(Outcome::Done)
 }
 
@@ -745,7 +745,7 @@ pub async fn create_stream(
     let row = store::row_write(system::STREAMS, &system::stream_row(&stream))?;
     let object = format!("change stream {}", stream.name);
     let tag = "CREATE CHANGE STREAM";
-    let written = by.write_alone(tag, &object, system::STREAMS, row).await;
+    let written = by.autocommit(tag, &object, system::STREAMS, row).await;
     if let Err(failure) = written {
         let others = now.streams_of(collection.id).map(|s| s.retention_bytes);
         sweep(worker, emit_step(collection.id, others.max())).await;
@@ -772,7 +772,7 @@ pub async fn drop_stream(by: &By, name: &str, if_exists: bool, stop: &mut Stop) 
     let id = Value::Int8(i64::from(stream.id.0));
     let (row, object) = (store::row_delete(&id)?, format!("change stream {name}"));
     let tag = "DROP CHANGE STREAM";
-    by.write_alone(tag, &object, system::STREAMS, row).await?;
+    by.autocommit(tag, &object, system::STREAMS, row).await?;
     let next = now.without_stream(name);
     let others = next.streams_of(stream.collection);
     let retention_bytes = others.map(|s| s.retention_bytes).max();

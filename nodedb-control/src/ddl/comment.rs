@@ -10,7 +10,7 @@ use nodedb_types::{
 use serde_json::{Value as Json, json};
 use sqlparser::ast::ObjectName;
 
-use super::change::{Changer, Outcome};
+use super::change::{DdlContext, Outcome};
 use super::stop::Stop;
 use super::{locks, namespace, sequence};
 use crate::catalog::pending::Change;
@@ -97,34 +97,34 @@ fn absent(catalog: &Snapshot, name: &RelationName, wanted: &str) -> Failure {
     }
 }
 
-pub async fn comment(changer: &Changer, comment: Comment, stop: &mut Stop) -> Result<Outcome> {
+pub async fn comment(ddl: &DdlContext, comment: Comment, stop: &mut Stop) -> Result<Outcome> {
     let text = comment.text;
-    let catalog = changer.catalog();
-    check_may(changer, &catalog, &comment.subject)?;
+    let catalog = ddl.catalog();
+    check_may(ddl, &catalog, &comment.subject)?;
     let relation = |name| catalog.relation(name);
     match &comment.subject {
         Subject::Table(name) => {
             let name = relation(name)?;
-            let collection = held(changer, &name, "table", stop).await?;
-            of_collection(changer, &collection, Described::Object, text).await?;
+            let collection = held(ddl, &name, "table", stop).await?;
+            of_collection(ddl, &collection, Described::Object, text).await?;
         }
-        Subject::Column(name) => column(changer, name, text, stop).await?,
-        Subject::Index(name) => index(changer, &relation(name)?, text, stop).await?,
+        Subject::Column(name) => column(ddl, name, text, stop).await?,
+        Subject::Index(name) => index(ddl, &relation(name)?, text, stop).await?,
         Subject::Constraint { name, table } => {
             let (name, table) = (fold(name)?, relation(table)?);
-            constraint(changer, &name, &table, text, stop).await?;
+            constraint(ddl, &name, &table, text, stop).await?;
         }
-        Subject::View(name) => view(changer, &relation(name)?, None, text, stop).await?,
-        Subject::Schema(name) => namespace::describe(changer, &fold(name)?, text, stop).await?,
+        Subject::View(name) => view(ddl, &relation(name)?, None, text, stop).await?,
+        Subject::Schema(name) => namespace::describe(ddl, &fold(name)?, text, stop).await?,
         Subject::Sequence(name) => {
-            sequence::describe(changer, &relation(name)?, text, stop).await?;
+            sequence::describe(ddl, &relation(name)?, text, stop).await?;
         }
     }
     Ok(Outcome::Done)
 }
 
 /// Fails with 42501 before anything is locked for somebody who may not say anything of it.
-fn check_may(changer: &Changer, catalog: &Snapshot, subject: &Subject) -> Result<()> {
+fn check_may(ddl: &DdlContext, catalog: &Snapshot, subject: &Subject) -> Result<()> {
     let name = match subject {
         Subject::Table(name) | Subject::View(name) | Subject::Index(name) => name.clone(),
         Subject::Sequence(name) | Subject::Constraint { table: name, .. } => name.clone(),
@@ -137,29 +137,29 @@ fn check_may(changer: &Changer, catalog: &Snapshot, subject: &Subject) -> Result
     };
     match name.0.is_empty() {
         true => Ok(()),
-        false => changer.may_drop(&catalog.relation(&name)?),
+        false => ddl.may_drop(&catalog.relation(&name)?),
     }
 }
 
 /// A collection that nobody else changes until the transaction ends.
 pub(super) async fn held(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &RelationName,
     wanted: &str,
     stop: &mut Stop,
 ) -> Result<Arc<Collection>> {
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let found = catalog
         .collection(name)
         .ok_or_else(|| absent(&catalog, name, wanted))?;
-    hold(changer, found.id, stop).await
+    hold(ddl, found.id, stop).await
 }
 
-async fn hold(changer: &Changer, id: CollectionId, stop: &mut Stop) -> Result<Arc<Collection>> {
-    changer.hold(id, stop).await?;
-    changer.take(locks::relation(id), stop).await?;
+async fn hold(ddl: &DdlContext, id: CollectionId, stop: &mut Stop) -> Result<Arc<Collection>> {
+    ddl.hold(id, stop).await?;
+    ddl.take(locks::relation(id), stop).await?;
     // Whoever had it before may have changed it.
-    let now = changer.catalog().collection_by_id(id).cloned();
+    let now = ddl.catalog().collection_by_id(id).cloned();
     now.ok_or_else(|| {
         let message = "the collection was dropped meanwhile".to_owned();
         undefined(SqlState::UndefinedTable, message)
@@ -167,19 +167,19 @@ async fn hold(changer: &Changer, id: CollectionId, stop: &mut Stop) -> Result<Ar
 }
 
 async fn of_collection(
-    changer: &Changer,
+    ddl: &DdlContext,
     collection: &Collection,
     what: Described,
     text: Option<String>,
 ) -> Result<()> {
-    changer.owns(&collection.access, "table", &collection.name)?;
+    ddl.owns(&collection.access, "table", &collection.name)?;
     let mut changed = collection.clone();
     set(&mut changed.comments, what, text);
-    changer.replace(changed).await
+    ddl.replace(changed).await
 }
 
 async fn column(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &ObjectName,
     text: Option<String>,
     stop: &mut Stop,
@@ -189,63 +189,63 @@ async fn column(
         of.0.pop()
             .filter(|_| !of.0.is_empty())
             .ok_or_else(|| Failure::new(SqlState::SyntaxError, "column name must be qualified"))?;
-    let of = changer.catalog().relation(&of)?;
+    let of = ddl.catalog().relation(&of)?;
     let (_, column) = relation(&ObjectName(vec![column]))?;
-    if changer.catalog().view(&of).is_some() {
-        return view(changer, &of, Some(&column), text, stop).await;
+    if ddl.catalog().view(&of).is_some() {
+        return view(ddl, &of, Some(&column), text, stop).await;
     }
-    let collection = held(changer, &of, "table, view, or collection", stop).await?;
+    let collection = held(ddl, &of, "table, view, or collection", stop).await?;
     let at = super::table::columns::require(&collection, &column)?;
-    of_collection(changer, &collection, Described::Column(at), text).await
+    of_collection(ddl, &collection, Described::Column(at), text).await
 }
 
 async fn index(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &RelationName,
     text: Option<String>,
     stop: &mut Stop,
 ) -> Result<()> {
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let mut keyed = catalog.all_collections().filter(|c| c.has_primary_key());
     if let Some(of) = keyed.find(|c| c.name.beside(c.key_name()) == *name) {
-        let collection = hold(changer, of.id, stop).await?;
-        return of_collection(changer, &collection, Described::KeyIndex, text).await;
+        let collection = hold(ddl, of.id, stop).await?;
+        return of_collection(ddl, &collection, Described::KeyIndex, text).await;
     }
     let index = catalog
         .index(name)
         .ok_or_else(|| absent(&catalog, name, "index"))?;
-    hold(changer, index.collection, stop).await?;
-    of_index(changer, name, Described::Object, text).await
+    hold(ddl, index.collection, stop).await?;
+    of_index(ddl, name, Described::Object, text).await
 }
 
 /// The collection of the index is held.
 async fn of_index(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &RelationName,
     what: Described,
     text: Option<String>,
 ) -> Result<()> {
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let index = catalog
         .index(name)
         .ok_or_else(|| absent(&catalog, name, "index"))?;
-    changer.may_drop(name)?;
+    ddl.may_drop(name)?;
     let mut changed = Index::clone(index);
     set(&mut changed.comments, what, text);
     let row = store::row_replace(system::INDEXES, &system::index_row(&changed)?)?;
-    changer.write(system::INDEXES, vec![row]).await?;
-    changer.note(Change::ChangeIndex(Arc::new(changed)));
+    ddl.write(system::INDEXES, vec![row]).await?;
+    ddl.note(Change::ChangeIndex(Arc::new(changed)));
     Ok(())
 }
 
 async fn constraint(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &str,
     table: &RelationName,
     text: Option<String>,
     stop: &mut Stop,
 ) -> Result<()> {
-    let collection = held(changer, table, "table", stop).await?;
+    let collection = held(ddl, table, "table", stop).await?;
     let checks = collection.checks.iter().map(|check| &check.name);
     let references = collection
         .references
@@ -253,16 +253,16 @@ async fn constraint(
         .map(|reference| &reference.name);
     if checks.chain(references).any(|known| known == name) {
         let what = Described::Constraint(name.to_owned());
-        return of_collection(changer, &collection, what, text).await;
+        return of_collection(ddl, &collection, what, text).await;
     }
     if collection.has_primary_key() && collection.key_name() == name {
-        return of_collection(changer, &collection, Described::Key, text).await;
+        return of_collection(ddl, &collection, Described::Key, text).await;
     }
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let mut unique = catalog.indexes_of(collection.id);
     let is_meant = |i: &Arc<Index>| *i.name == *name && i.unique.is_some_and(|u| u.is_constraint);
     match unique.any(is_meant) {
-        true => of_index(changer, &table.beside(name), Described::Key, text).await,
+        true => of_index(ddl, &table.beside(name), Described::Key, text).await,
         false => Err(undefined(
             SqlState::UndefinedObject,
             format!("constraint \"{name}\" for table \"{table}\" does not exist"),
@@ -272,13 +272,13 @@ async fn constraint(
 
 /// Of a view, or of one of its columns.
 async fn view(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &RelationName,
     column: Option<&str>,
     text: Option<String>,
     stop: &mut Stop,
 ) -> Result<()> {
-    let view = held_view(changer, name, stop).await?;
+    let view = held_view(ddl, name, stop).await?;
     let what = match column {
         None => Described::Object,
         Some(column) => {
@@ -289,15 +289,15 @@ async fn view(
             })?)
         }
     };
-    changer.owns(&view.access, "view", name)?;
+    ddl.owns(&view.access, "view", name)?;
     let mut changed = View::clone(&view);
     set(&mut changed.comments, what, text);
-    replace_view(changer, changed).await
+    replace_view(ddl, changed).await
 }
 
 /// A view that nobody else changes until the transaction ends.
 pub(super) async fn held_view(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &RelationName,
     stop: &mut Stop,
 ) -> Result<Arc<View>> {
@@ -305,18 +305,17 @@ pub(super) async fn held_view(
         let view = catalog.view(name).cloned();
         view.ok_or_else(|| absent(catalog, name, "view"))
     };
-    let id = found(&changer.catalog())?.id;
+    let id = found(&ddl.catalog())?.id;
     let row = store::row_touch(&Value::Int8(i64::from(id.0)))?;
-    stop.unless(changer.write(system::VIEWS, vec![row]))
-        .await??;
-    changer.take(locks::relation(id), stop).await?;
-    found(&changer.catalog())
+    stop.unless(ddl.write(system::VIEWS, vec![row])).await??;
+    ddl.take(locks::relation(id), stop).await?;
+    found(&ddl.catalog())
 }
 
 /// Another definition of a view that is held.
-pub(super) async fn replace_view(changer: &Changer, changed: View) -> Result<()> {
+pub(super) async fn replace_view(ddl: &DdlContext, changed: View) -> Result<()> {
     let row = store::row_replace(system::VIEWS, &system::view_row(&changed)?)?;
-    changer.write(system::VIEWS, vec![row]).await?;
-    changer.note(Change::MakeView(Arc::new(changed)));
+    ddl.write(system::VIEWS, vec![row]).await?;
+    ddl.note(Change::MakeView(Arc::new(changed)));
     Ok(())
 }

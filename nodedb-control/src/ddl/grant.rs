@@ -12,7 +12,7 @@ use nodedb_types::role::{DefaultGrant, Membership, Right, Role};
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::Ident;
 
-use super::change::{Changer, Outcome};
+use super::change::{DdlContext, Outcome};
 use super::stop::Stop;
 use super::{comment, namespace, owner, role, sequence};
 use crate::session::DATABASE;
@@ -51,7 +51,7 @@ impl Object {
     }
 }
 
-impl Changer {
+impl DdlContext {
     /// With whose rights the schema is changed.
     pub(super) fn who(&self) -> Authority {
         self.catalog().authority(self.caller.info.role)
@@ -182,14 +182,12 @@ impl Changer {
     }
 }
 
-pub async fn run(changer: &Changer, statement: GrantStatement, stop: &mut Stop) -> Result<Outcome> {
+pub async fn run(ddl: &DdlContext, statement: GrantStatement, stop: &mut Stop) -> Result<Outcome> {
     match statement {
         GrantStatement::Privileges { what, on, change } => {
-            on_objects(changer, &what, &on, &change, stop).await
+            on_objects(ddl, &what, &on, &change, stop).await
         }
-        GrantStatement::Roles { roles, change } => {
-            memberships(changer, &roles, &change, stop).await
-        }
+        GrantStatement::Roles { roles, change } => memberships(ddl, &roles, &change, stop).await,
         GrantStatement::Defaults {
             by,
             schemas,
@@ -197,26 +195,25 @@ pub async fn run(changer: &Changer, statement: GrantStatement, stop: &mut Stop) 
             on,
             change,
         } => match on {
-            Some(kind) => defaults(changer, &by, &schemas, &what, (kind, &change), stop).await,
+            Some(kind) => defaults(ddl, &by, &schemas, &what, (kind, &change), stop).await,
             None => Ok(Outcome::Done),
         },
         GrantStatement::Owner {
             object,
             to,
             if_exists,
-        } => owner::give(changer, &object, &to, if_exists, stop).await,
+        } => owner::give(ddl, &object, &to, if_exists, stop).await,
         GrantStatement::Reassign { from, to } => {
-            let to = changer.role(&to)?.id;
+            let to = ddl.role(&to)?.id;
             for from in &from {
-                owner::reassign(changer, changer.role(from)?.id, to, stop).await?;
+                owner::reassign(ddl, ddl.role(from)?.id, to, stop).await?;
             }
             Ok(Outcome::Done)
         }
         GrantStatement::DropOwned { by, cascade } => {
             let mut notices = Vec::new();
             for by in &by {
-                notices
-                    .extend(owner::drop_owned(changer, changer.role(by)?.id, cascade, stop).await?);
+                notices.extend(owner::drop_owned(ddl, ddl.role(by)?.id, cascade, stop).await?);
             }
             Ok(Outcome::noted(notices))
         }
@@ -225,38 +222,38 @@ pub async fn run(changer: &Changer, statement: GrantStatement, stop: &mut Stop) 
 
 /// Changes who may do what with an object that nobody else changes meanwhile.
 pub(super) async fn change<T>(
-    changer: &Changer,
+    ddl: &DdlContext,
     object: &Object,
     change: impl Fn(&mut Access) -> Result<T>,
     stop: &mut Stop,
 ) -> Result<T> {
     // Whoever may not keeps nobody waiting.
-    if let Some(mut now) = access_of(&changer.catalog(), object) {
+    if let Some(mut now) = access_of(&ddl.catalog(), object) {
         change(&mut now)?;
     }
     match object {
         Object::Table(name) => {
-            let held = comment::held(changer, name, "table", stop).await?;
+            let held = comment::held(ddl, name, "table", stop).await?;
             let mut changed = Collection::clone(&held);
             let done = change(&mut changed.access)?;
-            changer.replace(changed).await?;
+            ddl.replace(changed).await?;
             Ok(done)
         }
         Object::View(name) => {
-            let held = comment::held_view(changer, name, stop).await?;
+            let held = comment::held_view(ddl, name, stop).await?;
             let mut changed = nodedb_types::schema::View::clone(&held);
             let done = change(&mut changed.access)?;
-            comment::replace_view(changer, changed).await?;
+            comment::replace_view(ddl, changed).await?;
             Ok(done)
         }
         Object::Sequence(name) => {
-            sequence::change(changer, name, |sequence| change(&mut sequence.access), stop).await
+            sequence::change(ddl, name, |sequence| change(&mut sequence.access), stop).await
         }
         Object::Schema(name) => {
-            namespace::redefine(changer, name, |schema| change(&mut schema.access), stop).await
+            namespace::redefine(ddl, name, |schema| change(&mut schema.access), stop).await
         }
         Object::Database => {
-            namespace::redefine(changer, "", |database| change(&mut database.access), stop).await
+            namespace::redefine(ddl, "", |database| change(&mut database.access), stop).await
         }
     }
 }
@@ -272,8 +269,8 @@ pub(super) fn access_of(catalog: &crate::catalog::Snapshot, object: &Object) -> 
 }
 
 /// The relation of a name, whatever it is.
-pub(super) fn relation(changer: &Changer, name: RelationName) -> Result<Object> {
-    let catalog = changer.catalog();
+pub(super) fn relation(ddl: &DdlContext, name: RelationName) -> Result<Object> {
+    let catalog = ddl.catalog();
     if catalog.view(&name).is_some() {
         Ok(Object::View(name))
     } else if catalog.sequence(&name).is_some() {
@@ -299,8 +296,8 @@ pub(super) fn database(name: &Ident) -> Result<Object> {
 }
 
 /// Everything of a kind that lies in schemas.
-fn all_in(changer: &Changer, kind: ObjectKind, schemas: &[Ident]) -> Result<Vec<Object>> {
-    let catalog = changer.catalog();
+fn all_in(ddl: &DdlContext, kind: ObjectKind, schemas: &[Ident]) -> Result<Vec<Object>> {
+    let catalog = ddl.catalog();
     let mut found = Vec::new();
     for schema in schemas {
         let schema = fold(schema)?;
@@ -327,32 +324,32 @@ fn all_in(changer: &Changer, kind: ObjectKind, schemas: &[Ident]) -> Result<Vec<
 }
 
 async fn on_objects(
-    changer: &Changer,
+    ddl: &DdlContext,
     what: &[Wanted],
     on: &Objects,
     passing: &Passing,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let to = passing.roles.iter().map(|role| changer.grantee(role));
+    let to = passing.roles.iter().map(|role| ddl.grantee(role));
     let to: Vec<RoleId> = to.collect::<Result<_>>()?;
     for role in &to {
-        changer.keep_role(*role, stop).await?;
+        ddl.keep_role(*role, stop).await?;
     }
     if let Objects::Streams(names) = on {
-        return on_streams(changer, what, names, &to, passing, stop).await;
+        return on_streams(ddl, what, names, &to, passing, stop).await;
     }
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let relations = |names: &[sqlparser::ast::ObjectName]| {
         let names = names
             .iter()
-            .map(|name| relation(changer, catalog.relation(name)?));
+            .map(|name| relation(ddl, catalog.relation(name)?));
         names.collect::<Result<Vec<_>>>()
     };
     let objects = match on {
         Objects::Tables(names) | Objects::Sequences(names) => relations(names)?,
         Objects::Schemas(names) => names.iter().map(schema).collect::<Result<_>>()?,
         Objects::Databases(names) => names.iter().map(database).collect::<Result<_>>()?,
-        Objects::AllIn(kind, schemas) => all_in(changer, *kind, schemas)?,
+        Objects::AllIn(kind, schemas) => all_in(ddl, *kind, schemas)?,
         Objects::Streams(_) | Objects::Nothing => Vec::new(),
     };
     let mut notices = Vec::new();
@@ -360,9 +357,9 @@ async fn on_objects(
         let (whole, columns) = privileges(what, object.kind())?;
         let mut parts = vec![(Part::Whole, whole)];
         for (privileges, name) in columns {
-            parts.push((Part::Column(column(changer, object, name)?), privileges));
+            parts.push((Part::Column(column(ddl, object, name)?), privileges));
         }
-        let who = changer.who();
+        let who = ddl.who();
         let pass = |access: &mut Access| {
             let mut notices = Vec::new();
             for (part, what) in &parts {
@@ -370,14 +367,14 @@ async fn on_objects(
             }
             Ok(notices)
         };
-        notices.extend(change(changer, object, pass, stop).await?);
+        notices.extend(change(ddl, object, pass, stop).await?);
     }
     Ok(Outcome::noted(notices))
 }
 
 /// The position of a column of a table or a view.
-fn column(changer: &Changer, object: &Object, name: &Ident) -> Result<usize> {
-    let (name, catalog) = (fold(name)?, changer.catalog());
+fn column(ddl: &DdlContext, object: &Object, name: &Ident) -> Result<usize> {
+    let (name, catalog) = (fold(name)?, ddl.catalog());
     let (found, of) = match object {
         Object::Table(of) => (catalog.require(of)?.column(&name), of),
         Object::View(of) => {
@@ -394,7 +391,7 @@ fn column(changer: &Changer, object: &Object, name: &Ident) -> Result<usize> {
 }
 
 async fn on_streams(
-    changer: &Changer,
+    ddl: &DdlContext,
     what: &[Wanted],
     names: &[Ident],
     to: &[RoleId],
@@ -404,7 +401,7 @@ async fn on_streams(
     let (whole, _) = privileges(what, ObjectKind::Stream)?;
     let mut notices = Vec::new();
     for name in names {
-        let (name, catalog) = (fold(name)?, changer.catalog());
+        let (name, catalog) = (fold(name)?, ddl.catalog());
         let stream = catalog.stream(&name);
         let of = stream.and_then(|stream| {
             let of = catalog.collection_by_id(stream.collection)?;
@@ -414,9 +411,9 @@ async fn on_streams(
             let message = format!("change stream \"{name}\" does not exist");
             Failure::new(SqlState::UndefinedObject, message)
         })?;
-        let (object, who) = (Object::Table(of), changer.who());
+        let (object, who) = (Object::Table(of), ddl.who());
         let pass = |access: &mut Access| pass(access, &object, part, whole, to, passing, &who);
-        notices.extend(change(changer, &object, pass, stop).await?);
+        notices.extend(change(ddl, &object, pass, stop).await?);
     }
     Ok(Outcome::noted(notices))
 }
@@ -586,11 +583,11 @@ fn administers(who: &Authority, catalog: &crate::catalog::Snapshot, of: &Role) -
 }
 
 /// The memberships of a new role.
-pub(super) fn entered(changer: &Changer, roles: &[Ident]) -> Result<Vec<Membership>> {
-    let (catalog, who) = (changer.catalog(), changer.who());
+pub(super) fn entered(ddl: &DdlContext, roles: &[Ident]) -> Result<Vec<Membership>> {
+    let (catalog, who) = (ddl.catalog(), ddl.who());
     let mut all: Vec<Membership> = Vec::new();
     for name in roles {
-        let of = changer.role(name)?;
+        let of = ddl.role(name)?;
         if !administers(&who, &catalog, &of) {
             return Err(not_admin(&of));
         }
@@ -611,7 +608,7 @@ fn not_admin(of: &Role) -> Failure {
 }
 
 async fn memberships(
-    changer: &Changer,
+    ddl: &DdlContext,
     roles: &[Ident],
     passing: &Passing,
     stop: &mut Stop,
@@ -619,15 +616,15 @@ async fn memberships(
     let mut notices = Vec::new();
     for member in &passing.roles {
         for role in roles {
-            let (of, member) = (changer.role(role)?, changer.role(member)?);
-            let (catalog, who) = (changer.catalog(), changer.who());
+            let (of, member) = (ddl.role(role)?, ddl.role(member)?);
+            let (catalog, who) = (ddl.catalog(), ddl.who());
             if !administers(&who, &catalog, &of) {
                 return Err(not_admin(&of));
             }
-            changer.keep_role(of.id, stop).await?;
+            ddl.keep_role(of.id, stop).await?;
             let name = member.name.clone();
-            let member = role::held(changer, &name, |_| Ok(()), stop).await?;
-            let catalog = changer.catalog();
+            let member = role::held(ddl, &name, |_| Ok(()), stop).await?;
+            let catalog = ddl.catalog();
             let mut changed = member.clone();
             let known = changed.member_of.iter().position(|m| m.of == of.id);
             if passing.is_grant && catalog.roles_of(of.id, false).contains(&member.id) {
@@ -664,7 +661,7 @@ async fn memberships(
                 }
             }
             if changed != member {
-                role::write(changer, changed).await?;
+                role::write(ddl, changed).await?;
             }
         }
     }
@@ -673,7 +670,7 @@ async fn memberships(
 
 /// `ALTER DEFAULT PRIVILEGES`.
 async fn defaults(
-    changer: &Changer,
+    ddl: &DdlContext,
     by: &[Ident],
     schemas: &[Ident],
     what: &[Wanted],
@@ -685,9 +682,9 @@ async fn defaults(
         let message = "default privileges cannot be set for columns";
         return Err(Failure::new(SqlState::InvalidGrantOperation, message));
     }
-    let to = passing.roles.iter().map(|role| changer.grantee(role));
+    let to = passing.roles.iter().map(|role| ddl.grantee(role));
     let to: Vec<RoleId> = to.collect::<Result<_>>()?;
-    let (catalog, who) = (changer.catalog(), changer.who());
+    let (catalog, who) = (ddl.catalog(), ddl.who());
     let mut places = Vec::new();
     for name in schemas {
         let name = fold(name)?;
@@ -705,7 +702,7 @@ async fn defaults(
         true => vec![own()?],
         false => by
             .iter()
-            .map(|role| changer.role(role))
+            .map(|role| ddl.role(role))
             .collect::<Result<_>>()?,
     };
     for maker in makers {
@@ -715,7 +712,7 @@ async fn defaults(
                 "permission denied to change default privileges",
             ));
         }
-        let maker = role::held(changer, &maker.name, |_| Ok(()), stop).await?;
+        let maker = role::held(ddl, &maker.name, |_| Ok(()), stop).await?;
         let mut changed = maker.clone();
         for schema in &places {
             for to in &to {
@@ -723,7 +720,7 @@ async fn defaults(
             }
         }
         if changed != maker {
-            role::write(changer, changed).await?;
+            role::write(ddl, changed).await?;
         }
     }
     Ok(Outcome::Done)

@@ -6,7 +6,7 @@
 
 use nodedb_types::{CollectionId, NamespaceId, Result, RoleId, SequenceId};
 
-use super::change::Changer;
+use super::change::DdlContext;
 use super::stop::Stop;
 use crate::transaction::locks::table;
 
@@ -35,7 +35,7 @@ pub(super) fn role(id: RoleId) -> CollectionId {
     CollectionId(ROLES | id.0 & ID_MASK)
 }
 
-impl Changer {
+impl DdlContext {
     /// Keeps a role from being dropped until the transaction ends, which gives it something.
     pub(super) async fn keep_role(&self, id: RoleId, stop: &mut Stop) -> Result<()> {
         if [RoleId::PUBLIC, RoleId::OWNER].contains(&id) {

@@ -13,7 +13,7 @@ use nodedb_types::schema::Namespace;
 use nodedb_types::{CollectionId, Failure, NamespaceId, RelationName, Result, SqlState, Value};
 use serde_json::Value as Json;
 
-use super::change::{Changer, Outcome, begin_drop, drop_table, duplicate, exists, missing};
+use super::change::{DdlContext, Outcome, begin_drop, drop_table, duplicate, exists, missing};
 use super::stop::Stop;
 use super::{comment, locks, sequence, view};
 use crate::catalog::pending::Change;
@@ -52,16 +52,16 @@ pub fn read(row: &[Value]) -> Result<Namespace> {
 }
 
 /// Keeps a schema until the transaction ends, which makes something in it.
-pub(super) async fn share(changer: &Changer, name: &str, stop: &mut Stop) -> Result<()> {
-    let Some(namespace) = changer.catalog().namespace(name).cloned() else {
+pub(super) async fn share(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Result<()> {
+    let Some(namespace) = ddl.catalog().namespace(name).cloned() else {
         // That of a session's temporary tables stays for as long as the session.
         return Ok(());
     };
-    let mut caller = changer.caller.clone();
-    caller.command = Some(changer.command.clone());
+    let mut caller = ddl.caller.clone();
+    caller.command = Some(ddl.command.clone());
     let shared = table::share(&caller, lock_id(&namespace));
     stop.unless(shared).await?.map(drop)?;
-    match changer.catalog().has_namespace(name) {
+    match ddl.catalog().has_namespace(name) {
         true => Ok(()),
         false => Err(undefined(name)),
     }
@@ -75,14 +75,14 @@ fn undefined(name: &str) -> Failure {
 }
 
 pub async fn create(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: String,
     if_not_exists: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
     let taken = || duplicate(SqlState::DuplicateSchema, "schema", &name);
-    let database = changer.catalog().database();
-    let may = database.access.allows(ObjectKind::Database, &changer.who());
+    let database = ddl.catalog().database();
+    let may = database.access.allows(ObjectKind::Database, &ddl.who());
     if !may.has(Privilege::Create) {
         return Err(denied("database", DATABASE));
     }
@@ -91,19 +91,19 @@ pub async fn create(
         return Err(Failure::new(SqlState::ReservedName, message)
             .with_detail("The prefix \"pg_\" is reserved for system schemas."));
     }
-    if changer.catalog().has_namespace(&name) {
+    if ddl.catalog().has_namespace(&name) {
         return exists(taken(), if_not_exists);
     }
     // Its name is one in no schema, so that two transactions cannot both make it.
     let of_schema = RelationName::new(&name, "");
-    match changer.name(vec![of_schema], stop).await {
+    match ddl.name(vec![of_schema], stop).await {
         Err(failure) if failure.code() == SqlState::DuplicateTable => {
             return exists(taken(), if_not_exists);
         }
         named => named?,
     }
-    let lock = stop.unless(changer.worker().node.changes.lock()).await?;
-    let id = boot::next_id(changer.worker(), "schema", 1).await?;
+    let lock = stop.unless(ddl.worker().node.changes.lock()).await?;
+    let id = boot::next_id(ddl.worker(), "schema", 1).await?;
     drop(lock);
     if id >= NamespaceId::MADE_MAX {
         let message = "no schema id is left";
@@ -113,11 +113,11 @@ pub async fn create(
         id: NamespaceId(id),
         name: name.into(),
         comments: Comments::new(),
-        access: changer.access_of_new(ObjectKind::Schema, ""),
+        access: ddl.access_of_new(ObjectKind::Schema, ""),
     };
     let row = store::row_write(system::NAMESPACES, &row(&made)?)?;
-    changer.write(system::NAMESPACES, vec![row]).await?;
-    changer.note(Change::MakeNamespace(Arc::new(made)));
+    ddl.write(system::NAMESPACES, vec![row]).await?;
+    ddl.note(Change::MakeNamespace(Arc::new(made)));
     Ok(Outcome::Done)
 }
 
@@ -143,27 +143,27 @@ fn contents(catalog: &Snapshot, schema: &str) -> Vec<(&'static str, RelationName
 
 /// Drops everything in a schema; gives what that was.
 pub async fn clear(
-    changer: &Changer,
+    ddl: &DdlContext,
     schema: &str,
     stop: &mut Stop,
 ) -> Result<Vec<(&'static str, RelationName)>> {
-    let all = contents(&changer.catalog(), schema);
+    let all = contents(&ddl.catalog(), schema);
     let tables = all.iter().filter(|(kind, _)| *kind == "table");
     let tables: Vec<RelationName> = tables.map(|(_, name)| name.clone()).collect();
-    begin_drop(changer, &tables, stop).await?;
+    begin_drop(ddl, &tables, stop).await?;
     for (kind, name) in &all {
         // Some go with others.
         match *kind {
-            "view" => view::drop_view(changer, name, true, true).await?,
-            "table" => drop_table(changer, name, true, true, stop).await?,
-            _ => sequence::drop(changer, name, true, true).await?,
+            "view" => view::drop_view(ddl, name, true, true).await?,
+            "table" => drop_table(ddl, name, true, true, stop).await?,
+            _ => sequence::drop(ddl, name, true, true).await?,
         };
     }
     Ok(all)
 }
 
 pub async fn drop_namespace(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &str,
     if_exists: bool,
     cascade: bool,
@@ -172,13 +172,13 @@ pub async fn drop_namespace(
     if name == PUBLIC {
         return Err(Failure::unsupported("dropping the schema \"public\""));
     }
-    let Some(namespace) = changer.catalog().namespace(name).cloned() else {
+    let Some(namespace) = ddl.catalog().namespace(name).cloned() else {
         return missing(SqlState::InvalidSchemaName, "schema", name, if_exists);
     };
-    changer.owns(&namespace.access, "schema", name)?;
-    let taken = table::take(&changer.caller, &changer.command, lock_id(&namespace));
+    ddl.owns(&namespace.access, "schema", name)?;
+    let taken = table::take(&ddl.caller, &ddl.command, lock_id(&namespace));
     stop.unless(taken).await??;
-    let all = contents(&changer.catalog(), name);
+    let all = contents(&ddl.catalog(), name);
     if !cascade && !all.is_empty() {
         let lines = all
             .iter()
@@ -190,13 +190,13 @@ pub async fn drop_namespace(
         .with_detail(lines.collect::<Vec<_>>().join("\n"))
         .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
     }
-    let all = clear(changer, name, stop).await?;
+    let all = clear(ddl, name, stop).await?;
     let id = Value::Int8(i64::from(namespace.id.0));
-    if changer.delete(system::NAMESPACES, id).await? == 0 {
+    if ddl.delete(system::NAMESPACES, id).await? == 0 {
         return missing(SqlState::InvalidSchemaName, "schema", name, if_exists);
     }
-    changer.unname(vec![RelationName::new(name, "")]).await?;
-    changer.note(Change::DropNamespace(name.into()));
+    ddl.unname(vec![RelationName::new(name, "")]).await?;
+    ddl.note(Change::DropNamespace(name.into()));
     let notice = |text: String| Failure::new(SqlState::SuccessfulCompletion, text);
     let lines = all.iter();
     let lines = lines.map(|(kind, of)| format!("drop cascades to {kind} {}", of.wanted()));
@@ -213,7 +213,7 @@ pub async fn drop_namespace(
 
 /// `COMMENT ON SCHEMA`.
 pub(super) async fn describe(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &str,
     text: Option<String>,
     stop: &mut Stop,
@@ -222,32 +222,29 @@ pub(super) async fn describe(
         return Err(Failure::unsupported("a comment on the schema \"public\""));
     }
     let describe = |namespace: &mut Namespace| {
-        changer.owns(&namespace.access, "schema", name)?;
+        ddl.owns(&namespace.access, "schema", name)?;
         comment::set(&mut namespace.comments, Described::Object, text);
         Ok(())
     };
-    redefine(changer, name, describe, stop).await
+    redefine(ddl, name, describe, stop).await
 }
 
 /// Gives a schema another definition; the empty name stands for the database.
 pub(super) async fn redefine<T>(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &str,
     change: impl FnOnce(&mut Namespace) -> Result<T>,
     stop: &mut Stop,
 ) -> Result<T> {
-    share(changer, name, stop).await?;
+    share(ddl, name, stop).await?;
     let find = || match name {
-        "" => Ok(changer.catalog().database()),
-        name => changer
-            .catalog()
-            .schema(name)
-            .ok_or_else(|| undefined(name)),
+        "" => Ok(ddl.catalog().database()),
+        name => ddl.catalog().schema(name).ok_or_else(|| undefined(name)),
     };
     let row_id = Value::Int8(i64::from(find()?.id.0));
-    let held = changer.write(system::NAMESPACES, vec![store::row_touch(&row_id)?]);
+    let held = ddl.write(system::NAMESPACES, vec![store::row_touch(&row_id)?]);
     let is_there = stop.unless(held).await?? > 0;
-    changer.take(locks::schema(find()?.id), stop).await?;
+    ddl.take(locks::schema(find()?.id), stop).await?;
     let mut changed = Namespace::clone(&*find()?);
     let done = change(&mut changed)?;
     let values = row(&changed)?;
@@ -256,7 +253,7 @@ pub(super) async fn redefine<T>(
         true => store::row_replace(system::NAMESPACES, &values)?,
         false => store::row_write(system::NAMESPACES, &values)?,
     };
-    changer.write(system::NAMESPACES, vec![row]).await?;
-    changer.note(Change::MakeNamespace(Arc::new(changed)));
+    ddl.write(system::NAMESPACES, vec![row]).await?;
+    ddl.note(Change::MakeNamespace(Arc::new(changed)));
     Ok(done)
 }

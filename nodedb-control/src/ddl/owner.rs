@@ -8,7 +8,7 @@ use nodedb_types::role::Role;
 use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::Ident;
 
-use super::change::{Changer, Outcome, begin_drop, drop_table};
+use super::change::{DdlContext, Outcome, begin_drop, drop_table};
 use super::grant::{Object, access_of, change, database, relation, schema, settle};
 use super::stop::Stop;
 use super::{namespace, role, sequence, view};
@@ -16,11 +16,11 @@ use crate::session::DATABASE;
 use nodedb_sql::statement::grant::Owned;
 
 /// Fails with 42501 where somebody gives an object to a role that could not have made it.
-fn may_own(changer: &Changer, object: &Object, who: &Authority, to: RoleId) -> Result<()> {
+fn may_own(ddl: &DdlContext, object: &Object, who: &Authority, to: RoleId) -> Result<()> {
     if who.is_superuser {
         return Ok(());
     }
-    let (catalog, create) = (changer.catalog(), Privilege::Create);
+    let (catalog, create) = (ddl.catalog(), Privilege::Create);
     match object {
         Object::Schema(_) => {
             let may = catalog.database().access.allows(ObjectKind::Database, who);
@@ -46,14 +46,14 @@ fn may_own(changer: &Changer, object: &Object, who: &Authority, to: RoleId) -> R
 
 /// `ALTER … OWNER TO`.
 pub(super) async fn give(
-    changer: &Changer,
+    ddl: &DdlContext,
     object: &Owned,
     to: &Ident,
     if_exists: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let to = changer.role(to)?;
-    let catalog = changer.catalog();
+    let to = ddl.role(to)?;
+    let catalog = ddl.catalog();
     let object = match object {
         Owned::Relation(name, _) => {
             let name = catalog.relation(name)?;
@@ -64,22 +64,22 @@ pub(super) async fn give(
                     message,
                 )));
             }
-            relation(changer, name)?
+            relation(ddl, name)?
         }
         Owned::Schema(name) => schema(name)?,
         Owned::Database(name) => database(name)?,
     };
-    let now = access_of(&changer.catalog(), &object);
+    let now = access_of(&ddl.catalog(), &object);
     if now.is_some_and(|access| access.owner == to.id) {
         return Ok(Outcome::Done);
     }
-    changer.keep_role(to.id, stop).await?;
-    let who = changer.who();
-    may_own(changer, &object, &who, to.id)?;
+    ddl.keep_role(to.id, stop).await?;
+    let who = ddl.who();
+    may_own(ddl, &object, &who, to.id)?;
     let (kind, name) = object.shown();
     let may_give = who.is_superuser || catalog.roles_of(who.role, false).contains(&to.id);
     let give = |access: &mut Access| {
-        changer.owns(access, kind, name)?;
+        ddl.owns(access, kind, name)?;
         if !may_give {
             let message = format!("must be member of role \"{}\"", to.name);
             return Err(Failure::new(SqlState::InsufficientPrivilege, message));
@@ -87,7 +87,7 @@ pub(super) async fn give(
         access.give_to(to.id);
         Ok(())
     };
-    change(changer, &object, give, stop).await?;
+    change(ddl, &object, give, stop).await?;
     if let Object::Table(name) = &object {
         let table = catalog.require(name)?.id;
         let owned = catalog
@@ -98,7 +98,7 @@ pub(super) async fn give(
                 access.give_to(to.id);
                 Ok(())
             };
-            change(changer, &sequence, give, stop).await?;
+            change(ddl, &sequence, give, stop).await?;
         }
     }
     Ok(Outcome::Done)
@@ -158,12 +158,12 @@ pub(super) fn dependents(catalog: &crate::catalog::Snapshot, role: RoleId) -> Ve
 }
 
 pub(super) async fn reassign(
-    changer: &Changer,
+    ddl: &DdlContext,
     from: RoleId,
     to: RoleId,
     stop: &mut Stop,
 ) -> Result<()> {
-    let (catalog, who) = (changer.catalog(), changer.who());
+    let (catalog, who) = (ddl.catalog(), ddl.who());
     let own = catalog.roles_of(who.role, false);
     if !(who.is_superuser || own.contains(&from) && own.contains(&to)) {
         let message = "permission denied to reassign objects";
@@ -178,13 +178,13 @@ pub(super) async fn reassign(
     for (object, access) in all_objects(&catalog) {
         if access.owner == from {
             if let Object::Schema(_) = object {
-                may_own(changer, &object, &who, to)?;
+                may_own(ddl, &object, &who, to)?;
             }
             let give = |access: &mut Access| {
                 access.give_to(to);
                 Ok(())
             };
-            change(changer, &object, give, stop).await?;
+            change(ddl, &object, give, stop).await?;
         }
     }
     Ok(())
@@ -192,12 +192,12 @@ pub(super) async fn reassign(
 
 /// Drops what a role owns, and takes from it what it was granted.
 pub(super) async fn drop_owned(
-    changer: &Changer,
+    ddl: &DdlContext,
     role: RoleId,
     cascade: bool,
     stop: &mut Stop,
 ) -> Result<Vec<Failure>> {
-    let (catalog, who) = (changer.catalog(), changer.who());
+    let (catalog, who) = (ddl.catalog(), ddl.who());
     if role == RoleId::OWNER || !(who.is_superuser || who.has_role(role)) {
         let message = "permission denied to drop objects";
         return Err(Failure::new(SqlState::InsufficientPrivilege, message));
@@ -209,8 +209,8 @@ pub(super) async fn drop_owned(
         Object::Table(name) => Some(name.clone()),
         _ => None,
     });
-    begin_drop(changer, &tables.collect::<Vec<_>>(), stop).await?;
-    let (mut notices, broken) = (Vec::new(), changer.broken_policies());
+    begin_drop(ddl, &tables.collect::<Vec<_>>(), stop).await?;
+    let (mut notices, broken) = (Vec::new(), ddl.broken_policies());
     // Views go before what they read, schemas last.
     let order = |object: &&Object| match object {
         Object::View(_) => 0,
@@ -222,11 +222,11 @@ pub(super) async fn drop_owned(
     sorted.sort_by_key(order);
     for object in sorted {
         let dropped = match object {
-            Object::View(name) => view::drop_view(changer, name, true, cascade).await?,
-            Object::Table(name) => drop_table(changer, name, true, cascade, stop).await?,
-            Object::Sequence(name) => sequence::drop(changer, name, true, cascade).await?,
+            Object::View(name) => view::drop_view(ddl, name, true, cascade).await?,
+            Object::Table(name) => drop_table(ddl, name, true, cascade, stop).await?,
+            Object::Sequence(name) => sequence::drop(ddl, name, true, cascade).await?,
             Object::Schema(name) => {
-                namespace::drop_namespace(changer, name, true, cascade, stop).await?
+                namespace::drop_namespace(ddl, name, true, cascade, stop).await?
             }
             Object::Database => Outcome::Done,
         };
@@ -234,8 +234,8 @@ pub(super) async fn drop_owned(
             notices.extend(more);
         }
     }
-    notices.extend(changer.settle_policies(&broken, cascade, stop).await?);
-    for (object, access) in all_objects(&changer.catalog()) {
+    notices.extend(ddl.settle_policies(&broken, cascade, stop).await?);
+    for (object, access) in all_objects(&ddl.catalog()) {
         if access.roles().all(|named| named != role) {
             continue;
         }
@@ -252,16 +252,16 @@ pub(super) async fn drop_owned(
             access.whole = access.whole.is_some().then_some(whole);
             Ok(())
         };
-        change(changer, &object, take, stop).await?;
+        change(ddl, &object, take, stop).await?;
     }
-    for other in changer.catalog().all_roles() {
+    for other in ddl.catalog().all_roles() {
         let mut changed = Role::clone(&other);
         changed.defaults.retain(|grant| grant.to != role);
         if changed.id == role {
             changed.defaults.clear();
         }
         if changed != *other {
-            role::write(changer, changed).await?;
+            role::write(ddl, changed).await?;
         }
     }
     Ok(notices)

@@ -6,14 +6,14 @@ use nodedb_types::access::{Policies, Policy, PolicyCommand};
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::Ident;
 
-use super::change::{Changer, Outcome};
+use super::change::{DdlContext, Outcome};
 use super::comment;
 use super::stop::Stop;
 use super::table::create::kept;
 use nodedb_sql::name::fold;
-use nodedb_sql::statement::policy::{Action, PolicyStatement, Said};
+use nodedb_sql::statement::policy::{Action, PolicyClauses, PolicyStatement};
 
-impl Changer {
+impl DdlContext {
     /// Binds the conditions of a collection's policies.
     fn check_policies(&self, of: &Collection) -> Result<()> {
         let collection = Arc::new(of.clone());
@@ -83,13 +83,18 @@ impl Changer {
     }
 }
 
-fn roles(changer: &Changer, names: &[Ident]) -> Result<Vec<RoleId>> {
-    names.iter().map(|role| changer.grantee(role)).collect()
+fn roles(ddl: &DdlContext, names: &[Ident]) -> Result<Vec<RoleId>> {
+    names.iter().map(|role| ddl.grantee(role)).collect()
 }
 
-fn say(changer: &Changer, of: &Arc<Collection>, policy: &mut Policy, said: Said) -> Result<()> {
+fn say(
+    ddl: &DdlContext,
+    of: &Arc<Collection>,
+    policy: &mut Policy,
+    said: PolicyClauses,
+) -> Result<()> {
     if let Some(named) = &said.roles {
-        policy.roles = roles(changer, named)?;
+        policy.roles = roles(ddl, named)?;
     }
     let is_new = policy.command == PolicyCommand::Insert;
     if said.using.is_some() && is_new {
@@ -105,11 +110,10 @@ fn say(changer: &Changer, of: &Arc<Collection>, policy: &mut Policy, said: Said)
         return Err(Failure::new(SqlState::SyntaxError, message));
     }
     let condition = |text: String| {
-        let condition =
-            changer.bind(|context| nodedb_query::policy_condition(of, &text, context))?;
+        let condition = ddl.bind(|context| nodedb_query::policy_condition(of, &text, context))?;
         // A view over the table does not check these schemas again.
         for (read, _) in &condition.reads {
-            changer.catalog().check_uses(Some(read.schema()))?;
+            ddl.catalog().check_uses(Some(read.schema()))?;
         }
         Ok::<_, Failure>(condition)
     };
@@ -127,22 +131,18 @@ fn taken(name: &str, table: &RelationName) -> Failure {
     Failure::new(SqlState::DuplicateObject, message)
 }
 
-pub async fn run(
-    changer: &Changer,
-    statement: PolicyStatement,
-    stop: &mut Stop,
-) -> Result<Outcome> {
-    let table = changer.catalog().relation(&statement.table)?;
+pub async fn run(ddl: &DdlContext, statement: PolicyStatement, stop: &mut Stop) -> Result<Outcome> {
+    let table = ddl.catalog().relation(&statement.table)?;
     let name = fold(&statement.name)?;
     // Whoever may not keeps nobody waiting.
-    changer.owns(&changer.catalog().require(&table)?.access, "table", &table)?;
+    ddl.owns(&ddl.catalog().require(&table)?.access, "table", &table)?;
     if let Action::Create { said, .. } | Action::Alter(said) = &statement.action {
-        for role in roles(changer, said.roles.as_deref().unwrap_or_default())? {
-            changer.keep_role(role, stop).await?;
+        for role in roles(ddl, said.roles.as_deref().unwrap_or_default())? {
+            ddl.keep_role(role, stop).await?;
         }
     }
-    let held = comment::held(changer, &table, "table", stop).await?;
-    changer.owns(&held.access, "table", &table)?;
+    let held = comment::held(ddl, &table, "table", stop).await?;
+    ddl.owns(&held.access, "table", &table)?;
     let mut changed = Collection::clone(&held);
     let all = &mut changed.policies.all;
     let found = all.iter().position(|policy| policy.name == name);
@@ -165,12 +165,12 @@ pub async fn run(
                 using: None,
                 check: None,
             };
-            say(changer, &held, &mut policy, said)?;
+            say(ddl, &held, &mut policy, said)?;
             all.push(policy);
         }
         Action::Alter(said) => {
             let at = found.ok_or_else(missing)?;
-            say(changer, &held, &mut all[at], said)?;
+            say(ddl, &held, &mut all[at], said)?;
         }
         Action::Rename(to) => {
             let (at, to) = (found.ok_or_else(missing)?, fold(&to)?);
@@ -192,19 +192,19 @@ pub async fn run(
         },
     }
     all.sort_by(|a, b| a.name.cmp(&b.name));
-    changer.check_policies(&changed)?;
-    changer.replace(changed).await?;
+    ddl.check_policies(&changed)?;
+    ddl.replace(changed).await?;
     Ok(Outcome::Done)
 }
 
 /// `ALTER TABLE … ROW LEVEL SECURITY`.
 pub(super) async fn switch(
-    changer: &Changer,
+    ddl: &DdlContext,
     collection: &Collection,
     set: impl FnOnce(&mut Policies),
 ) -> Result<Outcome> {
     let mut changed = collection.clone();
     set(&mut changed.policies);
-    changer.replace(changed).await?;
+    ddl.replace(changed).await?;
     Ok(Outcome::Done)
 }

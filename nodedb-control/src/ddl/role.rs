@@ -9,7 +9,7 @@ use nodedb_types::scram::Verifier;
 use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
 use serde_json::{Value as Json, json};
 
-use super::change::{Changer, Outcome};
+use super::change::{DdlContext, Outcome};
 use super::stop::Stop;
 use super::{access_token, grant, locks, owner};
 use crate::catalog::pending::Change;
@@ -97,8 +97,8 @@ fn refused(message: &str) -> Failure {
 
 /// Fails with 42501 unless the changer's role may make, change or drop this one. `options`: what is to change;
 /// `None` for everything else than that.
-fn check_may(changer: &Changer, role: &Role, options: Option<&Options>, what: &str) -> Result<()> {
-    let who = changer.who();
+fn check_may(ddl: &DdlContext, role: &Role, options: Option<&Options>, what: &str) -> Result<()> {
+    let who = ddl.who();
     if who.is_superuser {
         return Ok(());
     }
@@ -118,7 +118,7 @@ fn check_may(changer: &Changer, role: &Role, options: Option<&Options>, what: &s
     if changes(Right::BypassRls) {
         return Err(refused("must be superuser to change bypassrls attribute"));
     }
-    let own = changer.catalog().role_by_id(who.role);
+    let own = ddl.catalog().role_by_id(who.role);
     let is_password_only = options.is_some_and(Options::is_password_only);
     match own.is_some_and(|own| own.has(Right::CreateRole))
         || role.id == who.role && is_password_only
@@ -129,7 +129,7 @@ fn check_may(changer: &Changer, role: &Role, options: Option<&Options>, what: &s
 }
 
 /// Sets what a statement says; gives notices.
-async fn apply(changer: &Changer, role: &mut Role, options: Options) -> Result<Vec<Failure>> {
+async fn apply(ddl: &DdlContext, role: &mut Role, options: Options) -> Result<Vec<Failure>> {
     let mut notices = Vec::new();
     let is_cleared = matches!(options.password, Some(None));
     for (right, is_given) in options.rights {
@@ -139,7 +139,7 @@ async fn apply(changer: &Changer, role: &mut Role, options: Options) -> Result<V
         role.connections_max = most;
     }
     if let Some(until) = options.valid_until {
-        let zone = &changer.caller.info.time_zone;
+        let zone = &ddl.caller.info.time_zone;
         role.valid_until = match until.trim().eq_ignore_ascii_case("infinity") {
             true => None,
             false => Some(parse_timestamptz_in(&until, zone)?),
@@ -148,7 +148,7 @@ async fn apply(changer: &Changer, role: &mut Role, options: Options) -> Result<V
     if let Some(password) = options.password {
         role.password = match password {
             None => None,
-            Some(secret) => verifier(changer, secret.0).await?,
+            Some(secret) => verifier(ddl, secret.0).await?,
         };
         let mut notice = |message: &str| {
             notices.push(Failure::new(SqlState::SuccessfulCompletion, message));
@@ -160,7 +160,7 @@ async fn apply(changer: &Changer, role: &mut Role, options: Options) -> Result<V
             notice("from now on everybody on this machine may connect as superuser");
         }
     }
-    let is_on_network = changer.worker().node.is_on_network.load(Ordering::Relaxed);
+    let is_on_network = ddl.worker().node.is_on_network.load(Ordering::Relaxed);
     if role.id == RoleId::OWNER && role.password.is_none() && is_on_network {
         let message =
             format!("role \"{OWNER}\" needs a password while the server listens on a network");
@@ -180,13 +180,13 @@ async fn apply(changer: &Changer, role: &mut Role, options: Options) -> Result<V
 
 /// A verifier as clients send it that do not want to say the password, or that of a password; `None` for the
 /// empty one.
-async fn verifier(changer: &Changer, password: String) -> Result<Option<Verifier>> {
+async fn verifier(ddl: &DdlContext, password: String) -> Result<Option<Verifier>> {
     if password.is_empty() {
         return Ok(None);
     }
     if let Some(verifier) = Verifier::parse(&password) {
         let not_empty = move || (!verifier.fits("")).then_some(verifier);
-        return bulk::aside(changer.worker(), not_empty).await;
+        return bulk::aside(ddl.worker(), not_empty).await;
     }
     let is_digest = |text: &str| text.len() == 32 && text.bytes().all(|b| b.is_ascii_hexdigit());
     if password.strip_prefix("md5").is_some_and(is_digest) {
@@ -194,33 +194,33 @@ async fn verifier(changer: &Changer, password: String) -> Result<Option<Verifier
     }
     let salt = random()?;
     let new = move || Some(Verifier::new(&password, salt));
-    bulk::aside(changer.worker(), new).await
+    bulk::aside(ddl.worker(), new).await
 }
 
-pub(super) async fn write(changer: &Changer, role: Role) -> Result<()> {
+pub(super) async fn write(ddl: &DdlContext, role: Role) -> Result<()> {
     let values = row(&role)?;
     let replaced = store::row_replace(system::ROLES, &values)?;
     // The superuser has no row before something of it is changed.
-    if changer.write(system::ROLES, vec![replaced]).await? == 0 {
+    if ddl.write(system::ROLES, vec![replaced]).await? == 0 {
         let new = store::row_write(system::ROLES, &values)?;
-        changer.write(system::ROLES, vec![new]).await?;
+        ddl.write(system::ROLES, vec![new]).await?;
     }
-    changer.note(Change::MakeRole(Arc::new(role)));
+    ddl.note(Change::MakeRole(Arc::new(role)));
     Ok(())
 }
 
 /// A role that nobody else changes until the transaction ends, if the changer `may`.
 pub(super) async fn held(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &str,
     may: impl Fn(&Role) -> Result<()>,
     stop: &mut Stop,
 ) -> Result<Role> {
-    let find = || changer.catalog().role(name).ok_or_else(|| undefined(name));
+    let find = || ddl.catalog().role(name).ok_or_else(|| undefined(name));
     // Whoever may not keeps nobody waiting.
     let found = find()?;
     may(&found)?;
-    changer.take(locks::role(found.id), stop).await?;
+    ddl.take(locks::role(found.id), stop).await?;
     // Whoever had it is published by now.
     let now = find()?;
     may(&now)?;
@@ -231,13 +231,13 @@ pub(super) async fn held(
 }
 
 pub async fn create(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: String,
     options: Options,
     stop: &mut Stop,
 ) -> Result<Outcome> {
     check_name(&name)?;
-    if changer.catalog().role(&name).is_some() {
+    if ddl.catalog().role(&name).is_some() {
         return Err(taken(&name));
     }
     let mut role = Role {
@@ -252,77 +252,77 @@ pub async fn create(
         tokens: Vec::new(),
     };
     check_may(
-        changer,
+        ddl,
         &role,
         Some(&options),
         "permission denied to create role",
     )?;
-    role.member_of = grant::entered(changer, &options.in_roles)?;
-    let notices = apply(changer, &mut role, options).await?;
-    let lock = stop.unless(changer.worker().node.changes.lock()).await?;
-    role.id = RoleId(boot::next_id(changer.worker(), "role", RoleId::MADE_MIN).await?);
+    role.member_of = grant::entered(ddl, &options.in_roles)?;
+    let notices = apply(ddl, &mut role, options).await?;
+    let lock = stop.unless(ddl.worker().node.changes.lock()).await?;
+    role.id = RoleId(boot::next_id(ddl.worker(), "role", RoleId::MADE_MIN).await?);
     drop(lock);
     let row = store::row_write(system::ROLES, &row(&role)?)?;
-    let written = stop.unless(changer.write(system::ROLES, vec![row])).await?;
+    let written = stop.unless(ddl.write(system::ROLES, vec![row])).await?;
     written.map_err(|failure| match failure.code() {
         SqlState::UniqueViolation => taken(&name),
         _ => failure,
     })?;
-    changer.note(Change::MakeRole(Arc::new(role)));
+    ddl.note(Change::MakeRole(Arc::new(role)));
     Ok(Outcome::noted(notices))
 }
 
 pub async fn alter(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &str,
     options: Options,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let may = |role: &Role| check_may(changer, role, Some(&options), "permission denied");
-    let mut role = held(changer, name, may, stop).await?;
-    let notices = apply(changer, &mut role, options).await?;
-    write(changer, role).await?;
+    let may = |role: &Role| check_may(ddl, role, Some(&options), "permission denied");
+    let mut role = held(ddl, name, may, stop).await?;
+    let notices = apply(ddl, &mut role, options).await?;
+    write(ddl, role).await?;
     Ok(Outcome::noted(notices))
 }
 
-pub async fn rename(changer: &Changer, name: &str, to: String, stop: &mut Stop) -> Result<Outcome> {
+pub async fn rename(ddl: &DdlContext, name: &str, to: String, stop: &mut Stop) -> Result<Outcome> {
     check_name(&to)?;
-    let may = |role: &Role| check_may(changer, role, None, "permission denied to rename role");
-    let mut role = held(changer, name, may, stop).await?;
+    let may = |role: &Role| check_may(ddl, role, None, "permission denied to rename role");
+    let mut role = held(ddl, name, may, stop).await?;
     if role.id == RoleId::OWNER {
         return Err(Failure::unsupported(format!(
             "renaming the role \"{OWNER}\""
         )));
     }
-    if *role.name == *changer.caller.info.user {
+    if *role.name == *ddl.caller.info.user {
         return Err(Failure::unsupported("renaming the session's own user"));
     }
-    if changer.catalog().role(&to).is_some() {
+    if ddl.catalog().role(&to).is_some() {
         return Err(taken(&to));
     }
-    remove(changer, name).await?;
+    remove(ddl, name).await?;
     role.name = to.into();
-    write(changer, role).await?;
+    write(ddl, role).await?;
     Ok(Outcome::Done)
 }
 
-async fn remove(changer: &Changer, name: &str) -> Result<()> {
+async fn remove(ddl: &DdlContext, name: &str) -> Result<()> {
     let key = Value::Text(name.to_owned());
-    changer.delete(system::ROLES, key).await?;
-    changer.note(Change::DropRole(name.into()));
+    ddl.delete(system::ROLES, key).await?;
+    ddl.note(Change::DropRole(name.into()));
     Ok(())
 }
 
 pub async fn drop_roles(
-    changer: &Changer,
+    ddl: &DdlContext,
     names: &[String],
     if_exists: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
     let mut notices = Vec::new();
     for name in names {
-        let may = |role: &Role| check_may(changer, role, None, "permission denied to drop role");
-        let role = match held(changer, name, may, stop).await {
+        let may = |role: &Role| check_may(ddl, role, None, "permission denied to drop role");
+        let role = match held(ddl, name, may, stop).await {
             Err(failure) if if_exists && failure.code() == SqlState::UndefinedObject => {
                 let message = format!("{}, skipping", failure.message());
                 notices.push(Failure::new(SqlState::SuccessfulCompletion, message));
@@ -330,7 +330,7 @@ pub async fn drop_roles(
             }
             role => role?,
         };
-        let info = &changer.caller.info;
+        let info = &ddl.caller.info;
         if [&info.user, &info.session_user].contains(&&role.name.to_string()) {
             return Err(Failure::new(
                 SqlState::ObjectInUse,
@@ -342,8 +342,8 @@ pub async fn drop_roles(
                 format!("cannot drop role {name} because it is required by the database system");
             return Err(Failure::new(SqlState::DependentObjectsStillExist, message));
         }
-        changer.end_role(role.id, stop).await?;
-        let dependents = owner::dependents(&changer.catalog(), role.id);
+        ddl.end_role(role.id, stop).await?;
+        let dependents = owner::dependents(&ddl.catalog(), role.id);
         if !dependents.is_empty() {
             let message =
                 format!("role \"{name}\" cannot be dropped because some objects depend on it");
@@ -352,8 +352,8 @@ pub async fn drop_roles(
                 .with_detail(dependents.join("\n"))
                 .with_hint(hint));
         }
-        remove(changer, name).await?;
-        for other in changer.catalog().all_roles() {
+        remove(ddl, name).await?;
+        for other in ddl.catalog().all_roles() {
             if other
                 .member_of
                 .iter()
@@ -363,7 +363,7 @@ pub async fn drop_roles(
                 changed
                     .member_of
                     .retain(|membership| membership.of != role.id);
-                write(changer, changed).await?;
+                write(ddl, changed).await?;
             }
         }
     }

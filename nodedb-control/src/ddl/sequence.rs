@@ -14,7 +14,7 @@ use nodedb_types::{
 };
 use serde_json::{Value as Json, json};
 
-use super::change::{Changer, Outcome, duplicate, exists, missing};
+use super::change::{DdlContext, Outcome, duplicate, exists, missing};
 use super::stop::Stop;
 use super::table::serial;
 use super::{comment, locks};
@@ -140,17 +140,17 @@ fn key(id: SequenceId) -> Value {
 }
 
 /// Numbers that no sequence and no values ever had; the first of `count`.
-async fn draw(changer: &Changer, count: u32, stop: &mut Stop) -> Result<u32> {
-    let worker = changer.worker();
+async fn draw(ddl: &DdlContext, count: u32, stop: &mut Stop) -> Result<u32> {
+    let worker = ddl.worker();
     let _lock = stop.unless(worker.node.changes.lock()).await?;
     let last = boot::next_ids(worker, "sequence", 1, count).await?;
     Ok(last - (count - 1))
 }
 
 /// Holds the collection for the transaction, so that nobody drops it meanwhile.
-async fn hold_collection(changer: &Changer, id: CollectionId) -> Result<()> {
+async fn hold_collection(ddl: &DdlContext, id: CollectionId) -> Result<()> {
     let row = store::row_touch(&Value::Int8(i64::from(id.0)))?;
-    match changer.write(system::COLLECTIONS, vec![row]).await? {
+    match ddl.write(system::COLLECTIONS, vec![row]).await? {
         0 => Err(Failure::new(
             SqlState::UndefinedTable,
             "the collection was dropped meanwhile",
@@ -160,18 +160,18 @@ async fn hold_collection(changer: &Changer, id: CollectionId) -> Result<()> {
 }
 
 /// Makes sequences whose names nobody has yet; their ids are drawn here.
-async fn make(changer: &Changer, mut sequences: Vec<Sequence>, stop: &mut Stop) -> Result<()> {
+async fn make(ddl: &DdlContext, mut sequences: Vec<Sequence>, stop: &mut Stop) -> Result<()> {
     for sequence in &mut sequences {
-        changer.name(vec![sequence.name.clone()], stop).await?;
+        ddl.name(vec![sequence.name.clone()], stop).await?;
         let schema = sequence.name.schema();
-        sequence.access = changer.access_of_new(ObjectKind::Sequence, schema);
+        sequence.access = ddl.access_of_new(ObjectKind::Sequence, schema);
         // Those of a column belong to whom the table belongs.
         let of = sequence.owner.map(|owner| owner.collection);
-        if let Some(of) = of.and_then(|id| changer.catalog().collection_by_id(id).cloned()) {
+        if let Some(of) = of.and_then(|id| ddl.catalog().collection_by_id(id).cloned()) {
             sequence.access.give_to(of.access.owner);
         }
     }
-    let first = draw(changer, sequences.len() as u32, stop).await?;
+    let first = draw(ddl, sequences.len() as u32, stop).await?;
     let mut rows = Vec::with_capacity(sequences.len());
     for (id, sequence) in (first..).zip(&mut sequences) {
         (sequence.id, sequence.values) = (SequenceId(id), id);
@@ -180,28 +180,28 @@ async fn make(changer: &Changer, mut sequences: Vec<Sequence>, stop: &mut Stop) 
             &sequence_row(sequence)?,
         )?);
     }
-    changer.write(system::SEQUENCES, rows).await?;
+    ddl.write(system::SEQUENCES, rows).await?;
     for sequence in sequences {
-        changer.note(Change::MakeSequence(NodeSequence::new(sequence)));
+        ddl.note(Change::MakeSequence(NodeSequence::new(sequence)));
     }
     Ok(())
 }
 
 /// Makes the sequences of new columns, and holds those that the collection's defaults call.
 pub async fn make_owned(
-    changer: &Changer,
+    ddl: &DdlContext,
     collection: &Collection,
     mut sequences: Vec<Sequence>,
     stop: &mut Stop,
 ) -> Result<()> {
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let defaults = collection.columns.iter().filter_map(|c| c.default.as_ref());
     for name in defaults.flat_map(|text| serial::called(text, serial::kept).0) {
         let Some(called) = catalog.sequence(&name) else {
             continue;
         };
         let row = store::row_touch(&key(called.definition.id))?;
-        if changer.write(system::SEQUENCES, vec![row]).await? == 0 {
+        if ddl.write(system::SEQUENCES, vec![row]).await? == 0 {
             return Err(undefined(&name));
         }
     }
@@ -211,7 +211,7 @@ pub async fn make_owned(
     for owner in sequences.iter_mut().filter_map(|s| s.owner.as_mut()) {
         owner.collection = collection.id;
     }
-    make(changer, sequences, stop).await
+    make(ddl, sequences, stop).await
 }
 
 fn undefined(name: &RelationName) -> Failure {
@@ -223,7 +223,7 @@ fn undefined(name: &RelationName) -> Failure {
 
 /// The owner that `OWNED BY` names; `Some(None)` for NONE.
 async fn owner(
-    changer: &Changer,
+    ddl: &DdlContext,
     sequence: &RelationName,
     options: &Options,
 ) -> Result<Option<Option<Owner>>> {
@@ -240,9 +240,9 @@ async fn owner(
             .with_hint("Specify OWNED BY table.column or OWNED BY NONE.")
     })?;
     let (_, column) = relation(&sqlparser::ast::ObjectName(vec![column]))?;
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let collection = catalog.require(&catalog.relation(&table)?)?;
-    changer.owns(&collection.access, "table", &collection.name)?;
+    ddl.owns(&collection.access, "table", &collection.name)?;
     let position = collection.column(&column).ok_or_else(|| {
         let table = &collection.name;
         Failure::new(
@@ -257,7 +257,7 @@ async fn owner(
             message,
         ));
     }
-    hold_collection(changer, collection.id).await?;
+    hold_collection(ddl, collection.id).await?;
     Ok(Some(Some(Owner {
         collection: collection.id,
         column: position,
@@ -266,21 +266,21 @@ async fn owner(
 }
 
 pub async fn create(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: RelationName,
     options: Options,
     if_not_exists: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    if changer.catalog().has_relation(&name) {
+    if ddl.catalog().has_relation(&name) {
         let failure = duplicate(SqlState::DuplicateTable, "relation", &name);
         return exists(failure, if_not_exists);
     }
     let mut sequence = serial::new(name);
     let first = options.define(&mut sequence, None, None, nodedb_query::data_type)?;
     sequence.first = first.unwrap_or(sequence.start);
-    sequence.owner = owner(changer, &sequence.name, &options).await?.flatten();
-    match make(changer, vec![sequence], stop).await {
+    sequence.owner = owner(ddl, &sequence.name, &options).await?.flatten();
+    match make(ddl, vec![sequence], stop).await {
         Err(failure) if failure.code() == SqlState::DuplicateTable => {
             exists(failure, if_not_exists)
         }
@@ -298,12 +298,12 @@ fn find(
 }
 
 /// Locks the definition's row, and makes sure that the catalog knows what it says.
-async fn lock(changer: &Changer, sequence: &Sequence) -> Result<bool> {
+async fn lock(ddl: &DdlContext, sequence: &Sequence) -> Result<bool> {
     let row = store::row_touch(&key(sequence.id))?;
-    if changer.write(system::SEQUENCES, vec![row]).await? == 0 {
+    if ddl.write(system::SEQUENCES, vec![row]).await? == 0 {
         return Ok(false);
     }
-    let worker = changer.worker();
+    let worker = ddl.worker();
     let published = worker.node.catalog.load();
     let Some(published) = published.sequence_by_id(sequence.id) else {
         // Its own.
@@ -321,20 +321,20 @@ async fn lock(changer: &Changer, sequence: &Sequence) -> Result<bool> {
 }
 
 pub async fn alter(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: RelationName,
     options: Options,
     if_exists: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let old = match find(&catalog, &name) {
         Ok(found) => found,
         Err(Some(other)) => return Err(Failure::new(other.code(), other.message())),
         Err(None) => return missing(SqlState::UndefinedTable, "relation", &name, if_exists),
     };
-    changer.owns(&old.definition.access, "sequence", &name)?;
-    if !lock(changer, &old.definition).await? {
+    ddl.owns(&old.definition.access, "sequence", &name)?;
+    if !lock(ddl, &old.definition).await? {
         return missing(SqlState::UndefinedTable, "relation", &name, if_exists);
     }
     let mut sequence = Sequence::clone(&old.definition);
@@ -357,16 +357,16 @@ pub async fn alter(
             "Sequence \"{name}\" is linked to table \"{table}\"."
         )));
     }
-    if let Some(owner) = owner(changer, &name, &options).await? {
+    if let Some(owner) = owner(ddl, &name, &options).await? {
         sequence.owner = owner;
     }
-    redefine(changer, old, sequence, restart, stop).await?;
+    redefine(ddl, old, sequence, restart, stop).await?;
     Ok(Outcome::Done)
 }
 
 /// Gives the sequence of an identity column the column's new type; other columns are left alone.
 pub(super) async fn retype_identity(
-    changer: &Changer,
+    ddl: &DdlContext,
     table: CollectionId,
     column: usize,
     to: DataType,
@@ -376,68 +376,68 @@ pub(super) async fn retype_identity(
         let owner = s.definition.owner;
         owner.is_some_and(|owner| owner.is_identity && owner.column == column)
     };
-    let Some(old) = changer.catalog().sequences_of(table).find(is_its).cloned() else {
+    let Some(old) = ddl.catalog().sequences_of(table).find(is_its).cloned() else {
         return Ok(());
     };
     let position = Some(old.values.position());
     let retype = |sequence: &mut Sequence| {
         Options::default().define(sequence, position, Some(to), nodedb_query::data_type)
     };
-    change(changer, &old.definition.name, retype, stop).await?;
+    change(ddl, &old.definition.name, retype, stop).await?;
     Ok(())
 }
 
 /// What is said of a sequence.
 pub(super) async fn describe(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &RelationName,
     text: Option<String>,
     stop: &mut Stop,
 ) -> Result<()> {
     let describe = |sequence: &mut Sequence| {
-        changer.owns(&sequence.access, "sequence", name)?;
+        ddl.owns(&sequence.access, "sequence", name)?;
         comment::set(&mut sequence.comments, Described::Object, text);
         Ok(())
     };
-    change(changer, name, describe, stop).await
+    change(ddl, name, describe, stop).await
 }
 
 /// Gives a sequence, which goes on where it stands, another definition.
 pub(super) async fn change<T>(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &RelationName,
     change: impl FnOnce(&mut Sequence) -> Result<T>,
     stop: &mut Stop,
 ) -> Result<T> {
-    let old = find(&changer.catalog(), name).map_err(|other| match other {
+    let old = find(&ddl.catalog(), name).map_err(|other| match other {
         Some(other) => Failure::new(other.code(), other.message()),
         None => undefined(name),
     })?;
     let lock_id = locks::sequence(old.definition.id);
-    changer.take(lock_id, stop).await?;
-    let old = find(&changer.catalog(), name).map_err(|_| undefined(name))?;
-    if !lock(changer, &old.definition).await? {
+    ddl.take(lock_id, stop).await?;
+    let old = find(&ddl.catalog(), name).map_err(|_| undefined(name))?;
+    if !lock(ddl, &old.definition).await? {
         return Err(undefined(name));
     }
     let mut sequence = Sequence::clone(&old.definition);
     let done = change(&mut sequence)?;
-    redefine(changer, old, sequence, None, stop).await?;
+    redefine(ddl, old, sequence, None, stop).await?;
     Ok(done)
 }
 
 /// Another definition of a sequence. `restart`: the value that it goes on with, if it is to.
 async fn redefine(
-    changer: &Changer,
+    ddl: &DdlContext,
     old: NodeSequence,
     mut sequence: Sequence,
     restart: Option<i64>,
     stop: &mut Stop,
 ) -> Result<()> {
     if let Some(first) = restart {
-        (sequence.first, sequence.values) = (first, draw(changer, 1, stop).await?);
+        (sequence.first, sequence.values) = (first, draw(ddl, 1, stop).await?);
     }
     let row = store::row_replace(system::SEQUENCES, &sequence_row(&sequence)?)?;
-    changer.write(system::SEQUENCES, vec![row]).await?;
+    ddl.write(system::SEQUENCES, vec![row]).await?;
     let new = match restart {
         Some(_) => NodeSequence::new(sequence),
         None => NodeSequence {
@@ -445,41 +445,41 @@ async fn redefine(
             values: old.values.clone(),
         },
     };
-    changer.note(Change::AlterSequence { old, new });
+    ddl.note(Change::AlterSequence { old, new });
     Ok(())
 }
 
 /// The sequences of one collection belong to another from now on, which has taken its place.
 pub(super) async fn follow(
-    changer: &Changer,
+    ddl: &DdlContext,
     from: CollectionId,
     to: CollectionId,
     stop: &mut Stop,
 ) -> Result<()> {
-    let owned: Vec<NodeSequence> = changer.catalog().sequences_of(from).cloned().collect();
+    let owned: Vec<NodeSequence> = ddl.catalog().sequences_of(from).cloned().collect();
     for old in owned {
-        lock(changer, &old.definition).await?;
+        lock(ddl, &old.definition).await?;
         let mut sequence = Sequence::clone(&old.definition);
         if let Some(owner) = &mut sequence.owner {
             owner.collection = to;
         }
-        redefine(changer, old, sequence, None, stop).await?;
+        redefine(ddl, old, sequence, None, stop).await?;
     }
     Ok(())
 }
 
 /// The sequences of a collection begin again.
 pub(super) async fn restart_owned(
-    changer: &Changer,
+    ddl: &DdlContext,
     of: CollectionId,
     stop: &mut Stop,
 ) -> Result<()> {
-    let owned: Vec<NodeSequence> = changer.catalog().sequences_of(of).cloned().collect();
+    let owned: Vec<NodeSequence> = ddl.catalog().sequences_of(of).cloned().collect();
     for old in owned {
-        lock(changer, &old.definition).await?;
+        lock(ddl, &old.definition).await?;
         let sequence = Sequence::clone(&old.definition);
         let start = sequence.start;
-        redefine(changer, old, sequence, Some(start), stop).await?;
+        redefine(ddl, old, sequence, Some(start), stop).await?;
     }
     Ok(())
 }
@@ -511,13 +511,13 @@ fn dependents(
 /// Drops sequences, and the defaults that call them if `cascade`. `what`: the object that is dropped, as
 /// messages name it.
 async fn drop_all(
-    changer: &Changer,
+    ddl: &DdlContext,
     what: &str,
     sequences: Vec<NodeSequence>,
     dropped: Option<CollectionId>,
     cascade: bool,
 ) -> Result<Outcome> {
-    let dependents = dependents(&changer.catalog(), &sequences, dropped);
+    let dependents = dependents(&ddl.catalog(), &sequences, dropped);
     let default = |(collection, at, _): &(Arc<Collection>, usize, RelationName)| {
         let (column, table) = (&collection.columns[*at].name, &collection.name);
         format!("default value for column {column} of table {table}")
@@ -533,25 +533,23 @@ async fn drop_all(
         .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
     }
     for (collection, at, _) in &dependents {
-        hold_collection(changer, collection.id).await?;
+        hold_collection(ddl, collection.id).await?;
         // Another of its defaults may be gone already.
-        let catalog = changer.catalog();
+        let catalog = ddl.catalog();
         let Some(now) = catalog.collection_by_id(collection.id) else {
             continue;
         };
         let mut without = Collection::clone(now);
         without.columns[*at].default = None;
         let row = store::row_replace(system::COLLECTIONS, &system::collection_row(&without)?)?;
-        changer.write(system::COLLECTIONS, vec![row]).await?;
-        changer.note(Change::ChangeCollection(Arc::new(without)));
+        ddl.write(system::COLLECTIONS, vec![row]).await?;
+        ddl.note(Change::ChangeCollection(Arc::new(without)));
     }
     for sequence in sequences {
         let definition = &sequence.definition;
-        changer
-            .delete(system::SEQUENCES, key(definition.id))
-            .await?;
-        changer.unname(vec![definition.name.clone()]).await?;
-        changer.note(Change::DropSequence(sequence));
+        ddl.delete(system::SEQUENCES, key(definition.id)).await?;
+        ddl.unname(vec![definition.name.clone()]).await?;
+        ddl.note(Change::DropSequence(sequence));
     }
     Ok(match &dependents[..] {
         [] => Outcome::Done,
@@ -573,12 +571,12 @@ fn cascades(message: String) -> Failure {
 }
 
 pub async fn drop(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &RelationName,
     if_exists: bool,
     cascade: bool,
 ) -> Result<Outcome> {
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let sequence = match find(&catalog, name) {
         Ok(found) => found,
         Err(Some(other)) => return Err(other),
@@ -598,21 +596,21 @@ pub async fn drop(
             "You can drop column {column} of table {table} instead."
         )));
     }
-    if !lock(changer, &sequence.definition).await? {
+    if !lock(ddl, &sequence.definition).await? {
         return missing(SqlState::UndefinedTable, "sequence", name, if_exists);
     }
     let what = format!("sequence {name}");
-    drop_all(changer, &what, vec![sequence], None, cascade).await
+    drop_all(ddl, &what, vec![sequence], None, cascade).await
 }
 
 /// Drops the sequences of a collection that is about to be dropped, or of a column of it.
 pub async fn drop_owned(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &RelationName,
     column: Option<usize>,
     cascade: bool,
 ) -> Result<Outcome> {
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let Some(collection) = catalog.collection(name) else {
         return Ok(Outcome::Done);
     };
@@ -626,8 +624,8 @@ pub async fn drop_owned(
         return Ok(Outcome::Done);
     }
     for sequence in &owned {
-        lock(changer, &sequence.definition).await?;
+        lock(ddl, &sequence.definition).await?;
     }
     let what = format!("table {name}");
-    drop_all(changer, &what, owned, Some(collection.id), cascade).await
+    drop_all(ddl, &what, owned, Some(collection.id), cascade).await
 }

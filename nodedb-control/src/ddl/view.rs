@@ -10,7 +10,7 @@ use nodedb_types::access::ObjectKind;
 use nodedb_types::schema::View;
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState, Value};
 
-use super::change::{Changer, Outcome, duplicate, missing, needed};
+use super::change::{DdlContext, Outcome, duplicate, missing, needed};
 use super::stop::Stop;
 use super::table::readers::Readers;
 use crate::catalog::pending::Change;
@@ -18,14 +18,14 @@ use crate::catalog::{Snapshot, boot, store, system};
 
 /// `query`: as the statement has it. `names`: of the first columns.
 pub async fn create(
-    changer: &Changer,
+    ddl: &DdlContext,
     mut name: RelationName,
     names: &[String],
     query: String,
     replace: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let mut new = changer.bind_as(changer.who(), |context| {
+    let mut new = ddl.bind_as(ddl.who(), |context| {
         nodedb_query::view_of(name.clone(), &query, names, context)
     })?;
     let mut notices = Vec::new();
@@ -37,49 +37,48 @@ pub async fn create(
         new.name = name.clone();
     }
     // Nobody drops or changes what it reads meanwhile.
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     for (name, _) in &new.reads {
         if let Some(view) = catalog.view(name) {
             let row = store::row_touch(&Value::Int8(i64::from(view.id.0)))?;
-            stop.unless(changer.write(system::VIEWS, vec![row]))
-                .await??;
+            stop.unless(ddl.write(system::VIEWS, vec![row])).await??;
         } else {
-            changer.hold(catalog.require(name)?.id, stop).await?;
+            ddl.hold(catalog.require(name)?.id, stop).await?;
         }
     }
-    let old = changer.catalog().view(&name).cloned();
+    let old = ddl.catalog().view(&name).cloned();
     if let Some(old) = old.filter(|_| replace) {
-        changer.owns(&old.access, "view", &name)?;
+        ddl.owns(&old.access, "view", &name)?;
         check_columns(&old, &new.columns)?;
         new.id = old.id;
         new.access.clone_from(&old.access);
         new.comments.clone_from(&old.comments);
-        if reads_itself(&changer.catalog(), &new) {
+        if reads_itself(&ddl.catalog(), &new) {
             let message = format!("infinite recursion in view \"{name}\"");
             return Err(Failure::new(SqlState::InvalidObjectDefinition, message));
         }
         let row = store::row_replace(system::VIEWS, &system::view_row(&new)?)?;
-        changer.write(system::VIEWS, vec![row]).await?;
-        changer.note(Change::MakeView(Arc::new(new)));
+        ddl.write(system::VIEWS, vec![row]).await?;
+        ddl.note(Change::MakeView(Arc::new(new)));
         return Ok(Outcome::noted(notices));
     }
-    if changer.catalog().has_relation(&name) {
+    if ddl.catalog().has_relation(&name) {
         if replace {
             let message = format!("\"{name}\" is not a view");
             return Err(Failure::new(SqlState::WrongObjectType, message));
         }
         return Err(duplicate(SqlState::DuplicateTable, "relation", &name));
     }
-    changer.name(vec![name.clone()], stop).await?;
-    let lock = stop.unless(changer.worker().node.changes.lock()).await?;
+    ddl.name(vec![name.clone()], stop).await?;
+    let lock = stop.unless(ddl.worker().node.changes.lock()).await?;
     let first = CollectionId::FIRST_USER.0;
-    let id = boot::next_id(changer.worker(), "collection", first).await?;
+    let id = boot::next_id(ddl.worker(), "collection", first).await?;
     drop(lock);
     new.id = CollectionId(id);
-    new.access = changer.access_of_new(ObjectKind::Table, name.schema());
+    new.access = ddl.access_of_new(ObjectKind::Table, name.schema());
     let row = store::row_write(system::VIEWS, &system::view_row(&new)?)?;
-    changer.write(system::VIEWS, vec![row]).await?;
-    changer.note(Change::MakeView(Arc::new(new)));
+    ddl.write(system::VIEWS, vec![row]).await?;
+    ddl.note(Change::MakeView(Arc::new(new)));
     Ok(Outcome::noted(notices))
 }
 
@@ -131,21 +130,21 @@ fn readers<'a>(
 
 /// Drops the views that read what is to go, such as `table t`; fails with 2BP01 unless `cascade`.
 pub async fn drop_readers(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &RelationName,
     what: &str,
     cascade: bool,
 ) -> Result<Vec<Failure>> {
     let mut notices = Vec::new();
     loop {
-        let catalog = changer.catalog();
+        let catalog = ddl.catalog();
         let Some(view) = readers(&catalog, name).next() else {
             return Ok(notices);
         };
         if !cascade {
             return Err(needed(what, &format!("view {}", view.name)));
         }
-        notices.extend(remove(changer, view, true).await?);
+        notices.extend(remove(ddl, view, true).await?);
         notices.push(cascades_to(&view.name));
     }
 }
@@ -155,30 +154,30 @@ fn cascades_to(view: &str) -> Failure {
     Failure::new(SqlState::SuccessfulCompletion, notice)
 }
 
-async fn remove(changer: &Changer, view: &View, cascade: bool) -> Result<Vec<Failure>> {
+async fn remove(ddl: &DdlContext, view: &View, cascade: bool) -> Result<Vec<Failure>> {
     let (name, what) = (&view.name, format!("view {}", view.name));
-    let notices = Box::pin(drop_readers(changer, name, &what, cascade)).await?;
+    let notices = Box::pin(drop_readers(ddl, name, &what, cascade)).await?;
     let id = Value::Int8(i64::from(view.id.0));
-    changer.delete(system::VIEWS, id).await?;
-    changer.unname(vec![name.clone()]).await?;
-    changer.note(Change::DropView(name.clone()));
+    ddl.delete(system::VIEWS, id).await?;
+    ddl.unname(vec![name.clone()]).await?;
+    ddl.note(Change::DropView(name.clone()));
     Ok(notices)
 }
 
 pub async fn drop_view(
-    changer: &Changer,
+    ddl: &DdlContext,
     name: &RelationName,
     if_exists: bool,
     cascade: bool,
 ) -> Result<Outcome> {
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let Some(view) = catalog.view(name) else {
         if let Some(other) = catalog.of_other_kind(name, "view") {
             return Err(other);
         }
         return missing(SqlState::UndefinedTable, "view", name, if_exists);
     };
-    Ok(Outcome::noted(remove(changer, view, cascade).await?))
+    Ok(Outcome::noted(remove(ddl, view, cascade).await?))
 }
 
 /// What a change does to a table that views read.
@@ -194,16 +193,16 @@ pub enum Altering {
 
 /// Looks after the views of a table that has just changed. `before`: the table's name until then.
 pub(super) async fn settle(
-    changer: &Changer,
+    ddl: &DdlContext,
     before: &RelationName,
     meanings: &Readers,
     altering: Altering,
 ) -> Result<Vec<Failure>> {
     let mut notices = Vec::new();
     loop {
-        let catalog = changer.catalog();
+        let catalog = ddl.catalog();
         let is_broken = |view: &&Arc<View>| {
-            meanings.is_view_retyped(changer, view) || meanings.is_view_changed(changer, view)
+            meanings.is_view_retyped(ddl, view) || meanings.is_view_changed(ddl, view)
         };
         let Some(view) = readers(&catalog, before).find(is_broken) else {
             return Ok(notices);
@@ -219,7 +218,7 @@ pub(super) async fn settle(
                     let what = format!("column {name} of table {before}");
                     return Err(needed(&what, &format!("view {}", view.name)));
                 }
-                notices.extend(remove(changer, view, true).await?);
+                notices.extend(remove(ddl, view, true).await?);
                 notices.push(cascades_to(&view.name));
             }
             Altering::Type => return refused("altering the type of a column that a view reads"),

@@ -6,7 +6,7 @@ use std::task::Poll;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::MemoryAccount;
-use nodedb_bridge::plan::{LeafReport, LockWait, Locked, TextStatistics};
+use nodedb_bridge::plan::{LockWait, Locked, ScanReport, TextStatistics};
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::CoreReport;
 use nodedb_types::{CommitTs, Failure, Result, TxnId};
@@ -167,7 +167,7 @@ impl Dispatcher {
         &self,
         mut reader: ReplyReader,
         mut take: impl FnMut(Frame) -> Result<()>,
-    ) -> Result<Option<Box<LeafReport>>> {
+    ) -> Result<Option<Box<ScanReport>>> {
         loop {
             match reader.next().await {
                 Some(Frame::End(report)) => return Ok(report),

@@ -46,7 +46,7 @@ pub struct Dispatcher(Rc<Inner>);
 
 struct Inner {
     worker: u16,
-    lanes: Vec<Lane>,
+    lanes: Vec<CoreChannel>,
     /// Streams that may be open towards one core.
     streams_max: usize,
     /// Those who wait for room.
@@ -61,7 +61,7 @@ struct Inner {
 }
 
 /// One core as this worker sees it.
-struct Lane {
+struct CoreChannel {
     requests: RefCell<rtrb::Producer<Request>>,
     wake: Arc<Wake>,
     /// Something was sent since the core was last woken.
@@ -101,7 +101,7 @@ impl Dispatcher {
         let lanes = requests
             .into_iter()
             .zip(core_wakes)
-            .map(|(requests, wake)| Lane {
+            .map(|(requests, wake)| CoreChannel {
                 requests: RefCell::new(requests),
                 wake,
                 owes_wake: Cell::new(false),

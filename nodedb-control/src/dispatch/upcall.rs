@@ -11,7 +11,7 @@ pub fn answer(worker: &Worker, upcall: Upcall) {
     match upcall {
         Upcall::DiskFull { is_full, .. } => note_space(worker, is_full),
         Upcall::Latched { core, why } => {
-            worker.node.counters.latched.store(1, Ordering::Relaxed);
+            worker.node.counters.read_only.store(1, Ordering::Relaxed);
             let (core, detail) = (core.0, why.detail());
             tracing::error!(
                 core,

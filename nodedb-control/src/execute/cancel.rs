@@ -1,7 +1,7 @@
 //! Stopping a statement: by its client, by its deadline.
 //!
 //! A [`Cancel`] belongs to a session; any thread may raise it, or end the whole session with it.
-//! What a statement awaits is awaited through [`Limits::guard`], which ends it with 57014; dropping
+//! What a statement awaits is awaited through [`Deadline::guard`], which ends it with 57014; dropping
 //! the statement's reply readers then stops the work on every core. A write that has been sent is
 //! not abandoned like that: its outcome would be unknown, so its waiters look at
 //! [`Cancel::is_raised`] before they send.
@@ -94,7 +94,7 @@ impl Cancel {
 
 /// What ends a statement before its time.
 #[derive(Clone)]
-pub struct Limits {
+pub struct Deadline {
     pub cancel: Arc<Cancel>,
     /// Nanoseconds of the monotone clock.
     pub deadline_ns: Option<u64>,
@@ -103,7 +103,7 @@ pub struct Limits {
     pub pool: Option<Arc<MemoryPool>>,
 }
 
-impl Limits {
+impl Deadline {
     /// An account for the statement.
     pub fn account(&self, node: &Node) -> Arc<MemoryAccount> {
         let Some(pool) = &self.pool else {

@@ -19,7 +19,7 @@ use super::read;
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::sequence::calls::Calls;
-use crate::session::Caller;
+use crate::session::StatementContext;
 use crate::transaction::Command;
 use nodedb_sql::parse;
 
@@ -35,7 +35,7 @@ pub(crate) struct RunAs {
 
 impl RunAs {
     /// The role of the statement that has caused it.
-    pub fn role_of(caller: &Caller) -> RunAs {
+    pub fn role_of(caller: &StatementContext) -> RunAs {
         RunAs {
             role: caller.info.role,
             tables: Vec::new(),
@@ -66,7 +66,11 @@ impl RunAs {
     }
 
     /// The first row that a query returns in the caller's transaction.
-    pub async fn first_row(&self, caller: &Caller, text: &str) -> Result<Option<RecordBatch>> {
+    pub async fn first_row(
+        &self,
+        caller: &StatementContext,
+        text: &str,
+    ) -> Result<Option<RecordBatch>> {
         let batches = self.query(caller, text, Vec::new()).await?;
         Ok(batches.into_iter().find(|batch| batch.num_rows() > 0))
     }
@@ -74,7 +78,7 @@ impl RunAs {
     /// All rows that a query returns in the caller's transaction.
     pub async fn query(
         &self,
-        caller: &Caller,
+        caller: &StatementContext,
         text: &str,
         parameters: Vec<Value>,
     ) -> Result<Vec<RecordBatch>> {
@@ -84,7 +88,7 @@ impl RunAs {
     }
 
     /// Runs a write in the caller's transaction.
-    pub async fn write(&self, caller: &Caller, text: &str) -> Result<()> {
+    pub async fn write(&self, caller: &StatementContext, text: &str) -> Result<()> {
         let write = || {
             let mut caller = caller.clone();
             match self.plan(&mut caller, text, Vec::new())? {
@@ -98,7 +102,12 @@ impl RunAs {
     }
 
     /// Plans a statement, which `caller` runs next.
-    pub fn plan(&self, caller: &mut Caller, text: &str, parameters: Vec<Value>) -> Result<Plan> {
+    pub fn plan(
+        &self,
+        caller: &mut StatementContext,
+        text: &str,
+        parameters: Vec<Value>,
+    ) -> Result<Plan> {
         let catalog = command_of(caller)?.open.catalog();
         self.plan_over(catalog, caller, &parse::one(text)?, parameters)
     }
@@ -107,7 +116,7 @@ impl RunAs {
     pub fn plan_over(
         &self,
         catalog: Arc<Snapshot>,
-        caller: &mut Caller,
+        caller: &mut StatementContext,
         statement: &ast::Statement,
         parameters: Vec<Value>,
     ) -> Result<Plan> {
@@ -125,7 +134,7 @@ impl RunAs {
         };
         let types: Vec<_> = parameters.iter().map(Value::data_type_hint).collect();
         let bound = nodedb_query::bind(statement, &types, &context)?;
-        caller.pins = bound.pins().clone();
+        caller.schema_versions = bound.schema_versions().clone();
         let environment = self.environment(catalog, caller, bound.calls_sequences())?;
         bound.instantiate(&parameters, &environment)
     }
@@ -134,7 +143,7 @@ impl RunAs {
     pub fn environment(
         &self,
         catalog: Arc<Snapshot>,
-        caller: &mut Caller,
+        caller: &mut StatementContext,
         calls_sequences: bool,
     ) -> Result<Environment> {
         let mut environment = caller
@@ -159,7 +168,7 @@ impl RunAs {
     }
 
     /// The caller's session, with this role as `current_user`.
-    fn session_info(&self, catalog: &Snapshot, caller: &Caller) -> Arc<SessionInfo> {
+    fn session_info(&self, catalog: &Snapshot, caller: &StatementContext) -> Arc<SessionInfo> {
         let mut info = caller.info.clone();
         if let Some(role) = catalog.role_by_id(self.role).filter(|r| r.id != info.role) {
             let info = Arc::make_mut(&mut info);
@@ -169,7 +178,7 @@ impl RunAs {
     }
 }
 
-fn command_of(caller: &Caller) -> Result<&Command> {
+fn command_of(caller: &StatementContext) -> Result<&Command> {
     let command = caller.command.as_ref();
     command.ok_or_else(|| Failure::internal("an internal statement without a transaction"))
 }

@@ -16,18 +16,18 @@ use nodedb_types::{Failure, Result};
 use super::ordered::Ordered;
 use super::scan;
 use crate::dispatch::collect::{Gathered, broken_off, unexpected};
-use crate::session::Caller;
+use crate::session::StatementContext;
 
 pub type Rows = LocalBoxStream<'static, Result<RecordBatch>>;
 
 /// Begins a query. Its first rows are there when this returns, so that a plan that turns out to be
 /// stale can still be made again. The rows keep the snapshot they are read at.
-pub async fn start(caller: Caller, plan: Plan) -> Result<Rows> {
+pub async fn start(caller: StatementContext, plan: Plan) -> Result<Rows> {
     let limits = caller.limits.clone();
     limits.guard(begin(caller, plan)).await?
 }
 
-async fn begin(caller: Caller, plan: Plan) -> Result<Rows> {
+async fn begin(caller: StatementContext, plan: Plan) -> Result<Rows> {
     match plan {
         Plan::Get(get) => {
             let batches = get_rows(&caller, get).await?;
@@ -42,7 +42,7 @@ async fn begin(caller: Caller, plan: Plan) -> Result<Rows> {
 }
 
 /// Everything a query gives, for those who need all of it before they go on.
-pub async fn collect(caller: Caller, plan: Plan) -> Result<Vec<RecordBatch>> {
+pub async fn collect(caller: StatementContext, plan: Plan) -> Result<Vec<RecordBatch>> {
     let limits = caller.limits.clone();
     let mut rows = start(caller, plan).await?;
     let mut batches = Vec::new();
@@ -53,7 +53,7 @@ pub async fn collect(caller: Caller, plan: Plan) -> Result<Vec<RecordBatch>> {
 }
 
 /// One row by its key, as it is encoded.
-pub async fn row(caller: &Caller, get: GetRow) -> Result<Option<Box<[u8]>>> {
+pub async fn row(caller: &StatementContext, get: GetRow) -> Result<Option<Box<[u8]>>> {
     let (statement, _guard) = caller.snapshot();
     if let Some(reads) = caller.reads() {
         reads.note_keys(get.collection, [(get.shard, &*get.key)]);
@@ -67,7 +67,7 @@ pub async fn row(caller: &Caller, get: GetRow) -> Result<Option<Box<[u8]>>> {
     dispatcher.row(reader).await
 }
 
-async fn get_rows(caller: &Caller, plan: GetPlan) -> Result<Vec<RecordBatch>> {
+async fn get_rows(caller: &StatementContext, plan: GetPlan) -> Result<Vec<RecordBatch>> {
     let (statement, _guard) = caller.snapshot();
     let batches = fetch(caller, &statement, plan.get).await?;
     caller
@@ -78,7 +78,7 @@ async fn get_rows(caller: &Caller, plan: GetPlan) -> Result<Vec<RecordBatch>> {
 
 /// Rows by key from every core that owns some of them.
 pub async fn fetch(
-    caller: &Caller,
+    caller: &StatementContext,
     statement: &Arc<Statement>,
     get: Get,
 ) -> Result<Vec<RecordBatch>> {
@@ -93,7 +93,11 @@ pub async fn fetch(
 }
 
 /// Asks each core for those of the keys that it owns.
-pub async fn ask_keys(caller: &Caller, statement: &Arc<Statement>, get: Get) -> Vec<ReplyReader> {
+pub async fn ask_keys(
+    caller: &StatementContext,
+    statement: &Arc<Statement>,
+    get: Get,
+) -> Vec<ReplyReader> {
     let dispatcher = &caller.worker.dispatcher;
     if get.keys.is_empty() {
         return Vec::new();
@@ -133,7 +137,7 @@ pub async fn ask_keys(caller: &Caller, statement: &Arc<Statement>, get: Get) -> 
 /// The query with the statistics of all cores in its ranking, if that scores by text: scores do
 /// not depend on where rows are placed.
 pub async fn with_statistics(
-    caller: &Caller,
+    caller: &StatementContext,
     statement: &Arc<Statement>,
     query: Arc<SetQuery>,
 ) -> Result<Arc<SetQuery>> {
@@ -171,7 +175,7 @@ pub async fn with_statistics(
 
 /// Sends a set query to every core that can hold rows of it.
 pub async fn ask(
-    caller: &Caller,
+    caller: &StatementContext,
     statement: &Arc<Statement>,
     query: &Arc<SetQuery>,
 ) -> Vec<ReplyReader> {
@@ -195,7 +199,7 @@ pub async fn ask(
 
 /// The same where the cores' answers are of use together only.
 async fn ask_together(
-    caller: &Caller,
+    caller: &StatementContext,
     statement: &Arc<Statement>,
     query: &Arc<SetQuery>,
 ) -> Gathered {
@@ -214,7 +218,7 @@ async fn ask_together(
     }
 }
 
-async fn set_rows(caller: Caller, plan: SetPlan) -> Result<Rows> {
+async fn set_rows(caller: StatementContext, plan: SetPlan) -> Result<Rows> {
     let (statement, guard) = caller.snapshot();
     let query = with_statistics(&caller, &statement, plan.query).await?;
     let computer = caller.computer();

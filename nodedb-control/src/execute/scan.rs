@@ -12,12 +12,12 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, SinkExt, StreamExt};
 use nodedb_bridge::plan::{Get, SetQuery};
 use nodedb_bridge::reply::{Frame, ReplyReader};
-use nodedb_query::{LeafItem, LeafStream, Leaves, RelationalPlan, Reports, RunContext};
+use nodedb_query::{RelationalPlan, Reports, RunContext, ScanItem, ScanStream, Scans};
 use nodedb_types::{Failure, Result};
 
 use super::read::{self, Rows};
 use crate::dispatch::collect::{broken_off, unexpected};
-use crate::session::Caller;
+use crate::session::StatementContext;
 
 /// Leaves of one query that wait for the worker.
 const ASKS: usize = 8;
@@ -35,7 +35,7 @@ struct Port {
 }
 
 impl Port {
-    fn open(&self, ask: Ask) -> BoxFuture<'static, Result<Vec<LeafStream>>> {
+    fn open(&self, ask: Ask) -> BoxFuture<'static, Result<Vec<ScanStream>>> {
         let mut asks = self.asks.clone();
         async move {
             let gone = || Failure::internal("the statement's worker is gone");
@@ -49,25 +49,25 @@ impl Port {
     }
 }
 
-impl Leaves for Port {
-    fn query(&self, query: SetQuery) -> BoxFuture<'static, Result<Vec<LeafStream>>> {
+impl Scans for Port {
+    fn query(&self, query: SetQuery) -> BoxFuture<'static, Result<Vec<ScanStream>>> {
         self.open(Ask::Query(Box::new(query)))
     }
 
-    fn get(&self, get: Get) -> BoxFuture<'static, Result<Vec<LeafStream>>> {
+    fn get(&self, get: Get) -> BoxFuture<'static, Result<Vec<ScanStream>>> {
         self.open(Ask::Get(get))
     }
 }
 
 /// A core's reply as the executor reads it. It keeps the way to the worker open, and the snapshot
 /// with it: an executor forgets its plan when the last leaf has been opened.
-fn leaf(reader: ReplyReader, asks: mpsc::Sender<(Ask, Answer)>) -> LeafStream {
+fn leaf(reader: ReplyReader, asks: mpsc::Sender<(Ask, Answer)>) -> ScanStream {
     let items = futures::stream::unfold(Some((reader, asks)), |state| async move {
         let (mut reader, asks) = state?;
         let item = match reader.next().await {
-            Some(Frame::Batch(batch)) => Ok(LeafItem::Batch(batch)),
-            Some(Frame::Count(count)) => Ok(LeafItem::Count(count)),
-            Some(Frame::End(Some(report))) => return Some((Ok(LeafItem::Report(report)), None)),
+            Some(Frame::Batch(batch)) => Ok(ScanItem::Batch(batch)),
+            Some(Frame::Count(count)) => Ok(ScanItem::Count(count)),
+            Some(Frame::End(Some(report))) => return Some((Ok(ScanItem::Report(report)), None)),
             Some(Frame::End(None)) => return None,
             Some(Frame::Failed(failure)) => Err(failure),
             Some(other) => Err(unexpected(&other)),
@@ -81,7 +81,7 @@ fn leaf(reader: ReplyReader, asks: mpsc::Sender<(Ask, Answer)>) -> LeafStream {
 
 /// Begins a relational plan. Its first rows are there when this returns.
 pub async fn relational(
-    caller: Caller,
+    caller: StatementContext,
     plan: RelationalPlan,
     explain: Option<Reports>,
 ) -> Result<Rows> {

@@ -20,7 +20,7 @@ use crate::catalog::Snapshot;
 use crate::catalog::snapshot::NodeSequence;
 use crate::execute::read::Rows;
 use crate::node::Worker;
-use crate::transaction::locks::advisory::{Mine, Taking};
+use crate::transaction::locks::advisory::{SessionLocks, Taking};
 
 /// What `currval` and `lastval` give in a session.
 #[derive(Default, Debug)]
@@ -82,7 +82,7 @@ impl Calls {
     pub fn new(
         catalog: Arc<Snapshot>,
         session: Arc<Remembered>,
-        locks: Arc<Mine>,
+        locks: Arc<SessionLocks>,
         who: Option<Arc<Authority>>,
         is_read_only: bool,
         is_trial: bool,

@@ -19,7 +19,7 @@ use super::schema::role_name;
 use super::utility::{self, TEXT, rows, text};
 use crate::ddl::access_token;
 use crate::ddl::change::Outcome;
-use crate::execute::cancel::Limits;
+use crate::execute::cancel::Deadline;
 use nodedb_sql::statement::access_token::TokenStatement;
 
 /// The tag of the statement whose rows nobody may keep but the client.
@@ -51,7 +51,7 @@ impl Session {
     pub(super) async fn run_token_statement(
         &self,
         statement: &TokenStatement,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         let own = &*self.info.user;
         let role = |name: &Option<Ident>| match name {
@@ -68,9 +68,9 @@ impl Session {
                 let valid_for = parse_interval(valid_for)?;
                 let made = Rc::new(Cell::new(String::new()));
                 let result = made.clone();
-                let task = move |changer, mut stop| async move {
+                let task = move |ddl, mut stop| async move {
                     let stop = &mut stop;
-                    let token = access_token::create(&changer, name, &role, valid_for, stop);
+                    let token = access_token::create(&ddl, name, &role, valid_for, stop);
                     result.set(token.await?);
                     Ok(Outcome::Done)
                 };
@@ -85,9 +85,9 @@ impl Session {
                 if_exists,
             } => {
                 let (name, role, if_exists) = (name::fold(name)?, role(of)?, *if_exists);
-                let task = move |changer, mut stop| async move {
+                let task = move |ddl, mut stop| async move {
                     let stop = &mut stop;
-                    access_token::drop_token(&changer, &name, &role, if_exists, stop).await
+                    access_token::drop_token(&ddl, &name, &role, if_exists, stop).await
                 };
                 self.change_schema("DROP TOKEN", limits, task).await
             }

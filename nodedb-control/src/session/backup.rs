@@ -17,7 +17,7 @@ use nodedb_types::{CommitTs, DataType, Failure, Result, SqlState, Value};
 use super::Session;
 use super::execution::{Execution, Tag};
 use super::utility::{columns, rows};
-use crate::execute::cancel::Limits;
+use crate::execute::cancel::Deadline;
 
 /// Tells the thread that copies when nobody waits for it any more.
 struct Wanted(Arc<AtomicBool>);
@@ -40,7 +40,7 @@ pub(super) fn backup_columns() -> Arc<[ResultColumn]> {
 
 impl Session {
     /// Runs `BACKUP TO`.
-    pub(super) async fn backup(&self, directory: &str, limits: &Limits) -> Result<Execution> {
+    pub(super) async fn backup(&self, directory: &str, limits: &Deadline) -> Result<Execution> {
         let report = limits.guard(self.make_backup(directory, limits)).await??;
         let (until, copied_bytes) = (report.until.0, report.copied_bytes);
         tracing::info!(directory, until, copied_bytes, "a backup is complete");
@@ -57,7 +57,7 @@ impl Session {
         Ok(Execution::ready(columns, Tag::Plain("BACKUP"), batches))
     }
 
-    async fn make_backup(&self, directory: &str, limits: &Limits) -> Result<BackupReport> {
+    async fn make_backup(&self, directory: &str, limits: &Deadline) -> Result<BackupReport> {
         let node = self.worker.node.clone();
         if node.backups.get().is_none() {
             return Err(Failure::unsupported("a backup of this node"));
@@ -81,7 +81,7 @@ impl Session {
 
     async fn ask_all(
         &self,
-        limits: &Limits,
+        limits: &Deadline,
         op: impl FnMut(nodedb_types::CoreId) -> Op,
     ) -> Result<()> {
         let (statement, _guard) = self.caller([].into(), limits).snapshot();

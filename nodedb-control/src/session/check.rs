@@ -15,13 +15,13 @@ use sqlparser::ast;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::execution::{Execution, Tag};
-use super::{Caller, Session, utility};
+use super::{Session, StatementContext, utility};
 use crate::catalog::audit;
 use crate::ddl::table::alter;
 use crate::dispatch::collect::{broken_off, unexpected};
-use crate::execute::cancel::Limits;
+use crate::execute::cancel::Deadline;
 use crate::execute::read;
-use crate::transaction::Open;
+use crate::transaction::Transaction;
 use nodedb_sql::statement::transaction::Isolation;
 
 /// Values with the keys of their rows, in any order.
@@ -53,7 +53,7 @@ impl Sum {
     }
 
     async fn of(
-        caller: &Caller,
+        caller: &StatementContext,
         statement: &Arc<Statement>,
         collection: CollectionId,
         output: impl Iterator<Item = OutputColumn>,
@@ -113,7 +113,7 @@ impl Session {
     pub(super) async fn check(
         &self,
         collection: &ast::ObjectName,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         let catalog = self.catalog();
         let collection = catalog.require(&catalog.relation(collection)?)?;
@@ -141,8 +141,9 @@ impl Session {
             let to = catalog.collection_by_id(reference.to);
             let to = to.ok_or_else(|| Failure::internal("a foreign key to no collection"))?;
             let mut reader = self.caller([].into(), limits);
-            let alone =
-                || Open::new(&self.worker, Isolation::ReadCommitted).command(caller.patience);
+            let alone = || {
+                Transaction::new(&self.worker, Isolation::ReadCommitted).command(caller.patience)
+            };
             reader.command.get_or_insert_with(alone);
             let orphan = alter::first_orphan(&reader, collection, to, reference);
             if limits.guard(orphan).await??.is_some() {
@@ -155,7 +156,7 @@ impl Session {
     }
 
     /// Gives the number of rows up to the first one that is wrong, and the hash of the last of them.
-    pub(super) async fn check_audit(&self, limits: &Limits) -> Result<Execution> {
+    pub(super) async fn check_audit(&self, limits: &Deadline) -> Result<Execution> {
         let checked = async {
             audit::seal(&self.worker).await?;
             audit::check(&self.worker).await
@@ -174,7 +175,7 @@ impl Session {
 
 /// Compares the rows with the entries of a unique index.
 async fn check_entries(
-    caller: &Caller,
+    caller: &StatementContext,
     statement: &Arc<Statement>,
     collection: &Collection,
     index: &Index,

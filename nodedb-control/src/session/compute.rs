@@ -16,11 +16,11 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::ast;
 
 use super::plans::Prepared;
-use super::{Caller, Session};
+use super::{Session, StatementContext};
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::execute::bulk;
-use crate::execute::cancel::Limits;
+use crate::execute::cancel::Deadline;
 use crate::node::Worker;
 use crate::sequence::calls::Calls;
 use nodedb_sql::parse::{self, Parsed, Statement};
@@ -36,7 +36,7 @@ pub(super) struct Offloaded {
 /// Runs `work` on another thread, until it ends or the statement does.
 async fn offload<T: Send + 'static>(
     worker: &Worker,
-    limits: &Limits,
+    limits: &Deadline,
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     limits.check()?;
@@ -83,11 +83,11 @@ pub(super) fn only_one(mut all: Vec<Parsed>) -> Result<Option<Arc<Parsed>>> {
 
 impl Session {
     /// Begins a statement's limits: forgets old cancels, starts the clock.
-    pub(super) fn limits(&self) -> Limits {
+    pub(super) fn limits(&self) -> Deadline {
         self.place.cancel.clear();
         let timeout = self.timeout_ns.or(self.settings.statement_timeout_ns());
         let left = timeout.map(|ns| ns.saturating_sub(self.preparing_ns.get()));
-        Limits {
+        Deadline {
             cancel: self.place.cancel.clone(),
             deadline_ns: left.map(|ns| self.worker.runtime.now_ns().saturating_add(ns)),
             runtime: self.worker.runtime.clone(),
@@ -208,7 +208,7 @@ impl Session {
         &'a self,
         bound: &'a Arc<Bound>,
         parameters: &'a Arc<[Value]>,
-        limits: &'a Limits,
+        limits: &'a Deadline,
         sequences: Option<&'a Arc<Calls>>,
     ) -> Planner<'a> {
         Planner {
@@ -265,7 +265,7 @@ impl Session {
 /// Makes the plans of one execution of a statement.
 pub(super) struct Planner<'a> {
     worker: &'a Worker,
-    limits: &'a Limits,
+    limits: &'a Deadline,
     pub bound: &'a Arc<Bound>,
     parameters: &'a Arc<[Value]>,
     /// Planning may call them, so their values are given back before it is repeated.
@@ -333,10 +333,10 @@ impl Planner<'_> {
 #[derive(Clone)]
 pub struct Computer {
     worker: Rc<Worker>,
-    limits: Limits,
+    limits: Deadline,
 }
 
-impl Caller {
+impl StatementContext {
     pub fn computer(&self) -> Computer {
         Computer {
             worker: self.worker.clone(),

@@ -31,7 +31,7 @@ use sqlparser::ast;
 use super::activity::Running;
 use super::authority::redacted;
 use super::execution::{Execution, Tag};
-use super::{Caller, Session};
+use super::{Session, StatementContext};
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::node::Worker;
@@ -55,7 +55,7 @@ pub struct CopyIn {
     /// Of the row that was read last.
     values: Vec<Value>,
     maker: RowMaker,
-    caller: Caller,
+    caller: StatementContext,
     held: Held,
     /// Where rows go when there are many.
     load: Option<Load>,
@@ -229,7 +229,7 @@ impl Session {
         )?;
         let limits = self.limits();
         let mut environment = self.environment();
-        let mut caller = self.caller(bound.pins().clone(), &limits);
+        let mut caller = self.caller(bound.schema_versions().clone(), &limits);
         caller.sequences = self.sequence_calls(&bound, false);
         environment.sequences = caller.sequences.clone().map(|calls| calls as _);
         Ok(CopyIn {

@@ -20,7 +20,7 @@ use super::Session;
 use super::execution::{Execution, Tag};
 use super::kept::{KeptStatement, Paused};
 use super::plans::Prepared;
-use crate::execute::cancel::Limits;
+use crate::execute::cancel::Deadline;
 use nodedb_sql::name::fold;
 use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::statement::cursor::{CursorStatement, Direction};
@@ -245,7 +245,7 @@ impl Session {
         prepared: &Prepared,
         statement: &CursorStatement,
         parameters: &Arc<[Value]>,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         match statement {
             CursorStatement::Declare {
@@ -284,7 +284,7 @@ impl Session {
         (scrolls, is_held): (bool, bool),
         query: &Rc<Prepared>,
         parameters: &Arc<[Value]>,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         let name = fold(name)?;
         if self.transaction().is_none() && !is_held {
@@ -306,7 +306,7 @@ impl Session {
         self.named.check_room()?;
         let paused = (!is_held).then(|| self.pause()).transpose()?;
         // The time for a statement is that of each FETCH.
-        let own = Limits {
+        let own = Deadline {
             deadline_ns: None,
             pool: (!is_held).then(|| self.kept.cursors.clone()),
             ..limits.clone()
@@ -343,7 +343,7 @@ impl Session {
         name: &str,
         direction: Direction,
         moves: bool,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         let mut cursor = self
             .named

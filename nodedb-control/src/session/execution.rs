@@ -14,7 +14,7 @@ use nodedb_types::row::RowView;
 use nodedb_types::{DataType, Failure, Result};
 
 use super::activity::Running;
-use crate::execute::cancel::Limits;
+use crate::execute::cancel::Deadline;
 use crate::node::Node;
 use crate::transaction::Cursor;
 
@@ -52,7 +52,7 @@ pub struct Execution {
     /// What the client is told besides, such as that something exists already.
     pub notices: Vec<Failure>,
     rows: Rows,
-    limits: Option<Limits>,
+    limits: Option<Deadline>,
     /// The statement runs until this is dropped.
     running: Option<Running>,
     /// For rows that are there already.
@@ -126,7 +126,7 @@ impl Execution {
     pub fn streaming(
         columns: Arc<[ResultColumn]>,
         tag: Tag,
-        limits: Limits,
+        limits: Deadline,
         rows: LocalBoxStream<'static, Result<RecordBatch>>,
     ) -> Execution {
         Execution {

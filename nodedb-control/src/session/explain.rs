@@ -4,24 +4,24 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use futures::StreamExt;
-use nodedb_bridge::plan::{LeafReport, Output};
+use nodedb_bridge::plan::{Output, ScanReport};
 use nodedb_bridge::reply::Frame;
 use nodedb_query::plan::{Environment, Plan, RelationalPlan, SetPlan};
-use nodedb_query::{Analyzed, Bound, LeafRun, Reports};
+use nodedb_query::{Analyzed, Bound, Reports, ScanRun};
 use nodedb_types::budget;
 use nodedb_types::{Failure, Result, Value};
 use sqlparser::ast;
 
 use super::execution::{Execution, Tag};
-use super::{Caller, Session, utility, word};
+use super::{Session, StatementContext, utility, word};
 use crate::catalog::snapshot::SessionCatalog;
-use crate::ddl::change::Changer;
+use crate::ddl::change::DdlContext;
 use crate::ddl::table::preview;
 use crate::dispatch::collect::unexpected;
-use crate::execute::cancel::Limits;
+use crate::execute::cancel::Deadline;
 use crate::execute::read;
 use crate::execute::scan;
-use crate::transaction::Open;
+use crate::transaction::Transaction;
 use crate::write;
 use nodedb_sql::statement::transaction::Isolation;
 
@@ -31,7 +31,7 @@ impl Session {
         bound: &Arc<Bound>,
         analyze: bool,
         parameters: &Arc<[Value]>,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         if !bound.writes_before().is_empty() {
             return self.explain_parts(bound, analyze, parameters, limits).await;
@@ -40,13 +40,15 @@ impl Session {
         let planner = self.planner(bound, parameters, limits, None);
         let shown = planner.plan(&environment).await?;
         let planned = match planner.plan(&environment).await?.into_relational() {
-            Some(plan) => Some(outline(&self.caller(bound.pins().clone(), limits), plan).await?),
+            Some(plan) => {
+                Some(outline(&self.caller(bound.schema_versions().clone(), limits), plan).await?)
+            }
             None => None,
         };
         let analyzed = match analyze {
             false => None,
             true => {
-                let mut caller = self.caller(bound.pins().clone(), limits);
+                let mut caller = self.caller(bound.schema_versions().clone(), limits);
                 caller.sequences = self.sequence_calls(bound, false);
                 environment.sequences = caller.sequences.clone().map(|calls| calls as _);
                 let planner = self.planner(bound, parameters, limits, caller.sequences.as_ref());
@@ -90,7 +92,7 @@ impl Session {
         bound: &Arc<Bound>,
         analyze: bool,
         parameters: &Arc<[Value]>,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         if analyze {
             let what = "EXPLAIN ANALYZE of a statement whose WITH clause writes";
@@ -103,7 +105,7 @@ impl Session {
             let plan = planner.plan_part(at, &environment).await?;
             let planned = match plan.into_relational() {
                 Some(plan) => {
-                    let caller = self.caller(bound.pins().clone(), limits);
+                    let caller = self.caller(bound.schema_versions().clone(), limits);
                     Some(outline(&caller, plan).await?)
                 }
                 None => None,
@@ -126,18 +128,20 @@ impl Session {
     pub(super) async fn explain_alter(
         &self,
         altered: &ast::AlterTable,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         let mut caller = self.caller([].into(), limits);
         let command = match caller.command.take() {
             Some(command) => command,
-            None => Open::new(&self.worker, Isolation::ReadCommitted).command(caller.patience),
+            None => {
+                Transaction::new(&self.worker, Isolation::ReadCommitted).command(caller.patience)
+            }
         };
-        let changer = Changer { caller, command };
+        let ddl = DdlContext { caller, command };
         let name = self.catalog().relation(&altered.name)?;
         let access = self.catalog().require(&name)?.access.clone();
-        changer.owns(&access, "table", &name)?;
-        answer(preview::preview(&changer, &name, &altered.operations).await?)
+        ddl.owns(&access, "table", &name)?;
+        answer(preview::preview(&ddl, &name, &altered.operations).await?)
     }
 }
 
@@ -149,7 +153,7 @@ fn answer(lines: Vec<String>) -> Result<Execution> {
 }
 
 /// How a relational plan will run.
-async fn outline(caller: &Caller, plan: RelationalPlan) -> Result<Reports> {
+async fn outline(caller: &StatementContext, plan: RelationalPlan) -> Result<Reports> {
     let reports = Reports::of_plan();
     let planned = scan::relational(caller.clone(), plan, Some(reports.clone()));
     let mut rows = caller.limits.guard(planned).await??;
@@ -162,7 +166,7 @@ async fn outline(caller: &Caller, plan: RelationalPlan) -> Result<Reports> {
 
 /// Runs the plan to its end and throws its rows away.
 async fn run(
-    caller: &Caller,
+    caller: &StatementContext,
     plan: Plan,
     again: impl AsyncFn() -> Result<nodedb_query::plan::WritePlan>,
 ) -> Result<Analyzed> {
@@ -208,7 +212,7 @@ async fn run(
 }
 
 /// A set query with every core's report; merged and projected as it would be for a client.
-async fn run_set(caller: &Caller, plan: SetPlan) -> Result<Analyzed> {
+async fn run_set(caller: &StatementContext, plan: SetPlan) -> Result<Analyzed> {
     let (statement, _guard) = caller.snapshot();
     let mut query = plan.query;
     Arc::make_mut(&mut query).explain = true;
@@ -232,13 +236,13 @@ async fn run_set(caller: &Caller, plan: SetPlan) -> Result<Analyzed> {
             .await?;
         Ok((batches, count, report))
     });
-    type Part = (Vec<RecordBatch>, u64, Option<Box<LeafReport>>);
+    type Part = (Vec<RecordBatch>, u64, Option<Box<ScanReport>>);
     let parts: Result<Vec<Part>> = futures::future::join_all(parts).await.into_iter().collect();
     let (mut streams, mut count, mut runs) = (Vec::new(), 0, Vec::new());
     for (batches, n, report) in parts? {
         streams.push(batches);
         count += n;
-        runs.extend(report.map(|r| LeafRun::of_plan(*r)));
+        runs.extend(report.map(|r| ScanRun::of_plan(*r)));
     }
     let rows = match (&query.output, &plan.merge) {
         (Output::Count, _) => {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nodedb_bridge::key_operation::{PlacedProgram, Program};
+use nodedb_bridge::key_operation::{KeyOperation, PlacedOperation};
 use nodedb_query::catalog::qualified;
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState};
@@ -18,7 +18,7 @@ use crate::write::key_operation::{self, On};
 pub struct Tables {
     catalog_version: u64,
     on: On,
-    pins: Pins,
+    schema_versions: Pins,
     /// The first of them, whose key places the rows of all.
     first: Arc<Collection>,
     /// Why rows cannot be read, and why they cannot be written.
@@ -87,16 +87,21 @@ impl Session {
                 collections: all.iter().map(|table| table.id).collect(),
                 is_lazy: key_value::is_lazy(&first),
             },
-            pins: all.iter().map(|table| (table.id, table.version)).collect(),
+            schema_versions: all.iter().map(|table| (table.id, table.version)).collect(),
             first,
             denied,
         }))
     }
 
     /// A program on the rows of one key. `key`: bytes of the key of its row in the first table.
-    pub fn placed(&self, tables: &Tables, key: &[u8], program: Arc<dyn Program>) -> PlacedProgram {
+    pub fn placed(
+        &self,
+        tables: &Tables,
+        key: &[u8],
+        program: Arc<dyn KeyOperation>,
+    ) -> PlacedOperation {
         let facts = &self.worker.node.facts;
-        PlacedProgram {
+        PlacedOperation {
             shard: tables.first.shard_of(key, facts.key_seed, facts.shards),
             program,
         }
@@ -107,7 +112,7 @@ impl Session {
     pub async fn run_in_batch(
         &self,
         tables: &Tables,
-        programs: impl Iterator<Item = PlacedProgram>,
+        programs: impl Iterator<Item = PlacedOperation>,
         bytes: usize,
         command: &Arc<str>,
         writes: bool,
@@ -125,7 +130,7 @@ impl Session {
             catalog_version: tables.catalog_version,
             writes,
         };
-        let caller = || self.caller(tables.pins.clone(), &self.limits());
+        let caller = || self.caller(tables.schema_versions.clone(), &self.limits());
         let outcomes = self.worker.batches.add(kind, programs, bytes, caller).await;
         let counters = &self.worker.node.counters;
         Counters::add(
@@ -143,7 +148,7 @@ impl Session {
     pub async fn run_programs_apart(
         &self,
         tables: &Tables,
-        programs: &[PlacedProgram],
+        programs: &[PlacedOperation],
         command: &Arc<str>,
     ) -> Vec<Result<Box<[u8]>>> {
         let counters = &self.worker.node.counters;
@@ -155,7 +160,7 @@ impl Session {
             Some(failure) => programs.iter().map(|_| Err(failure.clone())).collect(),
             None => {
                 let limits = self.limits();
-                let mut caller = self.caller(tables.pins.clone(), &limits);
+                let mut caller = self.caller(tables.schema_versions.clone(), &limits);
                 caller.catalog_version = tables.catalog_version;
                 key_operation::run_apart(&caller, &tables.on, programs).await
             }
@@ -171,7 +176,7 @@ impl Session {
     pub async fn run_programs(
         &self,
         tables: &Tables,
-        programs: &[PlacedProgram],
+        programs: &[PlacedOperation],
         command: &Arc<str>,
         writes: bool,
     ) -> Result<Vec<Box<[u8]>>> {
@@ -188,7 +193,7 @@ impl Session {
                 return Err(failure.clone());
             }
             let limits = self.limits();
-            let mut caller = self.caller(tables.pins.clone(), &limits);
+            let mut caller = self.caller(tables.schema_versions.clone(), &limits);
             caller.catalog_version = tables.catalog_version;
             if !writes {
                 return key_operation::look(&caller, &tables.on, programs).await;

@@ -74,13 +74,13 @@ use nodedb_types::{
 use sqlparser::ast;
 
 use crate::catalog::{Snapshot, audit, system};
-use crate::execute::cancel::Limits;
+use crate::execute::cancel::Deadline;
 use crate::execute::{cancel, read};
 use crate::node::{Counters, Worker};
 use crate::sequence::calls::{Calls, Remembered};
-use crate::transaction::locks::advisory::Mine;
+use crate::transaction::locks::advisory::SessionLocks;
 use crate::transaction::read_set::Reads;
-use crate::transaction::{Command, Patience};
+use crate::transaction::{Command, LockTimeouts};
 use crate::write;
 use activity::{Activity, Origin};
 use authority::redacted;
@@ -115,7 +115,7 @@ pub struct Session {
     asked_all: Rc<Cell<bool>>,
     block: transaction::Block,
     sequences: Arc<Remembered>,
-    locks: Arc<Mine>,
+    locks: Arc<SessionLocks>,
     named: cursor::Named,
     /// There may be a temporary table for which commits do something.
     at_commit: bool,
@@ -156,7 +156,7 @@ impl Session {
             path: settings.path().clone(),
             row_security: true,
         };
-        let locks = Mine::new(node.clone(), place.id);
+        let locks = SessionLocks::new(node.clone(), place.id);
         let mut session = Session {
             worker: worker.clone(),
             shared_settings: Rc::new(settings.clone()),
@@ -281,7 +281,7 @@ impl Session {
         let has_own_schema = self.transaction().is_some_and(|o| !o.schema.is_empty());
         if let Kind::Bound(bound) = &prepared.kind
             && !has_own_schema
-            && !bound.pins().is_empty()
+            && !bound.schema_versions().is_empty()
             && !bound.is_of_session()
         {
             self.worker.plans.put(text, self.role.clone(), prepared);
@@ -405,8 +405,12 @@ impl Session {
             .admit(&prepared.parsed.statement)
             .and_then(|()| self.row_read(prepared, parameters));
         let run = match read {
-            Ok(Some(RowRead { pins, get, columns })) => {
-                let caller = self.caller(pins, &limits);
+            Ok(Some(RowRead {
+                schema_versions,
+                get,
+                columns,
+            })) => {
+                let caller = self.caller(schema_versions, &limits);
                 let read = std::pin::pin!(read::row(&caller, get));
                 match limits.guard(read).await.flatten() {
                     Ok(row) => Ok(Execution::row(columns, Tag::Rows("SELECT"), row)),
@@ -445,7 +449,7 @@ impl Session {
         self.check_filled(bound)?;
         let read = bound.row_read(parameters, node.facts.key_seed, node.facts.shards)?;
         Ok(read.map(|get| RowRead {
-            pins: bound.pins().clone(),
+            schema_versions: bound.schema_versions().clone(),
             get,
             columns: columns.clone(),
         }))
@@ -455,7 +459,7 @@ impl Session {
         &mut self,
         prepared: &Rc<Prepared>,
         parameters: &Arc<[Value]>,
-        limits: Limits,
+        limits: Deadline,
     ) -> Result<Execution> {
         let mut prepared = prepared.clone();
         for attempt in 0.. {
@@ -527,7 +531,7 @@ impl Session {
     /// Fails with 40001 in a transaction that cannot see the rows of one of the collections.
     fn check_filled(&self, bound: &Bound) -> Result<()> {
         match self.transaction() {
-            Some(open) => open.check_filled(bound.pins()),
+            Some(open) => open.check_filled(bound.schema_versions()),
             None => Ok(()),
         }
     }
@@ -547,11 +551,15 @@ impl Session {
         bound: &Arc<Bound>,
         columns: Option<Arc<[ResultColumn]>>,
         parameters: &Arc<[Value]>,
-        limits: &Limits,
+        limits: &Deadline,
         sequences: Option<Arc<Calls>>,
     ) -> Result<Execution> {
         self.check_filled(bound)?;
-        if bound.pins().iter().any(|(id, _)| *id == system::AUDIT) {
+        if bound
+            .schema_versions()
+            .iter()
+            .any(|(id, _)| *id == system::AUDIT)
+        {
             // On a full disk it shows what is sealed.
             let _ = Box::pin(limits.guard(audit::seal(&self.worker))).await?;
         }
@@ -567,7 +575,7 @@ impl Session {
         let planner = self.planner(bound, parameters, limits, sequences.as_ref());
         let plan = planner.plan(&environment).await?;
         let again = async || planner.plan_again(&environment).await;
-        let mut caller = self.caller(bound.pins().clone(), limits);
+        let mut caller = self.caller(bound.schema_versions().clone(), limits);
         caller.sequences.clone_from(&sequences);
         caller.catalog_version = catalog_version;
         if let Some(calls) = sequences.as_ref().filter(|_| bound.takes_locks()) {
@@ -608,7 +616,7 @@ impl Session {
     /// runs again. So all rows are there before the first is sent.
     async fn run_locking(
         &self,
-        mut caller: Caller,
+        mut caller: StatementContext,
         mut plan: Plan,
         again: impl AsyncFn() -> Result<Plan>,
         columns: Option<Arc<[ResultColumn]>>,
@@ -720,16 +728,16 @@ impl Session {
     }
 
     /// Begins a statement, of the session's transaction if there is one.
-    pub(crate) fn caller(&self, pins: Pins, limits: &Limits) -> Caller {
+    pub(crate) fn caller(&self, schema_versions: Pins, limits: &Deadline) -> StatementContext {
         self.asked_all.set(false);
         let patience = self.settings.patience();
-        Caller {
+        StatementContext {
             worker: self.worker.clone(),
             info: self.info.clone(),
             settings: self.shared_settings.clone(),
             session: self.place.id,
             limits: limits.clone(),
-            pins,
+            schema_versions,
             catalog_version: self.catalog_version(),
             asked_all: self.asked_all.clone(),
             command: self.transaction().map(|open| open.command(patience)),
@@ -747,27 +755,27 @@ type Pins = Arc<[(CollectionId, SchemaVersion)]>;
 
 /// The read of one row by its key, and the columns that it shows.
 struct RowRead {
-    pins: Pins,
+    schema_versions: Pins,
     get: GetRow,
     columns: Arc<[ResultColumn]>,
 }
 
 /// On whose behalf cores are asked, and within which limits.
 #[derive(Clone)]
-pub struct Caller {
+pub struct StatementContext {
     pub worker: Rc<Worker>,
     pub info: Arc<SessionInfo>,
     pub settings: Rc<Settings>,
     pub session: nodedb_types::SessionId,
-    pub limits: Limits,
-    pub pins: Pins,
+    pub limits: Deadline,
+    pub schema_versions: Pins,
     /// For which the statement was planned.
     pub catalog_version: u64,
     /// Set where it asks all cores one question.
     pub asked_all: Rc<Cell<bool>>,
     /// Its place in the transaction that the client has begun.
     pub command: Option<Command>,
-    pub patience: Patience,
+    pub patience: LockTimeouts,
     /// Of a transaction that the statement needs for itself.
     pub isolation: Isolation,
     /// The collections ([`crate::transaction::locks::table::Held`]) that a write on its own shares, for as long as any part of it runs.
@@ -775,10 +783,10 @@ pub struct Caller {
     /// Set for a statement that calls sequences.
     pub(crate) sequences: Option<Arc<Calls>>,
     /// The session's advisory locks.
-    pub locks: Arc<Mine>,
+    pub locks: Arc<SessionLocks>,
 }
 
-impl Caller {
+impl StatementContext {
     /// What its transaction has read, where that matters.
     pub(crate) fn reads(&self) -> Option<&Reads> {
         self.command.as_ref()?.reads()
@@ -800,7 +808,7 @@ impl Caller {
             self.session,
             guard.snapshot(),
             &self.limits,
-            self.pins.clone(),
+            self.schema_versions.clone(),
             command.map(|command| command.within.clone()),
         );
         (statement, guard)

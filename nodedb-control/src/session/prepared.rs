@@ -13,7 +13,7 @@ use super::execution::{Execution, Tag};
 use super::kept::KeptStatement;
 use super::plans::{Kind, Prepared};
 use crate::ddl::table::create::data_type;
-use crate::execute::cancel::Limits;
+use crate::execute::cancel::Deadline;
 use nodedb_sql::name::fold;
 use nodedb_sql::parse::{self, Parsed};
 use nodedb_sql::statement::cursor::PreparedStatement;
@@ -53,7 +53,7 @@ impl Session {
         &mut self,
         text: &str,
         statement: &PreparedStatement,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         match statement {
             PreparedStatement::Prepare {
@@ -102,7 +102,7 @@ impl Session {
         &mut self,
         prepared: &Prepared,
         arguments: &[ast::Expr],
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Arc<[Value]>> {
         if arguments.is_empty() {
             return Ok(Arc::default());

@@ -15,17 +15,17 @@ use super::Session;
 use super::execution::{Execution, Tag};
 use crate::catalog::audit::{self, By};
 use crate::catalog::snapshot::SessionCatalog;
-use crate::ddl::change::{self, Changer, Outcome};
+use crate::ddl::change::{self, DdlContext, Outcome};
 use crate::ddl::index::computed;
 use crate::ddl::stop::{self, Stop};
 use crate::ddl::table::definition::free_key_name;
 use crate::ddl::table::{alter, rename, rewrite};
 use crate::ddl::table::{constraint, create, like, serial};
 use crate::ddl::{grant, namespace, role, sequence, view};
-use crate::execute::cancel::Limits;
+use crate::execute::cancel::Deadline;
 use crate::node::Worker;
 use crate::runtime;
-use crate::transaction::Open;
+use crate::transaction::Transaction;
 use crate::transaction::locks::table;
 use nodedb_sql::parse;
 use nodedb_sql::statement::comment::Comment;
@@ -40,8 +40,8 @@ impl Session {
     pub(super) async fn change_schema<T>(
         &self,
         tag: &'static str,
-        limits: &Limits,
-        task: impl FnOnce(Changer, Stop) -> T + 'static,
+        limits: &Deadline,
+        task: impl FnOnce(DdlContext, Stop) -> T + 'static,
     ) -> Result<Execution>
     where
         T: Future<Output = Result<Outcome>> + 'static,
@@ -50,18 +50,20 @@ impl Session {
         let is_alone = caller.command.is_none();
         let command = match caller.command.take() {
             Some(command) => command,
-            None => Open::new(&self.worker, Isolation::ReadCommitted).command(caller.patience),
+            None => {
+                Transaction::new(&self.worker, Isolation::ReadCommitted).command(caller.patience)
+            }
         };
         let open = command.open.clone();
         let by = By::new(caller.clone(), self.activity());
         let (before, within) = (open.catalog(), command.clone());
-        let changer = Changer {
+        let ddl = DdlContext {
             caller: caller.clone(),
             command,
         };
-        let number = changer.command.within.command;
+        let number = ddl.command.within.command;
         let whole = move |_, stop| async move {
-            let mut changed = task(changer, stop).await;
+            let mut changed = task(ddl, stop).await;
             if let Ok(Outcome::Done | Outcome::Noted(_)) = &changed
                 && let Err(failure) = by.changed(&within, tag, &before).await
             {
@@ -84,7 +86,7 @@ impl Session {
     pub(super) async fn change<T>(
         &self,
         tag: &'static str,
-        limits: &Limits,
+        limits: &Deadline,
         task: impl FnOnce(Rc<Worker>, Stop) -> T,
     ) -> Result<Execution>
     where
@@ -121,7 +123,7 @@ impl Session {
         &self,
         statement: &ast::Statement,
         text: &str,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         match statement {
             ast::Statement::CreateTable(create) if create.query.is_some() => {
@@ -152,20 +154,20 @@ impl Session {
                     }
                 };
                 expanded.describe(&mut collection, &mut constraints.0);
-                let task = move |changer: Changer, mut stop| async move {
+                let task = move |ddl: DdlContext, mut stop| async move {
                     let (indexes, references) = constraints;
                     collection.references = references;
                     let schema = collection.name.schema();
-                    collection.access = changer.access_of_new(ObjectKind::Table, schema);
+                    collection.access = ddl.access_of_new(ObjectKind::Table, schema);
                     let (name, stop) = (collection.name.clone(), &mut stop);
-                    let made = change::create_collection(&changer, collection, indexes, skip, stop)
-                        .await?;
+                    let made =
+                        change::create_collection(&ddl, collection, indexes, skip, stop).await?;
                     if made == Outcome::Done {
-                        let catalog = changer.catalog();
+                        let catalog = ddl.catalog();
                         let made = catalog.require(&name)?;
-                        sequence::make_owned(&changer, made, sequences, stop).await?;
+                        sequence::make_owned(&ddl, made, sequences, stop).await?;
                         for (index, comments) in copied {
-                            computed::create_index(&changer, &index, comments, stop).await?;
+                            computed::create_index(&ddl, &index, comments, stop).await?;
                         }
                     }
                     Ok(made)
@@ -182,10 +184,10 @@ impl Session {
                         Execution::done(Tag::Plain("ALTER TABLE")).with_notices(vec![notice])
                     );
                 }
-                let task = move |changer, mut stop| async move {
+                let task = move |ddl, mut stop| async move {
                     let mut notices = Vec::new();
                     for operation in operations {
-                        match alter::alter(&changer, &name, operation, &mut stop).await? {
+                        match alter::alter(&ddl, &name, operation, &mut stop).await? {
                             Outcome::Done => {}
                             Outcome::Noted(more) => notices.extend(more),
                             Outcome::Skipped(notice) => notices.push(notice),
@@ -201,8 +203,8 @@ impl Session {
                     self.catalog().new_relation(&create.name)?,
                     create.or_replace,
                 );
-                let task = move |changer, mut stop| async move {
-                    view::create(&changer, name, &names, query, replace, &mut stop).await
+                let task = move |ddl, mut stop| async move {
+                    view::create(&ddl, name, &names, query, replace, &mut stop).await
                 };
                 self.change_schema("CREATE VIEW", limits, task).await
             }
@@ -214,9 +216,9 @@ impl Session {
                     ));
                 }
                 let create = create.clone();
-                let task = move |changer, mut stop| async move {
+                let task = move |ddl, mut stop| async move {
                     let comments = Comments::new();
-                    computed::create_index(&changer, &create, comments, &mut stop).await
+                    computed::create_index(&ddl, &create, comments, &mut stop).await
                 };
                 self.change_schema("CREATE INDEX", limits, task).await
             }
@@ -226,8 +228,8 @@ impl Session {
             } => {
                 let old = self.catalog().relation(name)?;
                 let (_, new) = name::relation(index_name)?;
-                let task = move |changer, mut stop| async move {
-                    rename::index(&changer, &old, new, false, &mut stop).await
+                let task = move |ddl, mut stop| async move {
+                    rename::index(&ddl, &old, new, false, &mut stop).await
                 };
                 self.change_schema("ALTER INDEX", limits, task).await
             }
@@ -254,7 +256,7 @@ impl Session {
     async fn create_table_as(
         &self,
         create: &ast::CreateTable,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         let mut plain = create.clone();
         let Some(query) = plain.query.take() else {
@@ -270,9 +272,9 @@ impl Session {
         );
         let rows = Rc::new(Cell::new(0));
         let counted = rows.clone();
-        let task = move |changer, mut stop| async move {
+        let task = move |ddl, mut stop| async move {
             let stop = &mut stop;
-            let made = rewrite::create_as(&changer, collection, query, skip, stop);
+            let made = rewrite::create_as(&ddl, collection, query, skip, stop);
             let (made, rows) = made.await?;
             counted.set(rows);
             Ok(made)
@@ -285,7 +287,7 @@ impl Session {
     }
 
     /// `LOCK TABLE`: whoever writes a table shares it, stronger modes keep writers out.
-    async fn lock_tables(&self, lock: &ast::Lock, limits: &Limits) -> Result<Execution> {
+    async fn lock_tables(&self, lock: &ast::Lock, limits: &Deadline) -> Result<Execution> {
         use ast::LockTableMode as Mode;
         let mut caller = self.caller([].into(), limits);
         let Some(command) = caller.command.clone() else {
@@ -320,7 +322,7 @@ impl Session {
         Ok(Execution::done(Tag::Plain("LOCK TABLE")))
     }
 
-    async fn truncate(&self, truncate: &ast::Truncate, limits: &Limits) -> Result<Execution> {
+    async fn truncate(&self, truncate: &ast::Truncate, limits: &Deadline) -> Result<Execution> {
         let is_other = truncate.partitions.is_some()
             || truncate.if_exists
             || truncate.on_cluster.is_some()
@@ -334,8 +336,8 @@ impl Session {
         let names = names.collect::<Result<Vec<_>>>()?;
         let restart = truncate.identity == Some(ast::TruncateIdentityOption::Restart);
         let cascade = truncate.cascade == Some(ast::CascadeOption::Cascade);
-        let task = move |changer, mut stop| async move {
-            rewrite::truncate(&changer, names, restart, cascade, &mut stop).await
+        let task = move |ddl, mut stop| async move {
+            rewrite::truncate(&ddl, names, restart, cascade, &mut stop).await
         };
         self.change_schema(audit::TRUNCATE, limits, task).await
     }
@@ -357,7 +359,11 @@ impl Session {
         nodedb_types::budget::scope(|| nodedb_query::check_definitions(&collection, &context))
     }
 
-    async fn drop_objects(&self, statement: &ast::Statement, limits: &Limits) -> Result<Execution> {
+    async fn drop_objects(
+        &self,
+        statement: &ast::Statement,
+        limits: &Deadline,
+    ) -> Result<Execution> {
         let ast::Statement::Drop {
             object_type,
             if_exists,
@@ -389,23 +395,21 @@ impl Session {
             .map(|name| catalog.relation(name))
             .collect::<Result<Vec<_>>>()?;
         let (kind, if_exists, cascade) = (*object_type, *if_exists, *cascade);
-        let task = move |changer: Changer, mut stop| async move {
+        let task = move |ddl: DdlContext, mut stop| async move {
             let mut notices = Vec::new();
             if kind == ObjectType::Table {
-                change::begin_drop(&changer, &names, &mut stop).await?;
+                change::begin_drop(&ddl, &names, &mut stop).await?;
             }
             let is_one = names.len() == 1;
-            let broken = changer.broken_policies();
+            let broken = ddl.broken_policies();
             for name in &names {
-                changer.may_drop(name)?;
+                ddl.may_drop(name)?;
                 let stop = &mut stop;
                 let dropped = match kind {
-                    ObjectType::Index => change::drop_index(&changer, name, if_exists, stop).await,
-                    ObjectType::View => view::drop_view(&changer, name, if_exists, cascade).await,
-                    ObjectType::Sequence => {
-                        sequence::drop(&changer, name, if_exists, cascade).await
-                    }
-                    _ => change::drop_table(&changer, name, if_exists, cascade, stop).await,
+                    ObjectType::Index => change::drop_index(&ddl, name, if_exists, stop).await,
+                    ObjectType::View => view::drop_view(&ddl, name, if_exists, cascade).await,
+                    ObjectType::Sequence => sequence::drop(&ddl, name, if_exists, cascade).await,
+                    _ => change::drop_table(&ddl, name, if_exists, cascade, stop).await,
                 };
                 match dropped? {
                     Outcome::Done => {}
@@ -414,7 +418,7 @@ impl Session {
                     Outcome::Skipped(notice) => notices.push(notice),
                 }
             }
-            notices.extend(changer.settle_policies(&broken, cascade, &mut stop).await?);
+            notices.extend(ddl.settle_policies(&broken, cascade, &mut stop).await?);
             Ok(Outcome::noted(notices))
         };
         self.change_schema(tag, limits, task).await
@@ -425,22 +429,22 @@ impl Session {
         names: &[ast::ObjectName],
         if_exists: bool,
         cascade: bool,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         let names = names.iter().map(schema_name).collect::<Result<Vec<_>>>()?;
-        let task = move |changer: Changer, mut stop| async move {
-            let (mut notices, broken) = (Vec::new(), changer.broken_policies());
+        let task = move |ddl: DdlContext, mut stop| async move {
+            let (mut notices, broken) = (Vec::new(), ddl.broken_policies());
             for name in &names {
                 let stop = &mut stop;
                 let dropped =
-                    namespace::drop_namespace(&changer, name, if_exists, cascade, stop).await?;
+                    namespace::drop_namespace(&ddl, name, if_exists, cascade, stop).await?;
                 match dropped {
                     Outcome::Done => {}
                     Outcome::Noted(more) => notices.extend(more),
                     Outcome::Skipped(notice) => notices.push(notice),
                 }
             }
-            notices.extend(changer.settle_policies(&broken, cascade, &mut stop).await?);
+            notices.extend(ddl.settle_policies(&broken, cascade, &mut stop).await?);
             Ok(Outcome::noted(notices))
         };
         self.change_schema("DROP SCHEMA", limits, task).await
@@ -450,16 +454,16 @@ impl Session {
         &self,
         name: &SchemaName,
         if_not_exists: bool,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         let (name, owner) = match name {
             SchemaName::Simple(name) => (schema_name(name)?, None),
             SchemaName::UnnamedAuthorization(user) => (name::fold(user)?, Some(user.clone())),
             SchemaName::NamedAuthorization(name, user) => (schema_name(name)?, Some(user.clone())),
         };
-        let task = move |changer, mut stop| async move {
+        let task = move |ddl, mut stop| async move {
             let made = name.clone();
-            let done = namespace::create(&changer, made, if_not_exists, &mut stop).await?;
+            let done = namespace::create(&ddl, made, if_not_exists, &mut stop).await?;
             match owner.filter(|_| done == Outcome::Done) {
                 Some(owner) => {
                     let owner = GrantStatement::Owner {
@@ -467,7 +471,7 @@ impl Session {
                         to: owner,
                         if_exists: false,
                     };
-                    grant::run(&changer, owner, &mut stop).await
+                    grant::run(&ddl, owner, &mut stop).await
                 }
                 None => Ok(done),
             }
@@ -475,10 +479,10 @@ impl Session {
         self.change_schema("CREATE SCHEMA", limits, task).await
     }
 
-    pub(super) async fn comment(&self, comment: &Comment, limits: &Limits) -> Result<Execution> {
+    pub(super) async fn comment(&self, comment: &Comment, limits: &Deadline) -> Result<Execution> {
         let comment = comment.clone();
-        let task = move |changer, mut stop| async move {
-            crate::ddl::comment::comment(&changer, comment, &mut stop).await
+        let task = move |ddl, mut stop| async move {
+            crate::ddl::comment::comment(&ddl, comment, &mut stop).await
         };
         self.change_schema("COMMENT", limits, task).await
     }
@@ -486,7 +490,7 @@ impl Session {
     pub(super) async fn grant(
         &self,
         statement: &GrantStatement,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         let tag = match statement {
             GrantStatement::Privileges { change, .. } if change.is_grant => "GRANT",
@@ -503,16 +507,14 @@ impl Session {
             GrantStatement::DropOwned { .. } => "DROP OWNED",
         };
         let statement = statement.clone();
-        let task = move |changer, mut stop| async move {
-            grant::run(&changer, statement, &mut stop).await
-        };
+        let task = move |ddl, mut stop| async move { grant::run(&ddl, statement, &mut stop).await };
         self.change_schema(tag, limits, task).await
     }
 
     pub(super) async fn change_policy(
         &self,
         statement: &PolicyStatement,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         let tag = match statement.action {
             policy::Action::Create { .. } => "CREATE POLICY",
@@ -520,8 +522,8 @@ impl Session {
             policy::Action::Drop { .. } => "DROP POLICY",
         };
         let statement = statement.clone();
-        let task = move |changer, mut stop| async move {
-            crate::ddl::policy::run(&changer, statement, &mut stop).await
+        let task = move |ddl, mut stop| async move {
+            crate::ddl::policy::run(&ddl, statement, &mut stop).await
         };
         self.change_schema(tag, limits, task).await
     }
@@ -529,7 +531,7 @@ impl Session {
     pub(super) async fn change_role(
         &self,
         statement: &RoleStatement,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         let tag = match statement {
             RoleStatement::Create { .. } => "CREATE ROLE",
@@ -539,21 +541,21 @@ impl Session {
         let own = self.info.user.clone();
         let named = move |name: &ast::Ident| role_name(name, &own);
         let statement = statement.clone();
-        let task = move |changer, mut stop| async move {
-            let (changer, stop) = (&changer, &mut stop);
+        let task = move |ddl, mut stop| async move {
+            let (ddl, stop) = (&ddl, &mut stop);
             match statement {
                 RoleStatement::Create { name, options } => {
-                    role::create(changer, name::fold(&name)?, options, stop).await
+                    role::create(ddl, name::fold(&name)?, options, stop).await
                 }
                 RoleStatement::Alter { name, options } => {
-                    role::alter(changer, &named(&name)?, options, stop).await
+                    role::alter(ddl, &named(&name)?, options, stop).await
                 }
                 RoleStatement::Rename { name, to } => {
-                    role::rename(changer, &named(&name)?, name::fold(&to)?, stop).await
+                    role::rename(ddl, &named(&name)?, name::fold(&to)?, stop).await
                 }
                 RoleStatement::Drop { names, if_exists } => {
                     let names = names.iter().map(named).collect::<Result<Vec<_>>>()?;
-                    role::drop_roles(changer, &names, if_exists, stop).await
+                    role::drop_roles(ddl, &names, if_exists, stop).await
                 }
             }
         };
@@ -563,7 +565,7 @@ impl Session {
     pub(super) async fn change_sequence(
         &self,
         statement: &SequenceStatement,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         let catalog = self.catalog();
         let name = match statement.action {
@@ -573,14 +575,14 @@ impl Session {
         let options = statement.options.clone();
         match statement.action {
             Action::Create { if_not_exists, .. } => {
-                let task = move |changer, mut stop| async move {
-                    sequence::create(&changer, name, options, if_not_exists, &mut stop).await
+                let task = move |ddl, mut stop| async move {
+                    sequence::create(&ddl, name, options, if_not_exists, &mut stop).await
                 };
                 self.change_schema("CREATE SEQUENCE", limits, task).await
             }
             Action::Alter { if_exists } => {
-                let task = move |changer, mut stop| async move {
-                    sequence::alter(&changer, name, options, if_exists, &mut stop).await
+                let task = move |ddl, mut stop| async move {
+                    sequence::alter(&ddl, name, options, if_exists, &mut stop).await
                 };
                 self.change_schema("ALTER SEQUENCE", limits, task).await
             }

@@ -9,7 +9,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use super::Session;
 use super::execution::{Execution, Tag};
 use super::utility::{rows, set_config_columns};
-use crate::execute::cancel::Limits;
+use crate::execute::cancel::Deadline;
 use nodedb_sql::statement::setting::SetConfig;
 
 impl Session {
@@ -17,7 +17,7 @@ impl Session {
         &mut self,
         set: &SetConfig,
         parameters: &Arc<[Value]>,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         let shape = crate::ddl::table::create::cache_key(&set.arguments);
         let query = self.prepare_tree(shape, set.arguments.clone(), &[]).await?;

@@ -12,7 +12,7 @@ use nodedb_types::limits::SETTINGS_BYTES_MAX;
 use nodedb_types::name::SearchPath;
 use nodedb_types::{Failure, Result, SqlState};
 
-use crate::transaction::Patience;
+use crate::transaction::LockTimeouts;
 use nodedb_sql::statement::transaction::Isolation;
 
 /// PostgreSQL's release that we speak like, and our own.
@@ -115,7 +115,7 @@ pub struct Settings {
     idle_ns: Option<u64>,
     time_zone: TimeZone,
     path: Arc<SearchPath>,
-    patience: Patience,
+    patience: LockTimeouts,
     isolation: Isolation,
     is_read_only: bool,
     /// See [`Settings::show_transaction`].
@@ -138,7 +138,7 @@ impl Settings {
             idle_ns: None,
             time_zone: TimeZone::default(),
             path: Arc::default(),
-            patience: Patience::default(),
+            patience: LockTimeouts::default(),
             isolation: Isolation::default(),
             is_read_only: false,
             transaction: None,
@@ -294,7 +294,7 @@ impl Settings {
             self.is_read_only = self.value(definition) == "on";
         }
         if ["lock_timeout", "deadlock_timeout"].contains(&definition.name) {
-            self.patience = Patience {
+            self.patience = LockTimeouts {
                 lock_timeout_ns: self.duration_ns("lock_timeout"),
                 deadlock_after_ns: self.duration_ns("deadlock_timeout"),
             };
@@ -400,7 +400,7 @@ impl Settings {
     }
 
     /// How long statements wait for locks.
-    pub fn patience(&self) -> Patience {
+    pub fn patience(&self) -> LockTimeouts {
         self.patience
     }
 

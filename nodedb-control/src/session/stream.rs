@@ -21,7 +21,7 @@ use sqlparser::ast;
 use super::execution::{Execution, Tag};
 use super::{Session, utility};
 use crate::ddl::table::create;
-use crate::execute::cancel::Limits;
+use crate::execute::cancel::Deadline;
 use crate::node::Node;
 use nodedb_sql::statement::stream::StreamRead;
 
@@ -127,7 +127,7 @@ pub(super) async fn read(
     session: &Session,
     read: &StreamRead,
     parameters: &[Value],
-    limits: Limits,
+    limits: Deadline,
 ) -> Result<Execution> {
     let name = name::fold(&read.name)?;
     let number = |written: &Option<ast::Expr>, clause| match written {

@@ -14,11 +14,11 @@ use nodedb_types::{Failure, RelationName, Result, SqlState};
 use sqlparser::ast::{self, Ident, ObjectName, ObjectNamePart};
 
 use super::Session;
-use crate::ddl::change::{self, Changer};
+use crate::ddl::change::{self, DdlContext};
 use crate::ddl::table::rewrite;
 use crate::ddl::{namespace, stop};
-use crate::execute::cancel::{Cancel, Limits};
-use crate::transaction::{Open, Patience};
+use crate::execute::cancel::{Cancel, Deadline};
+use crate::transaction::{LockTimeouts, Transaction};
 use crate::write::RunAs;
 use nodedb_sql::statement::transaction::Isolation;
 
@@ -104,7 +104,7 @@ impl Session {
     }
 
     /// Carries out `ON COMMIT` in the transaction that is about to commit.
-    pub(super) async fn before_commit(&mut self, limits: &Limits) -> Result<()> {
+    pub(super) async fn before_commit(&mut self, limits: &Deadline) -> Result<()> {
         let catalog = self.catalog();
         let own = self.info.path.temporary.as_deref();
         let with = |what: AtCommit| -> Vec<RelationName> {
@@ -134,13 +134,13 @@ impl Session {
         if !together && dropped.is_empty() {
             return Ok(());
         }
-        let changer = Changer { caller, command };
+        let ddl = DdlContext { caller, command };
         if together {
-            rewrite::truncate(&changer, emptied, false, false, &mut stop).await?;
+            rewrite::truncate(&ddl, emptied, false, false, &mut stop).await?;
         }
-        change::begin_drop(&changer, &dropped, &mut stop).await?;
+        change::begin_drop(&ddl, &dropped, &mut stop).await?;
         for name in &dropped {
-            change::drop_table(&changer, name, true, true, &mut stop).await?;
+            change::drop_table(&ddl, name, true, true, &mut stop).await?;
         }
         Ok(())
     }
@@ -149,22 +149,22 @@ impl Session {
     pub(super) fn clear_temporary(&mut self) -> Option<impl Future<Output = ()> + use<>> {
         let schema = self.info.path.temporary.clone()?;
         self.at_commit = false;
-        let limits = Limits {
+        let limits = Deadline {
             cancel: Arc::new(Cancel::default()),
             deadline_ns: None,
             runtime: self.worker.runtime.clone(),
             pool: None,
         };
         let mut caller = self.caller([].into(), &limits);
-        (caller.command, caller.patience) = (None, Patience::default());
+        (caller.command, caller.patience) = (None, LockTimeouts::default());
         Some(async move {
-            let open = Open::new(&caller.worker, Isolation::ReadCommitted);
-            let changer = Changer {
+            let open = Transaction::new(&caller.worker, Isolation::ReadCommitted);
+            let ddl = DdlContext {
                 command: open.command(caller.patience),
                 caller: caller.clone(),
             };
             let (_stopper, mut stop) = stop::pair();
-            let cleared = match namespace::clear(&changer, &schema, &mut stop).await {
+            let cleared = match namespace::clear(&ddl, &schema, &mut stop).await {
                 Ok(_) => open.commit(&caller).await,
                 Err(failure) => Err(failure),
             };

@@ -17,8 +17,8 @@ use super::activity::Protocol;
 use super::authority::redacted;
 use super::execution::{Execution, Tag};
 use super::settings::{Settings, check_settings_bytes};
-use crate::execute::cancel::Limits;
-use crate::transaction::{self, Open};
+use crate::execute::cancel::Deadline;
+use crate::transaction::{self, Transaction};
 use crate::write;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::transaction::{Control, Isolation, Modes};
@@ -30,7 +30,7 @@ const NATIVE_HINT: &str = "The SDK's Client::transaction does it; psql takes the
 #[derive(Default)]
 pub(super) struct Block {
     /// `None` outside of one, and in one that has failed for good.
-    open: Option<Rc<Open>>,
+    open: Option<Rc<Transaction>>,
     has_failed: bool,
     /// The client has not begun it: it is made of the statements of one message.
     is_implicit: bool,
@@ -92,7 +92,7 @@ impl Session {
         self.block.is_implicit
     }
 
-    pub(super) fn transaction(&self) -> Option<&Rc<Open>> {
+    pub(super) fn transaction(&self) -> Option<&Rc<Transaction>> {
         self.block.open.as_ref()
     }
 
@@ -225,7 +225,7 @@ impl Session {
         let isolation = modes.isolation.unwrap_or(self.settings.isolation());
         let read_only = self.settings.is_read_only();
         self.block = Block {
-            open: Some(Open::new(&self.worker, isolation)),
+            open: Some(Transaction::new(&self.worker, isolation)),
             is_read_only: modes.is_read_only.unwrap_or(read_only),
             isolation,
             settings: Some(self.settings.clone()),
@@ -270,7 +270,7 @@ impl Session {
         }
     }
 
-    async fn commit(&mut self, limits: &Limits) -> Result<()> {
+    async fn commit(&mut self, limits: &Deadline) -> Result<()> {
         if self.at_commit
             && let Err(failure) = Box::pin(self.before_commit(limits)).await
         {
@@ -333,7 +333,7 @@ impl Session {
     pub(super) async fn control(
         &mut self,
         control: &Control,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         self.check_protocol(control)?;
         let is_explicit = self.is_in_transaction() && !self.block.is_implicit;
@@ -482,7 +482,7 @@ impl Session {
         &self,
         names: &[String],
         are_deferred: bool,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<()> {
         let catalog = self.catalog();
         let all = || catalog.all_collections().flat_map(|c| &c.references);
@@ -509,7 +509,7 @@ impl Session {
     }
 
     /// The transaction that the client has begun; 25P01 when there is none.
-    fn block_for(&self, what: &str) -> Result<&Rc<Open>> {
+    fn block_for(&self, what: &str) -> Result<&Rc<Transaction>> {
         let open = self.block.open.as_ref();
         open.filter(|_| !self.block.is_implicit)
             .ok_or_else(|| no_transaction(what))

@@ -20,7 +20,7 @@ use crate::catalog::audit::By;
 use crate::catalog::job::JobState;
 use crate::ddl::change;
 use crate::ddl::table::create;
-use crate::execute::cancel::Limits;
+use crate::execute::cancel::Deadline;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::cursor::CursorStatement;
 use nodedb_sql::statement::sequence::Action;
@@ -231,7 +231,7 @@ impl Session {
         &mut self,
         prepared: &Rc<Prepared>,
         parameters: &Arc<[Value]>,
-        limits: Limits,
+        limits: Deadline,
     ) -> Result<Execution> {
         let text = &prepared.parsed.text;
         // A lock changes nothing, so a read-only transaction may take it.
@@ -367,7 +367,7 @@ impl Session {
         &mut self,
         statement: &ast::Statement,
         prepared: &Rc<Prepared>,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         if let Some(statement) = self.as_temporary(statement)? {
             let text = &prepared.parsed.text;

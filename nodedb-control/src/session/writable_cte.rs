@@ -11,7 +11,7 @@ use nodedb_types::{CollectionId, Failure, Result, Value};
 use super::compute::Planner;
 use super::execution::{Execution, Tag};
 use super::{Session, word};
-use crate::execute::cancel::Limits;
+use crate::execute::cancel::Deadline;
 use crate::sequence::calls::Calls;
 use crate::write::writable_cte::{self, Parts};
 
@@ -53,7 +53,7 @@ impl Session {
         writes: &[Command],
         columns: Option<Arc<[ResultColumn]>>,
         parameters: &Arc<[Value]>,
-        limits: &Limits,
+        limits: &Deadline,
         sequences: Option<Arc<Calls>>,
     ) -> Result<Execution> {
         self.check_writable(word(writes[0]))?;
@@ -63,7 +63,7 @@ impl Session {
         }
         let mut environment = self.environment();
         environment.sequences = sequences.clone().map(|calls| calls as _);
-        let mut caller = self.caller(bound.pins().clone(), limits);
+        let mut caller = self.caller(bound.schema_versions().clone(), limits);
         caller.sequences.clone_from(&sequences);
         let parts = Planned {
             planner: self.planner(bound, parameters, limits, sequences.as_ref()),

@@ -10,8 +10,8 @@ use nodedb_bridge::plan::LockWait;
 use nodedb_bridge::request::Op;
 use nodedb_types::{Failure, Result, SqlState, TxnId};
 
-use super::{Command, Patience};
-use crate::session::Caller;
+use super::{Command, LockTimeouts};
+use crate::session::StatementContext;
 
 /// How much longer than the first time a transaction waits before it looks for a deadlock again.
 /// Whoever closes a circle finds it; this is for circles that two close at a time.
@@ -20,7 +20,7 @@ const LATER_CHECKS: u64 = 10;
 /// Awaits work that may wait for locks, within the statement's limits. Fails with 40P01 when its
 /// transaction is in a circle of such waits that nobody else has given way in.
 pub(crate) async fn unless_deadlocked<T>(
-    caller: &Caller,
+    caller: &StatementContext,
     command: &Command,
     work: impl Future<Output = Result<T>>,
 ) -> Result<T> {
@@ -29,9 +29,9 @@ pub(crate) async fn unless_deadlocked<T>(
 
 /// The same for `who`, which may be a session without a transaction.
 pub(super) async fn unless_in_circle<T>(
-    caller: &Caller,
+    caller: &StatementContext,
     who: TxnId,
-    patience: Patience,
+    patience: LockTimeouts,
     work: impl Future<Output = Result<T>>,
 ) -> Result<T> {
     let watched = async {
@@ -65,7 +65,7 @@ pub(super) async fn unless_in_circle<T>(
 
 /// The transactions of a circle of waits through `txn`. All its waits are in two reports that follow
 /// one another, so they were there at one time.
-async fn circle(caller: &Caller, txn: TxnId) -> Result<Option<BTreeSet<TxnId>>> {
+async fn circle(caller: &StatementContext, txn: TxnId) -> Result<Option<BTreeSet<TxnId>>> {
     let first = lock_waits(caller).await?;
     if find_circle(&first, txn).is_none() {
         return Ok(None);
@@ -75,7 +75,7 @@ async fn circle(caller: &Caller, txn: TxnId) -> Result<Option<BTreeSet<TxnId>>> 
     Ok(find_circle(&second, txn))
 }
 
-async fn lock_waits(caller: &Caller) -> Result<Vec<(usize, LockWait)>> {
+async fn lock_waits(caller: &StatementContext) -> Result<Vec<(usize, LockWait)>> {
     let dispatcher = &caller.worker.dispatcher;
     let statement = caller
         .worker

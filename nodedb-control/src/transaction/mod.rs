@@ -1,7 +1,7 @@
 //! Transactions that clients begin and end.
 //!
 //! A statement of such a transaction writes at once: the cores lock its rows and keep what becomes of
-//! them ([`Within`]). The commit prepares and decides as that of a statement over several cores does
+//! them ([`TransactionRef`]). The commit prepares and decides as that of a statement over several cores does
 //! ([`two_phase`]); where one core has all rows, that core commits in one step.
 //!
 //! At READ COMMITTED a write by key is decided on the newest version in place. Any other write has
@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::clock::SnapshotGuard;
 use nodedb_bridge::plan::{
-    CommandNumber, Conclude, Expected, Outcome, SchemaStep, StagedRow, Undo, Validate, Within,
+    CommandNumber, Expected, Finish, Outcome, SchemaStep, StagedRow, TransactionRef, Undo, Validate,
 };
 use nodedb_bridge::request::Op;
 use nodedb_types::{
@@ -30,12 +30,12 @@ use nodedb_types::{
 use crate::catalog::pending::{Leftover, Pending};
 use crate::catalog::{Snapshot, audit, stream_history};
 use crate::node::Worker;
-use crate::session::Caller;
+use crate::session::StatementContext;
 use crate::transaction::locks::advisory;
 use crate::transaction::locks::table::Held;
 use crate::write::constraints::{Deferred, settle_deferred};
 pub(super) use crate::write::staged::{CONFLICT_TRIES, is_unseen_duplicate, stage, try_again};
-pub use crate::write::staged::{write, write_alone, write_system};
+pub use crate::write::staged::{autocommit, write, write_system};
 use nodedb_sql::statement::transaction::Isolation;
 use read_set::Reads;
 
@@ -48,16 +48,16 @@ const DEADLOCK_AFTER_NS: u64 = 100_000_000;
 
 /// How long statements wait for locks.
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
+pub struct LockTimeouts {
     /// Then they fail.
     pub lock_timeout_ns: Option<u64>,
     /// Then they look for a deadlock; `None`: never.
     pub deadlock_after_ns: Option<u64>,
 }
 
-impl Default for Patience {
-    fn default() -> Patience {
-        Patience {
+impl Default for LockTimeouts {
+    fn default() -> LockTimeouts {
+        LockTimeouts {
             lock_timeout_ns: None,
             deadlock_after_ns: Some(DEADLOCK_AFTER_NS),
         }
@@ -71,7 +71,7 @@ struct Savepoint {
 }
 
 /// A transaction that has begun and not ended.
-pub struct Open {
+pub struct Transaction {
     pub id: TxnId,
     worker: Rc<Worker>,
     isolation: Cell<Isolation>,
@@ -106,9 +106,9 @@ pub struct Open {
 /// A statement of an open transaction.
 #[derive(Clone)]
 pub struct Command {
-    pub open: Rc<Open>,
-    pub within: Arc<Within>,
-    pub(super) patience: Patience,
+    pub open: Rc<Transaction>,
+    pub within: Arc<TransactionRef>,
+    pub(super) patience: LockTimeouts,
     /// It reads what is committed by now, whatever the isolation.
     is_newest: bool,
     /// All its parts read here.
@@ -149,10 +149,10 @@ impl Drop for Cursor {
     }
 }
 
-impl Open {
-    pub fn new(worker: &Rc<Worker>, isolation: Isolation) -> Rc<Open> {
+impl Transaction {
+    pub fn new(worker: &Rc<Worker>, isolation: Isolation) -> Rc<Transaction> {
         let clock = &worker.node.clock;
-        Rc::new(Open {
+        Rc::new(Transaction {
             id: TxnId(clock.next().0),
             worker: worker.clone(),
             isolation: Cell::new(isolation),
@@ -234,14 +234,14 @@ impl Open {
     }
 
     /// Begins its next statement.
-    pub fn command(self: &Rc<Self>, patience: Patience) -> Command {
+    pub fn command(self: &Rc<Self>, patience: LockTimeouts) -> Command {
         let command = self.last.get() + 1;
         self.last.set(command);
         let savepoints = self.savepoints.borrow();
         let reading = self.reading.borrow();
         let points = savepoints.iter().map(|s| s.command);
         let points: BTreeSet<_> = points.chain(reading.keys().copied()).collect();
-        let within = Within {
+        let within = TransactionRef {
             txn: self.id,
             command,
             points: points.into_iter().collect(),
@@ -268,7 +268,7 @@ impl Open {
     }
 
     /// Fails with 40001 when one of the collections got its rows since the snapshot that it keeps.
-    pub fn check_filled(&self, pins: &[(CollectionId, SchemaVersion)]) -> Result<()> {
+    pub fn check_filled(&self, schema_versions: &[(CollectionId, SchemaVersion)]) -> Result<()> {
         if self.isolation() == Isolation::ReadCommitted {
             return Ok(());
         }
@@ -277,7 +277,7 @@ impl Open {
         };
         let catalog = self.catalog();
         let is_late = |(id, _): &&(CollectionId, _)| catalog.is_filled_after(*id, snapshot);
-        let Some((id, _)) = pins.iter().find(is_late) else {
+        let Some((id, _)) = schema_versions.iter().find(is_late) else {
             return Ok(());
         };
         let name = catalog.collection_by_id(*id).map_or("", |c| &c.name);
@@ -388,7 +388,7 @@ impl Open {
     }
 
     /// Makes all of it durable and visible, or nothing. `caller`: of the statement that ends it.
-    pub async fn commit(self: &Rc<Self>, caller: &Caller) -> Result<()> {
+    pub async fn commit(self: &Rc<Self>, caller: &StatementContext) -> Result<()> {
         self.end_cursors();
         if self.written.get() == 0 {
             Box::pin(self.roll_back()).await;
@@ -470,7 +470,7 @@ impl Open {
     }
 }
 
-impl Open {
+impl Transaction {
     /// The same, without waiting for it.
     pub fn abort_later(&self) {
         if let Some(end) = self.abort() {
@@ -479,7 +479,7 @@ impl Open {
     }
 }
 
-impl Drop for Open {
+impl Drop for Transaction {
     /// Its client has gone.
     fn drop(&mut self) {
         self.abort_later();
@@ -497,7 +497,7 @@ async fn abort(worker: Rc<Worker>, txn: TxnId, cores: BTreeSet<CoreId>, steps: V
     let mut readers = Vec::new();
     for core in cores {
         let outcome = Outcome::Aborted;
-        let op = Op::Conclude(Conclude { txn, outcome });
+        let op = Op::Finish(Finish { txn, outcome });
         readers.push(worker.dispatcher.send(core, &statement, op).await);
     }
     // Nothing was logged, so nothing can be left of it.

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{
-    Conclude, Decide, Expected, Outcome, Prepare, StageRows, StagedRow, Validate,
+    CommitDecision, Expected, Finish, Outcome, Prepare, StageRows, StagedRow, Validate,
 };
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_types::limits::{LOAD_PIECES_MAX, STAGE_CHUNK_BYTES_MAX};
@@ -23,7 +23,7 @@ use nodedb_types::{CollectionId, CommitTs, CoreId, Failure, Result, ShardId, Sql
 
 use crate::dispatch::Dispatcher;
 use crate::dispatch::collect::Vote;
-use crate::session::Caller;
+use crate::session::StatementContext;
 
 /// What a staged row takes of a chunk.
 pub(crate) fn staged_bytes(row: &StagedRow) -> usize {
@@ -35,7 +35,7 @@ pub(crate) fn staged_bytes(row: &StagedRow) -> usize {
 }
 
 /// Who takes part: the cores that own the rows' shards.
-struct Transaction {
+struct TwoPhaseCommit {
     dispatcher: Dispatcher,
     statement: Arc<Statement>,
     /// For the decision and the outcome: no deadline and no schema version may stop these.
@@ -49,7 +49,7 @@ struct Transaction {
 
 /// Commits a statement's rows.
 pub(crate) async fn commit(
-    caller: Caller,
+    caller: StatementContext,
     collection: CollectionId,
     rows: Vec<StagedRow>,
 ) -> Result<()> {
@@ -57,7 +57,7 @@ pub(crate) async fn commit(
     shards.sort_unstable();
     shards.dedup();
     let txn = TxnId(caller.worker.node.clock.next().0);
-    let transaction = Transaction::new(&caller, txn, shards);
+    let transaction = TwoPhaseCommit::new(&caller, txn, shards);
     match transaction.stage(collection, rows).await {
         Ok(()) => transaction.finish(&caller, None).await.map(drop),
         Err(failure) => transaction.abort(&caller, failure).await,
@@ -68,25 +68,25 @@ pub(crate) async fn commit(
 /// serializable one has read. `is_small`: one core after the other logs it as fast as all at once.
 /// Returns the commit timestamp.
 pub(super) async fn end(
-    caller: Caller,
+    caller: StatementContext,
     txn: TxnId,
     shards: Vec<ShardId>,
     check: Option<Validate>,
     is_small: bool,
 ) -> Result<CommitTs> {
-    let mut transaction = Transaction::new(&caller, txn, shards);
+    let mut transaction = TwoPhaseCommit::new(&caller, txn, shards);
     transaction.last_decides = is_small && check.is_none();
     transaction.finish(&caller, check).await
 }
 
-impl Transaction {
+impl TwoPhaseCommit {
     /// `shards`: ascending, each once.
-    fn new(caller: &Caller, txn: TxnId, shards: Vec<ShardId>) -> Transaction {
+    fn new(caller: &StatementContext, txn: TxnId, shards: Vec<ShardId>) -> TwoPhaseCommit {
         let dispatcher = caller.worker.dispatcher.clone();
         let mut cores: Vec<CoreId> = shards.iter().map(|s| dispatcher.core_of(*s)).collect();
         cores.sort_unstable();
         cores.dedup();
-        Transaction {
+        TwoPhaseCommit {
             dispatcher,
             statement: caller.write_statement(),
             outcome: caller
@@ -100,7 +100,11 @@ impl Transaction {
     }
 
     /// Prepares, decides and tells.
-    async fn finish(mut self, caller: &Caller, check: Option<Validate>) -> Result<CommitTs> {
+    async fn finish(
+        mut self,
+        caller: &StatementContext,
+        check: Option<Validate>,
+    ) -> Result<CommitTs> {
         // The last moment at which a client that went away, or ran out of time, stops it.
         if let Err(failure) = caller.limits.check() {
             return self.abort(caller, failure).await;
@@ -223,7 +227,12 @@ impl Transaction {
     }
 
     /// Asks every core whether what was read is still so at the commit.
-    async fn validate(&self, caller: &Caller, check: Validate, commit_ts: CommitTs) -> Result<()> {
+    async fn validate(
+        &self,
+        caller: &StatementContext,
+        check: Validate,
+        commit_ts: CommitTs,
+    ) -> Result<()> {
         let limits = &caller.limits;
         let statement = caller
             .worker
@@ -237,7 +246,7 @@ impl Transaction {
 
     async fn decide(&self, commit_ts: CommitTs, pieces: Vec<TxnId>) -> Result<()> {
         let core = self.dispatcher.core_of(self.shards[0]);
-        let op = Op::Decide(Decide {
+        let op = Op::CommitDecision(CommitDecision {
             txn: self.txn,
             commit_ts,
             participants: self.shards.clone(),
@@ -249,7 +258,7 @@ impl Transaction {
 
     /// Aborts and gives the failure that was the reason. While the disk is full a participant that
     /// has voted cannot log the outcome; the statement's end does not wait for that.
-    async fn abort<T>(self, caller: &Caller, why: Failure) -> Result<T> {
+    async fn abort<T>(self, caller: &StatementContext, why: Failure) -> Result<T> {
         match why.code() {
             SqlState::DiskFull => self.conclude_later(caller, Outcome::Aborted),
             _ => Box::pin(self.conclude(Outcome::Aborted)).await,
@@ -258,7 +267,7 @@ impl Transaction {
     }
 
     /// Tells every participant in a task of its own.
-    fn conclude_later(self, caller: &Caller, outcome: Outcome) {
+    fn conclude_later(self, caller: &StatementContext, outcome: Outcome) {
         let runtime = caller.worker.runtime.clone();
         runtime.spawn(Box::pin(async move {
             self.conclude(outcome).await;
@@ -270,7 +279,7 @@ impl Transaction {
     async fn conclude(&self, outcome: Outcome) {
         let mut readers = Vec::new();
         for core in &self.cores {
-            let op = Op::Conclude(Conclude {
+            let op = Op::Finish(Finish {
                 txn: self.txn,
                 outcome,
             });

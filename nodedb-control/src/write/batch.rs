@@ -16,14 +16,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::channel::oneshot;
-use nodedb_bridge::key_operation::{PlacedProgram, Run};
+use nodedb_bridge::key_operation::{PlacedOperation, Run};
 use nodedb_bridge::request::Op;
 use nodedb_types::{CoreId, Failure, Result, SqlState};
 use tokio::sync::Notify;
 
 use super::key_operation::On;
 use crate::runtime::until;
-use crate::session::Caller;
+use crate::session::StatementContext;
 use crate::transaction::locks::table;
 
 /// A batch takes no more clients from so many programs on, or from so many bytes of their requests.
@@ -55,7 +55,7 @@ pub struct Kind<'a> {
 
 struct Batch {
     /// Of the first client, with limits of its own.
-    caller: Caller,
+    caller: StatementContext,
     on: On,
     writes: bool,
     content: RefCell<Content>,
@@ -78,7 +78,7 @@ impl Drop for Sent {
 
 #[derive(Default)]
 struct Content {
-    programs: Vec<PlacedProgram>,
+    programs: Vec<PlacedOperation>,
     bytes: usize,
     /// In the order of their programs, each with the number of these.
     clients: Vec<(usize, oneshot::Sender<Vec<Outcome>>)>,
@@ -96,9 +96,9 @@ impl Batches {
     pub fn add(
         &self,
         kind: Kind<'_>,
-        programs: impl Iterator<Item = PlacedProgram>,
+        programs: impl Iterator<Item = PlacedOperation>,
         bytes: usize,
-        caller: impl FnOnce() -> Caller,
+        caller: impl FnOnce() -> StatementContext,
     ) -> impl Future<Output = Vec<Outcome>> {
         let mut open = self.open.borrow_mut();
         let found = open.iter().rposition(|batch| batch.takes(kind));
@@ -122,7 +122,7 @@ impl Batches {
 }
 
 impl Batch {
-    fn open(kind: Kind<'_>, mut caller: Caller) -> Rc<Batch> {
+    fn open(kind: Kind<'_>, mut caller: StatementContext) -> Rc<Batch> {
         let runtime = caller.worker.runtime.clone();
         caller.catalog_version = kind.catalog_version;
         caller.limits.cancel = Arc::default();
@@ -178,7 +178,7 @@ impl Batch {
     }
 
     /// Fails only before anything is sent.
-    async fn send(&self, programs: Vec<PlacedProgram>) -> Result<Vec<Outcome>> {
+    async fn send(&self, programs: Vec<PlacedOperation>) -> Result<Vec<Outcome>> {
         let mut caller = self.caller.clone();
         caller.limits.deadline_ns = Some(caller.worker.runtime.now_ns() + WAIT_NS);
         let (caller, dispatcher) = (&caller, &self.caller.worker.dispatcher);
@@ -195,7 +195,7 @@ impl Batch {
                 (statement, Some(guard))
             }
         };
-        let core_of = |program: &PlacedProgram| usize::from(dispatcher.core_of(program.shard).0);
+        let core_of = |program: &PlacedOperation| usize::from(dispatcher.core_of(program.shard).0);
         let cores: Vec<usize> = programs.iter().map(core_of).collect();
         let mut by_core = vec![Vec::new(); usize::from(dispatcher.cores())];
         for (program, core) in programs.into_iter().zip(&cores) {
@@ -224,7 +224,7 @@ impl Batch {
         Ok(cores.into_iter().map(outcome).collect())
     }
 
-    fn op(&self, programs: Vec<PlacedProgram>) -> Op {
+    fn op(&self, programs: Vec<PlacedOperation>) -> Op {
         let run = Run {
             collections: self.on.collections.clone(),
             programs,

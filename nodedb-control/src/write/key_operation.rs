@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::key_operation::{PlacedProgram, Run};
+use nodedb_bridge::key_operation::{PlacedOperation, Run};
 use nodedb_bridge::request::Op;
 use nodedb_types::{CollectionId, CoreId, Failure, Result, SqlState};
 
 use super::core_parts::{self, IN_TURN_ROWS_MAX};
 use super::{UNLOCKED_TRIES, pause};
 use crate::node::Counters;
-use crate::session::Caller;
+use crate::session::StatementContext;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
-use crate::transaction::{Command, Open, try_again};
+use crate::transaction::{Command, Transaction, try_again};
 use nodedb_sql::statement::transaction::Isolation;
 
 /// The tables that programs work on.
@@ -28,7 +28,11 @@ pub struct On {
 
 /// Runs programs until what they have written is durable, or nothing of it is. Gives their answers. Fails with
 /// 40001 (retry) when the schema has changed since `caller` was made.
-pub async fn run(caller: &Caller, on: &On, programs: &[PlacedProgram]) -> Result<Vec<Box<[u8]>>> {
+pub async fn run(
+    caller: &StatementContext,
+    on: &On,
+    programs: &[PlacedOperation],
+) -> Result<Vec<Box<[u8]>>> {
     let Some(first) = programs.first() else {
         return Ok(Vec::new());
     };
@@ -58,9 +62,9 @@ pub async fn run(caller: &Caller, on: &On, programs: &[PlacedProgram]) -> Result
 /// Runs programs of which each may count without the others: those of one core do together. Gives what has come of
 /// each.
 pub async fn run_apart(
-    caller: &Caller,
+    caller: &StatementContext,
     on: &On,
-    programs: &[PlacedProgram],
+    programs: &[PlacedOperation],
 ) -> Vec<Result<Box<[u8]>>> {
     let dispatcher = &caller.worker.dispatcher;
     let mut by_core: BTreeMap<CoreId, Vec<usize>> = BTreeMap::new();
@@ -69,7 +73,7 @@ pub async fn run_apart(
         by_core.entry(core).or_default().push(at);
     }
     let lanes = by_core.into_values().map(|places| async move {
-        let own: Vec<PlacedProgram> = places.iter().map(|at| programs[*at].clone()).collect();
+        let own: Vec<PlacedOperation> = places.iter().map(|at| programs[*at].clone()).collect();
         let found: Vec<Result<Box<[u8]>>> = match run(caller, on, &own).await {
             Ok(answers) => answers.into_iter().map(Ok).collect(),
             Err(failure) => own.iter().map(|_| Err(failure.clone())).collect(),
@@ -83,7 +87,11 @@ pub async fn run_apart(
 }
 
 /// Runs programs that only read. Outside of a transaction they lock nothing and read at one snapshot.
-pub async fn look(caller: &Caller, on: &On, programs: &[PlacedProgram]) -> Result<Vec<Box<[u8]>>> {
+pub async fn look(
+    caller: &StatementContext,
+    on: &On,
+    programs: &[PlacedOperation],
+) -> Result<Vec<Box<[u8]>>> {
     if caller.command.is_some() {
         return run(caller, on, programs).await;
     }
@@ -97,7 +105,7 @@ pub async fn look(caller: &Caller, on: &On, programs: &[PlacedProgram]) -> Resul
             is_batch: false,
         })
     };
-    let core = |program: &PlacedProgram| dispatcher.core_of(program.shard);
+    let core = |program: &PlacedOperation| dispatcher.core_of(program.shard);
     let first = programs.first().map(core);
     if programs.iter().all(|program| Some(core(program)) == first) {
         let Some(first) = first else {
@@ -132,10 +140,10 @@ fn in_order(lanes: Vec<Vec<(usize, Box<[u8]>)>>) -> Vec<Box<[u8]>> {
 }
 
 async fn at_once(
-    caller: &Caller,
+    caller: &StatementContext,
     core: CoreId,
     on: &On,
-    programs: &[PlacedProgram],
+    programs: &[PlacedOperation],
 ) -> Result<Vec<Box<[u8]>>> {
     let mut caller = caller.clone();
     let mut shared = Vec::with_capacity(on.collections.len());
@@ -160,9 +168,13 @@ async fn at_once(
 }
 
 /// Runs programs as a transaction of their own. In a deadlock it gives way and begins again.
-async fn alone(caller: &Caller, on: &On, programs: &[PlacedProgram]) -> Result<Vec<Box<[u8]>>> {
+async fn alone(
+    caller: &StatementContext,
+    on: &On,
+    programs: &[PlacedOperation],
+) -> Result<Vec<Box<[u8]>>> {
     for tries in 1.. {
-        let open = Open::new(&caller.worker, Isolation::ReadCommitted);
+        let open = Transaction::new(&caller.worker, Isolation::ReadCommitted);
         let command = open.command(caller.patience);
         let _within = caller.locks.owner.within(open.id);
         let mut caller = caller.clone();
@@ -186,10 +198,10 @@ async fn alone(caller: &Caller, on: &On, programs: &[PlacedProgram]) -> Result<V
 
 /// Runs programs as a statement of a transaction, which keeps the locks of all their rows.
 async fn within(
-    mut caller: Caller,
+    mut caller: StatementContext,
     mut command: Command,
     on: &On,
-    programs: &[PlacedProgram],
+    programs: &[PlacedOperation],
 ) -> Result<Vec<Box<[u8]>>> {
     for collection in &*on.collections {
         table::enter_planned(&caller, *collection).await?;
@@ -207,10 +219,10 @@ async fn within(
 }
 
 async fn attempt(
-    caller: &Caller,
+    caller: &StatementContext,
     command: &Command,
     on: &On,
-    programs: &[PlacedProgram],
+    programs: &[PlacedOperation],
 ) -> Result<Vec<Box<[u8]>>> {
     let dispatcher = &caller.worker.dispatcher;
     let statement = &caller.within_statement();

@@ -19,11 +19,11 @@ use nodedb_types::{
 
 use super::constraints::NewRows;
 use crate::catalog::audit;
-use crate::session::Caller;
+use crate::session::StatementContext;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::advisory::WithinTxn;
 use crate::transaction::locks::table;
-use crate::transaction::{Command, Open};
+use crate::transaction::{Command, Transaction};
 
 /// Requests that a core has at a time.
 const UNDER_WAY_MAX: usize = 3;
@@ -39,7 +39,7 @@ struct Target {
 
 /// Rows on their way to one core.
 #[derive(Default)]
-struct Lane {
+struct CoreLoad {
     /// Of rows that are not sent yet.
     bytes: usize,
     /// Each with its target's place.
@@ -48,7 +48,7 @@ struct Lane {
 
 /// See the module.
 pub struct Load {
-    caller: Caller,
+    caller: StatementContext,
     command: Command,
     /// Until the end of a load with a transaction of its own.
     alone: Option<WithinTxn>,
@@ -58,20 +58,20 @@ pub struct Load {
     dependents: NewRows,
     statement: Arc<Statement>,
     targets: Vec<Target>,
-    lanes: Vec<Lane>,
+    lanes: Vec<CoreLoad>,
     rows: u64,
 }
 
 impl Load {
     /// Begins to write rows; `None` for a table whose rows may refer to one another. Fails with 40001 (retry)
     /// when the catalog is another one than `caller` says.
-    pub async fn begin(caller: &Caller, table: &Arc<Collection>) -> Result<Option<Load>> {
+    pub async fn begin(caller: &StatementContext, table: &Arc<Collection>) -> Result<Option<Load>> {
         let mut caller = caller.clone();
         let mut alone = None;
         let command = match &caller.command {
             Some(command) => command.clone(),
             None => {
-                let open = Open::new(&caller.worker, caller.isolation);
+                let open = Transaction::new(&caller.worker, caller.isolation);
                 alone = Some(caller.locks.owner.within(open.id));
                 open.command(caller.patience)
             }
@@ -96,7 +96,7 @@ impl Load {
             types: table.columns.iter().map(|c| c.data_type).collect(),
             targets: [table.id].into_iter().chain(entries).map(target).collect(),
             dependents,
-            lanes: (0..facts.cores).map(|_| Lane::default()).collect(),
+            lanes: (0..facts.cores).map(|_| CoreLoad::default()).collect(),
             rows: 0,
             caller,
         }))

@@ -41,7 +41,7 @@ use nodedb_types::{Failure, Result, ShardId, SqlState};
 
 use crate::execute::read;
 use crate::node::Counters;
-use crate::session::Caller;
+use crate::session::StatementContext;
 use crate::session::activity::now_us;
 use crate::transaction::locks::table;
 use crate::transaction::{self, two_phase};
@@ -72,7 +72,7 @@ pub struct Done {
 
 /// Runs a write until it is durable or has failed. `again` makes the plan anew for another try.
 pub async fn write(
-    caller: &Caller,
+    caller: &StatementContext,
     first: WritePlan,
     again: impl AsyncFn() -> Result<WritePlan>,
 ) -> Result<Done> {
@@ -95,7 +95,7 @@ pub async fn write(
         || caller.patience.lock_timeout_ns.is_some()
         || caller.isolation == Isolation::Serializable
     {
-        return Box::pin(transaction::write_alone(caller, first, again)).await;
+        return Box::pin(transaction::autocommit(caller, first, again)).await;
     }
     let mut caller = caller.clone();
     let shared = table::enter_planned(&caller, first.collection.id).await?;
@@ -128,13 +128,13 @@ pub async fn write(
         plan = Box::pin(again()).await?;
         if tries >= UNLOCKED_TRIES && failure.code() == SqlState::SerializationFailure {
             caller.shared = None;
-            return Box::pin(transaction::write_alone(&caller, plan, again)).await;
+            return Box::pin(transaction::autocommit(&caller, plan, again)).await;
         }
     }
 }
 
 /// Waits longer with each try; the session's number sets colliding statements apart.
-async fn pause(caller: &Caller, tries: u32) -> Result<()> {
+async fn pause(caller: &StatementContext, tries: u32) -> Result<()> {
     let spread = caller.session.0 % 7 + 1;
     let ns = (BACKOFF_NS << tries.min(8)) * (8 + spread) / 16;
     let at = caller.worker.runtime.now_ns() + ns;
@@ -142,7 +142,7 @@ async fn pause(caller: &Caller, tries: u32) -> Result<()> {
     caller.limits.guard(sleep).await
 }
 
-async fn attempt(caller: &Caller, plan: WritePlan) -> Result<Done> {
+async fn attempt(caller: &StatementContext, plan: WritePlan) -> Result<Done> {
     caller.settle_sequences().await?;
     match plan.source {
         WriteSource::Keyed(rows) => {
@@ -187,7 +187,7 @@ enum Drained {
 }
 
 async fn from_read(
-    caller: &Caller,
+    caller: &StatementContext,
     target: Target,
     plan: Plan,
     sink: &Arc<nodedb_query::plan::Sink>,
@@ -203,7 +203,7 @@ async fn from_read(
 
 /// Reads all that a write is made from.
 async fn drain(
-    caller: &Caller,
+    caller: &StatementContext,
     plan: Plan,
     sink: &Arc<nodedb_query::plan::Sink>,
 ) -> Result<Drained> {
@@ -257,7 +257,11 @@ async fn drain(
 }
 
 /// What the client is told of rows that were staged at once.
-fn done_of(caller: &Caller, affected: u64, returning: Option<RecordBatch>) -> Result<Done> {
+fn done_of(
+    caller: &StatementContext,
+    affected: u64,
+    returning: Option<RecordBatch>,
+) -> Result<Done> {
     let mut memory = Charge::new(caller.worker.node.account());
     if let Some(rows) = &returning {
         memory.add(rows.get_array_memory_size())?;
@@ -270,7 +274,7 @@ fn done_of(caller: &Caller, affected: u64, returning: Option<RecordBatch>) -> Re
 }
 
 /// Writes by full key.
-async fn keyed(caller: &Caller, target: Target, rows: Vec<RowWrite>) -> Result<Done> {
+async fn keyed(caller: &StatementContext, target: Target, rows: Vec<RowWrite>) -> Result<Done> {
     if rows.is_empty() {
         return Ok(Done::default());
     }
@@ -290,7 +294,11 @@ async fn keyed(caller: &Caller, target: Target, rows: Vec<RowWrite>) -> Result<D
 }
 
 /// Writes by full key that one turn of one core does not take.
-async fn over_cores(caller: &Caller, target: Target, rows: Vec<RowWrite>) -> Result<Done> {
+async fn over_cores(
+    caller: &StatementContext,
+    target: Target,
+    rows: Vec<RowWrite>,
+) -> Result<Done> {
     let (statement, _guard) = caller.snapshot();
     let existing = existing(caller, &statement, &target, &rows, Vec::new()).await?;
     let staged = stage(caller, &target, &[], None, rows, existing).await?;
@@ -301,7 +309,7 @@ async fn over_cores(caller: &Caller, target: Target, rows: Vec<RowWrite>) -> Res
 
 /// Decides on writes by key from the rows that are there.
 async fn stage(
-    caller: &Caller,
+    caller: &StatementContext,
     target: &Target,
     watched: &[usize],
     arbiters: Option<(Arbiters, Vec<Taken>)>,
@@ -333,7 +341,7 @@ async fn stage(
         .await
 }
 
-async fn one_turn(caller: &Caller, target: Target, rows: Vec<RowWrite>) -> Result<Done> {
+async fn one_turn(caller: &StatementContext, target: Target, rows: Vec<RowWrite>) -> Result<Done> {
     let dispatcher = &caller.worker.dispatcher;
     let core = dispatcher.core_of(rows[0].shard);
     let statement = caller.write_statement();
@@ -366,7 +374,7 @@ async fn one_turn(caller: &Caller, target: Target, rows: Vec<RowWrite>) -> Resul
 /// The rows that are there already under the keys of `writes` and under others. Plain inserts need not know them:
 /// that their keys are free is checked when they are prepared.
 async fn existing(
-    caller: &Caller,
+    caller: &StatementContext,
     statement: &Arc<Statement>,
     target: &Target,
     writes: &[RowWrite],
@@ -401,7 +409,7 @@ async fn existing(
 }
 
 /// Commits staged rows.
-async fn commit(caller: &Caller, target: &Target, rows: Vec<StagedRow>) -> Result<()> {
+async fn commit(caller: &StatementContext, target: &Target, rows: Vec<StagedRow>) -> Result<()> {
     if rows.is_empty() {
         return Ok(());
     }
@@ -412,7 +420,7 @@ async fn commit(caller: &Caller, target: &Target, rows: Vec<StagedRow>) -> Resul
 /// Runs a commit in a task of its own: a client that goes away stops it only before the first
 /// Prepare.
 pub(crate) async fn unhindered(
-    caller: &Caller,
+    caller: &StatementContext,
     task: impl Future<Output = Result<()>> + 'static,
 ) -> Result<()> {
     crate::runtime::spawn(&*caller.worker.runtime, task)
@@ -451,7 +459,7 @@ pub(crate) fn write_bytes(write: &RowWrite) -> usize {
     write.key.len() + row + 64
 }
 
-fn check_size(caller: &Caller, bytes: usize) -> Result<()> {
+fn check_size(caller: &StatementContext, bytes: usize) -> Result<()> {
     let max = caller.worker.node.facts.statement_bytes_max;
     if bytes <= max {
         return Ok(());
@@ -463,14 +471,14 @@ fn check_size(caller: &Caller, bytes: usize) -> Result<()> {
     .with_hint("split the statement; each part is atomic"))
 }
 
-impl Caller {
+impl StatementContext {
     /// A statement that writes by key: it reads the newest versions, so it holds no snapshot.
     pub(crate) fn write_statement(&self) -> Arc<Statement> {
         self.worker.statement(
             self.session,
             self.worker.node.clock.now(),
             &self.limits,
-            self.pins.clone(),
+            self.schema_versions.clone(),
             None,
         )
     }
@@ -486,7 +494,7 @@ impl Caller {
             self.session,
             snapshot,
             &self.limits,
-            self.pins.clone(),
+            self.schema_versions.clone(),
             within,
         )
     }
@@ -506,7 +514,7 @@ impl Caller {
             Some(command) => command.open.catalog(),
             None => self.worker.node.catalog.load(),
         };
-        self.pins.iter().any(|(id, version)| {
+        self.schema_versions.iter().any(|(id, version)| {
             !id.is_system() && catalog.collection_by_id(*id).map(|c| c.version) != Some(*version)
         })
     }

@@ -19,21 +19,21 @@ use super::Done;
 use super::core_parts::{self, IN_TURN_ROWS_MAX};
 use crate::execute::read;
 use crate::node::Counters;
-use crate::session::Caller;
+use crate::session::StatementContext;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
-use crate::transaction::{Command, Open};
+use crate::transaction::{Command, Transaction};
 use nodedb_sql::statement::transaction::Isolation;
 
 /// Rows that are locked at a time where all are wanted.
 const CHUNK: u64 = 1024;
 
 /// Runs the query for the session's transaction; outside of one the locks end with the statement.
-pub async fn select(caller: &Caller, plan: &LockPlan) -> Result<Done> {
+pub async fn select(caller: &StatementContext, plan: &LockPlan) -> Result<Done> {
     if let Some(command) = &caller.command {
         return rows(caller, command.clone(), plan).await;
     }
-    let open = Open::new(&caller.worker, Isolation::ReadCommitted);
+    let open = Transaction::new(&caller.worker, Isolation::ReadCommitted);
     let command = open.command(caller.patience);
     let mut caller = caller.clone();
     caller.command = Some(command.clone());
@@ -42,7 +42,7 @@ pub async fn select(caller: &Caller, plan: &LockPlan) -> Result<Done> {
     done
 }
 
-async fn rows(caller: &Caller, command: Command, plan: &LockPlan) -> Result<Done> {
+async fn rows(caller: &StatementContext, command: Command, plan: &LockPlan) -> Result<Done> {
     let (mut caller, mut command) = (caller.clone(), command);
     for target in &plan.targets {
         // The transaction keeps what is held here.
@@ -95,7 +95,7 @@ async fn rows(caller: &Caller, command: Command, plan: &LockPlan) -> Result<Done
 
 /// Locks rows of a batch, in order, until so many are held; says which are. `None`: one was changed since.
 async fn hold(
-    caller: &Caller,
+    caller: &StatementContext,
     command: &Command,
     plan: &LockPlan,
     batch: &RecordBatch,
@@ -136,7 +136,7 @@ async fn hold(
 
 /// Asks each core for its rows; gives the outcomes in the rows' order.
 pub(super) async fn lock_rows(
-    caller: &Caller,
+    caller: &StatementContext,
     command: &Command,
     all: LockRows,
 ) -> Result<Vec<Locked>> {

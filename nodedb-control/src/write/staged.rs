@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{
-    Expected, OutputColumn, RowWrite, StageRows, StagedRow, Within, WriteBatch,
+    Expected, OutputColumn, RowWrite, StageRows, StagedRow, TransactionRef, WriteBatch,
 };
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_query::plan::{WritePlan, WriteSource};
@@ -18,11 +18,11 @@ use super::core_parts::{self, IN_TURN_ROWS_MAX, in_order};
 use super::{Done, Drained, Target, check_size, constraints, drain, pause, write_bytes};
 use crate::catalog::audit;
 use crate::node::Counters;
-use crate::session::Caller;
+use crate::session::StatementContext;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
 use crate::transaction::two_phase::{cut, staged_bytes};
-use crate::transaction::{Command, Open};
+use crate::transaction::{Command, Transaction};
 
 /// Runs of a statement without a pause between them.
 const QUICK_TRIES: u32 = 3;
@@ -37,7 +37,7 @@ pub(crate) fn is_unseen_duplicate(failure: &Failure) -> bool {
 
 /// Runs a write of an open transaction. `again` makes the plan anew for another try.
 pub async fn write(
-    caller: &Caller,
+    caller: &StatementContext,
     command: &Command,
     first: WritePlan,
     again: impl AsyncFn() -> Result<WritePlan>,
@@ -74,7 +74,7 @@ pub async fn write(
 /// Takes back what a try has written, and makes the command for the next one. `tries`: so far. Gives back
 /// `failure` where the schema has changed, which is the session's to deal with: it binds the statement again.
 pub(crate) async fn try_again(
-    caller: &mut Caller,
+    caller: &mut StatementContext,
     command: &mut Command,
     tries: u32,
     failure: Failure,
@@ -95,15 +95,15 @@ pub(crate) async fn try_again(
 
 /// Runs one write as a transaction of its own, which waits for locks instead of failing at them. In a
 /// deadlock it is rolled back and retried, since no client has seen any of its results.
-pub async fn write_alone(
-    caller: &Caller,
+pub async fn autocommit(
+    caller: &StatementContext,
     first: WritePlan,
     again: impl AsyncFn() -> Result<WritePlan>,
 ) -> Result<Done> {
     let mut plan = first;
     let mut tries = 0;
     loop {
-        let open = Open::new(&caller.worker, caller.isolation);
+        let open = Transaction::new(&caller.worker, caller.isolation);
         open.sorts_locks.set(tries > 0);
         let command = open.command(caller.patience);
         let _within = caller.locks.owner.within(open.id);
@@ -131,7 +131,7 @@ pub async fn write_alone(
     }
 }
 
-async fn attempt(caller: &Caller, command: &Command, plan: WritePlan) -> Result<Done> {
+async fn attempt(caller: &StatementContext, command: &Command, plan: WritePlan) -> Result<Done> {
     caller.settle_sequences().await?;
     if !plan.watched.is_empty() {
         return Box::pin(constraints::write(caller, command, plan)).await;
@@ -160,7 +160,7 @@ async fn attempt(caller: &Caller, command: &Command, plan: WritePlan) -> Result<
 
 /// Writes by full key: each core decides on its rows.
 async fn keyed(
-    caller: &Caller,
+    caller: &StatementContext,
     command: &Command,
     target: Target,
     rows: Vec<RowWrite>,
@@ -204,7 +204,7 @@ async fn keyed(
 
 /// The same for rows that take several requests, or are returned.
 async fn in_lanes(
-    caller: &Caller,
+    caller: &StatementContext,
     command: &Command,
     statement: &Arc<Statement>,
     target: Target,
@@ -280,14 +280,14 @@ async fn in_lanes(
 /// Writes rows of a system collection as part of the transaction; gives the number of those that
 /// changed. Whatever the isolation, the newest versions count.
 pub async fn write_system(
-    caller: &Caller,
+    caller: &StatementContext,
     command: &Command,
     collection: CollectionId,
     rows: Vec<RowWrite>,
 ) -> Result<u64> {
     let dispatcher = &caller.worker.dispatcher;
     command.open.write(ShardId::CATALOG);
-    let mut within = Within::clone(&command.within);
+    let mut within = TransactionRef::clone(&command.within);
     within.keeps_snapshot = false;
     let statement = caller.worker.statement(
         caller.session,
@@ -309,7 +309,7 @@ pub async fn write_system(
 
 /// Gives each core what was computed from the versions that were read.
 pub(crate) async fn stage(
-    caller: &Caller,
+    caller: &StatementContext,
     command: &Command,
     target: &Target,
     rows: Vec<StagedRow>,

@@ -16,9 +16,9 @@ use nodedb_types::{CollectionId, Failure, Result, SqlState};
 use super::{Done, constraints, pause};
 use crate::execute::read;
 use crate::node::Counters;
-use crate::session::Caller;
+use crate::session::StatementContext;
 use crate::transaction::locks::table;
-use crate::transaction::{CONFLICT_TRIES, Command, Open, is_unseen_duplicate, try_again};
+use crate::transaction::{CONFLICT_TRIES, Command, Transaction, is_unseen_duplicate, try_again};
 
 /// What the parts of a statement are planned from.
 pub trait Parts {
@@ -43,13 +43,13 @@ pub trait Parts {
 }
 
 /// Runs them, in the caller's transaction or in one of their own; gives what the last one did.
-pub async fn run(caller: &Caller, parts: &impl Parts) -> Result<Done> {
+pub async fn run(caller: &StatementContext, parts: &impl Parts) -> Result<Done> {
     if let Some(command) = &caller.command {
         return within(caller, command, parts).await;
     }
     let mut tries = 0;
     loop {
-        let open = Open::new(&caller.worker, caller.isolation);
+        let open = Transaction::new(&caller.worker, caller.isolation);
         let command = open.command(caller.patience);
         let _within = caller.locks.owner.within(open.id);
         let mut caller = caller.clone();
@@ -72,7 +72,7 @@ pub async fn run(caller: &Caller, parts: &impl Parts) -> Result<Done> {
     }
 }
 
-async fn within(caller: &Caller, command: &Command, parts: &impl Parts) -> Result<Done> {
+async fn within(caller: &StatementContext, command: &Command, parts: &impl Parts) -> Result<Done> {
     for collection in parts.collections() {
         table::enter_planned(caller, collection).await?;
     }
@@ -106,7 +106,7 @@ async fn within(caller: &Caller, command: &Command, parts: &impl Parts) -> Resul
 }
 
 async fn attempt(
-    caller: &Caller,
+    caller: &StatementContext,
     command: &Command,
     parts: &impl Parts,
     arbiters: &mut Vec<String>,

@@ -49,7 +49,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::clock::{Clock, Snapshots};
 use nodedb_bridge::reply::Frame;
-use nodedb_bridge::request::{CoreReport, LeafReport, MemoryReport, Op, Request};
+use nodedb_bridge::request::{CoreReport, MemoryReport, Op, PageReport, Request};
 use nodedb_bridge::wake::Wake;
 use nodedb_bridge::wiring::CoreEnds;
 use nodedb_types::{CollectionId, Failure, Result};
@@ -223,7 +223,7 @@ impl Core {
     }
 
     /// Which rows and pages are in memory.
-    pub fn leaves(&self) -> LeafReport {
+    pub fn leaves(&self) -> PageReport {
         leaves(&self.state.residency)
     }
 
@@ -408,7 +408,7 @@ impl Core {
         let statement = request.statement;
         // What was decided must happen, whatever becomes of the request.
         let kind = match request.op {
-            Op::Conclude(_) => TaskKind::Background,
+            Op::Finish(_) => TaskKind::Background,
             _ => TaskKind::Request,
         };
         // The commonest requests have tasks of their own, which are much smaller than the others'.
@@ -440,7 +440,7 @@ impl Core {
                 let result = state.prepare(&statement, &prepare, &reply).await;
                 reply.finish(result.map(|()| None)).await;
             }),
-            Op::Conclude(conclude) => Box::pin(async move {
+            Op::Finish(conclude) => Box::pin(async move {
                 let result = state.conclude(conclude).await;
                 reply.finish(result.map(|()| None)).await;
             }),
@@ -465,7 +465,7 @@ async fn answer_any(
     op: Op,
     turns: &Cell<Turns>,
     reply: &Reply,
-) -> Result<Option<Box<nodedb_bridge::plan::LeafReport>>> {
+) -> Result<Option<Box<nodedb_bridge::plan::ScanReport>>> {
     match op {
         Op::Query(query) => return state.query(statement, &query, reply).await,
         Op::GetRow(get) => state.get_row(statement, &get, reply).await,
@@ -507,8 +507,8 @@ async fn answer(
         Op::Waits => reply.send(Frame::Waits(state.lock_waits.list())).await,
         Op::Prepare(prepare) => state.prepare(statement, &prepare, reply).await,
         Op::Validate(validate) => state.validate(statement, &validate, reply).await,
-        Op::Decide(decide) => state.decide(statement, &decide).await,
-        Op::Conclude(conclude) => state.conclude(conclude).await,
+        Op::CommitDecision(decide) => state.decide(statement, &decide).await,
+        Op::Finish(conclude) => state.conclude(conclude).await,
         Op::Schema(step) => state.schema(step, reply).await,
         Op::Check { collection } => state.check(statement, collection, reply).await,
         Op::Report => {
@@ -538,9 +538,9 @@ fn report(state: &State, turns: Turns) -> CoreReport {
     }
 }
 
-fn leaves(residency: &Residency) -> LeafReport {
+fn leaves(residency: &Residency) -> PageReport {
     let stats = residency.stats();
-    LeafReport {
+    PageReport {
         bytes: residency.bytes() as u64,
         unwritten_bytes: residency.dirty() as u64,
         bytes_max: residency.limit() as u64,

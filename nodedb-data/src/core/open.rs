@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::plan::{
     CommandNumber, Expected, Lock, LockRow, LockRows, LockWait, LockWaiting, Locked, OnConflict,
-    RowAction, RowWrite, StageRows, StagedRow, Undo, Within, WriteBatch,
+    RowAction, RowWrite, StageRows, StagedRow, TransactionRef, Undo, WriteBatch,
 };
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
@@ -105,7 +105,7 @@ impl Drop for Busy {
 pub struct Writer<'a> {
     state: &'a State,
     busy: Busy,
-    within: &'a Within,
+    within: &'a TransactionRef,
     statement: &'a Statement,
     reply: &'a Reply,
 }
@@ -192,7 +192,7 @@ impl State {
     pub fn writer<'a>(
         &'a self,
         statement: &'a Statement,
-        within: &'a Within,
+        within: &'a TransactionRef,
         reply: &'a Reply,
     ) -> Writer<'a> {
         Writer {
@@ -208,7 +208,7 @@ impl State {
     pub async fn write_within(
         &self,
         statement: &Statement,
-        within: &Within,
+        within: &TransactionRef,
         batch: &WriteBatch,
         reply: &Reply,
     ) -> Result<()> {
@@ -246,7 +246,7 @@ impl State {
     pub async fn stage_within(
         &self,
         statement: &Statement,
-        within: &Within,
+        within: &TransactionRef,
         chunk: StageRows,
         reply: &Reply,
     ) -> Result<()> {

@@ -8,7 +8,7 @@ mod rows;
 mod snapshot;
 
 use nodedb_bridge::key_operation::Run;
-use nodedb_bridge::plan::Within;
+use nodedb_bridge::plan::TransactionRef;
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
 use nodedb_types::{Failure, Result, SqlState};
@@ -76,7 +76,7 @@ impl State {
     async fn run_within(
         &self,
         statement: &Statement,
-        within: &Within,
+        within: &TransactionRef,
         run: &Run,
         reply: &Reply,
     ) -> Result<()> {

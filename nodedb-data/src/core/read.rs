@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::op::EngineRank;
-use nodedb_bridge::plan::{Get, GetRow, LeafReport, SetQuery};
+use nodedb_bridge::plan::{Get, GetRow, ScanReport, SetQuery};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
 use nodedb_types::limits::EXPRESSION_ROWS_MAX;
@@ -187,7 +187,7 @@ impl State {
         statement: &Arc<Statement>,
         query: &SetQuery,
         reply: &Reply,
-    ) -> Result<Option<Box<LeafReport>>> {
+    ) -> Result<Option<Box<ScanReport>>> {
         let tables = self
             .readable(statement, query.collection, query.shard, reply)
             .await?;

@@ -10,7 +10,7 @@ use std::future::poll_fn;
 use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, Waker};
 
-use nodedb_bridge::plan::LeafReport;
+use nodedb_bridge::plan::ScanReport;
 use nodedb_bridge::reply::{Doorbell, Frame, ReplyWriter, Sent};
 use nodedb_types::{Failure, Result, SqlState};
 
@@ -193,7 +193,7 @@ impl Reply {
     }
 
     /// Sends the last frame.
-    pub async fn finish(mut self, result: Result<Option<Box<LeafReport>>>) {
+    pub async fn finish(mut self, result: Result<Option<Box<ScanReport>>>) {
         let last = match result {
             Ok(report) => Frame::End(report),
             Err(failure) => Frame::Failed(failure),

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::event::EventOp;
 use nodedb_bridge::plan::{
-    CommandNumber, Decide, Expected, Lock, Outcome, Prepare, StageRows, StagedRow,
+    CommandNumber, CommitDecision, Expected, Lock, Outcome, Prepare, StageRows, StagedRow,
 };
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
@@ -728,8 +728,8 @@ impl State {
         })
     }
 
-    /// Answers `Op::Decide`.
-    pub async fn decide(&self, statement: &Statement, decide: &Decide) -> Result<()> {
+    /// Answers `Op::CommitDecision`.
+    pub async fn decide(&self, statement: &Statement, decide: &CommitDecision) -> Result<()> {
         let first = self.decision(decide.txn, &decide.participants, statement.actor)?;
         let mut none = Vec::new();
         put_participants(&mut none, &[]);

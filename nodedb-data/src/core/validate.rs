@@ -37,7 +37,7 @@ impl State {
                 trace: statement.trace,
                 deadline_ns: statement.deadline_ns,
                 snapshot,
-                pins: statement.pins.clone(),
+                schema_versions: statement.schema_versions.clone(),
                 account: statement.account.clone(),
                 within: None,
             };

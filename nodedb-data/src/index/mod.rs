@@ -23,7 +23,7 @@ pub mod image;
 mod image_codec;
 pub mod ordered;
 pub mod pages;
-pub mod place;
+pub mod spatial;
 pub mod step;
 #[cfg(test)]
 pub mod testing;
@@ -71,7 +71,7 @@ fn make(index: &Index, collection: &Collection, pages: Pages) -> Result<SharedIn
         "gin" => erased::share(ordered::Elements::open(index, collection, pages)?),
         "fulltext" => erased::share(text::FullText::open(index, collection, pages)?),
         "hnsw" => erased::share(vector::Vectors::open(index, collection, pages)?),
-        "rtree" => erased::share(place::Places::open(index, collection, pages)?),
+        "rtree" => erased::share(spatial::Places::open(index, collection, pages)?),
         other => Err(Failure::new(
             SqlState::UndefinedObject,
             format!("access method \"{other}\" does not exist"),

@@ -145,7 +145,7 @@ async fn settle_transactions(
         })
         .collect();
     for (txn, outcome) in ids {
-        let conclude = nodedb_bridge::plan::Conclude { txn, outcome };
+        let conclude = nodedb_bridge::plan::Finish { txn, outcome };
         if state.wal().has_begun() {
             state.conclude(conclude).await?;
             continue;

@@ -6,7 +6,7 @@ use nodedb_bridge::expression::Input;
 use nodedb_bridge::op::EngineRank;
 use nodedb_bridge::op::text::{Counted, Rank};
 use nodedb_bridge::plan::{
-    Grouping, LeafReport, Order, Output, OutputColumn, SetExpr, SetQuery, Source, SourceReport,
+    Grouping, Order, Output, OutputColumn, ScanReport, SetExpr, SetQuery, Source, SourceReport,
     TextStatistics,
 };
 use nodedb_bridge::reply::Frame;
@@ -40,7 +40,7 @@ pub async fn run(
     query: &SetQuery,
     shards: Vec<Rc<dyn Rows>>,
     cx: &Context,
-) -> Result<Option<Box<LeafReport>>> {
+) -> Result<Option<Box<ScanReport>>> {
     cx.metered(query.explain, answer(query, shards, cx))
         .await
         .map(|report| {
@@ -55,7 +55,7 @@ async fn answer(
     query: &SetQuery,
     shards: Vec<Rc<dyn Rows>>,
     cx: &Context,
-) -> Result<Option<Box<LeafReport>>> {
+) -> Result<Option<Box<ScanReport>>> {
     cx.check()?;
     if let Output::Rows(columns) = &query.output
         && columns.contains(&OutputColumn::Score)
@@ -161,7 +161,7 @@ async fn groups(
     grouping: &Grouping,
     shards: Vec<Rc<dyn Rows>>,
     cx: &Context,
-) -> Result<Option<Box<LeafReport>>> {
+) -> Result<Option<Box<ScanReport>>> {
     let (set, conditions) = without_expressions(query);
     let candidates = SetQuery {
         set,
@@ -263,7 +263,7 @@ async fn any(
     })
 }
 
-fn report(query: &SetQuery, parts: &[Part], cx: &Context, totals: Totals) -> LeafReport {
+fn report(query: &SetQuery, parts: &[Part], cx: &Context, totals: Totals) -> ScanReport {
     let collection = parts.first().map(|part| &*part.collection);
     let source = |source: &Source| SourceReport {
         source: describe(source, parts.first(), collection),
@@ -273,7 +273,7 @@ fn report(query: &SetQuery, parts: &[Part], cx: &Context, totals: Totals) -> Lea
     for part in parts {
         part.report(&mut sources);
     }
-    LeafReport {
+    ScanReport {
         core: cx.core().0,
         sources,
         set_rows: totals.set_rows,

@@ -65,7 +65,7 @@ pub async fn text(worker: &Worker) -> Result<String> {
             "ndb_read_only",
             "gauge",
             "1 when the node is read-only until restart.",
-            c.latched.load(Ordering::Relaxed),
+            c.read_only.load(Ordering::Relaxed),
         ),
         (
             "ndb_temporary_file_bytes",

@@ -325,8 +325,8 @@ impl Credentials {
 }
 
 async fn healthz(State(server): State<Server>) -> Response {
-    let latched = &server.node.counters.latched;
-    match latched.load(std::sync::atomic::Ordering::Relaxed) {
+    let read_only = &server.node.counters.read_only;
+    match read_only.load(std::sync::atomic::Ordering::Relaxed) {
         0 => (StatusCode::OK, "ok\n").into_response(),
         _ => (StatusCode::SERVICE_UNAVAILABLE, "read-only until restart\n").into_response(),
     }

@@ -57,7 +57,7 @@ pub(super) fn fit(values: Vec<Value>, types: &[DataType]) -> Result<Arc<[Value]>
     fitted
         .map(|(i, (value, data_type))| {
             if i % VALUES_A_BREATH == 0 {
-                schedule::breathe();
+                schedule::yield_point();
             }
             fit_one(value, data_type)
         })

@@ -20,7 +20,7 @@ use nodedb_types::{Failure, Result, SqlState};
 use tokio::net::TcpStream;
 
 use super::encryption;
-use super::extended::{Extended, Left, execute};
+use super::extended::{Extended, NextStep, execute};
 use super::frame::{self, Format, Message, Opening};
 use super::reply::{self, Authentication, Severity};
 use super::socket::{End, OUT_BYTES, Socket};
@@ -344,8 +344,8 @@ impl Connection<'_> {
                         idle: _,
                     } = self;
                     match extended.at_once(message, socket, session) {
-                        Left::Nothing => {}
-                        Left::Run {
+                        NextStep::Nothing => {}
+                        NextStep::Run {
                             portal,
                             rows_max,
                             ends,
@@ -356,7 +356,7 @@ impl Connection<'_> {
                                 false => extended.ran(run, socket, session)?,
                             }
                         }
-                        Left::Message(message) => {
+                        NextStep::Message(message) => {
                             Box::pin(extended.handle(message, socket, session)).await?;
                         }
                     }

@@ -8,7 +8,7 @@ use arrow::array::AsArray;
 use arrow::datatypes::Int64Type;
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::key_operation::Program;
+use nodedb_bridge::key_operation::KeyOperation;
 use nodedb_control::expiry::KeyTables;
 use nodedb_types::{Collection, CollectionId, DataType, Result, SqlState, Value, key};
 
@@ -35,7 +35,7 @@ impl KeyTables for RespTables {
         tables(catalog, collection)
     }
 
-    fn deletion(&self, key: &[u8]) -> Result<Arc<dyn Program>> {
+    fn deletion(&self, key: &[u8]) -> Result<Arc<dyn KeyOperation>> {
         program(key)
     }
 
@@ -59,7 +59,7 @@ fn tables(catalog: &Snapshot, collection: &Collection) -> Option<Arc<[Collection
 }
 
 /// Deletes a key that has expired. `place`: the bytes of its row's key.
-fn program(place: &[u8]) -> Result<Arc<dyn Program>> {
+fn program(place: &[u8]) -> Result<Arc<dyn KeyOperation>> {
     let (Value::Bytea(name), _) = key::decode(place, &DataType::Bytea)? else {
         return Err(nodedb_types::Failure::internal("a key that is no bytes"));
     };

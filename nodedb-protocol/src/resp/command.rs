@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use nodedb_bridge::key_operation::{ListedRow, Program, ProgramRow, ProgramRows, Stop};
+use nodedb_bridge::key_operation::{KeyOperation, KeyRow, KeyRows, ListedRow, Stop};
 use nodedb_types::{Failure, SqlState};
 use smallvec::{SmallVec, smallvec};
 
@@ -273,12 +273,12 @@ impl Step {
     }
 }
 
-impl Program for Step {
+impl KeyOperation for Step {
     fn first_key(&self) -> Option<&[u8]> {
         self.place.as_deref()
     }
 
-    fn run(&self, rows: &mut dyn ProgramRows) -> Result<Box<[u8]>, Stop> {
+    fn run(&self, rows: &mut dyn KeyRows) -> Result<Box<[u8]>, Stop> {
         let version = self.call.version;
         let mut keys = Keys::new(
             rows,
@@ -447,7 +447,7 @@ pub struct NoRows {
     pub now_us: i64,
 }
 
-impl ProgramRows for NoRows {
+impl KeyRows for NoRows {
     fn now_us(&self) -> i64 {
         self.now_us
     }
@@ -456,7 +456,7 @@ impl ProgramRows for NoRows {
         Ok(())
     }
 
-    fn get(&mut self, _table: usize, _key: &[u8]) -> Result<Option<ProgramRow>, Stop> {
+    fn get(&mut self, _table: usize, _key: &[u8]) -> Result<Option<KeyRow>, Stop> {
         Ok(None)
     }
 

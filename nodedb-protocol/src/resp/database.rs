@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use bytes::Bytes;
-use nodedb_bridge::key_operation::{PlacedProgram, Program, Stop};
+use nodedb_bridge::key_operation::{KeyOperation, PlacedOperation, Stop};
 use nodedb_types::{Failure, RelationName, Result, SqlState, Value};
 
 use super::command::{NoRows, Step, Unit};
@@ -242,7 +242,7 @@ impl Databases {
             let programs = left
                 .iter()
                 .map(|at| placed(session, database, &tables, steps[*at]));
-            let programs: Vec<PlacedProgram> = programs.collect();
+            let programs: Vec<PlacedOperation> = programs.collect();
             let run = session.run_programs_apart(&tables, &programs, command);
             let mut again = Vec::new();
             for (at, answer) in left.into_iter().zip(run.await) {
@@ -285,7 +285,7 @@ impl Databases {
             let programs = steps
                 .iter()
                 .map(|step| placed(session, database, &tables, step));
-            let programs: Vec<PlacedProgram> = programs.collect();
+            let programs: Vec<PlacedOperation> = programs.collect();
             match session
                 .run_programs(&tables, &programs, command, writes)
                 .await
@@ -363,7 +363,12 @@ impl Databases {
     }
 }
 
-fn placed(session: &Session, database: usize, tables: &Tables, step: &Arc<Step>) -> PlacedProgram {
+fn placed(
+    session: &Session,
+    database: usize,
+    tables: &Tables,
+    step: &Arc<Step>,
+) -> PlacedOperation {
     // The program itself refuses a key that is too long.
     let place = step.first_key().unwrap_or_default();
     let watches = &session.worker.node.shared().watches;
@@ -398,7 +403,7 @@ fn unchanged(keys: &mut super::keys::Keys<'_>, call: &Call) -> super::keys::Answ
     }
 }
 
-fn without_rows(program: &dyn Program, now_us: i64) -> Result<Box<[u8]>> {
+fn without_rows(program: &dyn KeyOperation, now_us: i64) -> Result<Box<[u8]>> {
     match program.run(&mut NoRows { now_us }) {
         Ok(answer) | Err(Stop::Refused(answer)) => Ok(answer),
         Err(Stop::Failed(failure)) => Err(failure),

@@ -20,7 +20,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use nodedb_bridge::key_operation::{LISTED_MAX, ProgramRows, Stop};
+use nodedb_bridge::key_operation::{KeyRows, LISTED_MAX, Stop};
 use nodedb_types::limits::KEY_BYTES_MAX;
 use nodedb_types::row::{self, RowView, ValueRef};
 use nodedb_types::{DataType, Failure, Value, key};
@@ -248,13 +248,13 @@ fn place_of_item(name: &[u8], id: i64, item: &[u8]) -> Answer<Vec<u8>> {
 
 /// The rows of one shard, for the commands of one key.
 pub struct Keys<'a> {
-    rows: &'a mut dyn ProgramRows,
+    rows: &'a mut dyn KeyRows,
     /// The name of the command's key, and its [`place`].
     own: Option<(&'a [u8], &'a [u8])>,
 }
 
 impl<'a> Keys<'a> {
-    pub fn new(rows: &'a mut dyn ProgramRows, own: Option<(&'a [u8], &'a [u8])>) -> Keys<'a> {
+    pub fn new(rows: &'a mut dyn KeyRows, own: Option<(&'a [u8], &'a [u8])>) -> Keys<'a> {
         Keys { rows, own }
     }
 

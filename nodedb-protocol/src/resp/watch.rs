@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use nodedb_bridge::key_operation::{ListedRow, Program, ProgramRow, ProgramRows, Stop};
+use nodedb_bridge::key_operation::{KeyOperation, KeyRow, KeyRows, ListedRow, Stop};
 
 use super::keys::KEYS;
 
@@ -56,8 +56,8 @@ impl Watches {
         &self,
         database: usize,
         key: &[u8],
-        program: Arc<dyn Program>,
-    ) -> Arc<dyn Program> {
+        program: Arc<dyn KeyOperation>,
+    ) -> Arc<dyn KeyOperation> {
         if self.count.load(Ordering::SeqCst) == 0 {
             return program;
         }
@@ -90,12 +90,12 @@ impl Drop for MissingKey {
 
 #[derive(Debug)]
 struct Observed {
-    program: Arc<dyn Program>,
+    program: Arc<dyn KeyOperation>,
     writes: Arc<AtomicU64>,
 }
 
-impl Program for Observed {
-    fn run(&self, rows: &mut dyn ProgramRows) -> Result<Box<[u8]>, Stop> {
+impl KeyOperation for Observed {
+    fn run(&self, rows: &mut dyn KeyRows) -> Result<Box<[u8]>, Stop> {
         let mut rows = NotingRows {
             rows,
             is_written: false,
@@ -113,11 +113,11 @@ impl Program for Observed {
 
 /// Notes whether the row of a key is written.
 struct NotingRows<'a> {
-    rows: &'a mut dyn ProgramRows,
+    rows: &'a mut dyn KeyRows,
     is_written: bool,
 }
 
-impl ProgramRows for NotingRows<'_> {
+impl KeyRows for NotingRows<'_> {
     fn now_us(&self) -> i64 {
         self.rows.now_us()
     }
@@ -126,7 +126,7 @@ impl ProgramRows for NotingRows<'_> {
         self.rows.expect(table, keys)
     }
 
-    fn get(&mut self, table: usize, key: &[u8]) -> Result<Option<ProgramRow>, Stop> {
+    fn get(&mut self, table: usize, key: &[u8]) -> Result<Option<KeyRow>, Stop> {
         self.rows.get(table, key)
     }
 

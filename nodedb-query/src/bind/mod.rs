@@ -101,7 +101,7 @@ pub struct Bound {
     parameters_shown: Vec<Option<CatalogType>>,
     columns: Vec<ResultColumn>,
     command: Command,
-    pins: Arc<[(CollectionId, SchemaVersion)]>,
+    schema_versions: Arc<[(CollectionId, SchemaVersion)]>,
     template: Template,
     reads_catalog: bool,
     calls_sequences: bool,
@@ -168,7 +168,7 @@ fn bind_statement(
         parameters_shown: binder.parameters_shown,
         columns,
         command,
-        pins: binder.pins.into(),
+        schema_versions: binder.schema_versions.into(),
         template,
         reads_catalog: binder.reads_catalog,
         calls_sequences: binder.calls_sequences,
@@ -213,8 +213,8 @@ impl Bound {
     }
 
     /// The collections it reads or writes, each with the schema version it was bound to.
-    pub fn pins(&self) -> &Arc<[(CollectionId, SchemaVersion)]> {
-        &self.pins
+    pub fn schema_versions(&self) -> &Arc<[(CollectionId, SchemaVersion)]> {
+        &self.schema_versions
     }
 
     /// Whether it belongs to the session that bound it: catalog tables show the session's settings.
@@ -419,7 +419,7 @@ pub(crate) struct Binder<'a> {
     defaults: HashMap<(CollectionId, usize), Expr>,
     /// What is bound belongs to a new collection and is bound again by each statement that writes.
     defines: bool,
-    pins: Vec<(CollectionId, SchemaVersion)>,
+    schema_versions: Vec<(CollectionId, SchemaVersion)>,
     reads_catalog: bool,
     /// Some expression calls a function of sequences.
     calls_sequences: bool,
@@ -482,7 +482,7 @@ impl<'a> Binder<'a> {
             extras: HashMap::new(),
             defaults: HashMap::new(),
             defines: false,
-            pins: Vec::new(),
+            schema_versions: Vec::new(),
             reads_catalog: false,
             calls_sequences: false,
             takes_locks: false,
@@ -604,8 +604,8 @@ impl<'a> Binder<'a> {
 
     fn pin(&mut self, collection: &Collection) {
         let pin = (collection.id, collection.version);
-        if !self.pins.contains(&pin) {
-            self.pins.push(pin);
+        if !self.schema_versions.contains(&pin) {
+            self.schema_versions.push(pin);
         }
     }
 

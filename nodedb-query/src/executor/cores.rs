@@ -11,12 +11,12 @@ use std::task::{Context, Poll};
 use futures::{Stream, StreamExt};
 use nodedb_types::{Failure, Result};
 
-use super::{LeafItem, LeafStream};
+use super::{ScanItem, ScanStream};
 
 /// Items with the position of the core that sent them; a failure is the last.
 pub(super) struct Cores {
     /// By position; none where the stream has ended.
-    streams: Vec<Option<LeafStream>>,
+    streams: Vec<Option<ScanStream>>,
     /// Where the next look begins.
     next: usize,
     failed: Option<Failure>,
@@ -24,7 +24,7 @@ pub(super) struct Cores {
 }
 
 impl Cores {
-    pub(super) fn new(streams: Vec<LeafStream>) -> Cores {
+    pub(super) fn new(streams: Vec<ScanStream>) -> Cores {
         Cores {
             streams: streams.into_iter().map(Some).collect(),
             next: 0,
@@ -40,7 +40,7 @@ impl Cores {
 }
 
 impl Stream for Cores {
-    type Item = Result<(usize, LeafItem)>;
+    type Item = Result<(usize, ScanItem)>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if self.over {
@@ -85,10 +85,10 @@ mod tests {
 
     use super::*;
 
-    type Sender = UnboundedSender<Result<LeafItem>>;
+    type Sender = UnboundedSender<Result<ScanItem>>;
 
     fn cores(count: usize) -> (Vec<Sender>, Cores) {
-        let (senders, streams): (Vec<_>, Vec<LeafStream>) = (0..count)
+        let (senders, streams): (Vec<_>, Vec<ScanStream>) = (0..count)
             .map(|_| {
                 let (tx, rx) = unbounded();
                 (tx, rx.boxed())
@@ -111,7 +111,7 @@ mod tests {
             let (mut senders, mut cores) = cores(3);
             for i in order {
                 let (at, code) = fails[i];
-                senders[at].unbounded_send(Ok(LeafItem::Count(1))).unwrap();
+                senders[at].unbounded_send(Ok(ScanItem::Count(1))).unwrap();
                 senders[at].unbounded_send(Err(failure(code))).unwrap();
             }
             let mut last = None;
@@ -133,7 +133,7 @@ mod tests {
             .unwrap();
         let mut cx = Context::from_waker(std::task::Waker::noop());
         assert!(all.poll_next_unpin(&mut cx).is_pending());
-        senders[0].unbounded_send(Ok(LeafItem::Count(1))).unwrap();
+        senders[0].unbounded_send(Ok(ScanItem::Count(1))).unwrap();
         assert!(all.poll_next_unpin(&mut cx).is_pending());
         senders[0].close_channel();
         let item = block_on(all.next()).unwrap();

@@ -4,7 +4,7 @@
 //! Joins, windows, recursion and everything that evaluates expressions are ours; sorts and hash
 //! aggregation are DataFusion's, over columns that are computed before ([`cell`]), so only our
 //! evaluator knows what an expression means. Leaves are set queries ([`leaf`]) that control opens through
-//! [`Leaves`]. Subqueries that refer to nothing around them are evaluated first ([`probe`]). Each query
+//! [`Scans`]. Subqueries that refer to nothing around them are evaluated first ([`probe`]). Each query
 //! runs on one of the executor's threads; memory is charged to the statement's account ([`memory`]).
 //! [`run_inline`] runs a query wherever it is polled, for the simulation.
 
@@ -52,7 +52,7 @@ use arrow::array::RecordBatch;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use nodedb_bridge::account::MemoryAccount;
-use nodedb_bridge::plan::{Get, LeafReport, SetQuery};
+use nodedb_bridge::plan::{Get, ScanReport, SetQuery};
 use nodedb_types::Result;
 
 use crate::bind::Query;
@@ -64,23 +64,23 @@ pub use temporary::{TemporaryFiles, TemporaryFilesConfig};
 pub use threads::{Executor, ExecutorConfig, RowStream};
 
 /// How the executor reads rows; control implements it for one statement.
-pub trait Leaves: Send + Sync {
+pub trait Scans: Send + Sync {
     /// Opens a set query on every core: one stream each. A ranking by text has had its round of
     /// statistics when the streams start.
-    fn query(&self, query: SetQuery) -> BoxFuture<'static, Result<Vec<LeafStream>>>;
+    fn query(&self, query: SetQuery) -> BoxFuture<'static, Result<Vec<ScanStream>>>;
 
     /// Reads rows by key; missing keys give no row.
-    fn get(&self, get: Get) -> BoxFuture<'static, Result<Vec<LeafStream>>>;
+    fn get(&self, get: Get) -> BoxFuture<'static, Result<Vec<ScanStream>>>;
 }
 
 /// What a core sends for a leaf. It ends after the last item or with a failure.
-pub type LeafStream = BoxStream<'static, Result<LeafItem>>;
+pub type ScanStream = BoxStream<'static, Result<ScanItem>>;
 
 #[derive(Debug)]
-pub enum LeafItem {
+pub enum ScanItem {
     Batch(RecordBatch),
     Count(u64),
-    Report(Box<LeafReport>),
+    Report(Box<ScanReport>),
 }
 
 /// A query for the relational executor, parameters filled in.
@@ -102,7 +102,7 @@ impl RelationalPlan {
 /// What a run reads from and charges to.
 #[derive(Clone)]
 pub struct RunContext {
-    pub leaves: Arc<dyn Leaves>,
+    pub leaves: Arc<dyn Scans>,
     pub account: Arc<MemoryAccount>,
     /// What is to be reported; see [`Reports`].
     pub explain: Option<Reports>,
@@ -110,19 +110,19 @@ pub struct RunContext {
 
 /// What one core did for one leaf.
 #[derive(Debug, Clone)]
-pub struct LeafRun {
+pub struct ScanRun {
     /// The id of the leaf's scan, which no other leaf of the plan has; `None` where the plan is one
     /// set query.
     pub(crate) leaf: Option<u32>,
     /// What the core was asked; `None` for rows by key.
     pub(crate) query: Option<Arc<SetQuery>>,
-    pub report: LeafReport,
+    pub report: ScanReport,
 }
 
-impl LeafRun {
+impl ScanRun {
     /// For a plan that is one set query.
-    pub fn of_plan(report: LeafReport) -> LeafRun {
-        LeafRun {
+    pub fn of_plan(report: ScanReport) -> ScanRun {
+        ScanRun {
             leaf: None,
             query: None,
             report,
@@ -133,7 +133,7 @@ impl LeafRun {
 /// What `EXPLAIN` learns of a query: how it will run, or with `ANALYZE` what each leaf did.
 #[derive(Clone, Default)]
 pub struct Reports {
-    runs: Arc<Mutex<Vec<LeafRun>>>,
+    runs: Arc<Mutex<Vec<ScanRun>>>,
     outline: Option<Arc<OnceLock<Outline>>>,
 }
 
@@ -155,14 +155,14 @@ impl Reports {
         self.outline.as_deref()
     }
 
-    fn push(&self, run: LeafRun) {
+    fn push(&self, run: ScanRun) {
         if let Ok(mut runs) = self.runs.lock() {
             runs.push(run);
         }
     }
 
     /// Everything so far, in the order in which it came.
-    pub fn take(&self) -> Vec<LeafRun> {
+    pub fn take(&self) -> Vec<ScanRun> {
         self.runs
             .lock()
             .map(|mut r| std::mem::take(&mut *r))

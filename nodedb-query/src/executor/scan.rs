@@ -10,7 +10,7 @@ use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use nodedb_bridge::account::Charge;
-use nodedb_bridge::plan::{Get, LeafReport, Order, Output, SetQuery};
+use nodedb_bridge::plan::{Get, Order, Output, ScanReport, SetQuery};
 use nodedb_types::arrow_map::arrow_type;
 use nodedb_types::budget;
 use nodedb_types::{DataType, Failure};
@@ -19,7 +19,7 @@ use super::cores::Cores;
 use super::key_filter::ScanFilters;
 use super::operator::Input;
 use super::stream::{Batches, source};
-use super::{LeafItem, LeafRun, LeafStream, Reports, RunContext};
+use super::{Reports, RunContext, ScanItem, ScanRun, ScanStream};
 use crate::expr::{ColumnId, Expr, eval};
 use crate::plan::{Environment, Merge};
 use crate::planner::{Columns, Wanted};
@@ -86,7 +86,7 @@ pub(super) async fn count(query: SetQuery, context: &RunContext) -> nodedb_types
     let mut items = Cores::new(context.leaves.query(query).await?);
     let mut total = 0;
     while let Some(item) = items.next().await {
-        if let (_, LeafItem::Count(count)) = item? {
+        if let (_, ScanItem::Count(count)) = item? {
             total += count;
         }
     }
@@ -228,8 +228,8 @@ struct Watched {
 }
 
 impl Watched {
-    fn push(&self, report: LeafReport) {
-        self.reports.push(LeafRun {
+    fn push(&self, report: ScanReport) {
+        self.reports.push(ScanRun {
             leaf: Some(self.leaf),
             query: self.query.clone(),
             report,
@@ -239,7 +239,7 @@ impl Watched {
 
 /// The batches of all cores as they come.
 fn batches(
-    streams: Vec<LeafStream>,
+    streams: Vec<ScanStream>,
     watched: Option<Watched>,
 ) -> impl futures::Stream<Item = nodedb_types::Result<RecordBatch>> + Send {
     by_core(streams, watched).map(|item| item.map(|(_, batch)| batch))
@@ -247,19 +247,19 @@ fn batches(
 
 /// The same with the position of the core that sent them.
 fn by_core(
-    streams: Vec<LeafStream>,
+    streams: Vec<ScanStream>,
     watched: Option<Watched>,
 ) -> impl futures::Stream<Item = nodedb_types::Result<(usize, RecordBatch)>> + Send {
     Cores::new(streams).filter_map(move |item| {
         let kept = match item {
-            Ok((at, LeafItem::Batch(batch))) => Some(Ok((at, batch))),
-            Ok((_, LeafItem::Report(report))) => {
+            Ok((at, ScanItem::Batch(batch))) => Some(Ok((at, batch))),
+            Ok((_, ScanItem::Report(report))) => {
                 if let Some(watched) = &watched {
                     watched.push(*report);
                 }
                 None
             }
-            Ok((_, LeafItem::Count(_))) => Some(Err(Failure::internal("a count among rows"))),
+            Ok((_, ScanItem::Count(_))) => Some(Err(Failure::internal("a count among rows"))),
             Err(failure) => Some(Err(failure)),
         };
         async move { kept }
@@ -286,7 +286,7 @@ pub(super) struct Ready {
     pub expressions: Vec<Expr>,
     pub offset: u64,
     pub limit: Option<u64>,
-    /// See [`LeafRun`].
+    /// See [`ScanRun`].
     pub leaf: u32,
 }
 
@@ -409,13 +409,13 @@ impl Ready {
             let mut total = 0u64;
             while let Some(item) = items.next().await {
                 match item? {
-                    (_, LeafItem::Count(count)) => total += count,
-                    (_, LeafItem::Report(report)) => {
+                    (_, ScanItem::Count(count)) => total += count,
+                    (_, ScanItem::Report(report)) => {
                         if let Some(watched) = &watched {
                             watched.push(*report);
                         }
                     }
-                    (_, LeafItem::Batch(_)) => {
+                    (_, ScanItem::Batch(_)) => {
                         return Err(Failure::internal("rows where a count was asked for"));
                     }
                 }

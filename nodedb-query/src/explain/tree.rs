@@ -11,7 +11,7 @@ use crate::executor::probe::ahead;
 use crate::expr::Expr;
 use crate::planner::{Wanted, of_inputs};
 use crate::rel::{JoinKind, Rel, Scan, SetKind, SortKey};
-use crate::{LeafRun, Outline};
+use crate::{Outline, ScanRun};
 
 struct Tree<'a> {
     outline: &'a Outline,
@@ -193,7 +193,7 @@ impl Lines<'_> {
             true => own.to_string(),
             false => format!("{own} {}", scan.name),
         };
-        let mut runs: Vec<&LeafRun> = self
+        let mut runs: Vec<&ScanRun> = self
             .analyzed
             .iter()
             .flat_map(|run| &run.runs)

@@ -3,7 +3,7 @@
 //! [`crate::bind`] makes a [`crate::Bound`] from a statement; [`crate::Bound::instantiate`] fills in
 //! parameters and folds `now()` and the like, and gives one of these. Get, Set and Write name what
 //! the cores are asked; a relational plan is run by [`crate::Executor`], which asks the cores through
-//! [`crate::Leaves`].
+//! [`crate::Scans`].
 
 mod lock;
 mod merge;

@@ -11,7 +11,7 @@ use crate::plan::Merge;
 use crate::rel::{Scan, SortKey};
 
 /// A set query and what is made of its output.
-pub(crate) struct LeafPlan {
+pub(crate) struct ScanPlan {
     pub query: SetQuery,
     pub merge: Option<Merge>,
     /// Over the query's output columns.
@@ -29,7 +29,7 @@ pub(crate) struct Leaf<'a> {
 }
 
 /// The set query of a chain; `None` when its order is not one that cores know.
-pub(crate) fn plan_leaf(chain: &Chain, shown: &[Expr]) -> Result<Option<LeafPlan>> {
+pub(crate) fn plan_leaf(chain: &Chain, shown: &[Expr]) -> Result<Option<ScanPlan>> {
     let limited = chain.limit.is_some();
     let held = Held::of(&chain.scan, &chain.conjuncts);
     let keys = chain.order.iter().map(|key| SortKey {
@@ -116,7 +116,7 @@ fn order_of(
 
 impl Leaf<'_> {
     /// Makes the set query that gives `shown`.
-    pub(crate) fn plan(mut self, shown: Vec<Expr>) -> Result<LeafPlan> {
+    pub(crate) fn plan(mut self, shown: Vec<Expr>) -> Result<ScanPlan> {
         let mut sources = Sources::new(self.scan);
         let held = Held::of(self.scan, &self.conjuncts);
         let shown: Vec<Expr> = shown.into_iter().map(|e| held.value(e)).collect();
@@ -134,7 +134,7 @@ impl Leaf<'_> {
         if set == SetExpr::Nothing && !output.contains(&OutputColumn::Score) {
             self.order = Order::Any;
         }
-        Ok(LeafPlan {
+        Ok(ScanPlan {
             query: SetQuery {
                 collection: self.scan.collection.id,
                 shard: None,

@@ -30,7 +30,7 @@ use nodedb_types::{
 
 use crate::catalog::{Catalog, SessionInfo, Setting, VirtualTable};
 use crate::plan::{Environment, Folded, Plan, Staging, WriteSource, existing_output};
-use crate::{BindContext, LeafItem, LeafStream, Leaves, RunContext, bind, run_inline};
+use crate::{BindContext, RunContext, ScanItem, ScanStream, Scans, bind, run_inline};
 
 pub(super) struct Fake {
     collections: Vec<Arc<Collection>>,
@@ -827,16 +827,16 @@ fn score(order: &Order, row: &[Value]) -> Option<f64> {
     }
 }
 
-impl Leaves for Db {
-    fn query(&self, query: SetQuery) -> BoxFuture<'static, Result<Vec<LeafStream>>> {
+impl Scans for Db {
+    fn query(&self, query: SetQuery) -> BoxFuture<'static, Result<Vec<ScanStream>>> {
         let db = self.clone();
         async move {
-            let mut streams: Vec<LeafStream> = Vec::new();
+            let mut streams: Vec<ScanStream> = Vec::new();
             for core in 0..2 {
                 let (batch, count) = db.set_query(&query, core)?;
                 let item = match query.output {
-                    Output::Count => LeafItem::Count(count as u64),
-                    Output::Rows(_) | Output::Groups(_) => LeafItem::Batch(batch),
+                    Output::Count => ScanItem::Count(count as u64),
+                    Output::Rows(_) | Output::Groups(_) => ScanItem::Batch(batch),
                 };
                 streams.push(stream::iter([Ok(item)]).boxed());
             }
@@ -845,11 +845,11 @@ impl Leaves for Db {
         .boxed()
     }
 
-    fn get(&self, get: Get) -> BoxFuture<'static, Result<Vec<LeafStream>>> {
+    fn get(&self, get: Get) -> BoxFuture<'static, Result<Vec<ScanStream>>> {
         let db = self.clone();
         async move {
             let batch = Db::get(&db, &get)?;
-            Ok(vec![stream::iter([Ok(LeafItem::Batch(batch))]).boxed()])
+            Ok(vec![stream::iter([Ok(ScanItem::Batch(batch))]).boxed()])
         }
         .boxed()
     }

@@ -22,7 +22,7 @@ use nodedb_bridge::upcall::Upcall;
 use nodedb_bridge::wiring::{Depths, EventEnds, wire};
 use nodedb_control::catalog::boot;
 use nodedb_control::dispatch::{Dispatcher, upcall};
-use nodedb_control::node::{Facts, Node, Worker};
+use nodedb_control::node::{Node, NodeConfig, Worker};
 use nodedb_control::runtime::Runtime;
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::Execution;
@@ -154,7 +154,7 @@ impl Machine {
             Core::new(config, ends, io, shared.clone(), Box::new(|| 0))
         });
         let cores_of: Vec<Core> = cores_of.collect();
-        let facts = Facts {
+        let facts = NodeConfig {
             cores,
             shards: SHARDS,
             key_seed: 7,

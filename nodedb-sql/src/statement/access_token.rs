@@ -4,7 +4,7 @@ use sqlparser::ast::Ident;
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 
-use crate::parse::{Understood, words};
+use crate::parse::{ParseResult, words};
 
 /// A statement about access tokens. Without a role it means the session's own.
 #[derive(Debug, Clone)]
@@ -26,7 +26,7 @@ pub enum TokenStatement {
 }
 
 /// Reads a statement about access tokens; `None` where another one stands.
-pub(crate) fn access_token(parser: &mut Parser) -> Understood<Option<TokenStatement>> {
+pub(crate) fn access_token(parser: &mut Parser) -> ParseResult<Option<TokenStatement>> {
     if words(parser, &["create", "token"]) {
         let name = parser.parse_identifier()?;
         let role = role(parser)?;
@@ -54,7 +54,7 @@ pub(crate) fn access_token(parser: &mut Parser) -> Understood<Option<TokenStatem
     Ok(words(parser, &["show", "tokens"]).then_some(TokenStatement::Show))
 }
 
-fn role(parser: &mut Parser) -> Understood<Option<Ident>> {
+fn role(parser: &mut Parser) -> ParseResult<Option<Ident>> {
     Ok(match words(parser, &["for"]) {
         true => Some(parser.parse_identifier()?),
         false => None,

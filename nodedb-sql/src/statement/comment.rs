@@ -6,7 +6,7 @@ use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
-use crate::parse::{Understood, Wrong, words};
+use crate::parse::{ParseError, ParseResult, words};
 
 /// What a comment is about.
 #[derive(Debug, Clone)]
@@ -32,7 +32,7 @@ pub struct Comment {
 }
 
 /// Reads a COMMENT; `None` where another statement stands.
-pub(crate) fn comment(parser: &mut Parser) -> Understood<Option<Comment>> {
+pub(crate) fn comment(parser: &mut Parser) -> ParseResult<Option<Comment>> {
     if !words(parser, &["comment", "on"]) {
         return Ok(None);
     }
@@ -55,7 +55,7 @@ pub(crate) fn comment(parser: &mut Parser) -> Understood<Option<Comment>> {
         }
         other => {
             let what = format!("COMMENT ON {}", other.to_uppercase());
-            return Err(Wrong::Refused(Failure::unsupported(what)));
+            return Err(ParseError::Refused(Failure::unsupported(what)));
         }
     };
     parser.expect_keyword(Keyword::IS)?;

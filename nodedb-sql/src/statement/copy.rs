@@ -9,7 +9,7 @@ use sqlparser::tokenizer::Token;
 
 use nodedb_types::Failure;
 
-use crate::parse::{Statement, Understood, Wrong, parse, words};
+use crate::parse::{ParseError, ParseResult, Statement, parse, words};
 
 /// `COPY relation [(columns)] FROM STDIN [options]`.
 #[derive(Debug, Clone)]
@@ -41,8 +41,8 @@ pub struct CopyTo {
 }
 
 /// Reads what follows the word COPY.
-pub(crate) fn copy(parser: &mut Parser) -> Understood<Statement> {
-    let refused = |what: &str| Wrong::Refused(Failure::unsupported(what));
+pub(crate) fn copy(parser: &mut Parser) -> ParseResult<Statement> {
+    let refused = |what: &str| ParseError::Refused(Failure::unsupported(what));
     if parser.consume_token(&Token::LParen) {
         let query = ast::Statement::Query(parser.parse_query()?);
         parser.expect_token(&Token::RParen)?;
@@ -60,7 +60,7 @@ pub(crate) fn copy(parser: &mut Parser) -> Understood<Statement> {
             _ => columns.collect::<Vec<_>>().join(", "),
         };
         let text = format!("SELECT {columns} FROM {relation}");
-        let parsed = parse(&text).map_err(Wrong::Refused)?.remove(0);
+        let parsed = parse(&text).map_err(ParseError::Refused)?.remove(0);
         let Statement::Sql(query) = parsed.statement else {
             return Err(refused("COPY of this relation"));
         };
@@ -85,11 +85,13 @@ fn copy_to(
     parser: &mut Parser,
     table: Option<ast::ObjectName>,
     query: ast::Statement,
-) -> Understood<Statement> {
+) -> ParseResult<Statement> {
     let file = match parser.parse_keyword(Keyword::STDOUT) {
         true => None,
         false if parser.parse_keyword(Keyword::PROGRAM) => {
-            return Err(Wrong::Refused(Failure::unsupported("COPY to a program")));
+            return Err(ParseError::Refused(Failure::unsupported(
+                "COPY to a program",
+            )));
         }
         false => Some(parser.parse_literal_string()?),
     };
@@ -102,7 +104,7 @@ fn copy_to(
     })))
 }
 
-fn options(parser: &mut Parser) -> Understood<Vec<(String, CopyValue)>> {
+fn options(parser: &mut Parser) -> ParseResult<Vec<(String, CopyValue)>> {
     let with = parser.parse_keyword(Keyword::WITH);
     if !parser.consume_token(&Token::LParen) {
         return old_options(parser, with);
@@ -120,7 +122,7 @@ fn is_end(token: &Token) -> bool {
 }
 
 /// `name`, `name value` or `name (columns)`.
-fn option(parser: &mut Parser) -> Understood<(String, CopyValue)> {
+fn option(parser: &mut Parser) -> ParseResult<(String, CopyValue)> {
     let name = parser.parse_identifier()?.value.to_lowercase();
     let value = match parser.peek_token_ref().token {
         ref token if is_end(token) => CopyValue::None,
@@ -134,7 +136,7 @@ fn option(parser: &mut Parser) -> Understood<(String, CopyValue)> {
 }
 
 /// A literal or a word.
-fn text(parser: &mut Parser) -> Understood<String> {
+fn text(parser: &mut Parser) -> ParseResult<String> {
     let next = parser.next_token();
     match next.token {
         Token::SingleQuotedString(text) | Token::EscapedStringLiteral(text) => Ok(text),
@@ -148,12 +150,12 @@ fn text(parser: &mut Parser) -> Understood<String> {
 }
 
 /// Words without parentheses, as they were before release 9.0: `CSV HEADER DELIMITER ';'`.
-fn old_options(parser: &mut Parser, with: bool) -> Understood<Vec<(String, CopyValue)>> {
+fn old_options(parser: &mut Parser, with: bool) -> ParseResult<Vec<(String, CopyValue)>> {
     let mut options = Vec::new();
     let mut add = |name: &str, value| options.push((name.to_owned(), value));
     let word = |word: &str| CopyValue::Text(word.to_owned());
     loop {
-        let list = |parser: &mut Parser| -> Understood<CopyValue> {
+        let list = |parser: &mut Parser| -> ParseResult<CopyValue> {
             let columns = parser.parse_comma_separated(|p| p.parse_identifier())?;
             Ok(CopyValue::Columns(columns))
         };

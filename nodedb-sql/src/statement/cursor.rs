@@ -5,7 +5,7 @@ use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
-use crate::parse::{Statement, Understood, parse_one, words};
+use crate::parse::{ParseResult, Statement, parse_one, words};
 use crate::spelling::is_word;
 
 /// Where a cursor goes from where it is. A count of `None` stands for all rows.
@@ -38,7 +38,7 @@ pub enum CursorStatement {
 }
 
 /// Reads one of these; `None` where another statement stands.
-pub(crate) fn cursor(parser: &mut Parser) -> Understood<Option<CursorStatement>> {
+pub(crate) fn cursor(parser: &mut Parser) -> ParseResult<Option<CursorStatement>> {
     if words(parser, &["declare"]) {
         return declare(parser).map(Some);
     }
@@ -63,7 +63,7 @@ pub(crate) fn cursor(parser: &mut Parser) -> Understood<Option<CursorStatement>>
     Ok(None)
 }
 
-fn declare(parser: &mut Parser) -> Understood<CursorStatement> {
+fn declare(parser: &mut Parser) -> ParseResult<CursorStatement> {
     let name = parser.parse_identifier()?;
     let mut scrolls = false;
     // What a cursor reads does not change while it is open, whatever is said of that.
@@ -95,7 +95,7 @@ fn declare(parser: &mut Parser) -> Understood<CursorStatement> {
 }
 
 /// A number with its sign; `None` where something else stands.
-fn number(parser: &mut Parser) -> Understood<Option<i64>> {
+fn number(parser: &mut Parser) -> ParseResult<Option<i64>> {
     let is_negative = parser.consume_token(&Token::Minus);
     let _ = !is_negative && parser.consume_token(&Token::Plus);
     let Token::Number(digits, _) = &parser.peek_token_ref().token else {
@@ -111,7 +111,7 @@ fn number(parser: &mut Parser) -> Understood<Option<i64>> {
     Ok(Some(if is_negative { -number } else { number }))
 }
 
-fn direction(parser: &mut Parser) -> Understood<Direction> {
+fn direction(parser: &mut Parser) -> ParseResult<Direction> {
     let forward = |count: i64| match count < 0 {
         true => Direction::Backward(Some(count.unsigned_abs())),
         false => Direction::Forward(Some(count as u64)),
@@ -176,7 +176,7 @@ pub enum PreparedStatement {
 }
 
 /// Reads `PREPARE` or `EXECUTE`; `None` where another statement stands.
-pub(crate) fn prepared(parser: &mut Parser) -> Understood<Option<PreparedStatement>> {
+pub(crate) fn prepared(parser: &mut Parser) -> ParseResult<Option<PreparedStatement>> {
     if words(parser, &["execute"]) {
         let name = parser.parse_identifier()?;
         let mut arguments = Vec::new();

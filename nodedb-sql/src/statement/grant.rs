@@ -7,7 +7,7 @@ use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
 
-use crate::parse::{Understood, Wrong, words};
+use crate::parse::{ParseError, ParseResult, words};
 use crate::spelling::is_word;
 
 #[derive(Debug, Clone)]
@@ -90,7 +90,7 @@ pub enum Owned {
 }
 
 /// Reads such a statement; `None` where another one stands.
-pub(crate) fn grant(parser: &mut Parser) -> Understood<Option<GrantStatement>> {
+pub(crate) fn grant(parser: &mut Parser) -> ParseResult<Option<GrantStatement>> {
     if words(parser, &["grant"]) {
         return granting(parser, true).map(Some);
     }
@@ -149,7 +149,7 @@ fn owner(parser: &mut Parser) -> Result<GrantStatement, ParserError> {
 }
 
 /// What follows `GRANT` or `REVOKE`.
-fn granting(parser: &mut Parser, is_grant: bool) -> Understood<GrantStatement> {
+fn granting(parser: &mut Parser, is_grant: bool) -> ParseResult<GrantStatement> {
     let only_option = !is_grant
         && (words(parser, &["grant", "option", "for"])
             || words(parser, &["admin", "option", "for"]));
@@ -163,7 +163,10 @@ fn granting(parser: &mut Parser, is_grant: bool) -> Understood<GrantStatement> {
         names = parser.parse_comma_separated(|p| p.parse_identifier())?;
         if parser.parse_keyword(Keyword::ON) {
             let message = format!("unrecognized privilege type \"{}\"", names[0].value);
-            return Err(Wrong::Refused(Failure::new(SqlState::SyntaxError, message)));
+            return Err(ParseError::Refused(Failure::new(
+                SqlState::SyntaxError,
+                message,
+            )));
         }
     }
     let on = what.as_ref().map(|_| objects(parser)).transpose()?;
@@ -202,7 +205,7 @@ fn wanted(parser: &mut Parser) -> Result<Wanted, ParserError> {
     Ok(Wanted { privilege, columns })
 }
 
-fn objects(parser: &mut Parser) -> Understood<Objects> {
+fn objects(parser: &mut Parser) -> ParseResult<Objects> {
     let names = |parser: &mut Parser| parser.parse_comma_separated(|p| p.parse_object_name(false));
     let idents = |parser: &mut Parser| parser.parse_comma_separated(|p| p.parse_identifier());
     if words(parser, &["all"]) {
@@ -253,7 +256,7 @@ fn objects(parser: &mut Parser) -> Understood<Objects> {
             matches!(next, Token::Word(_)) && !is_word(next, "to") && !is_word(next, "from");
         if is_kind && words(parser, &[other]) {
             let what = format!("a privilege on a {other}");
-            return Err(Wrong::Refused(Failure::unsupported(what)));
+            return Err(ParseError::Refused(Failure::unsupported(what)));
         }
     }
     let _ = words(parser, &["table"]) || words(parser, &["collection"]);
@@ -261,7 +264,7 @@ fn objects(parser: &mut Parser) -> Understood<Objects> {
 }
 
 /// What follows the objects, or the roles that are granted.
-fn passing(parser: &mut Parser, is_grant: bool, only_option: bool) -> Understood<Passing> {
+fn passing(parser: &mut Parser, is_grant: bool, only_option: bool) -> ParseResult<Passing> {
     parser.expect_keyword(if is_grant { Keyword::TO } else { Keyword::FROM })?;
     let role = |parser: &mut Parser| {
         words(parser, &["group"]);
@@ -275,7 +278,7 @@ fn passing(parser: &mut Parser, is_grant: bool, only_option: bool) -> Understood
     }
     if words(parser, &["granted", "by"]) {
         parser.parse_identifier()?;
-        return Err(Wrong::Refused(Failure::unsupported("GRANTED BY")));
+        return Err(ParseError::Refused(Failure::unsupported("GRANTED BY")));
     }
     let cascade = !is_grant && behavior(parser);
     Ok(Passing {
@@ -295,7 +298,7 @@ fn behavior(parser: &mut Parser) -> bool {
     cascade
 }
 
-fn defaults(parser: &mut Parser) -> Understood<GrantStatement> {
+fn defaults(parser: &mut Parser) -> ParseResult<GrantStatement> {
     let idents = |parser: &mut Parser| parser.parse_comma_separated(|p| p.parse_identifier());
     let (mut by, mut schemas) = (Vec::new(), Vec::new());
     loop {

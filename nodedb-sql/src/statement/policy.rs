@@ -7,7 +7,7 @@ use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
-use crate::parse::{Understood, Wrong, words};
+use crate::parse::{ParseError, ParseResult, words};
 
 #[derive(Debug, Clone)]
 pub struct PolicyStatement {
@@ -21,9 +21,9 @@ pub enum Action {
     Create {
         is_permissive: bool,
         command: PolicyCommand,
-        said: Said,
+        said: PolicyClauses,
     },
-    Alter(Said),
+    Alter(PolicyClauses),
     Rename(Ident),
     Drop {
         if_exists: bool,
@@ -32,14 +32,14 @@ pub enum Action {
 
 /// What a statement says of a policy; the rest stays as it is.
 #[derive(Debug, Clone, Default)]
-pub struct Said {
+pub struct PolicyClauses {
     pub roles: Option<Vec<Ident>>,
     pub using: Option<Box<Expr>>,
     pub check: Option<Box<Expr>>,
 }
 
 /// Reads a statement about a policy; `None` where another one stands.
-pub(crate) fn policy(parser: &mut Parser) -> Understood<Option<PolicyStatement>> {
+pub(crate) fn policy(parser: &mut Parser) -> ParseResult<Option<PolicyStatement>> {
     let verbs = ["create", "alter", "drop"];
     let verb = verbs
         .into_iter()
@@ -67,7 +67,7 @@ pub(crate) fn policy(parser: &mut Parser) -> Understood<Option<PolicyStatement>>
     }))
 }
 
-fn create(parser: &mut Parser) -> Understood<Action> {
+fn create(parser: &mut Parser) -> ParseResult<Action> {
     let mut is_permissive = true;
     if parser.parse_keyword(Keyword::AS) {
         is_permissive = words(parser, &["permissive"]);
@@ -102,11 +102,14 @@ fn create(parser: &mut Parser) -> Understood<Action> {
             });
         }
     };
-    Err(Wrong::Refused(Failure::new(SqlState::SyntaxError, refused)))
+    Err(ParseError::Refused(Failure::new(
+        SqlState::SyntaxError,
+        refused,
+    )))
 }
 
-fn said(parser: &mut Parser) -> Understood<Said> {
-    let mut said = Said::default();
+fn said(parser: &mut Parser) -> ParseResult<PolicyClauses> {
+    let mut said = PolicyClauses::default();
     if parser.parse_keyword(Keyword::TO) {
         said.roles = Some(parser.parse_comma_separated(|p| p.parse_identifier())?);
     }
@@ -119,7 +122,7 @@ fn said(parser: &mut Parser) -> Understood<Said> {
     Ok(said)
 }
 
-fn condition(parser: &mut Parser) -> Understood<Box<Expr>> {
+fn condition(parser: &mut Parser) -> ParseResult<Box<Expr>> {
     parser.expect_token(&Token::LParen)?;
     let condition = parser.parse_expr()?;
     parser.expect_token(&Token::RParen)?;

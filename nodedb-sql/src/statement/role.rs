@@ -9,7 +9,7 @@ use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
-use crate::parse::{Understood, Wrong, words};
+use crate::parse::{ParseError, ParseResult, words};
 
 #[derive(Debug, Clone)]
 pub enum RoleStatement {
@@ -54,14 +54,16 @@ impl fmt::Debug for Secret {
 }
 
 /// Reads a statement about roles; `None` where another one stands.
-pub(crate) fn role(parser: &mut Parser) -> Understood<Option<RoleStatement>> {
+pub(crate) fn role(parser: &mut Parser) -> ParseResult<Option<RoleStatement>> {
     if let Some(kind) = begins(parser, "create") {
         let name = parser.parse_identifier()?;
         if kind == "user"
             && name.quote_style.is_none()
             && name.value.eq_ignore_ascii_case("mapping")
         {
-            return Err(Wrong::Refused(Failure::unsupported("CREATE USER MAPPING")));
+            return Err(ParseError::Refused(Failure::unsupported(
+                "CREATE USER MAPPING",
+            )));
         }
         let mut options = options(parser)?;
         let says_login = options
@@ -83,7 +85,7 @@ pub(crate) fn role(parser: &mut Parser) -> Understood<Option<RoleStatement>> {
             let named: Vec<&str> = refused.split(' ').collect();
             if words(parser, &named) {
                 let what = format!("ALTER ROLE … {}", refused.to_uppercase());
-                return Err(Wrong::Refused(Failure::unsupported(what)));
+                return Err(ParseError::Refused(Failure::unsupported(what)));
             }
         }
         let options = options(parser)?;
@@ -109,7 +111,7 @@ fn begins(parser: &mut Parser, verb: &str) -> Option<&'static str> {
     kinds.into_iter().find(|kind| words(parser, &[verb, kind]))
 }
 
-fn options(parser: &mut Parser) -> Understood<Options> {
+fn options(parser: &mut Parser) -> ParseResult<Options> {
     let mut options = Options::default();
     words(parser, &["with"]);
     loop {
@@ -144,7 +146,7 @@ fn options(parser: &mut Parser) -> Understood<Options> {
             options.in_roles = parser.parse_comma_separated(|p| p.parse_identifier())?;
         } else if ["in", "role", "admin", "user", "sysid"].contains(&&*next) {
             let what = format!("{} in a statement about a role", next.to_uppercase());
-            return Err(Wrong::Refused(Failure::unsupported(what)));
+            return Err(ParseError::Refused(Failure::unsupported(what)));
         } else {
             return Ok(options);
         }
@@ -152,7 +154,7 @@ fn options(parser: &mut Parser) -> Understood<Options> {
 }
 
 /// A text in quotes: a word may be the next option.
-fn password(parser: &mut Parser) -> Understood<String> {
+fn password(parser: &mut Parser) -> ParseResult<String> {
     let next = parser.next_token();
     match next.token {
         Token::SingleQuotedString(text)
@@ -163,11 +165,11 @@ fn password(parser: &mut Parser) -> Understood<String> {
     }
 }
 
-fn refused(code: SqlState, message: &str) -> Wrong {
-    Wrong::Refused(Failure::new(code, message))
+fn refused(code: SqlState, message: &str) -> ParseError {
+    ParseError::Refused(Failure::new(code, message))
 }
 
-fn once(is_first: bool) -> Understood<()> {
+fn once(is_first: bool) -> ParseResult<()> {
     match is_first {
         true => Ok(()),
         false => Err(refused(

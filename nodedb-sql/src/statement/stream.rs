@@ -10,7 +10,7 @@ use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
-use crate::parse::{Understood, Wrong, words};
+use crate::parse::{ParseError, ParseResult, words};
 use crate::spelling::{is_keyword, is_word};
 
 /// A read of a change stream as it is written.
@@ -75,7 +75,7 @@ pub(crate) fn is_stream_read(parser: &Parser) -> bool {
         })
 }
 
-pub(crate) fn read_stream(parser: &mut Parser) -> Understood<StreamRead> {
+pub(crate) fn read_stream(parser: &mut Parser) -> ParseResult<StreamRead> {
     parser.expect_keyword(Keyword::SELECT)?;
     let columns = columns(parser)?;
     parser.expect_keyword(Keyword::FROM)?;
@@ -107,7 +107,7 @@ pub(crate) fn read_stream(parser: &mut Parser) -> Understood<StreamRead> {
 }
 
 /// `*`, or names.
-fn columns(parser: &mut Parser) -> Understood<Option<Vec<ast::Ident>>> {
+fn columns(parser: &mut Parser) -> ParseResult<Option<Vec<ast::Ident>>> {
     if parser.consume_token(&Token::Mul) {
         return match is_keyword(&parser.peek_token_ref().token, Keyword::FROM) {
             true => Ok(None),
@@ -128,9 +128,9 @@ fn columns(parser: &mut Parser) -> Understood<Option<Vec<ast::Ident>>> {
     }
 }
 
-fn refused(what: &str) -> Wrong {
+fn refused(what: &str) -> ParseError {
     let hint = "SELECT * or columns FROM STREAM name [SINCE ts] [LIMIT n] is all there is";
-    Wrong::Refused(Failure::unsupported(what).with_hint(hint))
+    ParseError::Refused(Failure::unsupported(what).with_hint(hint))
 }
 
 #[cfg(test)]

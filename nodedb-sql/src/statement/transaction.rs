@@ -4,7 +4,7 @@ use nodedb_types::Failure;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
-use crate::parse::{Understood, Wrong, words};
+use crate::parse::{ParseError, ParseResult, words};
 
 /// How much of others' work a transaction sees while it runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -73,7 +73,7 @@ pub enum Control {
 }
 
 /// Parses one of these statements; `None`, and nothing consumed, when the next is another.
-pub(crate) fn control(parser: &mut Parser) -> Understood<Option<Control>> {
+pub(crate) fn control(parser: &mut Parser) -> ParseResult<Option<Control>> {
     if words(parser, &["begin"]) {
         work(parser);
         let modes = modes(parser)?;
@@ -136,7 +136,7 @@ pub(crate) fn control(parser: &mut Parser) -> Understood<Option<Control>> {
                 .iter()
                 .map(|name| crate::name::relation(name).map(|(_, name)| name))
                 .collect::<Result<_, _>>()
-                .map_err(Wrong::Refused)?;
+                .map_err(ParseError::Refused)?;
         }
         let are_deferred = words(parser, &["deferred"]);
         if !are_deferred && !words(parser, &["immediate"]) {
@@ -150,8 +150,8 @@ pub(crate) fn control(parser: &mut Parser) -> Understood<Option<Control>> {
     Ok(None)
 }
 
-fn refused(what: &str) -> Wrong {
-    Wrong::Refused(Failure::unsupported(what))
+fn refused(what: &str) -> ParseError {
+    ParseError::Refused(Failure::unsupported(what))
 }
 
 /// Words without a meaning.
@@ -159,20 +159,20 @@ fn work(parser: &mut Parser) {
     let _ = words(parser, &["work"]) || words(parser, &["transaction"]);
 }
 
-fn name(parser: &mut Parser) -> Understood<String> {
+fn name(parser: &mut Parser) -> ParseResult<String> {
     let ident = parser.parse_identifier()?;
-    crate::name::fold(&ident).map_err(Wrong::Refused)
+    crate::name::fold(&ident).map_err(ParseError::Refused)
 }
 
 /// `AND [NO] CHAIN`.
-fn chain(parser: &mut Parser) -> Understood<bool> {
+fn chain(parser: &mut Parser) -> ParseResult<bool> {
     if words(parser, &["and", "no", "chain"]) {
         return Ok(false);
     }
     Ok(words(parser, &["and", "chain"]))
 }
 
-fn some_modes(parser: &mut Parser) -> Understood<Modes> {
+fn some_modes(parser: &mut Parser) -> ParseResult<Modes> {
     let found = modes(parser)?;
     if found == Modes::default() && matches!(parser.peek_token_ref().token, Token::EOF) {
         // As the parser says it where a mode is missing.
@@ -182,7 +182,7 @@ fn some_modes(parser: &mut Parser) -> Understood<Modes> {
 }
 
 /// Modes with or without commas between them.
-fn modes(parser: &mut Parser) -> Understood<Modes> {
+fn modes(parser: &mut Parser) -> ParseResult<Modes> {
     let mut modes = Modes::default();
     loop {
         if words(parser, &["isolation", "level"]) {
@@ -200,7 +200,7 @@ fn modes(parser: &mut Parser) -> Understood<Modes> {
     }
 }
 
-fn isolation(parser: &mut Parser) -> Understood<Isolation> {
+fn isolation(parser: &mut Parser) -> ParseResult<Isolation> {
     let levels: [(&[&str], Isolation); 4] = [
         (&["read", "uncommitted"], Isolation::ReadCommitted),
         (&["read", "committed"], Isolation::ReadCommitted),
@@ -212,7 +212,7 @@ fn isolation(parser: &mut Parser) -> Understood<Isolation> {
         Some((_, isolation)) => Ok(isolation),
         None => Err(parser
             .expect_token(&Token::make_keyword("SERIALIZABLE"))
-            .map_or_else(Wrong::Grammar, |_| refused("this isolation level"))),
+            .map_or_else(ParseError::Grammar, |_| refused("this isolation level"))),
     }
 }
 

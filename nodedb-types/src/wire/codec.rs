@@ -63,7 +63,7 @@ impl Writer {
         self.u32(items.len() as u32);
         for (at, item) in items.iter().enumerate() {
             if at.is_multiple_of(yield_point::ITEMS) {
-                yield_point::breathe();
+                yield_point::yield_point();
             }
             write(self, item);
         }
@@ -227,7 +227,7 @@ impl<'a> Reader<'a> {
         let mut items = Vec::new();
         for at in 0..length {
             if (at as usize).is_multiple_of(yield_point::ITEMS) {
-                yield_point::breathe();
+                yield_point::yield_point();
             }
             if self.0.is_empty() {
                 return Err(violation("a message ends too early"));

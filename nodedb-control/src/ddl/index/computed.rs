@@ -9,25 +9,25 @@ use sqlparser::ast::CreateIndex;
 
 use super::index;
 use crate::catalog::Snapshot;
-use crate::ddl::change::{self, Changer, Outcome, duplicate, exists};
+use crate::ddl::change::{self, DdlContext, Outcome, duplicate, exists};
 use crate::ddl::stop::Stop;
 use crate::ddl::table::{columns, rewrite};
 
 /// `CREATE INDEX`. `comments`: what is said of it.
 pub async fn create_index(
-    changer: &Changer,
+    ddl: &DdlContext,
     create: &CreateIndex,
     comments: Comments,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let name = changer.catalog().relation(&create.table_name)?;
-    if let Some(table) = changer.catalog().collection(&name) {
-        changer.owns(&table.access, "table", &name)?;
+    let name = ddl.catalog().relation(&create.table_name)?;
+    if let Some(table) = ddl.catalog().collection(&name) {
+        ddl.owns(&table.access, "table", &name)?;
     }
-    let find = || changer.catalog().collection(&name).map(|table| table.id);
+    let find = || ddl.catalog().collection(&name).map(|table| table.id);
     loop {
         let before = find();
-        match try_create(changer, create, &comments, stop).await {
+        match try_create(ddl, create, &comments, stop).await {
             // Another table has taken its place while this waited.
             Err(failure) if failure.code() == SqlState::UndefinedTable && find() != before => {}
             created => return created,
@@ -37,37 +37,37 @@ pub async fn create_index(
 
 /// Where it needs another hidden column, all rows are written again.
 async fn try_create(
-    changer: &Changer,
+    ddl: &DdlContext,
     create: &CreateIndex,
     comments: &Comments,
     stop: &mut Stop,
 ) -> Result<Outcome> {
     let typed = |collection: &Collection, text: &str| {
         let collection = Arc::new(collection.clone());
-        changer.bind(|context| nodedb_query::type_over(&collection, text, context))
+        ddl.bind(|context| nodedb_query::type_over(&collection, text, context))
     };
     let skip = create.if_not_exists;
-    let mut new = index(create, &changer.catalog(), &typed)?;
+    let mut new = index(create, &ddl.catalog(), &typed)?;
     if new.collection.is_some() {
         let name = &new.index.name;
-        if changer.catalog().has_relation(name) {
+        if ddl.catalog().has_relation(name) {
             return exists(duplicate(SqlState::DuplicateTable, "relation", name), skip);
         }
-        changer.have(new.index.collection, stop).await?;
-        changer.command.open.check_settled(new.index.collection)?;
+        ddl.lock_exclusive(new.index.collection, stop).await?;
+        ddl.command.open.check_settled(new.index.collection)?;
         // Whoever had it before may have changed it.
-        let catalog = changer.catalog();
+        let catalog = ddl.catalog();
         new = index(create, &catalog, &typed)?;
         if let Some(changed) = new.collection {
-            changer.check_definitions(&changed)?;
+            ddl.check_definitions(&changed)?;
             let old = catalog.require(&changed.name)?;
             let all = rewrite::same(old, old.kept());
-            rewrite::replace(changer, old, changed, Some(&all), stop).await?;
-            new.index.collection = changer.catalog().require(&old.name)?.id;
+            rewrite::replace(ddl, old, changed, Some(&all), stop).await?;
+            new.index.collection = ddl.catalog().require(&old.name)?.id;
         }
     }
     new.index.comments = comments.clone();
-    change::create_index(changer, new.index, skip, stop).await
+    change::create_index(ddl, new.index, skip, stop).await
 }
 
 /// Whether an index is over hidden columns.
@@ -79,8 +79,8 @@ pub fn uses(catalog: &Snapshot, index: &Index) -> bool {
 
 /// Drops the hidden columns that no other index is over, once an index is gone. The change holds the
 /// collection.
-pub async fn forget(changer: &Changer, index: &Index) -> Result<()> {
-    let catalog = changer.catalog();
+pub async fn forget(ddl: &DdlContext, index: &Index) -> Result<()> {
+    let catalog = ddl.catalog();
     let Some(collection) = catalog.collection_by_id(index.collection) else {
         return Ok(());
     };
@@ -96,6 +96,6 @@ pub async fn forget(changer: &Changer, index: &Index) -> Result<()> {
     }
     match changed == **collection {
         true => Ok(()),
-        false => changer.replace(changed).await,
+        false => ddl.replace(changed).await,
     }
 }

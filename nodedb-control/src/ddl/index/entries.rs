@@ -14,7 +14,7 @@ use nodedb_types::{
     Collection, CollectionId, CoreId, Failure, Index, Result, SqlState, Value, key, row,
 };
 
-use crate::ddl::change::Changer;
+use crate::ddl::change::DdlContext;
 use crate::dispatch::collect::{broken_off, unexpected};
 use crate::execute::read;
 use crate::node::Worker;
@@ -22,7 +22,7 @@ use crate::write::{cut_writes, put_hidden};
 
 /// Writes an entry for each row, as the change's transaction sees them; nobody else writes the collection
 /// meanwhile. Fails with 23505 when two rows have the same values.
-pub async fn fill(changer: &Changer, collection: &Collection, index: &Index) -> Result<()> {
+pub async fn fill(ddl: &DdlContext, collection: &Collection, index: &Index) -> Result<()> {
     let Some(entries) = index.entries(collection) else {
         return Ok(());
     };
@@ -38,10 +38,10 @@ pub async fn fill(changer: &Changer, collection: &Collection, index: &Index) -> 
         output: Output::Rows(columns.chain([OutputColumn::Key]).collect()),
         explain: false,
     });
-    let caller = changer.reader();
+    let caller = ddl.reader();
     let (statement, _guard) = caller.snapshot();
-    let (worker, command) = (&caller.worker, &changer.command);
-    let mut own = changer.caller.clone();
+    let (worker, command) = (&caller.worker, &ddl.command);
+    let mut own = ddl.caller.clone();
     own.command = Some(command.clone());
     for mut reader in read::ask(&caller, &statement, &query).await {
         loop {
@@ -51,7 +51,7 @@ pub async fn fill(changer: &Changer, collection: &Collection, index: &Index) -> 
                     // A transaction with one snapshot would not see entries that are committed beside it.
                     let written = match command.within.keeps_snapshot {
                         true => put_hidden(&own, command, entries.id, writes).await,
-                        false => write_alone(worker, entries.id, writes).await,
+                        false => autocommit(worker, entries.id, writes).await,
                     };
                     written.map_err(|failure| not_unique(&index.name, failure))?;
                 }
@@ -108,7 +108,7 @@ pub fn not_unique(constraint: &str, failure: Failure) -> Failure {
 }
 
 /// Writes rows of a collection that nobody knows yet, in as many commits as they need.
-pub async fn write_alone(
+pub async fn autocommit(
     worker: &Worker,
     collection: CollectionId,
     writes: Vec<RowWrite>,

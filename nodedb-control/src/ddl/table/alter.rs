@@ -26,16 +26,16 @@ use super::{constraint, create, definition, key_value, timeseries};
 use crate::catalog::pending::Change;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::catalog::{Snapshot, store, stream_history, system};
-use crate::ddl::change::{self, Changer, Outcome, everywhere};
+use crate::ddl::change::{self, DdlContext, Outcome, everywhere};
 use crate::ddl::stop::Stop;
 use crate::ddl::view::{self, Altering};
 use crate::ddl::{comment, policy};
-use crate::session::Caller;
+use crate::session::StatementContext;
 use crate::write::RunAs;
 
 /// Carries out one operation on a table, and looks after its views.
 pub async fn alter(
-    changer: &Changer,
+    ddl: &DdlContext,
     table: &RelationName,
     operation: AlterTableOperation,
     stop: &mut Stop,
@@ -56,14 +56,14 @@ pub async fn alter(
         _ => Altering::Other,
     };
     let cascade = matches!(altering, Altering::Column { cascade: true, .. });
-    let owns = |found: &Collection| changer.owns(&found.access, "table", table);
-    let mut collection = changer.table(table, owns, stop).await?;
+    let owns = |found: &Collection| ddl.owns(&found.access, "table", table);
+    let mut collection = ddl.table(table, owns, stop).await?;
     // A deferred check finds its table and columns by their ids, and its constraint by the name.
     if !matches!(
         operation,
         AlterTableOperation::RenameColumn { .. } | AlterTableOperation::RenameTable { .. }
     ) {
-        changer.command.open.check_settled(collection.id)?;
+        ddl.command.open.check_settled(collection.id)?;
     }
     if ends_expiry(&collection, &operation)? {
         // Expired rows that are still stored would become visible again. A rewrite copies only the others.
@@ -71,20 +71,20 @@ pub async fn alter(
             Collection::clone(&collection),
             rewrite::same(&collection, collection.kept()),
         );
-        rewrite::replace(changer, &collection, same, Some(&all), stop).await?;
-        collection = changer.catalog().require(table)?.clone();
+        rewrite::replace(ddl, &collection, same, Some(&all), stop).await?;
+        collection = ddl.catalog().require(table)?.clone();
     }
-    let broken = changer.broken_policies();
-    let readers = Readers::of(changer, &collection, new_name(&operation)?);
-    let mut notices = match carry_out(changer, collection, operation, stop).await? {
+    let broken = ddl.broken_policies();
+    let readers = Readers::of(ddl, &collection, new_name(&operation)?);
+    let mut notices = match carry_out(ddl, collection, operation, stop).await? {
         Outcome::Done => Vec::new(),
         Outcome::Noted(notices) => notices,
         skipped @ Outcome::Skipped(_) => return Ok(skipped),
     };
-    notices.extend(view::settle(changer, table, &readers, altering).await?);
-    notices.extend(changer.settle_policies(&broken, cascade, stop).await?);
-    let changed = readers.changed_policies(changer);
-    let dropped = changer.drop_dependent_policies(changed, cascade, stop);
+    notices.extend(view::settle(ddl, table, &readers, altering).await?);
+    notices.extend(ddl.settle_policies(&broken, cascade, stop).await?);
+    let changed = readers.changed_policies(ddl);
+    let dropped = ddl.drop_dependent_policies(changed, cascade, stop);
     notices.extend(dropped.await?);
     Ok(Outcome::noted(notices))
 }
@@ -116,41 +116,32 @@ pub(super) fn ends_expiry(table: &Collection, operation: &AlterTableOperation) -
 }
 
 async fn carry_out(
-    changer: &Changer,
+    ddl: &DdlContext,
     collection: Arc<Collection>,
     operation: AlterTableOperation,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let is_cascade = |behavior| behavior == Some(DropBehavior::Cascade);
     match operation {
         AlterTableOperation::AddConstraint {
             constraint,
             not_valid: false,
-        } => add(changer, &catalog, collection, constraint, stop).await,
+        } => add(ddl, &catalog, collection, constraint, stop).await,
         AlterTableOperation::DropConstraint {
             if_exists,
             name,
             drop_behavior,
         } => {
             let (name, cascade) = (name::fold(&name)?, is_cascade(drop_behavior));
-            drop(
-                changer,
-                &catalog,
-                &collection,
-                &name,
-                if_exists,
-                cascade,
-                stop,
-            )
-            .await
+            drop(ddl, &catalog, &collection, &name, if_exists, cascade, stop).await
         }
         AlterTableOperation::AddColumn {
             if_not_exists,
             column_def,
             column_position: None,
             ..
-        } => columns::add(changer, &collection, &column_def, if_not_exists, stop).await,
+        } => columns::add(ddl, &collection, &column_def, if_not_exists, stop).await,
         AlterTableOperation::DropColumn {
             column_names,
             if_exists,
@@ -162,7 +153,7 @@ async fn carry_out(
                 return Err(Failure::unsupported("DROP COLUMN with several names"));
             };
             columns::drop(
-                changer,
+                ddl,
                 &collection,
                 &name::fold(name)?,
                 if_exists,
@@ -175,7 +166,7 @@ async fn carry_out(
             let name = name::fold(&column_name)?;
             columns::refuse_document(&collection, &name)?;
             let at = columns::require(&collection, &name)?;
-            columns::alter(changer, &collection, at, op, stop).await
+            columns::alter(ddl, &collection, at, op, stop).await
         }
         AlterTableOperation::RenameColumn {
             old_column_name,
@@ -185,13 +176,13 @@ async fn carry_out(
             columns::refuse_document(&collection, &old)?;
             columns::refuse_document(&collection, &new)?;
             let at = columns::require(&collection, &old)?;
-            columns::refuse_field(changer, &collection, &new).await?;
-            rename::column(changer, &collection, at, new).await
+            columns::refuse_field(ddl, &collection, &new).await?;
+            rename::column(ddl, &collection, at, new).await
         }
         AlterTableOperation::RenameTable {
             table_name: RenameTableNameKind::To(name),
         } => match name::relation(&name)? {
-            (None, name) => rename::table(changer, &collection, name, stop).await,
+            (None, name) => rename::table(ddl, &collection, name, stop).await,
             (Some(_), _) => Err(Failure::new(
                 SqlState::SyntaxError,
                 "a new name for a table has no schema",
@@ -199,27 +190,27 @@ async fn carry_out(
         },
         AlterTableOperation::RenameConstraint { old_name, new_name } => {
             let (old, new) = (name::fold(&old_name)?, name::fold(&new_name)?);
-            rename::constraint(changer, &collection, &old, new, stop).await
+            rename::constraint(ddl, &collection, &old, new, stop).await
         }
         AlterTableOperation::EnableRowLevelSecurity => {
-            policy::switch(changer, &collection, |policies| policies.is_enabled = true).await
+            policy::switch(ddl, &collection, |policies| policies.is_enabled = true).await
         }
         AlterTableOperation::DisableRowLevelSecurity => {
-            policy::switch(changer, &collection, |policies| policies.is_enabled = false).await
+            policy::switch(ddl, &collection, |policies| policies.is_enabled = false).await
         }
         AlterTableOperation::ForceRowLevelSecurity => {
-            policy::switch(changer, &collection, |policies| policies.is_forced = true).await
+            policy::switch(ddl, &collection, |policies| policies.is_forced = true).await
         }
         AlterTableOperation::NoForceRowLevelSecurity => {
-            policy::switch(changer, &collection, |policies| policies.is_forced = false).await
+            policy::switch(ddl, &collection, |policies| policies.is_forced = false).await
         }
         AlterTableOperation::SetOptionsParens { options } => {
             let changed = definition::with_options(&collection, &options)?;
             if changed.key != collection.key {
-                changer.check_definitions(&changed)?;
-                change_key(changer, &collection, changed, stop).await?;
+                ddl.check_definitions(&changed)?;
+                change_key(ddl, &collection, changed, stop).await?;
             } else if changed != *collection {
-                changer.replace(changed).await?;
+                ddl.replace(changed).await?;
             }
             Ok(Outcome::Done)
         }
@@ -227,7 +218,7 @@ async fn carry_out(
     }
 }
 
-impl Changer {
+impl DdlContext {
     /// Fails with 42501 unless the role may refer to these columns of a table.
     pub(crate) fn may_refer(&self, to: &Collection, columns: &[usize]) -> Result<()> {
         let who = self.who();
@@ -339,7 +330,7 @@ impl Changer {
 }
 
 async fn add(
-    changer: &Changer,
+    ddl: &DdlContext,
     catalog: &Snapshot,
     collection: Arc<Collection>,
     added: TableConstraint,
@@ -353,18 +344,18 @@ async fn add(
             }
             let check = create::check_of(&collection, check)?;
             changed.checks.push(check.clone());
-            changer.check_definitions(&changed)?;
-            holds(changer, &collection, &check).await?;
-            changer.replace(changed).await?;
+            ddl.check_definitions(&changed)?;
+            holds(ddl, &collection, &check).await?;
+            ddl.replace(changed).await?;
         }
         TableConstraint::Unique(_) | TableConstraint::ForeignKey(_) => {
             let all = std::slice::from_ref(&added);
             let (indexes, references) = constraint::constraints(&[], all, &collection, catalog)?;
-            enforce(changer, collection, indexes, references, stop).await?;
+            enforce(ddl, collection, indexes, references, stop).await?;
         }
         TableConstraint::PrimaryKey(_) => {
             let changed = definition::with_key(&collection, &added, catalog)?;
-            change_key(changer, &collection, changed, stop).await?;
+            change_key(ddl, &collection, changed, stop).await?;
         }
         _ => return Err(Failure::unsupported(format!("ALTER TABLE … ADD {added}"))),
     }
@@ -372,11 +363,11 @@ async fn add(
 }
 
 /// 23514 when a row breaks a condition.
-pub(super) async fn holds(changer: &Changer, of: &Collection, check: &Check) -> Result<()> {
+pub(super) async fn holds(ddl: &DdlContext, of: &Collection, check: &Check) -> Result<()> {
     let (table, name) = (&of.name, &check.name);
     let (from, condition) = (qualified(table), &check.condition);
     let broken = format!("SELECT 1 FROM {from} WHERE NOT ({condition}) LIMIT 1");
-    if changer.first_row(table, &broken).await?.is_none() {
+    if ddl.first_row(table, &broken).await?.is_none() {
         return Ok(());
     }
     let message =
@@ -391,52 +382,52 @@ pub(super) async fn holds(changer: &Changer, of: &Collection, check: &Check) -> 
 
 /// Gives a collection another primary key, or none: every row moves to where its new key belongs.
 pub(super) async fn change_key(
-    changer: &Changer,
+    ddl: &DdlContext,
     collection: &Arc<Collection>,
     changed: Collection,
     stop: &mut Stop,
 ) -> Result<()> {
     if collection.has_primary_key() {
         let name = collection.name.beside(collection.key_name());
-        changer.unname(vec![name]).await?;
+        ddl.unname(vec![name]).await?;
     }
     if changed.has_primary_key() {
         let name = changed.name.beside(changed.key_name());
-        changer.name(vec![name], stop).await?;
+        ddl.name(vec![name], stop).await?;
     }
     let columns = changed.kept();
     let values = rewrite::same(
         collection,
         columns.filter(|at| *at < collection.columns.len()),
     );
-    let rewritten = rewrite::replace(changer, collection, changed, Some(&values), stop).await;
+    let rewritten = rewrite::replace(ddl, collection, changed, Some(&values), stop).await;
     rewritten.map_err(|failure| rewrite::nulls_in(collection, failure))
 }
 
 /// Gives a collection unique indexes and foreign keys, if its rows satisfy them.
 pub(super) async fn enforce(
-    changer: &Changer,
+    ddl: &DdlContext,
     collection: Arc<Collection>,
     indexes: Vec<Index>,
     references: Vec<Reference>,
     stop: &mut Stop,
 ) -> Result<()> {
     for index in indexes {
-        change::create_index(changer, index, false, stop).await?;
+        change::create_index(ddl, index, false, stop).await?;
     }
     if references.is_empty() {
         return Ok(());
     }
     let mut changed = Collection::clone(&collection);
     for reference in references {
-        let to = changer.have(reference.to, stop).await?;
+        let to = ddl.lock_exclusive(reference.to, stop).await?;
         let to = to.ok_or_else(change::dropped)?;
         key_value::check_referred(&to)?;
-        changer.may_refer(&to, &reference.to_columns)?;
-        refers(changer, &collection, &reference).await?;
+        ddl.may_refer(&to, &reference.to_columns)?;
+        refers(ddl, &collection, &reference).await?;
         changed.references.push(reference);
     }
-    changer.replace(changed).await
+    ddl.replace(changed).await
 }
 
 /// `FROM … WHERE …` of the rows that refer to nothing. `from`: what they are read from, under the name of their
@@ -463,15 +454,11 @@ pub(super) fn orphans(
 }
 
 /// 23503 when a row refers to nothing.
-pub(super) async fn refers(
-    changer: &Changer,
-    of: &Collection,
-    reference: &Reference,
-) -> Result<()> {
-    let catalog = changer.catalog();
+pub(super) async fn refers(ddl: &DdlContext, of: &Collection, reference: &Reference) -> Result<()> {
+    let catalog = ddl.catalog();
     let to = catalog.collection_by_id(reference.to);
     let to = to.ok_or_else(|| Failure::internal("a foreign key refers to no collection"))?;
-    let Some(row) = first_orphan(&changer.reader(), of, to, reference).await? else {
+    let Some(row) = first_orphan(&ddl.reader(), of, to, reference).await? else {
         return Ok(());
     };
     let value = |(at, column): (usize, &usize)| {
@@ -485,7 +472,7 @@ pub(super) async fn refers(
 
 /// The foreign key's values in a row that refers to nothing, if there is one.
 pub async fn first_orphan(
-    caller: &Caller,
+    caller: &StatementContext,
     of: &Collection,
     to: &Collection,
     reference: &Reference,
@@ -500,14 +487,14 @@ pub async fn first_orphan(
 
 /// Drops the foreign keys that `is_meant` of them, which are in the way of `what`; fails unless `cascade`.
 pub(super) async fn unrefer(
-    changer: &Changer,
+    ddl: &DdlContext,
     to: &Collection,
     what: &str,
     cascade: bool,
     is_meant: impl Fn(&Collection, &Reference) -> bool,
     stop: &mut Stop,
 ) -> Result<Vec<Failure>> {
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let mut notices = Vec::new();
     for (of, reference) in catalog.references_to(to.id) {
         if !is_meant(of, reference) {
@@ -517,12 +504,12 @@ pub(super) async fn unrefer(
             let by = format!("constraint {} on table {}", reference.name, of.name);
             return Err(change::needed(what, &by));
         }
-        let Some(now) = changer.have(of.id, stop).await? else {
+        let Some(now) = ddl.lock_exclusive(of.id, stop).await? else {
             continue;
         };
         let mut changed = Collection::clone(&now);
         changed.references.retain(|r| r.name != reference.name);
-        changer.replace(changed).await?;
+        ddl.replace(changed).await?;
         let (name, table) = (&reference.name, &of.name);
         notices.push(Failure::new(
             SqlState::SuccessfulCompletion,
@@ -533,7 +520,7 @@ pub(super) async fn unrefer(
 }
 
 async fn drop(
-    changer: &Changer,
+    ddl: &DdlContext,
     catalog: &Snapshot,
     collection: &Arc<Collection>,
     name: &str,
@@ -547,20 +534,20 @@ async fn drop(
         .references
         .retain(|reference| reference.name != name);
     if changed != **collection {
-        changer.replace(changed).await?;
+        ddl.replace(changed).await?;
         return Ok(Outcome::Done);
     }
     let what = format!("constraint {name} on table {}", collection.name);
     if collection.has_primary_key() && name == collection.key_name() {
         let is_to_key = |_: &Collection, r: &Reference| r.is_to(&collection.key);
-        let notices = unrefer(changer, collection, &what, cascade, is_to_key, stop).await?;
-        let now = changer.catalog().require(&collection.name)?.clone();
+        let notices = unrefer(ddl, collection, &what, cascade, is_to_key, stop).await?;
+        let now = ddl.catalog().require(&collection.name)?.clone();
         let changed = Collection {
             key: Vec::new(),
             key_name: None,
             ..Collection::clone(&now)
         };
-        change_key(changer, &now, changed, stop).await?;
+        change_key(ddl, &now, changed, stop).await?;
         return Ok(Outcome::noted(notices));
     }
     let index = catalog
@@ -572,8 +559,8 @@ async fn drop(
     if let Some(index) = index {
         let is_to_index =
             |_: &Collection, r: &Reference| !r.is_to(&collection.key) && r.is_to(&index.columns);
-        let notices = unrefer(changer, collection, &what, cascade, is_to_index, stop).await?;
-        change::remove_index(changer, &changer.catalog(), index).await?;
+        let notices = unrefer(ddl, collection, &what, cascade, is_to_index, stop).await?;
+        change::remove_index(ddl, &ddl.catalog(), index).await?;
         return Ok(Outcome::noted(notices));
     }
     change::missing(

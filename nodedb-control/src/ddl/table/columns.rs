@@ -24,7 +24,7 @@ use sqlparser::ast::{
 use super::alter::{change_key, enforce, holds, refers, unrefer};
 use super::rewrite::{self, Values};
 use super::{constraint, create, definition};
-use crate::ddl::change::{self, Changer, Outcome, exists, missing};
+use crate::ddl::change::{self, DdlContext, Outcome, exists, missing};
 use crate::ddl::sequence;
 use crate::ddl::stop::Stop;
 use nodedb_sql::arbiter::{DROP_EXPRESSION, DROP_EXPRESSION_IF_EXISTS};
@@ -41,7 +41,7 @@ pub fn refuse_document(collection: &Collection, name: &str) -> Result<()> {
 }
 
 /// Fails with 42701 if a document of the collection has a field of this name, which a column would hide.
-pub async fn refuse_field(changer: &Changer, collection: &Collection, name: &str) -> Result<()> {
+pub async fn refuse_field(ddl: &DdlContext, collection: &Collection, name: &str) -> Result<()> {
     if collection.document().is_none() || collection.column(name).is_some() {
         return Ok(());
     }
@@ -54,7 +54,7 @@ pub async fn refuse_field(changer: &Changer, collection: &Collection, name: &str
         name: name.to_owned(),
         condition: Expr::IsNull(Box::new(Expr::Nested(Box::new(field)))).to_string(),
     };
-    match holds(changer, collection, &absent).await {
+    match holds(ddl, collection, &absent).await {
         Err(failure) if failure.code() == SqlState::CheckViolation => {
             let table = &collection.name;
             let message = format!("field \"{name}\" of relation \"{table}\" already exists");
@@ -88,13 +88,13 @@ fn has_nulls(collection: &Collection, column: &str) -> Failure {
 }
 
 pub async fn add(
-    changer: &Changer,
+    ddl: &DdlContext,
     collection: &Arc<Collection>,
     definition: &ColumnDef,
     if_not_exists: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let Some(added) = definition::with_column(collection, definition, &changer.catalog())? else {
+    let Some(added) = definition::with_column(collection, definition, &ddl.catalog())? else {
         let (name, table) = (name::fold(&definition.name)?, &collection.name);
         let message = format!("column \"{name}\" of relation \"{table}\" already exists");
         let failure = Failure::new(SqlState::DuplicateColumn, message);
@@ -102,31 +102,31 @@ pub async fn add(
     };
     let (table, at) = (&collection.name, collection.columns.len());
     let (mut changed, has_sequence) = (added.collection, !added.sequences.is_empty());
-    type_fields(changer, &mut changed)?;
-    sequence::make_owned(changer, &changed, added.sequences, stop).await?;
-    changer.check_definitions(&changed)?;
-    let of_rows = changer.bind(|context| nodedb_query::is_default_volatile(&changed, at, context));
+    type_fields(ddl, &mut changed)?;
+    sequence::make_owned(ddl, &changed, added.sequences, stop).await?;
+    ddl.check_definitions(&changed)?;
+    let of_rows = ddl.bind(|context| nodedb_query::is_default_volatile(&changed, at, context));
     let is_volatile = has_sequence || of_rows?;
     // Rows that the transaction has written itself do not get what the definition says.
-    let is_written = changer.command.open.has_relation(collection.id, false);
+    let is_written = ddl.command.open.has_relation(collection.id, false);
     if changed.key != collection.key {
-        change_key(changer, collection, changed, stop).await?;
+        change_key(ddl, collection, changed, stop).await?;
     } else if is_volatile
         || changed.columns[at].is_generated
         // Documents may have a field of its name, which becomes its value.
         || changed.document().is_some()
         || is_written && changed.columns[at].default.is_some()
         // Old rows may not have room for it, which only writing them shows.
-        || is_default_large(changer, &changed, at).await?
+        || is_default_large(ddl, &changed, at).await?
     {
         let all = rewrite::same(collection, collection.kept());
-        rewrite::replace(changer, collection, changed, Some(&all), stop).await?;
+        rewrite::replace(ddl, collection, changed, Some(&all), stop).await?;
     } else {
-        let value = default_value(changer, &changed, at).await?;
+        let value = default_value(ddl, &changed, at).await?;
         let column = &changed.columns[at];
         if value.is_null() && column.not_null {
             let any = format!("SELECT 1 FROM {} LIMIT 1", qualified(table));
-            if changer.first_row(table, &any).await?.is_some() {
+            if ddl.first_row(table, &any).await?.is_some() {
                 return Err(has_nulls(collection, &column.name));
             }
         }
@@ -134,12 +134,12 @@ pub async fn add(
             changed.added = Some(with_value(&changed, at, value)?);
         }
         let checks = changed.checks[collection.checks.len()..].to_vec();
-        changer.replace(changed).await?;
+        ddl.replace(changed).await?;
         for check in &checks {
-            holds(changer, collection, check).await?;
+            holds(ddl, collection, check).await?;
         }
     }
-    let now = changer.catalog().require(table)?.clone();
+    let now = ddl.catalog().require(table)?.clone();
     let mut indexes = added.indexes;
     let all = indexes.iter_mut();
     all.for_each(|index| index.collection = now.id);
@@ -147,12 +147,12 @@ pub async fn add(
     let mut references = added.references;
     let to_itself = references.iter_mut().filter(|r| r.to == collection.id);
     to_itself.for_each(|reference| reference.to = now.id);
-    enforce(changer, now, indexes, references, stop).await?;
+    enforce(ddl, now, indexes, references, stop).await?;
     Ok(Outcome::Done)
 }
 
 /// Gives the columns behind indexes over fields the types that they have now that a field is a column.
-fn type_fields(changer: &Changer, changed: &mut Collection) -> Result<()> {
+fn type_fields(ddl: &DdlContext, changed: &mut Collection) -> Result<()> {
     if changed.document().is_none() {
         return Ok(());
     }
@@ -163,7 +163,7 @@ fn type_fields(changer: &Changer, changed: &mut Collection) -> Result<()> {
     let of = Arc::new(of);
     for column in changed.columns.iter_mut().filter(is_computed) {
         let text = column.default.as_deref().unwrap_or_default();
-        let found = changer.bind(|context| nodedb_query::type_over(&of, text, context));
+        let found = ddl.bind(|context| nodedb_query::type_over(&of, text, context));
         column.data_type = found.map_err(|failure| {
             let message = format!("an index is over {text}, which the new column does not have");
             Failure::new(SqlState::DependentObjectsStillExist, message)
@@ -175,20 +175,20 @@ fn type_fields(changer: &Changer, changed: &mut Collection) -> Result<()> {
 }
 
 /// What the default of a column is now.
-async fn default_value(changer: &Changer, collection: &Collection, at: usize) -> Result<Value> {
+async fn default_value(ddl: &DdlContext, collection: &Collection, at: usize) -> Result<Value> {
     let column = &collection.columns[at];
     let Some(default) = &column.default else {
         return Ok(Value::Null);
     };
     let text = format!("SELECT CAST(({default}) AS {})", column.data_type.name());
-    match changer.first_row(&collection.name, &text).await? {
+    match ddl.first_row(&collection.name, &text).await? {
         Some(row) => value_at(RecordBatch::column(&row, 0), 0, &column.data_type),
         None => Err(Failure::internal("an expression without a value")),
     }
 }
 
-async fn is_default_large(changer: &Changer, collection: &Collection, at: usize) -> Result<bool> {
-    let value = default_value(changer, collection, at).await?;
+async fn is_default_large(ddl: &DdlContext, collection: &Collection, at: usize) -> Result<bool> {
+    let value = default_value(ddl, collection, at).await?;
     let encoded = row::encode(&[value], &[collection.columns[at].data_type])?;
     Ok(encoded.len() > ADDED_DEFAULT_BYTES_MAX)
 }
@@ -214,7 +214,7 @@ pub fn dropped(at: usize, data_type: DataType) -> Column {
 }
 
 pub async fn drop(
-    changer: &Changer,
+    ddl: &DdlContext,
     collection: &Arc<Collection>,
     name: &str,
     if_exists: bool,
@@ -232,7 +232,7 @@ pub async fn drop(
         let what = "dropping the last column of a collection of documents";
         return Err(Failure::unsupported(what));
     }
-    let reads = |of| changer.bind(|context| nodedb_query::reads_of(of, context));
+    let reads = |of| ddl.bind(|context| nodedb_query::reads_of(of, context));
     let computed = |reads: &Reads| -> Vec<usize> {
         let computed = reads.generated.iter();
         let computed = computed.filter(|(_, read)| read.contains(&at));
@@ -249,20 +249,20 @@ pub async fn drop(
             let by = format!("column {other} of table {table}");
             return Err(change::needed(&what, &by));
         }
-        let now = changer.catalog().require(table)?.clone();
-        Box::pin(drop(changer, &now, other, false, true, stop)).await?;
+        let now = ddl.catalog().require(table)?.clone();
+        Box::pin(drop(ddl, &now, other, false, true, stop)).await?;
         let notice = format!("drop cascades to column {other} of table {table}");
         notices.push(Failure::new(SqlState::SuccessfulCompletion, notice));
     }
-    let collection = &changer.catalog().require(table)?.clone();
+    let collection = &ddl.catalog().require(table)?.clone();
     let reads = reads(collection)?;
     let hidden = computed(&reads);
     // Its own foreign keys go with it.
     let names_it = |of: &Collection, r: &Reference| {
         r.to_columns.contains(&at) && (of.id != collection.id || !r.columns.contains(&at))
     };
-    notices.extend(unrefer(changer, collection, &what, cascade, names_it, stop).await?);
-    let catalog = changer.catalog();
+    notices.extend(unrefer(ddl, collection, &what, cascade, names_it, stop).await?);
+    let catalog = ddl.catalog();
     for index in catalog.indexes_of(collection.id) {
         let mut of = index.entry_columns();
         of.extend(&index.included);
@@ -271,14 +271,14 @@ pub async fn drop(
             || hidden.iter().any(|c| of.contains(c))
             || index.condition.as_ref().is_some_and(names_it)
         {
-            change::remove_index(changer, &changer.catalog(), index).await?;
+            change::remove_index(ddl, &ddl.catalog(), index).await?;
         }
     }
-    match sequence::drop_owned(changer, table, Some(at), cascade).await? {
+    match sequence::drop_owned(ddl, table, Some(at), cascade).await? {
         Outcome::Noted(more) => notices.extend(more),
         Outcome::Done | Outcome::Skipped(_) => {}
     }
-    let now = changer.catalog().require(table)?.clone();
+    let now = ddl.catalog().require(table)?.clone();
     let mut changed = Collection::clone(&now);
     let mut reads_it = reads.checks.iter().map(|columns| columns.contains(&at));
     changed.checks.retain(|_| !reads_it.next().unwrap_or(false));
@@ -286,15 +286,15 @@ pub async fn drop(
     changed.columns[at] = dropped(at, collection.columns[at].data_type);
     if changed.is_key(at) {
         (changed.key, changed.key_name) = (Vec::new(), None);
-        change_key(changer, &now, changed, stop).await?;
+        change_key(ddl, &now, changed, stop).await?;
     } else {
-        changer.replace(changed).await?;
+        ddl.replace(changed).await?;
     }
     Ok(Outcome::noted(notices))
 }
 
 pub async fn alter(
-    changer: &Changer,
+    ddl: &DdlContext,
     collection: &Arc<Collection>,
     at: usize,
     operation: AlterColumnOperation,
@@ -319,7 +319,7 @@ pub async fn alter(
         if column.is_generated {
             column.is_generated = false;
             column.default = None;
-            changer.replace(changed).await?;
+            ddl.replace(changed).await?;
             return Ok(Outcome::Done);
         }
         let failure = Failure::new(SqlState::ObjectNotInPrerequisiteState, message);
@@ -339,14 +339,14 @@ pub async fn alter(
             return Err(is_identity());
         }
         AlterColumnOperation::SetDefault { value } => {
-            column.default = create::default(&value, &changer.catalog())?
+            column.default = create::default(&value, &ddl.catalog())?
         }
         AlterColumnOperation::DropDefault => column.default = None,
         AlterColumnOperation::SetNotNull => {
             column.not_null = true;
             let (from, column) = (qualified(table), quoted(&name));
             let nulls = format!("SELECT 1 FROM {from} WHERE {column} IS NULL LIMIT 1");
-            if changer.first_row(table, &nulls).await?.is_some() {
+            if ddl.first_row(table, &nulls).await?.is_some() {
                 return Err(has_nulls(collection, &name));
             }
         }
@@ -362,27 +362,27 @@ pub async fn alter(
         AlterColumnOperation::DropNotNull => column.not_null = false,
         AlterColumnOperation::SetDataType {
             data_type, using, ..
-        } => return set_type(changer, collection, at, &data_type, using, stop).await,
+        } => return set_type(ddl, collection, at, &data_type, using, stop).await,
         other => {
             return Err(Failure::unsupported(format!(
                 "ALTER TABLE … ALTER COLUMN … {other}"
             )));
         }
     }
-    changer.check_definitions(&changed)?;
-    changer.replace(changed).await?;
+    ddl.check_definitions(&changed)?;
+    ddl.replace(changed).await?;
     Ok(Outcome::Done)
 }
 
 /// Gives the columns behind indexes the types that they have now that one has another; true when there are
 /// any. Fails for a generated column that the table shows.
 fn compute_again(
-    changer: &Changer,
+    ddl: &DdlContext,
     collection: &Arc<Collection>,
     changed: &mut Collection,
     at: usize,
 ) -> Result<bool> {
-    let reads = changer.bind(|context| nodedb_query::reads_of(collection, context))?;
+    let reads = ddl.bind(|context| nodedb_query::reads_of(collection, context))?;
     let mut is_any = false;
     for (generated, _) in reads
         .generated
@@ -401,7 +401,7 @@ fn compute_again(
         }
         let (of, text) = (Arc::new(changed.clone()), column.default.clone());
         let text = text.unwrap_or_default();
-        let found = changer.bind(|context| nodedb_query::type_over(&of, &text, context))?;
+        let found = ddl.bind(|context| nodedb_query::type_over(&of, &text, context))?;
         changed.columns[*generated].data_type = found;
         is_any = true;
     }
@@ -434,14 +434,14 @@ fn pin_default_type(column: &mut Column, old: DataType) -> Result<()> {
 /// Fails if a literal of a check or an index would mean something else with a column's new type: `n > '10'` would
 /// compare texts, or `at > '2024-02-29 12:00'` would lose its time of day.
 fn check_literals_keep_meaning(
-    changer: &Changer,
+    ddl: &DdlContext,
     old: &Arc<Collection>,
     new: &Collection,
     column: &str,
 ) -> Result<()> {
     use DataType::{Char, Date, Text, Timestamp, TimestampTz};
     let literals =
-        |of: &Arc<Collection>| changer.bind(|context| nodedb_query::literal_types(of, context));
+        |of: &Arc<Collection>| ddl.bind(|context| nodedb_query::literal_types(of, context));
     let (before, after) = (literals(old)?, literals(&Arc::new(new.clone()))?);
     let is_text = |data_type| matches!(data_type, Text(_) | Char(_));
     for ((before, after), is_index) in before.into_iter().zip(after).zip([false, true]) {
@@ -471,7 +471,7 @@ fn check_literals_keep_meaning(
 
 /// Another type for a column. `using`: its values in terms of the old rows.
 async fn set_type(
-    changer: &Changer,
+    ddl: &DdlContext,
     collection: &Arc<Collection>,
     at: usize,
     to: &SqlType,
@@ -485,19 +485,19 @@ async fn set_type(
     column.data_type = to;
     pin_default_type(column, from)?;
     create::check_key_types(&changed)?;
-    sequence::retype_identity(changer, collection.id, at, to, stop).await?;
-    let is_computed = compute_again(changer, collection, &mut changed, at)?;
+    sequence::retype_identity(ddl, collection.id, at, to, stop).await?;
+    let is_computed = compute_again(ddl, collection, &mut changed, at)?;
     if collection.columns[at].is_generated && using.is_some() {
         return Err(Failure::unsupported("USING for a generated column"));
     }
     let using = using.as_ref().map(create::kept).transpose()?;
     if let Some(using) = &using {
-        changer.bind(|context| nodedb_query::check_transform(collection, using, context))?;
+        ddl.bind(|context| nodedb_query::check_transform(collection, using, context))?;
         let text = format!(
             "SELECT {using} FROM {} LIMIT 0",
             qualified(&collection.name)
         );
-        changer.first_row(&collection.name, &text).await?;
+        ddl.first_row(&collection.name, &text).await?;
     }
     let is_integer = matches!(to, DataType::Int2 | DataType::Int4 | DataType::Int8);
     if collection.columns[at].identity.is_some() && !is_integer {
@@ -519,9 +519,9 @@ async fn set_type(
             format!("default for column \"{name}\" cannot be cast automatically to type {to}"),
         ));
     }
-    changer.check_definitions(&changed)?;
-    check_literals_keep_meaning(changer, collection, &changed, &name)?;
-    let catalog = changer.catalog();
+    ddl.check_definitions(&changed)?;
+    check_literals_keep_meaning(ddl, collection, &changed, &name)?;
+    let catalog = ddl.catalog();
     for index in catalog.indexes_of(collection.id) {
         constraint::check_index(&changed, index)?;
     }
@@ -535,7 +535,7 @@ async fn set_type(
         .map(|(of, r)| (of.id, r.clone()));
     let both: Vec<_> = both.collect();
     if using.is_none() && definition::is_wider(from, to) && !is_computed {
-        changer.replace(changed).await?;
+        ddl.replace(changed).await?;
     } else {
         let mut values: Values = rewrite::same(collection, changed.kept());
         if let Some(using) = &using
@@ -543,7 +543,7 @@ async fn set_type(
         {
             value.clone_from(using);
         }
-        let written = rewrite::replace(changer, collection, changed, Some(&values), stop).await;
+        let written = rewrite::replace(ddl, collection, changed, Some(&values), stop).await;
         written.map_err(|failure| match failure.code() {
             SqlState::DatatypeMismatch if using.is_none() => {
                 let to = to.plain_name();
@@ -564,7 +564,7 @@ async fn set_type(
             _ => failure,
         })?;
     }
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let now = catalog.require(&collection.name)?;
     for (of, reference) in both {
         let is_own = of == collection.id;
@@ -579,7 +579,7 @@ async fn set_type(
             let to = catalog.collection_by_id(reference.to);
             let to = to.ok_or_else(|| Failure::internal("a foreign key to no collection"))?;
             constraint::check_types(of, reference, to)?;
-            refers(changer, of, reference).await?;
+            refers(ddl, of, reference).await?;
         }
     }
     Ok(Outcome::Done)

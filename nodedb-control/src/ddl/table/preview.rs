@@ -21,7 +21,7 @@ use sqlparser::ast::{
 use super::alter::orphans;
 use super::columns::require;
 use super::{constraint, create, definition};
-use crate::ddl::change::Changer;
+use crate::ddl::change::DdlContext;
 use crate::execute::read;
 use crate::write::RunAs;
 use nodedb_sql::arbiter::{DROP_EXPRESSION, DROP_EXPRESSION_IF_EXISTS};
@@ -48,23 +48,23 @@ impl Foreseen {
 
 /// The lines of the answer.
 pub async fn preview(
-    changer: &Changer,
+    ddl: &DdlContext,
     table: &RelationName,
     operations: &[AlterTableOperation],
 ) -> Result<Vec<String>> {
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let collection = catalog.require(table)?;
     let from = qualified(table);
     let total = count(
-        changer,
-        &trial(changer, collection),
+        ddl,
+        &trial(ddl, collection),
         &format!("SELECT count(*) FROM {from}"),
     )
     .await?;
     let mut lines = vec![format!("Alter Table on {table}")];
     for operation in operations {
         let of = Looked {
-            changer,
+            ddl,
             collection,
             from: &from,
             total,
@@ -100,19 +100,19 @@ fn drops_expression(operation: &AlterColumnOperation) -> bool {
 }
 
 /// The rights of the preview's queries.
-fn trial(changer: &Changer, table: &Collection) -> RunAs {
-    changer.validating(&table.name).trial()
+fn trial(ddl: &DdlContext, table: &Collection) -> RunAs {
+    ddl.validating(&table.name).trial()
 }
 
-async fn count(changer: &Changer, run_as: &RunAs, text: &str) -> Result<u64> {
-    let row = run_as.first_row(&changer.reader(), text).await?;
+async fn count(ddl: &DdlContext, run_as: &RunAs, text: &str) -> Result<u64> {
+    let row = run_as.first_row(&ddl.reader(), text).await?;
     let number = row.map(|row| row.column(0).as_primitive::<Int64Type>().value(0));
     Ok(number.unwrap_or(0) as u64)
 }
 
 /// A table whose rows an operation is tried on.
 struct Looked<'a> {
-    changer: &'a Changer,
+    ddl: &'a DdlContext,
     collection: &'a Arc<Collection>,
     /// What its rows are read from, under its name.
     from: &'a str,
@@ -174,7 +174,7 @@ impl Looked<'_> {
     /// Rows that satisfy a condition.
     async fn rows_where(&self, condition: &str) -> Result<u64> {
         let text = format!("SELECT count(*) FROM {} WHERE {condition}", self.from);
-        count(self.changer, &trial(self.changer, self.collection), &text).await
+        count(self.ddl, &trial(self.ddl, self.collection), &text).await
     }
 
     async fn nulls(&self, columns: &[usize]) -> Result<u64> {
@@ -193,17 +193,17 @@ impl Looked<'_> {
             known.join(" AND "),
             names.join(", ")
         );
-        count(self.changer, &trial(self.changer, self.collection), &text).await
+        count(self.ddl, &trial(self.ddl, self.collection), &text).await
     }
 
     async fn without_parent(&self, reference: &Reference) -> Result<u64> {
-        let catalog = self.changer.catalog();
+        let catalog = self.ddl.catalog();
         let to = catalog.collection_by_id(reference.to);
         let to = to.ok_or_else(|| Failure::internal("a foreign key refers to no collection"))?;
-        self.changer.may_refer(to, &reference.to_columns)?;
-        let run_as = trial(self.changer, self.collection).with_table(&to.name);
+        self.ddl.may_refer(to, &reference.to_columns)?;
+        let run_as = trial(self.ddl, self.collection).with_table(&to.name);
         let rows = orphans(self.collection, self.from, reference, to);
-        count(self.changer, &run_as, &format!("SELECT count(*) {rows}")).await
+        count(self.ddl, &run_as, &format!("SELECT count(*) {rows}")).await
     }
 
     async fn constraint(&self, added: &TableConstraint) -> Result<Foreseen> {
@@ -213,12 +213,12 @@ impl Looked<'_> {
                 let check = create::check_of(collection, check)?;
                 let mut changed = Collection::clone(collection);
                 changed.checks.push(check.clone());
-                self.changer.check_definitions(&changed)?;
+                self.ddl.check_definitions(&changed)?;
                 self.rows_where(&format!("NOT ({})", check.condition))
                     .await?
             }
             TableConstraint::PrimaryKey(_) => {
-                let catalog = self.changer.catalog();
+                let catalog = self.ddl.catalog();
                 let key = definition::with_key(collection, added, &catalog)?.key;
                 return Ok(Foreseen {
                     effect: Effect::Written,
@@ -226,7 +226,7 @@ impl Looked<'_> {
                 });
             }
             _ => {
-                let catalog = self.changer.catalog();
+                let catalog = self.ddl.catalog();
                 let all = std::slice::from_ref(added);
                 let (indexes, references) =
                     constraint::constraints(&[], all, collection, &catalog)?;
@@ -247,16 +247,15 @@ impl Looked<'_> {
     }
 
     async fn added(&self, definition: &ColumnDef) -> Result<Foreseen> {
-        let (changer, collection) = (self.changer, self.collection);
-        let Some(added) = definition::with_column(collection, definition, &changer.catalog())?
-        else {
+        let (ddl, collection) = (self.ddl, self.collection);
+        let Some(added) = definition::with_column(collection, definition, &ddl.catalog())? else {
             return Ok(Foreseen::of(Effect::Untouched));
         };
         let changed = Arc::new(added.collection);
-        changer.check_definitions(&changed)?;
+        ddl.check_definitions(&changed)?;
         let at = collection.columns.len();
         let is_volatile =
-            changer.bind(|context| nodedb_query::is_default_volatile(&changed, at, context))?;
+            ddl.bind(|context| nodedb_query::is_default_volatile(&changed, at, context))?;
         let column = &changed.columns[at];
         let has_key = changed.key != collection.key;
         let is_written =
@@ -271,7 +270,7 @@ impl Looked<'_> {
             quoted(&collection.name),
         );
         let after = Looked {
-            changer,
+            ddl,
             collection: &changed,
             from: &from,
             total: self.total,
@@ -311,9 +310,9 @@ impl Looked<'_> {
     }
 
     async fn data_type(&self, at: usize, to: &SqlType, using: Option<&Expr>) -> Result<Foreseen> {
-        let (changer, collection) = (self.changer, self.collection);
+        let (ddl, collection) = (self.ddl, self.collection);
         let to = create::data_type(to)?;
-        let reads = changer.bind(|context| nodedb_query::reads_of(collection, context))?;
+        let reads = ddl.bind(|context| nodedb_query::reads_of(collection, context))?;
         let is_computed = reads.generated.values().any(|read| read.contains(&at));
         let from = collection.columns[at].data_type;
         if using.is_none() && definition::is_wider(from, to) && !is_computed {
@@ -325,10 +324,10 @@ impl Looked<'_> {
             Some(using) => create::kept(using)?,
             None => quoted(&collection.columns[at].name),
         };
-        changer.bind(|context| nodedb_query::check_transform(collection, &value, context))?;
-        let run_as = trial(changer, collection);
-        let environment = run_as.environment(changer.catalog(), &mut changer.reader(), true)?;
-        let trial = changer
+        ddl.bind(|context| nodedb_query::check_transform(collection, &value, context))?;
+        let run_as = trial(ddl, collection);
+        let environment = run_as.environment(ddl.catalog(), &mut ddl.reader(), true)?;
+        let trial = ddl
             .bind(|context| Trial::new(collection, &changed, at, &value, context, &environment))?;
         Ok(Foreseen {
             effect: Effect::Written,
@@ -343,8 +342,8 @@ impl Looked<'_> {
             false => self.names(&trial.reads).join(", "),
         };
         let select = format!("SELECT {columns} FROM {}", self.from);
-        let mut caller = self.changer.reader();
-        let run_as = self.changer.validating(&self.collection.name);
+        let mut caller = self.ddl.reader();
+        let run_as = self.ddl.validating(&self.collection.name);
         let plan = run_as.plan(&mut caller, &select, Vec::new())?;
         let mut failing = 0;
         let limits = caller.limits.clone();

@@ -11,7 +11,7 @@ use nodedb_types::access::{Authority, Policy};
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, CollectionId, DataType, RelationName};
 
-use crate::ddl::change::Changer;
+use crate::ddl::change::DdlContext;
 
 /// A policy, by its table and its name.
 pub type PolicyName = (RelationName, String);
@@ -35,23 +35,23 @@ pub struct Readers {
 
 impl Readers {
     /// The caller holds the table, so no reader is created meanwhile.
-    pub fn of(changer: &Changer, table: &Collection, new_name: Option<NewName>) -> Readers {
-        let catalog = changer.catalog();
+    pub fn of(ddl: &DdlContext, table: &Collection, new_name: Option<NewName>) -> Readers {
+        let catalog = ddl.catalog();
         let is_read = |reads: &[(RelationName, usize)]| reads.iter().any(|r| r.0 == table.name);
         let views = catalog.all_views().filter(|view| is_read(&view.reads));
         let views: Vec<_> = views.collect();
         let view_types = views
             .iter()
-            .filter_map(|view| Some((view.id, types_of(changer, view)?)));
+            .filter_map(|view| Some((view.id, types_of(ddl, view)?)));
         let views = views
             .iter()
-            .filter_map(|view| Some((view.id, of_view(changer, view)?)));
+            .filter_map(|view| Some((view.id, of_view(ddl, view)?)));
         let mut policies = Vec::new();
         for owner in catalog.all_collections() {
             for policy in &owner.policies.all {
                 let mut conditions = [&policy.using, &policy.check].into_iter().flatten();
                 if (owner.id == table.id || conditions.any(|c| is_read(&c.reads)))
-                    && let Some(resolutions) = of_policy(changer, owner, policy)
+                    && let Some(resolutions) = of_policy(ddl, owner, policy)
                 {
                     policies.push(((owner.name.clone(), policy.name.clone()), resolutions));
                 }
@@ -67,28 +67,28 @@ impl Readers {
     }
 
     /// Whether a view binds no more, or gives other types.
-    pub fn is_view_retyped(&self, changer: &Changer, view: &Arc<View>) -> bool {
+    pub fn is_view_retyped(&self, ddl: &DdlContext, view: &Arc<View>) -> bool {
         let before = self.view_types.iter().find(|(id, _)| *id == view.id);
-        types_of(changer, view).is_none_or(|types| match before {
+        types_of(ddl, view).is_none_or(|types| match before {
             Some((_, before)) => types != *before,
             None => !types.iter().eq(view.columns.iter().map(|(_, t)| t)),
         })
     }
 
     /// Whether a view still binds, but with another meaning.
-    pub fn is_view_changed(&self, changer: &Changer, view: &Arc<View>) -> bool {
+    pub fn is_view_changed(&self, ddl: &DdlContext, view: &Arc<View>) -> bool {
         let before = self.views.iter().find(|(id, _)| *id == view.id);
-        let both = before.zip(of_view(changer, view));
+        let both = before.zip(of_view(ddl, view));
         both.is_some_and(|((_, before), after)| self.differ(before, &after, true))
     }
 
     /// The policies that still bind, but with another meaning.
-    pub fn changed_policies(&self, changer: &Changer) -> Vec<PolicyName> {
-        let catalog = changer.catalog();
+    pub fn changed_policies(&self, ddl: &DdlContext) -> Vec<PolicyName> {
+        let catalog = ddl.catalog();
         let changed = |((table, name), before): &(PolicyName, Vec<Resolution>)| {
             let owner = catalog.collection(table)?;
             let policy = owner.policies.all.iter().find(|p| p.name == *name)?;
-            let after = of_policy(changer, owner, policy)?;
+            let after = of_policy(ddl, owner, policy)?;
             let differ = self.differ(before, &after, *table == self.table);
             differ.then(|| (table.clone(), name.clone()))
         };
@@ -129,27 +129,27 @@ impl Readers {
     }
 }
 
-fn types_of(changer: &Changer, view: &Arc<View>) -> Option<Vec<DataType>> {
-    let types = changer.bind_as(Authority::of_node(), |context| {
+fn types_of(ddl: &DdlContext, view: &Arc<View>) -> Option<Vec<DataType>> {
+    let types = ddl.bind_as(Authority::of_node(), |context| {
         nodedb_query::view_types(view, context)
     });
     types.ok()
 }
 
-fn of_view(changer: &Changer, view: &Arc<View>) -> Option<Vec<Resolution>> {
-    let resolved = changer.bind(|context| nodedb_query::view_resolutions(view, context));
+fn of_view(ddl: &DdlContext, view: &Arc<View>) -> Option<Vec<Resolution>> {
+    let resolved = ddl.bind(|context| nodedb_query::view_resolutions(view, context));
     resolved.ok()
 }
 
 fn of_policy(
-    changer: &Changer,
+    ddl: &DdlContext,
     table: &Arc<Collection>,
     policy: &Policy,
 ) -> Option<Vec<Resolution>> {
     let mut all = Vec::new();
     for condition in [&policy.using, &policy.check].into_iter().flatten() {
         let resolved =
-            changer.bind(|context| nodedb_query::policy_resolutions(table, condition, context));
+            ddl.bind(|context| nodedb_query::policy_resolutions(table, condition, context));
         all.extend(resolved.ok()?);
     }
     Some(all)

@@ -12,12 +12,12 @@ use super::definition::{with_column_renamed, with_table_renamed};
 use super::timeseries;
 use crate::catalog::pending::Change;
 use crate::catalog::{store, system};
-use crate::ddl::change::{Changer, Outcome, duplicate, missing};
+use crate::ddl::change::{DdlContext, Outcome, duplicate, missing};
 use crate::ddl::comment;
 use crate::ddl::stop::Stop;
 
 pub async fn column(
-    changer: &Changer,
+    ddl: &DdlContext,
     collection: &Arc<Collection>,
     at: usize,
     name: String,
@@ -34,13 +34,13 @@ pub async fn column(
     let old = std::mem::replace(&mut changed.columns[at].name, name.clone());
     timeseries::rename(&mut changed, &old, &name);
     let reword = |text: &str| with_column_renamed(text, &old, &name);
-    replace(changer, collection, changed, &reword).await?;
+    replace(ddl, collection, changed, &reword).await?;
     Ok(Outcome::Done)
 }
 
 /// A definition whose expressions mean what they meant before. `reword`: gives them the new name.
 async fn replace(
-    changer: &Changer,
+    ddl: &DdlContext,
     collection: &Arc<Collection>,
     mut changed: Collection,
     reword: &dyn Fn(&str) -> String,
@@ -61,7 +61,7 @@ async fn replace(
         }
     }
     let changed = Arc::new(changed);
-    let reads = |of| changer.bind(|context| nodedb_query::reads_of(of, context));
+    let reads = |of| ddl.bind(|context| nodedb_query::reads_of(of, context));
     if reads(collection)? != reads(&changed)? {
         return Err(Failure::unsupported(
             "renaming what an expression of the table names in this way",
@@ -69,68 +69,68 @@ async fn replace(
         .with_hint("Drop what has the expression, and add it again under the new name."));
     }
     // What cores say of a value that is there already names the columns.
-    for index in changer.catalog().indexes_of(collection.id) {
+    for index in ddl.catalog().indexes_of(collection.id) {
         if let Some(condition) = &index.condition {
             let renamed = Index {
                 condition: Some(reword(condition)),
                 ..Index::clone(index)
             };
             let row = store::row_replace(system::INDEXES, &system::index_row(&renamed)?)?;
-            changer.write(system::INDEXES, vec![row]).await?;
-            changer.note(Change::ChangeIndex(Arc::new(renamed)));
+            ddl.write(system::INDEXES, vec![row]).await?;
+            ddl.note(Change::ChangeIndex(Arc::new(renamed)));
         }
         if let (Some(old), Some(new)) = (index.entries(collection), index.entries(&changed)) {
-            changer.redefine(old, new).await?;
+            ddl.redefine(old, new).await?;
         }
     }
-    changer.replace(Collection::clone(&changed)).await
+    ddl.replace(Collection::clone(&changed)).await
 }
 
 /// Takes a name that no relation has, in place of another.
 async fn relation(
-    changer: &Changer,
+    ddl: &DdlContext,
     old: &RelationName,
     new: &RelationName,
     stop: &mut Stop,
 ) -> Result<()> {
-    if changer.catalog().has_relation(new) {
+    if ddl.catalog().has_relation(new) {
         return Err(duplicate(SqlState::DuplicateTable, "relation", new));
     }
-    changer.name(vec![new.clone()], stop).await?;
-    changer.unname(vec![old.clone()]).await
+    ddl.name(vec![new.clone()], stop).await?;
+    ddl.unname(vec![old.clone()]).await
 }
 
 pub async fn table(
-    changer: &Changer,
+    ddl: &DdlContext,
     collection: &Arc<Collection>,
     name: String,
     stop: &mut Stop,
 ) -> Result<Outcome> {
     let name = collection.name.beside(name);
-    relation(changer, &collection.name, &name, stop).await?;
+    relation(ddl, &collection.name, &name, stop).await?;
     let mut changed = Collection::clone(collection);
     // The constraint keeps its own.
     changed.key_name = collection.has_primary_key().then(|| collection.key_name());
     changed.name.clone_from(&name);
     let reword = |text: &str| with_table_renamed(text, &collection.name, &name);
-    replace(changer, collection, changed, &reword).await?;
+    replace(ddl, collection, changed, &reword).await?;
     Ok(Outcome::Done)
 }
 
 /// `ALTER INDEX … RENAME`, also of the index behind a primary key.
 pub async fn index(
-    changer: &Changer,
+    ddl: &DdlContext,
     old: &RelationName,
     new: String,
     if_exists: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let new = old.beside(new);
-    changer.may_drop(old)?;
+    ddl.may_drop(old)?;
     if let Some(index) = catalog.index(old) {
-        changer.hold(index.collection, stop).await?;
-        relation(changer, old, &new, stop).await?;
+        ddl.hold(index.collection, stop).await?;
+        relation(ddl, old, &new, stop).await?;
         let renamed = Index {
             name: new,
             ..Index::clone(index)
@@ -138,30 +138,30 @@ pub async fn index(
         let of = catalog.collection_by_id(index.collection);
         let of = of.ok_or_else(|| Failure::internal("an index of no collection"))?;
         if let (Some(old), Some(new)) = (index.entries(of), renamed.entries(of)) {
-            changer.redefine(old, new).await?;
+            ddl.redefine(old, new).await?;
         }
         let row = store::row_replace(system::INDEXES, &system::index_row(&renamed)?)?;
-        changer.write(system::INDEXES, vec![row]).await?;
-        changer.note(Change::ChangeIndex(Arc::new(renamed)));
+        ddl.write(system::INDEXES, vec![row]).await?;
+        ddl.note(Change::ChangeIndex(Arc::new(renamed)));
         return Ok(Outcome::Done);
     }
     let mut keyed = catalog.all_collections().filter(|c| c.has_primary_key());
     let Some(collection) = keyed.find(|c| c.name.beside(c.key_name()) == *old) else {
         return missing(SqlState::UndefinedTable, "relation", old, if_exists);
     };
-    changer.owns(&collection.access, "index", old)?;
-    changer.hold(collection.id, stop).await?;
-    relation(changer, old, &new, stop).await?;
+    ddl.owns(&collection.access, "index", old)?;
+    ddl.hold(collection.id, stop).await?;
+    relation(ddl, old, &new, stop).await?;
     let changed = Collection {
         key_name: Some(new.to_string()),
         ..Collection::clone(collection)
     };
-    changer.replace(changed).await?;
+    ddl.replace(changed).await?;
     Ok(Outcome::Done)
 }
 
 pub async fn constraint(
-    changer: &Changer,
+    ddl: &DdlContext,
     collection: &Arc<Collection>,
     old: &str,
     new: String,
@@ -184,16 +184,16 @@ pub async fn constraint(
             .comments
             .remove(&Described::Constraint(old.to_owned()));
         comment::set(&mut changed.comments, Described::Constraint(new), said);
-        changer.replace(changed).await?;
+        ddl.replace(changed).await?;
         return Ok(Outcome::Done);
     }
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let is_constraint = |i: &&Arc<Index>| i.unique.is_some_and(|unique| unique.is_constraint);
     let mut constraints = catalog.indexes_of(collection.id).filter(is_constraint);
     let is_key = collection.has_primary_key() && collection.key_name() == old;
     if is_key || constraints.any(|index| *index.name == *old) {
         let old = collection.name.beside(old);
-        return index(changer, &old, new, false, stop).await;
+        return index(ddl, &old, new, false, stop).await;
     }
     let table = &collection.name;
     Err(Failure::new(

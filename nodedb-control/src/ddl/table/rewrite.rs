@@ -27,8 +27,8 @@ use sqlparser::ast;
 use crate::catalog::job::Job;
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, boot, store, stream_history, system};
-use crate::ddl::change::{self, Changer, Outcome, everywhere};
-use crate::ddl::index::entries::{not_unique, write_alone};
+use crate::ddl::change::{self, DdlContext, Outcome, everywhere};
+use crate::ddl::index::entries::{autocommit, not_unique};
 use crate::ddl::stop::Stop;
 use crate::ddl::{comment, sequence};
 use crate::execute::read;
@@ -51,24 +51,24 @@ pub fn same(collection: &Collection, columns: impl Iterator<Item = usize>) -> Va
 /// Puts a collection as `new` defines it in the place of `old`, which the transaction has alone. It gets an
 /// id of its own; positions of columns mean the same in both. `values`: `None` leaves it without rows.
 pub async fn replace(
-    changer: &Changer,
+    ddl: &DdlContext,
     old: &Arc<Collection>,
     mut new: Collection,
     values: Option<&Values>,
     stop: &mut Stop,
 ) -> Result<()> {
-    changer.fit_to_engine(&mut new)?;
-    let catalog = changer.catalog();
+    ddl.fit_to_engine(&mut new)?;
+    let catalog = ddl.catalog();
     if values.is_some() {
-        check_snapshot(changer)?;
+        check_snapshot(ddl)?;
     }
     // What refers to its rows has locked them in the old collection.
     let others = catalog.references_to(old.id).map(|(of, _)| of.id);
     let others: BTreeSet<_> = others.filter(|id| *id != old.id).collect();
     for id in &others {
-        changer.have(*id, stop).await?;
+        ddl.lock_exclusive(*id, stop).await?;
     }
-    let worker = changer.worker();
+    let worker = ddl.worker();
     let lock = stop.unless(worker.node.changes.lock()).await?;
     let first = CollectionId::FIRST_USER.0;
     new.id = CollectionId(boot::next_id(worker, "collection", first).await?);
@@ -78,7 +78,7 @@ pub async fn replace(
     let to_itself = new.references.iter_mut().filter(|r| r.to == old.id);
     to_itself.for_each(|reference| reference.to = new.id);
     let new = Arc::new(new);
-    changer.note(Change::MakeHidden(new.id));
+    ddl.note(Change::MakeHidden(new.id));
     let step = SchemaStep::CreateCollection(Arc::new(new.of_cores()));
     everywhere(worker, &step).await?;
     if let Some(values) = values {
@@ -86,8 +86,8 @@ pub async fn replace(
         let (name, now) = (old.name.to_string(), node.clock.now());
         let job = node
             .jobs
-            .start("rewrite table", name, now, changer.caller.info.role, 1);
-        let filled = stop.unless(fill(changer, old, &new, values, &job)).await;
+            .start("rewrite table", name, now, ddl.caller.info.role, 1);
+        let filled = stop.unless(fill(ddl, old, &new, values, &job)).await;
         let filled = filled.flatten();
         job.finish(filled.as_ref().map(|_| ()));
         filled?;
@@ -96,23 +96,23 @@ pub async fn replace(
         Some(_) => TableEvent::Reset,
         None => TableEvent::Truncate,
     };
-    stream_history::record(changer, old.id, new.id, event).await?;
-    put_in_place(changer, &catalog, old, &new, stop).await
+    stream_history::record(ddl, old.id, new.id, event).await?;
+    put_in_place(ddl, &catalog, old, &new, stop).await
 }
 
 /// Copies the rows, as the change's transaction sees them.
 async fn fill(
-    changer: &Changer,
+    ddl: &DdlContext,
     old: &Collection,
     new: &Collection,
     values: &Values,
     job: &Job,
 ) -> Result<()> {
     let count = format!("SELECT count(*) FROM {}", qualified(&old.name));
-    let counted = changer.first_row(&old.name, &count).await?;
+    let counted = ddl.first_row(&old.name, &count).await?;
     let total = counted.map_or(0, |row| row.column(0).as_primitive::<Int64Type>().value(0));
     // The role may read and write all of the table for this. Whatever else an expression needs is its own matter.
-    let own = Access::of(changer.caller.info.role);
+    let own = Access::of(ddl.caller.info.role);
     // Keys that refer to others, or are referred to, stay; who changes them looks at them afterwards.
     let source = Collection {
         name: old.name.beside(SOURCE),
@@ -127,7 +127,7 @@ async fn fill(
         policies: Default::default(),
         ..new.clone()
     };
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let catalog = catalog.without_collection(old.id);
     let catalog = catalog.with_collection(Arc::new(source));
     let catalog = Arc::new(catalog.with_collection(Arc::new(target)));
@@ -146,7 +146,7 @@ async fn fill(
         quoted(&old.name),
     );
     let insert = parse::one(&text)?;
-    copy(changer, catalog, &insert, new, |done| {
+    copy(ddl, catalog, &insert, new, |done| {
         job.report(0, done, done.max(total as u64));
     })
     .await
@@ -156,13 +156,13 @@ async fn fill(
 /// Writes the rows of an `INSERT … SELECT` to a collection that nobody else knows yet, in commits of their
 /// own; gives their number.
 async fn copy(
-    changer: &Changer,
+    ddl: &DdlContext,
     catalog: Arc<Snapshot>,
     insert: &ast::Statement,
     new: &Collection,
     report: impl Fn(u64),
 ) -> Result<u64> {
-    let mut caller = changer.reader();
+    let mut caller = ddl.reader();
     let planned = RunAs::role_of(&caller).plan_over(catalog, &mut caller, insert, Vec::new());
     let Plan::Write(plan) = planned? else {
         return Err(Failure::internal("a write became a read"));
@@ -178,7 +178,7 @@ async fn copy(
         };
         done += rows.len() as u64;
         caller.settle_sequences().await?;
-        let written = write_alone(&caller.worker, new.id, rows).await;
+        let written = autocommit(&caller.worker, new.id, rows).await;
         written.map_err(|failure| not_unique(&new.key_name(), failure))?;
         report(done);
     }
@@ -187,20 +187,20 @@ async fn copy(
 
 /// `CREATE TABLE … AS`: a new collection with the rows of a query; gives their number.
 pub async fn create_as(
-    changer: &Changer,
+    ddl: &DdlContext,
     collection: Collection,
     query: Box<ast::Query>,
     if_not_exists: bool,
     stop: &mut Stop,
 ) -> Result<(Outcome, u64)> {
-    check_snapshot(changer)?;
+    check_snapshot(ddl)?;
     let name = collection.name.clone();
     let (schema, kind) = (collection.name.schema(), ObjectKind::Table);
     let collection = Collection {
-        access: changer.access_of_new(kind, schema),
+        access: ddl.access_of_new(kind, schema),
         ..collection
     };
-    let made = change::create_collection(changer, collection, Vec::new(), if_not_exists, stop);
+    let made = change::create_collection(ddl, collection, Vec::new(), if_not_exists, stop);
     let made = made.await?;
     if made != Outcome::Done {
         return Ok((made, 0));
@@ -212,17 +212,17 @@ pub async fn create_as(
         // In parentheses, VALUES is a query like any other and not a list of writes by key.
         *source.body = ast::SetExpr::Query(query);
     }
-    let catalog = changer.catalog();
+    let catalog = ddl.catalog();
     let new = catalog.require(&name)?.clone();
-    changer.note(Change::FillCollection(new.id));
+    ddl.note(Change::FillCollection(new.id));
     // Its query reads what the role may read.
-    let copied = copy(changer, catalog, &insert, &new, |_| {});
+    let copied = copy(ddl, catalog, &insert, &new, |_| {});
     Ok((made, stop.unless(copied).await??))
 }
 
 /// Refuses rows that are committed beside the transaction to one that would not see them.
-fn check_snapshot(changer: &Changer) -> Result<()> {
-    match changer.command.within.keeps_snapshot {
+fn check_snapshot(ddl: &DdlContext) -> Result<()> {
+    match ddl.command.within.keeps_snapshot {
         false => Ok(()),
         true => Err(Failure::unsupported(
             "rewriting a table in a transaction that keeps its snapshot",
@@ -234,48 +234,48 @@ fn check_snapshot(changer: &Changer) -> Result<()> {
 /// The new collection takes the place of the old one in the catalog, with its indexes, sequences and all
 /// that refers to it.
 async fn put_in_place(
-    changer: &Changer,
+    ddl: &DdlContext,
     catalog: &Snapshot,
     old: &Collection,
     new: &Arc<Collection>,
     stop: &mut Stop,
 ) -> Result<()> {
     let key = |id: u32| Value::Int8(i64::from(id));
-    if changer.delete(system::COLLECTIONS, key(old.id.0)).await? == 0 {
+    if ddl.delete(system::COLLECTIONS, key(old.id.0)).await? == 0 {
         return Err(change::dropped());
     }
     let row = store::row_write(system::COLLECTIONS, &system::collection_row(new)?)?;
-    changer.write(system::COLLECTIONS, vec![row]).await?;
-    changer.note(Change::DropCollection(old.id));
-    changer.note(Change::MakeCollection(new.clone()));
-    changer.note(Change::FillCollection(new.id));
+    ddl.write(system::COLLECTIONS, vec![row]).await?;
+    ddl.note(Change::DropCollection(old.id));
+    ddl.note(Change::MakeCollection(new.clone()));
+    ddl.note(Change::FillCollection(new.id));
     for index in catalog.indexes_of(old.id) {
-        changer.delete(system::INDEXES, key(index.id.0)).await?;
+        ddl.delete(system::INDEXES, key(index.id.0)).await?;
         if let Some(unique) = index.unique {
-            changer.note(Change::DropHidden(unique.entries));
+            ddl.note(Change::DropHidden(unique.entries));
         }
         let index = Index {
             id: IndexId(0),
             collection: new.id,
             ..Index::clone(index)
         };
-        change::build_index(changer, new, index, stop).await?;
+        change::build_index(ddl, new, index, stop).await?;
     }
     for (of, _) in catalog.references_to(old.id) {
         if of.id == old.id {
             continue;
         }
         // Another of its foreign keys may have been changed already.
-        let now = changer.catalog();
+        let now = ddl.catalog();
         let Some(of) = now.collection_by_id(of.id) else {
             continue;
         };
         let mut changed = Collection::clone(of);
         let references = changed.references.iter_mut().filter(|r| r.to == old.id);
         references.for_each(|reference| reference.to = new.id);
-        changer.replace(changed).await?;
+        ddl.replace(changed).await?;
     }
-    sequence::follow(changer, old.id, new.id, stop).await
+    sequence::follow(ddl, old.id, new.id, stop).await
 }
 
 /// What `ADD PRIMARY KEY` says of a row that has a NULL there.
@@ -295,7 +295,7 @@ pub fn nulls_in(collection: &Collection, failure: Failure) -> Failure {
 
 /// `TRUNCATE`: each table gets an empty one in its place.
 pub async fn truncate(
-    changer: &Changer,
+    ddl: &DdlContext,
     names: Vec<RelationName>,
     restart: bool,
     cascade: bool,
@@ -304,23 +304,23 @@ pub async fn truncate(
     let mut notices = Vec::new();
     let mut tables: Vec<CollectionId> = Vec::new();
     let may = |table: &Collection| {
-        let may = table.access.allows(ObjectKind::Table, &changer.who());
+        let may = table.access.allows(ObjectKind::Table, &ddl.who());
         match may.has(Privilege::Truncate) {
             true => Ok(()),
             false => Err(denied("table", &table.name)),
         }
     };
     for name in &names {
-        let id = changer.table(name, may, stop).await?.id;
+        let id = ddl.table(name, may, stop).await?.id;
         if !tables.contains(&id) {
             tables.push(id);
         }
     }
     let mut at = 0;
     while at < tables.len() {
-        changer.have(tables[at], stop).await?;
-        changer.command.open.check_settled(tables[at])?;
-        let catalog = changer.catalog();
+        ddl.lock_exclusive(tables[at], stop).await?;
+        ddl.command.open.check_settled(tables[at])?;
+        let catalog = ddl.catalog();
         for (of, _) in catalog.references_to(tables[at]) {
             if tables.contains(&of.id) {
                 continue;
@@ -346,14 +346,14 @@ pub async fn truncate(
         at += 1;
     }
     for id in tables {
-        let catalog = changer.catalog();
+        let catalog = ddl.catalog();
         let Some(old) = catalog.collection_by_id(id) else {
             continue;
         };
         if restart {
-            sequence::restart_owned(changer, id, stop).await?;
+            sequence::restart_owned(ddl, id, stop).await?;
         }
-        replace(changer, old, Collection::clone(old), None, stop).await?;
+        replace(ddl, old, Collection::clone(old), None, stop).await?;
     }
     Ok(Outcome::noted(notices))
 }

@@ -54,7 +54,7 @@ fn identity(option: &ColumnOption) -> Option<(Identity, Options)> {
     let ColumnOption::DialectSpecific(tokens) = option else {
         return None;
     };
-    let mut parser = Parser::new(&DIALECT).with_tokens(tokens.clone());
+    let mut parser = Parser::new(DIALECT).with_tokens(tokens.clone());
     let (is_always, options) = sequence::identity(&mut parser).ok()??;
     let identity = match is_always {
         true => Identity::Always,

@@ -9,7 +9,7 @@ use nodedb_types::{Failure, Result, SqlState};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::session::execution::{Execution, Tag};
-use crate::session::{Limits, Session};
+use crate::session::{Deadline, Session};
 use nodedb_sql::statement::copy::{CopyTo, CopyValue};
 
 /// Batches that wait to be written.
@@ -20,7 +20,7 @@ impl Session {
         &mut self,
         copy: &CopyTo,
         path: &str,
-        limits: &Limits,
+        limits: &Deadline,
     ) -> Result<Execution> {
         if !self.who().is_superuser {
             let message = "must be superuser to COPY to a file";

@@ -1,6 +1,6 @@
 //! Advisory locks: numbers that clients agree on, which stand for nothing in the database.
 //!
-//! A lock is a session's until it gives it back or ends, or its transaction's ([`Open::keep_advisory`]).
+//! A lock is a session's until it gives it back or ends, or its transaction's ([`Transaction::keep_advisory`]).
 //! Expressions do not wait. A statement that finds another session in the way ends there, waits for the lock,
 //! and runs again with all locks that it has by then ([`Taking`]). Who waits comes before those that ask
 //! later.
@@ -8,7 +8,7 @@
 //! For deadlocks a session is one more name beside its transaction: who waits for a session waits for the
 //! transaction that it is in.
 //!
-//! [`Open::keep_advisory`]: crate::transaction::Open::keep_advisory
+//! [`Transaction::keep_advisory`]: crate::transaction::Open::keep_advisory
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -22,7 +22,7 @@ use nodedb_types::{Failure, Result, SessionId, SqlState, TxnId};
 
 use super::table::patient;
 use crate::node::Node;
-use crate::session::Caller;
+use crate::session::StatementContext;
 use crate::transaction::deadlock::unless_in_circle;
 
 /// A session as locks know it.
@@ -284,16 +284,16 @@ async fn wait(node: Arc<Node>, owner: Arc<Owner>, key: AdvisoryKey, is_shared: b
 }
 
 /// The advisory locks of a session.
-pub struct Mine {
+pub struct SessionLocks {
     node: Arc<Node>,
     pub owner: Arc<Owner>,
     held: Mutex<Vec<Held>>,
 }
 
-impl Mine {
-    pub fn new(node: Arc<Node>, session: SessionId) -> Arc<Mine> {
+impl SessionLocks {
+    pub fn new(node: Arc<Node>, session: SessionId) -> Arc<SessionLocks> {
         let txn = AtomicU64::new(0);
-        Arc::new(Mine {
+        Arc::new(SessionLocks {
             node,
             owner: Arc::new(Owner {
                 session,
@@ -333,7 +333,7 @@ struct Done {
 
 /// The advisory locks of a session, as one statement takes them.
 pub struct Taking {
-    mine: Arc<Mine>,
+    mine: Arc<SessionLocks>,
     /// The statement is only explained: nobody is to notice what it does.
     is_trial: bool,
     done: Mutex<Done>,
@@ -346,7 +346,7 @@ fn take_first<T>(all: &mut Vec<T>, is_it: impl Fn(&T) -> bool) -> Option<T> {
 }
 
 impl Taking {
-    pub fn new(mine: Arc<Mine>, is_trial: bool) -> Taking {
+    pub fn new(mine: Arc<SessionLocks>, is_trial: bool) -> Taking {
         Taking {
             mine,
             is_trial,
@@ -368,7 +368,7 @@ impl Taking {
 
     /// After a run that has failed: waits for the lock that it has ended at. False if it was not for a
     /// lock; else the statement is to run again.
-    pub async fn wait(&self, caller: &Caller) -> Result<bool> {
+    pub async fn wait(&self, caller: &StatementContext) -> Result<bool> {
         let Some(missing) = self.done().missing.take() else {
             return Ok(false);
         };
@@ -410,7 +410,7 @@ impl AdvisoryLocks for Taking {
             is_shared,
             is_of_transaction,
         } = lock;
-        let Mine { node, owner, .. } = &*self.mine;
+        let SessionLocks { node, owner, .. } = &*self.mine;
         let mut done = self.done();
         if let Some(held) = take_first(&mut done.kept, |held| held.is(key, is_shared)) {
             done.taken.push((held, is_of_transaction));

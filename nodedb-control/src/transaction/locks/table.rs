@@ -18,7 +18,7 @@ use nodedb_types::{CollectionId, Failure, Result, SqlState, TxnId};
 
 use crate::node::Node;
 use crate::runtime::Runtime;
-use crate::session::Caller;
+use crate::session::StatementContext;
 use crate::transaction::Command;
 use crate::transaction::deadlock::unless_deadlocked;
 
@@ -184,7 +184,7 @@ pub(crate) struct UnderWay(Option<Sent>);
 type Sent = (Rc<dyn Any>, Arc<Statement>, Rc<dyn Runtime>);
 
 impl UnderWay {
-    pub fn new(caller: &Caller, statement: &Arc<Statement>) -> UnderWay {
+    pub fn new(caller: &StatementContext, statement: &Arc<Statement>) -> UnderWay {
         let runtime = &caller.worker.runtime;
         let held = caller.shared.as_ref();
         UnderWay(held.map(|held| (held.clone(), statement.clone(), runtime.clone())))
@@ -234,7 +234,7 @@ async fn enter(
 
 /// Ends a wait for a lock when the session's patience does (55P03).
 pub(super) async fn patient<T>(
-    caller: &Caller,
+    caller: &StatementContext,
     work: impl Future<Output = Result<T>>,
 ) -> Result<T> {
     let Some(timeout) = caller.patience.lock_timeout_ns else {
@@ -252,7 +252,7 @@ pub(super) async fn patient<T>(
 }
 
 /// Shares a collection for a write: until its transaction ends, or what this gives is dropped.
-pub async fn share(caller: &Caller, collection: CollectionId) -> Result<Option<Held>> {
+pub async fn share(caller: &StatementContext, collection: CollectionId) -> Result<Option<Held>> {
     let command = caller.command.as_ref();
     if command.is_some_and(|command| command.open.has_relation(collection, false)) {
         return Ok(None);
@@ -278,7 +278,11 @@ pub async fn share(caller: &Caller, collection: CollectionId) -> Result<Option<H
     }
 }
 
-async fn wait_to_share(caller: &Caller, collection: CollectionId, who: TxnId) -> Result<Held> {
+async fn wait_to_share(
+    caller: &StatementContext,
+    collection: CollectionId,
+    who: TxnId,
+) -> Result<Held> {
     let entered = enter(caller.worker.node.clone(), collection, who, false);
     let entered = patient(caller, entered);
     match &caller.command {
@@ -290,7 +294,7 @@ async fn wait_to_share(caller: &Caller, collection: CollectionId, who: TxnId) ->
 /// Shares the collection that a plan writes, or whose rows it locks. Fails with 40001 (retry) when the
 /// catalog is another one by then than the plan was made for.
 pub(crate) async fn enter_planned(
-    caller: &Caller,
+    caller: &StatementContext,
     collection: CollectionId,
 ) -> Result<Option<Held>> {
     let held = share(caller, collection).await?;
@@ -308,7 +312,11 @@ pub(crate) async fn enter_planned(
 }
 
 /// Has a collection alone until the transaction ends.
-pub async fn take(caller: &Caller, command: &Command, collection: CollectionId) -> Result<()> {
+pub async fn take(
+    caller: &StatementContext,
+    command: &Command,
+    collection: CollectionId,
+) -> Result<()> {
     if !command.open.has_relation(collection, true) {
         let entered = enter(
             caller.worker.node.clone(),

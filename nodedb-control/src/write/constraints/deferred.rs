@@ -16,8 +16,8 @@ use nodedb_types::schema::{Reference, ReferenceTiming};
 use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState, Value, key};
 
 use super::{Check, KEYS_AT_A_TIME, Referring, newest, present, referred, target, unused};
-use crate::session::Caller;
-use crate::transaction::{Command, Open};
+use crate::session::StatementContext;
+use crate::transaction::{Command, Transaction};
 use crate::write::RunAs;
 
 /// `SET CONSTRAINTS`.
@@ -130,7 +130,7 @@ impl Deferred {
 }
 
 /// Runs all deferred checks of a transaction, before it commits.
-pub async fn settle_deferred(caller: &Caller, open: &Rc<Open>) -> Result<()> {
+pub async fn settle_deferred(caller: &StatementContext, open: &Rc<Transaction>) -> Result<()> {
     let command = open.command(caller.patience);
     let mut caller = caller.clone();
     caller.command = Some(command.clone());
@@ -139,7 +139,7 @@ pub async fn settle_deferred(caller: &Caller, open: &Rc<Open>) -> Result<()> {
 
 /// Names no constraint for all of them.
 pub async fn set_constraints(
-    caller: &Caller,
+    caller: &StatementContext,
     command: &Command,
     names: &[String],
     are_deferred: bool,
@@ -153,7 +153,7 @@ pub async fn set_constraints(
 }
 
 /// Runs the checks that are due. `all`: also those that are still deferred.
-async fn settle(caller: &Caller, command: &Command, all: bool) -> Result<()> {
+async fn settle(caller: &StatementContext, command: &Command, all: bool) -> Result<()> {
     let (deferred, catalog) = (&command.open.deferred, command.open.catalog());
     let count = deferred.entries.borrow().len();
     for at in 0..count {
@@ -183,7 +183,7 @@ async fn settle(caller: &Caller, command: &Command, all: bool) -> Result<()> {
 
 /// Fails with 23503 if a row refers to one of the keys and no row has it.
 async fn run(
-    caller: &Caller,
+    caller: &StatementContext,
     command: &Command,
     of: &Arc<Collection>,
     reference: &Reference,
@@ -228,7 +228,7 @@ fn values_of(
 
 /// Those of some keys that rows refer to now.
 async fn still(
-    caller: &Caller,
+    caller: &StatementContext,
     command: &Command,
     of: &Arc<Collection>,
     reference: &Reference,
@@ -271,7 +271,7 @@ async fn still(
     Ok(found)
 }
 
-impl Open {
+impl Transaction {
     /// See [`Deferred::check_settled`].
     pub fn check_settled(&self, id: CollectionId) -> Result<()> {
         match self.catalog().collection_by_id(id) {

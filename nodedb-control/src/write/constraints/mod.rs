@@ -38,7 +38,7 @@ use super::row_locks::lock_rows;
 use super::{Done, Drained, RunAs, Target, check_size, done_of, drain, existing, write_bytes};
 use crate::catalog::{Snapshot, audit, store};
 use crate::execute::read;
-use crate::session::Caller;
+use crate::session::StatementContext;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
 use crate::transaction::two_phase::cut;
@@ -72,7 +72,11 @@ enum Check {
 }
 
 /// Runs a write on whose rows other keys depend.
-pub(super) async fn write(caller: &Caller, command: &Command, plan: WritePlan) -> Result<Done> {
+pub(super) async fn write(
+    caller: &StatementContext,
+    command: &Command,
+    plan: WritePlan,
+) -> Result<Done> {
     let (done, step) = rows(caller, command, plan).await?;
     settle(caller, command, [step].into()).await?;
     Ok(done)
@@ -80,7 +84,7 @@ pub(super) async fn write(caller: &Caller, command: &Command, plan: WritePlan) -
 
 /// Writes the rows alone.
 pub(super) async fn rows(
-    caller: &Caller,
+    caller: &StatementContext,
     command: &Command,
     plan: WritePlan,
 ) -> Result<(Done, Step)> {
@@ -124,7 +128,7 @@ pub(super) async fn rows(
 /// Locks the rows that an upsert has left unchanged. If one has a newer version, the statement runs again and tests
 /// its condition on that version.
 async fn lock_unchanged(
-    caller: &Caller,
+    caller: &StatementContext,
     command: &Command,
     target: &Target,
     rows: Vec<LockRow>,
@@ -147,7 +151,7 @@ async fn lock_unchanged(
 
 /// Decides on writes by key from the rows that are there.
 async fn decided(
-    caller: &Caller,
+    caller: &StatementContext,
     target: &Target,
     watched: &[usize],
     arbiters: Option<Arbiters>,
@@ -180,14 +184,14 @@ async fn decided(
     super::stage(caller, target, watched, arbiters, writes, existing).await
 }
 
-fn shard_of(caller: &Caller, key: &[u8]) -> ShardId {
+fn shard_of(caller: &StatementContext, key: &[u8]) -> ShardId {
     let facts = &caller.worker.node.facts;
     key::shard_of(key, facts.key_seed, facts.shards)
 }
 
 /// The keys of the rows that have these entries in a unique index.
 async fn taken(
-    caller: &Caller,
+    caller: &StatementContext,
     statement: &Arc<nodedb_bridge::request::Statement>,
     collection: &Collection,
     index: &Index,
@@ -220,7 +224,7 @@ async fn taken(
 
 /// Brings every key that depends on a change up to date, and checks what must be.
 pub(super) async fn settle(
-    caller: &Caller,
+    caller: &StatementContext,
     command: &Command,
     mut steps: VecDeque<Step>,
 ) -> Result<()> {
@@ -283,7 +287,11 @@ pub(super) async fn settle(
 type Referred = (Arc<Collection>, Reference, Vec<Gone>);
 
 /// The foreign keys that a step concerns. Nobody changes their collections from now on.
-async fn referring(caller: &Caller, command: &Command, step: &Step) -> Result<Vec<Referred>> {
+async fn referring(
+    caller: &StatementContext,
+    command: &Command,
+    step: &Step,
+) -> Result<Vec<Referred>> {
     loop {
         let catalog = command.open.catalog();
         let mut all = Vec::new();
@@ -303,7 +311,12 @@ async fn referring(caller: &Caller, command: &Command, step: &Step) -> Result<Ve
 
 /// Writes the entries of a unique index: those that go before those that come, so that rows can
 /// exchange their values.
-async fn enter(caller: &Caller, command: &Command, step: &Step, index: &Index) -> Result<()> {
+async fn enter(
+    caller: &StatementContext,
+    command: &Command,
+    step: &Step,
+    index: &Index,
+) -> Result<()> {
     let Some(entries) = index.entries(&step.collection) else {
         return Ok(());
     };
@@ -359,7 +372,7 @@ async fn enter(caller: &Caller, command: &Command, step: &Step, index: &Index) -
 
 /// Writes rows of a hidden collection by their keys.
 pub(crate) async fn put(
-    caller: &Caller,
+    caller: &StatementContext,
     command: &Command,
     collection: CollectionId,
     writes: Vec<RowWrite>,
@@ -553,7 +566,7 @@ impl Referring<'_> {
 
 /// Changes or deletes the rows that refer to keys which have gone; gives what that has changed.
 async fn follow(
-    caller: &Caller,
+    caller: &StatementContext,
     command: &Command,
     of: &Arc<Collection>,
     reference: &Reference,
@@ -612,14 +625,14 @@ async fn follow(
 }
 
 /// The next statement of the transaction, which reads what is committed by now.
-fn newest(caller: &Caller, command: &Command) -> (Caller, Command) {
+fn newest(caller: &StatementContext, command: &Command) -> (StatementContext, Command) {
     let command = command.again().at_newest();
     let mut caller = caller.clone();
     caller.command = Some(command.clone());
     (caller, command)
 }
 
-async fn check(caller: &Caller, command: &Command, check: Check) -> Result<()> {
+async fn check(caller: &StatementContext, command: &Command, check: Check) -> Result<()> {
     match check {
         Check::Present {
             of,
@@ -637,7 +650,7 @@ async fn check(caller: &Caller, command: &Command, check: Check) -> Result<()> {
 
 /// Locks the rows that a foreign key refers to; 23503 when one of them is not there.
 async fn present(
-    caller: &Caller,
+    caller: &StatementContext,
     command: &Command,
     of: &Arc<Collection>,
     reference: &Reference,
@@ -732,7 +745,7 @@ pub(crate) fn not_present(
 
 /// 23503 when a row refers to one of the keys.
 async fn unused(
-    caller: &Caller,
+    caller: &StatementContext,
     command: &Command,
     to: &Collection,
     of: &Collection,

@@ -12,7 +12,7 @@ use nodedb_types::{Collection, CollectionId, DataType, Failure, Index, Result, V
 
 use super::{Check, check, not_present, referred, target};
 use crate::catalog::Snapshot;
-use crate::session::Caller;
+use crate::session::StatementContext;
 use crate::transaction::Command;
 
 /// Keys that are remembered, so that each is looked for once. When there are more it begins again.
@@ -141,7 +141,7 @@ impl NewRows {
     }
 
     /// Locks what was noted, unless its foreign key is deferred; 23503 when it is not there.
-    pub async fn settle(&mut self, caller: &Caller, command: &Command) -> Result<()> {
+    pub async fn settle(&mut self, caller: &StatementContext, command: &Command) -> Result<()> {
         for referring in &mut self.references {
             if referring.new.is_empty() {
                 continue;

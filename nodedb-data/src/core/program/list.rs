@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use nodedb_bridge::key_operation::{LISTED_MAX, ListedRow, ProgramRow};
+use nodedb_bridge::key_operation::{KeyRow, LISTED_MAX, ListedRow};
 use nodedb_types::{CommitTs, Failure, Result, Surrogate};
 
 use super::rows::{judged, written_now};
@@ -23,7 +23,7 @@ pub async fn listed(
     now_us: i64,
 ) -> Result<Arc<[ListedRow]>> {
     let applied = table.paged(|table| list(table, prefix)).await?;
-    let mut rows: BTreeMap<Arc<[u8]>, ProgramRow> = applied.into_iter().collect();
+    let mut rows: BTreeMap<Arc<[u8]>, KeyRow> = applied.into_iter().collect();
     for (key, row) in own.into_iter().filter(|(key, _)| key.starts_with(prefix)) {
         match row {
             Some(row) => rows.insert(key, written_now(row)),
@@ -59,7 +59,7 @@ fn list(table: &Table, prefix: &[u8]) -> Result<Vec<ListedRow>, Missing> {
             break;
         }
         let row = Surrogate::new(surrogate).map(|id| {
-            table.latest(id, |version| ProgramRow {
+            table.latest(id, |version| KeyRow {
                 row: version.row.into(),
                 version: version.commit_ts,
                 is_expired: false,
@@ -77,7 +77,7 @@ pub async fn listed_at(
     table: &Table,
     prefix: &[u8],
     snapshot: CommitTs,
-) -> Result<BTreeMap<Arc<[u8]>, ProgramRow>> {
+) -> Result<BTreeMap<Arc<[u8]>, KeyRow>> {
     let mut entries = Vec::new();
     table
         .paged(|table| {
@@ -106,7 +106,7 @@ pub async fn listed_at(
     for id in ids.into_iter().filter_map(Surrogate::new) {
         let seen = table.visible(id, snapshot, |version| {
             version.key.starts_with(prefix).then(|| {
-                let row = ProgramRow {
+                let row = KeyRow {
                     row: version.row.into(),
                     version: version.commit_ts,
                     is_expired: false,

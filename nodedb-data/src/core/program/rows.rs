@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
-use nodedb_bridge::key_operation::{ListedRow, PlacedProgram, ProgramRow, ProgramRows, Run, Stop};
+use nodedb_bridge::key_operation::{KeyRow, KeyRows, ListedRow, PlacedOperation, Run, Stop};
 use nodedb_types::{CollectionId, CommitTs, Failure, Result, ShardId};
 use smallvec::SmallVec;
 
@@ -48,13 +48,13 @@ pub trait Source {
     async fn write(&mut self, handle: Self::Handle, row: Option<Arc<[u8]>>) -> Result<()>;
 }
 
-pub type Read<S> = (<S as Source>::Handle, Option<ProgramRow>);
+pub type Read<S> = (<S as Source>::Handle, Option<KeyRow>);
 
 /// A row that was read for the program.
 struct Known<H> {
     place: Place,
     handle: H,
-    row: Option<ProgramRow>,
+    row: Option<KeyRow>,
     /// Set when the present run of the program has written it.
     written: Option<Option<Arc<[u8]>>>,
 }
@@ -101,7 +101,7 @@ pub async fn run_all(state: &State, run: &Run, source: &mut impl Source) -> Resu
     Ok(answers)
 }
 
-fn prefetch_first_rows(state: &State, run: &Run, programs: &[PlacedProgram]) {
+fn prefetch_first_rows(state: &State, run: &Run, programs: &[PlacedOperation]) {
     let mut rows: SmallVec<[_; PREFETCHED_MAX]> = SmallVec::new();
     for placed in programs {
         if let Some((key, collection)) = placed.program.first_key().zip(run.collections.first())
@@ -115,7 +115,7 @@ fn prefetch_first_rows(state: &State, run: &Run, programs: &[PlacedProgram]) {
 }
 
 impl<S: Source> Seen<'_, S> {
-    async fn run(&mut self, placed: &PlacedProgram) -> Result<Box<[u8]>> {
+    async fn run(&mut self, placed: &PlacedOperation) -> Result<Box<[u8]>> {
         self.shard = placed.shard;
         let answer = loop {
             let stop = match placed.program.run(self) {
@@ -208,7 +208,7 @@ impl<S: Source> Seen<'_, S> {
     }
 }
 
-impl<S: Source> ProgramRows for Seen<'_, S> {
+impl<S: Source> KeyRows for Seen<'_, S> {
     fn now_us(&self) -> i64 {
         self.now_us
     }
@@ -223,7 +223,7 @@ impl<S: Source> ProgramRows for Seen<'_, S> {
         }
     }
 
-    fn get(&mut self, table: usize, key: &[u8]) -> Result<Option<ProgramRow>, Stop> {
+    fn get(&mut self, table: usize, key: &[u8]) -> Result<Option<KeyRow>, Stop> {
         let position = self.find(table, key)?.ok_or(Stop::Unread)?;
         let known = &self.rows[position];
         Ok(match &known.written {
@@ -251,16 +251,16 @@ impl<S: Source> ProgramRows for Seen<'_, S> {
 }
 
 /// A row that the request has written itself.
-pub fn written_now(row: Arc<[u8]>) -> ProgramRow {
-    ProgramRow {
+pub fn written_now(row: Arc<[u8]>) -> KeyRow {
+    KeyRow {
         row,
         version: CommitTs::default(),
         is_expired: false,
     }
 }
 
-pub fn committed(newest: &Newest) -> ProgramRow {
-    ProgramRow {
+pub fn committed(newest: &Newest) -> KeyRow {
+    KeyRow {
         row: newest.row.clone(),
         version: newest.version,
         is_expired: false,
@@ -268,7 +268,7 @@ pub fn committed(newest: &Newest) -> ProgramRow {
 }
 
 /// The row, with whether it has expired.
-pub fn judged(table: &Table, row: Option<ProgramRow>, now_us: i64) -> Result<Option<ProgramRow>> {
+pub fn judged(table: &Table, row: Option<KeyRow>, now_us: i64) -> Result<Option<KeyRow>> {
     let Some(mut row) = row else {
         return Ok(None);
     };

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
-use nodedb_bridge::key_operation::{ListedRow, ProgramRow, Run};
+use nodedb_bridge::key_operation::{KeyRow, ListedRow, Run};
 use nodedb_bridge::request::Statement;
 use nodedb_types::{Failure, Result};
 
@@ -33,7 +33,7 @@ enum Obstacle {
 }
 
 impl Snapshot<'_> {
-    fn row(&self, table: &Table, key: &[u8]) -> Result<Option<ProgramRow>, Obstacle> {
+    fn row(&self, table: &Table, key: &[u8]) -> Result<Option<KeyRow>, Obstacle> {
         let snapshot = self.statement.snapshot;
         match table.claims.borrow().pending(key, snapshot) {
             Pending::Nothing if !table.was_deleted(key) => {}
@@ -47,7 +47,7 @@ impl Snapshot<'_> {
             return Ok(None);
         };
         let mut from = Location::NONE;
-        let row = table.visible_from(id, snapshot, &mut from, |version| ProgramRow {
+        let row = table.visible_from(id, snapshot, &mut from, |version| KeyRow {
             row: version.row.into(),
             version: version.commit_ts,
             is_expired: false,
@@ -78,7 +78,7 @@ impl Source for Snapshot<'_> {
         state.settle_key(table, key, statement, self.reply).await?;
         let mut found = None;
         let find = state.find(table, key, statement, |row| {
-            found = Some(ProgramRow {
+            found = Some(KeyRow {
                 row: row.row.into(),
                 version: row.version,
                 is_expired: false,

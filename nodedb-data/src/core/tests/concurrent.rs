@@ -11,8 +11,8 @@ use std::task::{Context, Poll, Waker};
 use nodedb_bridge::expression::{Rewrite, RowRewrite};
 use nodedb_bridge::op::{EngineOp, ordered};
 use nodedb_bridge::plan::{
-    Conclude, Decide, Expected, Get, GetRow, Outcome, Output, OutputColumn, Prepare, RowAction,
-    RowWrite, SchemaStep, SetExpr, Source, StageRows, StagedRow, WriteBatch,
+    CommitDecision, Expected, Finish, Get, GetRow, Outcome, Output, OutputColumn, Prepare,
+    RowAction, RowWrite, SchemaStep, SetExpr, Source, StageRows, StagedRow, WriteBatch,
 };
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::Op;
@@ -198,7 +198,7 @@ async fn try_move(node: &Shared, from: i64, to: i64, sum: i32) -> bool {
     if outcome.is_none() {
         let commit_ts = node.borrow().shared.clock.next();
         let core = node.borrow().core_of(participants[0]);
-        let decide = Op::Decide(Decide {
+        let decide = Op::CommitDecision(CommitDecision {
             txn,
             commit_ts,
             participants: participants.clone(),
@@ -209,7 +209,7 @@ async fn try_move(node: &Shared, from: i64, to: i64, sum: i32) -> bool {
     }
     let outcome = outcome.expect("it ends one way or the other");
     for &core in &cores {
-        let conclude = Op::Conclude(Conclude { txn, outcome });
+        let conclude = Op::Finish(Finish { txn, outcome });
         call(node, core, at, conclude).await.result.unwrap();
     }
     matches!(outcome, Outcome::Committed(_))

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nodedb_bridge::expression::{Rewrite, RowRewrite};
-use nodedb_bridge::plan::{Conclude, Expected, OnConflict, Outcome, Prepare, RowAction, RowWrite};
+use nodedb_bridge::plan::{Expected, Finish, OnConflict, Outcome, Prepare, RowAction, RowWrite};
 use nodedb_bridge::request::Op;
 use nodedb_types::{CoreId, Result, SqlState};
 
@@ -158,7 +158,7 @@ fn nobody_builds_on_an_outcome_that_has_to_be_logged_again() {
         node.prepare(&staged).unwrap().unwrap();
         let ts = node.decide(&staged).unwrap();
         fill_up(&machine);
-        let conclude = Op::Conclude(Conclude {
+        let conclude = Op::Finish(Finish {
             txn: staged.txn,
             outcome: Outcome::Committed(ts),
         });

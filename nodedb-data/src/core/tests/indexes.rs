@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 
 use nodedb_bridge::event::{Emitted, EventOp};
-use nodedb_bridge::plan::{Conclude, OnConflict, Outcome, SchemaStep};
+use nodedb_bridge::plan::{Finish, OnConflict, Outcome, SchemaStep};
 use nodedb_bridge::request::Op;
 use nodedb_types::{CommitTs, CoreId, IndexId, SqlState};
 
@@ -85,7 +85,7 @@ fn a_build_finds_rows_that_come_late_with_lower_surrogates() {
             .unwrap()
             .unwrap();
         let ts = node.decide(&staged).unwrap();
-        let conclude = Op::Conclude(Conclude {
+        let conclude = Op::Finish(Finish {
             txn: staged.txn,
             outcome: Outcome::Committed(ts),
         });

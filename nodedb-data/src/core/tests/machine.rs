@@ -10,9 +10,9 @@ use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::clock::{Clock, SnapshotSlot, Snapshots, TimeSource};
 use nodedb_bridge::op::{EngineOp, ordered};
 use nodedb_bridge::plan::{
-    Conclude, Decide, Expected, Get, GetRow, OnConflict, Order, Outcome, Output, OutputColumn,
-    Prepare, RowAction, RowWrite, SchemaStep, SetExpr, SetQuery, Source, StageRows, StagedRow,
-    WriteBatch,
+    CommitDecision, Expected, Finish, Get, GetRow, OnConflict, Order, Outcome, Output,
+    OutputColumn, Prepare, RowAction, RowWrite, SchemaStep, SetExpr, SetQuery, Source, StageRows,
+    StagedRow, WriteBatch,
 };
 use nodedb_bridge::reply::{Frame, ReplyReader, open};
 use nodedb_bridge::request::{Op, Request, Statement};
@@ -263,7 +263,7 @@ impl Node {
             trace: TraceId(1),
             deadline_ns: Some(self.time.monotonic_ns() + 5_000_000_000),
             snapshot,
-            pins: [].into(),
+            schema_versions: [].into(),
             account: Arc::new(MemoryAccount::new(64 << 20)),
             within: None,
         })
@@ -495,20 +495,20 @@ impl Node {
     pub fn decide(&mut self, staged: &Staged) -> Option<CommitTs> {
         let commit_ts = self.shared.clock.next();
         let core = self.core_of(staged.participants[0]);
-        let decide = Decide {
+        let decide = CommitDecision {
             txn: staged.txn,
             commit_ts,
             participants: staged.participants.clone(),
             pieces: [].into(),
         };
-        self.call(core, Op::Decide(decide))?.result.unwrap();
+        self.call(core, Op::CommitDecision(decide))?.result.unwrap();
         Some(commit_ts)
     }
 
     pub fn conclude(&mut self, staged: &Staged, outcome: Outcome) -> Option<()> {
         for &core in &staged.cores {
             let txn = staged.txn;
-            let conclude = Op::Conclude(Conclude { txn, outcome });
+            let conclude = Op::Finish(Finish { txn, outcome });
             self.call(core, conclude)?.result.unwrap();
         }
         Some(())

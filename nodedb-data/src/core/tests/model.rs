@@ -46,7 +46,7 @@ struct Reader {
     index: Option<IndexId>,
 }
 
-struct Program {
+struct KeyOperation {
     rng: Rng,
     model: Model,
     /// The oldest first.
@@ -55,7 +55,7 @@ struct Program {
     next_index: u32,
 }
 
-impl Program {
+impl KeyOperation {
     fn cell(&mut self) -> Cells {
         let n = (!self.rng.chance(1, 5)).then(|| self.rng.below(20) as i32);
         // Now and then a long one, so that segments of rows fill up and are cleaned.
@@ -230,7 +230,7 @@ fn history(seed: u64) {
         machine.engine = Engine::Columnar;
         machine.has_hidden_keys = seed / 4 % 2 == 1;
     }
-    let mut program = Program {
+    let mut program = KeyOperation {
         rng: Rng::new(seed ^ 0xabcd),
         model: Model::new(),
         readers: VecDeque::new(),

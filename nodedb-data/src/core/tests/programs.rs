@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nodedb_bridge::key_operation::{PlacedProgram, Program, ProgramRows, Run, Stop};
+use nodedb_bridge::key_operation::{KeyOperation, KeyRows, PlacedOperation, Run, Stop};
 use nodedb_bridge::plan::Outcome;
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::Op;
@@ -15,8 +15,8 @@ use crate::io::sim::TearVariant;
 #[derive(Debug)]
 struct Swap(Box<[u8]>, Option<Vec<u8>>);
 
-impl Program for Swap {
-    fn run(&self, rows: &mut dyn ProgramRows) -> Result<Box<[u8]>, Stop> {
+impl KeyOperation for Swap {
+    fn run(&self, rows: &mut dyn KeyRows) -> Result<Box<[u8]>, Stop> {
         let Swap(key, new) = self;
         let old = rows.get(0, key)?;
         if new.is_some() {
@@ -31,7 +31,7 @@ fn send(node: &mut Node, ids: impl IntoIterator<Item = i64>, text: Option<&str>)
     let placed = |id| {
         let (shard, key) = node.place(id);
         let program = Arc::new(Swap(key, text.map(|text| encode(id, None, text))));
-        PlacedProgram { shard, program }
+        PlacedOperation { shard, program }
     };
     let run = Run {
         collections: [COLLECTION].into(),

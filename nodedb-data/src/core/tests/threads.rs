@@ -96,7 +96,7 @@ impl Server {
             trace: TraceId(1),
             deadline_ns: None,
             snapshot: self.clock.now(),
-            pins: [].into(),
+            schema_versions: [].into(),
             account: Arc::new(MemoryAccount::new(1 << 20)),
             within: None,
         });

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use nodedb_bridge::event::EventOp;
-use nodedb_bridge::plan::{Conclude, Outcome};
+use nodedb_bridge::plan::{Finish, Outcome};
 use nodedb_types::{Result, SqlState};
 
 use super::{Stage, Transaction};
@@ -15,8 +15,8 @@ use crate::shard::claim::{Claimed, Phase};
 const RETRY_NS: u64 = 50_000_000;
 
 impl State {
-    /// Answers `Op::Conclude`. Nothing is done for a transaction that this core does not know.
-    pub async fn conclude(&self, conclude: Conclude) -> Result<()> {
+    /// Answers `Op::Finish`. Nothing is done for a transaction that this core does not know.
+    pub async fn conclude(&self, conclude: Finish) -> Result<()> {
         let transaction = loop {
             let changed = self.changed.wait();
             let found = self.transactions.borrow().get(&conclude.txn).cloned();

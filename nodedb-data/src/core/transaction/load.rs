@@ -20,8 +20,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use nodedb_bridge::plan::{
-    CommandNumber, LoadRow, LoadRows, OnConflict, Outcome, RowAction, RowList, RowWrite, Within,
-    at_line,
+    CommandNumber, LoadRow, LoadRows, OnConflict, Outcome, RowAction, RowList, RowWrite,
+    TransactionRef, at_line,
 };
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_types::{ActorId, CollectionId, Failure, IndexId, Result, ShardId, SqlState, TxnId};
@@ -597,7 +597,7 @@ impl State {
         transaction: &Rc<Transaction>,
         parts: &[Part],
         command: CommandNumber,
-        within: &Within,
+        within: &TransactionRef,
     ) {
         for part in parts {
             let own = transaction.enter_table(&part.table);

@@ -17,7 +17,7 @@ use arrow::datatypes::{Int32Type, Int64Type};
 use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::expression::{BatchExpression, Input};
 use nodedb_bridge::plan::{
-    Direction, LeafReport, Order, Output, OutputColumn, SetExpr, SetQuery, Source,
+    Direction, Order, Output, OutputColumn, ScanReport, SetExpr, SetQuery, Source,
 };
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
@@ -89,7 +89,7 @@ struct Session {
     statement: Arc<Statement>,
 }
 
-type Answer = Result<Option<Box<LeafReport>>>;
+type Answer = Result<Option<Box<ScanReport>>>;
 
 impl Session {
     fn new(snapshot: CommitTs, memory: usize) -> Session {
@@ -105,7 +105,7 @@ impl Session {
                 trace: TraceId(1),
                 deadline_ns: Some(1_000_000_000),
                 snapshot,
-                pins: [].into(),
+                schema_versions: [].into(),
                 account: Arc::new(MemoryAccount::new(memory)),
                 within: None,
             }),

@@ -118,7 +118,7 @@ pub struct Portal {
 }
 
 /// What is left to do of a message.
-pub enum Left {
+pub enum NextStep {
     Nothing,
     /// To [`execute`] this portal, then [`Extended::ran`]. `ends`: it waited for this Sync, so the
     /// session is ready afterwards.
@@ -232,35 +232,35 @@ impl Extended {
         message: Message,
         socket: &mut Socket,
         session: &mut Session,
-    ) -> Left {
+    ) -> NextStep {
         if matches!(message, Message::Sync) {
             return match &self.deferred[..] {
                 // A message's own transaction is to be committed.
-                _ if session.is_in_implicit() => Left::Message(message),
+                _ if session.is_in_implicit() => NextStep::Message(message),
                 [] => {
                     self.end(socket, session);
-                    Left::Nothing
+                    NextStep::Nothing
                 }
                 // One write, as is common, with nothing behind it.
                 [Deferred::Execute { portal, rows_max }] => {
                     let (portal, rows_max) = (portal.clone(), *rows_max);
                     self.deferred.clear();
-                    Left::Run {
+                    NextStep::Run {
                         portal,
                         rows_max,
                         ends: true,
                     }
                 }
-                _ => Left::Message(message),
+                _ => NextStep::Message(message),
             };
         }
         if self.failed.get() {
-            return Left::Nothing;
+            return NextStep::Nothing;
         }
         self.answered(message, socket, session)
             .unwrap_or_else(|failure| {
                 self.fail(&mut socket.out, &failure, session);
-                Left::Nothing
+                NextStep::Nothing
             })
     }
 
@@ -381,21 +381,23 @@ impl Extended {
         message: Message,
         socket: &mut Socket,
         session: &Session,
-    ) -> Result<Left, Failure> {
+    ) -> Result<NextStep, Failure> {
         match message {
             Message::Bind(bind) => {
                 let Some(statement) = self.whole(&bind.statement)? else {
-                    return Ok(Left::Message(Message::Bind(bind)));
+                    return Ok(NextStep::Message(Message::Bind(bind)));
                 };
                 let decoder = self.decoder(&bind, &statement, session)?;
                 let Some(parameters) = budget::attempt(|| decoder.decode(&bind)) else {
-                    return Ok(Left::Message(Message::Bind(bind)));
+                    return Ok(NextStep::Message(Message::Bind(bind)));
                 };
                 self.bind(bind, statement, parameters?, socket, session)?;
             }
             Message::Describe(Target::Statement(name)) => {
                 let Some(statement) = self.whole(&name)? else {
-                    return Ok(Left::Message(Message::Describe(Target::Statement(name))));
+                    return Ok(NextStep::Message(Message::Describe(Target::Statement(
+                        name,
+                    ))));
                 };
                 self.describe(&name, &statement, socket);
             }
@@ -405,7 +407,7 @@ impl Extended {
                     && let Ok(columns) = session.cursor_columns(&name)
                 {
                     self.answer(socket, |out| describe(out, Some(&columns), &[]));
-                    return Ok(Left::Nothing);
+                    return Ok(NextStep::Nothing);
                 }
                 let portal = self.portal(&name)?.clone();
                 let columns = columns(&portal.statement);
@@ -422,22 +424,22 @@ impl Extended {
             Message::Execute { portal, rows_max } => {
                 let found = self.portal(&portal)?.clone();
                 if !self.runs_now(&found, session) {
-                    return Ok(Left::Message(Message::Execute { portal, rows_max }));
+                    return Ok(NextStep::Message(Message::Execute { portal, rows_max }));
                 }
                 if let Some(statement) = &found.statement
                     && found.is_waiting()
                 {
                     self.forget(&statement.parsed.statement, session)?;
                 }
-                return Ok(Left::Run {
+                return Ok(NextStep::Run {
                     portal: found,
                     rows_max,
                     ends: false,
                 });
             }
-            other => return Ok(Left::Message(other)),
+            other => return Ok(NextStep::Message(other)),
         }
-        Ok(Left::Nothing)
+        Ok(NextStep::Nothing)
     }
 
     /// Whether a schema change waits for its Sync.

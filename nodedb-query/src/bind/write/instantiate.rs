@@ -31,7 +31,7 @@ impl WriteTemplate {
                 arbiters = others;
                 let mut writes = Vec::with_capacity(rows.len());
                 for row in rows {
-                    schedule::breathe();
+                    schedule::yield_point();
                     if row.iter().any(Expr::has_effects) {
                         // A constant that does not fit fails before a default takes a number.
                         let casts = row.iter().filter(|e| matches!(e, Expr::Cast { .. }));

@@ -32,7 +32,7 @@ enum Predicate {
     /// NULL in the first column, as the set of these rows says.
     IsNull,
     /// Entries in these places of the order.
-    Within(Ranges),
+    TransactionRef(Ranges),
 }
 
 /// Places of the order.
@@ -175,12 +175,12 @@ impl SeveralSource {
         };
         let predicate = match op {
             Op::IsNull => Predicate::IsNull,
-            Op::Leading(ops) => Predicate::Within(leading(&index.columns, ops)?),
-            op => Predicate::Within(ranges_of(&index.columns[0], op, &[])?),
+            Op::Leading(ops) => Predicate::TransactionRef(leading(&index.columns, ops)?),
+            op => Predicate::TransactionRef(ranges_of(&index.columns[0], op, &[])?),
         };
         let rows = match &predicate {
             Predicate::IsNull => index.content.nulls.len(),
-            Predicate::Within(ranges) => {
+            Predicate::TransactionRef(ranges) => {
                 let values = &index.content.values;
                 let sample = (0..SAMPLE).map_while(|at| ranges.low(at).zip(ranges.high(at)));
                 let found = sample.map(|(low, high)| values.estimate((low, 0), (&high, 0)));
@@ -198,7 +198,7 @@ impl SeveralSource {
 
     /// Rows of the index for which it is true; `None` for a list that is long or whose leaves are not in memory.
     pub(super) fn count(&self, index: &Several) -> Step<Option<u64>> {
-        let Predicate::Within(ranges) = &self.predicate else {
+        let Predicate::TransactionRef(ranges) = &self.predicate else {
             return Ok(Some(index.content.nulls.len()));
         };
         if ranges.len() > SAMPLE {
@@ -214,12 +214,12 @@ impl SeveralSource {
 
     pub(super) fn estimate(&self) -> Estimate {
         let setup = match &self.predicate {
-            Predicate::Within(ranges) if !self.gathered.is_done() => {
+            Predicate::TransactionRef(ranges) if !self.gathered.is_done() => {
                 let left = self.rows.saturating_sub(self.gathered.met).max(1);
                 let lookups = (ranges.len() - self.gathered.ranges) as u64;
                 left * u64::from(INDEX_STEP) + lookups * u64::from(LOOKUP)
             }
-            Predicate::Within(_) | Predicate::IsNull => 0,
+            Predicate::TransactionRef(_) | Predicate::IsNull => 0,
         };
         Estimate {
             rows: self.rows,
@@ -250,7 +250,7 @@ impl SeveralSource {
         budget: &Budget,
     ) -> Step<&'a RowSet> {
         let gathered = &mut self.gathered;
-        let Predicate::Within(ranges) = &self.predicate else {
+        let Predicate::TransactionRef(ranges) = &self.predicate else {
             return Ok(&index.content.nulls);
         };
         while let Some((low, high)) = ranges
@@ -272,13 +272,13 @@ impl SeveralSource {
         let is_null = begins_with_null(entry);
         match &self.predicate {
             Predicate::IsNull => Some(is_null),
-            Predicate::Within(_) if is_null && self.has_unknown => None,
-            Predicate::Within(ranges) => Some(ranges.holds(entry)),
+            Predicate::TransactionRef(_) if is_null && self.has_unknown => None,
+            Predicate::TransactionRef(ranges) => Some(ranges.holds(entry)),
         }
     }
 
     pub(super) fn walk_from(&self, direction: Direction) -> Option<Place> {
-        let Predicate::Within(ranges) = &self.predicate else {
+        let Predicate::TransactionRef(ranges) = &self.predicate else {
             return None;
         };
         // A walk goes on behind the place that it is given.
@@ -289,7 +289,7 @@ impl SeveralSource {
     }
 
     pub(super) fn is_over(&self, entry: &[u8], direction: Direction) -> bool {
-        let Predicate::Within(ranges) = &self.predicate else {
+        let Predicate::TransactionRef(ranges) = &self.predicate else {
             return false;
         };
         match direction {

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use nodedb_bridge::op::place::Rank;
+use nodedb_bridge::op::spatial::Rank;
 use nodedb_types::geo::{Geometry, geography, planar};
 use proptest::prelude::*;
 

@@ -19,7 +19,7 @@ use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::rc::Rc;
 
-use nodedb_bridge::op::place::Rank;
+use nodedb_bridge::op::spatial::Rank;
 use nodedb_types::geo::least::{Origin, between_boxes};
 use nodedb_types::geo::{Geometry, Kind, bbox, geography, planar};
 use nodedb_types::{Failure, Result, Value};

@@ -5,7 +5,7 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 
-use nodedb_bridge::op::place::Op;
+use nodedb_bridge::op::spatial::Op;
 use nodedb_types::geo::geography::{self, Circle, Prepared};
 use nodedb_types::geo::{Geometry, SRID_WGS84, bbox, planar};
 use nodedb_types::{Failure, Result, Value};
@@ -40,7 +40,7 @@ enum Relation {
     DWithin(f64),
     Intersects,
     /// The row's place lies within the shape.
-    Within,
+    TransactionRef,
     /// The row's place contains the shape.
     Contains,
 }
@@ -67,7 +67,7 @@ impl Predicate {
         let (relation, shape) = match op {
             Op::DWithin { shape, distance } => (Relation::DWithin(*distance), shape),
             Op::Intersects { shape } => (Relation::Intersects, shape),
-            Op::Within { shape } => (Relation::Within, shape),
+            Op::Within { shape } => (Relation::TransactionRef, shape),
             Op::Contains { shape } => (Relation::Contains, shape),
         };
         let ewkb = match (shape, is_geodetic) {
@@ -139,7 +139,7 @@ impl Predicate {
     pub(super) fn prepared(&self) -> Option<Prepared<'_>> {
         match self.relation {
             Relation::DWithin(_) => self.circle.as_ref()?.prepared(),
-            Relation::Intersects | Relation::Within | Relation::Contains => None,
+            Relation::Intersects | Relation::TransactionRef | Relation::Contains => None,
         }
     }
 
@@ -209,10 +209,10 @@ impl Predicate {
         match (self.is_geodetic, self.relation) {
             (true, Relation::DWithin(radius)) => geography::dwithin(place, &self.shape, radius),
             (true, Relation::Intersects) => geography::intersects(place, &self.shape),
-            (true, Relation::Within | Relation::Contains) => Err(no_topology()),
+            (true, Relation::TransactionRef | Relation::Contains) => Err(no_topology()),
             (false, Relation::DWithin(radius)) => planar::dwithin(place, &self.shape, radius),
             (false, Relation::Intersects) => planar::intersects(place, &self.shape),
-            (false, Relation::Within) => planar::within(place, &self.shape),
+            (false, Relation::TransactionRef) => planar::within(place, &self.shape),
             (false, Relation::Contains) => planar::contains(place, &self.shape),
         }
     }
@@ -228,7 +228,7 @@ fn circle(relation: &Relation, shape: &Geometry) -> Result<Option<Circle>> {
     let radius_m = match relation {
         Relation::DWithin(radius_m) => *radius_m,
         Relation::Intersects => TOUCHING_M,
-        Relation::Within | Relation::Contains => return Err(no_topology()),
+        Relation::TransactionRef | Relation::Contains => return Err(no_topology()),
     };
     if shape.is_empty() {
         return Ok(None);
@@ -247,7 +247,7 @@ fn check_planar(relation: &Relation, shape: &Geometry) -> Result<()> {
     let point = Geometry::point(0.0, 0.0, shape.srid())?;
     match relation {
         Relation::DWithin(_) | Relation::Intersects => planar::intersects(&point, shape)?,
-        Relation::Within | Relation::Contains => planar::within(&point, shape)?,
+        Relation::TransactionRef | Relation::Contains => planar::within(&point, shape)?,
     };
     Ok(())
 }

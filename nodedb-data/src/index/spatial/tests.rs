@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::Waker;
 
-use nodedb_bridge::op::place::Op;
+use nodedb_bridge::op::spatial::Op;
 use nodedb_types::geo::{Geometry, geography, planar};
 use nodedb_types::{SqlState, Value, row};
 use proptest::prelude::*;

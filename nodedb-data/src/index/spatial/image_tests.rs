@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use nodedb_bridge::op::place::Op;
+use nodedb_bridge::op::spatial::Op;
 use nodedb_types::geo::Geometry;
 use proptest::prelude::*;
 

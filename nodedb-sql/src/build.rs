@@ -1,0 +1,152 @@
+//! Builds the trees of internal statements (law Q2).
+//!
+//! A template is a string literal of the server's source with `{}` for each part. Parts are names, literals, parameters,
+//! expression trees or other templates. A part is one token or one tree node whatever its content, so it is never
+//! quoted, and it cannot change the statement around it.
+//!
+//! ```
+//! use nodedb_sql::{build::Sql, sql};
+//!
+//! let columns = Sql::list(["id", "it's \"odd\""].map(Sql::name));
+//! let query = sql!("SELECT {} FROM {} WHERE id > $1", columns, Sql::name("user"));
+//! assert!(query.statement().is_ok());
+//! ```
+
+use nodedb_types::{Failure, RelationName, Result};
+use sqlparser::ast::Expr;
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use crate::parse::{self, Parsed};
+use crate::tokens::tokenize;
+
+/// Fills the `{}` of a template with parts, which are [`Sql`](crate::build::Sql) values or references to them.
+#[macro_export]
+macro_rules! sql {
+    ($template:expr $(, $part:expr)* $(,)?) => {
+        $crate::build::Sql::fill($template, &[$(&$part),*])
+    };
+}
+
+/// A part of an internal statement, or all of it.
+#[derive(Debug, Clone, Default)]
+pub struct Sql(Vec<Item>);
+
+#[derive(Debug, Clone)]
+enum Item {
+    Token(Token),
+    Tree(Box<Expr>),
+}
+
+impl Sql {
+    /// See [`sql!`]. Panics if the template is no SQL, or if it has not one `{}` for each part.
+    pub fn fill(template: &'static str, parts: &[&Sql]) -> Sql {
+        let texts: Vec<&str> = template.split("{}").collect();
+        assert_eq!(texts.len(), parts.len() + 1, "parts of {template}");
+        let mut items = Vec::new();
+        for (at, text) in texts.into_iter().enumerate() {
+            let tokens = tokenize(text).expect("a template is SQL").into_iter();
+            items.extend(tokens.map(|token| Item::Token(token.token)));
+            items.extend(parts.get(at).into_iter().flat_map(|part| part.0.clone()));
+        }
+        Sql(items)
+    }
+
+    /// The name of a column, a role or anything else without a schema. Its case is kept.
+    pub fn name(name: &str) -> Sql {
+        Sql::token(Token::make_word(name, Some('"')))
+    }
+
+    /// A relation with its schema.
+    pub fn relation(name: &RelationName) -> Sql {
+        sql!("{}.{}", Sql::name(name.schema()), Sql::name(name))
+    }
+
+    /// A string literal.
+    pub fn string(value: &str) -> Sql {
+        Sql::token(Token::SingleQuotedString(value.to_owned()))
+    }
+
+    /// An integer literal.
+    pub fn integer(value: impl TryInto<i128>) -> Sql {
+        let value = value.try_into().unwrap_or(i128::MAX);
+        let digits = Sql::token(Token::Number(value.unsigned_abs().to_string(), false));
+        match value < 0 {
+            true => sql!("(-{})", digits),
+            false => digits,
+        }
+    }
+
+    /// `$number`, from 1.
+    pub fn parameter(number: usize) -> Sql {
+        Sql::token(Token::Placeholder(format!("${number}")))
+    }
+
+    /// A type, as in a cast or a column's definition.
+    pub fn data_type(data_type: &nodedb_types::DataType) -> Sql {
+        // The names of types are the server's own words and numbers.
+        let tokens = tokenize(&data_type.name()).expect("the name of a type is SQL");
+        Sql(tokens.into_iter().map(|t| Item::Token(t.token)).collect())
+    }
+
+    /// An expression. It is one operand, as if it were in parentheses.
+    pub fn expression(expression: &Expr) -> Sql {
+        Sql(vec![Item::Tree(Box::new(expression.clone()))])
+    }
+
+    /// An expression that the catalog stores, such as a default or a check.
+    pub fn stored(definition: &str) -> Result<Sql> {
+        Ok(Sql::expression(&parse::expression(definition)?))
+    }
+
+    /// Parts with commas between them.
+    pub fn list(parts: impl IntoIterator<Item = Sql>) -> Sql {
+        Sql::join(", ", parts)
+    }
+
+    /// Parts with `separator` between them, such as `" AND "`.
+    pub fn join(separator: &'static str, parts: impl IntoIterator<Item = Sql>) -> Sql {
+        let separator = Sql::fill(separator, &[]);
+        let mut all = Sql::default();
+        for (at, part) in parts.into_iter().enumerate() {
+            if at > 0 {
+                all.push(separator.clone());
+            }
+            all.push(part);
+        }
+        all
+    }
+
+    /// Appends a part.
+    pub fn push(&mut self, part: Sql) {
+        self.0.extend(part.0);
+    }
+
+    /// The statement's tree. [`Parsed::text`] shows it to people and is its key in the plan cache.
+    pub fn statement(&self) -> Result<Parsed> {
+        let (mut tokens, mut trees, mut text) = (Vec::new(), Vec::new(), String::new());
+        for item in &self.0 {
+            let token = match item {
+                Item::Token(token) => {
+                    text.push_str(&format!("{token:?}"));
+                    token.clone()
+                }
+                Item::Tree(tree) => {
+                    text.push_str(&format!("{tree:?}"));
+                    trees.push(Expr::Nested(tree.clone()));
+                    Token::Placeholder(format!("{{{}}}", trees.len() - 1))
+                }
+            };
+            tokens.push(TokenWithSpan::wrap(token));
+        }
+        let statement = parse::built(tokens, trees);
+        let statement = statement.map_err(|failure| match failure.code() {
+            nodedb_types::SqlState::SyntaxError => Failure::internal(format!("{text}: {failure}")),
+            _ => failure,
+        })?;
+        Ok(Parsed::new(&text, statement))
+    }
+
+    fn token(token: Token) -> Sql {
+        Sql(vec![Item::Token(token)])
+    }
+}
