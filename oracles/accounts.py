@@ -7,14 +7,12 @@ import json
 import os
 import shutil
 import subprocess
-import sys
 import tempfile
 
 import psycopg
 from psycopg import pq
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../nodedb-server/tests/oracle"))
-from server import Server  # noqa: E402
+from server import Server
 
 SUPERUSER, PASSWORD = "nodedb", "correct horse"
 ERROR_FIELDS = [
