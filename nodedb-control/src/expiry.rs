@@ -27,7 +27,7 @@ use nodedb_types::{
 
 use crate::catalog::Snapshot;
 use crate::node::Worker;
-use crate::session::activity::now_us;
+use crate::node::activity::now_us;
 use crate::shutdown::Stage;
 
 /// Rows that are deleted at a time.

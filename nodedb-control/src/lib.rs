@@ -12,6 +12,7 @@ pub mod dispatch;
 pub mod execute;
 pub mod expiry;
 pub mod node;
+pub mod persist;
 pub mod random;
 pub mod runtime;
 pub mod sequence;

@@ -26,10 +26,10 @@ use tokio::sync::Semaphore;
 
 use crate::shared::Listening;
 use nodedb_control::execute::bulk;
+use nodedb_control::node::activity::{Origin, Protocol, now_us};
 use nodedb_control::node::{Node, Worker};
 use nodedb_control::random::random;
 use nodedb_control::session::Session;
-use nodedb_control::session::activity::{Origin, Protocol, now_us};
 
 /// Bytes of a message before its sender is known.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 10;

@@ -17,7 +17,7 @@ use tokio_rustls::server::TlsStream;
 
 use crate::client_certificate::common_name;
 use crate::tls::Tls;
-use nodedb_control::session::activity::{Encryption, Protocol};
+use nodedb_control::node::activity::{Encryption, Protocol};
 
 /// How long a handshake may take. A client that stops in the middle of it would hold a socket without
 /// being a session.

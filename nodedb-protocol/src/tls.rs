@@ -19,7 +19,7 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{self, ServerConfig};
 
 use crate::client_certificate::{Clients, verifier};
-use nodedb_control::session::activity::Protocol;
+use nodedb_control::node::activity::Protocol;
 
 /// Identifiers of signatures in a certificate, with the hash functions for them: ECDSA and RSA.
 const SIGNATURES: [(&[u8], &Algorithm); 6] = [

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use nodedb_control::session::activity::Logging;
+use nodedb_control::node::activity::Logging;
 use nodedb_control::session::settings::parse_duration;
 use nodedb_types::name::similar;
 use nodedb_types::{Failure, Result, SqlState, limits};

@@ -34,10 +34,11 @@ use nodedb_types::{
 
 use super::pending::Change;
 use super::system::AUDIT;
-use super::{Snapshot, store, system};
+use super::{Snapshot, system};
 use crate::dispatch::collect::{broken_off, unexpected};
 use crate::node::Worker;
-use crate::session::activity::{Activity, cut};
+use crate::node::activity::{Activity, cut};
+use crate::persist::store;
 use crate::session::{StatementContext, word};
 use crate::transaction::{self, Command, Transaction};
 use crate::{runtime, shutdown};

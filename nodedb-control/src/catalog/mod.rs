@@ -7,13 +7,10 @@
 //! collection in the place of the old one. Views are in [`view`], what an `ALTER TABLE` does to their meaning in [`readers`], schemas in [`namespace`], comments in [`comment`], roles in [`role`] and [`access_token`], privileges in [`grant`], owners in [`owner`]. [`activity`] is the one table that shows sessions, [`audit`] the log of who has changed what.
 
 pub(crate) mod access;
-pub mod activity;
 pub mod audit;
-pub mod boot;
-pub mod job;
+pub mod key_value;
 pub mod pending;
 pub mod snapshot;
-pub mod store;
 pub mod stream_history;
 pub mod system;
 

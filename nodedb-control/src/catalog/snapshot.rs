@@ -21,11 +21,11 @@ use sqlparser::ast;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use super::activity::{ActivityTable, EncryptionTable};
 use super::audit;
 use super::stream_history::History;
+use crate::node::activity_tables::{ActivityTable, EncryptionTable};
+use crate::node::registry::Registry;
 use crate::sequence::Values;
-use crate::session::registry::Registry;
 use nodedb_sql::parse;
 
 /// A sequence with its values, which are the same in every snapshot.

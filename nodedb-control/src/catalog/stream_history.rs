@@ -25,11 +25,12 @@ use nodedb_types::{
 };
 use tokio::sync::watch;
 
+use super::Snapshot;
 use super::pending::{Change, Pending};
 use super::system::{self, STREAM_HISTORY};
-use super::{Snapshot, boot, store};
 use crate::ddl::change::{DdlContext, emit_step, everywhere};
 use crate::node::{Node, Worker};
+use crate::persist::{boot, store};
 
 /// Columns of `sys.stream_history`. The key is the stream's id times 2^32 plus the entry's number.
 /// The columns after `event` are those of `sys.collections`.

@@ -386,7 +386,7 @@ pub fn read_collection(row: &[Value]) -> Result<Collection> {
         comments,
     };
     // Earlier versions kept the option when its column was changed.
-    crate::ddl::table::key_value::drop_void_ttl(&mut collection);
+    super::key_value::drop_void_ttl(&mut collection);
     Ok(collection)
 }
 

@@ -13,8 +13,8 @@ use serde_json::{Value as Json, json};
 use super::change::{DdlContext, Outcome, duplicate, missing};
 use super::role::{held, write};
 use super::stop::Stop;
+use crate::node::activity::now_us;
 use crate::random::random;
-use crate::session::activity::now_us;
 
 /// Longest time for which a token is valid: 10 years.
 const MONTHS_MAX: i32 = 120;

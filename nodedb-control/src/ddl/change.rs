@@ -28,14 +28,15 @@ use nodedb_types::{
 use super::index::computed;
 use super::index::entries::fill;
 use super::stop::Stop;
-use super::table::key_value;
 use super::{namespace, sequence, view};
 use crate::catalog::audit::By;
-use crate::catalog::job::Job;
+use crate::catalog::key_value;
 use crate::catalog::pending::Change;
-use crate::catalog::{Snapshot, boot, store, stream_history, system};
+use crate::catalog::{Snapshot, stream_history, system};
 use crate::dispatch::collect::{broken_off, unexpected};
 use crate::node::Worker;
+use crate::node::job::Job;
+use crate::persist::{boot, store};
 use crate::session::StatementContext;
 use crate::transaction::locks::table;
 use crate::transaction::{self, Command};

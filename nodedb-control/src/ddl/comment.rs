@@ -14,7 +14,8 @@ use super::change::{DdlContext, Outcome};
 use super::stop::Stop;
 use super::{locks, namespace, sequence};
 use crate::catalog::pending::Change;
-use crate::catalog::{Snapshot, store, system};
+use crate::catalog::{Snapshot, system};
+use crate::persist::store;
 use nodedb_sql::name::{fold, relation};
 use nodedb_sql::statement::comment::{Comment, Subject};
 

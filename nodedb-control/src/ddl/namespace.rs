@@ -17,7 +17,8 @@ use super::change::{DdlContext, Outcome, begin_drop, drop_table, duplicate, exis
 use super::stop::Stop;
 use super::{comment, locks, sequence, view};
 use crate::catalog::pending::Change;
-use crate::catalog::{Snapshot, access, boot, store, system};
+use crate::catalog::{Snapshot, access, system};
+use crate::persist::{boot, store};
 use crate::session::DATABASE;
 use crate::transaction::locks::table;
 

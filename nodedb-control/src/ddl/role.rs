@@ -13,8 +13,9 @@ use super::change::{DdlContext, Outcome};
 use super::stop::Stop;
 use super::{access_token, grant, locks, owner};
 use crate::catalog::pending::Change;
-use crate::catalog::{access, boot, store, system};
+use crate::catalog::{access, system};
 use crate::execute::bulk;
+use crate::persist::{boot, store};
 use crate::random::random;
 use nodedb_sql::statement::role::Options;
 

@@ -14,7 +14,8 @@ use super::change::{DdlContext, Outcome, duplicate, missing, needed};
 use super::stop::Stop;
 use super::table::readers::Readers;
 use crate::catalog::pending::Change;
-use crate::catalog::{Snapshot, boot, store, system};
+use crate::catalog::{Snapshot, system};
+use crate::persist::{boot, store};
 
 /// `query`: as the statement has it. `names`: of the first columns.
 pub async fn create(

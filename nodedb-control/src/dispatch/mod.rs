@@ -18,7 +18,6 @@
 //! what cores ask for.
 
 pub mod collect;
-pub mod upcall;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::future::poll_fn;

@@ -1,7 +1,6 @@
 //! Runs the reading part of a statement: requests to the cores, the relational executor and nested statements.
 
 pub mod bulk;
-pub mod cancel;
 pub mod nested;
 pub mod ordered;
 pub mod read;

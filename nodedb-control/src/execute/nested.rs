@@ -18,9 +18,9 @@ use sqlparser::ast;
 use super::read;
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
-use crate::sequence::calls::Calls;
 use crate::session::StatementContext;
 use crate::transaction::Command;
+use crate::transaction::sequence_calls::Calls;
 use nodedb_sql::parse;
 
 /// The rights of an internal statement.

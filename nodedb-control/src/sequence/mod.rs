@@ -11,11 +11,9 @@
 //!
 //! 1. A statement computes its values.
 //! 2. Before it writes a row, or sends one to its client, it waits until a reservation covers them
-//!    ([`calls::Calls::settled`]).
+//!    ([`sequence_calls::Calls::settled`]).
 //! 3. A reservation covers further calls too, and is renewed in the background when half of them are used.
 //! 4. A clean stop writes where each sequence stands ([`close`]), so nothing is left out then.
-
-pub mod calls;
 
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,8 +23,9 @@ use nodedb_types::sequence::{Position, Sequence};
 use nodedb_types::{Result, Value};
 
 use crate::catalog::snapshot::NodeSequence;
-use crate::catalog::{store, system};
+use crate::catalog::system;
 use crate::node::Worker;
+use crate::persist::store;
 use crate::{runtime, shutdown};
 
 /// Reservations that are used up sooner than this grow.

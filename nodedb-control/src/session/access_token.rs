@@ -19,7 +19,7 @@ use super::schema::role_name;
 use super::utility::{self, TEXT, rows, text};
 use crate::ddl::access_token;
 use crate::ddl::change::Outcome;
-use crate::execute::cancel::Deadline;
+use crate::node::cancel::Deadline;
 use nodedb_sql::statement::access_token::TokenStatement;
 
 /// The tag of the statement whose rows nobody may keep but the client.

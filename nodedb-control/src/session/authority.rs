@@ -15,11 +15,11 @@ use nodedb_types::role::Role;
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::{self, LockTableMode};
 
-use super::activity::Origin;
 use super::{DATABASE, Session};
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::node::Worker;
+use crate::node::activity::Origin;
 use nodedb_sql::parse::Statement;
 
 /// Fails with 42501 for a role that may not connect to the database.

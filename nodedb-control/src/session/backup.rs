@@ -17,7 +17,7 @@ use nodedb_types::{CommitTs, DataType, Failure, Result, SqlState, Value};
 use super::Session;
 use super::execution::{Execution, Tag};
 use super::utility::{columns, rows};
-use crate::execute::cancel::Deadline;
+use crate::node::cancel::Deadline;
 
 /// Tells the thread that copies when nobody waits for it any more.
 struct Wanted(Arc<AtomicBool>);

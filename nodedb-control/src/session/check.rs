@@ -19,8 +19,8 @@ use super::{Session, StatementContext, utility};
 use crate::catalog::audit;
 use crate::ddl::table::alter;
 use crate::dispatch::collect::{broken_off, unexpected};
-use crate::execute::cancel::Deadline;
 use crate::execute::read;
+use crate::node::cancel::Deadline;
 use crate::transaction::Transaction;
 use nodedb_sql::statement::transaction::Isolation;
 

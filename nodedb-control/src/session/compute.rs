@@ -15,14 +15,14 @@ use nodedb_types::limits::SCOPE_FREE_BYTES;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::ast;
 
-use super::plans::Prepared;
 use super::{Session, StatementContext};
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::execute::bulk;
-use crate::execute::cancel::Deadline;
 use crate::node::Worker;
-use crate::sequence::calls::Calls;
+use crate::node::cancel::Deadline;
+use crate::node::plans::Prepared;
+use crate::transaction::sequence_calls::Calls;
 use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::statement::cursor::CursorStatement;
 

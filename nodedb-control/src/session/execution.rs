@@ -13,9 +13,9 @@ use nodedb_types::limits::PADDED_BATCH_BYTES_MAX;
 use nodedb_types::row::RowView;
 use nodedb_types::{DataType, Failure, Result};
 
-use super::activity::Running;
-use crate::execute::cancel::Deadline;
 use crate::node::Node;
+use crate::node::activity::Running;
+use crate::node::cancel::Deadline;
 use crate::transaction::Cursor;
 
 /// What the command tag says.

@@ -18,8 +18,8 @@ use nodedb_types::limits::{
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
 use super::Session;
-use super::plans::Prepared;
 use crate::node::Node;
+use crate::node::plans::Prepared;
 
 pub(super) struct Kept {
     account: Arc<MemoryAccount>,

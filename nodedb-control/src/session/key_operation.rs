@@ -8,7 +8,7 @@ use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState};
 
 use super::{Pins, Session};
-use crate::ddl::table::key_value;
+use crate::catalog::key_value;
 use crate::node::Counters;
 use crate::write::batch::{Kind, Outcome};
 use crate::write::key_operation::{self, On};

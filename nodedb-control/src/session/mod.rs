@@ -27,7 +27,6 @@
 //! | [`authority`] | whose rights count, `SET ROLE` |
 
 pub mod access_token;
-pub mod activity;
 mod authority;
 mod backup;
 mod check;
@@ -39,9 +38,7 @@ pub mod execution;
 pub mod explain;
 pub mod kept;
 pub mod key_operation;
-pub mod plans;
 mod prepared;
-pub mod registry;
 pub mod retention;
 mod row_size;
 mod schema;
@@ -74,23 +71,24 @@ use nodedb_types::{
 use sqlparser::ast;
 
 use crate::catalog::{Snapshot, audit, system};
-use crate::execute::cancel::Deadline;
-use crate::execute::{cancel, read};
+use crate::execute::read;
+use crate::node::activity::{Activity, Origin};
+use crate::node::cancel;
+use crate::node::cancel::Deadline;
+use crate::node::plans::{Kind, Prepared};
+use crate::node::registry::Registered;
 use crate::node::{Counters, Worker};
-use crate::sequence::calls::{Calls, Remembered};
 use crate::transaction::locks::advisory::SessionLocks;
 use crate::transaction::read_set::Reads;
+use crate::transaction::sequence_calls::{Calls, Remembered};
 use crate::transaction::{Command, LockTimeouts};
 use crate::write;
-use activity::{Activity, Origin};
 use authority::redacted;
 use compute::Offloaded;
 use execution::{Execution, Tag};
 use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::statement::cursor::CursorStatement;
 use nodedb_sql::statement::transaction::Isolation;
-use plans::{Kind, Prepared};
-use registry::Registered;
 use settings::Settings;
 
 /// The one database of this release.

@@ -27,9 +27,9 @@ use nodedb_types::{Collection, CollectionId, Engine, Failure, Result, SqlState, 
 use sqlparser::ast;
 
 use super::Session;
-use super::activity::Origin;
 use crate::ddl::table::timeseries;
 use crate::node::Worker;
+use crate::node::activity::Origin;
 use crate::shutdown::Stage;
 use crate::transaction::locks::table;
 use nodedb_sql::parse;

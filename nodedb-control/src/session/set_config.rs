@@ -9,7 +9,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use super::Session;
 use super::execution::{Execution, Tag};
 use super::utility::{rows, set_config_columns};
-use crate::execute::cancel::Deadline;
+use crate::node::cancel::Deadline;
 use nodedb_sql::statement::setting::SetConfig;
 
 impl Session {

@@ -21,8 +21,8 @@ use sqlparser::ast;
 use super::execution::{Execution, Tag};
 use super::{Session, utility};
 use crate::ddl::table::create;
-use crate::execute::cancel::Deadline;
 use crate::node::Node;
+use crate::node::cancel::Deadline;
 use nodedb_sql::statement::stream::StreamRead;
 
 /// Where the columns that are read stand in [`STREAM_COLUMNS`]. 42703 for an unknown one.

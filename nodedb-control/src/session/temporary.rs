@@ -17,7 +17,7 @@ use super::Session;
 use crate::ddl::change::{self, DdlContext};
 use crate::ddl::table::rewrite;
 use crate::ddl::{namespace, stop};
-use crate::execute::cancel::{Cancel, Deadline};
+use crate::node::cancel::{Cancel, Deadline};
 use crate::transaction::{LockTimeouts, Transaction};
 use crate::write::RunAs;
 use nodedb_sql::statement::transaction::Isolation;

@@ -13,11 +13,11 @@ use nodedb_types::schema::ReferenceTiming;
 use nodedb_types::{CollectionId, Failure, Result, SqlState};
 
 use super::Session;
-use super::activity::Protocol;
 use super::authority::redacted;
 use super::execution::{Execution, Tag};
 use super::settings::{Settings, check_settings_bytes};
-use crate::execute::cancel::Deadline;
+use crate::node::activity::Protocol;
+use crate::node::cancel::Deadline;
 use crate::transaction::{self, Transaction};
 use crate::write;
 use nodedb_sql::parse::{Parsed, Statement};

@@ -13,14 +13,14 @@ use nodedb_types::{DataType, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast::{self, Set};
 
 use super::execution::{Execution, Tag};
-use super::plans::Prepared;
 use super::settings::Settings;
 use super::{Session, access_token, backup, check, stream};
 use crate::catalog::audit::By;
-use crate::catalog::job::JobState;
 use crate::ddl::change;
 use crate::ddl::table::create;
-use crate::execute::cancel::Deadline;
+use crate::node::cancel::Deadline;
+use crate::node::job::JobState;
+use crate::node::plans::Prepared;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::cursor::CursorStatement;
 use nodedb_sql::statement::sequence::Action;

@@ -11,8 +11,8 @@ use nodedb_types::{CollectionId, Failure, Result, Value};
 use super::compute::Planner;
 use super::execution::{Execution, Tag};
 use super::{Session, word};
-use crate::execute::cancel::Deadline;
-use crate::sequence::calls::Calls;
+use crate::node::cancel::Deadline;
+use crate::transaction::sequence_calls::Calls;
 use crate::write::writable_cte::{self, Parts};
 
 struct Planned<'a> {

@@ -11,6 +11,7 @@
 pub mod deadlock;
 pub mod locks;
 pub mod read_set;
+pub mod sequence_calls;
 pub mod two_phase;
 
 use std::cell::{Cell, RefCell};

@@ -20,7 +20,8 @@ use tokio::time::timeout;
 
 use super::{STACK_BYTES, TokioRuntime, pump};
 use crate::catalog::audit;
-use crate::dispatch::{Dispatcher, upcall};
+use crate::dispatch::Dispatcher;
+use crate::node::upcall;
 use crate::node::{Node, Worker};
 use crate::sequence;
 use crate::shutdown::{self, FAREWELL, GRACE, Shutdown, Stage};

@@ -41,8 +41,8 @@ use nodedb_types::{Failure, Result, ShardId, SqlState};
 
 use crate::execute::read;
 use crate::node::Counters;
+use crate::node::activity::now_us;
 use crate::session::StatementContext;
-use crate::session::activity::now_us;
 use crate::transaction::locks::table;
 use crate::transaction::{self, two_phase};
 use nodedb_sql::statement::transaction::Isolation;

@@ -28,7 +28,7 @@ use super::listener::Certified;
 use super::{Credentials, Server, body, failed, problem};
 use crate::login::Admitted;
 use nodedb_control::node::Worker;
-use nodedb_control::session::activity::Origin;
+use nodedb_control::node::activity::Origin;
 use nodedb_control::session::stream::reader::Follower;
 use nodedb_control::session::{Session, stream};
 use nodedb_control::shutdown::{FAREWELL, Stage, stopping, terminated};

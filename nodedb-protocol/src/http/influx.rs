@@ -26,8 +26,8 @@ use crate::buffers::Counted;
 use crate::line::{self, Precision, Target, Written};
 use crate::shared::Listening;
 use nodedb_control::node::Worker;
+use nodedb_control::node::activity::Origin;
 use nodedb_control::session::Session;
-use nodedb_control::session::activity::Origin;
 use nodedb_control::shutdown::stopping;
 
 const VERSION_1: &str = "/write";

@@ -28,7 +28,7 @@ use crate::login;
 use crate::shared::Listening;
 use crate::stream::Stream;
 use nodedb_control::node::Node;
-use nodedb_control::session::activity::{Origin, Protocol};
+use nodedb_control::node::activity::{Origin, Protocol};
 
 /// How long a client may take for the head of a request, and be silent between two requests.
 const HEAD_MAX: Duration = Duration::from_secs(60);

@@ -27,8 +27,8 @@ use super::received::Received;
 use super::request::Query;
 use super::{Server, failed};
 use nodedb_control::node::Worker;
+use nodedb_control::node::activity::Origin;
 use nodedb_control::session::Session;
-use nodedb_control::session::activity::Origin;
 use nodedb_control::shutdown::{Stage, stopping};
 use nodedb_sql::statement::transaction::Modes;
 

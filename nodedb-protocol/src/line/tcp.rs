@@ -23,9 +23,9 @@ use crate::line;
 use crate::login::{self, Demand};
 use crate::shared::Listening;
 use crate::stream::Stream;
+use nodedb_control::node::activity::{Origin, Protocol};
 use nodedb_control::node::{Node, Worker};
 use nodedb_control::session::Session;
-use nodedb_control::session::activity::{Origin, Protocol};
 
 /// What the first line begins with when the client logs in.
 const LOGIN: &[u8] = b"authorization:";

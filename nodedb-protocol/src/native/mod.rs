@@ -31,9 +31,9 @@ use crate::shared::Listening;
 use crate::stream::Stream;
 use answer::{PIECE_BYTES, RowWriter};
 use nodedb_control::execute::bulk;
+use nodedb_control::node::activity::{Origin, Protocol};
 use nodedb_control::node::{Counters, Worker};
 use nodedb_control::session::Session;
-use nodedb_control::session::activity::{Origin, Protocol};
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_control::session::transaction::idle_in_transaction;
 use nodedb_control::shutdown::{self, FAREWELL};
@@ -489,7 +489,7 @@ async fn read_requests(
     read: &mut BufReader<ReadHalf<Stream>>,
     requests: &mpsc::Sender<(u32, Request, Counted)>,
     cancelled: &Cancelled,
-    sign: &nodedb_control::execute::cancel::Cancel,
+    sign: &nodedb_control::node::cancel::Cancel,
     worker: &Worker,
 ) -> Result<(), End> {
     loop {

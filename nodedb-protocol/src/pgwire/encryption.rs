@@ -10,7 +10,7 @@ use nodedb_types::{Failure, SqlState};
 
 use super::socket::{End, Socket};
 use crate::tls::Tls;
-use nodedb_control::session::activity::Protocol;
+use nodedb_control::node::activity::Protocol;
 
 fn violation(message: &str) -> End {
     End::Broken(Failure::new(SqlState::ProtocolViolation, message))

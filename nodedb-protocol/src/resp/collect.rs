@@ -19,8 +19,8 @@ use super::reply::Version;
 use super::words::Call;
 use nodedb_control::catalog::Snapshot;
 use nodedb_control::node::Worker;
+use nodedb_control::node::activity::{Origin, Protocol};
 use nodedb_control::session::Session;
-use nodedb_control::session::activity::{Origin, Protocol};
 
 /// How long items stay after their key has gone, for commands that still read them.
 const KEPT: &str = "1 minute";

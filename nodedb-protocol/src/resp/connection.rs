@@ -16,8 +16,8 @@ use super::words::{Call, Seeds, exact_integer, is, matches};
 use super::{database, large, multi_key, parts, scan, together};
 use crate::login::{self, Demand};
 use nodedb_control::node::Worker;
+use nodedb_control::node::activity::Origin;
 use nodedb_control::session::Session;
-use nodedb_control::session::activity::Origin;
 use nodedb_control::write::batch::Outcome;
 use nodedb_sql::statement::transaction::Modes;
 

@@ -57,8 +57,8 @@ use crate::buffers::{Buffers, Counted};
 use crate::login::{self, Opening};
 use crate::shared::Listening;
 use crate::stream::Stream;
+use nodedb_control::node::activity::{Origin, Protocol};
 use nodedb_control::node::{Counters, Worker};
-use nodedb_control::session::activity::{Origin, Protocol};
 use nodedb_control::shutdown::FAREWELL;
 
 /// Requests that are taken together.

@@ -22,14 +22,16 @@ use sqlparser::ast::{AlterTableOperation, DropBehavior, RenameTableNameKind, Tab
 
 use super::readers::{NewName, Readers};
 use super::{columns, rename, rewrite};
-use super::{constraint, create, definition, key_value, timeseries};
+use super::{constraint, create, definition, timeseries};
+use crate::catalog::key_value;
 use crate::catalog::pending::Change;
 use crate::catalog::snapshot::SessionCatalog;
-use crate::catalog::{Snapshot, store, stream_history, system};
+use crate::catalog::{Snapshot, stream_history, system};
 use crate::ddl::change::{self, DdlContext, Outcome, everywhere};
 use crate::ddl::stop::Stop;
 use crate::ddl::view::{self, Altering};
 use crate::ddl::{comment, policy};
+use crate::persist::store;
 use crate::session::StatementContext;
 use crate::write::RunAs;
 

@@ -20,8 +20,9 @@ use sqlparser::ast::{
 };
 use sqlparser::tokenizer::Token;
 
-use super::{key_value, options, serial, timeseries};
+use super::{options, serial, timeseries};
 use crate::catalog::Snapshot;
+use crate::catalog::key_value;
 use nodedb_sql::parse;
 use nodedb_sql::tokens::tokenize;
 

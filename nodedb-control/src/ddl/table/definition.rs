@@ -11,8 +11,9 @@ use sqlparser::tokenizer::Token;
 use super::create::{
     self, check_key_types, check_of, check_width, key_name, set_key, table_constraint,
 };
-use super::{constraint, key_value, options, serial, timeseries};
+use super::{constraint, options, serial, timeseries};
 use crate::catalog::Snapshot;
+use crate::catalog::key_value;
 use nodedb_sql::name::fold;
 use nodedb_sql::tokens::{LineStarts, tokenize};
 

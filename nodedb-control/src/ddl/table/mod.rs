@@ -5,7 +5,6 @@ pub mod columns;
 pub mod constraint;
 pub mod create;
 pub mod definition;
-pub mod key_value;
 pub mod like;
 pub mod options;
 pub mod preview;

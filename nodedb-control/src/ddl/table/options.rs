@@ -5,8 +5,8 @@ use nodedb_types::{Engine, Failure, Result, SqlState};
 use sqlparser::ast::{CreateTableOptions, SqlOption};
 
 use super::create::key_values;
-use super::key_value::{DURABILITY, TTL};
 use super::timeseries;
+use crate::catalog::key_value::{DURABILITY, TTL};
 
 fn invalid(message: String) -> Failure {
     Failure::new(SqlState::InvalidParameterValue, message)

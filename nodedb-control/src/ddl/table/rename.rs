@@ -11,10 +11,11 @@ use nodedb_types::{Collection, Failure, Index, RelationName, Result, SqlState};
 use super::definition::{with_column_renamed, with_table_renamed};
 use super::timeseries;
 use crate::catalog::pending::Change;
-use crate::catalog::{store, system};
+use crate::catalog::system;
 use crate::ddl::change::{DdlContext, Outcome, duplicate, missing};
 use crate::ddl::comment;
 use crate::ddl::stop::Stop;
+use crate::persist::store;
 
 pub async fn column(
     ddl: &DdlContext,

@@ -24,14 +24,15 @@ use nodedb_types::{
 };
 use sqlparser::ast;
 
-use crate::catalog::job::Job;
 use crate::catalog::pending::Change;
-use crate::catalog::{Snapshot, boot, store, stream_history, system};
+use crate::catalog::{Snapshot, stream_history, system};
 use crate::ddl::change::{self, DdlContext, Outcome, everywhere};
 use crate::ddl::index::entries::{autocommit, not_unique};
 use crate::ddl::stop::Stop;
 use crate::ddl::{comment, sequence};
 use crate::execute::read;
+use crate::node::job::Job;
+use crate::persist::{boot, store};
 use crate::write::RunAs;
 use nodedb_sql::parse;
 

@@ -36,8 +36,9 @@ pub(super) use new::NewRows;
 
 use super::row_locks::lock_rows;
 use super::{Done, Drained, RunAs, Target, check_size, done_of, drain, existing, write_bytes};
-use crate::catalog::{Snapshot, audit, store};
+use crate::catalog::{Snapshot, audit};
 use crate::execute::read;
+use crate::persist::store;
 use crate::session::StatementContext;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;

@@ -32,10 +32,10 @@ use super::socket::{End, Socket};
 use super::value;
 use crate::buffers::Reservation;
 use crate::shared::Listening;
+use nodedb_control::node::plans::{Kind, Prepared};
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_control::session::kept::{Evicted, KeptStatement, Paused};
-use nodedb_control::session::plans::{Kind, Prepared};
 use nodedb_control::session::transaction::Status;
 use nodedb_sql::parse;
 

@@ -15,12 +15,12 @@ use nodedb_types::access::{Authority, ObjectKind, Part, Privilege, Privileges};
 use nodedb_types::sequence::{Position, Sequence};
 use nodedb_types::{Failure, Result, SequenceId, SqlState, budget};
 
-use super::Values;
+use super::locks::advisory::{SessionLocks, Taking};
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::NodeSequence;
 use crate::execute::read::Rows;
 use crate::node::Worker;
-use crate::transaction::locks::advisory::{SessionLocks, Taking};
+use crate::sequence::Values;
 
 /// What `currval` and `lastval` give in a session.
 #[derive(Default, Debug)]

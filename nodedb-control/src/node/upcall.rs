@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use nodedb_bridge::upcall::Upcall;
 
-use crate::node::Worker;
+use super::Worker;
 
 /// Takes note of one upcall.
 pub fn answer(worker: &Worker, upcall: Upcall) {

@@ -16,7 +16,7 @@ use futures::task::AtomicWaker;
 use nodedb_bridge::account::{MemoryAccount, MemoryPool};
 use nodedb_types::{Failure, Result, SqlState};
 
-use crate::node::Node;
+use super::Node;
 use crate::runtime::Runtime;
 use crate::shutdown;
 

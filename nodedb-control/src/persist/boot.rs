@@ -14,8 +14,9 @@ use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::request::{CoreReport, Op};
 use nodedb_types::{CollectionId, CoreId, Failure, IndexId, RelationName, Result, SqlState, Value};
 
-use super::snapshot::Snapshot;
-use super::{audit, store, stream_history, system};
+use super::store;
+use crate::catalog::snapshot::Snapshot;
+use crate::catalog::{audit, stream_history, system};
 use crate::ddl::change::{emit_step, sweep};
 use crate::ddl::table::serial;
 use crate::ddl::{namespace, role, sequence};

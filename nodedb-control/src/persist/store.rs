@@ -10,7 +10,7 @@ use nodedb_bridge::plan::{
 use nodedb_bridge::request::Op;
 use nodedb_types::{CollectionId, DataType, Failure, Result, ShardId, Value, arrow_map, key, row};
 
-use super::system;
+use crate::catalog::system;
 use crate::node::Worker;
 
 /// Deletes whatever row there is.

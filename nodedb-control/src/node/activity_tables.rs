@@ -12,9 +12,9 @@ use nodedb_types::access::Authority;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Result, Value};
 
+use super::activity::{Activity, Encryption, cut};
+use super::registry::Registry;
 use crate::session::DATABASE;
-use crate::session::activity::{Activity, Encryption, cut};
-use crate::session::registry::Registry;
 
 const TEXT: DataType = DataType::Text(None);
 const MOMENT: DataType = DataType::TimestampTz;

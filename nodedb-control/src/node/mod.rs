@@ -1,5 +1,13 @@
 //! What the workers of a node share ([`Node`]), and what one worker works with ([`Worker`]).
 
+pub mod activity;
+pub mod activity_tables;
+pub mod cancel;
+pub mod job;
+pub mod plans;
+pub mod registry;
+pub mod upcall;
+
 use std::any::Any;
 use std::cell::Cell;
 use std::rc::Rc;
@@ -19,20 +27,20 @@ use nodedb_types::{
     ActorId, CollectionId, CommitTs, Failure, Result, RoleId, SchemaVersion, SessionId, TraceId,
 };
 
-use crate::catalog::job::Jobs;
 use crate::catalog::{Published, audit, stream_history};
 use crate::dispatch::Dispatcher;
-use crate::execute::cancel::Deadline;
 use crate::runtime::Runtime;
-use crate::session::activity::Logging;
-use crate::session::plans::PlanCache;
-use crate::session::registry::Registry;
 use crate::shutdown::Shutdown;
 use crate::transaction::deadlock::Victims;
 use crate::transaction::locks::advisory::Advisory;
 use crate::transaction::locks::table::Relations;
 use crate::worker::polls::Polls;
 use crate::write::batch::Batches;
+use activity::Logging;
+use cancel::Deadline;
+use job::Jobs;
+use plans::PlanCache;
+use registry::Registry;
 
 /// What is fixed for the life of a node.
 #[derive(Clone)]

@@ -10,7 +10,7 @@ use nodedb_types::scram::is_same;
 use nodedb_types::{Failure, Result, RoleId, SessionId, SqlState};
 
 use super::activity::Activity;
-use crate::execute::cancel::Cancel;
+use super::cancel::Cancel;
 
 /// Every session that is open.
 #[derive(Default)]

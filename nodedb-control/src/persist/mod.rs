@@ -1,0 +1,4 @@
+//! TODO
+
+pub mod boot;
+pub mod store;
