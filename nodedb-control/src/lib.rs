@@ -1,10 +1,23 @@
-//! The control plane.
+//! The control plane: sessions, the catalog, transactions, and requests to the cores.
 //!
-//! It accepts connections ([`listen`]), keeps sessions ([`session`]), tells statements apart
-//! ([`sql`]), owns the catalog ([`catalog`]), and asks the cores ([`dispatch`], [`coordinate`]).
-//! Planning and relational execution are `nodedb-query`'s. Each worker ([`worker`]) is one thread
-//! with its own rings; session logic itself runs on anything that implements [`runtime::Runtime`],
-//! so the simulation steps it on a plain thread.
+//! `nodedb-protocol` accepts connections, `nodedb-sql` parses, and `nodedb-query` plans. Each worker is one thread with its
+//! own rings. Sessions run on anything that implements [`runtime::Runtime`], so the simulation can step them.
+//!
+//! A module imports only modules that stand above it in this table. `cargo xtask tidy` checks that.
+//!
+//! | module | holds |
+//! |---|---|
+//! | [`random`], [`runtime`], [`shutdown`] | random bytes, tasks and timers, the stages of a shutdown |
+//! | [`dispatch`] | routing, requests to the cores and their replies |
+//! | [`catalog`] | the catalog as data |
+//! | [`node`] | the state of the node and of a worker |
+//! | [`persist`] | reading and writing the catalog's rows; startup |
+//! | [`transaction`] | transactions, the statement context, locks, two-phase commit |
+//! | [`execute`] | reads and nested statements |
+//! | [`write`](mod@write) | the write pipeline, key operations, loads |
+//! | [`ddl`] | schema changes |
+//! | [`session`] | sessions, and the statements that they run |
+//! | [`expiry`], [`worker`] | deletion of expired rows; the worker threads |
 
 pub mod catalog;
 pub mod ddl;
@@ -15,7 +28,6 @@ pub mod node;
 pub mod persist;
 pub mod random;
 pub mod runtime;
-pub mod sequence;
 pub mod session;
 pub mod shutdown;
 pub mod transaction;

@@ -1,17 +1,31 @@
-//! The catalog: what exists, durable as rows of system collections, published as snapshots.
+//! The catalog as data: snapshots of it, the changes that a transaction has made, and the formats of its rows.
 //!
-//! Its rows live whole on shard 0 and are written by the ordinary path ([`store`]). A schema change is
-//! part of a transaction, its session's or its own ([`change`], [`pending`]); what a crash leaves on the
-//! cores without a row is dropped at the next start ([`boot`]). `ALTER TABLE` is in [`alter`], with
-//! columns in [`columns`] and names in [`rename`]; [`computed`] are the columns behind indexes over expressions; where every row changes, [`rewrite`] puts another
-//! collection in the place of the old one. Views are in [`view`], what an `ALTER TABLE` does to their meaning in [`readers`], schemas in [`namespace`], comments in [`comment`], roles in [`role`] and [`access_token`], privileges in [`grant`], owners in [`owner`]. [`activity`] is the one table that shows sessions, [`audit`] the log of who has changed what.
+//! Nothing here sends a request. `persist` reads and writes the rows, and `ddl` runs the statements that change them.
+//!
+//! | file | holds |
+//! |---|---|
+//! | [`snapshot`] | one immutable version of the catalog, and the cell that publishes the newest |
+//! | [`pending`] | the uncommitted schema changes of a transaction |
+//! | [`system`] | the system collections, and the rows of tables, indexes, streams and views |
+//! | [`role`], [`namespace`], [`sequence`], `access`, `comment` | the rows of other objects, and their parts |
+//! | [`serial`], [`key_value`] | defaults that call sequences, and the options of key-value tables |
+//! | [`stream_history`] | the schema changes that readers of a change stream must know |
+//! | [`audit`] | the rows of the audit log and their hash chain |
 
 pub(crate) mod access;
 pub mod audit;
+pub(crate) mod comment;
 pub mod key_value;
+pub mod namespace;
 pub mod pending;
+pub mod role;
+pub mod sequence;
+pub mod serial;
 pub mod snapshot;
 pub mod stream_history;
 pub mod system;
 
 pub use snapshot::{Published, Snapshot};
+
+/// The one database of this release.
+pub const DATABASE: &str = "nodedb";

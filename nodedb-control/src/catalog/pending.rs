@@ -4,20 +4,18 @@
 //! published catalog with these changes; everybody else does once it has committed.
 
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
 use std::sync::Arc;
 
+use nodedb_bridge::clock::Clock;
 use nodedb_bridge::plan::{CommandNumber, SchemaStep};
-use nodedb_types::role::{Right, Role};
+use nodedb_types::role::Role;
 use nodedb_types::schema::{Namespace, View};
 use nodedb_types::{Collection, CollectionId, CommitTs, Index, IndexId, RelationName};
 
-use super::Snapshot;
+use super::sequence::Values;
 use super::snapshot::NodeSequence;
 use super::stream_history::{self, PendingEvent};
-use crate::ddl::change;
-use crate::node::{Node, Worker};
-use crate::sequence::Values;
+use super::{Published, Snapshot};
 
 #[derive(Clone, Debug)]
 pub enum Change {
@@ -57,16 +55,6 @@ pub enum Change {
 pub enum Leftover {
     OfCores(SchemaStep),
     Values(Arc<Values>),
-}
-
-impl Leftover {
-    /// Takes it away; nobody hears of a failure.
-    pub async fn sweep(self, worker: &Rc<Worker>) {
-        match self {
-            Leftover::OfCores(step) => change::sweep(worker, step).await,
-            Leftover::Values(values) => values.forget(worker).await,
-        }
-    }
 }
 
 impl Change {
@@ -145,8 +133,8 @@ impl Pending {
     }
 
     /// The catalog as the transaction's session sees it.
-    pub fn catalog(&self, node: &Node) -> Arc<Snapshot> {
-        let published = node.catalog.load();
+    pub fn catalog(&self, published: &Published, clock: &Clock) -> Arc<Snapshot> {
+        let published = published.load();
         if self.is_empty() {
             return published;
         }
@@ -158,7 +146,7 @@ impl Pending {
             return catalog.clone();
         }
         // No other catalog has this version, so nothing that was prepared for another fits by chance.
-        let stamp = node.clock.next().0;
+        let stamp = clock.next().0;
         let catalog = Arc::new(self.applied(&published).with_version(stamp));
         *seen = Some((version, generation, catalog.clone()));
         catalog
@@ -191,25 +179,33 @@ impl Pending {
         events
     }
 
+    /// Whether a role was created, changed or dropped.
+    pub fn changes_roles(&self) -> bool {
+        let is_role = |change: &Change| matches!(change, Change::MakeRole(_) | Change::DropRole(_));
+        self.changes
+            .borrow()
+            .iter()
+            .any(|(_, change)| is_role(change))
+    }
+
     /// Publishes them; gives what is left of them.
-    pub fn commit(&self, node: &Node, commit_ts: CommitTs) -> Vec<Leftover> {
+    pub fn commit(
+        &self,
+        published: &Published,
+        clock: &Clock,
+        commit_ts: CommitTs,
+    ) -> Vec<Leftover> {
         if self.is_empty() {
             return Vec::new();
         }
-        let at = node.clock.now();
+        let at = clock.now();
         let filled = self.filled();
         let next = |now: &Snapshot| {
             let next = self.applied(now).with_filled(&filled, at);
             stream_history::with_committed(next, self.stream_events(), commit_ts)
         };
-        node.catalog.change(next);
+        published.change(next);
         let changes = self.changes.take();
-        let is_role = |change: &Change| matches!(change, Change::MakeRole(_) | Change::DropRole(_));
-        if changes.iter().any(|(_, change)| is_role(change)) {
-            let now = node.catalog.load();
-            let may_log_in = |user: &str| now.role(user).is_some_and(|r| r.has(Right::Login));
-            node.sessions.end_those_of(|user| !may_log_in(user));
-        }
         let steps = changes
             .iter()
             .filter_map(|(_, change)| change.leftover(true));

@@ -7,7 +7,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use nodedb_query::catalog::{Catalog, Files, SequenceState, Setting, SystemTable, VirtualTable};
 use nodedb_query::denied;
-use nodedb_sql::name;
+use nodedb_sql::{name, parse};
 use nodedb_types::access::{Access, Authority, ObjectKind, Privilege};
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC, SearchPath};
 use nodedb_types::role::{OWNER, Right, Role};
@@ -22,11 +22,8 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use super::audit;
+use super::sequence::Values;
 use super::stream_history::History;
-use crate::node::activity_tables::{ActivityTable, EncryptionTable};
-use crate::node::registry::Registry;
-use crate::sequence::Values;
-use nodedb_sql::parse;
 
 /// A sequence with its values, which are the same in every snapshot.
 #[derive(Clone, Debug)]
@@ -650,11 +647,17 @@ impl Published {
     }
 }
 
+/// The tables of `pg_catalog` that show the node's sessions.
+pub trait SessionTables: Send + Sync {
+    fn table(self: Arc<Self>, name: &str, reader: &Arc<Authority>)
+    -> Option<Arc<dyn VirtualTable>>;
+}
+
 /// A snapshot as one session sees it.
 pub struct SessionCatalog {
     pub snapshot: Arc<Snapshot>,
     pub settings: Vec<Setting>,
-    pub sessions: Arc<Registry>,
+    pub sessions: Arc<dyn SessionTables>,
     pub files: Option<Arc<dyn Files>>,
     /// With whose rights statements are bound.
     pub who: Arc<Authority>,
@@ -753,12 +756,8 @@ impl Catalog for SessionCatalog {
 
     fn virtual_table(&self, schema: &str, name: &str) -> Option<Arc<dyn VirtualTable>> {
         // Jobs and streams are read by statements of their own.
-        match (schema, name) {
-            ("pg_catalog", "pg_stat_activity") => {
-                let (sessions, reader) = (self.sessions.clone(), self.who.clone());
-                Some(Arc::new(ActivityTable { sessions, reader }))
-            }
-            ("pg_catalog", "pg_stat_ssl") => Some(Arc::new(EncryptionTable(self.sessions.clone()))),
+        match schema {
+            "pg_catalog" => self.sessions.clone().table(name, &self.who),
             _ => None,
         }
     }

@@ -7,11 +7,11 @@
 //! | 3 | sys.streams | id | name, collection, created, retention in bytes |
 //! | 4 | sys.counters | name | value: the last id given |
 //! | 5 | sys.names | name of a relation | id of the collection, index or sequence |
-//! | 6 | sys.sequences | id | name, definition as jsonb ([`crate::ddl::sequence`]) |
+//! | 6 | sys.sequences | id | name, definition as jsonb ([`super::sequence`]) |
 //! | 7 | sys.sequence_values | as the definition names it | position that no value given so far is behind |
 //! | 8 | sys.views | id | name, query, columns and what it reads as jsonb |
-//! | 9 | sys.schemas | id | name, definition as jsonb ([`crate::ddl::namespace`]) |
-//! | 10 | sys.roles | name | id, definition as jsonb ([`crate::ddl::role`]) |
+//! | 9 | sys.schemas | id | name, definition as jsonb ([`super::namespace`]) |
+//! | 10 | sys.roles | name | id, definition as jsonb ([`super::role`]) |
 //! | 11 | sys.audit | number | who has changed what, and the hash that chains the rows ([`super::audit`]) |
 //! | 12 | sys.stream_history | stream and number | event, and the table's row of sys.collections before it ([`super::stream_history`]) |
 //! | 16 | sys.replies | what a client names its request by | when, hash of the request, reply |
@@ -31,8 +31,7 @@ use nodedb_types::{
 };
 use serde_json::{Value as Json, json};
 
-use super::{access, audit, stream_history};
-use crate::ddl::comment;
+use super::{access, audit, comment, stream_history};
 
 pub const COLLECTIONS: CollectionId = CollectionId(1);
 pub const INDEXES: CollectionId = CollectionId(2);

@@ -1,14 +1,11 @@
-//! Access tokens: how they stand in the row of their role, and the statements that make and drop them.
+//! `CREATE TOKEN` and `DROP TOKEN`.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use nodedb_query::add_in;
 use nodedb_types::access_token::{self, AccessToken};
 use nodedb_types::datetime::{Interval, TimeZone};
 use nodedb_types::limits::ACCESS_TOKENS_MAX;
 use nodedb_types::role::Role;
 use nodedb_types::{Failure, Result, SqlState};
-use serde_json::{Value as Json, json};
 
 use super::change::{DdlContext, Outcome, duplicate, missing};
 use super::role::{held, write};
@@ -18,36 +15,6 @@ use crate::random::random;
 
 /// Longest time for which a token is valid: 10 years.
 const MONTHS_MAX: i32 = 120;
-
-/// Tokens as the definition of a role has them.
-pub(super) fn definitions(tokens: &[AccessToken]) -> Json {
-    let definition = |token: &AccessToken| {
-        json!({
-            "name": token.name,
-            "sha256": STANDARD.encode(token.hash),
-            "created": token.created,
-            "valid_until": token.valid_until,
-        })
-    };
-    tokens.iter().map(definition).collect()
-}
-
-/// Inverse of [`definitions`]. Roles of older versions have no tokens.
-pub(super) fn read(definitions: &Json) -> Option<Vec<AccessToken>> {
-    if definitions.is_null() {
-        return Some(Vec::new());
-    }
-    let token = |definition: &Json| {
-        let hash = STANDARD.decode(definition["sha256"].as_str()?).ok()?;
-        Some(AccessToken {
-            name: definition["name"].as_str()?.to_owned(),
-            hash: hash.try_into().ok()?,
-            created: definition["created"].as_i64()?,
-            valid_until: definition["valid_until"].as_i64()?,
-        })
-    };
-    definitions.as_array()?.iter().map(token).collect()
-}
 
 /// When a token expires that is made now. Fails with 22023 for a time that is not positive or too long.
 fn expiry(now: i64, valid_for: Interval, zone: &TimeZone) -> Result<i64> {
@@ -135,27 +102,6 @@ pub async fn drop_token(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn tokens_are_read_as_they_are_written() {
-        let token = |name: &str| AccessToken {
-            name: name.to_owned(),
-            hash: [7; 32],
-            created: 1,
-            valid_until: 2,
-        };
-        let tokens = vec![token("ci"), token("The \"other\"")];
-        assert_eq!(read(&definitions(&tokens)), Some(tokens));
-        assert_eq!(read(&definitions(&[])), Some(Vec::new()));
-        assert_eq!(read(&Json::Null), Some(Vec::new()));
-        for other in [
-            json!({}),
-            json!([{}]),
-            json!([{"name": "x", "sha256": "AA=="}]),
-        ] {
-            assert_eq!(read(&other), None, "{other}");
-        }
-    }
 
     #[test]
     fn tokens_expire() {

@@ -12,7 +12,6 @@
 //! Both wait for a transaction that changes the table, so such a transaction knows all of its streams.
 
 use std::collections::BTreeSet;
-use std::num::NonZeroU64;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -28,18 +27,18 @@ use nodedb_types::{
 use super::index::computed;
 use super::index::entries::fill;
 use super::stop::Stop;
-use super::{namespace, sequence, view};
-use crate::catalog::audit::By;
-use crate::catalog::key_value;
+use super::{namespace, sequence, stream_history, view};
 use crate::catalog::pending::Change;
-use crate::catalog::{Snapshot, stream_history, system};
+use crate::catalog::{Snapshot, key_value, system};
 use crate::dispatch::collect::{broken_off, unexpected};
 use crate::node::Worker;
 use crate::node::job::Job;
+use crate::persist::cores::{emit_step, everywhere, sweep};
 use crate::persist::{boot, store};
-use crate::session::StatementContext;
 use crate::transaction::locks::table;
-use crate::transaction::{self, Command};
+use crate::transaction::{Command, StatementContext};
+use crate::write::audit::By;
+use crate::write::write_system;
 
 /// What a `CREATE … IF NOT EXISTS` or `DROP … IF EXISTS` did.
 #[derive(Debug, PartialEq, Eq)]
@@ -95,15 +94,6 @@ pub(super) fn dropped() -> Failure {
     )
 }
 
-pub(crate) async fn everywhere(worker: &Worker, step: &SchemaStep) -> Result<()> {
-    let statement = worker.system_statement(worker.node.clock.now());
-    let readers = worker
-        .dispatcher
-        .broadcast(&statement, |_| Op::Schema(step.clone()))
-        .await;
-    worker.dispatcher.all_done(readers).await
-}
-
 /// Who changes the schema.
 pub struct DdlContext {
     pub caller: StatementContext,
@@ -140,7 +130,7 @@ impl DdlContext {
 
     /// Writes rows of a system collection; gives the number of those that changed.
     pub(crate) async fn write(&self, collection: CollectionId, rows: Vec<RowWrite>) -> Result<u64> {
-        transaction::write_system(&self.caller, &self.command, collection, rows).await
+        write_system(&self.caller, &self.command, collection, rows).await
     }
 
     pub(super) async fn delete(&self, collection: CollectionId, key: Value) -> Result<u64> {
@@ -308,33 +298,6 @@ pub async fn create_collection(
         ddl.write(system::INDEXES, vec![row]).await?;
     }
     Ok(Outcome::Done)
-}
-
-/// Pause before a sweep that found the disk full tries again, nanoseconds.
-const SWEEP_AGAIN_NS: u64 = 1_000_000_000;
-
-/// Takes from the cores what no row of the catalog names any more. The change itself is over
-/// already, so nobody hears of a failure: a full disk is waited for, all else is left to the next
-/// start.
-pub async fn sweep(worker: &Rc<Worker>, step: SchemaStep) {
-    let full = |swept: Result<()>| swept.is_err_and(|f| f.code() == SqlState::DiskFull);
-    // A definition that is taken back must not come behind a newer one. Cores can live with a column that
-    // nobody names; the next start tells them.
-    let can_wait = !matches!(step, SchemaStep::CreateCollection(_));
-    if !full(everywhere(worker, &step).await) || !can_wait {
-        return;
-    }
-    let worker = worker.clone();
-    let runtime = worker.runtime.clone();
-    runtime.spawn(Box::pin(async move {
-        loop {
-            let at = worker.runtime.now_ns() + SWEEP_AGAIN_NS;
-            worker.runtime.sleep_until(at).await;
-            if !full(everywhere(&worker, &step).await) {
-                return;
-            }
-        }
-    }));
 }
 
 /// The 2BP01 of what another object needs; both as in `table t`.
@@ -781,12 +744,4 @@ pub async fn drop_stream(by: &By, name: &str, if_exists: bool, stop: &mut Stop) 
     sweep(worker, emit_step(stream.collection, retention_bytes)).await;
     stream_history::delete(worker, stream.id, &now.history(stream.id)).await;
     Ok(Outcome::Done)
-}
-
-/// Tells the cores how much of the log the streams of a collection keep; `None`: it has none.
-pub(crate) fn emit_step(collection: CollectionId, retention_bytes: Option<u64>) -> SchemaStep {
-    SchemaStep::SetEmit {
-        collection,
-        retention_bytes: retention_bytes.and_then(NonZeroU64::new),
-    }
 }

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use nodedb_sql::name::{fold, relation};
+use nodedb_sql::statement::comment::{Comment, Subject};
 use nodedb_types::comment::{Comments, Described};
 use nodedb_types::schema::View;
 use nodedb_types::{
     Collection, CollectionId, Failure, Index, RelationName, Result, SqlState, Value,
 };
-use serde_json::{Value as Json, json};
 use sqlparser::ast::ObjectName;
 
 use super::change::{DdlContext, Outcome};
@@ -16,46 +17,6 @@ use super::{locks, namespace, sequence};
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, system};
 use crate::persist::store;
-use nodedb_sql::name::{fold, relation};
-use nodedb_sql::statement::comment::{Comment, Subject};
-
-/// Comments as the catalog's rows have them: what, which one, and the text.
-pub(crate) fn json(comments: &Comments) -> Json {
-    let one = |(what, text): (&Described, &String)| match what {
-        Described::Object => json!(["object", null, text]),
-        Described::Column(at) => json!(["column", at, text]),
-        Described::Constraint(name) => json!(["constraint", name, text]),
-        Described::Key => json!(["key", null, text]),
-        Described::KeyIndex => json!(["key index", null, text]),
-    };
-    comments.iter().map(one).collect()
-}
-
-pub(crate) fn read(items: &[Json]) -> Option<Comments> {
-    let one = |item: &Json| {
-        let [what, which, text] = &item.as_array()?[..] else {
-            return None;
-        };
-        let what = match what.as_str()? {
-            "object" => Described::Object,
-            "column" => Described::Column(which.as_u64()? as usize),
-            "constraint" => Described::Constraint(which.as_str()?.to_owned()),
-            "key" => Described::Key,
-            "key index" => Described::KeyIndex,
-            _ => return None,
-        };
-        Some((what, text.as_str()?.to_owned()))
-    };
-    items.iter().map(one).collect()
-}
-
-/// The comments of a definition, which may have none.
-pub(crate) fn member(definition: &Json) -> Option<Comments> {
-    match definition.get("comments") {
-        None => Some(Comments::new()),
-        Some(comments) => read(comments.as_array()?),
-    }
-}
 
 pub(super) fn set(comments: &mut Comments, what: Described, text: Option<String>) {
     match text {

@@ -15,7 +15,7 @@ use sqlparser::ast::Ident;
 use super::change::{DdlContext, Outcome};
 use super::stop::Stop;
 use super::{comment, namespace, owner, role, sequence};
-use crate::session::DATABASE;
+use crate::catalog::DATABASE;
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::grant::{GrantStatement, Objects, Passing, Wanted, privileges};
 

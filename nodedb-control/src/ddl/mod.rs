@@ -12,5 +12,6 @@ pub mod policy;
 pub mod role;
 pub mod sequence;
 pub mod stop;
+pub mod stream_history;
 pub mod table;
 pub mod view;

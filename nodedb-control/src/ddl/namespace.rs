@@ -1,4 +1,4 @@
-//! Schemas: their rows, `CREATE SCHEMA` and `DROP SCHEMA`.
+//! `CREATE SCHEMA` and `DROP SCHEMA`.
 //!
 //! A relation has its schema in its name. Whoever makes one shares the schema until the transaction ends,
 //! and whoever drops the schema has it alone.
@@ -11,45 +11,19 @@ use nodedb_types::comment::{Comments, Described};
 use nodedb_types::name::PUBLIC;
 use nodedb_types::schema::Namespace;
 use nodedb_types::{CollectionId, Failure, NamespaceId, RelationName, Result, SqlState, Value};
-use serde_json::Value as Json;
 
 use super::change::{DdlContext, Outcome, begin_drop, drop_table, duplicate, exists, missing};
 use super::stop::Stop;
 use super::{comment, locks, sequence, view};
+use crate::catalog::namespace::row;
 use crate::catalog::pending::Change;
-use crate::catalog::{Snapshot, access, system};
+use crate::catalog::{DATABASE, Snapshot, system};
 use crate::persist::{boot, store};
-use crate::session::DATABASE;
 use crate::transaction::locks::table;
 
 /// What a schema is locked under: an id that no collection has.
 fn lock_id(namespace: &Namespace) -> CollectionId {
     CollectionId(u32::MAX - namespace.id.0)
-}
-
-pub fn row(namespace: &Namespace) -> Result<Vec<Value>> {
-    let mut definition = serde_json::Map::new();
-    definition.insert("comments".to_owned(), comment::json(&namespace.comments));
-    access::put(&mut definition, &namespace.access);
-    Ok(vec![
-        Value::Int8(i64::from(namespace.id.0)),
-        Value::Text(namespace.name.to_string()),
-        system::jsonb(Json::Object(definition))?,
-    ])
-}
-
-pub fn read(row: &[Value]) -> Result<Namespace> {
-    let bad = || system::corrupt("sys.schemas");
-    let [id, name, definition] = row else {
-        return Err(bad());
-    };
-    let definition = system::json_of(definition)?;
-    Ok(Namespace {
-        id: NamespaceId(system::integer(id)? as u32),
-        name: system::text(name)?.into(),
-        comments: comment::member(&definition).ok_or_else(bad)?,
-        access: access::member(&definition).ok_or_else(bad)?,
-    })
 }
 
 /// Keeps a schema until the transaction ends, which makes something in it.

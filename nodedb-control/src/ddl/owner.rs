@@ -12,7 +12,7 @@ use super::change::{DdlContext, Outcome, begin_drop, drop_table};
 use super::grant::{Object, access_of, change, database, relation, schema, settle};
 use super::stop::Stop;
 use super::{namespace, role, sequence, view};
-use crate::session::DATABASE;
+use crate::catalog::DATABASE;
 use nodedb_sql::statement::grant::Owned;
 
 /// Fails with 42501 where somebody gives an object to a role that could not have made it.

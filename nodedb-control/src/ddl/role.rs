@@ -1,73 +1,23 @@
-//! Roles: their rows, and the statements that make, change and drop them.
+//! `CREATE`, `ALTER` and `DROP ROLE`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use nodedb_sql::statement::role::Options;
 use nodedb_types::datetime::parse_timestamptz_in;
 use nodedb_types::role::{OWNER, Right, Role};
 use nodedb_types::scram::Verifier;
 use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
-use serde_json::{Value as Json, json};
 
 use super::change::{DdlContext, Outcome};
 use super::stop::Stop;
-use super::{access_token, grant, locks, owner};
+use super::{grant, locks, owner};
 use crate::catalog::pending::Change;
-use crate::catalog::{access, system};
+use crate::catalog::role::row;
+use crate::catalog::system;
 use crate::execute::bulk;
 use crate::persist::{boot, store};
 use crate::random::random;
-use nodedb_sql::statement::role::Options;
-
-pub fn row(role: &Role) -> Result<Vec<Value>> {
-    let rights: Vec<&str> = role.rights.iter().map(|right| right.word()).collect();
-    let definition = json!({
-        "rights": rights,
-        "connections_max": role.connections_max,
-        "valid_until": role.valid_until,
-        "password": role.password.as_ref().map(ToString::to_string),
-        "member_of": access::memberships_json(&role.member_of),
-        "defaults": access::defaults_json(&role.defaults),
-        "tokens": access_token::definitions(&role.tokens),
-    });
-    Ok(vec![
-        Value::Text(role.name.to_string()),
-        Value::Int8(i64::from(role.id.0)),
-        system::jsonb(definition)?,
-    ])
-}
-
-pub fn read(row: &[Value]) -> Result<Role> {
-    let bad = || system::corrupt("sys.roles");
-    let [name, id, definition] = row else {
-        return Err(bad());
-    };
-    let definition = system::json_of(definition)?;
-    let rights = definition["rights"].as_array().ok_or_else(bad)?.iter();
-    let right = |word: &Json| Right::ALL.into_iter().find(|right| *word == right.word());
-    let password = match &definition["password"] {
-        Json::Null => None,
-        password => Some(
-            password
-                .as_str()
-                .and_then(Verifier::parse)
-                .ok_or_else(bad)?,
-        ),
-    };
-    Ok(Role {
-        id: RoleId(system::integer(id)? as u32),
-        name: system::text(name)?.into(),
-        rights: rights.map(right).collect::<Option<_>>().ok_or_else(bad)?,
-        connections_max: definition["connections_max"]
-            .as_u64()
-            .map(|most| most as u32),
-        valid_until: definition["valid_until"].as_i64(),
-        password,
-        member_of: access::memberships(&definition).ok_or_else(bad)?,
-        defaults: access::defaults(&definition).ok_or_else(bad)?,
-        tokens: access_token::read(&definition["tokens"]).ok_or_else(bad)?,
-    })
-}
 
 fn undefined(name: &str) -> Failure {
     let message = format!("role \"{name}\" does not exist");

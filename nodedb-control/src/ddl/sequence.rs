@@ -1,140 +1,29 @@
-//! Sequences in the catalog: their rows, and `CREATE`, `ALTER` and `DROP SEQUENCE` as schema changes.
+//! `CREATE`, `ALTER` and `DROP SEQUENCE` as schema changes.
 //!
 //! A definition is a row of a transaction like a collection's. Where the sequence stands is none of it
-//! ([`crate::sequence`]), so others go on calling it while a transaction changes it; a `RESTART` gives it
+//! ([`crate::catalog::sequence`]), so others go on calling it while a transaction changes it; a `RESTART` gives it
 //! other [`Values`] with the commit.
 
 use std::sync::Arc;
 
+use nodedb_sql::name::relation;
+use nodedb_sql::statement::sequence::Options;
 use nodedb_types::access::ObjectKind;
 use nodedb_types::comment::Described;
-use nodedb_types::sequence::{Owner, Position, Sequence};
+use nodedb_types::sequence::{Owner, Sequence};
 use nodedb_types::{
     Collection, CollectionId, DataType, Failure, RelationName, Result, SequenceId, SqlState, Value,
 };
-use serde_json::{Value as Json, json};
 
 use super::change::{DdlContext, Outcome, duplicate, exists, missing};
 use super::stop::Stop;
 use super::table::serial;
 use super::{comment, locks};
 use crate::catalog::pending::Change;
+use crate::catalog::sequence::{read_sequence, sequence_row};
 use crate::catalog::snapshot::NodeSequence;
-use crate::catalog::{Snapshot, access, system};
-use crate::node::Worker;
+use crate::catalog::{Snapshot, system};
 use crate::persist::{boot, store};
-use crate::sequence::Values;
-use nodedb_sql::name::relation;
-use nodedb_sql::statement::sequence::Options;
-
-/// A row of `sys.sequences`.
-pub fn sequence_row(s: &Sequence) -> Result<Vec<Value>> {
-    let mut definition = json!({
-        "type": s.data_type.spelling(),
-        "start": s.start,
-        "increment": s.increment,
-        "min": s.min,
-        "max": s.max,
-        "cache": s.cache,
-        "cycle": s.is_cycle,
-        "values": s.values,
-        "first": s.first,
-        "owner": s.owner.map(|o| json!([o.collection.0, o.column, o.is_identity])),
-        "comments": comment::json(&s.comments),
-    });
-    if let Json::Object(definition) = &mut definition {
-        access::put(definition, &s.access);
-    }
-    Ok(vec![
-        Value::Int8(i64::from(s.id.0)),
-        Value::Text(s.name.spelling()),
-        system::jsonb(definition)?,
-    ])
-}
-
-pub fn read_sequence(row: &[Value]) -> Result<Sequence> {
-    let bad = || system::corrupt("sys.sequences");
-    let [id, name, definition] = row else {
-        return Err(bad());
-    };
-    let definition = system::json_of(definition)?;
-    let number = |name: &str| definition[name].as_i64().ok_or_else(bad);
-    let data_type = definition["type"].as_str();
-    let owner = match &definition["owner"] {
-        Json::Null => None,
-        Json::Array(owner) => match &owner[..] {
-            [collection, column, is_identity] => Some(Owner {
-                collection: CollectionId(collection.as_u64().ok_or_else(bad)? as u32),
-                column: column.as_u64().ok_or_else(bad)? as usize,
-                is_identity: is_identity.as_bool().ok_or_else(bad)?,
-            }),
-            _ => return Err(bad()),
-        },
-        _ => return Err(bad()),
-    };
-    Ok(Sequence {
-        id: SequenceId(system::integer(id)? as u32),
-        name: RelationName::from_spelling(system::text(name)?),
-        data_type: data_type
-            .and_then(DataType::from_spelling)
-            .ok_or_else(bad)?,
-        start: number("start")?,
-        increment: number("increment")?,
-        min: number("min")?,
-        max: number("max")?,
-        cache: number("cache")?,
-        is_cycle: definition["cycle"].as_bool().ok_or_else(bad)?,
-        owner,
-        values: number("values")? as u32,
-        first: number("first")?,
-        comments: comment::member(&definition).ok_or_else(bad)?,
-        access: access::member(&definition).ok_or_else(bad)?,
-    })
-}
-
-/// Every sequence of the catalog with its values, for a start. Rows that nothing names any more are left
-/// from a change that was cut short; they are deleted.
-pub(crate) async fn read(
-    worker: &Worker,
-    exists: impl Fn(CollectionId) -> bool,
-) -> Result<Vec<NodeSequence>> {
-    let mut definitions = Vec::new();
-    for row in store::scan(worker, system::SEQUENCES).await? {
-        let sequence = read_sequence(&row)?;
-        let has_owner = sequence.owner.is_none_or(|owner| exists(owner.collection));
-        match has_owner && !sequence.name.is_temporary() {
-            true => definitions.push(sequence),
-            false => boot::forget(worker, system::SEQUENCES, &row[0]).await?,
-        }
-    }
-    let mut positions = std::collections::HashMap::new();
-    for row in store::scan(worker, system::SEQUENCE_VALUES).await? {
-        let [id, Value::Int8(last_value), Value::Bool(is_called)] = &row[..] else {
-            return Err(system::corrupt("sys.sequence_values"));
-        };
-        let key = system::integer(id)? as u32;
-        if !definitions.iter().any(|s| s.values == key) {
-            boot::forget(worker, system::SEQUENCE_VALUES, id).await?;
-            continue;
-        }
-        let (last_value, is_called) = (*last_value, *is_called);
-        positions.insert(
-            key,
-            Position {
-                last_value,
-                is_called,
-            },
-        );
-    }
-    let with_values = definitions.into_iter().map(|definition| {
-        let position = positions.get(&definition.values).copied();
-        NodeSequence {
-            values: Values::new(&definition, position),
-            definition: Arc::new(definition),
-        }
-    });
-    Ok(with_values.collect())
-}
 
 fn key(id: SequenceId) -> Value {
     Value::Int8(i64::from(id.0))

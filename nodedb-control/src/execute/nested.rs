@@ -5,25 +5,68 @@
 //! node's own authority (S2). [`RunAs`] is the only way to plan one. It lifts privileges and row policies for the
 //! tables that the statement is about, and for nothing else.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use nodedb_query::BindContext;
 use nodedb_query::catalog::SessionInfo;
-use nodedb_query::plan::{Environment, Plan};
+use nodedb_query::plan::{Environment, Plan, WritePlan};
+use nodedb_query::{BindContext, Bound};
+use nodedb_sql::build::Sql;
+use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_types::access::Authority;
-use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, Value};
+use nodedb_types::{Collection, DataType, Failure, RelationName, Result, RoleId, SqlState, Value};
 use sqlparser::ast;
 
 use super::read;
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
-use crate::session::StatementContext;
-use crate::transaction::Command;
+use crate::node::plans::{Kind, Prepared};
 use crate::transaction::sequence_calls::Calls;
-use nodedb_sql::parse;
+use crate::transaction::{Command, StatementContext};
 
-/// The rights of an internal statement.
+/// Most statements that may be nested in one another (B1). A chain of referential actions counts as one level,
+/// because the write pipeline runs them from a queue.
+const DEPTH_MAX: u8 = 32;
+
+/// Runs the plan of a nested write. This is the only way from here into the write pipeline, which is a higher layer.
+pub(crate) trait Writer {
+    /// `again` plans the statement again after a conflict.
+    async fn write(
+        self,
+        caller: &StatementContext,
+        first: WritePlan,
+        again: impl AsyncFn() -> Result<WritePlan>,
+    ) -> Result<()>;
+}
+
+/// A statement that can be nested.
+pub(crate) trait Nestable {
+    fn parsed(&self) -> Result<Parsed>;
+}
+
+impl Nestable for Sql {
+    fn parsed(&self) -> Result<Parsed> {
+        self.statement()
+    }
+}
+
+impl Nestable for str {
+    fn parsed(&self) -> Result<Parsed> {
+        Ok(Parsed::new(
+            self,
+            Statement::Sql(Box::new(parse::one(self)?)),
+        ))
+    }
+}
+
+impl Nestable for String {
+    fn parsed(&self) -> Result<Parsed> {
+        self.as_str().parsed()
+    }
+}
+
+/// The rights of a nested statement.
 #[derive(Clone)]
 pub(crate) struct RunAs {
     role: RoleId,
@@ -69,9 +112,9 @@ impl RunAs {
     pub async fn first_row(
         &self,
         caller: &StatementContext,
-        text: &str,
+        query: &(impl Nestable + ?Sized),
     ) -> Result<Option<RecordBatch>> {
-        let batches = self.query(caller, text, Vec::new()).await?;
+        let batches = self.query(caller, query, Vec::new()).await?;
         Ok(batches.into_iter().find(|batch| batch.num_rows() > 0))
     }
 
@@ -79,40 +122,76 @@ impl RunAs {
     pub async fn query(
         &self,
         caller: &StatementContext,
-        text: &str,
+        query: &(impl Nestable + ?Sized),
         parameters: Vec<Value>,
     ) -> Result<Vec<RecordBatch>> {
         let mut caller = caller.clone();
-        let plan = self.plan(&mut caller, text, parameters)?;
+        let plan = self.plan(&mut caller, query, parameters)?;
         read::collect(caller, plan).await
     }
 
-    /// Runs a write in the caller's transaction.
-    pub async fn write(&self, caller: &StatementContext, text: &str) -> Result<()> {
-        let write = || {
+    /// Runs an INSERT, UPDATE, DELETE or MERGE in the caller's transaction.
+    pub async fn write(
+        &self,
+        caller: &StatementContext,
+        statement: &Sql,
+        parameters: Vec<Value>,
+        writer: impl Writer,
+    ) -> Result<()> {
+        let plan = || {
             let mut caller = caller.clone();
-            match self.plan(&mut caller, text, Vec::new())? {
+            match self.plan(&mut caller, statement, parameters.clone())? {
                 Plan::Write(write) => Ok((caller, *write)),
-                _ => Err(Failure::internal("a write became a read")),
+                _ => Err(Failure::internal("a nested write was planned as a read")),
             }
         };
-        let (planned, first) = write()?;
-        crate::write::write(&planned, first, async || write().map(|(_, again)| again)).await?;
-        Ok(())
+        let (nested, first) = plan()?;
+        let again = async || plan().map(|(_, again)| again);
+        writer.write(&nested, first, again).await
     }
 
-    /// Plans a statement, which `caller` runs next.
+    /// Plans a statement, and turns `caller` into the context in which it runs.
     pub fn plan(
         &self,
         caller: &mut StatementContext,
-        text: &str,
+        statement: &(impl Nestable + ?Sized),
         parameters: Vec<Value>,
     ) -> Result<Plan> {
-        let catalog = command_of(caller)?.open.catalog();
-        self.plan_over(catalog, caller, &parse::one(text)?, parameters)
+        let transaction = &command_of(caller)?.open;
+        let (catalog, is_published) = (transaction.catalog(), transaction.schema.is_empty());
+        let parsed = statement.parsed()?;
+        let info = self.session_info(&catalog, caller);
+        let (cache, rights) = (&caller.worker.nested_plans, self.cache_key());
+        let hints = hints(&parameters);
+        let cached = cache.get(&parsed.text, &hints, &rights, &info, catalog.version());
+        if let Some(Kind::Bound(bound)) = cached.as_ref().map(|prepared| &prepared.kind) {
+            return self.instantiate(catalog, caller, bound, &parameters);
+        }
+        let Statement::Sql(tree) = &parsed.statement else {
+            return Err(Failure::unsupported("a nested utility statement"));
+        };
+        let bound = Arc::new(self.bind(&catalog, caller, tree, &hints)?);
+        if is_published && !bound.is_of_session() {
+            let prepared = Prepared {
+                parsed: Arc::new(parsed),
+                hints,
+                kind: Kind::Bound(bound.clone()),
+                parameters: bound.parameters().to_vec(),
+                columns: None,
+                catalog_version: catalog.version(),
+                settings_version: 0,
+                role: self.role,
+                time_zone: info.time_zone.clone(),
+                path: info.path.clone(),
+                row_security: info.row_security,
+                memory: None,
+            };
+            cache.put(prepared.parsed.text.clone(), rights, &Rc::new(prepared));
+        }
+        self.instantiate(catalog, caller, &bound, &parameters)
     }
 
-    /// The same for a syntax tree, over another catalog than the transaction's.
+    /// Like [`RunAs::plan`], over another catalog than the transaction's. The plan is not cached.
     pub fn plan_over(
         &self,
         catalog: Arc<Snapshot>,
@@ -120,23 +199,48 @@ impl RunAs {
         statement: &ast::Statement,
         parameters: Vec<Value>,
     ) -> Result<Plan> {
-        let info = self.session_info(&catalog, caller);
+        let bound = self.bind(&catalog, caller, statement, &hints(&parameters))?;
+        self.instantiate(catalog, caller, &bound, &parameters)
+    }
+
+    /// Identifies these rights in the plan cache. Binding checks privileges and adds row policies.
+    fn cache_key(&self) -> Arc<str> {
+        let tables: Vec<String> = self.tables.iter().map(RelationName::spelling).collect();
+        format!("{} {tables:?}", self.role.0).into()
+    }
+
+    fn bind(
+        &self,
+        catalog: &Arc<Snapshot>,
+        caller: &StatementContext,
+        statement: &ast::Statement,
+        hints: &[Option<DataType>],
+    ) -> Result<Bound> {
         let context = BindContext {
             catalog: Arc::new(SessionCatalog {
                 snapshot: catalog.clone(),
-                settings: caller.settings.all_and_own(),
+                settings: (caller.settings)(),
                 sessions: caller.worker.node.sessions.clone(),
                 files: caller.worker.node.files.get().cloned(),
-                who: self.authority(&catalog),
+                who: self.authority(catalog),
             }),
-            session: &info,
+            session: &self.session_info(catalog, caller),
             text: "",
         };
-        let types: Vec<_> = parameters.iter().map(Value::data_type_hint).collect();
-        let bound = nodedb_query::bind(statement, &types, &context)?;
+        nodedb_query::bind(statement, hints, &context)
+    }
+
+    fn instantiate(
+        &self,
+        catalog: Arc<Snapshot>,
+        caller: &mut StatementContext,
+        bound: &Bound,
+        parameters: &[Value],
+    ) -> Result<Plan> {
+        caller.depth = deeper(caller.depth)?;
         caller.schema_versions = bound.schema_versions().clone();
         let environment = self.environment(catalog, caller, bound.calls_sequences())?;
-        bound.instantiate(&parameters, &environment)
+        bound.instantiate(parameters, &environment)
     }
 
     /// What its expressions are evaluated in. `caller` gets the calls of sequences, if there can be any.
@@ -181,4 +285,49 @@ impl RunAs {
 fn command_of(caller: &StatementContext) -> Result<&Command> {
     let command = caller.command.as_ref();
     command.ok_or_else(|| Failure::internal("an internal statement without a transaction"))
+}
+
+fn hints(parameters: &[Value]) -> Vec<Option<DataType>> {
+    parameters.iter().map(Value::data_type_hint).collect()
+}
+
+/// The depth of a statement that is nested in one of this depth. Fails with 54001 beyond [`DEPTH_MAX`].
+fn deeper(depth: u8) -> Result<u8> {
+    if depth < DEPTH_MAX {
+        return Ok(depth + 1);
+    }
+    let detail = format!("Statements can be nested at most {DEPTH_MAX} levels deep.");
+    Err(
+        Failure::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
+            .with_detail(detail),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nesting_is_limited() {
+        assert_eq!(deeper(DEPTH_MAX - 1), Ok(DEPTH_MAX));
+        let failure = deeper(DEPTH_MAX).expect_err("too deep");
+        assert_eq!(failure.code(), SqlState::StatementTooComplex);
+    }
+
+    #[test]
+    fn different_rights_never_share_a_cached_plan() {
+        let role = |id| RunAs {
+            role: RoleId(id),
+            tables: Vec::new(),
+            is_trial: false,
+        };
+        let all = [
+            role(1),
+            role(2),
+            role(1).with_table(&RelationName::new("a", "t")),
+            role(1).with_table(&RelationName::new("b", "t")),
+        ];
+        let keys: std::collections::BTreeSet<_> = all.iter().map(RunAs::cache_key).collect();
+        assert_eq!(keys.len(), all.len());
+    }
 }

@@ -16,7 +16,7 @@ use nodedb_types::{Failure, Result};
 use super::ordered::Ordered;
 use super::scan;
 use crate::dispatch::collect::{Gathered, broken_off, unexpected};
-use crate::session::StatementContext;
+use crate::transaction::StatementContext;
 
 pub type Rows = LocalBoxStream<'static, Result<RecordBatch>>;
 

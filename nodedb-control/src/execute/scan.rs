@@ -17,7 +17,7 @@ use nodedb_types::{Failure, Result};
 
 use super::read::{self, Rows};
 use crate::dispatch::collect::{broken_off, unexpected};
-use crate::session::StatementContext;
+use crate::transaction::StatementContext;
 
 /// Leaves of one query that wait for the worker.
 const ASKS: usize = 8;

@@ -14,7 +14,8 @@ use nodedb_types::{DataType, Result, Value};
 
 use super::activity::{Activity, Encryption, cut};
 use super::registry::Registry;
-use crate::session::DATABASE;
+use crate::catalog::DATABASE;
+use crate::catalog::snapshot::SessionTables;
 
 const TEXT: DataType = DataType::Text(None);
 const MOMENT: DataType = DataType::TimestampTz;
@@ -64,10 +65,27 @@ const ENCRYPTION_COLUMNS: [Column; 8] = [
 /// As `pg_database` and `pg_roles` have them.
 const DATABASE_OID: i64 = 5;
 
-pub struct ActivityTable {
-    pub sessions: Arc<Registry>,
+impl SessionTables for Registry {
+    fn table(
+        self: Arc<Self>,
+        name: &str,
+        reader: &Arc<Authority>,
+    ) -> Option<Arc<dyn VirtualTable>> {
+        match name {
+            "pg_stat_activity" => Some(Arc::new(ActivityTable {
+                sessions: self,
+                reader: reader.clone(),
+            })),
+            "pg_stat_ssl" => Some(Arc::new(EncryptionTable(self))),
+            _ => None,
+        }
+    }
+}
+
+struct ActivityTable {
+    sessions: Arc<Registry>,
     /// Who sees what others run only with their rights.
-    pub reader: Arc<Authority>,
+    reader: Arc<Authority>,
 }
 
 impl ActivityTable {
@@ -96,7 +114,7 @@ impl VirtualTable for ActivityTable {
     }
 }
 
-pub struct EncryptionTable(pub Arc<Registry>);
+struct EncryptionTable(Arc<Registry>);
 
 impl VirtualTable for EncryptionTable {
     fn columns(&self) -> Vec<ResultColumn> {

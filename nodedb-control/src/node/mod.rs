@@ -1,10 +1,16 @@
-//! What the workers of a node share ([`Node`]), and what one worker works with ([`Worker`]).
+//! The state that all workers of a node share ([`Node`]), and the state of one worker ([`Worker`]).
+//!
+//! This folder holds the types of that state: sessions, plan caches, lock tables, batches and jobs. The logic that uses
+//! them is in the higher layers, so nothing here knows a transaction or a statement.
 
 pub mod activity;
-pub mod activity_tables;
+mod activity_tables;
+pub mod batches;
 pub mod cancel;
 pub mod job;
+pub mod locks;
 pub mod plans;
+pub mod polls;
 pub mod registry;
 pub mod upcall;
 
@@ -31,15 +37,15 @@ use crate::catalog::{Published, audit, stream_history};
 use crate::dispatch::Dispatcher;
 use crate::runtime::Runtime;
 use crate::shutdown::Shutdown;
-use crate::transaction::deadlock::Victims;
-use crate::transaction::locks::advisory::Advisory;
-use crate::transaction::locks::table::Relations;
-use crate::worker::polls::Polls;
-use crate::write::batch::Batches;
 use activity::Logging;
+use batches::Batches;
 use cancel::Deadline;
 use job::Jobs;
+use locks::advisory::Advisory;
+use locks::table::Relations;
+use locks::victims::Victims;
 use plans::PlanCache;
+use polls::Polls;
 use registry::Registry;
 
 /// What is fixed for the life of a node.
@@ -196,6 +202,8 @@ pub struct Worker {
     pub slot: SnapshotSlot,
     pub runtime: Rc<dyn Runtime>,
     pub plans: PlanCache,
+    /// The plans of nested statements. They have more rights than their role, so a client's text must never find one.
+    pub nested_plans: PlanCache,
     pub batches: Batches,
     traces: Cell<u64>,
 }
@@ -213,6 +221,7 @@ impl Worker {
             dispatcher,
             slot,
             plans: PlanCache::default(),
+            nested_plans: PlanCache::default(),
             batches: Batches::default(),
             traces: Cell::new(u64::from(index) << 48),
         })

@@ -90,7 +90,7 @@ impl Prepared {
     }
 
     /// Fails with 0A000 unless its parameters and columns are those that its client was told.
-    pub(super) fn check_shape(
+    pub(crate) fn check_shape(
         &self,
         parameters: &[DataType],
         columns: Option<&[ResultColumn]>,

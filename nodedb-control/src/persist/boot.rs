@@ -14,12 +14,10 @@ use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::request::{CoreReport, Op};
 use nodedb_types::{CollectionId, CoreId, Failure, IndexId, RelationName, Result, SqlState, Value};
 
-use super::store;
+use super::cores::{emit_step, sweep};
+use super::{audit, sequence, store, stream_history};
 use crate::catalog::snapshot::Snapshot;
-use crate::catalog::{audit, stream_history, system};
-use crate::ddl::change::{emit_step, sweep};
-use crate::ddl::table::serial;
-use crate::ddl::{namespace, role, sequence};
+use crate::catalog::{namespace, role, serial, system};
 use crate::node::Worker;
 
 /// Reads the catalog, drops what has no row in it, and publishes it.

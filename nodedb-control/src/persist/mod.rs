@@ -1,4 +1,11 @@
-//! TODO
+//! Reads and writes the catalog on the cores, outside of transactions.
+//!
+//! The catalog's rows are on shard 0 and are written like any others ([`store`]). At startup, [`boot`] reads them and drops
+//! what a crash has left on the cores without a row.
 
+pub mod audit;
 pub mod boot;
+pub mod cores;
+pub mod sequence;
 pub mod store;
+mod stream_history;

@@ -15,7 +15,8 @@ use nodedb_types::role::Role;
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::{self, LockTableMode};
 
-use super::{DATABASE, Session};
+use super::Session;
+use crate::catalog::DATABASE;
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::node::Worker;

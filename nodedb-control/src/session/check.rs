@@ -9,20 +9,20 @@ use nodedb_bridge::plan::{Order, Output, OutputColumn, SetExpr, SetQuery};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_query::catalog::ResultColumn;
+use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Collection, CollectionId, DataType, Failure, Index, Result, Value, key};
 use sqlparser::ast;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::execution::{Execution, Tag};
-use super::{Session, StatementContext, utility};
-use crate::catalog::audit;
+use super::{Session, utility};
 use crate::ddl::table::alter;
 use crate::dispatch::collect::{broken_off, unexpected};
 use crate::execute::read;
 use crate::node::cancel::Deadline;
-use crate::transaction::Transaction;
-use nodedb_sql::statement::transaction::Isolation;
+use crate::persist::audit;
+use crate::transaction::{StatementContext, Transaction};
 
 /// Values with the keys of their rows, in any order.
 #[derive(Default, PartialEq, Eq)]

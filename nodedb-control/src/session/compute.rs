@@ -7,46 +7,30 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
-use nodedb_query::plan::{Cost, Environment, Plan, Projection};
+use nodedb_query::plan::{Environment, Plan};
 use nodedb_query::{BindContext, Bound};
+use nodedb_sql::parse::{self, Parsed, Statement};
+use nodedb_sql::statement::cursor::CursorStatement;
 use nodedb_types::limits::SCOPE_FREE_BYTES;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::ast;
 
-use super::{Session, StatementContext};
+use super::Session;
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::execute::bulk;
+use crate::execute::compute::offload;
 use crate::node::Worker;
 use crate::node::cancel::Deadline;
 use crate::node::plans::Prepared;
 use crate::transaction::sequence_calls::Calls;
-use nodedb_sql::parse::{self, Parsed, Statement};
-use nodedb_sql::statement::cursor::CursorStatement;
 
 /// A statement that was bound on another thread.
 pub(super) struct Offloaded {
     pub snapshot: Arc<Snapshot>,
     pub bound: Arc<Bound>,
     pub memory: Option<Charge>,
-}
-
-/// Runs `work` on another thread, until it ends or the statement does.
-async fn offload<T: Send + 'static>(
-    worker: &Worker,
-    limits: &Deadline,
-    work: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
-    limits.check()?;
-    match worker.node.offload.get() {
-        Some(offload) => {
-            let job = offload.start(limits.account(&worker.node), work)?;
-            limits.guard(job).await?
-        }
-        None => budget::scope(work),
-    }
 }
 
 /// The statement whose tree is bound when `statement` is prepared.
@@ -326,68 +310,5 @@ impl Planner<'_> {
         let environment = environment.clone();
         let plan = move || make(&bound, &parameters, &environment);
         offload(self.worker, self.limits, plan).await
-    }
-}
-
-/// Computes over the rows of one statement.
-#[derive(Clone)]
-pub struct Computer {
-    worker: Rc<Worker>,
-    limits: Deadline,
-}
-
-impl StatementContext {
-    pub fn computer(&self) -> Computer {
-        Computer {
-            worker: self.worker.clone(),
-            limits: self.limits.clone(),
-        }
-    }
-}
-
-impl Computer {
-    /// Runs `work`, which may be called a second time unless `cost` says that it has effects.
-    pub async fn run<T: Send + 'static>(
-        &self,
-        cost: Cost,
-        work: impl Fn() -> Result<T> + Send + 'static,
-    ) -> Result<T> {
-        let done = match cost {
-            Cost::Small => Some(budget::scope(&work)),
-            Cost::Unknown => budget::attempt(&work),
-            Cost::UnknownWithEffects => None,
-        };
-        match done {
-            Some(done) => done,
-            None => Box::pin(offload(&self.worker, &self.limits, work)).await,
-        }
-    }
-
-    pub async fn project(
-        &self,
-        projection: &Arc<Projection>,
-        batch: RecordBatch,
-    ) -> Result<RecordBatch> {
-        let own = projection.clone();
-        self.run(projection.cost(), move || own.apply(&batch)).await
-    }
-
-    /// The same for several batches, which are charged while they are held together.
-    pub async fn project_all(
-        &self,
-        projection: &Arc<Projection>,
-        batches: Vec<RecordBatch>,
-    ) -> Result<Vec<RecordBatch>> {
-        if projection.is_plain() {
-            return batches.iter().map(|b| projection.apply(b)).collect();
-        }
-        let mut memory = Charge::new(self.limits.account(&self.worker.node));
-        let mut shown = Vec::with_capacity(batches.len());
-        for batch in batches {
-            let rows = self.project(projection, batch).await?;
-            memory.add(rows.get_array_memory_size())?;
-            shown.push(rows);
-        }
-        Ok(shown)
     }
 }

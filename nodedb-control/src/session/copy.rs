@@ -28,13 +28,14 @@ use nodedb_types::schema::AtCommit;
 use nodedb_types::{Collection, DataType, Failure, Result, ShardId, SqlState, Value};
 use sqlparser::ast;
 
+use super::Session;
 use super::authority::redacted;
 use super::execution::{Execution, Tag};
-use super::{Session, StatementContext};
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::node::Worker;
 use crate::node::activity::Running;
+use crate::transaction::StatementContext;
 use crate::write;
 use crate::write::load::Load;
 pub use binary::ReadBinary;

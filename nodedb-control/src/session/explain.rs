@@ -13,7 +13,7 @@ use nodedb_types::{Failure, Result, Value};
 use sqlparser::ast;
 
 use super::execution::{Execution, Tag};
-use super::{Session, StatementContext, utility, word};
+use super::{Session, utility};
 use crate::catalog::snapshot::SessionCatalog;
 use crate::ddl::change::DdlContext;
 use crate::ddl::table::preview;
@@ -21,8 +21,10 @@ use crate::dispatch::collect::unexpected;
 use crate::execute::read;
 use crate::execute::scan;
 use crate::node::cancel::Deadline;
+use crate::transaction::StatementContext;
 use crate::transaction::Transaction;
 use crate::write;
+use crate::write::word;
 use nodedb_sql::statement::transaction::Isolation;
 
 impl Session {

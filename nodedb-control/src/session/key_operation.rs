@@ -7,18 +7,20 @@ use nodedb_query::catalog::qualified;
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState};
 
-use super::{Pins, Session};
+use super::Session;
 use crate::catalog::key_value;
 use crate::node::Counters;
+use crate::node::batches::On;
+use crate::transaction::SchemaVersions;
 use crate::write::batch::{Kind, Outcome};
-use crate::write::key_operation::{self, On};
+use crate::write::key_operation;
 
 /// Tables that programs work on, with what the session's role may do there.
 #[derive(Clone)]
 pub struct Tables {
     catalog_version: u64,
     on: On,
-    schema_versions: Pins,
+    schema_versions: SchemaVersions,
     /// The first of them, whose key places the rows of all.
     first: Arc<Collection>,
     /// Why rows cannot be read, and why they cannot be written.

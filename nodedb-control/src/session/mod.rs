@@ -50,7 +50,6 @@ pub mod transaction;
 pub mod utility;
 pub mod writable_cte;
 
-use std::any::Any;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -61,38 +60,31 @@ use nodedb_bridge::plan::GetRow;
 use nodedb_query::catalog::{ResultColumn, SessionInfo};
 use nodedb_query::plan::{self, Environment, Plan, WritePlan};
 use nodedb_query::{BindContext, Bound};
+use nodedb_sql::parse::{self, Parsed, Statement};
+use nodedb_sql::statement::cursor::CursorStatement;
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::limits::STATEMENT_RETRIES_MAX;
 use nodedb_types::name::SearchPath;
 use nodedb_types::role::Role;
-use nodedb_types::{
-    CollectionId, DataType, Failure, Result, RoleId, SchemaVersion, SqlState, Value,
-};
+use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
 use sqlparser::ast;
 
-use crate::catalog::{Snapshot, audit, system};
+use crate::catalog::{DATABASE, Snapshot, system};
 use crate::execute::read;
 use crate::node::activity::{Activity, Origin};
-use crate::node::cancel;
-use crate::node::cancel::Deadline;
+use crate::node::cancel::{self, Deadline};
 use crate::node::plans::{Kind, Prepared};
 use crate::node::registry::Registered;
 use crate::node::{Counters, Worker};
+use crate::persist::audit;
 use crate::transaction::locks::advisory::SessionLocks;
-use crate::transaction::read_set::Reads;
 use crate::transaction::sequence_calls::{Calls, Remembered};
-use crate::transaction::{Command, LockTimeouts};
-use crate::write;
+use crate::transaction::{Command, SchemaVersions, ShownSettings, StatementContext};
+use crate::write::{self, word};
 use authority::redacted;
 use compute::Offloaded;
 use execution::{Execution, Tag};
-use nodedb_sql::parse::{self, Parsed, Statement};
-use nodedb_sql::statement::cursor::CursorStatement;
-use nodedb_sql::statement::transaction::Isolation;
 use settings::Settings;
-
-/// The one database of this release.
-pub const DATABASE: &str = "nodedb";
 
 pub struct Session {
     pub worker: Rc<Worker>,
@@ -100,7 +92,7 @@ pub struct Session {
     /// One up with every change of them.
     settings_version: u64,
     /// A copy of them for internal statements.
-    shared_settings: Rc<Settings>,
+    shared_settings: ShownSettings,
     pub(crate) info: Arc<SessionInfo>,
     /// Whose rights count: that of the login, or the one that `SET ROLE` has named.
     role: Arc<str>,
@@ -157,7 +149,7 @@ impl Session {
         let locks = SessionLocks::new(node.clone(), place.id);
         let mut session = Session {
             worker: worker.clone(),
-            shared_settings: Rc::new(settings.clone()),
+            shared_settings: shown(&settings),
             settings,
             settings_version: 0,
             info: Arc::new(info),
@@ -205,7 +197,7 @@ impl Session {
         }
         let application = self.settings.get("application_name").unwrap_or_default();
         self.place.activity.set_application(&application);
-        self.shared_settings = Rc::new(self.settings.clone());
+        self.shared_settings = shown(&self.settings);
     }
 
     /// Looks names up where the settings say, and before that among these temporary tables.
@@ -726,7 +718,11 @@ impl Session {
     }
 
     /// Begins a statement, of the session's transaction if there is one.
-    pub(crate) fn caller(&self, schema_versions: Pins, limits: &Deadline) -> StatementContext {
+    pub(crate) fn caller(
+        &self,
+        schema_versions: SchemaVersions,
+        limits: &Deadline,
+    ) -> StatementContext {
         self.asked_all.set(false);
         let patience = self.settings.patience();
         StatementContext {
@@ -744,73 +740,22 @@ impl Session {
             shared: None,
             sequences: None,
             locks: self.locks.clone(),
+            depth: 0,
         }
     }
 }
 
-/// Collections that a statement names, each with the schema version it was prepared for.
-type Pins = Arc<[(CollectionId, SchemaVersion)]>;
-
 /// The read of one row by its key, and the columns that it shows.
 struct RowRead {
-    schema_versions: Pins,
+    schema_versions: SchemaVersions,
     get: GetRow,
     columns: Arc<[ResultColumn]>,
 }
 
-/// On whose behalf cores are asked, and within which limits.
-#[derive(Clone)]
-pub struct StatementContext {
-    pub worker: Rc<Worker>,
-    pub info: Arc<SessionInfo>,
-    pub settings: Rc<Settings>,
-    pub session: nodedb_types::SessionId,
-    pub limits: Deadline,
-    pub schema_versions: Pins,
-    /// For which the statement was planned.
-    pub catalog_version: u64,
-    /// Set where it asks all cores one question.
-    pub asked_all: Rc<Cell<bool>>,
-    /// Its place in the transaction that the client has begun.
-    pub command: Option<Command>,
-    pub patience: LockTimeouts,
-    /// Of a transaction that the statement needs for itself.
-    pub isolation: Isolation,
-    /// The collections ([`crate::transaction::locks::table::Held`]) that a write on its own shares, for as long as any part of it runs.
-    pub shared: Option<Rc<dyn Any>>,
-    /// Set for a statement that calls sequences.
-    pub(crate) sequences: Option<Arc<Calls>>,
-    /// The session's advisory locks.
-    pub locks: Arc<SessionLocks>,
-}
-
-impl StatementContext {
-    /// What its transaction has read, where that matters.
-    pub(crate) fn reads(&self) -> Option<&Reads> {
-        self.command.as_ref()?.reads()
-    }
-
-    /// Begins a read at the present snapshot; the guard keeps its versions readable.
-    pub fn snapshot(
-        &self,
-    ) -> (
-        Arc<nodedb_bridge::request::Statement>,
-        nodedb_bridge::clock::SnapshotGuard,
-    ) {
-        let command = self.command.as_ref();
-        let guard = match command {
-            Some(command) => command.snapshot(),
-            None => self.worker.slot.acquire(),
-        };
-        let statement = self.worker.statement(
-            self.session,
-            guard.snapshot(),
-            &self.limits,
-            self.schema_versions.clone(),
-            command.map(|command| command.within.clone()),
-        );
-        (statement, guard)
-    }
+/// A copy of the settings for a [`StatementContext`].
+fn shown(settings: &Settings) -> ShownSettings {
+    let settings = settings.clone();
+    Rc::new(move || settings.all_and_own())
 }
 
 /// The plan of a write that runs again.
@@ -818,17 +763,5 @@ fn written_again(plan: Plan) -> Result<WritePlan> {
     match plan {
         Plan::Write(write) => Ok(*write),
         _ => Err(Failure::internal("a write became a read")),
-    }
-}
-
-/// The word of a command's tag.
-pub fn word(command: plan::Command) -> &'static str {
-    match command {
-        plan::Command::Select => "SELECT",
-        plan::Command::Insert => "INSERT",
-        plan::Command::Update => "UPDATE",
-        plan::Command::Delete => "DELETE",
-        plan::Command::Merge => "MERGE",
-        plan::Command::Copy => "COPY",
     }
 }

@@ -5,7 +5,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_query::BindContext;
-use nodedb_sql::name;
+use nodedb_sql::statement::comment::Comment;
+use nodedb_sql::statement::grant::{GrantStatement, Owned};
+use nodedb_sql::statement::policy::{self, PolicyStatement};
+use nodedb_sql::statement::role::RoleStatement;
+use nodedb_sql::statement::sequence::{Action, SequenceStatement};
+use nodedb_sql::statement::transaction::Isolation;
+use nodedb_sql::{name, parse};
 use nodedb_types::access::{Authority, ObjectKind};
 use nodedb_types::comment::Comments;
 use nodedb_types::{Collection, Failure, Result, SqlState};
@@ -13,27 +19,19 @@ use sqlparser::ast::{self, ObjectType, SchemaName};
 
 use super::Session;
 use super::execution::{Execution, Tag};
-use crate::catalog::audit::{self, By};
 use crate::catalog::snapshot::SessionCatalog;
 use crate::ddl::change::{self, DdlContext, Outcome};
 use crate::ddl::index::computed;
 use crate::ddl::stop::{self, Stop};
 use crate::ddl::table::definition::free_key_name;
-use crate::ddl::table::{alter, rename, rewrite};
-use crate::ddl::table::{constraint, create, like, serial};
+use crate::ddl::table::{alter, constraint, create, like, rename, rewrite, serial};
 use crate::ddl::{grant, namespace, role, sequence, view};
 use crate::node::Worker;
 use crate::node::cancel::Deadline;
 use crate::runtime;
 use crate::transaction::Transaction;
 use crate::transaction::locks::table;
-use nodedb_sql::parse;
-use nodedb_sql::statement::comment::Comment;
-use nodedb_sql::statement::grant::{GrantStatement, Owned};
-use nodedb_sql::statement::policy::{self, PolicyStatement};
-use nodedb_sql::statement::role::RoleStatement;
-use nodedb_sql::statement::sequence::{Action, SequenceStatement};
-use nodedb_sql::statement::transaction::Isolation;
+use crate::write::audit::{self, By};
 
 impl Session {
     /// Runs a schema change as a statement of the session's transaction, or as one of its own.

@@ -6,8 +6,9 @@
 
 use std::sync::Arc;
 
-use nodedb_query::catalog::qualified;
-use nodedb_sql::name;
+use nodedb_sql::build::Sql;
+use nodedb_sql::statement::transaction::Isolation;
+use nodedb_sql::{name, sql};
 use nodedb_types::name::{OWN_TEMPORARY, temporary_schema};
 use nodedb_types::schema::AtCommit;
 use nodedb_types::{Failure, RelationName, Result, SqlState};
@@ -17,10 +18,10 @@ use super::Session;
 use crate::ddl::change::{self, DdlContext};
 use crate::ddl::table::rewrite;
 use crate::ddl::{namespace, stop};
+use crate::execute::nested::RunAs;
 use crate::node::cancel::{Cancel, Deadline};
 use crate::transaction::{LockTimeouts, Transaction};
-use crate::write::RunAs;
-use nodedb_sql::statement::transaction::Isolation;
+use crate::write::WholeStatement;
 
 /// The name of a relation in the session's own schema. 42P16 when another schema is given.
 fn own(name: &ObjectName) -> Result<ObjectName> {
@@ -125,10 +126,10 @@ impl Session {
         // Tables that refer to each other lose their rows together.
         let together = emptied.iter().any(is_referred);
         for name in emptied.iter().filter(|_| !together) {
-            let text = format!("DELETE FROM {}", qualified(name));
+            let delete = sql!("DELETE FROM {}", Sql::relation(name));
             RunAs::role_of(&caller)
                 .with_table(name)
-                .write(&caller, &text)
+                .write(&caller, &delete, Vec::new(), WholeStatement)
                 .await?;
         }
         if !together && dropped.is_empty() {

@@ -145,7 +145,7 @@ impl Session {
         let limits = self.limits();
         let caller = self.caller([].into(), &limits);
         match &caller.command {
-            Some(command) => transaction::write_system(&caller, command, collection, rows).await,
+            Some(command) => write::write_system(&caller, command, collection, rows).await,
             None => Err(Failure::internal("there is no transaction to write in")),
         }
     }
@@ -217,7 +217,7 @@ impl Session {
     pub(super) fn check_may_write(&self, write: &WritePlan) -> Result<()> {
         match write.collection.name.is_temporary() {
             true => Ok(()),
-            false => self.check_writable(super::word(write.command)),
+            false => self.check_writable(crate::write::word(write.command)),
         }
     }
 
@@ -503,7 +503,9 @@ impl Session {
         }
         let caller = self.caller([].into(), limits);
         match &caller.command {
-            Some(command) => write::set_constraints(&caller, command, names, are_deferred).await,
+            Some(command) => {
+                transaction::deferred::set_constraints(&caller, command, names, are_deferred).await
+            }
             None => Ok(()),
         }
     }

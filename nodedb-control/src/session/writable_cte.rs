@@ -8,11 +8,12 @@ use nodedb_query::catalog::{ResultColumn, VirtualTable};
 use nodedb_query::plan::{Command, Environment, Plan};
 use nodedb_types::{CollectionId, Failure, Result, Value};
 
+use super::Session;
 use super::compute::Planner;
 use super::execution::{Execution, Tag};
-use super::{Session, word};
 use crate::node::cancel::Deadline;
 use crate::transaction::sequence_calls::Calls;
+use crate::write::word;
 use crate::write::writable_cte::{self, Parts};
 
 struct Planned<'a> {

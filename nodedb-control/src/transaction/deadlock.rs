@@ -10,8 +10,7 @@ use nodedb_bridge::plan::LockWait;
 use nodedb_bridge::request::Op;
 use nodedb_types::{Failure, Result, SqlState, TxnId};
 
-use super::{Command, LockTimeouts};
-use crate::session::StatementContext;
+use super::{Command, LockTimeouts, StatementContext};
 
 /// How much longer than the first time a transaction waits before it looks for a deadlock again.
 /// Whoever closes a circle finds it; this is for circles that two close at a time.
@@ -118,31 +117,10 @@ fn find_circle(waits: &[(usize, LockWait)], txn: TxnId) -> Option<BTreeSet<TxnId
     circle.contains(&txn).then_some(circle)
 }
 
-/// Transactions that have given way in a deadlock and hold their locks for a moment longer.
-#[derive(Default)]
-pub struct Victims(std::sync::Mutex<BTreeSet<TxnId>>);
-
-impl Victims {
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeSet<TxnId>> {
-        let Victims(all) = self;
-        all.lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-
-    /// False when another of the circle gives way already.
-    fn enter(&self, txn: TxnId, circle: &BTreeSet<TxnId>) -> bool {
-        let mut all = self.lock();
-        all.is_disjoint(circle) && all.insert(txn)
-    }
-
-    pub(super) fn remove(&self, txn: TxnId) {
-        self.lock().remove(&txn);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::locks::victims::Victims;
 
     #[test]
     fn circles_are_found_from_their_members_only() {

@@ -8,7 +8,9 @@
 //! read first; when one of its rows was changed meanwhile, what it has written is taken back, its
 //! locks stay, and it runs again at a new snapshot, of which the client sees nothing.
 
+mod context;
 pub mod deadlock;
+pub mod deferred;
 pub mod locks;
 pub mod read_set;
 pub mod sequence_calls;
@@ -24,21 +26,22 @@ use nodedb_bridge::plan::{
     CommandNumber, Expected, Finish, Outcome, SchemaStep, StagedRow, TransactionRef, Undo, Validate,
 };
 use nodedb_bridge::request::Op;
+use nodedb_sql::statement::transaction::Isolation;
+use nodedb_types::role::Right;
 use nodedb_types::{
-    CollectionId, CoreId, Failure, Result, SchemaVersion, ShardId, SqlState, TxnId,
+    CollectionId, CommitTs, CoreId, Failure, Result, SchemaVersion, ShardId, SqlState, TxnId,
 };
 
 use crate::catalog::pending::{Leftover, Pending};
-use crate::catalog::{Snapshot, audit, stream_history};
+use crate::catalog::{Snapshot, stream_history};
 use crate::node::Worker;
-use crate::session::StatementContext;
-use crate::transaction::locks::advisory;
+use crate::node::locks::advisory;
+use crate::persist::{audit, cores};
 use crate::transaction::locks::table::Held;
-use crate::write::constraints::{Deferred, settle_deferred};
-pub(super) use crate::write::staged::{CONFLICT_TRIES, is_unseen_duplicate, stage, try_again};
-pub use crate::write::staged::{autocommit, write, write_system};
-use nodedb_sql::statement::transaction::Isolation;
+use deferred::Deferred;
 use read_set::Reads;
+
+pub use context::{SchemaVersions, ShownSettings, StatementContext};
 
 /// Rows that a transaction writes at most for its cores to log them one after the other, which saves a flush
 /// and two messages. Larger ones are logged by all at once.
@@ -177,7 +180,8 @@ impl Transaction {
 
     /// The catalog as its statements see it.
     pub fn catalog(&self) -> Arc<Snapshot> {
-        self.schema.catalog(&self.worker.node)
+        let node = &self.worker.node;
+        self.schema.catalog(&node.catalog, &node.clock)
     }
 
     /// The version of that.
@@ -396,7 +400,7 @@ impl Transaction {
             return Ok(());
         }
         if !self.deferred.is_empty()
-            && let Err(failure) = Box::pin(settle_deferred(caller, self)).await
+            && let Err(failure) = Box::pin(deferred::check_all(caller, self)).await
         {
             Box::pin(self.roll_back()).await;
             return Err(failure);
@@ -410,10 +414,12 @@ impl Transaction {
         let check = self.validate();
         let task = async move {
             let is_small = open.written.get() <= SMALL_ROWS_MAX;
-            let announced = stream_history::announce(&open.worker.node, &open.schema);
+            let node = &open.worker.node;
+            let announced =
+                stream_history::announce(&node.stream_commits, &node.clock, &open.schema);
             let committed = two_phase::end(by, open.id, shards, check, is_small).await;
             let steps = match &committed {
-                Ok(commit_ts) => open.schema.commit(&open.worker.node, *commit_ts),
+                Ok(commit_ts) => open.publish(*commit_ts),
                 Err(_) => open.schema.undo(0),
             };
             drop(announced);
@@ -426,7 +432,20 @@ impl Transaction {
             }
             committed.map(drop)
         };
-        crate::write::unhindered(caller, Box::pin(task)).await
+        two_phase::unhindered(caller, Box::pin(task)).await
+    }
+
+    /// Publishes its schema changes, and ends the sessions of roles that may no longer log in.
+    fn publish(&self, commit_ts: CommitTs) -> Vec<Leftover> {
+        let node = &self.worker.node;
+        let changes_roles = self.schema.changes_roles();
+        let leftovers = self.schema.commit(&node.catalog, &node.clock, commit_ts);
+        if changes_roles {
+            let now = node.catalog.load();
+            let may_log_in = |user: &str| now.role(user).is_some_and(|r| r.has(Right::Login));
+            node.sessions.end_those_of(|user| !may_log_in(user));
+        }
+        leftovers
     }
 
     fn end_cursors(&self) {
@@ -489,7 +508,7 @@ impl Drop for Transaction {
 
 async fn sweep(worker: &Rc<Worker>, leftovers: Vec<Leftover>) {
     for leftover in leftovers {
-        Box::pin(leftover.sweep(worker)).await;
+        Box::pin(cores::remove(worker, leftover)).await;
     }
 }
 

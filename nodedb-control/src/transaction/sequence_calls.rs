@@ -5,6 +5,8 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use arrow::array::RecordBatch;
+use futures::stream::LocalBoxStream;
 use futures::{StreamExt, TryStreamExt};
 use nodedb_query::catalog::{
     AdvisoryKey, AdvisoryLock, AdvisoryLocks, SequenceRef, Sequences, no_relation, qualified,
@@ -18,9 +20,10 @@ use nodedb_types::{Failure, Result, SequenceId, SqlState, budget};
 use super::locks::advisory::{SessionLocks, Taking};
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::NodeSequence;
-use crate::execute::read::Rows;
 use crate::node::Worker;
-use crate::sequence::Values;
+use crate::persist::sequence;
+
+type Rows = LocalBoxStream<'static, Result<RecordBatch>>;
 
 /// What `currval` and `lastval` give in a session.
 #[derive(Default, Debug)]
@@ -231,20 +234,14 @@ impl Calls {
         if self.is_trial {
             return Ok(());
         }
-        let due: Vec<(Arc<Values>, Arc<Sequence>, u64)> = {
+        let due: Vec<(NodeSequence, u64)> = {
             let uses = self.lock();
-            let due = uses.iter().filter(|used| {
-                let NodeSequence { definition, values } = &used.sequence;
-                !values.is_covered(worker, definition, used.last)
-            });
-            due.map(|used| {
-                let NodeSequence { definition, values } = &used.sequence;
-                (values.clone(), definition.clone(), used.last)
-            })
-            .collect()
+            let is_due = |used: &&Use| !sequence::is_covered(worker, &used.sequence, used.last);
+            let due = uses.iter().filter(is_due);
+            due.map(|used| (used.sequence.clone(), used.last)).collect()
         };
-        for (values, definition, call) in due {
-            values.cover(worker, &definition, call).await?;
+        for (used, call) in due {
+            sequence::cover(worker, used, call).await?;
         }
         Ok(())
     }

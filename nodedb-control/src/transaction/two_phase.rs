@@ -21,9 +21,9 @@ use nodedb_bridge::request::{Op, Statement};
 use nodedb_types::limits::{LOAD_PIECES_MAX, STAGE_CHUNK_BYTES_MAX};
 use nodedb_types::{CollectionId, CommitTs, CoreId, Failure, Result, ShardId, SqlState, TxnId};
 
+use super::StatementContext;
 use crate::dispatch::Dispatcher;
 use crate::dispatch::collect::Vote;
-use crate::session::StatementContext;
 
 /// What a staged row takes of a chunk.
 pub(crate) fn staged_bytes(row: &StagedRow) -> usize {
@@ -332,4 +332,20 @@ mod tests {
         // A row above the chunk's size still goes, alone.
         assert_eq!(cut(vec![row(0, 2 << 20), row(1, 1)], staged_bytes).len(), 2);
     }
+}
+
+/// Runs a commit in a task of its own: a client that goes away stops it only before the first
+/// Prepare.
+pub(crate) async fn unhindered(
+    caller: &StatementContext,
+    task: impl Future<Output = Result<()>> + 'static,
+) -> Result<()> {
+    crate::runtime::spawn(&*caller.worker.runtime, task)
+        .await
+        .unwrap_or_else(|| {
+            Err(Failure::new(
+                SqlState::AdminShutdown,
+                "terminating connection due to administrator command",
+            ))
+        })
 }

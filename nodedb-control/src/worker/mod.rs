@@ -4,7 +4,6 @@
 //! first worker only), and serves the sessions handed to it. Sessions never move between workers.
 //! An idle worker sleeps in epoll on its eventfd and its sockets.
 
-pub mod polls;
 pub mod pool;
 mod pump;
 
@@ -15,8 +14,8 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::clock::TimeSource;
 
+use crate::node::polls::{Polls, Timed};
 use crate::runtime::Runtime;
-use polls::{Polls, Timed};
 
 pub use pump::pump;
 

@@ -19,11 +19,9 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 
 use super::{STACK_BYTES, TokioRuntime, pump};
-use crate::catalog::audit;
 use crate::dispatch::Dispatcher;
-use crate::node::upcall;
-use crate::node::{Node, Worker};
-use crate::sequence;
+use crate::node::{Node, Worker, upcall};
+use crate::persist::{audit, sequence};
 use crate::shutdown::{self, FAREWELL, GRACE, Shutdown, Stage};
 
 /// Work for one worker: it runs there to its end, on that thread alone.

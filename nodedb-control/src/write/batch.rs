@@ -21,29 +21,17 @@ use nodedb_bridge::request::Op;
 use nodedb_types::{CoreId, Failure, Result, SqlState};
 use tokio::sync::Notify;
 
-use super::key_operation::On;
+use crate::node::batches::{Batch, Batches, On};
 use crate::runtime::until;
-use crate::session::StatementContext;
+use crate::transaction::StatementContext;
 use crate::transaction::locks::table;
 
-/// A batch takes no more clients from so many programs on, or from so many bytes of their requests.
-const PROGRAMS_MAX: usize = 512;
-const BYTES_MAX: usize = 128 << 10;
+pub use crate::node::batches::Outcome;
+
 /// How long a batch waits for another one, nanoseconds. That one may have programs that take long (P5).
 const GATHER_NS: u64 = 1_000_000;
 /// How long a batch waits for locks, nanoseconds.
 const WAIT_NS: u64 = 20_000_000;
-
-/// What has come of a program. `None`: it had no effect, and is to be sent again by itself.
-pub type Outcome = Option<Result<Box<[u8]>>>;
-
-/// The batches of a worker.
-#[derive(Default)]
-pub struct Batches {
-    open: RefCell<Vec<Rc<Batch>>>,
-    /// Those that are on the cores.
-    sent: RefCell<Vec<Rc<Batch>>>,
-}
 
 /// What the programs of a batch have in common.
 #[derive(Clone, Copy)]
@@ -53,40 +41,16 @@ pub struct Kind<'a> {
     pub writes: bool,
 }
 
-struct Batch {
-    /// Of the first client, with limits of its own.
-    caller: StatementContext,
-    on: On,
-    writes: bool,
-    content: RefCell<Content>,
-    /// It is full, or a batch that it waits for has ended.
-    may_go: Notify,
-}
-
 /// Keeps a batch among those that are sent.
-struct Sent(Rc<Batch>);
+struct Sent<'a>(&'a Batches, Rc<Batch>);
 
-impl Drop for Sent {
+impl Drop for Sent<'_> {
     fn drop(&mut self) {
-        let Batches { open, sent } = &self.0.caller.worker.batches;
-        sent.borrow_mut().retain(|sent| !Rc::ptr_eq(sent, &self.0));
+        let Batches { open, sent } = self.0;
+        sent.borrow_mut().retain(|sent| !Rc::ptr_eq(sent, &self.1));
         for batch in open.borrow().iter() {
             batch.may_go.notify_one();
         }
-    }
-}
-
-#[derive(Default)]
-struct Content {
-    programs: Vec<PlacedOperation>,
-    bytes: usize,
-    /// In the order of their programs, each with the number of these.
-    clients: Vec<(usize, oneshot::Sender<Vec<Outcome>>)>,
-}
-
-impl Content {
-    fn is_full(&self) -> bool {
-        self.programs.len() >= PROGRAMS_MAX || self.bytes >= BYTES_MAX
     }
 }
 
@@ -127,13 +91,13 @@ impl Batch {
         caller.catalog_version = kind.catalog_version;
         caller.limits.cancel = Arc::default();
         let batch = Rc::new(Batch {
-            caller,
+            catalog_version: kind.catalog_version,
             on: kind.on.clone(),
             writes: kind.writes,
             content: RefCell::default(),
             may_go: Notify::new(),
         });
-        runtime.spawn(Box::pin(batch.clone().run()));
+        runtime.spawn(Box::pin(batch.clone().run(caller)));
         batch
     }
 
@@ -143,17 +107,18 @@ impl Batch {
 
     fn takes(&self, kind: Kind<'_>) -> bool {
         self.is_like(kind.on, kind.writes)
-            && self.caller.catalog_version == kind.catalog_version
+            && self.catalog_version == kind.catalog_version
             && !self.content.borrow().is_full()
     }
 
-    async fn run(self: Rc<Batch>) {
-        let Batches { open, sent } = &self.caller.worker.batches;
+    /// `caller`: the context of the first client, with a cancel flag of its own.
+    async fn run(self: Rc<Batch>, caller: StatementContext) {
+        let Batches { open, sent } = &caller.worker.batches;
         let is_behind_another = || {
             let sent = sent.borrow();
             sent.iter().any(|sent| sent.is_like(&self.on, self.writes))
         };
-        let runtime = &*self.caller.worker.runtime;
+        let runtime = &*caller.worker.runtime;
         let gathered = async {
             while is_behind_another() && !self.content.borrow().is_full() {
                 self.may_go.notified().await;
@@ -164,10 +129,10 @@ impl Batch {
         }
         open.borrow_mut().retain(|batch| !Rc::ptr_eq(batch, &self));
         sent.borrow_mut().push(self.clone());
-        let on_cores = Sent(self.clone());
+        let on_cores = Sent(&caller.worker.batches, self.clone());
         let content = self.content.take();
         let count = content.programs.len();
-        let outcomes = self.send(content.programs).await;
+        let outcomes = self.send(caller.clone(), content.programs).await;
         // The next batch goes before the clients of this one write their replies.
         drop(on_cores);
         let mut outcomes = outcomes.unwrap_or_else(|_| vec![None; count]).into_iter();
@@ -178,10 +143,13 @@ impl Batch {
     }
 
     /// Fails only before anything is sent.
-    async fn send(&self, programs: Vec<PlacedOperation>) -> Result<Vec<Outcome>> {
-        let mut caller = self.caller.clone();
+    async fn send(
+        &self,
+        mut caller: StatementContext,
+        programs: Vec<PlacedOperation>,
+    ) -> Result<Vec<Outcome>> {
         caller.limits.deadline_ns = Some(caller.worker.runtime.now_ns() + WAIT_NS);
-        let (caller, dispatcher) = (&caller, &self.caller.worker.dispatcher);
+        let (caller, dispatcher) = (&caller, &caller.worker.dispatcher);
         let mut shared = Vec::new();
         let (statement, _guard) = match self.writes {
             true => {

@@ -3,28 +3,20 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use nodedb_bridge::key_operation::{PlacedOperation, Run};
 use nodedb_bridge::request::Op;
-use nodedb_types::{CollectionId, CoreId, Failure, Result, SqlState};
+use nodedb_sql::statement::transaction::Isolation;
+use nodedb_types::{CoreId, Failure, Result, SqlState};
 
 use super::core_parts::{self, IN_TURN_ROWS_MAX};
+use super::staged::try_again;
 use super::{UNLOCKED_TRIES, pause};
 use crate::node::Counters;
-use crate::session::StatementContext;
+use crate::node::batches::On;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
-use crate::transaction::{Command, Transaction, try_again};
-use nodedb_sql::statement::transaction::Isolation;
-
-/// The tables that programs work on.
-#[derive(Clone, Debug)]
-pub struct On {
-    pub collections: Arc<[CollectionId]>,
-    /// They answer before what they have written is durable, unless several cores take part.
-    pub is_lazy: bool,
-}
+use crate::transaction::{Command, StatementContext, Transaction};
 
 /// Runs programs until what they have written is durable, or nothing of it is. Gives their answers. Fails with
 /// 40001 (retry) when the schema has changed since `caller` was made.

@@ -17,13 +17,12 @@ use nodedb_types::{
     Collection, CollectionId, CoreId, DataType, Failure, Result, ShardId, SqlState, key,
 };
 
+use super::audit;
 use super::constraints::NewRows;
-use crate::catalog::audit;
-use crate::session::StatementContext;
+use crate::node::locks::advisory::WithinTxn;
 use crate::transaction::deadlock::unless_deadlocked;
-use crate::transaction::locks::advisory::WithinTxn;
 use crate::transaction::locks::table;
-use crate::transaction::{Command, Transaction};
+use crate::transaction::{Command, StatementContext, Transaction};
 
 /// Requests that a core has at a time.
 const UNDER_WAY_MAX: usize = 3;

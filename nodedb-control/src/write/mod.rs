@@ -10,6 +10,7 @@
 //!
 //! [`Op::Write`]: nodedb_bridge::request::Op::Write
 
+pub mod audit;
 pub mod batch;
 pub mod constraints;
 pub mod core_parts;
@@ -22,30 +23,30 @@ pub mod writable_cte;
 use std::rc::Rc;
 use std::sync::Arc;
 
-pub(crate) use crate::execute::nested::RunAs;
-pub(crate) use constraints::put as put_hidden;
-pub(crate) use constraints::{not_present, set_constraints};
-pub(crate) use core_parts::IN_TURN_ROWS_MAX;
-
 use arrow::array::RecordBatch;
 use futures::StreamExt;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{Get, RowAction, RowWrite, StagedRow, WriteBatch};
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_query::plan::{
-    Arbiters, Change, Folded, Plan, Returning, Staged, Staging, Taken, WritePlan, WriteSource,
-    existing_output,
+    Arbiters, Change, Command, Folded, Plan, Returning, Staged, Staging, Taken, WritePlan,
+    WriteSource, existing_output,
 };
+use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::limits::{STATEMENT_RETRIES_MAX, WAL_FRAME_BYTES_MAX};
 use nodedb_types::{Failure, Result, ShardId, SqlState};
 
+use crate::execute::nested::Writer;
 use crate::execute::read;
 use crate::node::Counters;
 use crate::node::activity::now_us;
-use crate::session::StatementContext;
 use crate::transaction::locks::table;
-use crate::transaction::{self, two_phase};
-use nodedb_sql::statement::transaction::Isolation;
+use crate::transaction::{StatementContext, two_phase};
+
+pub(crate) use constraints::not_present;
+pub(crate) use constraints::put as put_hidden;
+pub(crate) use core_parts::IN_TURN_ROWS_MAX;
+pub use staged::write_system;
 
 /// Rows of one turn's write: they fit one frame of the log, with their before images beside them.
 const ONE_TURN_BYTES_MAX: usize = WAL_FRAME_BYTES_MAX / 2 - 4096;
@@ -78,7 +79,7 @@ pub async fn write(
 ) -> Result<Done> {
     if let Some(command) = &caller.command {
         table::enter_planned(caller, first.collection.id).await?;
-        return Box::pin(transaction::write(caller, command, first, again)).await;
+        return Box::pin(staged::write(caller, command, first, again)).await;
     }
     // Only transactions write several collections, count how long they wait for a lock, and remember what
     // they read. The audit log is another collection.
@@ -95,7 +96,7 @@ pub async fn write(
         || caller.patience.lock_timeout_ns.is_some()
         || caller.isolation == Isolation::Serializable
     {
-        return Box::pin(transaction::autocommit(caller, first, again)).await;
+        return Box::pin(staged::autocommit(caller, first, again)).await;
     }
     let mut caller = caller.clone();
     let shared = table::enter_planned(&caller, first.collection.id).await?;
@@ -128,8 +129,22 @@ pub async fn write(
         plan = Box::pin(again()).await?;
         if tries >= UNLOCKED_TRIES && failure.code() == SqlState::SerializationFailure {
             caller.shared = None;
-            return Box::pin(transaction::autocommit(&caller, plan, again)).await;
+            return Box::pin(staged::autocommit(&caller, plan, again)).await;
         }
+    }
+}
+
+/// Runs a nested write as a complete statement, with its own retries and constraint checks.
+pub(crate) struct WholeStatement;
+
+impl Writer for WholeStatement {
+    async fn write(
+        self,
+        caller: &StatementContext,
+        first: WritePlan,
+        again: impl AsyncFn() -> Result<WritePlan>,
+    ) -> Result<()> {
+        write(caller, first, again).await.map(drop)
     }
 }
 
@@ -414,23 +429,7 @@ async fn commit(caller: &StatementContext, target: &Target, rows: Vec<StagedRow>
         return Ok(());
     }
     let task = two_phase::commit(caller.clone(), target.collection.id, rows);
-    unhindered(caller, task).await
-}
-
-/// Runs a commit in a task of its own: a client that goes away stops it only before the first
-/// Prepare.
-pub(crate) async fn unhindered(
-    caller: &StatementContext,
-    task: impl Future<Output = Result<()>> + 'static,
-) -> Result<()> {
-    crate::runtime::spawn(&*caller.worker.runtime, task)
-        .await
-        .unwrap_or_else(|| {
-            Err(Failure::new(
-                SqlState::AdminShutdown,
-                "terminating connection due to administrator command",
-            ))
-        })
+    two_phase::unhindered(caller, task).await
 }
 
 /// Rows that one core writes, in parts that each fit a frame of its log.
@@ -471,51 +470,14 @@ fn check_size(caller: &StatementContext, bytes: usize) -> Result<()> {
     .with_hint("split the statement; each part is atomic"))
 }
 
-impl StatementContext {
-    /// A statement that writes by key: it reads the newest versions, so it holds no snapshot.
-    pub(crate) fn write_statement(&self) -> Arc<Statement> {
-        self.worker.statement(
-            self.session,
-            self.worker.node.clock.now(),
-            &self.limits,
-            self.schema_versions.clone(),
-            None,
-        )
-    }
-
-    /// A statement that writes within its transaction, and looks at what that has read.
-    fn within_statement(&self) -> Arc<Statement> {
-        let within = self.command.as_ref().map(|command| command.within.clone());
-        let snapshot = match &self.command {
-            Some(command) if command.within.keeps_snapshot => command.open.snapshot().snapshot(),
-            _ => self.worker.node.clock.now(),
-        };
-        self.worker.statement(
-            self.session,
-            snapshot,
-            &self.limits,
-            self.schema_versions.clone(),
-            within,
-        )
-    }
-
-    /// Waits until no start can give a value of a sequence again that the statement has taken.
-    pub(crate) async fn settle_sequences(&self) -> Result<()> {
-        let Some(calls) = &self.sequences else {
-            return Ok(());
-        };
-        let settled = Box::pin(calls.settled(&self.worker));
-        self.limits.guard(settled).await?
-    }
-
-    /// Whether one of the collections has another schema version by now.
-    fn stale(&self) -> bool {
-        let catalog = match &self.command {
-            Some(command) => command.open.catalog(),
-            None => self.worker.node.catalog.load(),
-        };
-        self.schema_versions.iter().any(|(id, version)| {
-            !id.is_system() && catalog.collection_by_id(*id).map(|c| c.version) != Some(*version)
-        })
+/// The word of a command's tag.
+pub fn word(command: Command) -> &'static str {
+    match command {
+        Command::Select => "SELECT",
+        Command::Insert => "INSERT",
+        Command::Update => "UPDATE",
+        Command::Delete => "DELETE",
+        Command::Merge => "MERGE",
+        Command::Copy => "COPY",
     }
 }

@@ -19,7 +19,7 @@ use super::Done;
 use super::core_parts::{self, IN_TURN_ROWS_MAX};
 use crate::execute::read;
 use crate::node::Counters;
-use crate::session::StatementContext;
+use crate::transaction::StatementContext;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
 use crate::transaction::{Command, Transaction};

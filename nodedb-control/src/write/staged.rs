@@ -15,14 +15,12 @@ use nodedb_types::limits::STAGE_CHUNK_BYTES_MAX;
 use nodedb_types::{CollectionId, CoreId, Failure, Result, ShardId, SqlState};
 
 use super::core_parts::{self, IN_TURN_ROWS_MAX, in_order};
-use super::{Done, Drained, Target, check_size, constraints, drain, pause, write_bytes};
-use crate::catalog::audit;
+use super::{Done, Drained, Target, audit, check_size, constraints, drain, pause, write_bytes};
 use crate::node::Counters;
-use crate::session::StatementContext;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
 use crate::transaction::two_phase::{cut, staged_bytes};
-use crate::transaction::{Command, Transaction};
+use crate::transaction::{Command, StatementContext, Transaction};
 
 /// Runs of a statement without a pause between them.
 const QUICK_TRIES: u32 = 3;

@@ -13,12 +13,12 @@ use nodedb_query::catalog::VirtualTable;
 use nodedb_query::plan::Plan;
 use nodedb_types::{CollectionId, Failure, Result, SqlState};
 
+use super::staged::{CONFLICT_TRIES, is_unseen_duplicate, try_again};
 use super::{Done, constraints, pause};
 use crate::execute::read;
 use crate::node::Counters;
-use crate::session::StatementContext;
 use crate::transaction::locks::table;
-use crate::transaction::{CONFLICT_TRIES, Command, Transaction, is_unseen_duplicate, try_again};
+use crate::transaction::{Command, StatementContext, Transaction};
 
 /// What the parts of a statement are planned from.
 pub trait Parts {

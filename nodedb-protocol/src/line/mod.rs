@@ -34,7 +34,8 @@ use nodedb_types::name::PUBLIC;
 use nodedb_types::{Failure, Result, SqlState};
 
 pub use decode::complete;
-use nodedb_control::session::{DATABASE, Session};
+use nodedb_control::catalog::DATABASE;
+use nodedb_control::session::Session;
 use nodedb_sql::statement::transaction::Modes;
 
 /// How often tables may be changed by others while a text is written.

@@ -27,13 +27,14 @@ use super::socket::{End, OUT_BYTES, Socket};
 use super::value::{self, Form};
 use crate::login::{self, Demand};
 use crate::shared::Listening;
+use nodedb_control::catalog::DATABASE;
 use nodedb_control::execute::bulk;
 use nodedb_control::node::activity::{Origin, Protocol};
 use nodedb_control::node::{Counters, Worker};
+use nodedb_control::session::Session;
 use nodedb_control::session::copy::{CopyIn, CopyOut, OutOptions, binary};
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_control::session::transaction::idle_in_transaction;
-use nodedb_control::session::{DATABASE, Session};
 use nodedb_control::shutdown::{self, FAREWELL};
 
 /// The newest protocol version that is spoken: 3.2.

@@ -10,6 +10,7 @@
 mod calls;
 mod docs;
 mod graph;
+mod layers;
 mod lexer;
 mod modules;
 mod tree;
@@ -51,6 +52,7 @@ type Rule = fn(&Tree) -> Vec<Problem>;
 const RULES: &[(&str, Rule)] = &[
     ("headers", modules::headers),
     ("file names and sizes", modules::names_and_sizes),
+    ("layers of control", layers::check),
     ("banned calls", calls::check),
     ("unsafe code", unsafety::check),
     ("words", words::check),

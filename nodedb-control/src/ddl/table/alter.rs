@@ -21,19 +21,18 @@ use nodedb_types::{Collection, Failure, Index, RelationName, Result, SqlState};
 use sqlparser::ast::{AlterTableOperation, DropBehavior, RenameTableNameKind, TableConstraint};
 
 use super::readers::{NewName, Readers};
-use super::{columns, rename, rewrite};
-use super::{constraint, create, definition, timeseries};
-use crate::catalog::key_value;
+use super::{columns, constraint, create, definition, rename, rewrite, timeseries};
 use crate::catalog::pending::Change;
 use crate::catalog::snapshot::SessionCatalog;
-use crate::catalog::{Snapshot, stream_history, system};
-use crate::ddl::change::{self, DdlContext, Outcome, everywhere};
+use crate::catalog::{Snapshot, key_value, system};
+use crate::ddl::change::{self, DdlContext, Outcome};
 use crate::ddl::stop::Stop;
 use crate::ddl::view::{self, Altering};
-use crate::ddl::{comment, policy};
+use crate::ddl::{comment, policy, stream_history};
+use crate::execute::nested::RunAs;
+use crate::persist::cores::everywhere;
 use crate::persist::store;
-use crate::session::StatementContext;
-use crate::write::RunAs;
+use crate::transaction::StatementContext;
 
 /// Carries out one operation on a table, and looks after its views.
 pub async fn alter(

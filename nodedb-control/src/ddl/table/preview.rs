@@ -22,8 +22,8 @@ use super::alter::orphans;
 use super::columns::require;
 use super::{constraint, create, definition};
 use crate::ddl::change::DdlContext;
+use crate::execute::nested::RunAs;
 use crate::execute::read;
-use crate::write::RunAs;
 use nodedb_sql::arbiter::{DROP_EXPRESSION, DROP_EXPRESSION_IF_EXISTS};
 
 /// What becomes of the rows.

@@ -17,6 +17,7 @@ use nodedb_bridge::port::TableEvent;
 use nodedb_query::catalog::{qualified, quoted};
 use nodedb_query::denied;
 use nodedb_query::plan::{Folded, Plan, WriteSource};
+use nodedb_sql::parse;
 use nodedb_types::access::{Access, ObjectKind, Privilege};
 use nodedb_types::failure::Object;
 use nodedb_types::{
@@ -25,16 +26,16 @@ use nodedb_types::{
 use sqlparser::ast;
 
 use crate::catalog::pending::Change;
-use crate::catalog::{Snapshot, stream_history, system};
-use crate::ddl::change::{self, DdlContext, Outcome, everywhere};
+use crate::catalog::{Snapshot, system};
+use crate::ddl::change::{self, DdlContext, Outcome};
 use crate::ddl::index::entries::{autocommit, not_unique};
 use crate::ddl::stop::Stop;
-use crate::ddl::{comment, sequence};
+use crate::ddl::{comment, sequence, stream_history};
+use crate::execute::nested::RunAs;
 use crate::execute::read;
 use crate::node::job::Job;
+use crate::persist::cores::everywhere;
 use crate::persist::{boot, store};
-use crate::write::RunAs;
-use nodedb_sql::parse;
 
 /// The old collection's name while its rows are read, which no statement can say.
 const SOURCE: &str = "........old........";

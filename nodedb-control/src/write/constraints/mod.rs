@@ -31,19 +31,18 @@ use nodedb_types::{
     Collection, CollectionId, CoreId, Failure, Index, Result, ShardId, SqlState, Value, key, row,
 };
 
-pub(crate) use deferred::{Deferred, set_constraints, settle_deferred};
-pub(super) use new::NewRows;
-
 use super::row_locks::lock_rows;
-use super::{Done, Drained, RunAs, Target, check_size, done_of, drain, existing, write_bytes};
-use crate::catalog::{Snapshot, audit};
+use super::{Done, Drained, Target, audit, check_size, done_of, drain, existing, write_bytes};
+use crate::catalog::Snapshot;
+use crate::execute::nested::RunAs;
 use crate::execute::read;
 use crate::persist::store;
-use crate::session::StatementContext;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
 use crate::transaction::two_phase::cut;
-use crate::transaction::{self, Command};
+use crate::transaction::{self, Command, StatementContext};
+
+pub(super) use new::NewRows;
 
 /// Keys that one statement about the rows of a foreign key names.
 const KEYS_AT_A_TIME: usize = 256;
@@ -117,7 +116,7 @@ pub(super) async fn rows(
         } => (rows, done, changes),
     };
     command.check_seen(&staged)?;
-    transaction::stage(caller, command, &target, staged).await?;
+    super::staged::stage(caller, command, &target, staged).await?;
     let table = &target.collection;
     if table.is_audited && done.affected > 0 {
         let written = audit::written(caller, command, table, plan.command, done.affected);
@@ -277,7 +276,7 @@ pub(super) async fn settle(
         }
     }
     for one in checks {
-        if let Some(now) = command.open.deferred.put_off(command, one)? {
+        if let Some(now) = deferred::defer(command, one)? {
             check(caller, command, now).await?;
         }
     }
@@ -575,7 +574,7 @@ async fn follow(
     gone: Vec<Gone>,
 ) -> Result<Vec<Step>> {
     // None of the statements sees what another has changed.
-    let (mut caller, command) = newest(caller, command);
+    let (caller, command) = newest(caller, command);
     let mut steps = Vec::new();
     for keys in gone.chunks(KEYS_AT_A_TIME) {
         let mut rows = Referring {
@@ -615,6 +614,7 @@ async fn follow(
         }
         let condition = rows.is_one_of(keys.iter().map(|key| &key.before));
         text.push_str(&format!(" WHERE {condition}"));
+        let mut caller = caller.clone();
         let Plan::Write(plan) = RunAs::owner_of(of).plan(&mut caller, &text, rows.parameters)?
         else {
             return Err(Failure::internal("a write became a read"));

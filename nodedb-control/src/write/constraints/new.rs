@@ -12,8 +12,8 @@ use nodedb_types::{Collection, CollectionId, DataType, Failure, Index, Result, V
 
 use super::{Check, check, not_present, referred, target};
 use crate::catalog::Snapshot;
-use crate::session::StatementContext;
 use crate::transaction::Command;
+use crate::transaction::StatementContext;
 
 /// Keys that are remembered, so that each is looked for once. When there are more it begins again.
 const KNOWN_MAX: usize = 1 << 16;
@@ -156,7 +156,7 @@ impl NewRows {
                 reference: referring.reference.clone(),
                 keys,
             };
-            if let Some(now) = command.open.deferred.put_off(command, present)? {
+            if let Some(now) = super::deferred::defer(command, present)? {
                 Box::pin(check(caller, command, now)).await?;
             }
         }

@@ -1,32 +1,23 @@
-//! Sequences while the node runs: their values, and what statements and sessions take of them.
+//! Sequences: the rows of `sys.sequences`, and the current position of each sequence in memory ([`Values`]).
 //!
-//! | file | holds |
-//! |---|---|
-//! | here | [`Values`]: where a sequence stands, and how much of it is reserved on disk |
-//! | [`calls`] | the calls of one statement; what a session remembers of them |
-//!
-//! A call of `nextval` takes the next value from memory and never waits. Its row in
-//! `sys.sequence_values` is a *reservation*: a start goes on behind it, so it must not be behind a value
-//! that anybody has seen. Hence:
+//! `nextval` takes the next value from memory and never waits. The sequence's row in `sys.sequence_values` is a
+//! *reservation*: after a restart the sequence continues from there, so it must cover every value that a client has seen.
 //!
 //! 1. A statement computes its values.
-//! 2. Before it writes a row, or sends one to its client, it waits until a reservation covers them
-//!    ([`sequence_calls::Calls::settled`]).
-//! 3. A reservation covers further calls too, and is renewed in the background when half of them are used.
-//! 4. A clean stop writes where each sequence stands ([`close`]), so nothing is left out then.
+//! 2. Before it writes a row or sends one to its client, it waits until a reservation covers them.
+//! 3. A reservation also covers later calls. It is renewed in the background when half of them are used.
+//! 4. A clean shutdown writes the exact position, so no values are skipped.
+//!
+//! `persist::sequence` writes the reservations.
 
-use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nodedb_types::limits::{SEQUENCE_RESERVED_MAX, SEQUENCE_RESERVED_MIN};
-use nodedb_types::sequence::{Position, Sequence};
-use nodedb_types::{Result, Value};
+use nodedb_types::sequence::{Owner, Position, Sequence};
+use nodedb_types::{CollectionId, DataType, RelationName, Result, SequenceId, Value};
+use serde_json::{Value as Json, json};
 
-use crate::catalog::snapshot::NodeSequence;
-use crate::catalog::system;
-use crate::node::Worker;
-use crate::persist::store;
-use crate::{runtime, shutdown};
+use super::{access, comment, system};
 
 /// Reservations that are used up sooner than this grow.
 const SOON_NS: u64 = 1_000_000_000;
@@ -82,8 +73,8 @@ pub struct Taken {
 }
 
 /// What a reservation will cover once it is on disk.
-struct Reservation {
-    position: Position,
+pub(crate) struct Reservation {
+    pub position: Position,
     covered: u64,
     epoch: u64,
 }
@@ -92,15 +83,15 @@ struct Reservation {
 #[derive(Debug)]
 pub struct Values {
     /// Key of their row in `sys.sequence_values`.
-    id: u32,
+    pub(crate) id: u32,
     state: Mutex<State>,
     /// Held while the row is written.
-    row: futures::lock::Mutex<Row>,
+    pub(crate) row: futures::lock::Mutex<Row>,
 }
 
 /// What there is on disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Row {
+pub(crate) enum Row {
     /// Nothing yet: the definition says where the sequence begins.
     None,
     Written,
@@ -184,7 +175,7 @@ impl Values {
     }
 
     /// Goes back to where it was before the last `calls` calls, unless there were others since.
-    fn give_back(&self, last: u64, calls: u64, before: Position) {
+    pub(crate) fn give_back(&self, last: u64, calls: u64, before: Position) {
         let mut state = self.lock();
         if state.calls == last {
             state.position = before;
@@ -193,67 +184,28 @@ impl Values {
         }
     }
 
-    /// Whether everything up to a call is reserved. Sees to it that more will be in time.
-    fn is_covered(
-        self: &Arc<Self>,
-        worker: &Rc<Worker>,
-        definition: &Arc<Sequence>,
-        call: u64,
-    ) -> bool {
+    /// Whether the calls up to `call` are reserved, and whether the caller must now renew the reservation in the
+    /// background. It calls [`Values::end_renewal`] afterwards.
+    pub(crate) fn coverage(&self, call: u64) -> (bool, bool) {
         let mut state = self.lock();
         let left = state.covered.saturating_sub(state.calls);
-        if state.covered >= call && left < state.renewed_below && !state.is_renewing {
-            state.is_renewing = true;
-            let (values, definition) = (self.clone(), definition.clone());
-            let by = worker.clone();
-            worker.runtime.spawn(Box::pin(async move {
-                // If it fails, the statement that needs it will say so.
-                let _ = values.reserve(&by, &definition, None).await;
-                values.lock().is_renewing = false;
-            }));
-        }
-        state.covered >= call
+        let is_covered = state.covered >= call;
+        let must_renew = is_covered && left < state.renewed_below && !state.is_renewing;
+        state.is_renewing |= must_renew;
+        (is_covered, must_renew)
     }
 
-    /// Waits until everything up to a call is reserved.
-    async fn cover(
-        self: &Arc<Self>,
-        worker: &Rc<Worker>,
-        definition: &Arc<Sequence>,
-        call: u64,
-    ) -> Result<()> {
-        let (values, definition) = (self.clone(), definition.clone());
-        let by = worker.clone();
-        // A task of its own: whoever waits may go away, and what was sent to the core is written anyway.
-        let task = async move { values.reserve(&by, &definition, Some(call)).await };
-        runtime::spawn(&*worker.runtime, task)
-            .await
-            .unwrap_or_else(|| Err(shutdown::terminated()))
-    }
-
-    /// Writes reservations until one covers a call, or one more if none is given.
-    async fn reserve(
-        &self,
-        worker: &Worker,
-        definition: &Sequence,
-        call: Option<u64>,
-    ) -> Result<()> {
-        let mut row = self.row.lock().await;
-        while *row != Row::Gone
-            && let Some(next) = self.plan(definition, call, worker.runtime.now_ns())
-        {
-            *row = Row::Written;
-            store::put(worker, system::SEQUENCE_VALUES, self.row_at(next.position)).await?;
-            self.written(&next);
-            if call.is_none() {
-                break;
-            }
-        }
-        Ok(())
+    pub(crate) fn end_renewal(&self) {
+        self.lock().is_renewing = false;
     }
 
     /// The next reservation; `None` when the call is covered.
-    fn plan(&self, definition: &Sequence, call: Option<u64>, now_ns: u64) -> Option<Reservation> {
+    pub(crate) fn plan(
+        &self,
+        definition: &Sequence,
+        call: Option<u64>,
+        now_ns: u64,
+    ) -> Option<Reservation> {
         let mut state = self.lock();
         state.follow(definition);
         if call.is_some_and(|call| state.covered >= call) {
@@ -279,14 +231,14 @@ impl Values {
     }
 
     /// A reservation is on disk.
-    fn written(&self, reservation: &Reservation) {
+    pub(crate) fn written(&self, reservation: &Reservation) {
         let mut state = self.lock();
         if state.epoch == reservation.epoch {
             state.covered = reservation.covered;
         }
     }
 
-    fn row_at(&self, position: Position) -> Vec<Value> {
+    pub(crate) fn row_at(&self, position: Position) -> Vec<Value> {
         vec![
             Value::Int8(i64::from(self.id)),
             Value::Int8(position.last_value),
@@ -294,18 +246,8 @@ impl Values {
         ]
     }
 
-    /// Deletes the row: the sequence is dropped, or has other values now. What is left of it when that
-    /// fails is deleted by the next start.
-    pub async fn forget(&self, worker: &Worker) {
-        let was = std::mem::replace(&mut *self.row.lock().await, Row::Gone);
-        let id = Value::Int8(i64::from(self.id));
-        if was == Row::Written {
-            let _ = store::delete(worker, system::SEQUENCE_VALUES, &id).await;
-        }
-    }
-
     /// Where it stands, if more than that is reserved. That is not any longer then.
-    fn release(&self) -> Option<Position> {
+    pub(crate) fn release(&self) -> Option<Position> {
         let mut state = self.lock();
         (state.covered > state.calls).then(|| {
             state.uncover();
@@ -314,29 +256,75 @@ impl Values {
     }
 }
 
-/// Writes where each sequence stands. The node stops, and its sessions have ended.
-pub async fn close(worker: &Worker) {
-    let catalog = worker.node.catalog.load();
-    let (mut held, mut rows) = (Vec::new(), Vec::new());
-    for NodeSequence { values, .. } in catalog.all_sequences() {
-        let row = values.row.lock().await;
-        if *row != Row::Gone
-            && let Some(position) = values.release()
-        {
-            rows.push(values.row_at(position));
-            held.push(row);
-        }
+/// A row of `sys.sequences`.
+pub fn sequence_row(s: &Sequence) -> Result<Vec<Value>> {
+    let mut definition = json!({
+        "type": s.data_type.spelling(),
+        "start": s.start,
+        "increment": s.increment,
+        "min": s.min,
+        "max": s.max,
+        "cache": s.cache,
+        "cycle": s.is_cycle,
+        "values": s.values,
+        "first": s.first,
+        "owner": s.owner.map(|o| json!([o.collection.0, o.column, o.is_identity])),
+        "comments": comment::json(&s.comments),
+    });
+    if let Json::Object(definition) = &mut definition {
+        access::put(definition, &s.access);
     }
-    if let Err(failure) = store::put_all(worker, system::SEQUENCE_VALUES, &rows).await {
-        // The next start goes on behind the reservations.
-        tracing::warn!("sequences leave values out: {failure}");
-    }
+    Ok(vec![
+        Value::Int8(i64::from(s.id.0)),
+        Value::Text(s.name.spelling()),
+        system::jsonb(definition)?,
+    ])
+}
+
+pub fn read_sequence(row: &[Value]) -> Result<Sequence> {
+    let bad = || system::corrupt("sys.sequences");
+    let [id, name, definition] = row else {
+        return Err(bad());
+    };
+    let definition = system::json_of(definition)?;
+    let number = |name: &str| definition[name].as_i64().ok_or_else(bad);
+    let data_type = definition["type"].as_str();
+    let owner = match &definition["owner"] {
+        Json::Null => None,
+        Json::Array(owner) => match &owner[..] {
+            [collection, column, is_identity] => Some(Owner {
+                collection: CollectionId(collection.as_u64().ok_or_else(bad)? as u32),
+                column: column.as_u64().ok_or_else(bad)? as usize,
+                is_identity: is_identity.as_bool().ok_or_else(bad)?,
+            }),
+            _ => return Err(bad()),
+        },
+        _ => return Err(bad()),
+    };
+    Ok(Sequence {
+        id: SequenceId(system::integer(id)? as u32),
+        name: RelationName::from_spelling(system::text(name)?),
+        data_type: data_type
+            .and_then(DataType::from_spelling)
+            .ok_or_else(bad)?,
+        start: number("start")?,
+        increment: number("increment")?,
+        min: number("min")?,
+        max: number("max")?,
+        cache: number("cache")?,
+        is_cycle: definition["cycle"].as_bool().ok_or_else(bad)?,
+        owner,
+        values: number("values")? as u32,
+        first: number("first")?,
+        comments: comment::member(&definition).ok_or_else(bad)?,
+        access: access::member(&definition).ok_or_else(bad)?,
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ddl::table::serial;
+    use crate::catalog::serial;
 
     /// A generator of the linear kind, so that a seed gives one test.
     fn random(state: &mut u64, end: u64) -> u64 {

@@ -1,0 +1,117 @@
+//! The rows of `sys.roles`. A role's access tokens are part of its row.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use nodedb_types::access_token::AccessToken;
+use nodedb_types::role::{Right, Role};
+use nodedb_types::scram::Verifier;
+use nodedb_types::{Result, RoleId, Value};
+use serde_json::{Value as Json, json};
+
+use super::{access, system};
+
+pub fn row(role: &Role) -> Result<Vec<Value>> {
+    let rights: Vec<&str> = role.rights.iter().map(|right| right.word()).collect();
+    let definition = json!({
+        "rights": rights,
+        "connections_max": role.connections_max,
+        "valid_until": role.valid_until,
+        "password": role.password.as_ref().map(ToString::to_string),
+        "member_of": access::memberships_json(&role.member_of),
+        "defaults": access::defaults_json(&role.defaults),
+        "tokens": tokens_json(&role.tokens),
+    });
+    Ok(vec![
+        Value::Text(role.name.to_string()),
+        Value::Int8(i64::from(role.id.0)),
+        system::jsonb(definition)?,
+    ])
+}
+
+pub fn read(row: &[Value]) -> Result<Role> {
+    let bad = || system::corrupt("sys.roles");
+    let [name, id, definition] = row else {
+        return Err(bad());
+    };
+    let definition = system::json_of(definition)?;
+    let rights = definition["rights"].as_array().ok_or_else(bad)?.iter();
+    let right = |word: &Json| Right::ALL.into_iter().find(|right| *word == right.word());
+    let password = match &definition["password"] {
+        Json::Null => None,
+        password => Some(
+            password
+                .as_str()
+                .and_then(Verifier::parse)
+                .ok_or_else(bad)?,
+        ),
+    };
+    Ok(Role {
+        id: RoleId(system::integer(id)? as u32),
+        name: system::text(name)?.into(),
+        rights: rights.map(right).collect::<Option<_>>().ok_or_else(bad)?,
+        connections_max: definition["connections_max"]
+            .as_u64()
+            .map(|most| most as u32),
+        valid_until: definition["valid_until"].as_i64(),
+        password,
+        member_of: access::memberships(&definition).ok_or_else(bad)?,
+        defaults: access::defaults(&definition).ok_or_else(bad)?,
+        tokens: read_tokens(&definition["tokens"]).ok_or_else(bad)?,
+    })
+}
+
+/// Tokens as the definition of a role has them.
+fn tokens_json(tokens: &[AccessToken]) -> Json {
+    let definition = |token: &AccessToken| {
+        json!({
+            "name": token.name,
+            "sha256": STANDARD.encode(token.hash),
+            "created": token.created,
+            "valid_until": token.valid_until,
+        })
+    };
+    tokens.iter().map(definition).collect()
+}
+
+/// Inverse of [`tokens_json`]. Roles of older versions have no tokens.
+fn read_tokens(definitions: &Json) -> Option<Vec<AccessToken>> {
+    if definitions.is_null() {
+        return Some(Vec::new());
+    }
+    let token = |definition: &Json| {
+        let hash = STANDARD.decode(definition["sha256"].as_str()?).ok()?;
+        Some(AccessToken {
+            name: definition["name"].as_str()?.to_owned(),
+            hash: hash.try_into().ok()?,
+            created: definition["created"].as_i64()?,
+            valid_until: definition["valid_until"].as_i64()?,
+        })
+    };
+    definitions.as_array()?.iter().map(token).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_are_read_as_they_are_written() {
+        let token = |name: &str| AccessToken {
+            name: name.to_owned(),
+            hash: [7; 32],
+            created: 1,
+            valid_until: 2,
+        };
+        let tokens = vec![token("ci"), token("The \"other\"")];
+        assert_eq!(read_tokens(&tokens_json(&tokens)), Some(tokens));
+        assert_eq!(read_tokens(&tokens_json(&[])), Some(Vec::new()));
+        assert_eq!(read_tokens(&Json::Null), Some(Vec::new()));
+        for other in [
+            json!({}),
+            json!([{}]),
+            json!([{"name": "x", "sha256": "AA=="}]),
+        ] {
+            assert_eq!(read_tokens(&other), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Records schema changes in the history of change streams. [`crate::catalog::stream_history`] describes the history.
+
+use std::sync::Arc;
+
+use nodedb_bridge::port::TableEvent;
+use nodedb_types::access::Policies;
+use nodedb_types::schema::Stream;
+use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, StreamId};
+
+use super::change::DdlContext;
+use crate::catalog::pending::Change;
+use crate::catalog::stream_history::{Entry, PendingEvent, key, next_number, row, surplus};
+use crate::catalog::system::{self, STREAM_HISTORY};
+use crate::node::Worker;
+use crate::persist::cores::{emit_step, everywhere};
+use crate::persist::store;
+
+/// Whether events show the same columns under both definitions of one collection.
+pub fn has_same_columns(old: &Collection, new: &Collection) -> bool {
+    fn shown(table: &Collection) -> impl Iterator<Item = (usize, &str, DataType)> {
+        let columns = table.kept().map(|at| (at, &table.columns[at]));
+        columns.map(|(at, column)| (at, column.name.as_str(), column.data_type))
+    }
+    shown(old).eq(shown(new))
+}
+
+/// Gives the streams of collection `old` an event, and moves them to `new` if that is another
+/// collection. The transaction has locked the table exclusively.
+pub(crate) async fn record(
+    ddl: &DdlContext,
+    old: CollectionId,
+    new: CollectionId,
+    event: TableEvent,
+) -> Result<()> {
+    let catalog = ddl.catalog();
+    let retention_bytes = catalog.streams_of(old).map(|s| s.retention_bytes).max();
+    if new != old && retention_bytes.is_some() {
+        // This also waits until earlier commits to the old collection have been emitted.
+        everywhere(ddl.worker(), &emit_step(new, retention_bytes)).await?;
+    }
+    let pending = ddl.command.open.schema.stream_events();
+    for stream in catalog.streams_of(old) {
+        let stream = Arc::new(Stream {
+            collection: new,
+            ..Stream::clone(stream)
+        });
+        if new != old {
+            let row = store::row_replace(system::STREAMS, &system::stream_row(&stream))?;
+            ddl.write(system::STREAMS, vec![row]).await?;
+        }
+        let earlier = pending.iter().find(|p| p.stream.id == stream.id);
+        let recorded = match earlier {
+            Some(earlier) => extend(ddl, earlier, stream, event).await?,
+            None => append(ddl, old, stream, event).await?,
+        };
+        ddl.note(Change::Stream(recorded));
+    }
+    Ok(())
+}
+
+/// Writes the entry for the transaction's first change of the table, and deletes the oldest one
+/// if there are too many.
+async fn append(
+    ddl: &DdlContext,
+    table: CollectionId,
+    stream: Arc<Stream>,
+    event: TableEvent,
+) -> Result<PendingEvent> {
+    let published = ddl.worker().node.catalog.load();
+    let table = published.collection_by_id(table);
+    let table = table.ok_or_else(|| Failure::internal("a change stream without its table"))?;
+    let history = published.history(stream.id);
+    let pending = PendingEvent {
+        number: next_number(&history),
+        event,
+        before: Arc::new(for_readers(table)),
+        stream,
+    };
+    let mut rows = vec![store::row_write(STREAM_HISTORY, &row(&pending)?)?];
+    for entry in &history[..surplus(&history)] {
+        rows.push(store::row_delete(&key(pending.stream.id, entry.number))?);
+    }
+    ddl.write(STREAM_HISTORY, rows).await?;
+    Ok(pending)
+}
+
+/// Merges a further change into the transaction's entry. It remains a `truncate` only if all
+/// changes are.
+async fn extend(
+    ddl: &DdlContext,
+    earlier: &PendingEvent,
+    stream: Arc<Stream>,
+    event: TableEvent,
+) -> Result<PendingEvent> {
+    let mut pending = PendingEvent {
+        stream,
+        ..earlier.clone()
+    };
+    if event != pending.event {
+        pending.event = TableEvent::Reset;
+        let row = store::row_replace(STREAM_HISTORY, &row(&pending)?)?;
+        ddl.write(STREAM_HISTORY, vec![row]).await?;
+    }
+    Ok(pending)
+}
+
+/// A definition without the parts that readers of old events do not need.
+fn for_readers(table: &Collection) -> Collection {
+    Collection {
+        checks: Vec::new(),
+        references: Vec::new(),
+        comments: Default::default(),
+        policies: Policies {
+            all: Vec::new(),
+            ..table.policies
+        },
+        ..table.clone()
+    }
+}
+
+/// Deletes the rows of a dropped stream. After a failure the next start deletes them.
+pub(crate) async fn delete(worker: &Worker, stream: StreamId, history: &[Entry]) {
+    let rows = history
+        .iter()
+        .map(|entry| store::row_delete(&key(stream, entry.number)));
+    if let Ok(rows) = rows.collect::<Result<Vec<_>>>()
+        && !rows.is_empty()
+    {
+        let _ = store::write(worker, STREAM_HISTORY, rows).await;
+    }
+}

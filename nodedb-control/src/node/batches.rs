@@ -1,0 +1,57 @@
+//! The batches of key operations that a worker is collecting or has sent. `write::batch` fills and runs them.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use futures::channel::oneshot;
+use nodedb_bridge::key_operation::PlacedOperation;
+use nodedb_types::{CollectionId, Result};
+use tokio::sync::Notify;
+
+/// The tables that programs work on.
+#[derive(Clone, Debug)]
+pub struct On {
+    pub collections: Arc<[CollectionId]>,
+    /// They answer before what they have written is durable, unless several cores take part.
+    pub is_lazy: bool,
+}
+
+/// What has come of a program. `None`: it had no effect, and is to be sent again by itself.
+pub type Outcome = Option<Result<Box<[u8]>>>;
+
+/// A batch takes no more clients from so many programs on, or from so many bytes of their requests.
+const PROGRAMS_MAX: usize = 512;
+
+const BYTES_MAX: usize = 128 << 10;
+
+/// The batches of a worker.
+#[derive(Default)]
+pub struct Batches {
+    pub(crate) open: RefCell<Vec<Rc<Batch>>>,
+    /// Those that are on the cores.
+    pub(crate) sent: RefCell<Vec<Rc<Batch>>>,
+}
+
+pub(crate) struct Batch {
+    pub(crate) catalog_version: u64,
+    pub(crate) on: On,
+    pub(crate) writes: bool,
+    pub(crate) content: RefCell<Content>,
+    /// It is full, or a batch that it waits for has ended.
+    pub(crate) may_go: Notify,
+}
+
+#[derive(Default)]
+pub(crate) struct Content {
+    pub(crate) programs: Vec<PlacedOperation>,
+    pub(crate) bytes: usize,
+    /// In the order of their programs, each with the number of these.
+    pub(crate) clients: Vec<(usize, oneshot::Sender<Vec<Outcome>>)>,
+}
+
+impl Content {
+    pub(crate) fn is_full(&self) -> bool {
+        self.programs.len() >= PROGRAMS_MAX || self.bytes >= BYTES_MAX
+    }
+}

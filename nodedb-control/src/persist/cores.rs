@@ -1,0 +1,65 @@
+//! Sends schema steps to all cores, and removes what a commit or a rollback has left unused.
+
+use std::num::NonZeroU64;
+use std::rc::Rc;
+
+use nodedb_bridge::plan::SchemaStep;
+use nodedb_bridge::request::Op;
+use nodedb_types::{CollectionId, Result, SqlState};
+
+use super::sequence;
+use crate::catalog::pending::Leftover;
+use crate::node::Worker;
+
+/// Applies a step on every core.
+pub(crate) async fn everywhere(worker: &Worker, step: &SchemaStep) -> Result<()> {
+    let statement = worker.system_statement(worker.node.clock.now());
+    let readers = worker
+        .dispatcher
+        .broadcast(&statement, |_| Op::Schema(step.clone()))
+        .await;
+    worker.dispatcher.all_done(readers).await
+}
+
+/// Pause before a sweep that found the disk full tries again, nanoseconds.
+const SWEEP_AGAIN_NS: u64 = 1_000_000_000;
+
+/// Takes from the cores what no row of the catalog names any more. The change itself is over
+/// already, so nobody hears of a failure: a full disk is waited for, all else is left to the next
+/// start.
+pub async fn sweep(worker: &Rc<Worker>, step: SchemaStep) {
+    let full = |swept: Result<()>| swept.is_err_and(|f| f.code() == SqlState::DiskFull);
+    // A definition that is taken back must not come behind a newer one. Cores can live with a column that
+    // nobody names; the next start tells them.
+    let can_wait = !matches!(step, SchemaStep::CreateCollection(_));
+    if !full(everywhere(worker, &step).await) || !can_wait {
+        return;
+    }
+    let worker = worker.clone();
+    let runtime = worker.runtime.clone();
+    runtime.spawn(Box::pin(async move {
+        loop {
+            let at = worker.runtime.now_ns() + SWEEP_AGAIN_NS;
+            worker.runtime.sleep_until(at).await;
+            if !full(everywhere(&worker, &step).await) {
+                return;
+            }
+        }
+    }));
+}
+
+/// Tells the cores how much of the log the streams of a collection keep; `None`: it has none.
+pub(crate) fn emit_step(collection: CollectionId, retention_bytes: Option<u64>) -> SchemaStep {
+    SchemaStep::SetEmit {
+        collection,
+        retention_bytes: retention_bytes.and_then(NonZeroU64::new),
+    }
+}
+
+/// Removes what a transaction has left unused. Failures are not reported.
+pub(crate) async fn remove(worker: &Rc<Worker>, leftover: Leftover) {
+    match leftover {
+        Leftover::OfCores(step) => sweep(worker, step).await,
+        Leftover::Values(values) => sequence::delete(worker, &values).await,
+    }
+}

@@ -1,0 +1,132 @@
+//! Reads sequences at startup and writes their reservations. [`crate::catalog::sequence`] describes the protocol.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nodedb_types::sequence::Position;
+use nodedb_types::{CollectionId, Result, Value};
+
+use super::{boot, store};
+use crate::catalog::sequence::{Row, Values, read_sequence};
+use crate::catalog::snapshot::NodeSequence;
+use crate::catalog::system;
+use crate::node::Worker;
+use crate::{runtime, shutdown};
+
+/// Every sequence of the catalog with its values, for a start. Rows that nothing names any more are left
+/// from a change that was cut short; they are deleted.
+pub(crate) async fn read(
+    worker: &Worker,
+    exists: impl Fn(CollectionId) -> bool,
+) -> Result<Vec<NodeSequence>> {
+    let mut definitions = Vec::new();
+    for row in store::scan(worker, system::SEQUENCES).await? {
+        let sequence = read_sequence(&row)?;
+        let has_owner = sequence.owner.is_none_or(|owner| exists(owner.collection));
+        match has_owner && !sequence.name.is_temporary() {
+            true => definitions.push(sequence),
+            false => boot::forget(worker, system::SEQUENCES, &row[0]).await?,
+        }
+    }
+    let mut positions = std::collections::HashMap::new();
+    for row in store::scan(worker, system::SEQUENCE_VALUES).await? {
+        let [id, Value::Int8(last_value), Value::Bool(is_called)] = &row[..] else {
+            return Err(system::corrupt("sys.sequence_values"));
+        };
+        let key = system::integer(id)? as u32;
+        if !definitions.iter().any(|s| s.values == key) {
+            boot::forget(worker, system::SEQUENCE_VALUES, id).await?;
+            continue;
+        }
+        let (last_value, is_called) = (*last_value, *is_called);
+        positions.insert(
+            key,
+            Position {
+                last_value,
+                is_called,
+            },
+        );
+    }
+    let with_values = definitions.into_iter().map(|definition| {
+        let position = positions.get(&definition.values).copied();
+        NodeSequence {
+            values: Values::new(&definition, position),
+            definition: Arc::new(definition),
+        }
+    });
+    Ok(with_values.collect())
+}
+
+/// Whether the calls up to `call` are reserved. Starts a renewal in the background when one is due.
+pub(crate) fn is_covered(worker: &Rc<Worker>, sequence: &NodeSequence, call: u64) -> bool {
+    let (is_covered, must_renew) = sequence.values.coverage(call);
+    if must_renew {
+        let (own, sequence) = (worker.clone(), sequence.clone());
+        worker.runtime.spawn(Box::pin(async move {
+            // After a failure, the statement that needs the reservation reports the error.
+            let _ = reserve(&own, &sequence, None).await;
+            sequence.values.end_renewal();
+        }));
+    }
+    is_covered
+}
+
+/// Waits until the calls up to `call` are reserved.
+pub(crate) async fn cover(worker: &Rc<Worker>, sequence: NodeSequence, call: u64) -> Result<()> {
+    let own = worker.clone();
+    // In its own task: the caller may be dropped, and the core writes the row anyway.
+    let task = async move { reserve(&own, &sequence, Some(call)).await };
+    runtime::spawn(&*worker.runtime, task)
+        .await
+        .unwrap_or_else(|| Err(shutdown::terminated()))
+}
+
+/// Writes reservations until one covers `call`. Without a call, it writes one.
+async fn reserve(worker: &Worker, sequence: &NodeSequence, call: Option<u64>) -> Result<()> {
+    let NodeSequence { definition, values } = sequence;
+    let mut row = values.row.lock().await;
+    while *row != Row::Gone
+        && let Some(next) = values.plan(definition, call, worker.runtime.now_ns())
+    {
+        *row = Row::Written;
+        store::put(
+            worker,
+            system::SEQUENCE_VALUES,
+            values.row_at(next.position),
+        )
+        .await?;
+        values.written(&next);
+        if call.is_none() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the reservation of a sequence that was dropped or restarted. After a failure, the next startup deletes it.
+pub(super) async fn delete(worker: &Worker, values: &Values) {
+    let was = std::mem::replace(&mut *values.row.lock().await, Row::Gone);
+    let id = Value::Int8(i64::from(values.id));
+    if was == Row::Written {
+        let _ = store::delete(worker, system::SEQUENCE_VALUES, &id).await;
+    }
+}
+
+/// Writes where each sequence stands. The node stops, and its sessions have ended.
+pub async fn close(worker: &Worker) {
+    let catalog = worker.node.catalog.load();
+    let (mut held, mut rows) = (Vec::new(), Vec::new());
+    for NodeSequence { values, .. } in catalog.all_sequences() {
+        let row = values.row.lock().await;
+        if *row != Row::Gone
+            && let Some(position) = values.release()
+        {
+            rows.push(values.row_at(position));
+            held.push(row);
+        }
+    }
+    if let Err(failure) = store::put_all(worker, system::SEQUENCE_VALUES, &rows).await {
+        // The next start goes on behind the reservations.
+        tracing::warn!("sequences leave values out: {failure}");
+    }
+}

@@ -1,0 +1,42 @@
+//! Reads the histories of change streams at startup.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use nodedb_bridge::port::TableEvent;
+use nodedb_types::{CommitTs, Result, StreamId};
+
+use super::{boot, store};
+use crate::catalog::Snapshot;
+use crate::catalog::stream_history::Entry;
+use crate::catalog::system::{self, STREAM_HISTORY};
+use crate::node::Worker;
+
+/// Adds the histories to the catalog at a start. Rows of dropped streams are deleted.
+pub(super) async fn load(worker: &Worker, mut catalog: Snapshot) -> Result<Snapshot> {
+    let corrupt = || system::corrupt("sys.stream_history");
+    let streams = catalog.all_streams().map(|stream| (stream.id, Vec::new()));
+    let mut histories: BTreeMap<StreamId, Vec<Entry>> = streams.collect();
+    for row in store::scan_with_commits(worker, STREAM_HISTORY).await? {
+        let [key, event, table @ .., commit_ts] = &row[..] else {
+            return Err(corrupt());
+        };
+        let id = system::integer(key)?;
+        let Some(history) = histories.get_mut(&StreamId((id >> 32) as u32)) else {
+            boot::forget(worker, STREAM_HISTORY, key).await?;
+            continue;
+        };
+        let name = system::text(event)?;
+        let event = TableEvent::ALL.into_iter().find(|e| e.name() == name);
+        history.push(Entry {
+            number: id as u32,
+            event: event.ok_or_else(corrupt)?,
+            commit_ts: CommitTs(system::integer(commit_ts)? as u64),
+            before: Arc::new(system::read_collection(table)?),
+        });
+    }
+    for (stream, history) in histories {
+        catalog = catalog.with_history(stream, history.into());
+    }
+    Ok(catalog)
+}

@@ -1,0 +1,128 @@
+//! The context of a running statement, which every layer from here upwards receives.
+
+use std::any::Any;
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nodedb_bridge::request::Statement;
+use nodedb_query::catalog::{SessionInfo, Setting};
+use nodedb_sql::statement::transaction::Isolation;
+use nodedb_types::{CollectionId, Result, SchemaVersion};
+
+use super::locks::advisory::SessionLocks;
+use super::read_set::Reads;
+use super::sequence_calls::Calls;
+use super::{Command, LockTimeouts};
+use crate::node::Worker;
+use crate::node::cancel::Deadline;
+
+/// Collections that a statement names, each with the schema version it was prepared for.
+pub type SchemaVersions = Arc<[(CollectionId, SchemaVersion)]>;
+
+/// Lists the session's settings, which nested statements need for binding.
+pub type ShownSettings = Rc<dyn Fn() -> Vec<Setting>>;
+
+/// The session, the transaction and the limits of a running statement.
+#[derive(Clone)]
+pub struct StatementContext {
+    pub worker: Rc<Worker>,
+    pub info: Arc<SessionInfo>,
+    pub settings: ShownSettings,
+    pub session: nodedb_types::SessionId,
+    pub limits: Deadline,
+    pub schema_versions: SchemaVersions,
+    /// For which the statement was planned.
+    pub catalog_version: u64,
+    /// Set where it asks all cores one question.
+    pub asked_all: Rc<Cell<bool>>,
+    /// Its place in the transaction that the client has begun.
+    pub command: Option<Command>,
+    pub patience: LockTimeouts,
+    /// Of a transaction that the statement needs for itself.
+    pub isolation: Isolation,
+    /// The collections ([`crate::transaction::locks::table::Held`]) that a write on its own shares, for as long as any part of it runs.
+    pub shared: Option<Rc<dyn Any>>,
+    /// Set for a statement that calls sequences.
+    pub(crate) sequences: Option<Arc<Calls>>,
+    /// The session's advisory locks.
+    pub locks: Arc<SessionLocks>,
+    /// The number of statements that this one is nested in.
+    pub depth: u8,
+}
+
+impl StatementContext {
+    /// What its transaction has read, where that matters.
+    pub(crate) fn reads(&self) -> Option<&Reads> {
+        self.command.as_ref()?.reads()
+    }
+
+    /// Begins a read at the present snapshot; the guard keeps its versions readable.
+    pub fn snapshot(
+        &self,
+    ) -> (
+        Arc<nodedb_bridge::request::Statement>,
+        nodedb_bridge::clock::SnapshotGuard,
+    ) {
+        let command = self.command.as_ref();
+        let guard = match command {
+            Some(command) => command.snapshot(),
+            None => self.worker.slot.acquire(),
+        };
+        let statement = self.worker.statement(
+            self.session,
+            guard.snapshot(),
+            &self.limits,
+            self.schema_versions.clone(),
+            command.map(|command| command.within.clone()),
+        );
+        (statement, guard)
+    }
+
+    /// A statement that writes by key: it reads the newest versions, so it holds no snapshot.
+    pub(crate) fn write_statement(&self) -> Arc<Statement> {
+        self.worker.statement(
+            self.session,
+            self.worker.node.clock.now(),
+            &self.limits,
+            self.schema_versions.clone(),
+            None,
+        )
+    }
+
+    /// A statement that writes within its transaction, and looks at what that has read.
+    pub(crate) fn within_statement(&self) -> Arc<Statement> {
+        let within = self.command.as_ref().map(|command| command.within.clone());
+        let snapshot = match &self.command {
+            Some(command) if command.within.keeps_snapshot => command.open.snapshot().snapshot(),
+            _ => self.worker.node.clock.now(),
+        };
+        self.worker.statement(
+            self.session,
+            snapshot,
+            &self.limits,
+            self.schema_versions.clone(),
+            within,
+        )
+    }
+
+    /// Waits until no start can give a value of a sequence again that the statement has taken.
+    pub(crate) async fn settle_sequences(&self) -> Result<()> {
+        let Some(calls) = &self.sequences else {
+            return Ok(());
+        };
+        let settled = Box::pin(calls.settled(&self.worker));
+        self.limits.guard(settled).await?
+    }
+
+    /// Whether one of the collections has another schema version by now.
+    pub(crate) fn stale(&self) -> bool {
+        let catalog = match &self.command {
+            Some(command) => command.open.catalog(),
+            None => self.worker.node.catalog.load(),
+        };
+        self.schema_versions.iter().any(|(id, version)| {
+            !id.is_system() && catalog.collection_by_id(*id).map(|c| c.version) != Some(*version)
+        })
+    }
+}

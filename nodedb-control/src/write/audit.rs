@@ -1,0 +1,182 @@
+//! Adds a statement's row to the audit log, in the statement's transaction. [`crate::catalog::audit`] describes the log.
+
+use std::sync::Arc;
+
+use nodedb_bridge::plan::RowWrite;
+use nodedb_query::plan;
+use nodedb_sql::statement::transaction::Isolation;
+use nodedb_types::{Collection, CollectionId, NamespaceId, RelationName, Result, Value};
+
+use super::{word, write_system};
+use crate::catalog::Snapshot;
+use crate::catalog::pending::Change;
+use crate::catalog::system::AUDIT;
+use crate::node::activity::{Activity, cut};
+use crate::persist::store;
+use crate::shutdown;
+use crate::transaction::{Command, StatementContext, Transaction};
+
+/// Most bytes of the list of objects.
+const OBJECTS_BYTES_MAX: usize = 1 << 10;
+
+/// The tag of a statement that changes rows, but takes the way of schema changes.
+pub const TRUNCATE: &str = "TRUNCATE TABLE";
+
+/// Who runs a statement, and what it says.
+#[derive(Clone)]
+pub struct By {
+    pub caller: StatementContext,
+    activity: Arc<Activity>,
+    statement: Arc<str>,
+    executed_us: i64,
+}
+
+impl By {
+    /// `activity`: of the caller's session, which runs the statement.
+    pub fn new(caller: StatementContext, activity: &Arc<Activity>) -> By {
+        let present = activity.present();
+        By {
+            caller,
+            activity: activity.clone(),
+            statement: present.statement,
+            executed_us: present.statement_us,
+        }
+    }
+
+    /// Adds the statement's row to a transaction. `command`: its tag.
+    async fn add(
+        &self,
+        within: &Command,
+        command: &str,
+        objects: &str,
+        row_count: Option<u64>,
+    ) -> Result<()> {
+        let text = |text: &str| Value::Text(text.to_owned());
+        let info = &self.caller.info;
+        let client = self.activity.origin.client;
+        // Statements that no text stands for begin with a NUL. Passwords were left out by the parser.
+        let statement = self.statement.trim_start_matches('\0');
+        // No other row gets it.
+        let timestamp = self.caller.worker.node.clock.next();
+        let objects_end = objects.floor_char_boundary(OBJECTS_BYTES_MAX);
+        let row = [
+            Value::Int8(i64::MIN + timestamp.0 as i64),
+            Value::TimestampTz(self.executed_us),
+            text(&info.user),
+            text(&info.session_user),
+            client.map_or(Value::Null, |client| text(&client.ip().to_string())),
+            text(self.activity.origin.protocol.name()),
+            text(command),
+            text(&objects[..objects_end]),
+            row_count.map_or(Value::Null, |count| Value::Int8(count as i64)),
+            text(cut(statement)),
+            Value::Null,
+        ];
+        let row = store::row_write(AUDIT, &row)?;
+        write_system(&self.caller, within, AUDIT, vec![row]).await?;
+        within.open.note_audited();
+        Ok(())
+    }
+
+    /// Adds the row of a statement that has changed the catalog. `before`: the catalog until then.
+    pub async fn changed(&self, within: &Command, command: &str, before: &Snapshot) -> Result<()> {
+        let changes = within.open.schema.since(within.within.command);
+        let mut objects: Vec<String> = Vec::new();
+        for change in &changes {
+            let object = match command {
+                TRUNCATE => emptied(change),
+                _ => object(change, before),
+            };
+            objects.extend(object.filter(|object| !objects.contains(object)));
+        }
+        match objects.is_empty() {
+            // Nothing has changed, as with `DROP TABLE IF EXISTS a, b`.
+            true => Ok(()),
+            false => self.add(within, command, &objects.join(", "), None).await,
+        }
+    }
+
+    /// Writes a row of the catalog in a transaction of its own, with the log's row.
+    pub async fn autocommit(
+        &self,
+        command: &str,
+        object: &str,
+        collection: CollectionId,
+        row: RowWrite,
+    ) -> Result<()> {
+        let open = Transaction::new(&self.caller.worker, Isolation::ReadCommitted);
+        let within = open.command(self.caller.patience);
+        let write = async {
+            write_system(&self.caller, &within, collection, vec![row]).await?;
+            self.add(&within, command, object, None).await
+        };
+        match write.await {
+            Ok(()) => open.commit(&self.caller).await,
+            Err(failure) => {
+                open.roll_back().await;
+                Err(failure)
+            }
+        }
+    }
+}
+
+/// Adds the row of a statement that has changed rows of a table which asks for it.
+pub async fn written(
+    caller: &StatementContext,
+    within: &Command,
+    table: &Collection,
+    command: plan::Command,
+    row_count: u64,
+) -> Result<()> {
+    let sessions = &caller.worker.node.sessions;
+    let activity = sessions.activity(caller.session);
+    let activity = activity.ok_or_else(shutdown::terminated)?;
+    let by = By::new(caller.clone(), &activity);
+    let object = named("table", &table.name);
+    by.add(within, word(command), &object, Some(row_count))
+        .await
+}
+
+fn named(kind: &str, name: &RelationName) -> String {
+    format!("{kind} {}", name.wanted())
+}
+
+/// A table that a `TRUNCATE` has emptied, if it asks for a row.
+fn emptied(change: &Change) -> Option<String> {
+    match change {
+        Change::MakeCollection(table) if table.is_audited => Some(named("table", &table.name)),
+        _ => None,
+    }
+}
+
+/// What a change is about, if that has a name.
+fn object(change: &Change, before: &Snapshot) -> Option<String> {
+    Some(match change {
+        Change::MakeCollection(table) | Change::ChangeCollection(table) => {
+            named("table", &table.name)
+        }
+        Change::DropCollection(id) => named("table", &before.collection_by_id(*id)?.name),
+        Change::MakeIndex(index) | Change::ChangeIndex(index) => named("index", &index.name),
+        Change::DropIndex(id) => {
+            let index = before.all_indexes().find(|index| index.id == *id)?;
+            named("index", &index.name)
+        }
+        Change::MakeSequence(sequence)
+        | Change::AlterSequence { new: sequence, .. }
+        | Change::DropSequence(sequence) => named("sequence", &sequence.definition.name),
+        Change::MakeView(view) => named("view", &view.name),
+        Change::DropView(name) => named("view", name),
+        Change::MakeNamespace(made) if made.id == NamespaceId::DATABASE => {
+            format!("database {}", crate::catalog::DATABASE)
+        }
+        Change::MakeNamespace(made) => format!("schema {}", made.name),
+        Change::DropNamespace(name) => format!("schema {name}"),
+        Change::MakeRole(role) => format!("role {}", role.name),
+        Change::DropRole(name) => format!("role {name}"),
+        Change::FillCollection(_)
+        | Change::Redefine(_)
+        | Change::Stream(_)
+        | Change::MakeHidden(_)
+        | Change::DropHidden(_) => return None,
+    })
+}
