@@ -13,8 +13,8 @@ use super::{check_wanted, damaged};
 use crate::io::{AlignedBuf, IoError, IoErrorKind, IoHandle};
 use crate::shard::manifest::{Manifest, Root, Tables};
 use crate::store::file::{OpenFile, path as shard_path};
-use crate::store::leaves::ENTRY_BYTES;
-use crate::store::slots::Piece;
+use crate::store::page_table::ENTRY_BYTES;
+use crate::store::extent::Piece;
 use crate::wal::codec::revise_frame;
 use crate::wal::{Chain, ChainReader, RecordKind, all_logged_ends, list_segments};
 

@@ -17,11 +17,11 @@ use super::contents::{Base, CONTENTS, CONTENTS_NEW, Contents, Name, Run, Sum};
 use super::file::{self, NewFile, Reader};
 use super::log::{LogCopy, Target};
 use super::{check_wanted, damaged, mark};
-use crate::core::covered::{Covered, Hold};
+use crate::core::watermarks::{Covered, Hold};
 use crate::io::IoHandle;
 use crate::shard::manifest::Root;
 use crate::store::file::{OpenFile, path as shard_path};
-use crate::store::slots::SLOT_BYTES;
+use crate::store::extent::SLOT_BYTES;
 
 /// Space that a backup leaves on its disk, bytes: the node may write to the same one.
 const FREE_BYTES_MIN: u64 = 16 << 20;

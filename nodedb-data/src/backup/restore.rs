@@ -24,7 +24,7 @@ use super::make::put_root;
 use crate::io::{Create, FileId, IoHandle, OpenMode};
 use crate::shard::manifest::{Manifest, Root};
 use crate::store::file::{OpenFile, open_dir as open_store, path as shard_path};
-use crate::store::slots::SLOT_BYTES;
+use crate::store::extent::SLOT_BYTES;
 use crate::wal::codec::revise_frame;
 use crate::wal::{ChainId, Position, RecordHeader, RecordKind, open_dir as open_wal, segment_name};
 

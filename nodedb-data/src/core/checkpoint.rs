@@ -26,7 +26,7 @@ use super::executor::{Signal, first_of};
 use super::reply::{Reply, cancelled};
 use super::state::State;
 use crate::shard::Shard;
-use crate::shard::image::{FrozenShard, Mark};
+use crate::shard::checkpoint::{FrozenShard, Mark};
 use crate::wal::{Chain, Position};
 
 /// A unit is about 100 ns.

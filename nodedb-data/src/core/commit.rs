@@ -17,11 +17,11 @@ use nodedb_types::{
 
 use super::config::PanicIn;
 use super::executor::{Signal, first_of};
-use super::latch::outcome_unknown;
+use super::read_only::outcome_unknown;
 use super::state::State;
 use super::transaction::Transaction;
 use crate::shard::apply::{Commit, units_of};
-use crate::shard::claim::{Owner, Phase};
+use crate::shard::intent::{Owner, Phase};
 use crate::shard::effect::RowEffect;
 use crate::shard::hints::PREFETCHED_MAX;
 use crate::shard::insert::{Inserts, Run};

@@ -62,7 +62,7 @@ pub struct CoreConfig {
     /// Bytes of log that wait for the next backup at the most: `emit::retention`.
     pub backup_log_bytes: u64,
     /// Bytes of leaves in memory at the most, as far as checkpoints have written them:
-    /// `store::residency`.
+    /// `store::buffer_pool`.
     pub leaf_bytes_max: usize,
     /// Bytes that indexes, sets of rows and locations may take: `core::memory`.
     pub fixed_bytes_max: usize,
@@ -70,7 +70,7 @@ pub struct CoreConfig {
     pub data_bytes_max: usize,
     /// Bytes of rows of a load that are logged together at the least.
     pub piece_bytes_min: usize,
-    /// Time between two looks for rows that can be stored column by column: `core::pack`.
+    /// Time between two looks for rows that can be stored column by column: `core::columnar`.
     pub pack_ns: u64,
     /// Test: rows and pages of indexes are missing as often as possible.
     pub page_faults: bool,

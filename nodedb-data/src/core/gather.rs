@@ -11,7 +11,7 @@ use nodedb_types::{Result, SchemaVersion, Surrogate};
 use super::commit::Part;
 use super::state::State;
 use crate::chunks::SplitMap;
-use crate::shard::claim::Owner;
+use crate::shard::intent::Owner;
 use crate::shard::effect::{self, RowEffect};
 use crate::shard::table::Table;
 

@@ -18,7 +18,7 @@ use super::commit::Part;
 use super::state::State;
 use crate::shard::effect::RowEffect;
 use crate::shard::table::Table;
-use crate::store::residency::Owner;
+use crate::store::buffer_pool::Owner;
 
 /// Fixed memory of a row in one index, bytes, roughly.
 const ENTRY_BYTES: usize = 4;

@@ -7,25 +7,25 @@
 //! Each request is a task. What the tasks share is in [`state`]; the life of a write is in
 //! [`write`], [`transaction`] and [`commit`], that of a read in [`read`], schema changes in
 //! [`schema`], that of a checkpoint in [`checkpoint`]; [`open`] keeps what clients' transactions have
-//! written, [`clean`] keeps the row logs short. Before the first request is taken, the shards are
+//! written, [`compaction`] keeps the row logs short. Before the first request is taken, the shards are
 //! loaded and the log is replayed (`crate::recover`).
 
 mod backup;
 pub mod check;
 pub mod checkpoint;
-mod clean;
+mod compaction;
 pub mod commit;
 pub mod config;
-pub mod covered;
+pub mod watermarks;
 pub mod executor;
 mod ffi;
 mod gather;
-pub mod latch;
+pub mod read_only;
 pub mod memory;
 mod open;
 mod output;
-mod pack;
-mod program;
+mod columnar;
+mod key_operation;
 mod queue;
 mod read;
 pub mod reply;
@@ -34,7 +34,7 @@ pub mod schema;
 pub mod state;
 pub mod transaction;
 mod turns;
-pub mod upkeep;
+pub mod maintenance;
 mod validate;
 mod write;
 
@@ -55,10 +55,10 @@ use nodedb_bridge::wiring::CoreEnds;
 use nodedb_types::{CollectionId, Failure, Result};
 
 pub use config::{CoreConfig, Faults, PanicIn};
-pub use covered::Covered;
+pub use watermarks::Covered;
 use executor::{Executor, LocalFuture, TaskKind};
 pub use ffi::thread_cpu_ns;
-pub use latch::NodeLatch;
+pub use read_only::NodeLatch;
 use reply::Reply;
 use state::State;
 use turns::{Meter, Turns};
@@ -70,7 +70,7 @@ use crate::pace::{Budget, LOOK_UNITS, UNITS_PER_TURN};
 use crate::recover;
 use crate::shard::Shard;
 use crate::store::ids::Share;
-use crate::store::residency::{Owner, Residency};
+use crate::store::buffer_pool::{Owner, Residency};
 
 /// Requests taken per turn at the most.
 const REQUESTS_PER_TURN: usize = 128;
@@ -182,7 +182,7 @@ impl Core {
             batches: queue::Queue::default(),
             hints: Default::default(),
             lock_waits: open::LockWaits::default(),
-            upkeep: upkeep::Upkeep::default(),
+            upkeep: maintenance::Upkeep::default(),
             loads_applied: Cell::new(0),
             fixed_memory: memory::FixedMemory::default(),
             apply_held: Cell::new(0),

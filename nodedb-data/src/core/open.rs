@@ -31,7 +31,7 @@ use super::write::{check_key, check_row, decide};
 use crate::offload::{Rewriter, Task};
 use crate::pace::ROW_READ;
 use crate::set::Rows;
-use crate::shard::claim::{Found, FoundRow, Newest, Phase};
+use crate::shard::intent::{Found, FoundRow, Newest, Phase};
 use crate::shard::own::{OwnRows, View};
 use crate::shard::table::Table;
 use crate::store::ids::IdRun;

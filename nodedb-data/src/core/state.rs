@@ -21,25 +21,25 @@ use nodedb_types::{
 use super::checkpoint::Checkpoint;
 use super::commit::{Ticket, Work};
 use super::config::CoreConfig;
-use super::covered::Covered;
+use super::watermarks::Covered;
 use super::executor::{Signal, Spawner, Timers, first_of};
-use super::latch::NodeLatch;
+use super::read_only::NodeLatch;
 use super::memory::FixedMemory;
 use super::open::LockWaits;
 use super::queue::Queue;
 use super::reply::{Doorbells, Reply, Waiters, cancelled, timed_out};
 use super::transaction::Transaction;
-use super::upkeep::Upkeep;
+use super::maintenance::Upkeep;
 use crate::emit::Emitter;
 use crate::emit::retention::Retention;
 use crate::io::IoHandle;
 use crate::pace::{Budget, Turn, UNITS_PER_TURN};
 use crate::set::Host;
 use crate::shard::Shard;
-use crate::shard::claim::Owner;
+use crate::shard::intent::Owner;
 use crate::shard::hints::KeyHints;
 use crate::shard::table::Table;
-use crate::store::residency::Residency;
+use crate::store::buffer_pool::Residency;
 use crate::wal::Wal;
 
 pub struct State {

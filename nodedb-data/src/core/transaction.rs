@@ -8,7 +8,7 @@
 //! An open transaction has checked and locked its rows when it wrote them ([`super::open`]). Its Prepare
 //! logs them; where no other core takes part and one frame holds them, it commits them instead.
 
-mod conclude;
+mod finish;
 mod load;
 mod log;
 mod record;
@@ -39,7 +39,7 @@ use super::reply::Reply;
 use super::state::{State, stale_schema};
 use super::write::{check_key, check_row, row_effect};
 use crate::chunks::{Chunks, SplitMap};
-use crate::shard::claim::{Claimed, Dependencies, Found, FoundRow, Newest, Owner, Phase};
+use crate::shard::intent::{Claimed, Dependencies, Found, FoundRow, Newest, Owner, Phase};
 use crate::shard::effect::RowEffect;
 use crate::shard::insert::Inserts;
 use crate::shard::own::{OwnRows, Undone};

@@ -19,7 +19,7 @@ use nodedb_types::{CommitTs, Failure, Result, SqlState, TxnId};
 use super::reply::Reply;
 use super::state::State;
 use crate::set::{self, Context, Rows};
-use crate::shard::claim::Phase;
+use crate::shard::intent::Phase;
 use crate::shard::table::Table;
 
 impl State {

@@ -30,7 +30,7 @@ use super::state::{State, stale_schema};
 use super::transaction::{check_images, locked};
 use crate::chunks::SplitMap;
 use crate::offload::Rewriter;
-use crate::shard::claim::{Claimed, Dependencies, DependencyState, Found, Newest, Owner, Phase};
+use crate::shard::intent::{Claimed, Dependencies, DependencyState, Found, Newest, Owner, Phase};
 use crate::shard::effect::RowEffect;
 use crate::shard::table::Table;
 use crate::wal::RecordKind;

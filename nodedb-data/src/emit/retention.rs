@@ -9,7 +9,7 @@
 //! of earlier starts count the bytes of what came after them for certain: their own later segments,
 //! all later starts, and what was logged since this one.
 //!
-//! Backups need what the last one has not copied (`core::covered`), but not more than a limit. When
+//! Backups need what the last one has not copied (`core::watermarks`), but not more than a limit. When
 //! that is exceeded, the next backup begins with checkpoints.
 //!
 //! How much streams keep is in the logs of their collection's shards (`SchemaStep::SetEmit`) and so

@@ -8,8 +8,8 @@ use std::rc::Rc;
 
 use nodedb_types::Result;
 
-use super::image::{FrozenPart, ThawPart, malformed};
-use super::image_codec::Reader;
+use super::snapshot::{FrozenPart, ThawPart, malformed};
+use super::codec::Reader;
 use super::pages::{PageId, Pages};
 use super::step::Step;
 use crate::pace::Budget;

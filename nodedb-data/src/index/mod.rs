@@ -19,8 +19,8 @@
 
 mod directory;
 pub(crate) mod erased;
-pub mod image;
-mod image_codec;
+pub mod snapshot;
+mod codec;
 pub mod ordered;
 pub mod pages;
 pub mod spatial;
@@ -43,7 +43,7 @@ use nodedb_types::row::RowView;
 use nodedb_types::{Collection, Failure, Index, Result, SqlState, Surrogate};
 
 pub use erased::{IndexEngine, Ranking, Source, Survey};
-pub use image::{Frozen, FrozenPart, ThawPart};
+pub use snapshot::{Frozen, FrozenPart, ThawPart};
 
 use self::pages::Pages;
 use self::step::Step;
@@ -343,13 +343,13 @@ pub trait Engine: 'static {
     /// bytes that make no sense.
     fn thaw(&mut self, header: &[u8], parts: usize) -> Result<()> {
         let _ = (header, parts);
-        Err(image::malformed("its engine has none"))
+        Err(snapshot::malformed("its engine has none"))
     }
 
     /// Takes in the next part. After the last one the index is whole.
     fn thaw_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
         let _ = (part, budget);
-        Err(image::malformed("its engine has none").into())
+        Err(snapshot::malformed("its engine has none").into())
     }
 
     /// Memory held beside the pages, bytes.

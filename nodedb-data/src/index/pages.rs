@@ -1,6 +1,6 @@
 //! The pages of one index on one shard: everything of it that may leave memory.
 //!
-//! A page is a leaf ([`crate::store::leaves`]) that holds a value of one of the engine's types. It comes
+//! A page is a leaf ([`crate::store::page_table`]) that holds a value of one of the engine's types. It comes
 //! back from the disk as bytes and is decoded by its first reader. A reader gets a pointer, which stays valid
 //! when the page is changed or leaves memory.
 //!
@@ -16,14 +16,14 @@ use std::rc::Rc;
 
 use nodedb_types::{Failure, Result};
 
-use super::image::malformed;
-use super::image_codec::Reader;
+use super::snapshot::malformed;
+use super::codec::Reader;
 use super::step::{Step, pay};
 use crate::pace::Budget;
 use crate::set::RowSet;
-use crate::store::leaves::{Leaf, Leaves};
-pub use crate::store::page::PageId;
-use crate::store::residency::{Missing, Owner, Residency};
+use crate::store::page_table::{Leaf, Leaves};
+pub use crate::store::key_page::PageId;
+use crate::store::buffer_pool::{Missing, Owner, Residency};
 
 /// Units for freeing a page.
 const FREE_UNITS: u32 = 10;
@@ -36,7 +36,7 @@ const READS_MAX: usize = 16;
 
 /// What a page holds.
 pub trait Content: Any {
-    /// Appends at least one byte and at most [`crate::store::slots::PIECE_BYTES_MAX`].
+    /// Appends at least one byte and at most [`crate::store::extent::PIECE_BYTES_MAX`].
     fn encode(&self, out: &mut Vec<u8>);
 
     /// Reads what was encoded. Fails with XX001 for other bytes.

@@ -8,7 +8,7 @@ use std::task::{Poll, ready};
 use nodedb_types::{Failure, Result};
 
 use crate::pace::{Budget, Turn};
-use crate::store::residency::Missing;
+use crate::store::buffer_pool::Missing;
 
 /// Why a step has not come to its end.
 #[derive(Debug)]

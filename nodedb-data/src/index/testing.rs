@@ -9,8 +9,8 @@ use super::pages::{Page, Pages};
 use super::step::{Step, Stop};
 use super::{Engine, Frozen, FrozenPart, ThawPart};
 use crate::pace::{Budget, OVERDRAFT_MAX};
-use crate::store::leaves::{Leaf, Leaves};
-use crate::store::residency::{Owner, Residency};
+use crate::store::page_table::{Leaf, Leaves};
+use crate::store::buffer_pool::{Owner, Residency};
 
 /// Pages that a step may need at once.
 const READABLE: usize = 6;
@@ -113,7 +113,7 @@ pub fn write(
     let page = |id| {
         let mut bytes = Vec::new();
         pages.peek(id).unwrap().encode(&mut bytes);
-        assert!((1..=crate::store::slots::PIECE_BYTES_MAX).contains(&bytes.len()));
+        assert!((1..=crate::store::extent::PIECE_BYTES_MAX).contains(&bytes.len()));
         (id, Rc::new(bytes))
     };
     Image {

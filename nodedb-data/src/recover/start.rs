@@ -8,7 +8,7 @@ use nodedb_types::{Lsn, Result, ShardId, TxnId};
 
 use crate::core::state::State;
 use crate::shard::Shard;
-use crate::shard::image::{self, Loaded};
+use crate::shard::checkpoint::{self, Loaded};
 use crate::shard::manifest::Root;
 use crate::store::file::StoreFile;
 use crate::wal::{Chain, Position};
@@ -52,7 +52,7 @@ impl Start {
 
     async fn load_shard(&mut self, state: &State, file: StoreFile) -> Result<Option<Root>> {
         let id = file.shard;
-        let Some(root) = image::read_root(&file, state.config.database).await? else {
+        let Some(root) = checkpoint::read_root(&file, state.config.database).await? else {
             file.close().await?;
             return Ok(None);
         };
@@ -71,7 +71,7 @@ impl Start {
         file: StoreFile,
         root: &Root,
     ) -> Result<()> {
-        let loaded = image::load(shard, file, root, &state.budget).await?;
+        let loaded = checkpoint::load(shard, file, root, &state.budget).await?;
         let Loaded {
             manifest,
             images,

@@ -14,7 +14,7 @@ use super::context::Context;
 use super::part::Part;
 use super::rows::Version;
 use crate::store::columns::scan::Wanted;
-use crate::store::residency::Reading;
+use crate::store::buffer_pool::Reading;
 
 /// Rows that are asked for at once: where they are stored column by column, more cost less.
 pub(super) const ROWS_MAX: usize = 4096;

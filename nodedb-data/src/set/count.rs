@@ -15,7 +15,7 @@ use super::part::{Form, Part};
 use super::rows::Version;
 use crate::index::step;
 use crate::pace::ROW_READ;
-use crate::store::residency::Reading;
+use crate::store::buffer_pool::Reading;
 
 /// Changed rows that are judged; of more, the set itself is made.
 const CHANGED_MAX: usize = 256;

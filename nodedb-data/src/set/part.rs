@@ -23,7 +23,7 @@ use super::keys::Keys;
 use super::rows::{Rows, Version};
 use crate::index::{Estimate, SharedIndex, Source, Truth};
 use crate::pace::{EXPRESSION_CALL, EXPRESSION_ROW, ROW_READ, ROWS_PER_UNIT, UNITS_PER_TURN};
-use crate::store::residency::Reading;
+use crate::store::buffer_pool::Reading;
 
 /// Rows of a set that a source after it goes on with for a unit.
 const SET_ROWS_PER_UNIT: u64 = 16;

@@ -18,7 +18,7 @@ use super::row_set::RowSet;
 use crate::index::SharedIndex;
 use crate::pace::{ROW_SCANNED, Turn};
 use crate::store::columns::scan::{Stretch, Wanted};
-use crate::store::residency::Reading;
+use crate::store::buffer_pool::Reading;
 
 /// One version of a row, lent for the length of a call.
 #[derive(Clone, Copy, Debug)]

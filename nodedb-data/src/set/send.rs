@@ -13,7 +13,7 @@ use super::output::Batcher;
 use super::part::{Form, Part};
 use super::rows::Version;
 use crate::pace::ROW_READ;
-use crate::store::residency::Reading;
+use crate::store::buffer_pool::Reading;
 
 /// Fewer neighbouring rows are gathered with others before they are sent, unless they are stored in columns.
 const BATCH_ROWS_MIN: usize = 256;

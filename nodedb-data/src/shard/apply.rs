@@ -17,7 +17,7 @@ use super::table::{Table, TableIndex};
 use crate::core::executor::Critical;
 use crate::index::IndexEngine;
 use crate::store::history::{Entry, Grave};
-use crate::store::residency::Missing;
+use crate::store::buffer_pool::Missing;
 use crate::store::row_log::{Location, Version};
 
 /// What the effects of one commit share.

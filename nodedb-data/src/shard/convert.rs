@@ -1,7 +1,7 @@
 //! The shards' files of older format versions become files of this one.
 //!
 //! Version 5 reads every piece that versions 3 and 4 have written. Version 4 has added packed pieces
-//! ([`crate::store::packed`]), version 5 a form for short words in columns. So the pieces stay, and a file is converted by writing its root anew,
+//! ([`crate::store::compression`]), version 5 a form for short words in columns. So the pieces stay, and a file is converted by writing its root anew,
 //! once over each of the two: the older one first, as a checkpoint does. Whenever that is cut off,
 //! there is a whole root of either version, and the next start goes on.
 
@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use nodedb_types::{Result, ShardId};
 
-use super::image::read_root;
+use super::checkpoint::read_root;
 use super::manifest::Root;
 use crate::io::IoHandle;
 use crate::store::file::{StoreFile, open_dir};

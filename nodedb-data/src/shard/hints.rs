@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::effect::RowEffect;
 use super::table::Table;
-use crate::store::residency::Missing;
+use crate::store::buffer_pool::Missing;
 
 /// Rows that are prefetched together. A processor waits for about so many cache lines at once.
 pub const PREFETCHED_MAX: usize = 12;

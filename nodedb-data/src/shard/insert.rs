@@ -14,7 +14,7 @@ use super::effect::{self, RowEffect};
 use super::table::Table;
 use crate::core::executor::Critical;
 use crate::store::ids::IdRun;
-use crate::store::residency::Missing;
+use crate::store::buffer_pool::Missing;
 use crate::store::row_log::{Location, Version};
 
 /// Rows of a run at the most, and bytes from which on it takes no more rows (P2).

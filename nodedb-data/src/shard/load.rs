@@ -10,7 +10,7 @@ use std::rc::Rc;
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_types::{CommitTs, Surrogate};
 
-use super::claim::Owner;
+use super::intent::Owner;
 use crate::chunks::{Chunks, SplitMap};
 use crate::set::RowSet;
 use crate::store::ids::IdRun;
@@ -199,7 +199,7 @@ mod tests {
     use nodedb_types::TxnId;
 
     use super::*;
-    use crate::shard::claim::{Claims, Found, Phase};
+    use crate::shard::intent::{Claims, Found, Phase};
 
     #[test]
     fn loaded_keys_are_locked_until_all_is_applied() {

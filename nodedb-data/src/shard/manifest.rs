@@ -10,7 +10,7 @@ use nodedb_types::{Collection, CommitTs, CoreId, Index, Lsn, Result, ShardId, Tx
 
 use super::fields::{Fields, malformed};
 use super::schema_codec::{SchemaRecord, decode_step, encode_step};
-use crate::store::slots::{Piece, SLOT_BYTES};
+use crate::store::extent::{Piece, SLOT_BYTES};
 use crate::wal::{ChainId, Position};
 
 const MAGIC: [u8; 8] = *b"NDBSTORE";

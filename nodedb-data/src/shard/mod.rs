@@ -1,17 +1,17 @@
 //! A shard: the unit of everything durable. Its tables share one row log and one sequence of LSNs.
 
 pub mod apply;
-pub mod claim;
+pub mod intent;
 pub mod convert;
 pub mod effect;
 pub mod fields;
 pub mod hints;
-pub mod image;
+pub mod checkpoint;
 pub mod insert;
 pub mod load;
 pub mod manifest;
 pub mod own;
-pub mod pack;
+pub mod columnar;
 mod rows;
 pub mod schema_codec;
 pub mod table;
@@ -24,9 +24,9 @@ use std::sync::Arc;
 use nodedb_types::{Collection, CollectionId, Lsn, ShardId};
 
 use crate::store::ids::Share;
-use crate::store::residency::{Missing, Residency};
+use crate::store::buffer_pool::{Missing, Residency};
 use crate::store::row_log::RowLog;
-use image::Store;
+use checkpoint::Store;
 use table::Table;
 
 /// One shard of a core.

@@ -16,13 +16,13 @@ use std::task::{Poll, ready};
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_types::{Collection, CommitTs, IndexId, Result, ShardId, Surrogate};
 
-use super::claim::{Claimed, Newest};
+use super::intent::{Claimed, Newest};
 use super::table::Table;
 use crate::chunks::{Chunks, SplitMap};
 use crate::index::SharedIndex;
 use crate::pace::{ROW_SCANNED, Turn};
 use crate::set::{BlockSet, KeyCursor, Mark, RowSet, Rows, Version, poll_next};
-use crate::store::residency::Reading;
+use crate::store::buffer_pool::Reading;
 
 /// A row as a statement has left it: `None` when it was deleted.
 type Content = Option<Arc<[u8]>>;

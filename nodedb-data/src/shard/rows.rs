@@ -13,7 +13,7 @@ use crate::index::SharedIndex;
 use crate::pace::{BLOCK_OPERATION, CELLS_PER_UNIT, INDEX_STEP, ROW_SCANNED, Turn};
 use crate::set::{BlockSet, KeyCursor, Mark, RowSet, Rows, Version, poll_next};
 use crate::store::columns::scan::{Stretch, Wanted};
-use crate::store::residency::Reading;
+use crate::store::buffer_pool::Reading;
 use crate::store::row_log::Location;
 
 impl Rows for Table {

@@ -15,7 +15,7 @@ use nodedb_types::{
     ShardId, SqlState, Surrogate, row,
 };
 
-use super::claim::{Claims, Found, FoundRow, Newest, Owner};
+use super::intent::{Claims, Found, FoundRow, Newest, Owner};
 use crate::index::pages::Pages;
 use crate::index::{self, SharedIndex};
 use crate::set::{Changes, RowSet};
@@ -24,8 +24,8 @@ use crate::store::history::History;
 use crate::store::ids::{IdRun, Ids, Share};
 use crate::store::key_index::{KeyEntry, KeyIndex};
 use crate::store::location::LocationTable;
-use crate::store::page::PageStore;
-use crate::store::residency::{Missing, Owner as Memory, Residency};
+use crate::store::key_page::PageStore;
+use crate::store::buffer_pool::{Missing, Owner as Memory, Residency};
 use crate::store::row_log::{self, Location, RowLog, Version};
 
 /// An index of the table.

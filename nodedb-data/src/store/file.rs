@@ -12,9 +12,9 @@ use std::rc::Rc;
 
 use nodedb_types::{Failure, Result, ShardId, SqlState};
 
-use super::leaves::{ENTRY_BYTES, GROUP, Group, Kept, Leaf, Leaves, Place};
-use super::packed::{Packer, unpack, unpack_units};
-use super::slots::{PIECE_BYTES_MAX, Piece, SLOT_BYTES, Shelf, SlotMap, Stored, bytes_of};
+use super::page_table::{ENTRY_BYTES, GROUP, Group, Kept, Leaf, Leaves, Place};
+use super::compression::{Packer, unpack, unpack_units};
+use super::extent::{PIECE_BYTES_MAX, Piece, SLOT_BYTES, Shelf, SlotMap, Stored, bytes_of};
 use crate::io::buf::round_up;
 use crate::io::{AlignedBuf, Create, FileId, IoError, IoErrorKind, IoHandle, OpenMode};
 use crate::pace::Budget;

@@ -1,12 +1,12 @@
 //! How full the segments of a row log are, and which of them are worth cleaning.
 //!
 //! A segment becomes *sparse* when less than half of its bytes are live, once in its life. The
-//! cleaner (`crate::core::clean`) then moves the rows that live in it, so that it can be freed: a
+//! cleaner (`crate::core::compaction`) then moves the rows that live in it, so that it can be freed: a
 //! row log takes about twice the bytes of its live versions at the most.
 
 use std::collections::BTreeSet;
 
-use super::leaves::GROUP;
+use super::page_table::GROUP;
 
 /// The bytes of a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

@@ -11,8 +11,8 @@ use std::cmp::Ordering;
 use std::ops::Bound;
 
 use super::node;
-use super::page::{PAGE_BYTES, PAGE_BYTES_MIN, Page, PageId, PageStore};
-use super::residency::Missing;
+use super::key_page::{PAGE_BYTES, PAGE_BYTES_MIN, Page, PageId, PageStore};
+use super::buffer_pool::Missing;
 
 /// Deepest tree: with at least two cells a page, 2^32 keys need no more; usual ones have four.
 const DEPTH_MAX: usize = 40;
@@ -475,7 +475,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::store::residency::{Owner, Residency};
+    use crate::store::buffer_pool::{Owner, Residency};
 
     fn store(faults: bool) -> PageStore {
         PageStore::new(&Residency::alone(usize::MAX, faults), Owner::Keys)

@@ -15,8 +15,8 @@ use nodedb_types::limits::CHUNK_IDS;
 use nodedb_types::simd::cache::prefetch;
 
 use super::ids::Share;
-use super::leaves::{Leaf, Leaves};
-use super::residency::{Owner, Residency};
+use super::page_table::{Leaf, Leaves};
+use super::buffer_pool::{Owner, Residency};
 use super::row_log::Location;
 
 const CHUNK: usize = CHUNK_IDS as usize;

@@ -2,7 +2,7 @@
 //!
 //! | offset | bytes | content |
 //! |---|---|---|
-//! | 0 | 4 | the page's checksum, see [`super::page`] |
+//! | 0 | 4 | the page's checksum, see [`super::key_page`] |
 //! | 4 | 1 | level: 0 a leaf, above it the height |
 //! | 5 | 1 | zero |
 //! | 6 | 2 | number of cells |
@@ -18,7 +18,7 @@ use std::ops::Range;
 
 use nodedb_types::simd::cache::prefetch;
 
-use super::page::{PAGE_BYTES, PAGE_BYTES_MIN, Page};
+use super::key_page::{PAGE_BYTES, PAGE_BYTES_MIN, Page};
 
 const SLOTS_AT: usize = 16;
 const CELL_HEADER: usize = 6;

@@ -38,13 +38,13 @@ use nodedb_types::simd::cache::prefetch;
 use nodedb_types::{ActorId, CollectionId, CommitTs, SchemaVersion, ShardId, Surrogate};
 
 use super::fill::{Fill, Fills};
-use super::leaves::{Leaf, Leaves};
-use super::residency::{Missing, Owner, Residency};
-use super::slots::PIECE_BYTES_MAX;
+use super::page_table::{Leaf, Leaves};
+use super::buffer_pool::{Missing, Owner, Residency};
+use super::extent::PIECE_BYTES_MAX;
 
 /// Bytes after which a segment is full. A longer version makes it longer.
 const SEGMENT_BYTES: usize = 64 << 10;
-/// Whole words of 8 bytes, see [`super::condense`].
+/// Whole words of 8 bytes, see [`super::delta`].
 pub(super) const HEADER_BYTES: usize = 56;
 const DELETED: u8 = 1;
 /// Bytes that a [`Reader`] has the processor load ahead for each version, at the most.

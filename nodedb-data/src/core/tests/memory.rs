@@ -17,7 +17,7 @@ use crate::shard::apply::Commit;
 use crate::shard::effect::RowEffect;
 use crate::shard::table::Table;
 use crate::store::ids::{Share, Space};
-use crate::store::residency::Residency;
+use crate::store::buffer_pool::Residency;
 use crate::store::row_log::{Location, RowLog};
 
 const INDEX: IndexId = IndexId(5);

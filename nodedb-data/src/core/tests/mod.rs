@@ -1,21 +1,21 @@
 //! Cores over the simulated disk, driven through their rings.
 
 mod checkpoints;
-mod cleaner;
+mod compaction;
 mod columns;
 mod concurrent;
 mod convert;
 mod dependents;
 mod faults;
 mod ids;
-mod images;
+mod index_snapshots;
 mod indexes;
 mod keys;
 mod machine;
 mod memory;
 mod model;
 mod panics;
-mod programs;
+mod key_operations;
 mod replay;
 mod streams;
 mod threads;

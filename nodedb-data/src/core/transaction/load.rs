@@ -35,7 +35,7 @@ use crate::core::queue::Queue;
 use crate::core::reply::{Reply, cancelled};
 use crate::core::state::State;
 use crate::core::write::{check_key, check_row};
-use crate::shard::claim::{Dependencies, Found, FoundRow, Owner};
+use crate::shard::intent::{Dependencies, Found, FoundRow, Owner};
 use crate::shard::insert::{Inserts, RUN_ROWS_MAX};
 use crate::shard::table::Table;
 use crate::store::ids::IdRun;

@@ -11,7 +11,7 @@ use super::record::{fitting, put_participants, room_for_effects};
 use super::{Transaction, locked, participants};
 use crate::core::commit::{Draft, Part, What};
 use crate::core::state::State;
-use crate::shard::claim::{Dependencies, DependencyState};
+use crate::shard::intent::{Dependencies, DependencyState};
 use crate::shard::effect::{self, EFFECT_OVERHEAD, RowEffect};
 use crate::shard::fields::{Fields, malformed};
 use crate::shard::insert::{Inserts, RUN_ROWS_MAX};

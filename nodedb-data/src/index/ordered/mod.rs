@@ -10,7 +10,7 @@ mod elements;
 mod gather;
 mod node;
 mod postings;
-mod several;
+mod composite;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -26,11 +26,11 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use self::elements::Elements;
 
-pub use self::several::Several;
+pub use self::composite::Several;
 pub use self::source::OrderedSource;
 use self::values::{LEAF_BYTES, Values};
-use super::image::read_header;
-use super::image_codec::{Sets, read_set_entry, sets_part};
+use super::snapshot::read_header;
+use super::codec::{Sets, read_set_entry, sets_part};
 use super::pages::Pages;
 use super::step::{self, Step, Stop, pay};
 use super::{Engine, Estimate, Frozen, Hashes, Place, ThawPart, Truth, mix};

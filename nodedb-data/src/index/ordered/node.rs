@@ -2,13 +2,13 @@
 //!
 //! A key is a value and a block of surrogates. So an entry takes at most 8 KiB beside its value, however many
 //! rows hold that. The page of a leaf is a list of its entries: the length of the value (2 bytes), the value,
-//! and the block as [`crate::index::image_codec`] describes it.
+//! and the block as [`crate::index::codec`] describes it.
 
 use nodedb_types::Result;
 
 use super::postings::Postings;
-use crate::index::image::malformed;
-use crate::index::image_codec::{Reader, ids_bytes, read_block_head};
+use crate::index::snapshot::malformed;
+use crate::index::codec::{Reader, ids_bytes, read_block_head};
 use crate::index::pages::Content;
 
 /// Order bytes, and a block or [`BEHIND`].

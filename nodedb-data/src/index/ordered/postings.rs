@@ -3,7 +3,7 @@
 
 use nodedb_types::Result;
 
-use crate::index::image_codec::{Reader, read_ids, write_block, write_list};
+use crate::index::codec::{Reader, read_ids, write_block, write_list};
 use crate::set::BlockSet;
 
 #[derive(Clone, Debug)]

@@ -16,10 +16,10 @@ use nodedb_types::Result;
 
 use super::node::{BEHIND, FIRST, Key, LAST, Leaf, Node, key_of, read_value, write_value};
 use super::postings::Postings;
-use crate::index::image::{FrozenPart, ThawPart, malformed};
+use crate::index::snapshot::{FrozenPart, ThawPart, malformed};
 use crate::index::pages::{PageId, Pages};
 use crate::index::step::Step;
-use crate::store::slots::SLOT_BYTES;
+use crate::store::extent::SLOT_BYTES;
 
 /// Bytes of a leaf with several entries.
 pub(super) const LEAF_BYTES: usize = SLOT_BYTES;

@@ -13,7 +13,7 @@
 
 mod bounds;
 #[cfg(test)]
-mod image_tests;
+mod snapshot_tests;
 mod points;
 mod predicate;
 mod ranking;
@@ -23,7 +23,7 @@ mod run;
 mod shapes;
 mod source;
 mod store;
-mod survey;
+mod hash_scan;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -39,10 +39,10 @@ use self::predicate::Predicate;
 pub use self::ranking::PlaceRanking;
 pub use self::source::PlaceSource;
 use self::store::{Place, Store};
-pub use self::survey::PlaceSurvey;
+pub use self::hash_scan::PlaceSurvey;
 use self::tree::Tree;
-use super::image::{malformed, read_header};
-use super::image_codec::Sets;
+use super::snapshot::{malformed, read_header};
+use super::codec::Sets;
 use super::pages::Pages;
 use super::step::{self, Step};
 use super::{Engine, Estimate, Frozen, Hashes, Ranked, ThawPart, Truth};
@@ -212,7 +212,7 @@ impl Engine for Places {
     }
 
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64> {
-        Ok(survey::row_hash(surrogate.get(), self.place(row)?))
+        Ok(hash_scan::row_hash(surrogate.get(), self.place(row)?))
     }
 
     fn poll_hashes(

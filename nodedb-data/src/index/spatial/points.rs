@@ -6,7 +6,7 @@ use nodedb_types::Result;
 use nodedb_types::limits::CHUNK_IDS;
 use nodedb_types::simd::bands::{Points, ROW};
 
-use crate::index::image_codec::Reader;
+use crate::index::codec::Reader;
 use crate::index::pages::Content;
 
 const SLOTS: usize = CHUNK_IDS as usize;

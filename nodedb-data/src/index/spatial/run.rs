@@ -16,8 +16,8 @@ use std::rc::Rc;
 use nodedb_types::Result;
 
 use super::bounds::Bounds;
-use crate::index::image::{FrozenPart, malformed};
-use crate::index::image_codec::Reader;
+use crate::index::snapshot::{FrozenPart, malformed};
+use crate::index::codec::Reader;
 use crate::index::pages::{Content, PageList, Pages};
 use crate::index::step::Step;
 use crate::set::RowSet;

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use nodedb_types::Result;
 
-use crate::index::image_codec::Reader;
+use crate::index::codec::Reader;
 use crate::index::pages::Content;
 
 /// Bytes of a page with several shapes. Tests split pages early.

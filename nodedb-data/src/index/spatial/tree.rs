@@ -12,8 +12,8 @@ use std::rc::Rc;
 
 use super::bounds::{Bounds, World};
 use super::run::{Builder, Entry, Run};
-use crate::index::image::{FrozenPart, ThawPart};
-use crate::index::image_codec::{Sets, read_set_entry, sets_part};
+use crate::index::snapshot::{FrozenPart, ThawPart};
+use crate::index::codec::{Sets, read_set_entry, sets_part};
 use crate::index::pages::{Content, Pages};
 use crate::index::step::{Step, pay};
 use crate::pace::Budget;

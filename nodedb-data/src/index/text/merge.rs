@@ -12,7 +12,7 @@ use super::document::{Document, Encoder};
 use super::part::{Body, Part};
 use super::run::{self, Kind, Run};
 use super::table::Record;
-use crate::index::image_codec::write_block;
+use crate::index::codec::write_block;
 use crate::index::pages::Pages;
 use crate::index::step::{Step, pay};
 use crate::pace::Budget;

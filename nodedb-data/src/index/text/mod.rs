@@ -14,9 +14,9 @@ mod analyze;
 mod backlog;
 mod corpus;
 mod document;
-pub(crate) mod image;
+pub(crate) mod save;
 #[cfg(test)]
-mod image_tests;
+mod snapshot_tests;
 mod merge;
 mod part;
 mod query;
@@ -27,13 +27,13 @@ mod sorted;
 mod source;
 mod stem;
 mod stems;
-mod survey;
+mod hash_scan;
 mod table;
 mod tail;
 mod terms;
 #[cfg(test)]
 mod tests;
-mod thaw;
+mod load;
 mod top;
 mod words;
 
@@ -51,8 +51,8 @@ use self::corpus::{Corpus, Limits};
 use self::query::Compiled;
 pub use self::rank::TextRanking;
 pub use self::source::TextSource;
-pub use self::survey::TextSurvey;
-use self::thaw::Thawing;
+pub use self::hash_scan::TextSurvey;
+use self::load::Thawing;
 use super::pages::Pages;
 use super::step::{self, Step};
 use super::{Engine, Estimate, Frozen, Hashes, Ranked, ThawPart, Truth};
@@ -279,7 +279,7 @@ impl Engine for FullText {
 
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64> {
         let texts = self.texts(row)?;
-        Ok(survey::row_hash(surrogate.get(), texts.as_deref()))
+        Ok(hash_scan::row_hash(surrogate.get(), texts.as_deref()))
     }
 
     fn poll_hashes(
@@ -313,11 +313,11 @@ impl Engine for FullText {
 
     fn freeze(&mut self) -> Result<Option<Frozen>> {
         let State { corpus, backlog } = self.state.get_mut();
-        Ok(Some(image::freeze(corpus, backlog, &self.pages)))
+        Ok(Some(save::freeze(corpus, backlog, &self.pages)))
     }
 
     fn image_version(&self) -> u16 {
-        image::VERSION
+        save::VERSION
     }
 
     fn thaw(&mut self, header: &[u8], parts: usize) -> Result<()> {

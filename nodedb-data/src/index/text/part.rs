@@ -15,7 +15,7 @@ use super::run::{self, Kind, Run};
 use super::stems;
 use super::table::Record;
 use super::tail::Tail;
-use crate::index::image::malformed;
+use crate::index::snapshot::malformed;
 use crate::index::step::Step;
 use crate::set::RowSet;
 

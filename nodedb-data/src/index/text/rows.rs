@@ -1,7 +1,7 @@
 //! The rows that hold one token. Most tokens of a collection stand in few rows, and those cost
 //! one small list or nothing beyond the entry itself.
 
-use crate::index::image_codec::{write_block, write_list};
+use crate::index::codec::{write_block, write_list};
 use crate::set::RowSet;
 
 /// Up to this many rows are kept as a plain list.

@@ -2,15 +2,15 @@
 //!
 //! | table | key | value |
 //! |---|---|---|
-//! | tokens | the text; the record's number is the token's id, so a prefix is a range of ids | its rows, as blocks of [`crate::index::image_codec`] |
+//! | tokens | the text; the record's number is the token's id, so a prefix is a range of ids | its rows, as blocks of [`crate::index::codec`] |
 //! | stems | xxh3 of the stem (8 bytes, big-endian) and the stem | ids of its tokens (4 bytes each), ascending |
 //! | documents | the surrogate (big-endian) | the [document](super::document) |
 
 use nodedb_types::Result;
 
 use super::table::Table;
-use crate::index::image::malformed;
-use crate::index::image_codec::{Reader, ids_bytes, read_block_head, read_ids};
+use crate::index::snapshot::malformed;
+use crate::index::codec::{Reader, ids_bytes, read_block_head, read_ids};
 use crate::index::pages::Pages;
 use crate::set::RowSet;
 

@@ -17,11 +17,11 @@ use nodedb_types::Result;
 use nodedb_types::simd::cache::prefetch;
 
 use super::sorted::head;
-use crate::index::image::malformed;
-use crate::index::image_codec::Reader;
+use crate::index::snapshot::malformed;
+use crate::index::codec::Reader;
 use crate::index::pages::{Content, PageList, Pages};
 use crate::index::step::Step;
-use crate::store::slots::PIECE_BYTES_MAX;
+use crate::store::extent::PIECE_BYTES_MAX;
 
 /// Bytes of a value in one page.
 const VALUE_BYTES_MAX: usize = PIECE_BYTES_MAX / 2;

@@ -26,7 +26,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use self::ranking::VectorRanking;
 use self::records::Records;
-use super::image::{malformed, read_header};
+use super::snapshot::{malformed, read_header};
 use super::pages::Pages;
 use super::step::{self, Step, pay};
 use super::{Engine, Estimate, Frozen, Hashes, Ranked, ThawPart, Truth, mix};

@@ -14,8 +14,8 @@ use std::rc::Rc;
 use nodedb_types::Result;
 
 use crate::index::directory::Directory;
-use crate::index::image::{FrozenPart, ThawPart, malformed};
-use crate::index::image_codec::Reader;
+use crate::index::snapshot::{FrozenPart, ThawPart, malformed};
+use crate::index::codec::Reader;
 use crate::index::pages::{Content, Pages};
 use crate::index::step::Step;
 use crate::pace::Budget;

@@ -18,7 +18,7 @@ use super::flat;
 use crate::index::{self, SharedIndex};
 use crate::pace::Turn;
 use crate::set::{BlockSet, Changes, KeyCursor, Mark, RowSet, Rows, Version};
-use crate::store::residency::Reading;
+use crate::store::buffer_pool::Reading;
 
 pub(super) const TYPES: [DataType; 4] = [
     DataType::Int8,

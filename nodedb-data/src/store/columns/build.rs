@@ -9,7 +9,7 @@ use super::column::{ColumnBuilder, PUSHED_MAX};
 use super::{BIRTH, COMMIT, DIRECTORY_BYTES, ENTRY_BYTES, KEY, OWN, Part, key_of, keys};
 use crate::shard::fields::malformed;
 use crate::store::row_log::Version;
-use crate::store::slots::PIECE_BYTES_MAX;
+use crate::store::extent::PIECE_BYTES_MAX;
 
 /// Rows of a block at the most.
 const ROWS_MAX: usize = 1 << 16;

@@ -20,7 +20,7 @@
 //! |---|---|---|
 //! | 1 numbers | the values, the lowest byte first | |
 //! | 2 decimals | the values × 10^digits | exceptions: place (4) and bits (8), ascending |
-//! | 3 words | for each value the number of its word | the [words](super::words) |
+//! | 3 words | for each value the number of its word | the [words](super::dictionary) |
 //! | 4 texts | the values' lengths | where the bytes of every 64th begin (4), then all bytes |
 //!
 //! Decimals are floating-point numbers with few digits, as sensors and prices have them; a number that
@@ -32,7 +32,7 @@ use std::ops::Range;
 use nodedb_types::{DataType, Result};
 
 use super::integers::{self, Integers, VECTOR};
-use super::words::{self, Words, WordsBuilder};
+use super::dictionary::{self, Words, WordsBuilder};
 use crate::shard::fields::malformed;
 
 const HEADER_BYTES: usize = 16;
@@ -160,7 +160,7 @@ impl ColumnBuilder {
     fn push_texts(&mut self, values: &[Option<&[u8]>]) {
         let mut hashes = [0; PUSHED_MAX];
         for (hash, text) in hashes[..values.len()].iter_mut().zip(values) {
-            *hash = text.map_or(0, words::hash);
+            *hash = text.map_or(0, dictionary::hash);
             self.words.prefetch(*hash);
         }
         for (hash, text) in hashes.into_iter().zip(values) {

@@ -14,7 +14,7 @@ use nodedb_types::Surrogate;
 use super::column::Column;
 use super::integers::VECTOR;
 use super::{Block, Columns, Directory, KEY, Part};
-use crate::store::residency::Missing;
+use crate::store::buffer_pool::Missing;
 
 /// The number that a hidden key is; `None` for one that is not packed.
 pub fn number(key: &[u8]) -> Option<i64> {

@@ -40,7 +40,7 @@ pub mod column;
 pub mod integers;
 pub mod keys;
 pub mod scan;
-mod words;
+mod dictionary;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -50,8 +50,8 @@ use nodedb_types::row::{self, RowView};
 use nodedb_types::{Collection, CommitTs, Surrogate, Value, key};
 
 use super::ids::Share;
-use super::leaves::{Leaf, Leaves};
-use super::residency::{Missing, Owner, Residency};
+use super::page_table::{Leaf, Leaves};
+use super::buffer_pool::{Missing, Owner, Residency};
 use build::Encoder;
 use column::Column;
 

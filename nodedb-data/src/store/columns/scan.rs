@@ -24,7 +24,7 @@ use super::integers::{Integers, VECTOR};
 use super::{Block, Columns, Directory, OWN, Part};
 use crate::shard::fields::malformed;
 use crate::store::location::{Finder, LocationTable};
-use crate::store::residency::Missing;
+use crate::store::buffer_pool::Missing;
 
 /// Vectors of numbers that are read at once.
 const VECTORS_MAX: usize = 4;

@@ -13,8 +13,8 @@ use crate::index::SharedIndex;
 use crate::index::step::Stop;
 use crate::pace::UNITS_PER_TURN;
 use crate::shard::table::Table;
-use crate::store::residency::Missing;
-use crate::store::residency::SWEEP_UNITS;
+use crate::store::buffer_pool::Missing;
+use crate::store::buffer_pool::SWEEP_UNITS;
 
 /// What each of the pieces that are counted beforehand may take of a turn. They run before merging
 /// and dismantling, which take what is left.

@@ -2,15 +2,15 @@
 //! packed.
 //!
 //! In the file stands first how many bytes the versions of a segment are once they are
-//! [condensed](super::condense), 0 for any other content (4 bytes). These bytes, or the content, are
+//! [condensed](super::delta), 0 for any other content (4 bytes). These bytes, or the content, are
 //! cut into blocks of [`BLOCK_BYTES`], so that no turn of a core compresses more than one. For each
 //! block there are its length as it is stored (4 bytes) and its bytes: in Snappy's raw format, or as
 //! they are where that saves less than an eighth. Zeros fill the last slot.
 
 use snap::raw::{Decoder, Encoder, max_compress_len};
 
-use super::condense::{condense, expand};
-use super::slots::{PIECE_BYTES_MAX, SLOT_BYTES};
+use super::delta::{condense, expand};
+use super::extent::{PIECE_BYTES_MAX, SLOT_BYTES};
 use crate::pace::Budget;
 
 const BLOCK_BYTES: usize = 32 << 10;

@@ -9,7 +9,7 @@ use nodedb_types::{Result, SqlState};
 use super::{Stage, Transaction};
 use crate::core::commit::{Draft, What};
 use crate::core::state::State;
-use crate::shard::claim::{Claimed, Phase};
+use crate::shard::intent::{Claimed, Phase};
 
 /// Pause before an outcome is logged again that found the disk full.
 const RETRY_NS: u64 = 50_000_000;

@@ -30,7 +30,7 @@ use nodedb_types::{Collection, DataType, Index, Result, Surrogate, Value, key};
 pub use self::source::SeveralSource;
 use super::values::LEAF_BYTES;
 use super::{After, Content, See, VERSION, add_hashes, entry_hash, next_entries};
-use crate::index::image::read_header;
+use crate::index::snapshot::read_header;
 use crate::index::pages::Pages;
 use crate::index::step::{self, Step};
 use crate::index::{Engine, Estimate, Frozen, Hashes, Place, ThawPart, Truth, mix};

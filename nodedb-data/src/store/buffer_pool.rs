@@ -1,6 +1,6 @@
 //! Which leaves are in memory: the budget, who is charged, what goes and how it comes back.
 //!
-//! A leaf that is *clean* (it is stored in the shard's file, see [`super::leaves`]) may leave memory
+//! A leaf that is *clean* (it is stored in the shard's file, see [`super::page_table`]) may leave memory
 //! and is read back when somebody asks for it. A reader asks synchronously and gets the leaf or a
 //! [`Missing`] that stands for it; [`Missing::fetch`] begins the reading, or joins one that is under
 //! way, and the caller repeats its step when that has ended. So nothing of a step may be changed
@@ -30,7 +30,7 @@ use nodedb_types::Result;
 
 use super::file::{damaged, spend_piece};
 use super::row_log::Location;
-use super::slots::{Piece, Shelf};
+use super::extent::{Piece, Shelf};
 use crate::core::executor::{LocalFuture, next_turn};
 use crate::pace::Budget;
 

@@ -2,7 +2,7 @@
 //! and its parts. The tail is sealed for it.
 //!
 //! Of a run the directory of its pages is kept. Of a sealed tail the tokens and documents are; the rest follows
-//! from them when the image is read ([`super::thaw`]).
+//! from them when the image is read ([`super::load`]).
 
 use std::rc::Rc;
 
@@ -10,7 +10,7 @@ use super::backlog::{Backlog, Change};
 use super::corpus::Corpus;
 use super::part::{Body, Part};
 use super::tail::Tail;
-use crate::index::image::{Frozen, FrozenPart};
+use crate::index::snapshot::{Frozen, FrozenPart};
 use crate::index::pages::Pages;
 
 /// Runs hold tokens and stems, so a change of either needs another version.

@@ -3,7 +3,7 @@
 //! A reader asks for a page and either gets it in the same turn or a [`Missing`]; the caller then
 //! waits for [`Missing::fetch`] and repeats what it was doing from the start (nothing is changed
 //! before every page that a change needs has been read). Which pages are in memory is the business
-//! of [`super::residency`].
+//! of [`super::buffer_pool`].
 //!
 //! **In a checkpoint.** [`PageStore::freeze`] gives the pages as they are now and costs a pointer
 //! for each 512 of them; from then on a page is copied before it is changed. The checkpoint writes
@@ -13,9 +13,9 @@
 use std::cell::{Ref, RefMut};
 use std::rc::Rc;
 
-use super::leaves::{Leaf, Leaves};
-use super::residency::{Missing, Owner, Residency};
-use super::slots::SLOT_BYTES;
+use super::page_table::{Leaf, Leaves};
+use super::buffer_pool::{Missing, Owner, Residency};
+use super::extent::SLOT_BYTES;
 
 /// Bytes of a page at the most: several keys of the longest kind fit.
 pub const PAGE_BYTES: usize = 8192;

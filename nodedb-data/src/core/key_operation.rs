@@ -15,7 +15,7 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use super::reply::Reply;
 use super::state::State;
-use crate::store::residency::Missing;
+use crate::store::buffer_pool::Missing;
 use locking::{InTransaction, Planning};
 use rows::run_all;
 use snapshot::Snapshot;

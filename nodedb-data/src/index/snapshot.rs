@@ -20,7 +20,7 @@
 
 use nodedb_types::{Failure, Result, SqlState};
 
-use super::image_codec::Reader;
+use super::codec::Reader;
 use super::step::{Step, pay};
 use crate::pace::Budget;
 

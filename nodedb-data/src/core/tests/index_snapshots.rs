@@ -15,7 +15,7 @@ use nodedb_types::{
 };
 
 use super::machine::{Machine, Node};
-use crate::index::image::VERSIONS_AHEAD;
+use crate::index::snapshot::VERSIONS_AHEAD;
 use crate::io::sim::{Rng, TearVariant};
 
 const WIDE: CollectionId = CollectionId(1030);

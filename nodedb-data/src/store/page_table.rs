@@ -7,7 +7,7 @@
 //! group, and a checkpoint finds what changed since the last one by what is not stored: a changed
 //! leaf forgets where it is stored, and so does its group.
 //!
-//! A leaf that is stored may be dropped from memory (see [`super::residency`]), for the living and
+//! A leaf that is stored may be dropped from memory (see [`super::buffer_pool`]), for the living and
 //! the frozen structure at once: both refer to one [`Kept`], and a checkpoint needs only its place.
 //! A leaf that is not stored is in memory. Only leaves in memory are changed.
 //!
@@ -18,22 +18,22 @@
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
 
-use super::residency::{Load, Missing, Owner, Residency, Resident};
-use super::slots::{Piece, Shelf, Stored};
+use super::buffer_pool::{Load, Missing, Owner, Residency, Resident};
+use super::extent::{Piece, Shelf, Stored};
 
 /// Leaves of a group: their table fits a slot.
 pub const GROUP: usize = 512;
 /// Bytes of a leaf's entry in its group's table.
 pub const ENTRY_BYTES: usize = Piece::ENCODED + 4;
 
-const _: () = assert!(GROUP * ENTRY_BYTES <= super::slots::SLOT_BYTES);
+const _: () = assert!(GROUP * ENTRY_BYTES <= super::extent::SLOT_BYTES);
 
 /// A block of bytes.
 pub trait Leaf: Clone + 'static {
     /// What is written of it are versions of rows.
     const IS_SEGMENT: bool = false;
 
-    /// Appends what is written: not nothing, at most [`super::slots::PIECE_BYTES_MAX`].
+    /// Appends what is written: not nothing, at most [`super::extent::PIECE_BYTES_MAX`].
     fn encode(&self, out: &mut Vec<u8>);
 
     /// What was written; `None` when it cannot have been.

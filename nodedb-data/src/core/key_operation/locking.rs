@@ -16,9 +16,9 @@ use crate::core::open::Writer;
 use crate::core::state::State;
 use crate::core::transaction::locked;
 use crate::core::write::{Plan, Planned, check_key, check_row};
-use crate::shard::claim::{Dependencies, Found};
+use crate::shard::intent::{Dependencies, Found};
 use crate::shard::table::Table;
-use crate::store::residency::Missing;
+use crate::store::buffer_pool::Missing;
 
 /// Rows whose positions are noted in one piece (P2).
 const UNNOTED_MAX: usize = 1024;

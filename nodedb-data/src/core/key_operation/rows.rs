@@ -14,7 +14,7 @@ use nodedb_types::{CollectionId, CommitTs, Failure, Result, ShardId};
 use smallvec::SmallVec;
 
 use crate::core::state::State;
-use crate::shard::claim::Newest;
+use crate::shard::intent::Newest;
 use crate::shard::hints::PREFETCHED_MAX;
 use crate::shard::table::Table;
 

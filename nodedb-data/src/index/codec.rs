@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use nodedb_types::{Result, limits::BLOCK_IDS};
 
-use super::image::{FrozenPart, malformed};
+use super::snapshot::{FrozenPart, malformed};
 
 use crate::set::{BlockBuilder, BlockSet, RowSet};
 

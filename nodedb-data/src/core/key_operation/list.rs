@@ -10,7 +10,7 @@ use nodedb_types::{CommitTs, Failure, Result, Surrogate};
 use super::rows::{judged, written_now};
 use crate::set::Rows;
 use crate::shard::table::Table;
-use crate::store::residency::Missing;
+use crate::store::buffer_pool::Missing;
 
 /// A row that was written and is not committed yet: its key, and what is left of it.
 type OwnRow = (Arc<[u8]>, Option<Arc<[u8]>>);

@@ -7,7 +7,7 @@
 //! between any two of them, and replay needs to know nothing of it (law W2).
 //!
 //! Only versions that every snapshot sees are packed: whoever reads the row then finds that one.
-//! `crate::core::pack` says when, and paces the work.
+//! `crate::core::columnar` says when, and paces the work.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::core::executor::Critical;
 use crate::store::columns::build::{BlockBuilder, Encoder};
 use crate::store::columns::column::PUSHED_MAX;
 use crate::store::columns::keys;
-use crate::store::residency::Missing;
+use crate::store::buffer_pool::Missing;
 use crate::store::row_log::{Location, Version};
 
 /// An extent with fewer rows in the log than this part of its ids is left alone.

@@ -13,9 +13,9 @@ use super::list::{checked, listed_at};
 use super::rows::{Read, Source, committed};
 use crate::core::reply::Reply;
 use crate::core::state::State;
-use crate::shard::claim::Pending;
+use crate::shard::intent::Pending;
 use crate::shard::table::Table;
-use crate::store::residency::Missing;
+use crate::store::buffer_pool::Missing;
 use crate::store::row_log::Location;
 
 pub struct Snapshot<'a> {

@@ -1,4 +1,4 @@
-//! Packing rows into columns: when, and in which pieces (`crate::shard::pack` says how).
+//! Packing rows into columns: when, and in which pieces (`crate::shard::columnar` says how).
 //!
 //! One task looks at the tables that store columns while rows of them change, and for as long after that
 //! as something is left to be done. Extents that are full are packed during a load, the rest when the
@@ -13,7 +13,7 @@ use super::executor::{first_of, next_turn};
 use super::state::State;
 use crate::pace::UNITS_PER_TURN;
 use crate::shard::Shard;
-use crate::shard::pack::{Due, Packing};
+use crate::shard::columnar::{Due, Packing};
 use crate::shard::table::Table;
 use crate::store::columns::build::{BLOCK_BYTES_MAX, Encoder};
 

@@ -10,9 +10,9 @@ use std::task::{Context, Poll, Waker};
 use nodedb_types::{Result, ShardId, SqlState};
 
 use super::file::{PieceWriter, StoreFile};
-use super::leaves::Leaves;
-use super::leaves::tests::BYTES;
-use super::residency::{Fetch, Owner, Residency};
+use super::page_table::Leaves;
+use super::page_table::tests::BYTES;
+use super::buffer_pool::{Fetch, Owner, Residency};
 use crate::core::executor::LocalFuture;
 use crate::io::sim::SimDisk;
 use crate::io::{IoHandle, drive};

@@ -34,7 +34,7 @@ pub struct Piece {
     pub slot: u32,
     /// Bytes of the content, above 0.
     pub bytes: u32,
-    /// Slots that a packed piece takes (see [`super::packed`]); 0 for one that is stored as it is.
+    /// Slots that a packed piece takes (see [`super::compression`]); 0 for one that is stored as it is.
     pub packed: u8,
     /// Of the stored bytes.
     pub crc: u32,

@@ -18,7 +18,7 @@ use super::Shard;
 use super::manifest::{self, ColumnsEntry, ImageEntry, IndexEntry, Manifest, Root, TableEntry};
 use super::table::{Table, TableIndex};
 use crate::core::executor::Signal;
-use crate::index::image::IMAGE_HEADER_BYTES_MAX;
+use crate::index::snapshot::IMAGE_HEADER_BYTES_MAX;
 use crate::index::pages::Page;
 use crate::index::{Frozen, FrozenPart, ThawPart, step};
 use crate::io::IoHandle;
@@ -26,12 +26,12 @@ use crate::pace::Budget;
 use crate::store::columns::{self, Columns};
 use crate::store::file::{PieceReader, PieceWriter, StoreFile, damaged};
 use crate::store::key_index::KeyIndex;
-use crate::store::leaves::Leaves;
+use crate::store::page_table::Leaves;
 use crate::store::location::{Chunk, LocationTable};
-use crate::store::page::{FrozenPages, PageId, PageStore};
-use crate::store::residency::Owner;
+use crate::store::key_page::{FrozenPages, PageId, PageStore};
+use crate::store::buffer_pool::Owner;
 use crate::store::row_log::{RowLog, Segment};
-use crate::store::slots::{Piece, Stored};
+use crate::store::extent::{Piece, Stored};
 use crate::wal::{ChainId, Position};
 
 /// Bytes of a part that are gathered before they are written.
@@ -384,7 +384,7 @@ async fn write_image(
     assert!(image.header.len() <= IMAGE_HEADER_BYTES_MAX);
     let header = image.header.clone();
     #[cfg(test)]
-    let header = crate::index::image::of_other_version(header);
+    let header = crate::index::snapshot::of_other_version(header);
     let (mut entries, mut bytes) = (Vec::new(), Vec::new());
     for part in &image.parts {
         let id = part.id;

@@ -1,4 +1,4 @@
-//! Reading the image of a full-text index, which [`super::image`] wrote.
+//! Reading the image of a full-text index, which [`super::save`] wrote.
 
 use nodedb_types::Result;
 
@@ -6,12 +6,12 @@ use super::FullText;
 use super::analyze::Analyzer;
 use super::backlog::{Change, Columns};
 use super::document::Document;
-use super::image::{PUT, PUT_NULL, REMOVE, RUN, SEALED, VERSION};
+use super::save::{PUT, PUT_NULL, REMOVE, RUN, SEALED, VERSION};
 use super::part::{Body, Part};
 use super::run::Run;
 use super::tail::Tail;
-use crate::index::image::{ThawPart, malformed, read_header};
-use crate::index::image_codec::{Reader, Sets, copy_units, read_set_entry};
+use crate::index::snapshot::{ThawPart, malformed, read_header};
+use crate::index::codec::{Reader, Sets, copy_units, read_set_entry};
 use crate::index::pages::Pages;
 use crate::index::step::{Step, pay};
 use crate::pace::Budget;
