@@ -78,7 +78,7 @@ pub trait KeyRows {
 #[derive(Debug, Clone)]
 pub struct Run {
     pub collections: Arc<[CollectionId]>,
-    pub programs: Vec<PlacedOperation>,
+    pub operations: Vec<PlacedOperation>,
     /// Answers need not be durable: a crash may lose what was written last. Reads see it all the same.
     pub is_lazy: bool,
     /// The programs are of several clients, which send them again one by one if the request fails without an effect.
@@ -89,5 +89,5 @@ pub struct Run {
 pub struct PlacedOperation {
     /// Of all its rows.
     pub shard: ShardId,
-    pub program: Arc<dyn KeyOperation>,
+    pub operation: Arc<dyn KeyOperation>,
 }

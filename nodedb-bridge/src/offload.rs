@@ -180,7 +180,7 @@ impl Offload {
             idle: AtomicUsize::new(0),
         });
         // The others inherit the priority.
-        threads.spawn(schedule::give_way)?;
+        threads.spawn(schedule::low_priority)?;
         Ok(Offload { jobs })
     }
 

@@ -176,7 +176,7 @@ pub trait StreamReader: Send + Sync {
 /// Rows of a stream in commit order, in pieces of bounded size. The plane waits for the reader
 /// with one piece made ahead; dropping this ends the read.
 pub struct StreamRows {
-    pieces: mpsc::Receiver<Piece>,
+    pieces: mpsc::Receiver<StreamItem>,
     /// The end or a failure was seen.
     over: bool,
     /// Events of this commit and later ones are discarded.
@@ -186,14 +186,14 @@ pub struct StreamRows {
     _open: oneshot::Sender<()>,
 }
 
-enum Piece {
+enum StreamItem {
     Events(Result<Vec<StreamEvent>>),
     End,
 }
 
 /// The plane's end of [`StreamRows`].
 pub struct StreamSender {
-    pieces: mpsc::Sender<Piece>,
+    pieces: mpsc::Sender<StreamItem>,
     end: Option<oneshot::Receiver<CommitTs>>,
 }
 
@@ -242,15 +242,15 @@ impl StreamRows {
         }
         let piece = std::task::ready!(futures::Stream::poll_next(Pin::new(&mut self.pieces), cx));
         Poll::Ready(match piece {
-            Some(Piece::Events(Ok(mut events))) => {
+            Some(StreamItem::Events(Ok(mut events))) => {
                 events.retain(|event| event.commit_ts < self.end);
                 Some(Ok(events))
             }
-            Some(Piece::Events(Err(failure))) => {
+            Some(StreamItem::Events(Err(failure))) => {
                 self.over = true;
                 Some(Err(failure))
             }
-            Some(Piece::End) => {
+            Some(StreamItem::End) => {
                 self.over = true;
                 None
             }
@@ -278,15 +278,15 @@ impl StreamSender {
 
     /// Hands over a piece when there is room. False: the reader has gone.
     pub async fn send(&mut self, piece: Result<Vec<StreamEvent>>) -> bool {
-        self.put(Piece::Events(piece)).await
+        self.put(StreamItem::Events(piece)).await
     }
 
     /// Says that the read is over. Without it the reader sees a shutdown.
     pub async fn end(mut self) {
-        self.put(Piece::End).await;
+        self.put(StreamItem::End).await;
     }
 
-    async fn put(&mut self, piece: Piece) -> bool {
+    async fn put(&mut self, piece: StreamItem) -> bool {
         let ready = poll_fn(|cx| self.pieces.poll_ready(cx)).await;
         ready.is_ok() && self.pieces.start_send(piece).is_ok()
     }

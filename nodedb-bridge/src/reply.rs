@@ -43,11 +43,11 @@ pub enum Frame {
     Answers(Vec<Box<[u8]>>),
     /// A shard group's part of the statistics that scores need.
     Statistics(TextStatistics),
-    /// A participant is ready to commit; it will not vote again. `pieces`: what it has logged of the
+    /// A participant is ready to commit; it will not vote again. `chunks`: what it has logged of the
     /// transaction under numbers of its own.
     Vote {
         prepare_ts: CommitTs,
-        pieces: Box<[TxnId]>,
+        chunks: Box<[TxnId]>,
     },
     /// The answer to a Prepare that has committed the transaction.
     Committed(CommitTs),

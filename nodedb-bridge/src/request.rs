@@ -9,7 +9,7 @@ use nodedb_types::{
 
 use crate::account::MemoryAccount;
 use crate::key_operation::Run;
-use crate::op::EngineRank;
+use crate::op::IndexRank;
 use crate::plan::{
     CommitDecision, Finish, Get, GetRow, LoadRows, LockRows, Prepare, SchemaStep, SetQuery,
     StageRows, TransactionRef, Undo, Validate, WriteBatch,
@@ -59,7 +59,7 @@ pub enum Op {
     RankStatistics {
         collection: CollectionId,
         index: nodedb_types::IndexId,
-        rank: EngineRank,
+        rank: IndexRank,
     },
     /// Nothing.
     Stage(StageRows),
@@ -89,7 +89,7 @@ pub enum Op {
     /// Nothing: each shard of the core has a checkpoint that was begun after the request.
     Checkpoint,
     /// Nothing: every commit up to this one is in the core's log, whose end is published.
-    Settle { until: CommitTs },
+    WaitLogged { until: CommitTs },
 }
 
 impl Op {
@@ -115,7 +115,7 @@ impl Op {
             | Op::Schema(_)
             | Op::Report
             | Op::Checkpoint
-            | Op::Settle { .. } => None,
+            | Op::WaitLogged { .. } => None,
         }
     }
 }
@@ -183,8 +183,8 @@ pub struct CoreReport {
     pub events_left_to_log: u64,
     /// Bytes of memory by what they are for.
     pub memory: MemoryReport,
-    pub leaves: PageReport,
+    pub pages: PageReport,
     pub checkpoints: CheckpointReport,
     /// Set when the core is read-only until restart.
-    pub latched: Option<nodedb_types::Failure>,
+    pub read_only: Option<nodedb_types::Failure>,
 }

@@ -12,9 +12,9 @@
 //! behind everybody for as long; and it moves the average by which whoever is woken next is placed,
 //! so that this one waits behind all that were ready before, for about the length of that slice.
 //!
-//! Queries that compute for long ([`give_way`]) never yield. They have a lower priority and the
+//! Queries that compute for long ([`low_priority`]) never yield. They have a lower priority and the
 //! longest slices, so that workers and cores interrupt them at once. What prepares bulk loads
-//! ([`stand_back`]) has a smaller share still and the shortest slices, and it yields: once it runs,
+//! ([`bulk_priority`]) has a smaller share still and the shortest slices, and it yields: once it runs,
 //! it would otherwise keep its processor until the next tick, four milliseconds where there are 250
 //! of them a second, from those who were ready before, or who are woken and had more than their
 //! share of late. So such computations [`yield_point`] between their pieces.
@@ -35,14 +35,14 @@ const PROMPT_SLICE_NS: u64 = 100_000;
 const STEADY_SLICE_NS: u64 = 200_000;
 /// Time slice of a thread that gives way, nanoseconds: above that of all others, who interrupt it
 /// therefore. It is the most that Linux takes.
-const WAY_SLICE_NS: u64 = 100_000_000;
+const LOW_SLICE_NS: u64 = 100_000_000;
 /// Time slice of a thread that stands back, nanoseconds: the least, for it yields.
-const BACK_SLICE_NS: u64 = 100_000;
+const BULK_SLICE_NS: u64 = 100_000;
 /// By how much the priority of a thread that gives way is lower: a ninth of the weight.
-const WAY_NICE: i32 = 10;
+const LOW_NICE: i32 = 10;
 /// By how much it is for one that stands back: a twenty-eighth. With the lowest there is, an import
 /// hardly moves where others compute on every processor.
-const BACK_NICE: i32 = 15;
+const BULK_NICE: i32 = 15;
 /// The highest of Linux' nice values.
 const NICE_MAX: i32 = 19;
 
@@ -57,14 +57,14 @@ pub fn steady() {
 }
 
 /// The calling thread, and those that it starts, leave the processors to others; it must not yield.
-pub fn give_way() {
-    lower(WAY_NICE, WAY_SLICE_NS);
+pub fn low_priority() {
+    lower(LOW_NICE, LOW_SLICE_NS);
 }
 
 /// The calling thread leaves the processors to others, more than one that gives way and whenever it
 /// breathes; so do those that it starts, but they do not breathe.
-pub fn stand_back() {
-    lower(BACK_NICE, BACK_SLICE_NS);
+pub fn bulk_priority() {
+    lower(BULK_NICE, BULK_SLICE_NS);
     yield_point::begin();
 }
 
@@ -198,7 +198,7 @@ mod tests {
             prompt();
             steady();
             assert_eq!(nice(), before, "a share stays what it is");
-            stand_back();
+            bulk_priority();
             nice()
         });
         let lowered = other.join().expect("no panic");

@@ -15,5 +15,5 @@ pub enum Upcall {
     /// Whether the core refuses writes because the disk is full. Sent at each change, in order.
     DiskFull { core: CoreId, is_full: bool },
     /// The core is read-only until restart (W1).
-    Latched { core: CoreId, why: Failure },
+    ReadOnly { core: CoreId, why: Failure },
 }

@@ -184,7 +184,7 @@ fn run(cli: Cli) -> Result<Exit> {
     runtime.worker_threads(1).enable_all();
     if let Some(Command::Import(Import { url: Some(_), .. })) = &cli.command {
         // The server often shares the machine and has other clients to answer.
-        schedule::stand_back();
+        schedule::bulk_priority();
         runtime.on_thread_start(yield_point::begin);
     }
     let runtime = runtime.build().context("cannot start")?;

@@ -16,7 +16,7 @@ use arrow::datatypes::Int32Type;
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::expression::{BatchExpression, Input};
 use nodedb_bridge::key_operation::{KeyOperation, KeyRows, PlacedOperation, Run, Stop};
-use nodedb_bridge::op::{EngineOp, ordered};
+use nodedb_bridge::op::{IndexOp, ordered};
 use nodedb_bridge::plan::{Order, Output, OutputColumn, SetExpr, SetQuery, Source};
 use nodedb_bridge::request::Op;
 use nodedb_types::limits::EXPIRY_SKIPPED_MAX;
@@ -158,7 +158,10 @@ async fn collect(
             None => Arc::new(Collect(key.clone())),
         };
         let shard = *shard;
-        Ok::<_, Failure>(PlacedOperation { shard, program })
+        Ok::<_, Failure>(PlacedOperation {
+            shard,
+            operation: program,
+        })
     };
     let mut locked = HashSet::new();
     while !worker.node.shutdown.has_begun() && locked.len() < EXPIRY_SKIPPED_MAX {
@@ -202,7 +205,7 @@ async fn run_on(
     let statement = worker.system_statement(worker.node.clock.now());
     let run = Op::Run(Run {
         collections: collections.clone(),
-        programs,
+        operations: programs,
         is_lazy: false,
         is_batch: false,
     });
@@ -226,7 +229,7 @@ async fn expired(
     let source = match index {
         Some(index) => Source::Index {
             index: index.id,
-            op: EngineOp::Ordered(ordered::Op::Range {
+            op: IndexOp::Ordered(ordered::Op::Range {
                 low: std::ops::Bound::Unbounded,
                 high: std::ops::Bound::Included(Value::TimestampTz(now_us)),
             }),

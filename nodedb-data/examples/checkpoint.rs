@@ -17,7 +17,9 @@ use nodedb_bridge::plan::{RowAction, RowWrite, SchemaStep, WriteBatch};
 use nodedb_bridge::reply::{Frame, ReplyReader, open};
 use nodedb_bridge::request::{Op, Request, Statement};
 use nodedb_bridge::wiring::{Depths, WorkerEnds, wire};
-use nodedb_data::core::{Core, CoreConfig, Covered, NodeLatch, Progress, Shared, thread_cpu_ns};
+use nodedb_data::core::{
+    Core, CoreConfig, LogWatermarks, Progress, ReadOnlyFlag, Shared, thread_cpu_ns,
+};
 use nodedb_data::io::threads::ThreadIo;
 use nodedb_data::io::uring::UringIo;
 use nodedb_data::io::{Io, probe_uring};
@@ -66,8 +68,8 @@ impl Node {
         let shared = Shared {
             clock: clock.clone(),
             snapshots: snapshots.clone(),
-            latch: NodeLatch::default(),
-            covered: Covered::new(1),
+            read_only: ReadOnlyFlag::default(),
+            watermarks: LogWatermarks::new(1),
         };
         let config = CoreConfig {
             epoch,

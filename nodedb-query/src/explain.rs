@@ -5,7 +5,7 @@ mod tree;
 
 use std::sync::Arc;
 
-use nodedb_bridge::op::EngineOp;
+use nodedb_bridge::op::IndexOp;
 use nodedb_bridge::plan::{Direction, Order, Output, ScanReport, SetExpr, SetQuery, Source};
 use nodedb_types::{Collection, Index, IndexId, Result};
 
@@ -145,7 +145,7 @@ impl Lines<'_> {
         let runs = runs.filter(|_| !collection.policies.hold_for(&collection.access, &who));
         let indexes = self.catalog.indexes(collection.id);
         let name_of = |id| index_name(&indexes, id);
-        let shown = |id: IndexId, op: &EngineOp| {
+        let shown = |id: IndexId, op: &IndexOp| {
             let found = indexes.iter().find(|i| i.id == id);
             let columns = found.iter().flat_map(|i| &i.columns);
             let columns = columns.map(|c| &*collection.columns[*c].name);
@@ -158,7 +158,7 @@ impl Lines<'_> {
         let key = collection.key.first();
         let key = key.map(|key| &*collection.columns[*key].name);
         let by_keys = |op: &nodedb_bridge::op::ordered::Op| {
-            let shown = EngineOp::Ordered(op.clone()).show(key.as_slice());
+            let shown = IndexOp::Ordered(op.clone()).show(key.as_slice());
             format!("{shown} by keys")
         };
         for (i, source) in query.sources.iter().enumerate() {
@@ -214,7 +214,7 @@ fn index_name(indexes: &[Arc<Index>], id: IndexId) -> String {
 fn order_of(
     query: &SetQuery,
     name_of: &dyn Fn(IndexId) -> String,
-    shown: &dyn Fn(IndexId, &EngineOp) -> String,
+    shown: &dyn Fn(IndexId, &IndexOp) -> String,
 ) -> Option<String> {
     let word = |direction: &Direction| match direction {
         Direction::Ascending => "ascending",

@@ -19,7 +19,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use nodedb_bridge::op::text::Counted;
-use nodedb_bridge::op::{Argument, CONTRACTS, Call, EngineRank, contract};
+use nodedb_bridge::op::{Argument, CONTRACTS, Call, IndexRank, contract};
 use nodedb_bridge::plan::{Direction, Get, Order, OutputColumn, RankSpec, SetQuery};
 use nodedb_types::vector::Metric;
 use nodedb_types::{DataType, Failure, Result, Value, key};
@@ -628,7 +628,7 @@ pub(crate) fn rank_of(scan: &Scan, key: &SortKey) -> Result<Option<RankSpec>> {
             ],
         ) => Ok(Some(RankSpec {
             index: None,
-            rank: EngineRank::Vector(nodedb_bridge::op::vector::Rank {
+            rank: IndexRank::Vector(nodedb_bridge::op::vector::Rank {
                 column: *column,
                 metric,
                 query: query.as_slice().into(),
@@ -673,7 +673,7 @@ pub(crate) fn extra_call(extra: &Extra) -> Call {
     }
 }
 
-pub(crate) fn extra_rank(scan: &Scan, extra: &Extra) -> Result<Option<EngineRank>> {
+pub(crate) fn extra_rank(scan: &Scan, extra: &Extra) -> Result<Option<IndexRank>> {
     let Some(contract) = CONTRACTS.iter().find(|c| {
         c.method == extra.index.method || c.aliases.contains(&extra.index.method.as_str())
     }) else {
@@ -684,7 +684,7 @@ pub(crate) fn extra_rank(scan: &Scan, extra: &Extra) -> Result<Option<EngineRank
         return Err(Failure::unsupported(what));
     }
     let mut rank = (contract.rank)(&scan.collection, &extra.index, &extra_call(extra))?;
-    if let (Some(EngineRank::Text(rank)), Some(allowed)) = (&mut rank, &scan.allowed) {
+    if let (Some(IndexRank::Text(rank)), Some(allowed)) = (&mut rank, &scan.allowed) {
         // Scores are as if there were no other rows.
         let mut sources = Sources::new(scan);
         let set = sources.set_of_all(allowed.clone().conjuncts())?;
@@ -789,7 +789,7 @@ pub(crate) fn merge_keys(
             keys
         }
         Order::Rank(spec) => {
-            let descending = matches!(spec.rank, EngineRank::Text(_));
+            let descending = matches!(spec.rank, IndexRank::Text(_));
             vec![
                 MergeKey {
                     column: place(OutputColumn::Score),

@@ -29,7 +29,7 @@ use nodedb_control::node::{Node, NodeConfig, Worker};
 use nodedb_control::persist::boot;
 use nodedb_control::worker::pool::{self, PoolConfig};
 use nodedb_data::core::run::{CoreThread, IoChoice, ThreadConfig};
-use nodedb_data::core::{CoreConfig, Covered, NodeLatch, Shared};
+use nodedb_data::core::{CoreConfig, LogWatermarks, ReadOnlyFlag, Shared};
 use nodedb_data::io::uring::probe_uring;
 use nodedb_server::time::MachineTime;
 use nodedb_types::{CoreId, Failure, Result, ShardId, limits};
@@ -103,8 +103,8 @@ fn measure(dir: &Path, spins: bool, length: Duration, outstanding: usize) -> Res
     let shared = Shared {
         clock: clock.clone(),
         snapshots: snapshots.clone(),
-        latch: NodeLatch::default(),
-        covered: Covered::new(1),
+        read_only: ReadOnlyFlag::default(),
+        watermarks: LogWatermarks::new(1),
     };
     let (tx, rx) = mpsc::channel();
     let core = CoreThread::start(

@@ -12,7 +12,7 @@ use std::sync::atomic::AtomicBool;
 
 use nodedb_bridge::port::{Backup, BackupReport, Backups};
 use nodedb_data::backup::check::{self, Findings};
-use nodedb_data::backup::make::{Making, Source};
+use nodedb_data::backup::make::{BackupWriter, Source};
 use nodedb_data::backup::mark::{self, Ends};
 use nodedb_data::backup::restore;
 use nodedb_data::core::run::{self, IoChoice};
@@ -30,7 +30,7 @@ pub(crate) struct NodeBackups {
 
 /// A backup on its way.
 struct Running {
-    making: Making,
+    making: BackupWriter,
     io: IoChoice,
     /// Of the directory that it goes to.
     _lock: File,
@@ -56,7 +56,7 @@ impl Backups for NodeBackups {
         let (target, lock) = open_target(target, &self.source.data_dir)?;
         let source = self.source.clone();
         let making = with_io(self.io, async |io| {
-            Making::begin(source, io, &target, cancelled).await
+            BackupWriter::begin(source, io, &target, cancelled).await
         })?;
         Ok(Box::new(Running {
             making,

@@ -11,7 +11,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use nodedb_data::store::ids::Space;
+use nodedb_data::store::ids::IdSpace;
 use nodedb_types::{Failure, Result, SqlState, limits};
 use serde::{Deserialize, Serialize};
 
@@ -37,10 +37,10 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    pub fn space(&self) -> Space {
-        Space {
-            extent_ids: self.extent_ids,
-            extents: self.extents,
+    pub fn space(&self) -> IdSpace {
+        IdSpace {
+            ids_per_range: self.extent_ids,
+            id_ranges: self.extents,
         }
     }
 
@@ -112,12 +112,12 @@ impl DataDir {
                         .next_power_of_two()
                         .clamp(limits::SHARDS_MIN, limits::SHARDS_MAX)
                 });
-                let space = Space::default();
+                let space = IdSpace::default();
                 let manifest = Manifest {
                     format: FORMAT,
                     shards: count,
-                    extent_ids: space.extent_ids,
-                    extents: space.extents,
+                    extent_ids: space.ids_per_range,
+                    extents: space.id_ranges,
                     database: format!("{:016x}", random[0]),
                     seed: format!("{:016x}", random[1]),
                 };

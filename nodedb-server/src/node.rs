@@ -21,7 +21,7 @@ use nodedb_control::session::retention;
 use nodedb_control::worker::pool::{self, Pool, PoolConfig, Threads};
 use nodedb_data::backup::make::Source;
 use nodedb_data::core::run::{self, CoreThread, IoChoice, ThreadConfig};
-use nodedb_data::core::{CoreConfig, Covered, NodeLatch, Shared};
+use nodedb_data::core::{CoreConfig, LogWatermarks, ReadOnlyFlag, Shared};
 use nodedb_data::emit::log::{EventLogConfig, LogReader};
 use nodedb_data::io::uring::probe_uring;
 use nodedb_event::EventPlane;
@@ -148,8 +148,8 @@ impl Node {
         let shared = Shared {
             clock: clock.clone(),
             snapshots: snapshots.clone(),
-            latch: NodeLatch::default(),
-            covered: Covered::after_backup(layout.cores, backup::mark(&data_dir.path)?),
+            read_only: ReadOnlyFlag::default(),
+            watermarks: LogWatermarks::after_backup(layout.cores, backup::mark(&data_dir.path)?),
         };
         let offload = Offload::new().map_err(|e| cannot("cannot start a thread", &e))?;
         let offload = Arc::new(offload);
@@ -167,7 +167,7 @@ impl Node {
                 shards: manifest.shards,
                 log_bytes_min: template.checkpoint_log_bytes,
                 log_ends: events.log_ends.clone(),
-                covered: shared.covered.clone(),
+                watermarks: shared.watermarks.clone(),
             },
             io,
         };
@@ -407,10 +407,11 @@ fn core_template(data_dir: &DataDir, layout: &Layout, settings: &Config) -> Resu
     let of_core =
         (memory / 4 * 3).saturating_sub(limits::PROCESS_BYTES) / usize::from(layout.cores);
     config.data_bytes_max = of_core.saturating_sub(limits::CORE_BUFFER_BYTES);
-    config.leaf_bytes_max = (config.data_bytes_max / 3 * 2).max(limits::LEAF_BYTES_MIN);
+    config.buffer_pool_bytes_max =
+        (config.data_bytes_max / 3 * 2).max(limits::BUFFER_POOL_BYTES_MIN);
     config.fixed_bytes_max = config
         .data_bytes_max
-        .saturating_sub(limits::LEAF_BYTES_MIN)
+        .saturating_sub(limits::BUFFER_POOL_BYTES_MIN)
         .max(limits::INDEX_BYTES_MIN);
     Ok(config)
 }

@@ -24,9 +24,9 @@ pub const STAGE_CHUNK_BYTES_MAX: usize = 1 << 20;
 pub const LOAD_BYTES_MIN: usize = 512 << 10;
 /// Rows of a load that a core logs together, bytes: applying them takes some 20 ms, for which commits of
 /// others wait.
-pub const LOAD_PIECE_BYTES_MIN: usize = 2 << 20;
+pub const LOAD_CHUNK_BYTES_MIN: usize = 2 << 20;
 /// Pieces of one transaction: one frame of the log has the decisions of all.
-pub const LOAD_PIECES_MAX: usize = 16 << 10;
+pub const LOAD_CHUNKS_MAX: usize = 16 << 10;
 /// Points of one table that are merged in memory before they are written, bytes: a usual request fits.
 pub const MERGED_POINTS_BYTES_MAX: usize = 8 << 20;
 /// How long the deletion of expired rows waits for a lock, milliseconds: other rows and tables wait meanwhile.
@@ -139,7 +139,7 @@ pub const TURN_MAX_US: u64 = 2_000;
 /// Ids in one block of set evaluation: one roaring container.
 pub const BLOCK_IDS: u32 = 65_536;
 /// Ids in one extent of a collection's space, which belongs to one shard.
-pub const EXTENT_IDS: u32 = BLOCK_IDS;
+pub const IDS_PER_RANGE: u32 = BLOCK_IDS;
 /// Ids whose locations, and whose values in an index, are kept in one array.
 pub const CHUNK_IDS: u32 = 1_024;
 
@@ -151,7 +151,7 @@ pub const STATEMENT_RETRIES_MAX: u32 = 10;
 pub const HISTORY_BYTES_MAX: usize = 256 << 20;
 /// Rows and key pages that a core has memory for at the least, bytes: what the steps of the
 /// statements under way read must fit several times.
-pub const LEAF_BYTES_MIN: usize = 16 << 20;
+pub const BUFFER_POOL_BYTES_MIN: usize = 16 << 20;
 /// Memory that nobody is charged with, bytes: the program, stacks, caches, and what the allocator keeps.
 pub const PROCESS_BYTES: usize = 64 << 20;
 /// The same of each core: buffers for the log, checkpoints and reads.
@@ -209,9 +209,9 @@ const _: () = assert!(PLAN_CACHE_ENTRY_BYTES_MAX * 16 <= PLAN_CACHE_BYTES);
 const _: () = assert!(REPLY_BYTES_MAX + 4096 <= ROW_BYTES_MAX);
 const _: () = assert!(REPLY_KEY_BYTES_MAX <= KEY_BYTES_MAX);
 const _: () = assert!(ROW_BYTES_MAX * 2 + 4096 <= WAL_FRAME_BYTES_MAX);
-const _: () = assert!(LOAD_PIECES_MAX * 50 < WAL_FRAME_BYTES_MAX);
+const _: () = assert!(LOAD_CHUNKS_MAX * 50 < WAL_FRAME_BYTES_MAX);
 const _: () = assert!(ROW_BYTES_MAX <= STAGE_CHUNK_BYTES_MAX);
-const _: () = assert!(ROW_BYTES_MAX * 16 <= LEAF_BYTES_MIN);
+const _: () = assert!(ROW_BYTES_MAX * 16 <= BUFFER_POOL_BYTES_MIN);
 const _: () = assert!(VECTOR_DIMENSIONS_MAX * 4 < ROW_BYTES_MAX);
-const _: () = assert!(EXTENT_IDS.is_power_of_two() && EXTENT_IDS.is_multiple_of(CHUNK_IDS));
+const _: () = assert!(IDS_PER_RANGE.is_power_of_two() && IDS_PER_RANGE.is_multiple_of(CHUNK_IDS));
 const _: () = assert!(SHARDS_MIN.is_power_of_two() && SHARDS_MAX.is_power_of_two());

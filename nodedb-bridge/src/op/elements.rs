@@ -3,7 +3,7 @@
 use nodedb_types::schema::{Collection, Index};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::{Argument, Call, Contract, EngineOp, IndexOptions, shown};
+use super::{Argument, Call, Contract, IndexOp, IndexOptions, shown};
 
 /// `column @> value`, of a value that is neither an array nor an object.
 #[derive(Debug, Clone, PartialEq)]
@@ -61,7 +61,7 @@ pub fn is_scalar(text: &str) -> bool {
     !text.starts_with(['{', '['])
 }
 
-fn predicate(_: &Collection, index: &Index, call: &Call) -> Result<Option<EngineOp>> {
+fn predicate(_: &Collection, index: &Index, call: &Call) -> Result<Option<IndexOp>> {
     Ok(match (&*call.name, &call.arguments[..]) {
         (
             "@>",
@@ -71,7 +71,7 @@ fn predicate(_: &Collection, index: &Index, call: &Call) -> Result<Option<Engine
             ],
         ) if index.columns == [*column] && is_scalar(text) => {
             let value = Value::Jsonb(text.clone());
-            Some(EngineOp::Elements(Op { value }))
+            Some(IndexOp::Elements(Op { value }))
         }
         _ => None,
     })

@@ -15,40 +15,40 @@ use nodedb_types::{Result, Value};
 
 /// A predicate that an engine's index answers.
 #[derive(Debug, Clone, PartialEq)]
-pub enum EngineOp {
+pub enum IndexOp {
     Ordered(ordered::Op),
     Text(text::Op),
-    Place(spatial::Op),
+    Spatial(spatial::Op),
     Elements(elements::Op),
 }
 
-impl EngineOp {
+impl IndexOp {
     /// The predicate for people; `columns` are the names of the index's columns.
     pub fn show(&self, columns: &[&str]) -> String {
         match self {
-            EngineOp::Ordered(op) => op.show(columns),
-            EngineOp::Text(op) => op.show(columns),
-            EngineOp::Place(op) => op.show(columns),
-            EngineOp::Elements(op) => op.show(columns),
+            IndexOp::Ordered(op) => op.show(columns),
+            IndexOp::Text(op) => op.show(columns),
+            IndexOp::Spatial(op) => op.show(columns),
+            IndexOp::Elements(op) => op.show(columns),
         }
     }
 }
 
 /// A ranking that an engine can do inside an allowed set.
 #[derive(Debug, Clone, PartialEq)]
-pub enum EngineRank {
+pub enum IndexRank {
     Text(text::Rank),
     Vector(vector::Rank),
-    Place(spatial::Rank),
+    Spatial(spatial::Rank),
 }
 
-impl EngineRank {
+impl IndexRank {
     /// The ranking for people.
     pub fn show(&self) -> String {
         match self {
-            EngineRank::Text(rank) => format!("bm25 of {}", rank.query),
-            EngineRank::Vector(rank) => format!("nearest by {}", rank.metric.operator()),
-            EngineRank::Place(rank) => format!("nearest to {}", spatial::shown(&rank.shape)),
+            IndexRank::Text(rank) => format!("bm25 of {}", rank.query),
+            IndexRank::Vector(rank) => format!("nearest by {}", rank.metric.operator()),
+            IndexRank::Spatial(rank) => format!("nearest to {}", spatial::shown(&rank.shape)),
         }
     }
 }
@@ -108,11 +108,11 @@ pub struct Contract {
     /// 0A000. Gives the options in canonical form.
     pub check_index: fn(&Collection, &Index) -> Result<IndexOptions>,
     /// The op by which `index` answers `call` exactly, if it can.
-    pub predicate: fn(&Collection, &Index, &Call) -> Result<Option<EngineOp>>,
+    pub predicate: fn(&Collection, &Index, &Call) -> Result<Option<IndexOp>>,
     /// One op for both of two, where a row must satisfy both, if there is one.
-    pub both: fn(&EngineOp, &EngineOp) -> Option<EngineOp>,
+    pub both: fn(&IndexOp, &IndexOp) -> Option<IndexOp>,
     /// The ranking for an ORDER BY term.
-    pub rank: fn(&Collection, &Index, &Call) -> Result<Option<EngineRank>>,
+    pub rank: fn(&Collection, &Index, &Call) -> Result<Option<IndexRank>>,
 }
 
 /// Every engine with an index method. Adding one adds a line.

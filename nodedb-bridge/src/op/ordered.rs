@@ -7,7 +7,7 @@ use nodedb_types::numeric::Numeric;
 use nodedb_types::schema::{Collection, Index};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, key};
 
-use super::{Argument, Call, Contract, EngineOp, EngineRank, IndexOptions, shown};
+use super::{Argument, Call, Contract, IndexOp, IndexOptions, IndexRank, shown};
 
 /// A predicate over the first column of an index. Values have the column's type. Rows with NULL in it
 /// are unknown to all but [`Op::IsNull`] and [`Op::Leading`].
@@ -84,7 +84,7 @@ pub static CONTRACT: Contract = Contract {
     check_index,
     predicate,
     both,
-    rank: |_, _, _| Ok(None::<EngineRank>),
+    rank: |_, _, _| Ok(None::<IndexRank>),
 };
 
 impl Op {
@@ -127,9 +127,9 @@ impl Op {
 }
 
 /// A range that is bounded below and one that is bounded above are one range.
-fn both(a: &EngineOp, b: &EngineOp) -> Option<EngineOp> {
+fn both(a: &IndexOp, b: &IndexOp) -> Option<IndexOp> {
     match (a, b) {
-        (EngineOp::Ordered(a), EngineOp::Ordered(b)) => both_of(a, b).map(EngineOp::Ordered),
+        (IndexOp::Ordered(a), IndexOp::Ordered(b)) => both_of(a, b).map(IndexOp::Ordered),
         _ => None,
     }
 }
@@ -239,12 +239,12 @@ pub fn exact(value: &Value, data_type: &DataType) -> Option<Value> {
     }
 }
 
-fn predicate(collection: &Collection, index: &Index, call: &Call) -> Result<Option<EngineOp>> {
+fn predicate(collection: &Collection, index: &Index, call: &Call) -> Result<Option<IndexOp>> {
     let Some(column) = index.columns.first() else {
         return Ok(None);
     };
     let op = of_column(collection, *column, call);
-    Ok(op.map(listed).transpose()?.map(EngineOp::Ordered))
+    Ok(op.map(listed).transpose()?.map(IndexOp::Ordered))
 }
 
 /// The same condition, a long list made ready.
@@ -298,8 +298,8 @@ impl Leading {
     }
 
     /// All of them as one.
-    pub fn into_op(self) -> EngineOp {
-        EngineOp::Ordered(Op::Leading(self.ops))
+    pub fn into_op(self) -> IndexOp {
+        IndexOp::Ordered(Op::Leading(self.ops))
     }
 }
 

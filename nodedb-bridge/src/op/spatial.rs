@@ -4,7 +4,7 @@ use nodedb_types::geo::{self, Geometry};
 use nodedb_types::schema::{Collection, Index};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::{Argument, Call, Contract, EngineOp, EngineRank, IndexOptions};
+use super::{Argument, Call, Contract, IndexOp, IndexOptions, IndexRank};
 
 /// Characters of a shape that a predicate for people shows.
 const SHAPE_CHARS_SHOWN: usize = 200;
@@ -115,20 +115,20 @@ fn shape_beside<'a>(index: &Index, call: &'a Call) -> Option<(Value, bool, &'a [
     is_shape.then(|| (shape.clone(), is_first, rest))
 }
 
-fn rank(_: &Collection, index: &Index, call: &Call) -> Result<Option<EngineRank>> {
+fn rank(_: &Collection, index: &Index, call: &Call) -> Result<Option<IndexRank>> {
     if !matches!(call.name.as_str(), "<->" | "st_distance") {
         return Ok(None);
     }
     let found = shape_beside(index, call).filter(|(_, _, rest)| rest.is_empty());
     Ok(found.map(|(shape, is_first, _)| {
-        EngineRank::Place(Rank {
+        IndexRank::Spatial(Rank {
             shape,
             is_column_first: !is_first,
         })
     }))
 }
 
-fn predicate(_: &Collection, index: &Index, call: &Call) -> Result<Option<EngineOp>> {
+fn predicate(_: &Collection, index: &Index, call: &Call) -> Result<Option<IndexOp>> {
     // The column may stand on either side; then within and contains change places.
     let Some((shape, swapped, rest)) = shape_beside(index, call) else {
         return Ok(None);
@@ -145,5 +145,5 @@ fn predicate(_: &Collection, index: &Index, call: &Call) -> Result<Option<Engine
         ("st_within", []) => Op::Contains { shape },
         _ => return Ok(None),
     };
-    Ok(Some(EngineOp::Place(op)))
+    Ok(Some(IndexOp::Spatial(op)))
 }

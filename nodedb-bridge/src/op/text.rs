@@ -11,7 +11,7 @@ use std::sync::Arc;
 use nodedb_types::schema::{Collection, Index};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::{Argument, Call, Contract, EngineOp, EngineRank, IndexOptions};
+use super::{Argument, Call, Contract, IndexOp, IndexOptions, IndexRank};
 use crate::plan::{SetQuery, TextStatistics};
 
 pub use parse::{parse, parse_web};
@@ -201,15 +201,15 @@ fn query_of(
     Ok(Some(Arc::new(query)))
 }
 
-fn predicate(collection: &Collection, index: &Index, call: &Call) -> Result<Option<EngineOp>> {
+fn predicate(collection: &Collection, index: &Index, call: &Call) -> Result<Option<IndexOp>> {
     let query = query_of(collection, index, call, false)?;
-    Ok(query.map(|query| EngineOp::Text(Op { query })))
+    Ok(query.map(|query| IndexOp::Text(Op { query })))
 }
 
-fn rank(collection: &Collection, index: &Index, call: &Call) -> Result<Option<EngineRank>> {
+fn rank(collection: &Collection, index: &Index, call: &Call) -> Result<Option<IndexRank>> {
     let query = query_of(collection, index, call, true)?;
     Ok(query.map(|query| {
-        EngineRank::Text(Rank {
+        IndexRank::Text(Rank {
             query,
             statistics: None,
             of: None,

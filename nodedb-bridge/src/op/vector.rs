@@ -6,7 +6,7 @@ use nodedb_types::schema::{Collection, Index};
 use nodedb_types::vector::Metric;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::{Argument, Call, Contract, EngineRank, IndexOptions};
+use super::{Argument, Call, Contract, IndexOptions, IndexRank};
 
 /// `ORDER BY column <=> query`, nearest first.
 #[derive(Debug, Clone, PartialEq)]
@@ -73,7 +73,7 @@ pub fn metric_of(index: &Index) -> Metric {
         .unwrap_or(Metric::L2)
 }
 
-fn rank(_: &Collection, index: &Index, call: &Call) -> Result<Option<EngineRank>> {
+fn rank(_: &Collection, index: &Index, call: &Call) -> Result<Option<IndexRank>> {
     let (column, query) = match &call.arguments[..] {
         [
             Argument::Column(column),
@@ -91,7 +91,7 @@ fn rank(_: &Collection, index: &Index, call: &Call) -> Result<Option<EngineRank>
     if index.columns != [column] || metric_of(index) != metric {
         return Ok(None);
     }
-    Ok(Some(EngineRank::Vector(Rank {
+    Ok(Some(IndexRank::Vector(Rank {
         column,
         metric,
         query: query.as_slice().into(),

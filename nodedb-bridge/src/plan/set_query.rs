@@ -10,7 +10,7 @@ use std::sync::Arc;
 use nodedb_types::{CollectionId, IndexId, Result, ShardId, Value, key};
 
 use crate::expression::BatchExpression;
-use crate::op::{EngineOp, EngineRank, ordered};
+use crate::op::{IndexOp, IndexRank, ordered};
 
 /// A read of one collection.
 #[derive(Debug, Clone)]
@@ -49,7 +49,7 @@ impl SetQuery {
 #[derive(Debug, Clone)]
 pub enum Source {
     /// Answered by an index.
-    Index { index: IndexId, op: EngineOp },
+    Index { index: IndexId, op: IndexOp },
     /// A condition on the key, answered by the key index. Values have the key column's type.
     Keys(ordered::Op),
     /// The key is one of a list.
@@ -144,7 +144,7 @@ pub enum Order {
         direction: Direction,
         /// What the index answers of the conditions that all rows of the set meet: rows elsewhere in the
         /// order need not be looked at.
-        within: Option<EngineOp>,
+        within: Option<IndexOp>,
     },
     /// Best first by a ranker (smallest distance or largest score), then by the key ascending.
     /// Rows without a score come last.
@@ -155,7 +155,7 @@ pub enum Order {
 pub struct RankSpec {
     /// The index that may answer; `None` scores every allowed row from its columns.
     pub index: Option<IndexId>,
-    pub rank: EngineRank,
+    pub rank: IndexRank,
 }
 
 #[derive(Debug, Clone)]

@@ -258,7 +258,7 @@ pub struct CommitDecision {
     pub commit_ts: CommitTs,
     pub participants: Arc<[ShardId]>,
     /// What the cores have logged of it under numbers of its own.
-    pub pieces: Arc<[TxnId]>,
+    pub chunks: Arc<[TxnId]>,
 }
 
 /// Tells a participating core how a transaction ended; it logs that for its shards.

@@ -253,11 +253,11 @@ impl Leaves {
             values.iter().sum::<f64>() as u64
         };
         Leaves {
-            held: sum("ndb_leaf_bytes"),
-            unwritten: sum("ndb_leaf_unwritten_bytes"),
-            max: sum("ndb_leaf_max_bytes"),
-            read: sum("ndb_leaf_reads_total"),
-            evicted: sum("ndb_leaf_evictions_total"),
+            held: sum("ndb_buffer_pool_bytes"),
+            unwritten: sum("ndb_buffer_pool_dirty_bytes"),
+            max: sum("ndb_buffer_pool_max_bytes"),
+            read: sum("ndb_buffer_pool_reads_total"),
+            evicted: sum("ndb_buffer_pool_evictions_total"),
         }
     }
 }

@@ -251,7 +251,7 @@ impl Dispatcher {
 
     pub async fn vote(&self, reader: ReplyReader) -> Result<Vote> {
         self.one(reader, |frame| match frame {
-            Frame::Vote { pieces, .. } => Ok(Vote::Ready(pieces.into_vec())),
+            Frame::Vote { chunks, .. } => Ok(Vote::Ready(chunks.into_vec())),
             Frame::Committed(commit_ts) => Ok(Vote::Committed(commit_ts)),
             other => Err(other),
         })

@@ -6,7 +6,7 @@ use std::task::Poll;
 use arrow::array::RecordBatch;
 use futures::stream::LocalBoxStream;
 use futures::{StreamExt, TryStreamExt};
-use nodedb_bridge::op::{EngineRank, text};
+use nodedb_bridge::op::{IndexRank, text};
 use nodedb_bridge::plan::{Get, GetRow, Order, Output, RankSpec, SetQuery};
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::{Op, Statement};
@@ -143,7 +143,7 @@ pub async fn with_statistics(
 ) -> Result<Arc<SetQuery>> {
     let Order::Rank(RankSpec {
         index: Some(index),
-        rank: EngineRank::Text(rank),
+        rank: IndexRank::Text(rank),
     }) = &query.order
     else {
         return Ok(query);
@@ -156,13 +156,13 @@ pub async fn with_statistics(
         .gather(statement, |_| Op::RankStatistics {
             collection: query.collection,
             index: *index,
-            rank: EngineRank::Text(rank.clone()),
+            rank: IndexRank::Text(rank.clone()),
         })
         .await;
     let statistics = gathered.statistics().await?;
     let mut query = (*query).clone();
     if let Order::Rank(RankSpec {
-        rank: EngineRank::Text(text::Rank {
+        rank: IndexRank::Text(text::Rank {
             statistics: slot, ..
         }),
         ..

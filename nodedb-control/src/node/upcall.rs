@@ -10,7 +10,7 @@ use super::Worker;
 pub fn answer(worker: &Worker, upcall: Upcall) {
     match upcall {
         Upcall::DiskFull { is_full, .. } => note_space(worker, is_full),
-        Upcall::Latched { core, why } => {
+        Upcall::ReadOnly { core, why } => {
             worker.node.counters.read_only.store(1, Ordering::Relaxed);
             let (core, detail) = (core.0, why.detail());
             tracing::error!(

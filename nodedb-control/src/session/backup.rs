@@ -75,7 +75,7 @@ impl Session {
         }
         // Not before the checkpoints are taken: none of them may hold a later commit.
         let until = self.worker.node.clock.now();
-        self.ask_all(limits, |_| Op::Settle { until }).await?;
+        self.ask_all(limits, |_| Op::WaitLogged { until }).await?;
         aside(move || backup.copy(until)).await?
     }
 
@@ -104,7 +104,7 @@ async fn changed(
 async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
     let (tx, rx) = oneshot::channel();
     let run = move || {
-        schedule::give_way();
+        schedule::low_priority();
         // Whoever wanted it may have gone.
         let _ = tx.send(work());
     };

@@ -105,7 +105,7 @@ impl Session {
         let facts = &self.worker.node.facts;
         PlacedOperation {
             shard: tables.first.shard_of(key, facts.key_seed, facts.shards),
-            program,
+            operation: program,
         }
     }
 

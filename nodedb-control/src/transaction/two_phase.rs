@@ -18,7 +18,7 @@ use nodedb_bridge::plan::{
     CommitDecision, Expected, Finish, Outcome, Prepare, StageRows, StagedRow, Validate,
 };
 use nodedb_bridge::request::{Op, Statement};
-use nodedb_types::limits::{LOAD_PIECES_MAX, STAGE_CHUNK_BYTES_MAX};
+use nodedb_types::limits::{LOAD_CHUNKS_MAX, STAGE_CHUNK_BYTES_MAX};
 use nodedb_types::{CollectionId, CommitTs, CoreId, Failure, Result, ShardId, SqlState, TxnId};
 
 use super::StatementContext;
@@ -122,7 +122,7 @@ impl TwoPhaseCommit {
                 (caller.worker.node.fatal)(&failure);
                 return Err(failure);
             }
-            Ok(Vote::Ready(pieces)) if pieces.len() > LOAD_PIECES_MAX => {
+            Ok(Vote::Ready(pieces)) if pieces.len() > LOAD_CHUNKS_MAX => {
                 let message = "the transaction has loaded more rows than one decision can be for";
                 let failure = Failure::new(SqlState::ProgramLimitExceeded, message);
                 return self.abort(caller, failure).await;
@@ -250,7 +250,7 @@ impl TwoPhaseCommit {
             txn: self.txn,
             commit_ts,
             participants: self.shards.clone(),
-            pieces: pieces.into(),
+            chunks: pieces.into(),
         });
         let reader = self.dispatcher.send(core, &self.outcome, op).await;
         self.dispatcher.done(reader).await

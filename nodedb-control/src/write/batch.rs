@@ -195,7 +195,7 @@ impl Batch {
     fn op(&self, programs: Vec<PlacedOperation>) -> Op {
         let run = Run {
             collections: self.on.collections.clone(),
-            programs,
+            operations: programs,
             is_lazy: self.on.is_lazy,
             is_batch: true,
         };

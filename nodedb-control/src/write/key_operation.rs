@@ -92,7 +92,7 @@ pub async fn look(
     let look = |programs| {
         Op::Look(Run {
             collections: on.collections.clone(),
-            programs,
+            operations: programs,
             is_lazy: on.is_lazy,
             is_batch: false,
         })
@@ -147,7 +147,7 @@ async fn at_once(
     let statement = caller.write_statement();
     let op = Op::Run(Run {
         collections: on.collections.clone(),
-        programs: programs.to_vec(),
+        operations: programs.to_vec(),
         is_lazy: on.is_lazy,
         is_batch: false,
     });
@@ -228,7 +228,7 @@ async fn attempt(
     let lanes = by_core.into_iter().map(|(core, places)| async move {
         let op = Op::Run(Run {
             collections: on.collections.clone(),
-            programs: places.iter().map(|at| programs[*at].clone()).collect(),
+            operations: places.iter().map(|at| programs[*at].clone()).collect(),
             is_lazy: on.is_lazy,
             is_batch: false,
         });

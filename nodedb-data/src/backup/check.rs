@@ -11,10 +11,10 @@ use super::contents::{CONTENTS, Contents, Name, Sum};
 use super::file::{self, Reader, compare};
 use super::{check_wanted, damaged};
 use crate::io::{AlignedBuf, IoError, IoErrorKind, IoHandle};
-use crate::shard::manifest::{Manifest, Root, Tables};
+use crate::shard::manifest::{Manifest, PageGroups, Root};
+use crate::store::extent::Extent;
 use crate::store::file::{OpenFile, path as shard_path};
 use crate::store::page_table::ENTRY_BYTES;
-use crate::store::extent::Piece;
 use crate::wal::codec::revise_frame;
 use crate::wal::{Chain, ChainReader, RecordKind, all_logged_ends, list_segments};
 
@@ -71,8 +71,8 @@ pub async fn check_backup(io: &Rc<IoHandle>, dir: &Path) -> Result<Findings> {
         findings.files += 1;
         findings.bytes += sum.bytes;
         if findings.note(checked)?.is_none() {
-            let places = places(io, &path, *name, contents.database).await?;
-            findings.add(&path, places);
+            let locations = locate_damage(io, &path, *name, contents.database).await?;
+            findings.add(&path, locations);
         }
     }
     Ok(findings)
@@ -94,7 +94,12 @@ async fn check_listed(io: &Rc<IoHandle>, path: &Path, sum: Sum) -> Result<()> {
 }
 
 /// Where a file of a backup is damaged, as far as its own format says so.
-async fn places(io: &Rc<IoHandle>, path: &Path, name: Name, database: u64) -> Result<Vec<String>> {
+async fn locate_damage(
+    io: &Rc<IoHandle>,
+    path: &Path,
+    name: Name,
+    database: u64,
+) -> Result<Vec<String>> {
     match name {
         Name::Manifest => Ok(Vec::new()),
         Name::Shard { shard, .. } => match read_root(io, path, shard, database).await? {
@@ -129,18 +134,18 @@ async fn read_root(
         Err(_) if !file::exists(io, path).await? => return Ok(None),
         Err(failure) => return Err(failure),
     };
-    let slots = file.read_roots().await?;
+    let blocks = file.read_roots().await?;
     file.close().await?;
     let mut problems = Vec::new();
-    for (n, slot) in slots.iter().enumerate() {
-        let is_used = slot.iter().any(|byte| *byte != 0);
-        if is_used && Root::decode(slot, database, shard).is_none() {
+    for (n, block) in blocks.iter().enumerate() {
+        let is_used = block.iter().any(|byte| *byte != 0);
+        if is_used && Root::decode(block, database, shard).is_none() {
             problems.push(format!(
                 "root {n} is not whole: it is damaged, or a loss of power has cut off its writing"
             ));
         }
     }
-    Ok(Some((Root::newest(&slots, database, shard), problems)))
+    Ok(Some((Root::newest(&blocks, database, shard), problems)))
 }
 
 /// Reads every byte of a stopped data directory that counts: checkpoints and logs.
@@ -262,9 +267,9 @@ struct CheckShard<'a> {
 impl CheckShard<'_> {
     async fn root(&mut self, root: &Root) -> Result<()> {
         let mut bytes = Vec::new();
-        for &piece in &root.manifest {
-            match self.piece(piece, "of the list of tables").await? {
-                Some(part) => bytes.extend_from_slice(&part[..piece.bytes as usize]),
+        for &extent in &root.manifest {
+            match self.extent(extent, "of the list of tables").await? {
+                Some(part) => bytes.extend_from_slice(&part[..extent.bytes as usize]),
                 // Without it nothing else is found.
                 None => return Ok(()),
             }
@@ -276,35 +281,37 @@ impl CheckShard<'_> {
                 return Ok(());
             }
         };
-        self.leaves(&manifest.segments, "of rows").await?;
+        self.pages(&manifest.segments, "of rows").await?;
         for table in &manifest.tables {
             let name = &table.collection.name;
             let keys = format!("of the keys of \"{name}\"");
-            self.leaves(&table.pages, &keys).await?;
-            let places = format!("of the places of the rows of \"{name}\"");
-            self.leaves(&table.locations, &places).await?;
+            self.pages(&table.pages, &keys).await?;
+            let locations = format!("of the places of the rows of \"{name}\"");
+            self.pages(&table.locations, &locations).await?;
             if let Some(columns) = &table.columns {
-                self.leaves(&columns.heads, &places).await?;
+                self.pages(&columns.heads, &locations).await?;
                 let columns_of = format!("of the columns of \"{name}\"");
-                self.leaves(&columns.parts, &columns_of).await?;
+                self.pages(&columns.parts, &columns_of).await?;
             }
             for index in &table.indexes {
-                let Some(image) = &index.image else { continue };
+                let Some(index_snapshot) = &index.index_snapshot else {
+                    continue;
+                };
                 let what = format!("of the index \"{}\"", index.definition.name);
-                if let Some(pages) = &image.pages {
-                    self.leaves(pages, &what).await?;
+                if let Some(pages) = &index_snapshot.pages {
+                    self.pages(pages, &what).await?;
                 }
-                for piece in image.parts.iter().flat_map(|(_, pieces)| pieces) {
-                    self.piece(*piece, &what).await?;
+                for extent in index_snapshot.parts.iter().flat_map(|(_, extents)| extents) {
+                    self.extent(*extent, &what).await?;
                 }
             }
         }
         Ok(())
     }
 
-    async fn leaves(&mut self, groups: &Tables, what: &str) -> Result<()> {
+    async fn pages(&mut self, groups: &PageGroups, what: &str) -> Result<()> {
         for &(_, table) in groups {
-            let Some(entries) = self.piece(table, what).await? else {
+            let Some(entries) = self.extent(table, what).await? else {
                 continue;
             };
             let entries = entries[..table.bytes as usize].to_vec();
@@ -312,11 +319,11 @@ impl CheckShard<'_> {
                 .chunks(ENTRY_BYTES)
                 .filter(|e| e.iter().any(|b| *b != 0))
             {
-                let piece = entry.get(..Piece::ENCODED).and_then(Piece::decode);
-                match piece {
-                    Some(piece) => drop(self.piece(piece, what).await?),
+                let extent = entry.get(..Extent::ENCODED).and_then(Extent::decode);
+                match extent {
+                    Some(extent) => drop(self.extent(extent, what).await?),
                     None => {
-                        let problem = format!("slot {}, {what}, names no place", table.slot);
+                        let problem = format!("slot {}, {what}, names no place", table.block);
                         self.problems.push(problem);
                     }
                 }
@@ -326,14 +333,14 @@ impl CheckShard<'_> {
     }
 
     /// The bytes of a piece; `None` when they are not what was written.
-    async fn piece(&mut self, piece: Piece, what: &str) -> Result<Option<AlignedBuf>> {
+    async fn extent(&mut self, extent: Extent, what: &str) -> Result<Option<AlignedBuf>> {
         check_wanted(self.cancelled)?;
-        match self.file.read(piece).await {
+        match self.file.read(extent).await {
             Ok(bytes) => Ok(Some(bytes)),
             Err(failure) if failure.code() == SqlState::DataCorrupted => {
                 let problem = format!(
                     "slot {}, {what}, does not hold what was written",
-                    piece.slot
+                    extent.block
                 );
                 self.problems.push(problem);
                 Ok(None)

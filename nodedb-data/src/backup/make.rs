@@ -17,11 +17,11 @@ use super::contents::{Base, CONTENTS, CONTENTS_NEW, Contents, Name, Run, Sum};
 use super::file::{self, NewFile, Reader};
 use super::log::{LogCopy, Target};
 use super::{check_wanted, damaged, mark};
-use crate::core::watermarks::{Covered, Hold};
+use crate::core::watermarks::{Hold, LogWatermarks};
 use crate::io::IoHandle;
 use crate::shard::manifest::Root;
+use crate::store::extent::BLOCK_BYTES;
 use crate::store::file::{OpenFile, path as shard_path};
-use crate::store::extent::SLOT_BYTES;
 
 /// Space that a backup leaves on its disk, bytes: the node may write to the same one.
 const FREE_BYTES_MIN: u64 = 16 << 20;
@@ -41,11 +41,11 @@ pub struct Source {
     pub log_bytes_min: u64,
     /// Up to where the log of each core is durable.
     pub log_ends: Vec<Arc<AtomicU64>>,
-    pub covered: Covered,
+    pub watermarks: LogWatermarks,
 }
 
 /// A backup that is being made.
-pub struct Making {
+pub struct BackupWriter {
     source: Source,
     target: PathBuf,
     cancelled: Arc<AtomicBool>,
@@ -57,10 +57,10 @@ pub struct Making {
     /// It begins with the checkpoints of all shards.
     has_base: bool,
     log_hold: Option<Hold>,
-    _piece_hold: Hold,
+    _extent_hold: Hold,
 }
 
-impl Making {
+impl BackupWriter {
     /// Prepares a backup to an existing folder, which nobody else writes to. Removes what a backup
     /// without an end has left there. Fails with 55000 when the folder holds anything else.
     pub async fn begin(
@@ -68,11 +68,11 @@ impl Making {
         io: &Rc<IoHandle>,
         target: &Path,
         cancelled: Arc<AtomicBool>,
-    ) -> Result<Making> {
+    ) -> Result<BackupWriter> {
         let contents = open_target(io, target, source.database).await?;
-        let mut making = Making {
-            log_hold: Some(source.covered.hold_log()),
-            _piece_hold: source.covered.hold_pieces(),
+        let mut making = BackupWriter {
+            log_hold: Some(source.watermarks.hold_log()),
+            _extent_hold: source.watermarks.hold_extents(),
             log: LogCopy::after(&contents),
             source,
             target: target.to_owned(),
@@ -161,9 +161,9 @@ impl Making {
         for shard in (0..self.source.shards).map(ShardId) {
             let path = self.shard_path(shard);
             let file = OpenFile::open(io, &path, shard).await?;
-            let slots = file.read_roots().await?;
+            let blocks = file.read_roots().await?;
             file.close().await?;
-            let root = Root::newest(&slots, self.source.database, shard);
+            let root = Root::newest(&blocks, self.source.database, shard);
             let root = root.ok_or_else(|| damaged(&path, "it has no checkpoint"))?;
             self.roots.push(root);
         }
@@ -312,9 +312,9 @@ impl Making {
     /// the next backup has to copy: that is what comes after the last complete backup, or after this
     /// one where there was none.
     fn release_log_hold(&mut self) {
-        let covered = &self.source.covered;
-        if covered.backed_up(CoreId(0)).is_none() {
-            covered.note_backed_up(&self.own_ends());
+        let watermarks = &self.source.watermarks;
+        if watermarks.backed_up(CoreId(0)).is_none() {
+            watermarks.note_backed_up(&self.own_ends());
         }
         self.log_hold = None;
     }
@@ -335,7 +335,7 @@ impl Making {
         // Without the mark on disk the node keeps more than it has to, or the next backup begins
         // with checkpoints: this one is complete all the same.
         if mark::write(io, &self.source.data_dir, &ends).await.is_ok() {
-            self.source.covered.note_backed_up(&ends);
+            self.source.watermarks.note_backed_up(&ends);
         }
     }
 
@@ -400,10 +400,10 @@ async fn open_target(io: &Rc<IoHandle>, target: &Path, database: u64) -> Result<
 
 /// Puts a root into its slot of a file's first bytes, and nothing into the other one.
 pub fn put_root(bytes: &mut [u8], root: &Root) -> Result<()> {
-    let slots = bytes.get_mut(..2 * SLOT_BYTES);
-    let slots = slots.ok_or_else(|| Failure::internal("a shard's file without its roots"))?;
-    slots.fill(0);
-    let at = (root.sequence % 2) as usize * SLOT_BYTES;
-    slots[at..at + SLOT_BYTES].copy_from_slice(&root.encode()?);
+    let blocks = bytes.get_mut(..2 * BLOCK_BYTES);
+    let blocks = blocks.ok_or_else(|| Failure::internal("a shard's file without its roots"))?;
+    blocks.fill(0);
+    let at = (root.sequence % 2) as usize * BLOCK_BYTES;
+    blocks[at..at + BLOCK_BYTES].copy_from_slice(&root.encode()?);
     Ok(())
 }

@@ -23,8 +23,8 @@ use super::file::{self, NewFile, Reader, compare};
 use super::make::put_root;
 use crate::io::{Create, FileId, IoHandle, OpenMode};
 use crate::shard::manifest::{Manifest, Root};
+use crate::store::extent::BLOCK_BYTES;
 use crate::store::file::{OpenFile, open_dir as open_store, path as shard_path};
-use crate::store::extent::SLOT_BYTES;
 use crate::wal::codec::revise_frame;
 use crate::wal::{ChainId, Position, RecordHeader, RecordKind, open_dir as open_wal, segment_name};
 
@@ -36,7 +36,7 @@ pub struct Backup<'a> {
 }
 
 /// Where the restored part of each chain begins.
-type Needed = BTreeMap<ChainId, Position>;
+type ChainStarts = BTreeMap<ChainId, Position>;
 
 impl<'a> Backup<'a> {
     /// Reads what the backup holds. Fails with 55000 when the directory holds none.
@@ -88,7 +88,7 @@ impl<'a> Backup<'a> {
     ) -> Result<()> {
         let base = self.base_for(until)?;
         let store = open_store(self.io, data_dir).await?;
-        let mut needed = Needed::new();
+        let mut needed = ChainStarts::new();
         let mut retention_bytes = 0;
         for shard in (0..shards).map(ShardId) {
             let to = shard_path(&store, shard);
@@ -139,11 +139,11 @@ impl<'a> Backup<'a> {
             }
             found.add(bytes);
             if root.is_none() {
-                let slots = [0, 1].map(|n| {
-                    let slot = bytes.get(n * SLOT_BYTES..(n + 1) * SLOT_BYTES);
-                    slot.unwrap_or_default().to_vec()
+                let blocks = [0, 1].map(|n| {
+                    let block = bytes.get(n * BLOCK_BYTES..(n + 1) * BLOCK_BYTES);
+                    block.unwrap_or_default().to_vec()
                 });
-                let old = Root::newest(&slots, self.contents.database, shard);
+                let old = Root::newest(&blocks, self.contents.database, shard);
                 let old = old.ok_or_else(|| damaged(&path, "it has no root"))?;
                 put_root(
                     bytes,
@@ -166,8 +166,8 @@ impl<'a> Backup<'a> {
     async fn stream_retention(&self, path: &Path, root: &Root) -> Result<u64> {
         let file = OpenFile::open(self.io, path, root.shard).await?;
         let mut bytes = Vec::new();
-        for &piece in &root.manifest {
-            bytes.extend_from_slice(&file.read(piece).await?[..piece.bytes as usize]);
+        for &extent in &root.manifest {
+            bytes.extend_from_slice(&file.read(extent).await?[..extent.bytes as usize]);
         }
         file.close().await?;
         let tables = Manifest::decode(&bytes)?.tables;
@@ -178,7 +178,7 @@ impl<'a> Backup<'a> {
     /// Extends `needed` back over the newest `retention_bytes` of log before the checkpoints. As in
     /// a running node, a segment is left out only if that much certainly came after it: in its own
     /// chain, or in chains of later starts.
-    fn add_stream_log(&self, base: Base, retention_bytes: u64, needed: &mut Needed) {
+    fn add_stream_log(&self, base: Base, retention_bytes: u64, needed: &mut ChainStarts) {
         let epoch = needed.keys().map(|chain| chain.epoch).max();
         let mut segments: BTreeMap<(ChainId, u32), u64> = BTreeMap::new();
         for (&name, sum) in &self.contents.files {
@@ -207,7 +207,7 @@ impl<'a> Backup<'a> {
     async fn restore_log(
         &self,
         base: Base,
-        needed: &Needed,
+        needed: &ChainStarts,
         wal: &Path,
         database: u64,
         until: CommitTs,

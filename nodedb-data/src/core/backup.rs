@@ -17,10 +17,10 @@ impl State {
         self.await_checkpoint(reply).await
     }
 
-    /// Answers `Op::Settle`: later commits of this core have larger timestamps.
-    pub async fn settle_commits(&self, until: CommitTs, reply: &Reply) -> Result<()> {
+    /// Answers `Op::WaitLogged`: later commits of this core have larger timestamps.
+    pub async fn wait_logged(&self, until: CommitTs, reply: &Reply) -> Result<()> {
         loop {
-            self.latch.check()?;
+            self.read_only.check()?;
             let changed = self.changed.wait();
             if !self.is_open_until(until) {
                 break;

@@ -38,16 +38,16 @@ struct Finding {
 }
 
 /// Keeps rows and indexes still while it lives.
-struct Held<'a>(&'a State);
+struct ApplyPause<'a>(&'a State);
 
-impl<'a> Held<'a> {
-    fn new(state: &'a State) -> Held<'a> {
+impl<'a> ApplyPause<'a> {
+    fn new(state: &'a State) -> ApplyPause<'a> {
         state.apply_held.set(state.apply_held.get() + 1);
-        Held(state)
+        ApplyPause(state)
     }
 }
 
-impl Drop for Held<'_> {
+impl Drop for ApplyPause<'_> {
     fn drop(&mut self) {
         self.0.apply_held.set(self.0.apply_held.get() - 1);
         self.0.apply_released.notify();
@@ -62,11 +62,11 @@ impl State {
         collection: CollectionId,
         reply: &Reply,
     ) -> Result<()> {
-        self.check_pins(statement)?;
+        self.check_schema_versions(statement)?;
         let mut findings = Vec::new();
         let tables = self.tables(collection, None)?;
         // What is applied from now on lies above the snapshot, so no trim forgets that it changed.
-        self.settle(&tables, statement, reply).await?;
+        self.wait_applied(&tables, statement, reply).await?;
         for table in tables {
             self.check_table(&table, statement.snapshot, reply, &mut findings)
                 .await?;
@@ -102,7 +102,7 @@ impl State {
                 wrong.into_iter().partition(|chunk| changed.contains(chunk));
             let mut wrong = sure;
             if !again.is_empty() {
-                let _held = Held::new(self);
+                let _held = ApplyPause::new(self);
                 let still = self.compare(table, &index, reply).await?;
                 wrong.extend(still.into_iter().filter(|chunk| again.contains(chunk)));
             }
@@ -126,7 +126,7 @@ impl State {
         reply: &Reply,
         findings: &mut Vec<Finding>,
     ) -> Result<()> {
-        let _held = Held::new(self);
+        let _held = ApplyPause::new(self);
         let mut after: Option<Box<[u8]>> = None;
         let (mut keys, mut led_to) = (0, RowSet::new());
         loop {
@@ -201,14 +201,14 @@ impl State {
         reply: &Reply,
     ) -> Result<Vec<u32>> {
         let mut sums = Hashes::new();
-        let mut survey = index.engine.borrow().survey();
+        let mut hash_scan = index.method.borrow().hash_scan();
         self.budget
             .drive(|turn| match reply.is_cancelled() {
                 true => Poll::Ready(Err(super::reply::cancelled())),
                 false => index
-                    .engine
+                    .method
                     .borrow()
-                    .poll_hashes(&mut survey, &mut sums, turn),
+                    .poll_hashes(&mut hash_scan, &mut sums, turn),
             })
             .await?;
         let mut from = 0;
@@ -222,7 +222,7 @@ impl State {
                 let hash = |table: &Table| {
                     table.latest(surrogate, |version| {
                         let view = RowView::new(version.row)?;
-                        index.engine.borrow().row_hash(surrogate, &view)
+                        index.method.borrow().row_hash(surrogate, &view)
                     })
                 };
                 let hash = table.paged(hash).await?;

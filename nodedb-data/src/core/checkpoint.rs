@@ -26,7 +26,7 @@ use super::executor::{Signal, first_of};
 use super::reply::{Reply, cancelled};
 use super::state::State;
 use crate::shard::Shard;
-use crate::shard::checkpoint::{FrozenShard, Mark};
+use crate::shard::checkpoint::{CheckpointInfo, ShardSnapshot};
 use crate::wal::{Chain, Position};
 
 /// A unit is about 100 ns.
@@ -38,7 +38,7 @@ const RETRY_NS: u64 = 100_000_000;
 const LOG_BYTES_MIN: u64 = 1 << 20;
 
 /// So many bytes of the files are worth a checkpoint that frees them.
-const SHELVED_BYTES_MIN: u64 = 1 << 20;
+const PENDING_FREE_BYTES_MIN: u64 = 1 << 20;
 
 /// The state of a core's checkpoints.
 #[derive(Default)]
@@ -56,9 +56,9 @@ pub struct Checkpoint {
     /// A round has ended, or there will be none.
     over: Signal,
     /// The shard that is to be frozen, and then what came of it.
-    to_freeze: Cell<Option<ShardId>>,
-    frozen: RefCell<Option<Result<FrozenShard>>>,
-    froze: Signal,
+    to_snapshot: Cell<Option<ShardId>>,
+    snapshot: RefCell<Option<Result<ShardSnapshot>>>,
+    snapshot_taken: Signal,
     /// Where the frame of the last applied record begins.
     applied_at: Cell<Position>,
     /// Decisions in this core's chain that a start may have to look up.
@@ -82,7 +82,7 @@ pub struct CheckpointStats {
     /// Bytes of pieces written.
     pub bytes: u64,
     /// Indexes that this start brought back from their images.
-    pub images: u64,
+    pub index_snapshots: u64,
 }
 
 impl Checkpoint {
@@ -123,7 +123,7 @@ impl State {
         let share = (self.wal().free_bytes() / 4).max(LOG_BYTES_MIN);
         let due = checkpoint.replay_units.get() >= self.config.checkpoint_units
             || log_bytes >= self.config.checkpoint_log_bytes.min(share)
-            || self.residency.wants_checkpoint();
+            || self.buffer_pool.wants_checkpoint();
         if due {
             self.want_checkpoint();
         }
@@ -132,15 +132,17 @@ impl State {
     /// A load has ended and its rows are packed. Asks for a round if that releases much of the log or of the files.
     pub fn checkpoint_after_load(&self) {
         let log_bytes = self.wal().stats().bytes - self.checkpoint.log_bytes.get();
-        let shelved: u64 = self.shards.values().map(Shard::shelved_bytes).sum();
-        if log_bytes >= self.config.checkpoint_log_bytes / 8 || shelved >= SHELVED_BYTES_MIN {
+        let pending_free: u64 = self.shards.values().map(Shard::pending_free_bytes).sum();
+        if log_bytes >= self.config.checkpoint_log_bytes / 8
+            || pending_free >= PENDING_FREE_BYTES_MIN
+        {
             self.want_checkpoint();
         }
     }
 
     /// Asks for a round.
     pub fn want_checkpoint(&self) {
-        if self.latch.why().is_none() && !self.checkpoint.is_wanted.replace(true) {
+        if self.read_only.why().is_none() && !self.checkpoint.is_wanted.replace(true) {
             self.checkpoint.wanted.notify();
         }
     }
@@ -149,7 +151,7 @@ impl State {
     pub fn checkpoint_at_stop(&self) {
         let changed = self.checkpoint.replay_units.get() > 0;
         // Where the log could not be begun for want of space, nobody makes checkpoints.
-        if changed && self.covered.all_recovered() && self.wal().has_begun() {
+        if changed && self.watermarks.all_recovered() && self.wal().has_begun() {
             self.want_checkpoint();
         }
     }
@@ -160,7 +162,7 @@ impl State {
         self.want_checkpoint();
         loop {
             let over = self.checkpoint.over.wait();
-            self.latch.check()?;
+            self.read_only.check()?;
             if let Some((round, result)) = &*self.checkpoint.ended.borrow()
                 && *round >= wanted
             {
@@ -181,12 +183,12 @@ impl State {
                 asked.await;
                 continue;
             }
-            if self.latch.why().is_some() {
+            if self.read_only.why().is_some() {
                 checkpoint.is_wanted.set(false);
                 checkpoint.over.notify();
                 return;
             }
-            if !self.covered.all_recovered() {
+            if !self.watermarks.all_recovered() {
                 self.pause().await;
                 continue;
             }
@@ -217,13 +219,13 @@ impl State {
             if let Err(failure) = &ended
                 && failure.code() == SqlState::IoError
             {
-                self.latch_node(failure);
+                self.set_read_only(failure);
             }
             *checkpoint.ended.borrow_mut() = Some((round, ended.clone()));
             checkpoint.over.notify();
             match ended {
                 Ok(()) => {}
-                Err(_) if self.latch.why().is_some() => return,
+                Err(_) if self.read_only.why().is_some() => return,
                 // Short of space, or of memory: the state before counts, and the log still has
                 // everything since.
                 Err(_) => {
@@ -270,17 +272,17 @@ impl State {
         let dir = checkpoint.store_dir.borrow().clone();
         let mut passed: Option<Position> = None;
         for (&id, shard) in &self.shards {
-            self.settle_engines(shard).await?;
+            self.prepare_index_snapshots(shard).await?;
             let from = self.needed_from();
-            let frozen = self.freeze_between_commits(id).await?;
-            let held = || self.covered.are_pieces_held();
+            let snapshot = self.snapshot_between_commits(id).await?;
+            let held = || self.watermarks.are_extents_held();
             let is_at_rest = || self.wal().stats().bytes == checkpoint.log_bytes.get();
             let written = shard
-                .write_checkpoint(frozen, &self.io, &dir, &self.budget, held, is_at_rest)
+                .write_checkpoint(snapshot, &self.io, &dir, &self.budget, held, is_at_rest)
                 .await?;
             // Engines may merge what was sealed for their images, and free what those shared.
             for table in shard.tables() {
-                self.upkeep.changed(&table);
+                self.maintenance.changed(&table);
                 self.measure(&table);
             }
             self.count(|stats| {
@@ -290,7 +292,7 @@ impl State {
             passed = Some(passed.map_or(from, |p| p.min(from)));
         }
         if !checkpoint.is_checkpointed.replace(true) {
-            self.covered.note_checkpointed();
+            self.watermarks.note_checkpointed();
         }
         match passed {
             Some(position) => self.release_log(position).await,
@@ -298,45 +300,45 @@ impl State {
         }
     }
 
-    async fn settle_engines(&self, shard: &Shard) -> Result<()> {
+    async fn prepare_index_snapshots(&self, shard: &Shard) -> Result<()> {
         for table in shard.tables() {
             for index in table.indexes() {
-                let settled = self
+                let prepared = self
                     .budget
-                    .drive(|turn| index.engine.borrow_mut().poll_settle(turn));
-                settled.await?;
+                    .drive(|turn| index.method.borrow_mut().poll_prepare_save(turn));
+                prepared.await?;
             }
         }
         Ok(())
     }
 
-    async fn freeze_between_commits(&self, shard: ShardId) -> Result<FrozenShard> {
-        self.checkpoint.to_freeze.set(Some(shard));
+    async fn snapshot_between_commits(&self, shard: ShardId) -> Result<ShardSnapshot> {
+        self.checkpoint.to_snapshot.set(Some(shard));
         self.to_apply_signal.notify();
         loop {
-            let froze = self.checkpoint.froze.wait();
-            if let Some(frozen) = self.checkpoint.frozen.take() {
-                return frozen;
+            let snapshot_taken = self.checkpoint.snapshot_taken.wait();
+            if let Some(snapshot) = self.checkpoint.snapshot.take() {
+                return snapshot;
             }
-            froze.await;
+            snapshot_taken.await;
         }
     }
 
     /// Freezes the shard that is to be frozen; called by the task that applies, between commits.
-    pub fn freeze_if_asked(&self) {
-        let Some(shard) = self.checkpoint.to_freeze.take() else {
+    pub fn snapshot_if_asked(&self) {
+        let Some(shard) = self.checkpoint.to_snapshot.take() else {
             return;
         };
-        let frozen = self.freeze(shard);
-        *self.checkpoint.frozen.borrow_mut() = Some(frozen);
-        self.checkpoint.froze.notify();
+        let snapshot = self.snapshot(shard);
+        *self.checkpoint.snapshot.borrow_mut() = Some(snapshot);
+        self.checkpoint.snapshot_taken.notify();
     }
 
-    fn freeze(&self, id: ShardId) -> Result<FrozenShard> {
+    fn snapshot(&self, id: ShardId) -> Result<ShardSnapshot> {
         // What a latched node applies is not in its log.
-        self.latch.check()?;
+        self.read_only.check()?;
         let shard = self.shard(id)?;
-        let mark = Mark {
+        let mark = CheckpointInfo {
             database: self.config.database,
             clock: self.clock.now(),
             chain: self.chain(),
@@ -344,7 +346,7 @@ impl State {
         };
         let open = self.transactions.borrow();
         let open = open.values().filter(|t| t.is_prepared_in(id)).map(|t| t.id);
-        shard.freeze(mark, open.collect())
+        shard.snapshot(mark, open.collect())
     }
 
     /// Where a start has to read this core's chain from.
@@ -352,7 +354,7 @@ impl State {
         let transactions = self.transactions.borrow();
         let prepared = transactions.values().filter_map(|t| t.first_frame());
         let mut decisions = self.checkpoint.decisions.borrow_mut();
-        let oldest = self.covered.oldest_open();
+        let oldest = self.watermarks.oldest_open();
         decisions.retain(|(txn, _)| *txn >= oldest);
         let decided = decisions.iter().map(|(_, at)| *at);
         let applied = self.checkpoint.applied_at.get();
@@ -363,21 +365,21 @@ impl State {
     /// lies before `passed`, and the chains of older starts once every shard of every core has a
     /// checkpoint of this one.
     async fn release_log(&self, passed: Position) -> Result<()> {
-        let covered = &self.covered;
-        if covered.is_log_held() {
+        let watermarks = &self.watermarks;
+        if watermarks.is_log_held() {
             return Ok(());
         }
-        if self.config.core.0 == 0 && covered.all_checkpointed() && !covered.is_older_gone() {
+        if self.config.core.0 == 0 && watermarks.all_checkpointed() && !watermarks.is_older_gone() {
             let (dir, chains) = self.checkpoint.older.take();
             let mut left = Vec::new();
             let released = self.release_older(&dir, chains, &mut left).await;
             if left.is_empty() && released.is_ok() {
-                covered.note_older_gone();
+                watermarks.note_older_gone();
             }
             *self.checkpoint.older.borrow_mut() = (dir, left);
             released?;
         }
-        if covered.is_older_gone() {
+        if watermarks.is_older_gone() {
             self.wal().older_chains_released();
         }
         let needed = passed.min(self.log_kept_from());

@@ -21,10 +21,10 @@ use super::read_only::outcome_unknown;
 use super::state::State;
 use super::transaction::Transaction;
 use crate::shard::apply::{Commit, units_of};
-use crate::shard::intent::{Owner, Phase};
 use crate::shard::effect::RowEffect;
 use crate::shard::hints::PREFETCHED_MAX;
 use crate::shard::insert::{Inserts, Run};
+use crate::shard::intent::{IntentOwner, Phase};
 use crate::shard::schema_codec::SchemaRecord;
 use crate::shard::table::Table;
 use crate::wal::codec::{FRAME_HEADER_BYTES, RECORD_HEADER_BYTES};
@@ -126,9 +126,9 @@ impl Part {
 }
 
 /// What is to happen once the records are durable.
-pub enum What {
+pub enum WorkKind {
     Rows {
-        owner: Rc<Owner>,
+        owner: Rc<IntentOwner>,
         actor: ActorId,
         parts: Vec<Part>,
         /// The transaction whose decision for other cores is in the same frame.
@@ -138,13 +138,13 @@ pub enum What {
     Decision(Vec<TxnId>),
     /// Rows of a transaction are logged here.
     Prepared(Rc<Transaction>),
-    Concluded(Rc<Transaction>, Outcome),
+    Finished(Rc<Transaction>, Outcome),
     Schema(Vec<ShardId>, SchemaRecord),
 }
 
 /// Appended work.
 pub struct Work {
-    what: What,
+    what: WorkKind,
     ticket: Rc<Ticket>,
 }
 
@@ -179,7 +179,7 @@ impl State {
             return Err(WalError::TooLarge { bytes }.into());
         }
         loop {
-            self.latch.check()?;
+            self.read_only.check()?;
             if self.wal().has_room(bytes) {
                 return Ok(());
             }
@@ -188,7 +188,7 @@ impl State {
     }
 
     /// Appends records for which room was reserved in this turn.
-    pub fn append(&self, drafts: &[Draft], what: What) -> Result<Rc<Ticket>> {
+    pub fn append(&self, drafts: &[Draft], what: WorkKind) -> Result<Rc<Ticket>> {
         let ticket = self.append_lazily(drafts, what)?;
         self.wal().hurry();
         Ok(ticket)
@@ -196,7 +196,7 @@ impl State {
 
     /// The same for records that no client waits for. They are flushed with the next ones that a task waits for, and
     /// after [`LAZY_FLUSH_NS`] at the latest.
-    pub fn append_lazily(&self, drafts: &[Draft], what: What) -> Result<Rc<Ticket>> {
+    pub fn append_lazily(&self, drafts: &[Draft], what: WorkKind) -> Result<Rc<Ticket>> {
         let lsns: Vec<(ShardId, Lsn)> = drafts
             .iter()
             .map(|d| (d.shard, self.shards[&d.shard].take_lsn()))
@@ -225,16 +225,16 @@ impl State {
         });
         let is_awaited = self.changed.is_awaited()
             || match &what {
-                What::Rows { owner, .. } => owner.released.is_awaited(),
-                What::Concluded(transaction, _) => transaction.owner.released.is_awaited(),
-                What::Decision(_) | What::Prepared(_) | What::Schema(..) => false,
+                WorkKind::Rows { owner, .. } => owner.released.is_awaited(),
+                WorkKind::Finished(transaction, _) => transaction.owner.released.is_awaited(),
+                WorkKind::Decision(_) | WorkKind::Prepared(_) | WorkKind::Schema(..) => false,
             };
         let work = Work {
             what,
             ticket: ticket.clone(),
         };
         let appended = match work.what {
-            What::Concluded(..) => self.wal().append_outcome(&records, work),
+            WorkKind::Finished(..) => self.wal().append_outcome(&records, work),
             _ => self.wal().append(&records, work),
         };
         if let Err(refused) = appended {
@@ -275,9 +275,9 @@ impl State {
             match flushed {
                 Ok(durable) => self.hand_over(durable),
                 Err(failed) => {
-                    let latched = matches!(failed.error, WalError::Latched(_));
+                    let is_fatal = matches!(failed.error, WalError::Failed(_));
                     self.discard_all(failed);
-                    if latched {
+                    if is_fatal {
                         return;
                     }
                 }
@@ -292,7 +292,7 @@ impl State {
         let core = self.config.core;
         loop {
             wal.until_full(true).await;
-            if wal.latched().is_some() {
+            if wal.failure().is_some() {
                 return;
             }
             self.upcall(Upcall::DiskFull {
@@ -306,7 +306,7 @@ impl State {
                 }
                 // A checkpoint releases log segments, which may be what fills the disk. Core 0 releases
                 // those of older starts, once every core has made one.
-                let is_first = core.0 == 0 && !self.covered.is_older_gone();
+                let is_first = core.0 == 0 && !self.watermarks.is_older_gone();
                 let is_due = !is_asked || is_first && tries.is_multiple_of(TRIES_PER_CHECKPOINT);
                 if is_due && wal.has_begun() {
                     is_asked = true;
@@ -320,7 +320,7 @@ impl State {
                 // The result is in `is_full`.
                 let _ = wal.space().await;
             }
-            if wal.latched().is_some() {
+            if wal.failure().is_some() {
                 return;
             }
             self.upcall(Upcall::DiskFull {
@@ -349,7 +349,7 @@ impl State {
         let no_space = matches!(failed.error, WalError::NoSpace);
         let why = Failure::from(failed.error);
         if !no_space {
-            self.latch_node(&why);
+            self.set_read_only(&why);
         }
         let failure = if no_space { why } else { outcome_unknown(&why) };
         for shard in self.shards.values() {
@@ -362,33 +362,33 @@ impl State {
         self.changed.notify();
     }
 
-    fn discard(&self, what: &What) {
+    fn discard(&self, what: &WorkKind) {
         match what {
-            What::Rows { owner, parts, .. } => {
-                owner.set_phase(Phase::GivenUp);
+            WorkKind::Rows { owner, parts, .. } => {
+                owner.set_phase(Phase::Aborted);
                 for part in parts {
-                    let mut claims = part.table.claims.borrow_mut();
+                    let mut intents = part.table.intents.borrow_mut();
                     part.effects
                         .iter()
-                        .for_each(|e| claims.remove(&e.key, owner));
-                    claims.leave(owner);
+                        .for_each(|e| intents.remove(&e.key, owner));
+                    intents.leave(owner);
                 }
                 self.leave(owner);
             }
             // Its own task logs the outcome again. Until then nobody may build on its rows.
-            What::Concluded(transaction, _) => transaction.reopen(),
+            WorkKind::Finished(transaction, _) => transaction.reopen(),
             // The transaction's own task sees the failure and gives up.
-            What::Decision(_) | What::Prepared(_) => {}
-            What::Schema(..) => {}
+            WorkKind::Decision(_) | WorkKind::Prepared(_) => {}
+            WorkKind::Schema(..) => {}
         }
     }
 
     /// Takes the claims of an owner that is over out of the tables, in pieces.
-    pub async fn release_claims(&self, owner: &Rc<Owner>, parts: &[Part]) {
+    pub async fn release_intents(&self, owner: &Rc<IntentOwner>, parts: &[Part]) {
         for part in parts {
-            part.table.claims.borrow_mut().leave(owner);
+            part.table.intents.borrow_mut().leave(owner);
             for effect in &part.effects {
-                part.table.claims.borrow_mut().remove(&effect.key, owner);
+                part.table.intents.borrow_mut().remove(&effect.key, owner);
                 self.spend(1).await;
             }
         }
@@ -398,7 +398,7 @@ impl State {
     pub async fn apply_loop(self: Rc<State>) {
         loop {
             let more = self.to_apply_signal.wait();
-            self.freeze_if_asked();
+            self.snapshot_if_asked();
             let next = self.to_apply.borrow_mut().pop_front();
             let Some(durable) = next else {
                 more.await;
@@ -424,7 +424,7 @@ impl State {
                 }
             }
             self.changed.notify();
-            if let What::Rows { parts, .. } = work.what {
+            if let WorkKind::Rows { parts, .. } = work.what {
                 self.drop_parts(parts).await;
             }
         }
@@ -433,11 +433,11 @@ impl State {
     async fn apply(&self, work: &Work, at: Position) -> Result<()> {
         let panics = self.config.faults.panics_in == Some(PanicIn::Apply);
         assert!(
-            !panics || !matches!(work.what, What::Rows { .. }),
+            !panics || !matches!(work.what, WorkKind::Rows { .. }),
             "a fault that a test asked for"
         );
         match &work.what {
-            What::Rows {
+            WorkKind::Rows {
                 owner,
                 actor,
                 parts,
@@ -449,29 +449,29 @@ impl State {
                 self.apply_rows(owner, *actor, parts, &work.ticket.lsns)
                     .await
             }
-            What::Concluded(transaction, Outcome::Committed(_)) => {
+            WorkKind::Finished(transaction, Outcome::Committed(_)) => {
                 let parts = transaction.parts();
                 let (owner, actor) = (&transaction.owner, transaction.actor);
                 self.apply_rows(owner, actor, &parts, &work.ticket.lsns)
                     .await?;
-                transaction.note_concluded();
+                transaction.note_finished();
                 Ok(())
             }
-            What::Concluded(transaction, Outcome::Aborted) => {
-                transaction.owner.set_phase(Phase::GivenUp);
+            WorkKind::Finished(transaction, Outcome::Aborted) => {
+                transaction.owner.set_phase(Phase::Aborted);
                 self.leave(&transaction.owner);
                 self.changed.notify();
-                self.release_claims(&transaction.owner, &transaction.parts())
+                self.release_intents(&transaction.owner, &transaction.parts())
                     .await;
-                transaction.note_concluded();
+                transaction.note_finished();
                 Ok(())
             }
-            What::Schema(shards, record) => self.apply_schema(shards, record),
-            What::Prepared(transaction) => {
+            WorkKind::Schema(shards, record) => self.apply_schema(shards, record),
+            WorkKind::Prepared(transaction) => {
                 transaction.note_prepared(&work.ticket.lsns, self.chain(), at);
                 Ok(())
             }
-            What::Decision(all) => {
+            WorkKind::Decision(all) => {
                 for txn in all {
                     self.checkpoint.note_decision(*txn, at);
                 }
@@ -483,7 +483,7 @@ impl State {
     /// Applies the rows of one commit, emits them, and ends the owner.
     pub async fn apply_rows(
         &self,
-        owner: &Rc<Owner>,
+        owner: &Rc<IntentOwner>,
         actor: ActorId,
         parts: &[Part],
         lsns: &[(ShardId, Lsn)],
@@ -505,7 +505,7 @@ impl State {
                 for effect in effects {
                     let units = self.apply_row(table, effect, commit).await?;
                     // In the same turn: the id of a new row counts once, here or there.
-                    table.claims.borrow_mut().remove(&effect.key, owner);
+                    table.intents.borrow_mut().remove(&effect.key, owner);
                     self.spend_large(units).await;
                 }
             }
@@ -517,12 +517,12 @@ impl State {
         owner.set_phase(Phase::Applied);
         let mut copies = loaded.iter().peekable();
         for part in parts {
-            part.table.claims.borrow_mut().leave(owner);
+            part.table.intents.borrow_mut().leave(owner);
             let copy = copies.next_if(|copy| Rc::ptr_eq(&copy.table, &part.table));
             self.emit(copy.unwrap_or(part), commit_ts, actor, lsns);
-            self.upkeep.changed(&part.table);
+            self.maintenance.changed(&part.table);
             if !part.loaded.is_empty() && part.table.has_columns() {
-                self.upkeep.loaded.notify();
+                self.maintenance.loaded.notify();
             }
         }
         self.leave(owner);
@@ -560,7 +560,7 @@ impl State {
             self.apply_allowed().await;
             match table.try_apply(effect, commit) {
                 Ok(units) => return units.inspect(|units| self.checkpoint.note_units(*units)),
-                Err(missing) => missing.fetch().await?,
+                Err(miss) => miss.fetch().await?,
             }
         }
     }
@@ -584,15 +584,15 @@ impl State {
                         self.checkpoint.note_units(replay_units);
                         (inserted.rows, inserted.units)
                     }
-                    Err(missing) => {
-                        missing.fetch().await?;
+                    Err(miss) => {
+                        miss.fetch().await?;
                         continue;
                     }
                 }
             };
             // In the same turn: the id of a new row counts once, here or there.
             let ids = rest.ids.part(0..rows).expect("a row was applied");
-            table.claims.borrow_mut().loads.applied(ids);
+            table.intents.borrow_mut().loads.applied(ids);
             done += rows;
             self.spend_large(units).await;
         }

@@ -16,21 +16,21 @@ use crate::pace::{ROW_READ, UNITS_PER_TURN};
 use crate::shard::Shard;
 
 /// Units of a turn after which the cleaner leaves the rest to others.
-const PIECE_UNITS: u32 = UNITS_PER_TURN / 4;
+const STEP_UNITS: u32 = UNITS_PER_TURN / 4;
 /// Units for moving a row, and bytes of it that cost another.
 const MOVE_UNITS: u32 = 10;
 const COPY_BYTES_PER_UNIT: usize = 512;
 
 impl State {
     /// Cleans segments whenever there are sparse ones; one task of the core.
-    pub async fn clean_loop(self: Rc<State>) {
+    pub async fn compaction_loop(self: Rc<State>) {
         loop {
-            let released = self.upkeep.released.wait();
+            let released = self.maintenance.released.wait();
             for shard in self.shards.values() {
                 while let Some(segment) = shard.take_sparse() {
                     self.until_written().await;
                     // A segment that cannot be read stays as it is. Reading a row of it fails.
-                    let _ = self.clean(shard, segment).await;
+                    let _ = self.compact(shard, segment).await;
                 }
             }
             released.await;
@@ -40,20 +40,20 @@ impl State {
     /// Waits until a checkpoint has written most of what is in memory: rows that were moved cannot
     /// leave it before.
     pub(super) async fn until_written(&self) {
-        while self.residency.wants_checkpoint() {
+        while self.buffer_pool.wants_checkpoint() {
             self.want_checkpoint();
             self.pause().await;
         }
     }
 
-    async fn clean(&self, shard: &Shard, segment: u32) -> Result<()> {
+    async fn compact(&self, shard: &Shard, segment: u32) -> Result<()> {
         let (mut offset, mut spent) = (0, 0);
         loop {
-            let (bytes, is_moved) = match shard.clean(segment, offset) {
+            let (bytes, is_moved) = match shard.compact(segment, offset) {
                 Ok(Some(done)) => done,
                 Ok(None) => return Ok(()),
-                Err(missing) => {
-                    missing.fetch().await?;
+                Err(miss) => {
+                    miss.fetch().await?;
                     continue;
                 }
             };
@@ -64,7 +64,7 @@ impl State {
             };
             spent += units;
             self.spend(units).await;
-            if spent >= PIECE_UNITS {
+            if spent >= STEP_UNITS {
                 spent = 0;
                 next_turn().await;
             }

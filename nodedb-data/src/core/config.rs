@@ -6,12 +6,12 @@ use std::sync::Arc;
 use nodedb_bridge::offload::Offload;
 use nodedb_types::{CoreId, ShardId};
 
-use crate::store::ids::Space;
+use crate::store::ids::IdSpace;
 
 /// A quarter of a second at 100 ns a unit. As much again may be applied while a checkpoint is
 /// written, and the two together are to be replayed within half a second.
 const CHECKPOINT_UNITS: u64 = 2_500_000;
-const PACK_NS: u64 = 500_000_000;
+const COLUMNAR_INTERVAL_NS: u64 = 500_000_000;
 /// What a start reads and checks in about a tenth of a second.
 const CHECKPOINT_LOG_BYTES: u64 = 64 << 20;
 
@@ -46,7 +46,7 @@ pub struct CoreConfig {
     /// Shards of the data directory.
     pub shards: u16,
     /// Row ids of a collection in the data directory.
-    pub space: Space,
+    pub space: IdSpace,
     /// The data directory; the log is in its folder `wal`.
     pub data_dir: PathBuf,
     /// Of the data directory's manifest: a log of another database is not read.
@@ -63,15 +63,15 @@ pub struct CoreConfig {
     pub backup_log_bytes: u64,
     /// Bytes of leaves in memory at the most, as far as checkpoints have written them:
     /// `store::buffer_pool`.
-    pub leaf_bytes_max: usize,
+    pub buffer_pool_bytes_max: usize,
     /// Bytes that indexes, sets of rows and locations may take: `core::memory`.
     pub fixed_bytes_max: usize,
     /// Bytes for those and for leaves together.
     pub data_bytes_max: usize,
     /// Bytes of rows of a load that are logged together at the least.
-    pub piece_bytes_min: usize,
+    pub load_chunk_bytes_min: usize,
     /// Time between two looks for rows that can be stored column by column: `core::columnar`.
-    pub pack_ns: u64,
+    pub columnar_interval_ns: u64,
     /// Test: rows and pages of indexes are missing as often as possible.
     pub page_faults: bool,
     /// Test: the log's segments are as small as possible.
@@ -96,12 +96,12 @@ impl CoreConfig {
             checkpoint_units: CHECKPOINT_UNITS,
             checkpoint_log_bytes: CHECKPOINT_LOG_BYTES,
             backup_log_bytes: nodedb_types::limits::BACKUP_LOG_BYTES,
-            leaf_bytes_max: usize::MAX,
-            space: Space::default(),
+            buffer_pool_bytes_max: usize::MAX,
+            space: IdSpace::default(),
             fixed_bytes_max: usize::MAX,
             data_bytes_max: usize::MAX,
-            piece_bytes_min: nodedb_types::limits::LOAD_PIECE_BYTES_MIN,
-            pack_ns: PACK_NS,
+            load_chunk_bytes_min: nodedb_types::limits::LOAD_CHUNK_BYTES_MIN,
+            columnar_interval_ns: COLUMNAR_INTERVAL_NS,
             page_faults: false,
             small_segments: false,
             offload: None,

@@ -277,7 +277,7 @@ impl Executor {
             Ok(Poll::Ready(())) => self.finish(slot),
             Err(panic) => {
                 self.panics += 1;
-                let is_over = ENDS.get() == Ends::Ended;
+                let is_over = ENDS.get() == PanicScope::Ended;
                 if is_over {
                     simulate();
                 }
@@ -306,7 +306,7 @@ pub fn message_of(panic: &(dyn Any + Send)) -> String {
 
 /// What ends with a panic of what is critical.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Ends {
+enum PanicScope {
     Process,
     /// The core: this thread simulates one, and somebody looks at what comes of it.
     Core,
@@ -315,12 +315,12 @@ enum Ends {
 }
 
 thread_local! {
-    static ENDS: Cell<Ends> = const { Cell::new(Ends::Process) };
+    static ENDS: Cell<PanicScope> = const { Cell::new(PanicScope::Process) };
 }
 
 /// From now on this thread simulates cores.
 pub fn simulate() {
-    ENDS.set(Ends::Core);
+    ENDS.set(PanicScope::Core);
 }
 
 /// Ends the process if it is dropped by a panic: what it guards changes rows or the log, and must
@@ -333,8 +333,8 @@ impl Drop for Critical {
             return;
         }
         match ENDS.get() {
-            Ends::Process => std::process::abort(),
-            Ends::Core | Ends::Ended => ENDS.set(Ends::Ended),
+            PanicScope::Process => std::process::abort(),
+            PanicScope::Core | PanicScope::Ended => ENDS.set(PanicScope::Ended),
         }
     }
 }

@@ -11,8 +11,8 @@ use nodedb_types::{Result, SchemaVersion, Surrogate};
 use super::commit::Part;
 use super::state::State;
 use crate::chunks::SplitMap;
-use crate::shard::intent::Owner;
 use crate::shard::effect::{self, RowEffect};
+use crate::shard::intent::IntentOwner;
 use crate::shard::table::Table;
 
 /// Units for a row that is placed or claimed, and for one whose memory is given back.
@@ -37,7 +37,7 @@ pub trait CheckedRow {
     /// None while a new row has none.
     fn surrogate(&self) -> Option<Surrogate>;
     /// Gives a new row its id and renews the claim, which then says so.
-    fn name(&mut self, surrogate: Surrogate, owner: &Rc<Owner>);
+    fn name(&mut self, surrogate: Surrogate, owner: &Rc<IntentOwner>);
     fn effect(&self) -> RowEffect;
 }
 
@@ -87,7 +87,7 @@ impl State {
     pub async fn give_surrogates<R: CheckedRow>(
         &self,
         rows: &mut [R],
-        owner: &Rc<Owner>,
+        owner: &Rc<IntentOwner>,
     ) -> Result<()> {
         let many = rows.len() > FEW;
         for row in rows.iter_mut().filter(|r| r.surrogate().is_none()) {

@@ -15,7 +15,7 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use super::reply::Reply;
 use super::state::State;
-use crate::store::buffer_pool::Missing;
+use crate::store::buffer_pool::PageMiss;
 use locking::{InTransaction, Planning};
 use rows::run_all;
 use snapshot::Snapshot;
@@ -26,7 +26,7 @@ const LAZY_COMMITS_MAX: usize = 128;
 
 impl State {
     /// Answers `Op::Run`.
-    pub async fn run_programs(
+    pub async fn run_operations(
         &self,
         statement: &Statement,
         run: &Run,
@@ -41,8 +41,8 @@ impl State {
                 true => Some(self.batches.enter().await),
                 false => None,
             };
-            self.latch.check()?;
-            self.check_pins(statement)?;
+            self.read_only.check()?;
+            self.check_schema_versions(statement)?;
             let mut planning = Planning::new(self, run);
             let answers = run_all(self, run, &mut planning).await;
             let (plan, dependencies) = (planning.plan, planning.dependencies);
@@ -82,8 +82,8 @@ impl State {
     ) -> Result<()> {
         // Control counts on it that this core knows the transaction from now on.
         let writer = self.writer(statement, within, reply);
-        self.latch.check()?;
-        self.check_pins(statement)?;
+        self.read_only.check()?;
+        self.check_schema_versions(statement)?;
         let mut source = InTransaction {
             state: self,
             writer,
@@ -94,7 +94,7 @@ impl State {
 
     /// Answers `Op::Look`.
     pub async fn look(&self, statement: &Statement, run: &Run, reply: &Reply) -> Result<()> {
-        self.check_pins(statement)?;
+        self.check_schema_versions(statement)?;
         let mut source = Snapshot {
             state: self,
             statement,
@@ -107,10 +107,10 @@ impl State {
 }
 
 /// Reads a leaf from the disk. A batch fails instead: its clients then ask one by one, and read in parallel.
-async fn fetch(run: &Run, missing: Missing) -> Result<()> {
+async fn fetch(run: &Run, miss: PageMiss) -> Result<()> {
     if run.is_batch {
         let message = "a row of the batch is not in memory";
         return Err(Failure::new(SqlState::SerializationFailure, message));
     }
-    missing.fetch().await
+    miss.fetch().await
 }

@@ -13,22 +13,22 @@ use crate::index::SharedIndex;
 use crate::index::step::Stop;
 use crate::pace::UNITS_PER_TURN;
 use crate::shard::table::Table;
-use crate::store::buffer_pool::Missing;
+use crate::store::buffer_pool::PageMiss;
 use crate::store::buffer_pool::SWEEP_UNITS;
 
 /// What each of the pieces that are counted beforehand may take of a turn. They run before merging
 /// and dismantling, which take what is left.
-const PIECE_UNITS: u32 = UNITS_PER_TURN / 4;
+const STEP_UNITS: u32 = UNITS_PER_TURN / 4;
 /// Units for releasing a version.
 const TRIM_UNITS: u32 = 2;
 /// Versions released per turn.
-const TRIM_PER_TURN: usize = (PIECE_UNITS / TRIM_UNITS) as usize;
+const TRIM_PER_TURN: usize = (STEP_UNITS / TRIM_UNITS) as usize;
 /// Tables with little to do that are looked at per turn.
 const TABLES_PER_TURN: usize = 8;
 /// Rows of dropped tables, or pages of their keys, freed per turn.
-const FREE_PER_TURN: usize = (PIECE_UNITS / TRIM_UNITS) as usize;
+const FREE_PER_TURN: usize = (STEP_UNITS / TRIM_UNITS) as usize;
 /// Leaves that the clock's hand passes per turn.
-const SWEEP_PER_TURN: usize = (PIECE_UNITS / SWEEP_UNITS) as usize;
+const SWEEP_PER_TURN: usize = (STEP_UNITS / SWEEP_UNITS) as usize;
 const _: () = assert!(
     SWEEP_PER_TURN > 0
         && TRIM_UNITS * (TRIM_PER_TURN + FREE_PER_TURN) as u32
@@ -39,14 +39,14 @@ const _: () = assert!(
 
 /// Tables that have something to be done.
 #[derive(Default)]
-pub struct Upkeep {
+pub struct Maintenance {
     /// Changed since their history was last found empty.
     aged: RefCell<VecDeque<Rc<Table>>>,
     /// Changed since their engines last said that nothing is left to merge.
     unmerged: RefCell<VecDeque<Rc<Table>>>,
     dropped: RefCell<VecDeque<Rc<Table>>>,
     /// Of dropped indexes and tables.
-    engines: RefCell<VecDeque<SharedIndex>>,
+    dropped_indexes: RefCell<VecDeque<SharedIndex>>,
     /// The snapshot below which the last round trimmed: nothing more can go until it moves.
     trimmed_to: Cell<CommitTs>,
     /// Tables that were looked at in turn without finding anything, and the snapshot below which.
@@ -54,16 +54,16 @@ pub struct Upkeep {
     /// Versions were released, so segments of the row logs may have become sparse.
     pub released: Signal,
     /// Rows changed in a table that stores columns.
-    pub unpacked: Signal,
+    pub columnar_changed: Signal,
     /// These were rows of a load.
     pub loaded: Signal,
 }
 
-impl Upkeep {
+impl Maintenance {
     /// Rows of the table were applied.
     pub fn changed(&self, table: &Rc<Table>) {
         if table.has_columns() {
-            self.unpacked.notify();
+            self.columnar_changed.notify();
         }
         if !table.is_aged.replace(true) {
             self.aged.borrow_mut().push_back(table.clone());
@@ -89,32 +89,32 @@ impl Upkeep {
     }
 
     /// The index was dropped; what it holds goes when nobody reads it any more.
-    pub fn index_dropped(&self, engine: SharedIndex) {
-        self.engines.borrow_mut().push_back(engine);
+    pub fn index_dropped(&self, method: SharedIndex) {
+        self.dropped_indexes.borrow_mut().push_back(method);
     }
 }
 
 impl State {
     /// A piece of upkeep; true when more could be done at once.
-    pub fn upkeep_piece(self: &Rc<State>) -> Result<bool> {
-        let trimmed = self.trim_piece();
-        let freed = self.free_piece();
-        let dismantled = self.dismantle_piece();
-        let swept = self.sweep_piece();
-        let merged = self.merge_piece()?;
+    pub fn maintenance_step(self: &Rc<State>) -> Result<bool> {
+        let trimmed = self.trim_step();
+        let freed = self.free_step();
+        let dismantled = self.dismantle_step();
+        let swept = self.sweep_step();
+        let merged = self.merge_step()?;
         Ok(trimmed | freed | dismantled | swept | merged)
     }
 
-    fn sweep_piece(&self) -> bool {
-        if !self.residency.needs_sweep() {
+    fn sweep_step(&self) -> bool {
+        if !self.buffer_pool.needs_sweep() {
             return false;
         }
-        self.residency.sweep(SWEEP_PER_TURN)
+        self.buffer_pool.sweep(SWEEP_PER_TURN)
     }
 
     /// Small transactions leave a few versions in each of several tables. A turn for each table would cost more than
     /// releasing them.
-    fn trim_piece(&self) -> bool {
+    fn trim_step(&self) -> bool {
         let mut left = TRIM_PER_TURN;
         while self.trim_next_table(&mut left) {
             if left == 0 {
@@ -126,39 +126,39 @@ impl State {
 
     /// Releases up to `left` versions and subtracts them; true when more could be done at once.
     fn trim_next_table(&self, left: &mut usize) -> bool {
-        let upkeep = &self.upkeep;
-        if upkeep.aged.borrow().is_empty() {
+        let maintenance = &self.maintenance;
+        if maintenance.aged.borrow().is_empty() {
             return false;
         }
         let oldest = self.snapshots.oldest();
         let forced = self.forced_trim();
-        if oldest == upkeep.trimmed_to.get() && forced.is_none() {
+        if oldest == maintenance.trimmed_to.get() && forced.is_none() {
             return false;
         }
         let (at, forced) = forced.map_or((0, None), |(at, floor)| (at, Some(floor)));
-        let Some(table) = upkeep.aged.borrow_mut().remove(at) else {
+        let Some(table) = maintenance.aged.borrow_mut().remove(at) else {
             return false;
         };
         let trimmed = table.trim(oldest, forced, *left);
         *left = left.saturating_sub(trimmed.versions + TRIM_PER_TURN / TABLES_PER_TURN);
         self.budget.spend(TRIM_UNITS * trimmed.versions as u32);
-        let fruitless = match (trimmed.versions, upkeep.fruitless.get()) {
+        let fruitless = match (trimmed.versions, maintenance.fruitless.get()) {
             (0, (below, tables)) if below == oldest => tables + 1,
             (0, _) => 1,
             _ => 0,
         };
-        upkeep.fruitless.set((oldest, fruitless));
+        maintenance.fruitless.set((oldest, fruitless));
         if trimmed.versions > 0 {
-            upkeep.released.notify();
+            maintenance.released.notify();
         }
-        let mut aged = upkeep.aged.borrow_mut();
+        let mut aged = maintenance.aged.borrow_mut();
         if table.has_history() {
             aged.push_back(table);
         } else {
             table.is_aged.set(false);
         }
         if !trimmed.more && (aged.len() <= 1 || fruitless >= aged.len()) {
-            upkeep.trimmed_to.set(oldest);
+            maintenance.trimmed_to.set(oldest);
             return false;
         }
         !aged.is_empty()
@@ -175,7 +175,7 @@ impl State {
     /// When history takes too much room: the table with most of it, by its place among the aged,
     /// and up to where it loses some. Readers below that fail.
     fn forced_trim(&self) -> Option<(usize, CommitTs)> {
-        let aged = self.upkeep.aged.borrow();
+        let aged = self.maintenance.aged.borrow();
         let bytes = || aged.iter().map(|table| table.history_bytes());
         if bytes().sum::<usize>() <= self.config.history_bytes_max {
             return None;
@@ -184,47 +184,50 @@ impl State {
         Some((at, aged[at].history_end_of(TRIM_PER_TURN)?))
     }
 
-    fn free_piece(&self) -> bool {
-        let Some(table) = take_unshared(&mut self.upkeep.dropped.borrow_mut()) else {
+    fn free_step(&self) -> bool {
+        let Some(table) = take_unshared(&mut self.maintenance.dropped.borrow_mut()) else {
             return false;
         };
         let freed = table.free(FREE_PER_TURN);
         self.budget.spend(TRIM_UNITS * freed.versions as u32);
-        self.upkeep.released.notify();
+        self.maintenance.released.notify();
         if freed.more {
-            self.upkeep.dropped.borrow_mut().push_back(table);
+            self.maintenance.dropped.borrow_mut().push_back(table);
             return true;
         }
         // A checkpoint names no index of a dropped table, so these may go at any time.
-        while let Some(engine) = table.take_index() {
-            self.upkeep.index_dropped(engine);
+        while let Some(method) = table.take_index() {
+            self.maintenance.index_dropped(method);
         }
-        !self.upkeep.dropped.borrow().is_empty()
+        !self.maintenance.dropped.borrow().is_empty()
     }
 
-    fn dismantle_piece(&self) -> bool {
-        let Some(engine) = take_unshared(&mut self.upkeep.engines.borrow_mut()) else {
+    fn dismantle_step(&self) -> bool {
+        let Some(method) = take_unshared(&mut self.maintenance.dropped_indexes.borrow_mut()) else {
             return false;
         };
-        if engine.borrow_mut().dismantle(&self.budget).is_err() {
-            self.upkeep.engines.borrow_mut().push_back(engine);
+        if method.borrow_mut().dismantle(&self.budget).is_err() {
+            self.maintenance
+                .dropped_indexes
+                .borrow_mut()
+                .push_back(method);
             return true;
         }
-        !self.upkeep.engines.borrow().is_empty()
+        !self.maintenance.dropped_indexes.borrow().is_empty()
     }
 
     /// Merging goes on when the page is there. If it cannot be read, the next change of the table tries again.
-    fn merge_after(self: &Rc<State>, missing: Missing, table: &Rc<Table>) {
-        let (state, table, fetch) = (self.clone(), table.clone(), missing.fetch());
+    fn merge_after(self: &Rc<State>, miss: PageMiss, table: &Rc<Table>) {
+        let (state, table, fetch) = (self.clone(), table.clone(), miss.fetch());
         self.spawner.spawn(async move {
             if fetch.await.is_ok() && !table.is_dropped() {
-                state.upkeep.merge_later(&table);
+                state.maintenance.merge_later(&table);
             }
         });
     }
 
-    fn merge_piece(self: &Rc<State>) -> Result<bool> {
-        if self.upkeep.unmerged.borrow().is_empty() {
+    fn merge_step(self: &Rc<State>) -> Result<bool> {
+        if self.maintenance.unmerged.borrow().is_empty() {
             return Ok(false);
         }
         // Merges make pages, which only a checkpoint lets leave memory.
@@ -235,13 +238,18 @@ impl State {
         // Tables without indexes are only measured.
         for _ in 1..TABLES_PER_TURN {
             let is_plain = |table: &mut Rc<Table>| !table.is_indexed();
-            let Some(table) = self.upkeep.unmerged.borrow_mut().pop_front_if(is_plain) else {
+            let Some(table) = self
+                .maintenance
+                .unmerged
+                .borrow_mut()
+                .pop_front_if(is_plain)
+            else {
                 break;
             };
             self.measure(&table);
             table.is_unmerged.set(false);
         }
-        let Some(table) = self.upkeep.unmerged.borrow_mut().pop_front() else {
+        let Some(table) = self.maintenance.unmerged.borrow_mut().pop_front() else {
             return Ok(false);
         };
         let mut more = false;
@@ -250,20 +258,20 @@ impl State {
                 more = true;
                 break;
             }
-            match index.engine.borrow_mut().work(&self.budget) {
+            match index.method.borrow_mut().work(&self.budget) {
                 Ok(()) => {}
                 Err(Stop::Spent) => more = true,
-                Err(Stop::Missing(missing)) => self.merge_after(missing, &table),
+                Err(Stop::PageMiss(miss)) => self.merge_after(miss, &table),
                 Err(Stop::Failed(failure)) => return Err(failure),
             }
         }
         if more {
-            self.upkeep.unmerged.borrow_mut().push_back(table);
+            self.maintenance.unmerged.borrow_mut().push_back(table);
         } else {
             table.is_unmerged.set(false);
             self.measure(&table);
         }
-        Ok(more || !self.upkeep.unmerged.borrow().is_empty())
+        Ok(more || !self.maintenance.unmerged.borrow().is_empty())
     }
 }
 

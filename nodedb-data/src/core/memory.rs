@@ -11,14 +11,14 @@
 use std::cell::Cell;
 
 use nodedb_bridge::event::EventOp;
-use nodedb_types::limits::LEAF_BYTES_MIN;
+use nodedb_types::limits::BUFFER_POOL_BYTES_MIN;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::commit::Part;
 use super::state::State;
 use crate::shard::effect::RowEffect;
 use crate::shard::table::Table;
-use crate::store::buffer_pool::Owner;
+use crate::store::buffer_pool::PageKind;
 
 /// Fixed memory of a row in one index, bytes, roughly.
 const ENTRY_BYTES: usize = 4;
@@ -46,16 +46,16 @@ impl State {
         let config = &self.config;
         // Leaves of many sizes come and go, so the allocator needs room beside them.
         let left = config.data_bytes_max.saturating_sub(self.fixed_bytes()) / 3 * 2;
-        let least = LEAF_BYTES_MIN.min(config.leaf_bytes_max);
-        self.residency
-            .set_limit(left.clamp(least, config.leaf_bytes_max));
+        let least = BUFFER_POOL_BYTES_MIN.min(config.buffer_pool_bytes_max);
+        self.buffer_pool
+            .set_limit(left.clamp(least, config.buffer_pool_bytes_max));
     }
 
     /// Whether leaves must be written before more of them are changed.
     pub fn has_too_much_unwritten(&self) -> bool {
-        let (dirty, unwritable) = (self.residency.dirty(), &self.fixed_memory.unwritable);
+        let (dirty, unwritable) = (self.buffer_pool.dirty(), &self.fixed_memory.unwritable);
         unwritable.set(unwritable.get().min(dirty));
-        let quarter = (self.residency.limit() / 4).max(WRITE_OUT_BYTES_MIN);
+        let quarter = (self.buffer_pool.limit() / 4).max(WRITE_OUT_BYTES_MIN);
         dirty > 3 * quarter && dirty - unwritable.get() > quarter
     }
 
@@ -64,14 +64,14 @@ impl State {
     pub async fn write_out(&self) {
         let dir = self.checkpoint.store_dir.borrow().clone();
         for shard in self.shards.values() {
-            if self.latch.why().is_some() || !self.residency.wants_checkpoint() {
+            if self.read_only.why().is_some() || !self.buffer_pool.wants_checkpoint() {
                 break;
             }
             let written = shard.write_out(&self.io, &dir, &self.budget).await;
             if let Err(failure) = written
                 && failure.code() == SqlState::IoError
             {
-                self.latch_node(&failure);
+                self.set_read_only(&failure);
             }
         }
         self.note_written();
@@ -83,11 +83,11 @@ impl State {
 
     /// All leaves that can be written have just been.
     pub fn note_written(&self) {
-        self.fixed_memory.unwritable.set(self.residency.dirty());
+        self.fixed_memory.unwritable.set(self.buffer_pool.dirty());
     }
 
     fn fixed_bytes(&self) -> usize {
-        self.fixed_memory.tables.get() + self.residency.held(Owner::Locations)
+        self.fixed_memory.tables.get() + self.buffer_pool.held(PageKind::Locations)
     }
 
     /// Fails with 53200 when there is no memory for another `more` bytes.

@@ -13,29 +13,29 @@
 mod backup;
 pub mod check;
 pub mod checkpoint;
-mod compaction;
+mod columnar;
 pub mod commit;
+mod compaction;
 pub mod config;
-pub mod watermarks;
 pub mod executor;
 mod ffi;
 mod gather;
-pub mod read_only;
+mod key_operation;
+pub mod maintenance;
 pub mod memory;
 mod open;
 mod output;
-mod columnar;
-mod key_operation;
 mod queue;
 mod read;
+pub mod read_only;
 pub mod reply;
 pub mod run;
 pub mod schema;
 pub mod state;
 pub mod transaction;
 mod turns;
-pub mod maintenance;
 mod validate;
+pub mod watermarks;
 mod write;
 
 #[cfg(test)]
@@ -55,13 +55,13 @@ use nodedb_bridge::wiring::CoreEnds;
 use nodedb_types::{CollectionId, Failure, Result};
 
 pub use config::{CoreConfig, Faults, PanicIn};
-pub use watermarks::Covered;
 use executor::{Executor, LocalFuture, TaskKind};
 pub use ffi::thread_cpu_ns;
-pub use read_only::NodeLatch;
+pub use read_only::ReadOnlyFlag;
 use reply::Reply;
 use state::State;
 use turns::{Meter, Turns};
+pub use watermarks::LogWatermarks;
 
 use crate::emit::Emitter;
 use crate::emit::retention::Retention;
@@ -69,8 +69,8 @@ use crate::io::{Io, IoHandle};
 use crate::pace::{Budget, LOOK_UNITS, UNITS_PER_TURN};
 use crate::recover;
 use crate::shard::Shard;
-use crate::store::ids::Share;
-use crate::store::buffer_pool::{Owner, Residency};
+use crate::store::buffer_pool::{BufferPool, PageKind};
+use crate::store::ids::ShardIds;
 
 /// Requests taken per turn at the most.
 const REQUESTS_PER_TURN: usize = 128;
@@ -100,8 +100,8 @@ pub enum Progress {
 pub struct Shared {
     pub clock: Arc<Clock>,
     pub snapshots: Arc<Snapshots>,
-    pub latch: NodeLatch,
-    pub covered: Covered,
+    pub read_only: ReadOnlyFlag,
+    pub watermarks: LogWatermarks,
 }
 
 /// The ring of each worker.
@@ -141,26 +141,26 @@ impl Core {
             waiting.borrow().iter().any(|ring| !ring.is_empty())
         }));
         let spawner = executor.spawner();
-        let residency = Residency::new(
-            config.leaf_bytes_max,
+        let buffer_pool = BufferPool::new(
+            config.buffer_pool_bytes_max,
             config.page_faults,
             budget.clone(),
             Box::new(move |task| spawner.spawn(task)),
         );
-        let share = |id| Share::new(config.space, id, config.shards);
+        let share = |id| ShardIds::new(config.space, id, config.shards);
         let shards = config
             .own_shards()
-            .map(|id| (id, Shard::new(share(id), &residency)));
+            .map(|id| (id, Shard::new(share(id), &buffer_pool)));
         let shards: BTreeMap<_, _> = shards.collect();
         let state = Rc::new(State {
             clock: shared.clock,
             snapshots: shared.snapshots,
-            latch: shared.latch,
-            covered: shared.covered,
+            read_only: shared.read_only,
+            watermarks: shared.watermarks,
             checkpoint: checkpoint::Checkpoint::default(),
             io: IoHandle::new(io),
             budget,
-            residency,
+            buffer_pool,
             timers: executor::Timers::default(),
             spawner: executor.spawner(),
             waiters: Rc::default(),
@@ -182,7 +182,7 @@ impl Core {
             batches: queue::Queue::default(),
             hints: Default::default(),
             lock_waits: open::LockWaits::default(),
-            upkeep: maintenance::Upkeep::default(),
+            maintenance: maintenance::Maintenance::default(),
             loads_applied: Cell::new(0),
             fixed_memory: memory::FixedMemory::default(),
             apply_held: Cell::new(0),
@@ -223,8 +223,8 @@ impl Core {
     }
 
     /// Which rows and pages are in memory.
-    pub fn leaves(&self) -> PageReport {
-        leaves(&self.state.residency)
+    pub fn pages(&self) -> PageReport {
+        page_report(&self.state.buffer_pool)
     }
 
     /// Checkpoints of the core's shards so far.
@@ -263,7 +263,7 @@ impl Core {
             && state
                 .wal
                 .get()
-                .is_none_or(|wal| !wal.needs_seal() || wal.latched().is_some())
+                .is_none_or(|wal| !wal.needs_seal() || wal.failure().is_some())
     }
 
     /// One turn at `now_ns` of the monotonic clock.
@@ -301,7 +301,7 @@ impl Core {
             state.break_with(panicked(&message));
         }
         worked |= io.in_flight() > 0 && io.poll() > 0;
-        let more = state.upkeep_piece().unwrap_or_else(|failure| {
+        let more = state.maintenance_step().unwrap_or_else(|failure| {
             state.break_with(failure);
             false
         });
@@ -333,7 +333,7 @@ impl Core {
         (self.takes_requests() && self.requests.borrow().iter().any(|ring| !ring.is_empty()))
             || self.state.waiters.look_at_all()
             || self.executor.has_ready()
-            || self.state.emitter.can_settle()
+            || self.state.emitter.can_report_overflow()
     }
 
     /// The core's files; a thread parks in their wait.
@@ -348,7 +348,7 @@ impl Core {
 
     fn publish(&mut self) {
         let state = &self.state;
-        state.emitter.settle();
+        state.emitter.report_overflow();
         if state.recovered.get() {
             state.publish_low();
             state.publish_open();
@@ -413,8 +413,8 @@ impl Core {
         };
         // The commonest requests have tasks of their own, which are much smaller than the others'.
         let task: LocalFuture = match request.op {
-            op if state.is_packed(&statement, &op) => Box::pin(async move {
-                let result = match state.unpack(&statement).await {
+            op if state.has_loaded_rows(&statement, &op) => Box::pin(async move {
+                let result = match state.materialize_loads(&statement).await {
                     Ok(()) => answer_any(&state, &statement, op, &turns, &reply).await,
                     Err(failure) => Err(failure),
                 };
@@ -429,7 +429,7 @@ impl Core {
                 reply.finish(result.map(|()| None)).await;
             }),
             Op::Run(run) => Box::pin(async move {
-                let result = state.run_programs(&statement, &run, &reply).await;
+                let result = state.run_operations(&statement, &run, &reply).await;
                 reply.finish(result.map(|()| None)).await;
             }),
             Op::Look(run) => Box::pin(async move {
@@ -440,8 +440,8 @@ impl Core {
                 let result = state.prepare(&statement, &prepare, &reply).await;
                 reply.finish(result.map(|()| None)).await;
             }),
-            Op::Finish(conclude) => Box::pin(async move {
-                let result = state.conclude(conclude).await;
+            Op::Finish(finish) => Box::pin(async move {
+                let result = state.finish_transaction(finish).await;
                 reply.finish(result.map(|()| None)).await;
             }),
             op => Box::pin(async move {
@@ -508,7 +508,7 @@ async fn answer(
         Op::Prepare(prepare) => state.prepare(statement, &prepare, reply).await,
         Op::Validate(validate) => state.validate(statement, &validate, reply).await,
         Op::CommitDecision(decide) => state.decide(statement, &decide).await,
-        Op::Finish(conclude) => state.conclude(conclude).await,
+        Op::Finish(finish) => state.finish_transaction(finish).await,
         Op::Schema(step) => state.schema(step, reply).await,
         Op::Check { collection } => state.check(statement, collection, reply).await,
         Op::Report => {
@@ -516,7 +516,7 @@ async fn answer(
             reply.send(Frame::Report(report)).await
         }
         Op::Checkpoint => state.checkpoint_for_backup(reply).await,
-        Op::Settle { until } => state.settle_commits(until, reply).await,
+        Op::WaitLogged { until } => state.wait_logged(until, reply).await,
     }
 }
 
@@ -532,18 +532,18 @@ fn report(state: &State, turns: Turns) -> CoreReport {
         turns_wall: turns.wall,
         wal_bytes: state.wal().bytes_live(),
         memory: memory(state),
-        leaves: leaves(&state.residency),
+        pages: page_report(&state.buffer_pool),
         checkpoints: state.checkpoint_report(),
-        latched: state.latch.why().cloned(),
+        read_only: state.read_only.why().cloned(),
     }
 }
 
-fn leaves(residency: &Residency) -> PageReport {
-    let stats = residency.stats();
+fn page_report(buffer_pool: &BufferPool) -> PageReport {
+    let stats = buffer_pool.stats();
     PageReport {
-        bytes: residency.bytes() as u64,
-        unwritten_bytes: residency.dirty() as u64,
-        bytes_max: residency.limit() as u64,
+        bytes: buffer_pool.bytes() as u64,
+        unwritten_bytes: buffer_pool.dirty() as u64,
+        bytes_max: buffer_pool.limit() as u64,
         read: stats.read,
         evicted: stats.evicted,
     }
@@ -563,11 +563,11 @@ fn emitting(state: &State) -> Vec<(CollectionId, Option<NonZeroU64>)> {
 
 fn memory(state: &State) -> MemoryReport {
     let mut memory = MemoryReport::default();
-    let residency = &state.residency;
-    let held = |owner| residency.held(owner) as u64;
-    memory.rows = held(Owner::Rows);
-    memory.keys = held(Owner::Keys) + held(Owner::Locations);
-    memory.indexes = held(Owner::Indexes);
+    let buffer_pool = &state.buffer_pool;
+    let held = |kind| buffer_pool.held(kind) as u64;
+    memory.rows = held(PageKind::Rows);
+    memory.keys = held(PageKind::Keys) + held(PageKind::Locations);
+    memory.indexes = held(PageKind::Indexes);
     for table in state.shards.values().flat_map(|s| s.tables()) {
         memory.keys += table.set_bytes() as u64;
         memory.indexes += table.index_bytes() as u64;

@@ -31,7 +31,7 @@ use super::write::{check_key, check_row, decide};
 use crate::offload::{Rewriter, Task};
 use crate::pace::ROW_READ;
 use crate::set::Rows;
-use crate::shard::intent::{Found, FoundRow, Newest, Phase};
+use crate::shard::intent::{KeyState, NewestVersion, Phase, WritableRow};
 use crate::shard::own::{OwnRows, View};
 use crate::shard::table::Table;
 use crate::store::ids::IdRun;
@@ -51,18 +51,18 @@ pub struct LockWaits {
 }
 
 /// One wait; it is over when this goes.
-struct Waiting<'a> {
+struct LockWaitGuard<'a> {
     waits: &'a LockWaits,
     id: u64,
     holder: TxnId,
 }
 
 impl LockWaits {
-    fn enter(&self, waiter: TxnId, holder: TxnId) -> Waiting<'_> {
+    fn enter(&self, waiter: TxnId, holder: TxnId) -> LockWaitGuard<'_> {
         let id = self.next.get();
         self.next.set(id + 1);
         self.by_id.borrow_mut().insert(id, (waiter, holder));
-        Waiting {
+        LockWaitGuard {
             waits: self,
             id,
             holder,
@@ -76,26 +76,26 @@ impl LockWaits {
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for LockWaitGuard<'_> {
     fn drop(&mut self) {
         self.waits.by_id.borrow_mut().remove(&self.id);
     }
 }
 
 /// A request that writes for a transaction. Whoever ends that waits until this has gone.
-pub struct Busy(Rc<Transaction>);
+pub struct BusyGuard(Rc<Transaction>);
 
-impl Busy {
-    pub fn new(transaction: Rc<Transaction>) -> Busy {
+impl BusyGuard {
+    pub fn new(transaction: Rc<Transaction>) -> BusyGuard {
         let busy = &transaction.busy;
         busy.set(busy.get() + 1);
-        Busy(transaction)
+        BusyGuard(transaction)
     }
 }
 
-impl Drop for Busy {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
-        let Busy(transaction) = self;
+        let BusyGuard(transaction) = self;
         transaction.busy.set(transaction.busy.get() - 1);
         transaction.idle.notify();
     }
@@ -104,24 +104,24 @@ impl Drop for Busy {
 /// A statement of an open transaction that locks rows here.
 pub struct Writer<'a> {
     state: &'a State,
-    busy: Busy,
+    busy: BusyGuard,
     within: &'a TransactionRef,
     statement: &'a Statement,
     reply: &'a Reply,
 }
 
 /// A row that nobody else has locked.
-struct Free {
-    newest: Option<Newest>,
+struct LockableRow {
+    newest: Option<NewestVersion>,
     /// The transaction holds it already.
     is_own: bool,
     /// This very statement has written it.
     is_again: bool,
 }
 
-impl Free {
-    fn committed(newest: Option<Newest>) -> Free {
-        Free {
+impl LockableRow {
+    fn committed(newest: Option<NewestVersion>) -> LockableRow {
+        LockableRow {
             newest,
             is_own: false,
             is_again: false,
@@ -197,7 +197,7 @@ impl State {
     ) -> Writer<'a> {
         Writer {
             state: self,
-            busy: Busy::new(self.know(within.txn, statement)),
+            busy: BusyGuard::new(self.know(within.txn, statement)),
             within,
             statement,
             reply,
@@ -214,8 +214,8 @@ impl State {
     ) -> Result<()> {
         // Control counts on it that this core knows the transaction from now on.
         let writer = self.writer(statement, within, reply);
-        self.latch.check()?;
-        self.check_pins(statement)?;
+        self.read_only.check()?;
+        self.check_schema_versions(statement)?;
         let mut output = None;
         let mut written = 0;
         for row in &batch.rows {
@@ -251,8 +251,8 @@ impl State {
         reply: &Reply,
     ) -> Result<()> {
         let writer = self.writer(statement, within, reply);
-        self.latch.check()?;
-        self.check_pins(statement)?;
+        self.read_only.check()?;
+        self.check_schema_versions(statement)?;
         for row in chunk.rows {
             let table = self.table(row.shard, chunk.collection)?;
             writer.stage(&table, row).await?;
@@ -272,8 +272,8 @@ impl State {
             return Err(Failure::internal("rows are locked for no transaction"));
         };
         let writer = self.writer(statement, within, reply);
-        self.latch.check()?;
-        self.check_pins(statement)?;
+        self.read_only.check()?;
+        self.check_schema_versions(statement)?;
         let mut outcomes = Vec::with_capacity(lock.rows.len());
         for row in &lock.rows {
             let table = self.table(row.shard, lock.collection)?;
@@ -323,13 +323,13 @@ impl State {
     }
 
     /// Ends a transaction that was never prepared: nothing of it takes effect.
-    pub async fn give_up(&self, txn: TxnId) {
+    pub async fn abort_open(&self, txn: TxnId) {
         let found = self.open.borrow_mut().remove(&txn);
         let Some(transaction) = found else {
             return;
         };
         // What still writes for it sees this, and so do those who wait for its locks.
-        transaction.owner.set_phase(Phase::GivenUp);
+        transaction.owner.set_phase(Phase::Aborted);
         self.changed.notify();
         self.until_idle(&transaction).await;
         self.abort_loads(&transaction, 0).await;
@@ -345,8 +345,8 @@ impl State {
                     break;
                 };
                 if let Some((key, _)) = next {
-                    let mut claims = own.table.claims.borrow_mut();
-                    claims.remove(&key, &transaction.owner);
+                    let mut intents = own.table.intents.borrow_mut();
+                    intents.remove(&key, &transaction.owner);
                 }
                 self.spend(2).await;
             }
@@ -382,40 +382,45 @@ impl Writer<'_> {
         key: &Arc<[u8]>,
         lock: Lock,
         waiting_for: LockWaiting,
-    ) -> Result<Option<Free>> {
+    ) -> Result<Option<LockableRow>> {
         let state = self.state;
         let transaction = self.transaction();
-        let mut waiting: Vec<Waiting<'_>> = Vec::new();
+        let mut waiting: Vec<LockWaitGuard<'_>> = Vec::new();
         let mut late_at = None;
         loop {
             // Many may wait for one row and be woken together.
             state.spend(LOOK_UNITS).await;
             let changed = state.changed.wait();
             self.check()?;
-            let held_by = || table.claims.borrow().holders(key, &transaction.owner, lock);
+            let held_by = || {
+                table
+                    .intents
+                    .borrow()
+                    .holders(key, &transaction.owner, lock)
+            };
             let is_known =
                 |holders: &[TxnId]| waiting.iter().map(|w| w.holder).eq(holders.iter().copied());
             // Most changes are of other rows.
-            let is_held = !table.claims.borrow().admits(key, lock);
+            let is_held = !table.intents.borrow().admits(key, lock);
             if waiting.is_empty() || !is_held || !is_known(&held_by()) {
-                if table.claims.borrow().loads.is_of(key, &transaction.owner) {
+                if table.intents.borrow().loads.is_of(key, &transaction.owner) {
                     return Err(table.collection().duplicate_key(key));
                 }
                 match table.paged(|t| t.newest(key, &transaction.owner)).await? {
-                    Found::Applied => return Err(Failure::internal("resolved by the table")),
+                    KeyState::Applied => return Err(Failure::internal("resolved by the table")),
                     _ if self.is_shared_against(table, key, lock) => {}
-                    Found::Own(_) => return Ok(Some(self.own(table, key))),
-                    Found::Row(FoundRow {
+                    KeyState::Own(_) => return Ok(Some(self.own(table, key))),
+                    KeyState::Row(WritableRow {
                         newest,
                         owner: None,
-                    }) => return Ok(Some(Free::committed(newest))),
-                    Found::Locked if table.claims.borrow().admits(key, lock) => {
+                    }) => return Ok(Some(LockableRow::committed(newest))),
+                    KeyState::Locked if table.intents.borrow().admits(key, lock) => {
                         let newest = table.paged(|t| t.applied(key)).await?;
-                        if table.claims.borrow().admits(key, lock) {
-                            return Ok(Some(Free::committed(newest)));
+                        if table.intents.borrow().admits(key, lock) {
+                            return Ok(Some(LockableRow::committed(newest)));
                         }
                     }
-                    Found::Row(_) | Found::Locked => {}
+                    KeyState::Row(_) | KeyState::Locked => {}
                 }
                 match waiting_for {
                     LockWaiting::Wait => {}
@@ -442,8 +447,8 @@ impl Writer<'_> {
                 ));
             }
             // One owner is in the way as a rule, and changes of other rows need not wake this task.
-            let holder = table.claims.borrow().sole_owner(key);
-            let holder = holder.filter(|_| !table.claims.borrow().admits(key, lock));
+            let holder = table.intents.borrow().sole_owner(key);
+            let holder = holder.filter(|_| !table.intents.borrow().admits(key, lock));
             if holder
                 .as_ref()
                 .is_none_or(|holder| holder.commit_ts().is_some())
@@ -471,7 +476,12 @@ impl Writer<'_> {
 
     /// The same for a row that is to be written. Fails with 40001 when the transaction reads at one snapshot
     /// and still sees a row with the key that others have deleted: it would see two.
-    async fn free_for(&self, table: &Rc<Table>, key: &Arc<[u8]>, lock: Lock) -> Result<Free> {
+    async fn free_for(
+        &self,
+        table: &Rc<Table>,
+        key: &Arc<[u8]>,
+        lock: Lock,
+    ) -> Result<LockableRow> {
         let mut is_unseen = !self.within.keeps_snapshot;
         loop {
             let free = self.free(table, key, lock, LockWaiting::Wait).await?;
@@ -489,8 +499,8 @@ impl Writer<'_> {
 
     /// Whether others share the row in a way that stands against the lock.
     fn is_shared_against(&self, table: &Table, key: &[u8], lock: Lock) -> bool {
-        let claims = table.claims.borrow();
-        claims.is_shared_with(key, &self.transaction().owner, lock)
+        let intents = table.intents.borrow();
+        intents.is_shared_with(key, &self.transaction().owner, lock)
     }
 
     /// Locks a row as it was read.
@@ -538,7 +548,7 @@ impl Writer<'_> {
     }
 
     /// A row that the transaction holds, as it has left it.
-    fn own(&self, table: &Table, key: &[u8]) -> Free {
+    fn own(&self, table: &Table, key: &[u8]) -> LockableRow {
         let rows = self.transaction().own_rows(table);
         let held = rows.as_ref().map(|rows| rows.borrow());
         let row = held.as_ref().and_then(|rows| rows.get(key));
@@ -547,14 +557,14 @@ impl Writer<'_> {
             if !row.is_changed() {
                 return base.cloned();
             }
-            Some(Newest {
+            Some(NewestVersion {
                 surrogate: row.surrogate?,
                 version: CommitTs::default(),
                 birth: base.map_or(CommitTs::default(), |base| base.birth),
                 row: row.content()?,
             })
         });
-        Free {
+        LockableRow {
             newest,
             is_own: row.is_some_and(|row| row.is_changed()),
             is_again: row.is_some_and(|row| row.is_written_by(self.within.command)),
@@ -566,7 +576,7 @@ impl Writer<'_> {
         &self,
         table: &Rc<Table>,
         key: &Arc<[u8]>,
-        newest: Option<Newest>,
+        newest: Option<NewestVersion>,
         is_whole: bool,
     ) -> Result<()> {
         let bytes = 2 * key.len() + newest.as_ref().map_or(0, |n| n.row.len()) + ROW_BYTES;
@@ -581,17 +591,21 @@ impl Writer<'_> {
             rows.hold_whole(key);
         }
         if let Some(row) = rows.get(key) {
-            let mut claims = table.claims.borrow_mut();
-            claims.put(key, &transaction.owner, row.claimed());
+            let mut intents = table.intents.borrow_mut();
+            intents.put(key, &transaction.owner, row.intent_row());
         }
         Ok(())
     }
 
     /// Locks a row for a program, and gives it as the transaction has left it.
-    pub async fn read_locked(&self, table: &Rc<Table>, key: &Arc<[u8]>) -> Result<Option<Newest>> {
+    pub async fn read_locked(
+        &self,
+        table: &Rc<Table>,
+        key: &Arc<[u8]>,
+    ) -> Result<Option<NewestVersion>> {
         let free = self.free_for(table, key, Lock::Update).await?;
         let newest = free.newest;
-        let is_new = |newest: &Newest| newest.version > self.statement.snapshot;
+        let is_new = |newest: &NewestVersion| newest.version > self.statement.snapshot;
         if self.within.keeps_snapshot && !free.is_own && newest.as_ref().is_some_and(is_new) {
             return Err(changed(false));
         }
@@ -605,7 +619,7 @@ impl Writer<'_> {
         &self,
         table: &Rc<Table>,
         key: &Arc<[u8]>,
-        newest: Option<Newest>,
+        newest: Option<NewestVersion>,
         after: Option<Arc<[u8]>>,
     ) -> Result<Surrogate> {
         self.lock(table, key, newest, false)?;
@@ -621,8 +635,8 @@ impl Writer<'_> {
         let (command, points) = (self.within.command, &self.within.points);
         transaction.release(rows.write(key, surrogate, after, command, points));
         if let Some(row) = rows.get(key) {
-            let mut claims = table.claims.borrow_mut();
-            claims.put(key, &transaction.owner, row.claimed());
+            let mut intents = table.intents.borrow_mut();
+            intents.put(key, &transaction.owner, row.intent_row());
         }
         Ok(surrogate)
     }
@@ -720,7 +734,7 @@ impl Writer<'_> {
 
     /// Fails with 40001 when the transaction reads at one snapshot and the row is another one by now.
     /// An INSERT without ON CONFLICT says that the key is there.
-    fn check_seen(&self, row: &RowWrite, newest: Option<&Newest>) -> Result<()> {
+    fn check_seen(&self, row: &RowWrite, newest: Option<&NewestVersion>) -> Result<()> {
         let snapshot = self.statement.snapshot;
         let fails_anyway = matches!(
             row.action,
@@ -736,7 +750,7 @@ impl Writer<'_> {
     }
 
     /// Marks the 23505 of a key that has come since the snapshot: an ON CONFLICT would have taken its row.
-    fn noted(&self, failure: Failure, free: &Free) -> Failure {
+    fn noted(&self, failure: Failure, free: &LockableRow) -> Failure {
         let snapshot = self.statement.snapshot;
         let is_new = free
             .newest

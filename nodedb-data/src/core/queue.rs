@@ -15,16 +15,16 @@ pub struct Queue {
 }
 
 /// A task's place in the queue. The next task goes on when it is dropped.
-pub struct Place<'a> {
+pub struct QueueGuard<'a> {
     queue: &'a Queue,
     number: u64,
 }
 
 impl Queue {
     /// Waits until all earlier tasks have left.
-    pub async fn enter(&self) -> Place<'_> {
+    pub async fn enter(&self) -> QueueGuard<'_> {
         let number = self.next.replace(self.next.get() + 1);
-        let place = Place {
+        let place = QueueGuard {
             queue: self,
             number,
         };
@@ -35,7 +35,7 @@ impl Queue {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for QueueGuard<'_> {
     fn drop(&mut self) {
         let queue = self.queue;
         let mut left = queue.left.borrow_mut();

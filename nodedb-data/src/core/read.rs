@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::op::EngineRank;
+use nodedb_bridge::op::IndexRank;
 use nodedb_bridge::plan::{Get, GetRow, ScanReport, SetQuery};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
@@ -24,7 +24,7 @@ const FILTER_BYTES: usize = 64 << 10;
 const KEY_UNITS: u32 = 5;
 
 /// A row read by key, on its way through the filter.
-struct Held {
+struct BufferedRow {
     shard: ShardId,
     surrogate: Surrogate,
     version: CommitTs,
@@ -34,7 +34,7 @@ struct Held {
 
 impl State {
     /// Waits until nothing that the statement must see in these tables is still to be applied.
-    pub async fn settle(
+    pub async fn wait_applied(
         &self,
         tables: &[Rc<Table>],
         statement: &Statement,
@@ -42,7 +42,7 @@ impl State {
     ) -> Result<()> {
         loop {
             let changed = self.changed.wait();
-            let delayed = |t: &Rc<Table>| t.claims.borrow().delay_all(statement.snapshot);
+            let delayed = |t: &Rc<Table>| t.intents.borrow().delay_all(statement.snapshot);
             if !tables.iter().any(delayed) {
                 return Ok(());
             }
@@ -52,22 +52,22 @@ impl State {
 
     /// Answers `Op::Get`.
     pub async fn get(&self, statement: &Statement, get: &Get, reply: &Reply) -> Result<()> {
-        self.check_pins(statement)?;
+        self.check_schema_versions(statement)?;
         let Some((first, _)) = get.keys.first() else {
             return Ok(());
         };
         let collection = self.table(*first, get.collection)?.collection();
         let mut output = Output::new(collection.clone(), get.output.clone())?;
-        let mut held: Vec<Held> = Vec::new();
+        let mut held: Vec<BufferedRow> = Vec::new();
         let mut held_bytes = 0;
         for (n, (shard, key)) in get.keys.iter().enumerate() {
             let table = self.table(*shard, get.collection)?;
-            self.settle_key(&table, key, statement, reply).await?;
+            self.wait_key_applied(&table, key, statement, reply).await?;
             self.find(&table, key, statement, |row| match get.filter {
                 None => output.push(row),
                 Some(_) => {
                     held_bytes += row.row.len();
-                    held.push(Held {
+                    held.push(BufferedRow {
                         shard: row.shard,
                         surrogate: row.surrogate,
                         version: row.version,
@@ -108,9 +108,10 @@ impl State {
 
     /// Answers `Op::GetRow`.
     pub async fn get_row(&self, statement: &Statement, get: &GetRow, reply: &Reply) -> Result<()> {
-        self.check_pins(statement)?;
+        self.check_schema_versions(statement)?;
         let table = self.table(get.shard, get.collection)?;
-        self.settle_key(&table, &get.key, statement, reply).await?;
+        self.wait_key_applied(&table, &get.key, statement, reply)
+            .await?;
         let mut found = None;
         self.find(&table, &get.key, statement, |row| {
             found = Some(row::project(row.row, &get.columns)?);
@@ -124,7 +125,7 @@ impl State {
     }
 
     /// Waits until nothing that the statement must see at this key is still to be applied.
-    pub async fn settle_key(
+    pub async fn wait_key_applied(
         &self,
         table: &Table,
         key: &[u8],
@@ -133,7 +134,7 @@ impl State {
     ) -> Result<()> {
         loop {
             let changed = self.changed.wait();
-            if !table.claims.borrow().delay_key(key, statement.snapshot) {
+            if !table.intents.borrow().delay_key(key, statement.snapshot) {
                 return Ok(());
             }
             self.wait_for(changed, statement, reply).await?;
@@ -201,7 +202,7 @@ impl State {
         statement: &Arc<Statement>,
         collection: CollectionId,
         index: IndexId,
-        rank: &EngineRank,
+        rank: &IndexRank,
         reply: &Reply,
     ) -> Result<()> {
         let tables = self.readable(statement, collection, None, reply).await?;
@@ -218,10 +219,10 @@ impl State {
         shard: Option<ShardId>,
         reply: &Reply,
     ) -> Result<Vec<Rc<dyn Rows>>> {
-        self.check_pins(statement)?;
+        self.check_schema_versions(statement)?;
         let tables = self.tables(collection, shard)?;
-        self.settle(&tables, statement, reply).await?;
-        self.check_pins(statement)?;
+        self.wait_applied(&tables, statement, reply).await?;
+        self.check_schema_versions(statement)?;
         Ok(tables
             .into_iter()
             .map(|t| self.view(statement, t))
@@ -229,7 +230,7 @@ impl State {
     }
 }
 
-impl Held {
+impl BufferedRow {
     fn output(&self) -> OutputRow<'_> {
         OutputRow {
             shard: self.shard,

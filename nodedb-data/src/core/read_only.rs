@@ -7,9 +7,9 @@ use nodedb_types::{Failure, Result, SqlState};
 
 /// Shared by all cores of a node.
 #[derive(Clone, Default, Debug)]
-pub struct NodeLatch(Arc<OnceLock<Failure>>);
+pub struct ReadOnlyFlag(Arc<OnceLock<Failure>>);
 
-impl NodeLatch {
+impl ReadOnlyFlag {
     /// Makes the node read-only. True for the first call.
     pub fn set(&self, why: Failure) -> bool {
         self.0.set(why).is_ok()

@@ -15,7 +15,7 @@ use nodedb_types::row::RowView;
 use nodedb_types::schema::IndexState;
 use nodedb_types::{Failure, Index, IndexId, Result, ShardId, SqlState, Surrogate};
 
-use super::commit::{Draft, RECORDS_BYTES_MAX, What};
+use super::commit::{Draft, RECORDS_BYTES_MAX, WorkKind};
 use super::executor::first_of;
 use super::reply::{Reply, cancelled};
 use super::state::{State, stale_schema};
@@ -95,7 +95,7 @@ impl State {
     fn check_index(&self, index: &Index) -> Result<()> {
         let collection = self.catalog.borrow().get(&index.collection).cloned();
         let collection = collection.ok_or_else(|| stale_schema(index.collection))?;
-        index::open(index, &collection, Pages::new(&self.residency)).map(drop)
+        index::open(index, &collection, Pages::new(&self.buffer_pool)).map(drop)
     }
 
     /// Logs a step for every shard and applies it. A step too large for one frame goes in several;
@@ -113,7 +113,7 @@ impl State {
         for chunk in shards.chunks((RECORDS_BYTES_MAX / bytes).max(1)) {
             self.reserve(bytes * chunk.len()).await?;
             let drafts: Vec<Draft> = chunk.iter().map(draft).collect();
-            let ticket = self.append(&drafts, What::Schema(chunk.to_vec(), record.clone()))?;
+            let ticket = self.append(&drafts, WorkKind::Schema(chunk.to_vec(), record.clone()))?;
             self.finished(&ticket).await?;
         }
         Ok(())
@@ -150,7 +150,7 @@ impl State {
             SchemaRecord::DropCollection(id) => {
                 if let Some(table) = shard.remove(*id) {
                     self.measure(&table);
-                    self.upkeep.dropped(table);
+                    self.maintenance.dropped(table);
                 }
             }
             SchemaRecord::AddIndex(index) => {
@@ -160,8 +160,8 @@ impl State {
             }
             SchemaRecord::PublishIndex(id) => each_index(*id, &|t, id| t.publish_index(id)),
             SchemaRecord::DropIndex(id) => each_index(*id, &|t, id| {
-                if let Some(engine) = t.drop_index(id) {
-                    self.upkeep.index_dropped(engine);
+                if let Some(method) = t.drop_index(id) {
+                    self.maintenance.index_dropped(method);
                     self.measure(t);
                 }
             }),
@@ -194,7 +194,7 @@ impl State {
         let total: u64 = parts.iter().map(|(t, _)| t.rows()).sum();
         let mut done = 0;
         for (table, index) in &parts {
-            while self.build_piece(table, index, &mut done).await? {
+            while self.build_step(table, index, &mut done).await? {
                 self.measure(table);
                 self.check_fixed_memory(0)?;
                 if reply.is_cancelled() {
@@ -214,7 +214,7 @@ impl State {
     }
 
     /// Brings the next rows into the index; false when it is complete.
-    pub async fn build_piece(
+    pub async fn build_step(
         &self,
         table: &Rc<Table>,
         index: &TableIndex,
@@ -233,8 +233,8 @@ impl State {
             };
             let units = match build_row(table, index, surrogate) {
                 Ok(units) => units,
-                Err(Stop::Missing(missing)) => {
-                    missing.fetch().await?;
+                Err(Stop::PageMiss(miss)) => {
+                    miss.fetch().await?;
                     continue;
                 }
                 Err(Stop::Spent) => continue,
@@ -278,10 +278,10 @@ fn build_row(table: &Table, index: &TableIndex, surrogate: Surrogate) -> Step<u3
     let row = table.latest(surrogate, |version| version.row.to_vec())?;
     let row = row.expect("a row alive has a version");
     let view = RowView::new(&row)?;
-    let mut engine = index.engine.borrow_mut();
-    engine.check_row(&view)?;
-    engine.pin(surrogate, None, Some(&view))?;
-    engine.pages().check_pinned()?;
-    engine.apply(surrogate, None, Some(&view))?;
+    let mut method = index.method.borrow_mut();
+    method.check_row(&view)?;
+    method.pin(surrogate, None, Some(&view))?;
+    method.pages().check_pinned()?;
+    method.apply(surrogate, None, Some(&view))?;
     Ok((row.len() / INDEX_BYTES_PER_UNIT) as u32 + 10)
 }

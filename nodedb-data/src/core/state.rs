@@ -21,37 +21,37 @@ use nodedb_types::{
 use super::checkpoint::Checkpoint;
 use super::commit::{Ticket, Work};
 use super::config::CoreConfig;
-use super::watermarks::Covered;
 use super::executor::{Signal, Spawner, Timers, first_of};
-use super::read_only::NodeLatch;
+use super::maintenance::Maintenance;
 use super::memory::FixedMemory;
 use super::open::LockWaits;
 use super::queue::Queue;
+use super::read_only::ReadOnlyFlag;
 use super::reply::{Doorbells, Reply, Waiters, cancelled, timed_out};
 use super::transaction::Transaction;
-use super::maintenance::Upkeep;
+use super::watermarks::LogWatermarks;
 use crate::emit::Emitter;
 use crate::emit::retention::Retention;
 use crate::io::IoHandle;
 use crate::pace::{Budget, Turn, UNITS_PER_TURN};
 use crate::set::Host;
 use crate::shard::Shard;
-use crate::shard::intent::Owner;
 use crate::shard::hints::KeyHints;
+use crate::shard::intent::IntentOwner;
 use crate::shard::table::Table;
-use crate::store::buffer_pool::Residency;
+use crate::store::buffer_pool::BufferPool;
 use crate::wal::Wal;
 
 pub struct State {
     pub config: CoreConfig,
     pub clock: Arc<Clock>,
     pub snapshots: Arc<Snapshots>,
-    pub latch: NodeLatch,
-    pub covered: Covered,
+    pub read_only: ReadOnlyFlag,
+    pub watermarks: LogWatermarks,
     pub checkpoint: Checkpoint,
     pub io: Rc<IoHandle>,
     pub budget: Rc<Budget>,
-    pub residency: Rc<Residency>,
+    pub buffer_pool: Rc<BufferPool>,
     pub timers: Timers,
     pub spawner: Spawner,
     pub waiters: Rc<Waiters>,
@@ -73,7 +73,7 @@ pub struct State {
     /// Something was applied or discarded, a claim was given up, a transaction was decided.
     pub changed: Signal,
     /// Owners that are logged, prepared or decided and not yet emitted: they hold `low` down.
-    pub active: RefCell<Vec<Rc<Owner>>>,
+    pub active: RefCell<Vec<Rc<IntentOwner>>>,
     /// Those that have not voted yet, or whose outcome is not logged here yet.
     pub transactions: RefCell<BTreeMap<TxnId, Rc<Transaction>>>,
     /// Those that are still being written, by clients that take their time.
@@ -82,7 +82,7 @@ pub struct State {
     pub batches: Queue,
     pub hints: KeyHints,
     pub lock_waits: LockWaits,
-    pub upkeep: Upkeep,
+    pub maintenance: Maintenance,
     pub fixed_memory: FixedMemory,
     /// Committed loads that are being applied.
     pub loads_applied: Cell<u32>,
@@ -132,7 +132,7 @@ impl State {
     }
 
     /// Fails with 40001 (retry) when a collection that the statement names has changed.
-    pub fn check_pins(&self, statement: &Statement) -> Result<()> {
+    pub fn check_schema_versions(&self, statement: &Statement) -> Result<()> {
         let catalog = self.catalog.borrow();
         for (id, version) in &*statement.schema_versions {
             if catalog.get(id).is_none_or(|c| c.version != *version) {
@@ -203,9 +203,9 @@ impl State {
     }
 
     /// Makes the node read-only.
-    pub fn latch_node(&self, why: &Failure) {
-        if self.latch.set(why.clone()) {
-            self.upcall(Upcall::Latched {
+    pub fn set_read_only(&self, why: &Failure) {
+        if self.read_only.set(why.clone()) {
+            self.upcall(Upcall::ReadOnly {
                 core: self.config.core,
                 why: why.clone(),
             });
@@ -218,12 +218,12 @@ impl State {
     }
 
     /// Enters an owner whose rows are in the log.
-    pub fn enter(&self, owner: &Rc<Owner>) {
+    pub fn enter(&self, owner: &Rc<IntentOwner>) {
         self.active.borrow_mut().push(owner.clone());
     }
 
     /// The owner's rows have been emitted or discarded.
-    pub fn leave(&self, owner: &Rc<Owner>) {
+    pub fn leave(&self, owner: &Rc<IntentOwner>) {
         self.active.borrow_mut().retain(|o| !Rc::ptr_eq(o, owner));
     }
 
@@ -231,7 +231,7 @@ impl State {
     pub fn publish_open(&self) {
         let transactions = self.transactions.borrow();
         let oldest = transactions.keys().next().copied();
-        self.covered.publish_open(self.config.core, oldest);
+        self.watermarks.publish_open(self.config.core, oldest);
     }
 
     /// Publishes the timestamp below which every commit of this core was emitted, and how far its
@@ -264,7 +264,7 @@ impl State {
             Box::pin(self.write_out()).await;
         }
         for index in table.indexes() {
-            let ready = |turn: &Turn<'_>| index.engine.borrow_mut().poll_ready(turn);
+            let ready = |turn: &Turn<'_>| index.method.borrow_mut().poll_ready(turn);
             self.budget.drive(ready).await;
         }
     }

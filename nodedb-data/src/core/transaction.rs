@@ -30,7 +30,7 @@ use nodedb_types::{
     SqlState, Surrogate, TxnId,
 };
 
-use super::commit::{Draft, Part, Ticket, What};
+use super::commit::{Draft, Part, Ticket, WorkKind};
 use super::config::PanicIn;
 use super::executor::{Critical, Signal};
 use super::gather::CheckedRow;
@@ -39,13 +39,15 @@ use super::reply::Reply;
 use super::state::{State, stale_schema};
 use super::write::{check_key, check_row, row_effect};
 use crate::chunks::{Chunks, SplitMap};
-use crate::shard::intent::{Claimed, Dependencies, Found, FoundRow, Newest, Owner, Phase};
 use crate::shard::effect::RowEffect;
 use crate::shard::insert::Inserts;
+use crate::shard::intent::{
+    Dependencies, IntentOwner, IntentRow, KeyState, NewestVersion, Phase, WritableRow,
+};
 use crate::shard::own::{OwnRows, Undone};
 use crate::shard::table::Table;
 use crate::wal::{ChainId, Position, RecordKind};
-use load::Loaded;
+use load::LoadState;
 pub use record::{PreparedAt, participants};
 use record::{fits_a_frame, put_participants};
 
@@ -63,7 +65,7 @@ enum Stage {
 /// What this core keeps of a transaction.
 pub struct Transaction {
     pub id: TxnId,
-    pub owner: Rc<Owner>,
+    pub owner: Rc<IntentOwner>,
     pub actor: ActorId,
     stage: Cell<Stage>,
     /// The clock when it voted.
@@ -79,7 +81,7 @@ pub struct Transaction {
     /// Rows that it has locked and not written, until its outcome has taken effect.
     held: RefCell<Vec<HeldRow>>,
     /// What statements have loaded.
-    loaded: Loaded,
+    loaded: LoadState,
     /// What waits for its Prepare records.
     tickets: RefCell<Vec<Rc<Ticket>>>,
     /// Its rows have left memory and are in the log.
@@ -113,7 +115,7 @@ struct Checked {
     table: Rc<Table>,
     schema: SchemaVersion,
     key: Arc<[u8]>,
-    base: Option<Newest>,
+    base: Option<NewestVersion>,
     after: Option<Arc<[u8]>>,
     surrogate: Option<Surrogate>,
 }
@@ -149,14 +151,14 @@ impl Drop for Transaction {
 
 impl OwnTable {
     /// Takes a step back in the claims as well.
-    pub fn give_back(&self, undone: Undone, owner: &Rc<Owner>) {
-        let mut claims = self.table.claims.borrow_mut();
+    pub fn give_back(&self, undone: Undone, owner: &Rc<IntentOwner>) {
+        let mut intents = self.table.intents.borrow_mut();
         match undone {
-            Undone::Released(key) => claims.remove(&key, owner),
-            Undone::Held(key, claimed) => {
+            Undone::Released(key) => intents.remove(&key, owner),
+            Undone::Held(key, intent_row) => {
                 // A new row's id is free again.
-                claims.remove(&key, owner);
-                claims.put(&key, owner, claimed);
+                intents.remove(&key, owner);
+                intents.put(&key, owner, intent_row);
             }
         }
     }
@@ -166,7 +168,7 @@ impl Transaction {
     fn new(id: TxnId, actor: ActorId, account: Option<Arc<MemoryAccount>>) -> Transaction {
         Transaction {
             id,
-            owner: Owner::new(Some(id)),
+            owner: IntentOwner::new(Some(id)),
             actor,
             stage: Cell::new(Stage::Staging),
             prepare_ts: Cell::default(),
@@ -178,7 +180,7 @@ impl Transaction {
             is_open: false,
             own: RefCell::default(),
             held: RefCell::default(),
-            loaded: Loaded::default(),
+            loaded: LoadState::default(),
             tickets: RefCell::default(),
             is_out: Cell::new(false),
             busy: Cell::new(0),
@@ -215,7 +217,7 @@ impl Transaction {
 
     /// Holds a row beside others, from a statement on.
     pub fn share(&self, table: &Rc<Table>, key: &Arc<[u8]>, lock: Lock, command: CommandNumber) {
-        if table.claims.borrow_mut().share(key, &self.owner, lock) {
+        if table.intents.borrow_mut().share(key, &self.owner, lock) {
             let held = (command, table.clone(), key.clone());
             self.held.borrow_mut().push(held);
         }
@@ -227,7 +229,7 @@ impl Transaction {
         let Some((_, table, key)) = held.pop_if(|(command, ..)| *command >= from) else {
             return false;
         };
-        table.claims.borrow_mut().unshare(&key, &self.owner);
+        table.intents.borrow_mut().unshare(&key, &self.owner);
         true
     }
 
@@ -296,7 +298,7 @@ impl Transaction {
     }
 
     /// Its outcome is durable and took effect here: its Prepare records are not needed any more.
-    pub fn note_concluded(&self) {
+    pub fn note_finished(&self) {
         self.prepared_at.borrow_mut().clear();
     }
 
@@ -346,8 +348,8 @@ impl State {
         if let Some(within) = &statement.within {
             return self.stage_within(statement, within, chunk, reply).await;
         }
-        self.latch.check()?;
-        self.check_pins(statement)?;
+        self.read_only.check()?;
+        self.check_schema_versions(statement)?;
         let transaction = {
             let mut all = self.transactions.borrow_mut();
             let new = || {
@@ -413,10 +415,10 @@ impl State {
                 transaction.reopen();
                 transaction.stage.set(Stage::Prepared);
                 self.changed.notify();
-                let pieces = transaction.loaded.pieces();
+                let chunks = transaction.loaded.chunks();
                 // Once it has voted, another core may decide, and forget that.
                 self.publish_open();
-                reply.send(Frame::Vote { prepare_ts, pieces }).await
+                reply.send(Frame::Vote { prepare_ts, chunks }).await
             }
             Err(failure) => {
                 self.forget(&transaction).await;
@@ -432,14 +434,14 @@ impl State {
 
     /// Drops a transaction that has not voted, with its claims.
     async fn forget(&self, transaction: &Rc<Transaction>) {
-        transaction.owner.set_phase(Phase::GivenUp);
+        transaction.owner.set_phase(Phase::Aborted);
         self.leave(&transaction.owner);
         self.transactions.borrow_mut().remove(&transaction.id);
         self.changed.notify();
         let mut staged = transaction.staged.take();
         while let Some(one) = staged.pop() {
             one.table
-                .claims
+                .intents
                 .borrow_mut()
                 .remove(&one.row.key, &transaction.owner);
             self.spend(1).await;
@@ -447,7 +449,7 @@ impl State {
         self.abort_loads(transaction, 0).await;
         self.release_own(transaction).await;
         self.release_held(transaction).await;
-        self.release_claims(&transaction.owner, &transaction.parts())
+        self.release_intents(&transaction.owner, &transaction.parts())
             .await;
     }
 
@@ -459,8 +461,8 @@ impl State {
         statement: &Statement,
         prepare: &Prepare,
     ) -> Result<Option<CommitTs>> {
-        transaction.loaded.until_settled().await;
-        self.latch.check()?;
+        transaction.loaded.until_idle().await;
+        self.read_only.check()?;
         let (checked, reindexed) = match transaction.is_open {
             true => self.own_rows_of(transaction).await,
             false => {
@@ -483,7 +485,7 @@ impl State {
         self.drop_rows(checked).await;
         self.check_memory_in_turns(&parts, &mut Growth::default())
             .await?;
-        self.check_pins(statement)?;
+        self.check_schema_versions(statement)?;
         if transaction.is_open {
             self.check_schema(&parts, &reindexed).await?;
             let is_plain = transaction.loaded.is_empty();
@@ -494,9 +496,9 @@ impl State {
                 return committed.await.map(Some);
             }
         }
-        check_images(&parts)?;
+        check_before_images(&parts)?;
         for part in parts.iter() {
-            part.table.claims.borrow_mut().enter(&transaction.owner);
+            part.table.intents.borrow_mut().enter(&transaction.owner);
         }
         self.prepare_loads(transaction).await?;
         transaction.owner.set_phase(Phase::Prepared(None));
@@ -565,7 +567,7 @@ impl State {
     pub async fn release_held(&self, transaction: &Transaction) {
         let held = transaction.held.take();
         for (_, table, key) in held {
-            table.claims.borrow_mut().release(&key, &transaction.owner);
+            table.intents.borrow_mut().release(&key, &transaction.owner);
             self.spend(1).await;
         }
         self.changed.notify();
@@ -606,7 +608,7 @@ impl State {
         let is_here = |shard| self.shards.contains_key(shard);
         let is_alone = prepare.participants.iter().all(is_here);
         if is_alone && parts.iter().all(|part| part.effects.is_empty()) {
-            transaction.owner.set_phase(Phase::GivenUp);
+            transaction.owner.set_phase(Phase::Aborted);
             return Ok(self.clock.now());
         }
         let mut drafts = self.drafts(&parts, statement).await;
@@ -615,7 +617,7 @@ impl State {
         }
         self.reserve(drafts.iter().map(Draft::bytes).sum()).await?;
         // From here to the append one turn.
-        check_images(&parts)?;
+        check_before_images(&parts)?;
         if let Some(part) = parts.iter().find(|part| part.table.is_dropped()) {
             return Err(stale_schema(part.table.id));
         }
@@ -629,10 +631,10 @@ impl State {
         }
         let owner = &transaction.owner;
         for part in &parts {
-            part.table.claims.borrow_mut().enter(owner);
+            part.table.intents.borrow_mut().enter(owner);
         }
         self.enter(owner);
-        let what = What::Rows {
+        let what = WorkKind::Rows {
             owner: owner.clone(),
             actor: transaction.actor,
             parts,
@@ -676,9 +678,9 @@ impl State {
                 let place = (table.shard, key.clone());
                 let after = row.row.as_deref().map(Arc::from);
                 let at = match found {
-                    Found::Locked => return Err(locked()),
-                    Found::Applied => unreachable!("resolved by the table"),
-                    Found::Own(_) => {
+                    KeyState::Locked => return Err(locked()),
+                    KeyState::Applied => unreachable!("resolved by the table"),
+                    KeyState::Own(_) => {
                         let at = *by_key.get(&place).expect("its own claim is of a row here");
                         // Only a deleted row's key can be given to a new one.
                         if checked[at].after.is_some() || row.expected != Expected::Absent {
@@ -687,7 +689,7 @@ impl State {
                         checked[at].after = after;
                         at
                     }
-                    Found::Row(FoundRow { newest, owner }) => {
+                    KeyState::Row(WritableRow { newest, owner }) => {
                         dependencies.add(owner);
                         let now_us = self.now_us();
                         check_expected(&table, &key, row.expected, newest.as_ref(), now_us)?;
@@ -706,7 +708,7 @@ impl State {
                 if checked[at].is_held_by_others(&transaction.owner) {
                     return Err(locked());
                 }
-                checked[at].claim(&transaction.owner);
+                checked[at].put_intent(&transaction.owner);
                 self.spend(CHECK_UNITS).await;
             }
         }
@@ -733,20 +735,20 @@ impl State {
         let first = self.decision(decide.txn, &decide.participants, statement.actor)?;
         let mut none = Vec::new();
         put_participants(&mut none, &[]);
-        let piece = |txn: &TxnId| Draft {
+        let chunk = |txn: &TxnId| Draft {
             txn: *txn,
             actor: statement.actor,
             ..Draft::new(first.kind, first.shard, none.clone())
         };
         // One frame has them all.
-        let mut drafts: Vec<Draft> = decide.pieces.iter().map(piece).collect();
+        let mut drafts: Vec<Draft> = decide.chunks.iter().map(chunk).collect();
         drafts.insert(0, first);
         for draft in &mut drafts {
             draft.commit_ts = decide.commit_ts;
         }
         self.reserve(drafts.iter().map(Draft::bytes).sum()).await?;
         let decided = drafts.iter().map(|draft| draft.txn).collect();
-        let ticket = self.append(&drafts, What::Decision(decided))?;
+        let ticket = self.append(&drafts, WorkKind::Decision(decided))?;
         self.finished(&ticket).await
     }
 }
@@ -764,9 +766,9 @@ impl CheckedRow for Checked {
         self.surrogate
     }
 
-    fn name(&mut self, surrogate: Surrogate, owner: &Rc<Owner>) {
+    fn name(&mut self, surrogate: Surrogate, owner: &Rc<IntentOwner>) {
         self.surrogate = Some(surrogate);
-        self.claim(owner);
+        self.put_intent(owner);
     }
 
     fn effect(&self) -> RowEffect {
@@ -781,8 +783,8 @@ impl CheckedRow for Checked {
 }
 
 impl Checked {
-    fn claimed(&self) -> Claimed {
-        Claimed {
+    fn intent_row(&self) -> IntentRow {
+        IntentRow {
             surrogate: self.surrogate,
             birth: self.base.as_ref().map(|b| b.birth),
             row: self.after.clone(),
@@ -790,14 +792,14 @@ impl Checked {
         }
     }
 
-    fn is_held_by_others(&self, owner: &Rc<Owner>) -> bool {
-        let claims = self.table.claims.borrow();
-        claims.is_shared_against(&self.key, owner, &self.claimed())
+    fn is_held_by_others(&self, owner: &Rc<IntentOwner>) -> bool {
+        let intents = self.table.intents.borrow();
+        intents.is_shared_against(&self.key, owner, &self.intent_row())
     }
 
-    fn claim(&self, owner: &Rc<Owner>) {
-        let mut claims = self.table.claims.borrow_mut();
-        claims.put(&self.key, owner, self.claimed());
+    fn put_intent(&self, owner: &Rc<IntentOwner>) {
+        let mut intents = self.table.intents.borrow_mut();
+        intents.put(&self.key, owner, self.intent_row());
     }
 }
 
@@ -810,7 +812,7 @@ pub fn locked() -> Failure {
 }
 
 /// Fails with 40001 (retry) when a stream began to be kept while the rows were being drafted.
-pub fn check_images(parts: &[Part]) -> Result<()> {
+pub fn check_before_images(parts: &[Part]) -> Result<()> {
     let lacks = |e: &RowEffect| e.op != EventOp::Insert && e.before.is_none();
     let incomplete = |p: &&Part| p.table.emit.get().is_some() && p.effects.iter().any(lacks);
     match parts.iter().find(incomplete) {
@@ -823,7 +825,7 @@ fn check_expected(
     table: &Table,
     key: &[u8],
     expected: Expected,
-    newest: Option<&Newest>,
+    newest: Option<&NewestVersion>,
     now_us: i64,
 ) -> Result<()> {
     match (expected, newest) {

@@ -71,7 +71,7 @@ impl State {
         loop {
             let changed = self.changed.wait();
             let mut is_waiting = false;
-            for owner in table.claims.borrow().owners() {
+            for owner in table.intents.borrow().owners() {
                 if owner.txn() == Some(own) {
                     continue;
                 }
@@ -88,7 +88,7 @@ impl State {
                         }
                         is_waiting = true;
                     }
-                    Phase::Planning | Phase::Applied | Phase::GivenUp => {}
+                    Phase::Planning | Phase::Applied | Phase::Aborted => {}
                 }
             }
             if !is_waiting {

@@ -32,7 +32,7 @@ struct BackedUp {
 
 /// Shared by all cores of a node.
 #[derive(Clone, Debug)]
-pub struct Covered(Arc<Inner>);
+pub struct LogWatermarks(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -42,20 +42,20 @@ struct Inner {
     /// Backups under way that still need what there is of the logs.
     log_holds: AtomicU32,
     /// Backups under way that still need what checkpoints name.
-    piece_holds: AtomicU32,
+    extent_holds: AtomicU32,
     backed_up: BackedUp,
     /// The oldest open transaction of each core: 0 before it is known, the maximum for none.
     open: Box<[AtomicU64]>,
 }
 
-impl Covered {
-    pub fn new(cores: u16) -> Covered {
-        Covered::after_backup(cores, BTreeMap::new())
+impl LogWatermarks {
+    pub fn new(cores: u16) -> LogWatermarks {
+        LogWatermarks::after_backup(cores, BTreeMap::new())
     }
 
     /// The same where a backup has copied earlier chains up to these places.
-    pub fn after_backup(cores: u16, older: BTreeMap<ChainId, Position>) -> Covered {
-        Covered(Arc::new(Inner {
+    pub fn after_backup(cores: u16, older: BTreeMap<ChainId, Position>) -> LogWatermarks {
+        LogWatermarks(Arc::new(Inner {
             backed_up: BackedUp {
                 is_there: AtomicBool::new(!older.is_empty()),
                 older,
@@ -66,7 +66,7 @@ impl Covered {
             checkpointed: AtomicU32::new(0),
             older_gone: AtomicBool::new(false),
             log_holds: AtomicU32::new(0),
-            piece_holds: AtomicU32::new(0),
+            extent_holds: AtomicU32::new(0),
             open: (0..cores).map(|_| AtomicU64::new(0)).collect(),
         }))
     }
@@ -137,16 +137,16 @@ impl Covered {
     }
 
     /// Nothing that a checkpoint names is written over while this lives.
-    pub fn hold_pieces(&self) -> Hold {
-        Hold::new(self, |inner| &inner.piece_holds)
+    pub fn hold_extents(&self) -> Hold {
+        Hold::new(self, |inner| &inner.extent_holds)
     }
 
     pub fn is_log_held(&self) -> bool {
         self.0.log_holds.load(Ordering::SeqCst) > 0
     }
 
-    pub fn are_pieces_held(&self) -> bool {
-        self.0.piece_holds.load(Ordering::SeqCst) > 0
+    pub fn are_extents_held(&self) -> bool {
+        self.0.extent_holds.load(Ordering::SeqCst) > 0
     }
 
     /// The oldest transaction that a core keeps.
@@ -168,15 +168,15 @@ impl Covered {
 /// Keeps files of all cores as they are, for a backup. Dropping it ends that.
 #[derive(Debug)]
 pub struct Hold {
-    covered: Covered,
+    watermarks: LogWatermarks,
     count: fn(&Inner) -> &AtomicU32,
 }
 
 impl Hold {
-    fn new(covered: &Covered, count: fn(&Inner) -> &AtomicU32) -> Hold {
-        count(&covered.0).fetch_add(1, Ordering::SeqCst);
+    fn new(watermarks: &LogWatermarks, count: fn(&Inner) -> &AtomicU32) -> Hold {
+        count(&watermarks.0).fetch_add(1, Ordering::SeqCst);
         Hold {
-            covered: covered.clone(),
+            watermarks: watermarks.clone(),
             count,
         }
     }
@@ -184,7 +184,7 @@ impl Hold {
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        (self.count)(&self.covered.0).fetch_sub(1, Ordering::SeqCst);
+        (self.count)(&self.watermarks.0).fetch_sub(1, Ordering::SeqCst);
     }
 }
 
@@ -194,17 +194,17 @@ mod tests {
 
     #[test]
     fn a_core_that_has_said_nothing_holds_all_back() {
-        let covered = Covered::new(2);
-        covered.publish_open(CoreId(0), None);
-        assert_eq!(covered.oldest_open(), TxnId(0));
-        covered.publish_open(CoreId(1), Some(TxnId(7)));
-        assert_eq!(covered.oldest_open(), TxnId(7));
-        covered.publish_open(CoreId(1), None);
-        assert_eq!(covered.oldest_open(), TxnId(u64::MAX));
-        covered.note_recovered();
-        assert!(!covered.all_recovered());
-        covered.note_recovered();
-        assert!(covered.all_recovered() && !covered.all_checkpointed());
+        let watermarks = LogWatermarks::new(2);
+        watermarks.publish_open(CoreId(0), None);
+        assert_eq!(watermarks.oldest_open(), TxnId(0));
+        watermarks.publish_open(CoreId(1), Some(TxnId(7)));
+        assert_eq!(watermarks.oldest_open(), TxnId(7));
+        watermarks.publish_open(CoreId(1), None);
+        assert_eq!(watermarks.oldest_open(), TxnId(u64::MAX));
+        watermarks.note_recovered();
+        assert!(!watermarks.all_recovered());
+        watermarks.note_recovered();
+        assert!(watermarks.all_recovered() && !watermarks.all_checkpointed());
     }
 
     #[test]
@@ -214,16 +214,16 @@ mod tests {
             core: CoreId(core),
         };
         let at = |segment| Position::new(segment, 4096);
-        assert_eq!(Covered::new(2).backed_up(CoreId(1)), None);
-        assert_eq!(Covered::new(2).backed_up_of_older(chain(1, 0)), None);
+        assert_eq!(LogWatermarks::new(2).backed_up(CoreId(1)), None);
+        assert_eq!(LogWatermarks::new(2).backed_up_of_older(chain(1, 0)), None);
         let older = [(chain(3, 0), at(5)), (chain(3, 1), at(6))];
-        let covered = Covered::after_backup(2, older.into());
-        assert_eq!(covered.backed_up(CoreId(1)), Some(Position::START));
-        let of_older = |epoch, core| covered.backed_up_of_older(chain(epoch, core));
+        let watermarks = LogWatermarks::after_backup(2, older.into());
+        assert_eq!(watermarks.backed_up(CoreId(1)), Some(Position::START));
+        let of_older = |epoch, core| watermarks.backed_up_of_older(chain(epoch, core));
         assert_eq!([of_older(2, 1), of_older(3, 1)], [None, Some(at(6))]);
         assert_eq!(of_older(4, 1), Some(Position::START));
-        covered.note_backed_up(&[(chain(5, 1), at(7))].into());
-        assert_eq!(covered.backed_up(CoreId(1)), Some(at(7)));
+        watermarks.note_backed_up(&[(chain(5, 1), at(7))].into());
+        assert_eq!(watermarks.backed_up(CoreId(1)), Some(at(7)));
         assert_eq!(of_older(4, 1), None);
     }
 }

@@ -21,17 +21,19 @@ use nodedb_types::limits::{KEY_BYTES_MAX, ROW_BYTES_MAX};
 use nodedb_types::row::RowView;
 use nodedb_types::{CommitTs, Failure, Result, SchemaVersion, ShardId, SqlState, Surrogate};
 
-use super::commit::{Draft, Part, Ticket, What};
+use super::commit::{Draft, Part, Ticket, WorkKind};
 use super::executor::Critical;
 use super::gather::CheckedRow;
 use super::output::{Output, OutputRow};
 use super::reply::Reply;
 use super::state::{State, stale_schema};
-use super::transaction::{check_images, locked};
+use super::transaction::{check_before_images, locked};
 use crate::chunks::SplitMap;
 use crate::offload::Rewriter;
-use crate::shard::intent::{Claimed, Dependencies, DependencyState, Found, Newest, Owner, Phase};
 use crate::shard::effect::RowEffect;
+use crate::shard::intent::{
+    Dependencies, DependencyState, IntentOwner, IntentRow, KeyState, NewestVersion, Phase,
+};
 use crate::shard::table::Table;
 use crate::wal::RecordKind;
 
@@ -39,11 +41,11 @@ use crate::wal::RecordKind;
 const CHECK_UNITS: u32 = 10;
 
 /// A row that was checked and claimed.
-pub struct Planned {
+pub struct PlannedRow {
     pub table: Rc<Table>,
     pub key: Arc<[u8]>,
     /// The newest version, which this change follows.
-    pub base: Option<Newest>,
+    pub base: Option<NewestVersion>,
     pub after: Option<Arc<[u8]>>,
     pub surrogate: Option<Surrogate>,
     /// It is locked and stays as it is.
@@ -56,12 +58,12 @@ type ByKey = SplitMap<(ShardId, Arc<[u8]>), usize>;
 /// The checked rows of a statement. Dropping it before the append gives up their claims.
 pub struct Plan<'a> {
     state: &'a State,
-    pub owner: Rc<Owner>,
-    pub rows: Vec<Planned>,
+    pub owner: Rc<IntentOwner>,
+    pub rows: Vec<PlannedRow>,
     /// Where the rows of a batch of several are.
     by_key: Option<ByKey>,
     /// Rows that are only locked, until the others are logged.
-    held: Vec<Planned>,
+    held: Vec<PlannedRow>,
     /// The answer does not wait for the flush.
     pub is_lazy: bool,
 }
@@ -78,12 +80,12 @@ impl Drop for Plan<'_> {
         if self.owner.phase() != Phase::Planning {
             return;
         }
-        self.owner.set_phase(Phase::GivenUp);
+        self.owner.set_phase(Phase::Aborted);
         if self.rows.is_empty() && self.held.is_empty() {
             return;
         }
         for row in &self.rows {
-            row.table.claims.borrow_mut().remove(&row.key, &self.owner);
+            row.table.intents.borrow_mut().remove(&row.key, &self.owner);
         }
         self.release_held();
         self.state.changed.notify();
@@ -102,8 +104,8 @@ impl State {
             return Box::pin(self.write_within(statement, within, batch, reply)).await;
         }
         loop {
-            self.latch.check()?;
-            self.check_pins(statement)?;
+            self.read_only.check()?;
+            self.check_schema_versions(statement)?;
             let mut dependencies = Dependencies::default();
             let refused = match self.plan(batch, &mut dependencies).await {
                 Ok(Some(plan)) if plan.changes() => {
@@ -162,14 +164,14 @@ impl State {
             check_key(&row.key)?;
             let found = table.paged(|t| t.newest(&row.key, &plan.owner)).await?;
             let current = match found {
-                Found::Locked if self.is_held_open(&table, &row.key) => return Err(locked()),
-                Found::Locked => return Ok(None),
-                Found::Applied => unreachable!("resolved by the table"),
-                Found::Row(found) => {
+                KeyState::Locked if self.is_held_open(&table, &row.key) => return Err(locked()),
+                KeyState::Locked => return Ok(None),
+                KeyState::Applied => unreachable!("resolved by the table"),
+                KeyState::Row(found) => {
                     dependencies.add(found.owner);
                     found.newest
                 }
-                Found::Own(_) => plan.own(row),
+                KeyState::Own(_) => plan.own(row),
             };
             plan.row(&table, row, current)?;
             self.spend(CHECK_UNITS).await;
@@ -180,7 +182,7 @@ impl State {
     /// Whether a client's transaction holds the row, which may take its time. Whoever asked for the write
     /// has ways to wait for it that can be cut short.
     pub fn is_held_open(&self, table: &Table, key: &[u8]) -> bool {
-        let holder = table.claims.borrow().holder(key);
+        let holder = table.intents.borrow().holder(key);
         holder.is_some_and(|txn| self.open.borrow().contains_key(&txn))
     }
 
@@ -191,9 +193,9 @@ impl State {
         dependencies: &Dependencies,
         statement: &Statement,
     ) -> Result<Option<Logged<'a>>> {
-        if !plan.rows.iter().all(Planned::changes) {
+        if !plan.rows.iter().all(PlannedRow::changes) {
             let rows = std::mem::take(&mut plan.rows);
-            (plan.rows, plan.held) = rows.into_iter().partition(Planned::changes);
+            (plan.rows, plan.held) = rows.into_iter().partition(PlannedRow::changes);
         }
         let owner = plan.owner.clone();
         self.give_surrogates(&mut plan.rows, &owner).await?;
@@ -204,8 +206,8 @@ impl State {
         if dependencies.state() == DependencyState::Lost {
             return Ok(None);
         }
-        self.check_pins(statement)?;
-        check_images(&parts)?;
+        self.check_schema_versions(statement)?;
+        check_before_images(&parts)?;
         self.check_memory(&parts)?;
         if let Some(part) = parts.iter().find(|part| part.table.is_dropped()) {
             return Err(stale_schema(part.table.id));
@@ -262,7 +264,7 @@ impl<'a> Plan<'a> {
     pub fn new(state: &'a State, rows: usize) -> Plan<'a> {
         Plan {
             state,
-            owner: Owner::new(None),
+            owner: IntentOwner::new(None),
             rows: Vec::with_capacity(rows),
             by_key: None,
             held: Vec::new(),
@@ -274,23 +276,23 @@ impl<'a> Plan<'a> {
 impl Plan<'_> {
     fn release_held(&mut self) {
         for row in self.held.drain(..) {
-            row.table.claims.borrow_mut().remove(&row.key, &self.owner);
+            row.table.intents.borrow_mut().remove(&row.key, &self.owner);
         }
     }
 
     /// Whether there is anything to be logged.
     pub fn changes(&self) -> bool {
-        self.rows.iter().any(Planned::changes)
+        self.rows.iter().any(PlannedRow::changes)
     }
 
     /// The row as this batch has left it so far.
-    fn own(&self, row: &RowWrite) -> Option<Newest> {
+    fn own(&self, row: &RowWrite) -> Option<NewestVersion> {
         let by_key = self.by_key.as_ref().expect("one row is not met again");
         let planned = &self.rows[*by_key
             .get(&(row.shard, row.key.as_ref().into()))
             .expect("its own claim is of a row here")];
         let base = planned.base.as_ref();
-        planned.after.as_ref().map(|after| Newest {
+        planned.after.as_ref().map(|after| NewestVersion {
             // A row that is new here has no identity yet; only its content matters.
             surrogate: base.map_or(Surrogate::new(1).expect("not 0"), |b| b.surrogate),
             version: base.map_or(CommitTs::default(), |b| b.version),
@@ -300,7 +302,12 @@ impl Plan<'_> {
     }
 
     /// Decides what becomes of one row and claims it.
-    fn row(&mut self, table: &Rc<Table>, row: &RowWrite, current: Option<Newest>) -> Result<()> {
+    fn row(
+        &mut self,
+        table: &Rc<Table>,
+        row: &RowWrite,
+        current: Option<NewestVersion>,
+    ) -> Result<()> {
         let place = (row.shard, Arc::<[u8]>::from(row.key.as_ref()));
         let by_key = self.by_key.as_ref();
         let seen = by_key.and_then(|by_key| by_key.get(&place).copied());
@@ -328,7 +335,7 @@ impl Plan<'_> {
             if let Some(by_key) = &mut self.by_key {
                 by_key.insert(place.clone(), self.rows.len());
             }
-            self.rows.push(Planned {
+            self.rows.push(PlannedRow {
                 table: table.clone(),
                 key: place.1.clone(),
                 base: current,
@@ -341,12 +348,12 @@ impl Plan<'_> {
         let planned = &mut self.rows[at];
         planned.after = after;
         planned.surrogate = planned.base.as_ref().map(|b| b.surrogate);
-        let claims = table.claims.borrow();
-        if claims.is_shared_against(&planned.key, &self.owner, &planned.claimed()) {
+        let intents = table.intents.borrow();
+        if intents.is_shared_against(&planned.key, &self.owner, &planned.intent_row()) {
             return Err(locked());
         }
-        drop(claims);
-        planned.claim(&self.owner);
+        drop(intents);
+        planned.put_intent(&self.owner);
         Ok(())
     }
 
@@ -362,10 +369,10 @@ impl Plan<'_> {
             draft.commit_ts = commit_ts;
         }
         for part in &parts {
-            part.table.claims.borrow_mut().enter(&self.owner);
+            part.table.intents.borrow_mut().enter(&self.owner);
         }
         self.state.enter(&self.owner);
-        let what = What::Rows {
+        let what = WorkKind::Rows {
             owner: self.owner.clone(),
             actor: statement.actor,
             parts,
@@ -382,7 +389,7 @@ impl Plan<'_> {
             }
             Err(failure) => {
                 for row in &self.rows {
-                    row.table.claims.borrow_mut().leave(&self.owner);
+                    row.table.intents.borrow_mut().leave(&self.owner);
                 }
                 self.state.leave(&self.owner);
                 Err(failure)
@@ -427,14 +434,14 @@ impl Plan<'_> {
     }
 }
 
-impl Planned {
+impl PlannedRow {
     /// False also for a row that the batch has made and deleted again.
     fn changes(&self) -> bool {
         !self.is_held && (self.base.is_some() || self.after.is_some())
     }
 
-    pub fn claimed(&self) -> Claimed {
-        Claimed {
+    pub fn intent_row(&self) -> IntentRow {
+        IntentRow {
             surrogate: self.surrogate,
             birth: self.base.as_ref().map(|b| b.birth),
             row: self.after.clone(),
@@ -442,13 +449,13 @@ impl Planned {
         }
     }
 
-    pub fn claim(&self, owner: &Rc<Owner>) {
-        let mut claims = self.table.claims.borrow_mut();
-        claims.put(&self.key, owner, self.claimed());
+    pub fn put_intent(&self, owner: &Rc<IntentOwner>) {
+        let mut intents = self.table.intents.borrow_mut();
+        intents.put(&self.key, owner, self.intent_row());
     }
 }
 
-impl CheckedRow for Planned {
+impl CheckedRow for PlannedRow {
     fn table(&self) -> &Rc<Table> {
         &self.table
     }
@@ -461,9 +468,9 @@ impl CheckedRow for Planned {
         self.surrogate
     }
 
-    fn name(&mut self, surrogate: Surrogate, owner: &Rc<Owner>) {
+    fn name(&mut self, surrogate: Surrogate, owner: &Rc<IntentOwner>) {
         self.surrogate = Some(surrogate);
-        self.claim(owner);
+        self.put_intent(owner);
     }
 
     fn effect(&self) -> RowEffect {
@@ -481,7 +488,7 @@ impl CheckedRow for Planned {
 pub fn row_effect(
     table: &Table,
     key: &Arc<[u8]>,
-    base: Option<&Newest>,
+    base: Option<&NewestVersion>,
     after: Option<&Arc<[u8]>>,
     surrogate: Option<Surrogate>,
 ) -> RowEffect {
@@ -507,7 +514,7 @@ pub fn row_effect(
 pub fn decide(
     table: &Table,
     row: &RowWrite,
-    current: Option<&Newest>,
+    current: Option<&NewestVersion>,
     again: bool,
     now_us: i64,
     rewriter: &mut Rewriter,
@@ -516,13 +523,14 @@ pub fn decide(
         Some(newest) if table.is_expired(&newest.row, now_us)? => None,
         current => current,
     };
-    let mut rewrite = |with: &Arc<dyn RowRewrite>, current: &Newest, proposed: Option<&[u8]>| {
-        Ok(match rewriter.rewrite(with, &current.row, proposed)? {
-            Rewrite::Keep => None,
-            Rewrite::Replace(new) => Some(Some(new.into())),
-            Rewrite::Delete => Some(None),
-        })
-    };
+    let mut rewrite =
+        |with: &Arc<dyn RowRewrite>, current: &NewestVersion, proposed: Option<&[u8]>| {
+            Ok(match rewriter.rewrite(with, &current.row, proposed)? {
+                Rewrite::Keep => None,
+                Rewrite::Replace(new) => Some(Some(new.into())),
+                Rewrite::Delete => Some(None),
+            })
+        };
     match (&row.action, current) {
         (RowAction::Insert { row, .. }, None) | (RowAction::Put { row }, _) => {
             Ok(Some(Some(row.as_ref().into())))
@@ -583,5 +591,5 @@ pub fn check_row(table: &Table, row: &[u8]) -> Result<()> {
     table
         .indexes()
         .iter()
-        .try_for_each(|index| index.engine.borrow().check_row(&view))
+        .try_for_each(|index| index.method.borrow().check_row(&view))
 }

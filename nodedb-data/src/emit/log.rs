@@ -74,13 +74,13 @@ struct Cursor {
     /// How far each chain has been read.
     read_to: BTreeMap<ChainId, Position>,
     /// Read and not given.
-    found: BTreeMap<EventPosition, Found>,
+    found: BTreeMap<EventPosition, LoggedCommit>,
     /// Bytes of their rows.
     bytes: usize,
 }
 
 /// Changes of one commit in one shard, or where they are.
-enum Found {
+enum LoggedCommit {
     Rows(RecordHeader, Vec<RowEffect>),
     /// One frame of a Prepare, whose rows are still to be read.
     Prepared(RecordHeader, ChainId, Position),
@@ -222,8 +222,8 @@ impl LogReader {
             let (position, found) = entry.remove_entry();
             cursor.bytes -= found.bytes();
             let (header, effects) = match found {
-                Found::Rows(header, effects) => (header, effects),
-                Found::Prepared(header, chain, at) => {
+                LoggedCommit::Rows(header, effects) => (header, effects),
+                LoggedCommit::Prepared(header, chain, at) => {
                     let (frame, bytes) = self.frame(chain, at, header.commit_ts).await?;
                     page.bytes_read += bytes;
                     (header, prepared_rows(&frame, &header, query)?)
@@ -326,12 +326,12 @@ impl EventLog for LogReader {
     }
 }
 
-impl Found {
+impl LoggedCommit {
     /// Bytes of its rows.
     fn bytes(&self) -> usize {
         match self {
-            Found::Rows(_, effects) => effects.iter().map(RowEffect::encoded_bytes).sum(),
-            Found::Prepared(..) => PREPARED_BYTES,
+            LoggedCommit::Rows(_, effects) => effects.iter().map(RowEffect::encoded_bytes).sum(),
+            LoggedCommit::Prepared(..) => PREPARED_BYTES,
         }
     }
 }
@@ -341,11 +341,11 @@ fn frame_bytes(frame: &Frame) -> u64 {
 }
 
 /// What a record says of the collection; parts are counted from 0.
-fn changes(record: &Record<'_>, collection: CollectionId) -> Result<Vec<Found>> {
+fn changes(record: &Record<'_>, collection: CollectionId) -> Result<Vec<LoggedCommit>> {
     let header = record.header;
     if header.kind == RecordKind::Decided {
         let prepared = PreparedAt::decode(header.shard, record.payload)?;
-        let found = |at| Found::Prepared(header, prepared.chain, at);
+        let found = |at| LoggedCommit::Prepared(header, prepared.chain, at);
         return Ok(prepared.frames.iter().copied().map(found).collect());
     }
     if header.collection != collection {
@@ -353,7 +353,7 @@ fn changes(record: &Record<'_>, collection: CollectionId) -> Result<Vec<Found>> 
     }
     let mut fields = Fields::new(record.payload);
     let effects = effect::decode(&mut fields)?;
-    Ok(vec![Found::Rows(header, effects)])
+    Ok(vec![LoggedCommit::Rows(header, effects)])
 }
 
 /// The rows of the collection that a frame has prepared for the transaction and shard.

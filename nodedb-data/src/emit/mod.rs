@@ -54,7 +54,7 @@ impl Emitter {
     /// Sends a commit's changes, or notes that they were left out.
     pub fn emit(&self, batch: EventBatch) {
         let commit_ts = batch.commit_ts;
-        if !self.settle() || !self.push(Emitted::Batch(batch)) {
+        if !self.report_overflow() || !self.push(Emitted::Batch(batch)) {
             let first = self.left_out.get().map_or(commit_ts, |f| f.min(commit_ts));
             self.left_out.set(Some(first));
             self.left_to_log.set(self.left_to_log.get() + 1);
@@ -62,7 +62,7 @@ impl Emitter {
     }
 
     /// Tries to say what was left out; true when nothing is left to be said.
-    pub fn settle(&self) -> bool {
+    pub fn report_overflow(&self) -> bool {
         let Some(from) = self.left_out.get() else {
             return true;
         };
@@ -80,7 +80,7 @@ impl Emitter {
 
     /// Whether there is room for a word that waits; looked at before sleeping. The event plane
     /// wakes a core whose ring it found full.
-    pub fn can_settle(&self) -> bool {
+    pub fn can_report_overflow(&self) -> bool {
         self.left_out.get().is_some() && self.ring.borrow().slots() > 0
     }
 
@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(emitter.left_to_log(), 3);
         assert!(matches!(rx.pop(), Ok(Emitted::Batch(b)) if b.commit_ts == CommitTs(1)));
         assert!(matches!(rx.pop(), Ok(Emitted::Batch(b)) if b.commit_ts == CommitTs(2)));
-        assert!(emitter.settle());
+        assert!(emitter.report_overflow());
         emitter.emit(batch(6));
         assert!(matches!(
             rx.pop(),

@@ -97,7 +97,7 @@ impl State {
     /// Where the part of this core's present chain begins that the next backup is to copy. `None`
     /// where there was no backup, which then begins with checkpoints.
     fn backup_needs_from(&self) -> Option<Position> {
-        let copied = self.covered.backed_up(self.config.core)?;
+        let copied = self.watermarks.backed_up(self.config.core)?;
         let kept = self.retention.first_needed(self.kept_for_backups());
         Some(copied.max(Position::new(kept, 0)))
     }
@@ -123,7 +123,7 @@ impl State {
         let backups = self.newest_of_older(chains, self.kept_for_backups());
         let both = streams.into_iter().zip(backups).zip(chains);
         let from = |((streams, backups), (chain, _)): ((Position, Position), &(Chain, _))| {
-            let copied = self.covered.backed_up_of_older(chain.id);
+            let copied = self.watermarks.backed_up_of_older(chain.id);
             copied.map_or(streams, |copied| streams.min(backups.max(copied)))
         };
         both.map(from).collect()

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use nodedb_types::{Result, limits::BLOCK_IDS};
 
-use super::snapshot::{FrozenPart, malformed};
+use super::snapshot::{SnapshotPart, malformed};
 
 use crate::set::{BlockBuilder, BlockSet, RowSet};
 
@@ -91,12 +91,12 @@ impl<'a> Reader<'a> {
 pub type Sets = BTreeMap<u32, RowSet>;
 
 /// Numbered sets as a part.
-pub fn sets_part<'a>(id: u64, sets: impl IntoIterator<Item = (u32, &'a RowSet)>) -> FrozenPart {
+pub fn sets_part<'a>(id: u64, sets: impl IntoIterator<Item = (u32, &'a RowSet)>) -> SnapshotPart {
     let mut entries = Vec::new();
     for (set, rows) in sets {
         entries.extend(rows.blocks().map(|(block, ids)| (set, block, ids.clone())));
     }
-    FrozenPart::list(id, entries.len(), move |at, out| {
+    SnapshotPart::list(id, entries.len(), move |at, out| {
         let (set, block, ids) = &entries[at];
         out.extend(set.to_le_bytes());
         write_block(*block, ids, out);
@@ -181,11 +181,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::index::ThawPart;
+    use crate::index::LoadedPart;
     use crate::index::testing::{complete, write_part};
 
     fn read(bytes: &[u8], units: u32) -> Result<Sets> {
-        let (mut part, mut sets) = (ThawPart::new(0, 1, bytes), Sets::new());
+        let (mut part, mut sets) = (LoadedPart::new(0, 1, bytes), Sets::new());
         complete(units, |budget| {
             part.entries(budget, |reader| read_set_entry(reader, &mut sets))
         })?;

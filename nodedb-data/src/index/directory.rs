@@ -8,9 +8,9 @@ use std::rc::Rc;
 
 use nodedb_types::Result;
 
-use super::snapshot::{FrozenPart, ThawPart, malformed};
 use super::codec::Reader;
 use super::pages::{PageId, Pages};
+use super::snapshot::{LoadedPart, SnapshotPart, malformed};
 use super::step::Step;
 use crate::pace::Budget;
 
@@ -68,10 +68,10 @@ impl Directory {
         }
     }
 
-    pub fn freeze(&mut self, pages: &Pages) -> FrozenPart {
+    pub fn save(&mut self, pages: &Pages) -> SnapshotPart {
         let blocks: Vec<_> = self.blocks.values().cloned().collect();
         let id = *self.id.get_or_insert_with(|| pages.part_id());
-        FrozenPart::list(id, blocks.len(), move |at, out| {
+        SnapshotPart::list(id, blocks.len(), move |at, out| {
             for (first, page) in blocks[at].iter() {
                 out.extend(first.to_le_bytes());
                 out.extend(page.0.to_le_bytes());
@@ -79,7 +79,7 @@ impl Directory {
         })
     }
 
-    pub fn thaw(&mut self, part: &mut ThawPart<'_>, pages: &Pages, budget: &Budget) -> Step<()> {
+    pub fn load(&mut self, part: &mut LoadedPart<'_>, pages: &Pages, budget: &Budget) -> Step<()> {
         part.entries(budget, |reader| self.read_entry(reader, pages))?;
         self.id = Some(part.id);
         Ok(())
@@ -90,7 +90,7 @@ impl Directory {
         if self.ceiling(first).is_some() {
             return Err(malformed("a directory is not in order"));
         }
-        self.insert(first, pages.claim(reader)?);
+        self.insert(first, pages.adopt(reader)?);
         Ok(())
     }
 }

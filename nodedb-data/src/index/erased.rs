@@ -1,4 +1,4 @@
-//! [`Engine`] without its associated types, so that a shard can keep engines of all kinds.
+//! [`IndexMethod`] without its associated types, so that a shard can keep engines of all kinds.
 //!
 //! The owned states become boxes that only the engine which made them can open.
 
@@ -7,14 +7,17 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::task::Poll;
 
-use nodedb_bridge::op::{EngineOp, EngineRank};
+use nodedb_bridge::op::{IndexOp, IndexRank};
 use nodedb_bridge::plan::{Direction, TextStatistics};
 use nodedb_types::row::RowView;
 use nodedb_types::{Result, Surrogate};
 
 use super::pages::Pages;
 use super::step::Step;
-use super::{Engine, Estimate, Frozen, Hashes, Place, Ranked, SharedIndex, ThawPart, Truth};
+use super::{
+    Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, OrderPosition, Ranked, SharedIndex,
+    Truth,
+};
 use crate::pace::{Budget, Turn};
 use crate::set::{BlockSet, RowSet};
 
@@ -25,7 +28,7 @@ pub struct Source(Box<dyn Any>);
 pub struct Ranking(Box<dyn Any>);
 
 /// A walk over the entries of some engine.
-pub struct Survey(Box<dyn Any>);
+pub struct HashScan(Box<dyn Any>);
 
 fn own<T: 'static>(state: &dyn Any) -> &T {
     state
@@ -40,15 +43,15 @@ fn own_mut<T: 'static>(state: &mut dyn Any) -> &mut T {
 }
 
 /// Wraps an engine for a shard.
-pub(crate) fn share<E: Engine>(engine: E) -> Result<SharedIndex> {
-    Ok(Rc::new(RefCell::new(Erased(engine, String::new()))))
+pub(crate) fn share<E: IndexMethod>(method: E) -> Result<SharedIndex> {
+    Ok(Rc::new(RefCell::new(Erased(method, String::new()))))
 }
 
 /// An engine, and what its index is called.
 struct Erased<E>(E, String);
 
-/// See the methods of [`Engine`].
-pub trait IndexEngine {
+/// See the methods of [`IndexMethod`].
+pub trait DynIndexMethod {
     /// Names the index for people: its name and method, such as `packages_text (fulltext)`.
     fn call(&mut self, name: String);
 
@@ -69,7 +72,7 @@ pub trait IndexEngine {
     ) -> Result<()>;
     fn check_row(&self, row: &RowView<'_>) -> Result<()>;
     fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()>;
-    fn source(&self, op: &EngineOp) -> Result<Source>;
+    fn source(&self, op: &IndexOp) -> Result<Source>;
     fn estimate(&self, source: &Source) -> Estimate;
     fn count(&self, source: &Source) -> Step<Option<u64>>;
     fn poll_next_block(
@@ -86,7 +89,7 @@ pub trait IndexEngine {
         turn: &Turn<'_>,
     ) -> Poll<Result<Truth>>;
     fn matches(&self, source: &Source, row: &RowView<'_>) -> Result<Option<bool>>;
-    fn ranking(&self, rank: &EngineRank) -> Result<Ranking>;
+    fn ranking(&self, rank: &IndexRank) -> Result<Ranking>;
     fn confine(&self, ranking: &mut Ranking, score: f64);
     fn poll_rank(
         &self,
@@ -105,33 +108,33 @@ pub trait IndexEngine {
     fn poll_walk(
         &self,
         direction: Direction,
-        after: Option<&Place>,
+        after: Option<&OrderPosition>,
         max: usize,
         turn: &Turn<'_>,
-    ) -> Poll<Result<Vec<Place>>>;
-    fn walk_from(&self, source: &Source, direction: Direction) -> Option<Place>;
+    ) -> Poll<Result<Vec<OrderPosition>>>;
+    fn walk_from(&self, source: &Source, direction: Direction) -> Option<OrderPosition>;
     fn is_over(&self, source: &Source, order: &[u8], direction: Direction) -> bool;
     fn holds(&self, source: &Source, order: &[u8]) -> Option<bool>;
     fn order_bytes(&self, row: &RowView<'_>, columns: usize) -> Result<Box<[u8]>>;
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64>;
-    fn survey(&self) -> Survey;
+    fn hash_scan(&self) -> HashScan;
     fn poll_hashes(
         &self,
-        survey: &mut Survey,
+        hash_scan: &mut HashScan,
         hashes: &mut Hashes,
         turn: &Turn<'_>,
     ) -> Poll<Result<()>>;
     fn work(&mut self, budget: &Budget) -> Step<()>;
     fn dismantle(&mut self, budget: &Budget) -> Step<()>;
-    fn poll_settle(&mut self, turn: &Turn<'_>) -> Poll<Result<()>>;
-    fn freeze(&mut self) -> Result<Option<Frozen>>;
-    fn image_version(&self) -> u16;
-    fn thaw(&mut self, header: &[u8], parts: usize) -> Result<()>;
-    fn thaw_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()>;
+    fn poll_prepare_save(&mut self, turn: &Turn<'_>) -> Poll<Result<()>>;
+    fn save(&mut self) -> Result<Option<IndexSnapshot>>;
+    fn snapshot_version(&self) -> u16;
+    fn load(&mut self, header: &[u8], parts: usize) -> Result<()>;
+    fn load_part(&mut self, part: &mut LoadedPart<'_>, budget: &Budget) -> Step<()>;
     fn bytes(&self) -> usize;
 }
 
-impl<E: Engine> IndexEngine for Erased<E> {
+impl<E: IndexMethod> DynIndexMethod for Erased<E> {
     fn call(&mut self, name: String) {
         self.1 = name;
     }
@@ -173,7 +176,7 @@ impl<E: Engine> IndexEngine for Erased<E> {
         self.0.poll_ready(turn)
     }
 
-    fn source(&self, op: &EngineOp) -> Result<Source> {
+    fn source(&self, op: &IndexOp) -> Result<Source> {
         Ok(Source(Box::new(self.0.source(op)?)))
     }
 
@@ -209,7 +212,7 @@ impl<E: Engine> IndexEngine for Erased<E> {
         self.0.matches(own(&*source.0), row)
     }
 
-    fn ranking(&self, rank: &EngineRank) -> Result<Ranking> {
+    fn ranking(&self, rank: &IndexRank) -> Result<Ranking> {
         Ok(Ranking(Box::new(self.0.ranking(rank)?)))
     }
 
@@ -243,14 +246,14 @@ impl<E: Engine> IndexEngine for Erased<E> {
     fn poll_walk(
         &self,
         direction: Direction,
-        after: Option<&Place>,
+        after: Option<&OrderPosition>,
         max: usize,
         turn: &Turn<'_>,
-    ) -> Poll<Result<Vec<Place>>> {
+    ) -> Poll<Result<Vec<OrderPosition>>> {
         self.0.poll_walk(direction, after, max, turn)
     }
 
-    fn walk_from(&self, source: &Source, direction: Direction) -> Option<Place> {
+    fn walk_from(&self, source: &Source, direction: Direction) -> Option<OrderPosition> {
         self.0.walk_from(own(&*source.0), direction)
     }
 
@@ -270,17 +273,17 @@ impl<E: Engine> IndexEngine for Erased<E> {
         self.0.row_hash(surrogate, row)
     }
 
-    fn survey(&self) -> Survey {
-        Survey(Box::new(E::Survey::default()))
+    fn hash_scan(&self) -> HashScan {
+        HashScan(Box::new(E::HashScan::default()))
     }
 
     fn poll_hashes(
         &self,
-        survey: &mut Survey,
+        hash_scan: &mut HashScan,
         hashes: &mut Hashes,
         turn: &Turn<'_>,
     ) -> Poll<Result<()>> {
-        self.0.poll_hashes(own_mut(&mut *survey.0), hashes, turn)
+        self.0.poll_hashes(own_mut(&mut *hash_scan.0), hashes, turn)
     }
 
     fn work(&mut self, budget: &Budget) -> Step<()> {
@@ -294,27 +297,27 @@ impl<E: Engine> IndexEngine for Erased<E> {
         self.0.pages().dismantle(budget)
     }
 
-    fn poll_settle(&mut self, turn: &Turn<'_>) -> Poll<Result<()>> {
+    fn poll_prepare_save(&mut self, turn: &Turn<'_>) -> Poll<Result<()>> {
         if self.0.pages().collect(turn.budget).is_err() {
             return Poll::Pending;
         }
-        self.0.poll_settle(turn)
+        self.0.poll_prepare_save(turn)
     }
 
-    fn freeze(&mut self) -> Result<Option<Frozen>> {
-        self.0.freeze()
+    fn save(&mut self) -> Result<Option<IndexSnapshot>> {
+        self.0.save()
     }
 
-    fn image_version(&self) -> u16 {
-        self.0.image_version()
+    fn snapshot_version(&self) -> u16 {
+        self.0.snapshot_version()
     }
 
-    fn thaw(&mut self, header: &[u8], parts: usize) -> Result<()> {
-        self.0.thaw(header, parts)
+    fn load(&mut self, header: &[u8], parts: usize) -> Result<()> {
+        self.0.load(header, parts)
     }
 
-    fn thaw_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
-        self.0.thaw_part(part, budget)
+    fn load_part(&mut self, part: &mut LoadedPart<'_>, budget: &Budget) -> Step<()> {
+        self.0.load_part(part, budget)
     }
 
     fn bytes(&self) -> usize {

@@ -1,7 +1,7 @@
 //! Engines: what keeps an index of one collection on one shard and answers from it.
 //!
-//! An engine implements [`Engine`] and gets one line in [`open`]. It holds exactly the latest
-//! applied version of every row (no index is versioned) and is changed by [`Engine::apply`] in
+//! An engine implements [`IndexMethod`] and gets one line in [`open`]. It holds exactly the latest
+//! applied version of every row (no index is versioned) and is changed by [`IndexMethod::apply`] in
 //! the turn of the commit. It never sees snapshots: the query task takes rows that changed since
 //! its snapshot out of every answer and asks the row-wise form about the version it may see. So
 //! an answer that takes several turns need only be right for rows that did not change meanwhile.
@@ -14,15 +14,15 @@
 //! What grows with the rows lies in [`pages`], which may leave memory. A step that misses one is `Pending`
 //! until it has been read ([`step`]).
 //!
-//! [`IndexEngine`] is the same without the types, which [`SharedIndex`] holds. The two differ in
-//! nothing else; engine authors need only read [`Engine`].
+//! [`DynIndexMethod`] is the same without the types, which [`SharedIndex`] holds. The two differ in
+//! nothing else; engine authors need only read [`IndexMethod`].
 
+mod codec;
 mod directory;
 pub(crate) mod erased;
-pub mod snapshot;
-mod codec;
 pub mod ordered;
 pub mod pages;
+pub mod snapshot;
 pub mod spatial;
 pub mod step;
 #[cfg(test)]
@@ -36,14 +36,14 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::task::Poll;
 
-use nodedb_bridge::op::{EngineOp, EngineRank};
+use nodedb_bridge::op::{IndexOp, IndexRank};
 use nodedb_bridge::plan::{Direction, TextStatistics};
 use nodedb_types::limits::CHUNK_IDS;
 use nodedb_types::row::RowView;
 use nodedb_types::{Collection, Failure, Index, Result, SqlState, Surrogate};
 
-pub use erased::{IndexEngine, Ranking, Source, Survey};
-pub use snapshot::{Frozen, FrozenPart, ThawPart};
+pub use erased::{DynIndexMethod, HashScan, Ranking, Source};
+pub use snapshot::{IndexSnapshot, LoadedPart, SnapshotPart};
 
 use self::pages::Pages;
 use self::step::Step;
@@ -51,14 +51,14 @@ use crate::pace::{Budget, Turn};
 use crate::set::{BlockSet, RowSet};
 
 /// An index as shards and queries share it.
-pub type SharedIndex = Rc<RefCell<dyn IndexEngine>>;
+pub type SharedIndex = Rc<RefCell<dyn DynIndexMethod>>;
 
 /// Makes the empty index of one shard.
 pub fn open(index: &Index, collection: &Collection, pages: Pages) -> Result<SharedIndex> {
-    let engine = make(index, collection, pages)?;
+    let method = make(index, collection, pages)?;
     let name = format!("{} ({})", index.name, index.method);
-    engine.borrow_mut().call(name);
-    Ok(engine)
+    method.borrow_mut().call(name);
+    Ok(method)
 }
 
 /// Each engine has one line here.
@@ -67,11 +67,11 @@ fn make(index: &Index, collection: &Collection, pages: Pages) -> Result<SharedIn
         "btree" if index.is_natural() => {
             erased::share(ordered::Ordered::open(index, collection, pages)?)
         }
-        "btree" => erased::share(ordered::Several::open(index, collection, pages)),
+        "btree" => erased::share(ordered::Composite::open(index, collection, pages)),
         "gin" => erased::share(ordered::Elements::open(index, collection, pages)?),
         "fulltext" => erased::share(text::FullText::open(index, collection, pages)?),
         "hnsw" => erased::share(vector::Vectors::open(index, collection, pages)?),
-        "rtree" => erased::share(spatial::Places::open(index, collection, pages)?),
+        "rtree" => erased::share(spatial::SpatialIndex::open(index, collection, pages)?),
         other => Err(Failure::new(
             SqlState::UndefinedObject,
             format!("access method \"{other}\" does not exist"),
@@ -116,7 +116,7 @@ pub struct Ranked {
 }
 
 /// Where a row stands in an order: order bytes, surrogate.
-pub type Place = (Box<[u8]>, u32);
+pub type OrderPosition = (Box<[u8]>, u32);
 
 /// XORs of the hashes of what an index holds, by chunk (surrogate / 1024). Zeros are left out.
 pub type Hashes = BTreeMap<u32, u64>;
@@ -132,17 +132,17 @@ pub fn mix(hashes: &mut Hashes, surrogate: u32, hash: u64) {
 }
 
 /// An index of one collection on one shard.
-pub trait Engine: 'static {
+pub trait IndexMethod: 'static {
     /// An op made ready (constants encoded, words analysed) with the cursor of its set form.
     type Source: 'static;
     /// A rank made ready, with the state of its run.
     type Ranking: 'static;
-    /// The state of a walk over all entries for [`Engine::poll_hashes`].
-    type Survey: Default + 'static;
+    /// The state of a walk over all entries for [`IndexMethod::poll_hashes`].
+    type HashScan: Default + 'static;
 
     fn pages(&self) -> &Pages;
 
-    /// [Pins](Pages::pin) the pages that [`Engine::apply`] needs for this change. That follows in the same turn
+    /// [Pins](Pages::pin) the pages that [`IndexMethod::apply`] needs for this change. That follows in the same turn
     /// if all of them are in memory; else this is called again.
     fn pin(
         &self,
@@ -168,7 +168,7 @@ pub trait Engine: 'static {
         Ok(())
     }
 
-    /// Waits until the index may be given another row. A busy core has no units left for [`Engine::work`], so an
+    /// Waits until the index may be given another row. A busy core has no units left for [`IndexMethod::work`], so an
     /// engine that is behind with it does some here.
     fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()> {
         let _ = turn;
@@ -176,7 +176,7 @@ pub trait Engine: 'static {
     }
 
     /// Prepares a predicate; fails for an op of another engine.
-    fn source(&self, op: &EngineOp) -> Result<Self::Source>;
+    fn source(&self, op: &IndexOp) -> Result<Self::Source>;
 
     fn estimate(&self, source: &Self::Source) -> Estimate;
 
@@ -211,7 +211,7 @@ pub trait Engine: 'static {
     fn matches(&self, source: &Self::Source, row: &RowView<'_>) -> Result<Option<bool>>;
 
     /// Prepares a ranking; fails for a rank of another engine.
-    fn ranking(&self, rank: &EngineRank) -> Result<Self::Ranking> {
+    fn ranking(&self, rank: &IndexRank) -> Result<Self::Ranking> {
         let _ = rank;
         Err(Failure::internal("the index does not rank"))
     }
@@ -260,17 +260,17 @@ pub trait Engine: 'static {
     fn poll_walk(
         &self,
         direction: Direction,
-        after: Option<&Place>,
+        after: Option<&OrderPosition>,
         max: usize,
         turn: &Turn<'_>,
-    ) -> Poll<Result<Vec<Place>>> {
+    ) -> Poll<Result<Vec<OrderPosition>>> {
         let _ = (direction, after, max, turn);
         Poll::Ready(Err(Failure::internal("the index does not order")))
     }
 
     /// Where a walk may begin that is to meet all entries for which a predicate is true; `None`: at the
     /// start.
-    fn walk_from(&self, source: &Self::Source, direction: Direction) -> Option<Place> {
+    fn walk_from(&self, source: &Self::Source, direction: Direction) -> Option<OrderPosition> {
         let _ = (source, direction);
         None
     }
@@ -287,7 +287,7 @@ pub trait Engine: 'static {
         None
     }
 
-    /// What the order bytes of a row, as [`Engine::poll_walk`] gives them, begin with for the first
+    /// What the order bytes of a row, as [`IndexMethod::poll_walk`] gives them, begin with for the first
     /// `columns` of the index.
     fn order_bytes(&self, row: &RowView<'_>, columns: usize) -> Result<Box<[u8]>> {
         let _ = (row, columns);
@@ -295,14 +295,14 @@ pub trait Engine: 'static {
     }
 
     /// XOR of the 64-bit hashes of (surrogate, entry) over the entries that this row must have;
-    /// 0 when it has none. `CHECK COLLECTION` holds it against [`Engine::poll_hashes`].
+    /// 0 when it has none. `CHECK COLLECTION` holds it against [`IndexMethod::poll_hashes`].
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64>;
 
     /// The same over the entries that the index holds, by chunk, from the entries themselves.
     /// Adds to `hashes` what it has walked since the last call.
     fn poll_hashes(
         &self,
-        survey: &mut Self::Survey,
+        hash_scan: &mut Self::HashScan,
         hashes: &mut Hashes,
         turn: &Turn<'_>,
     ) -> Poll<Result<()>>;
@@ -319,35 +319,35 @@ pub trait Engine: 'static {
         Ok(())
     }
 
-    /// Gets ready for a cheap [`Engine::freeze`]: finishes or seals what would otherwise have to be
+    /// Gets ready for a cheap [`IndexMethod::save`]: finishes or seals what would otherwise have to be
     /// copied. Called before it in turns of its own; commits may come in between.
-    fn poll_settle(&mut self, turn: &Turn<'_>) -> Poll<Result<()>> {
+    fn poll_prepare_save(&mut self, turn: &Turn<'_>) -> Poll<Result<()>> {
         let _ = turn;
         Poll::Ready(Ok(()))
     }
 
-    /// The index as it is now, between two commits, for a checkpoint; see [`image`]. At once and
+    /// The index as it is now, between two commits, for a checkpoint; see [`snapshot`]. At once and
     /// without copying more than about 1 MiB. `None`: the index has no image and is built from the
     /// rows at a start.
-    fn freeze(&mut self) -> Result<Option<Frozen>> {
+    fn save(&mut self) -> Result<Option<IndexSnapshot>> {
         Ok(None)
     }
 
     /// The version that headers of images begin with. An index whose image has another one is built
     /// from the rows, as one without an image.
-    fn image_version(&self) -> u16 {
+    fn snapshot_version(&self) -> u16 {
         0
     }
 
     /// Begins to bring back a frozen index; `self` is empty. `parts` follow. Fails with XX001 for
     /// bytes that make no sense.
-    fn thaw(&mut self, header: &[u8], parts: usize) -> Result<()> {
+    fn load(&mut self, header: &[u8], parts: usize) -> Result<()> {
         let _ = (header, parts);
         Err(snapshot::malformed("its engine has none"))
     }
 
     /// Takes in the next part. After the last one the index is whole.
-    fn thaw_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
+    fn load_part(&mut self, part: &mut LoadedPart<'_>, budget: &Budget) -> Step<()> {
         let _ = (part, budget);
         Err(snapshot::malformed("its engine has none").into())
     }
@@ -357,9 +357,9 @@ pub trait Engine: 'static {
 }
 
 /// True when the smallest score is the best.
-pub fn smallest_first(rank: &EngineRank) -> bool {
+pub fn smallest_first(rank: &IndexRank) -> bool {
     match rank {
-        EngineRank::Vector(_) | EngineRank::Place(_) => true,
-        EngineRank::Text(_) => false,
+        IndexRank::Vector(_) | IndexRank::Spatial(_) => true,
+        IndexRank::Text(_) => false,
     }
 }

@@ -8,7 +8,7 @@
 //! 2. A write [pins](Pages::pin) the pages that it will change and waits for all of them. So it is applied
 //!    as a whole.
 //! 3. A checkpoint writes all pages, also those of merges under way, which no directory names yet.
-//! 4. At a start the engine [claims](Pages::claim) the pages of its directories. The others are freed.
+//! 4. At a start the engine [claims](Pages::adopt) the pages of its directories. The others are freed.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -16,14 +16,14 @@ use std::rc::Rc;
 
 use nodedb_types::{Failure, Result};
 
-use super::snapshot::malformed;
 use super::codec::Reader;
+use super::snapshot::malformed;
 use super::step::{Step, pay};
 use crate::pace::Budget;
 use crate::set::RowSet;
-use crate::store::page_table::{Leaf, Leaves};
+use crate::store::buffer_pool::{BufferPool, PageKind, PageMiss};
 pub use crate::store::key_page::PageId;
-use crate::store::buffer_pool::{Missing, Owner, Residency};
+use crate::store::page_table::{PageTable, Pageable};
 
 /// Units for freeing a page.
 const FREE_UNITS: u32 = 10;
@@ -36,7 +36,7 @@ const READS_MAX: usize = 16;
 
 /// What a page holds.
 pub trait Content: Any {
-    /// Appends at least one byte and at most [`crate::store::extent::PIECE_BYTES_MAX`].
+    /// Appends at least one byte and at most [`crate::store::extent::EXTENT_BYTES_MAX`].
     fn encode(&self, out: &mut Vec<u8>);
 
     /// Reads what was encoded. Fails with XX001 for other bytes.
@@ -55,7 +55,7 @@ pub enum Page {
     Decoded(Rc<dyn Content>),
 }
 
-impl Leaf for Page {
+impl Pageable for Page {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Page::Encoded(bytes) => out.extend_from_slice(bytes),
@@ -80,8 +80,8 @@ impl Leaf for Page {
 pub struct Pages(Rc<Shared>);
 
 struct Shared {
-    residency: Rc<Residency>,
-    leaves: RefCell<Leaves<Page>>,
+    buffer_pool: Rc<BufferPool>,
+    page_table: RefCell<PageTable<Page>>,
     /// Ids from here on have not been given.
     end: Cell<u32>,
     /// Ids to give again.
@@ -90,36 +90,39 @@ struct Shared {
     released: RefCell<Vec<PageId>>,
     pinned: RefCell<Vec<PageId>>,
     /// Pages of an image that no directory has named so far.
-    unclaimed: RefCell<RowSet>,
+    unreferenced: RefCell<RowSet>,
     /// The largest id of a part of an image.
     last_part: Cell<u64>,
 }
 
 impl Pages {
-    pub fn new(residency: &Rc<Residency>) -> Pages {
+    pub fn new(buffer_pool: &Rc<BufferPool>) -> Pages {
         Pages(Rc::new(Shared {
-            residency: residency.clone(),
-            leaves: RefCell::new(Leaves::new(residency, Owner::Indexes)),
+            buffer_pool: buffer_pool.clone(),
+            page_table: RefCell::new(PageTable::new(buffer_pool, PageKind::Indexes)),
             end: Cell::new(0),
             free: RefCell::default(),
             released: RefCell::default(),
             pinned: RefCell::default(),
-            unclaimed: RefCell::default(),
+            unreferenced: RefCell::default(),
             last_part: Cell::new(0),
         }))
     }
 
-    pub fn residency(&self) -> &Rc<Residency> {
-        &self.0.residency
+    pub fn buffer_pool(&self) -> &Rc<BufferPool> {
+        &self.0.buffer_pool
     }
 
     pub fn add(&self, content: impl Content) -> PageId {
         let Shared {
-            free, end, leaves, ..
+            free,
+            end,
+            page_table,
+            ..
         } = &*self.0;
         let id = free.borrow_mut().pop();
         let id = id.unwrap_or_else(|| PageId(end.replace(end.get() + 1)));
-        leaves
+        page_table
             .borrow_mut()
             .put(id.0, Page::Decoded(Rc::new(content)), 0);
         id
@@ -127,15 +130,15 @@ impl Pages {
 
     /// The content of a page, if it is in memory.
     pub fn get<T: Content>(&self, id: PageId) -> Step<Rc<T>> {
-        let page = self.0.leaves.borrow().read(id.0)?.clone();
+        let page = self.0.page_table.borrow().read(id.0)?.clone();
         Ok(self.decoded(id, page)?)
     }
 
     /// Begins to read a page that will be asked for soon.
     pub fn read_ahead(&self, id: PageId) {
-        let missing = self.0.leaves.borrow().read(id.0).err();
-        if let Some(missing) = missing.filter(|_| self.0.residency.may_read_ahead()) {
-            drop(missing.fetch());
+        let miss = self.0.page_table.borrow().read(id.0).err();
+        if let Some(miss) = miss.filter(|_| self.0.buffer_pool.may_read_ahead()) {
+            drop(miss.fetch());
         }
     }
 
@@ -152,11 +155,11 @@ impl Pages {
                 let content = Rc::new(T::decode(&mut reader)?);
                 reader.end()?;
                 self.0
-                    .residency
+                    .buffer_pool
                     .budget()
                     .spend((bytes.len() / DECODED_PER_UNIT) as u32);
                 self.0
-                    .leaves
+                    .page_table
                     .borrow()
                     .convert(id.0, Page::Decoded(content.clone()));
                 Ok(content)
@@ -166,36 +169,41 @@ impl Pages {
 
     /// Keeps a page in memory, once it is there, until [`Pages::unpin`].
     pub fn pin(&self, id: PageId) {
-        if !self.0.leaves.borrow().set_pinned(id.0, true) {
+        if !self.0.page_table.borrow().set_pinned(id.0, true) {
             self.0.pinned.borrow_mut().push(id);
         }
     }
 
     /// Whether all pinned pages are in memory. Begins to read some of those that are not.
-    pub fn check_pinned(&self) -> Result<(), Missing> {
-        let (pinned, leaves) = (self.0.pinned.borrow(), self.0.leaves.borrow());
-        let in_use = pinned.iter().filter(|id| leaves.contains(id.0));
+    pub fn check_pinned(&self) -> Result<(), PageMiss> {
+        let (pinned, page_table) = (self.0.pinned.borrow(), self.0.page_table.borrow());
+        let in_use = pinned.iter().filter(|id| page_table.contains(id.0));
         let mut last = Ok(());
-        for missing in in_use
-            .filter_map(|id| leaves.read(id.0).err())
+        for miss in in_use
+            .filter_map(|id| page_table.read(id.0).err())
             .take(READS_MAX)
         {
-            drop(missing.clone().fetch());
-            last = Err(missing);
+            drop(miss.clone().fetch());
+            last = Err(miss);
         }
         last
     }
 
     pub fn unpin(&self) {
-        let leaves = self.0.leaves.borrow();
+        let page_table = self.0.page_table.borrow();
         for id in self.0.pinned.borrow_mut().drain(..) {
-            leaves.set_pinned(id.0, false);
+            page_table.set_pinned(id.0, false);
         }
     }
 
     /// The content of a page that is pinned, or was added or read in this turn.
     pub fn pinned<T: Content>(&self, id: PageId) -> Result<Rc<T>> {
-        let page = self.0.leaves.borrow().peek(id.0).map(|page| page.clone());
+        let page = self
+            .0
+            .page_table
+            .borrow()
+            .peek(id.0)
+            .map(|page| page.clone());
         let page = page.ok_or_else(|| Failure::internal("a page of an index was not pinned"))?;
         self.decoded(id, page)
     }
@@ -207,20 +215,20 @@ impl Pages {
         change: impl FnOnce(&mut T) -> R,
     ) -> Result<R> {
         let mut content = self.pinned::<T>(id)?;
-        let mut leaves = self.0.leaves.borrow_mut();
-        let mut page = leaves.change(id.0);
+        let mut page_table = self.0.page_table.borrow_mut();
+        let mut page = page_table.change(id.0);
         // The page's own pointer must not count as that of a reader.
         *page = Page::Encoded(Rc::default());
         let result = change(Rc::make_mut(&mut content));
         *page = Page::Decoded(content);
         drop(page);
-        leaves.recharge(id.0);
+        page_table.recharge(id.0);
         Ok(result)
     }
 
     /// Frees a page now.
     pub fn remove(&self, id: PageId) {
-        self.0.leaves.borrow_mut().remove(id.0);
+        self.0.page_table.borrow_mut().remove(id.0);
         self.0.free.borrow_mut().push(id);
     }
 
@@ -237,7 +245,7 @@ impl Pages {
     pub fn dismantle(&self, budget: &Budget) -> Step<()> {
         while let Some(last) = self.0.end.get().checked_sub(1) {
             self.0.end.set(last);
-            self.0.leaves.borrow_mut().remove(last);
+            self.0.page_table.borrow_mut().remove(last);
             pay(budget, FREE_UNITS)?;
         }
         Ok(())
@@ -260,38 +268,38 @@ impl Pages {
     }
 
     /// The pages as they are now.
-    pub fn freeze(&self) -> Leaves<Page> {
-        self.0.leaves.borrow().clone()
+    pub fn save(&self) -> PageTable<Page> {
+        self.0.page_table.borrow().clone()
     }
 
     /// Takes the pages of an image whose parts have these ids. There are no pages yet.
-    pub fn thaw(&self, leaves: Leaves<Page>, parts: impl Iterator<Item = u64>) {
-        let end = leaves.numbers().last().map_or(0, |id| id + 1);
-        let free = (0..end).filter(|id| !leaves.contains(*id));
+    pub fn load(&self, page_table: PageTable<Page>, parts: impl Iterator<Item = u64>) {
+        let end = page_table.numbers().last().map_or(0, |id| id + 1);
+        let free = (0..end).filter(|id| !page_table.contains(*id));
         self.0.end.set(end);
         self.0.free.replace(free.map(PageId).collect());
-        self.0.unclaimed.replace(leaves.numbers().collect());
-        self.0.leaves.replace(leaves);
+        self.0.unreferenced.replace(page_table.numbers().collect());
+        self.0.page_table.replace(page_table);
         self.0.last_part.set(parts.max().unwrap_or(0));
     }
 
     /// Reads the id of a page (4 bytes) from a directory. Fails with XX001 when there is no such page, or it
     /// was named before.
-    pub fn claim(&self, reader: &mut Reader<'_>) -> Result<PageId> {
+    pub fn adopt(&self, reader: &mut Reader<'_>) -> Result<PageId> {
         let id = reader.u32()?;
-        match self.0.unclaimed.borrow_mut().remove(id) {
+        match self.0.unreferenced.borrow_mut().remove(id) {
             true => Ok(PageId(id)),
             false => Err(malformed("a directory names a page that is not there")),
         }
     }
 
     /// All directories of the image are read.
-    pub fn release_unclaimed(&self) {
-        let unclaimed = self.0.unclaimed.take();
+    pub fn release_unreferenced(&self) {
+        let unreferenced = self.0.unreferenced.take();
         self.0
             .released
             .borrow_mut()
-            .extend(unclaimed.iter().map(PageId));
+            .extend(unreferenced.iter().map(PageId));
     }
 }
 
@@ -317,9 +325,9 @@ impl PageList {
         self.ids.push(self.pages.add(content));
     }
 
-    /// Appends a page of an image: see [`Pages::claim`].
-    pub fn claim(&mut self, reader: &mut Reader<'_>) -> Result<()> {
-        self.ids.push(self.pages.claim(reader)?);
+    /// Appends a page of an image: see [`Pages::adopt`].
+    pub fn adopt(&mut self, reader: &mut Reader<'_>) -> Result<()> {
+        self.ids.push(self.pages.adopt(reader)?);
         Ok(())
     }
 

@@ -3,18 +3,18 @@
 //! An image is a small header, parts, and the index's [pages](super::pages). Parts hold what stays in memory,
 //! such as directories of pages and sets of rows. A start reads all parts, and pages as far as they fit.
 //!
-//! **Freezing.** Between two commits the checkpoint calls [`super::Engine::freeze`] of every index in one turn.
+//! **Freezing.** Between two commits the checkpoint calls [`super::IndexMethod::save`] of every index in one turn.
 //! Parts share memory with the index (`Rc`), which copies what it changes afterwards. They are written in
 //! later turns.
 //!
 //! **Parts** have ids ([`super::pages::Pages::part_id`]). A part whose id the last checkpoint has is not
 //! written again, so a part gets a new id whenever its bytes differ.
 //!
-//! **Thawing.** At a start the engine is opened empty. It gets its header with [`super::Engine::thaw`], each
-//! part in order with [`super::Engine::thaw_part`], and the rest of the log with `apply`.
+//! **Thawing.** At a start the engine is opened empty. It gets its header with [`super::IndexMethod::load`], each
+//! part in order with [`super::IndexMethod::load_part`], and the rest of the log with `apply`.
 //!
 //! The store checksums every byte that it keeps; engines need not. Formats are little-endian and
-//! begin with a version in the header (2 bytes, [`super::Engine::image_version`]); an index whose
+//! begin with a version in the header (2 bytes, [`super::IndexMethod::snapshot_version`]); an index whose
 //! image has another one is built from the rows. Bytes that do not make sense are XX001
 //! ([`malformed`]), never a panic, and a length is believed only as far as there are bytes.
 
@@ -25,24 +25,24 @@ use super::step::{Step, pay};
 use crate::pace::Budget;
 
 /// Longest header of an image, bytes.
-pub const IMAGE_HEADER_BYTES_MAX: usize = 64 << 10;
+pub const SNAPSHOT_HEADER_BYTES_MAX: usize = 64 << 10;
 /// Bytes of a part that are read or written for a unit.
 const BYTES_PER_UNIT: usize = 256;
 
 /// What stays in memory of an index, as it was between two commits.
-pub struct Frozen {
-    /// Version of the format, counts, parameters. At most [`IMAGE_HEADER_BYTES_MAX`].
+pub struct IndexSnapshot {
+    /// Version of the format, counts, parameters. At most [`SNAPSHOT_HEADER_BYTES_MAX`].
     pub header: Vec<u8>,
     /// In the order in which they come back. Their ids differ.
-    pub parts: Vec<FrozenPart>,
+    pub parts: Vec<SnapshotPart>,
 }
 
-impl Frozen {
+impl IndexSnapshot {
     /// With a header of a version (2 bytes), the number of parts (4 bytes) and `more`.
-    pub fn new(version: u16, more: &[u8], parts: Vec<FrozenPart>) -> Frozen {
+    pub fn new(version: u16, more: &[u8], parts: Vec<SnapshotPart>) -> IndexSnapshot {
         let count = parts.len() as u32;
         let header = [&version.to_le_bytes()[..], &count.to_le_bytes(), more].concat();
-        Frozen { header, parts }
+        IndexSnapshot { header, parts }
     }
 }
 
@@ -61,14 +61,17 @@ pub fn read_header<const N: usize>(header: &[u8], version: u16, parts: usize) ->
 type WriteEntry = Box<dyn Fn(u64, &mut Vec<u8>) -> Option<u64>>;
 
 /// A piece of an image that is written as a whole, or not at all when it is on disk already.
-pub struct FrozenPart {
+pub struct SnapshotPart {
     pub id: u64,
     entry: WriteEntry,
 }
 
-impl FrozenPart {
-    pub fn new(id: u64, entry: impl Fn(u64, &mut Vec<u8>) -> Option<u64> + 'static) -> FrozenPart {
-        FrozenPart {
+impl SnapshotPart {
+    pub fn new(
+        id: u64,
+        entry: impl Fn(u64, &mut Vec<u8>) -> Option<u64> + 'static,
+    ) -> SnapshotPart {
+        SnapshotPart {
             id,
             entry: Box::new(entry),
         }
@@ -79,8 +82,8 @@ impl FrozenPart {
         id: u64,
         count: usize,
         entry: impl Fn(usize, &mut Vec<u8>) + 'static,
-    ) -> FrozenPart {
-        FrozenPart::new(id, move |at, out| {
+    ) -> SnapshotPart {
+        SnapshotPart::new(id, move |at, out| {
             ((at as usize) < count).then(|| {
                 entry(at as usize, out);
                 at + 1
@@ -109,17 +112,17 @@ impl FrozenPart {
 }
 
 /// A part as it comes back.
-pub struct ThawPart<'a> {
-    /// Its place in [`Frozen::parts`].
+pub struct LoadedPart<'a> {
+    /// Its place in [`IndexSnapshot::parts`].
     pub number: usize,
     pub id: u64,
     /// What has not been read of it.
     pub reader: Reader<'a>,
 }
 
-impl<'a> ThawPart<'a> {
-    pub fn new(number: usize, id: u64, bytes: &'a [u8]) -> ThawPart<'a> {
-        ThawPart {
+impl<'a> LoadedPart<'a> {
+    pub fn new(number: usize, id: u64, bytes: &'a [u8]) -> LoadedPart<'a> {
+        LoadedPart {
             number,
             id,
             reader: Reader::new(bytes),

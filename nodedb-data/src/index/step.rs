@@ -8,7 +8,7 @@ use std::task::{Poll, ready};
 use nodedb_types::{Failure, Result};
 
 use crate::pace::{Budget, Turn};
-use crate::store::buffer_pool::Missing;
+use crate::store::buffer_pool::PageMiss;
 
 /// Why a step has not come to its end.
 #[derive(Debug)]
@@ -16,15 +16,15 @@ pub enum Stop {
     /// The units of the turn are spent.
     Spent,
     /// A page must be read first.
-    Missing(Missing),
+    PageMiss(PageMiss),
     Failed(Failure),
 }
 
 pub type Step<T> = Result<T, Stop>;
 
-impl From<Missing> for Stop {
-    fn from(missing: Missing) -> Stop {
-        Stop::Missing(missing)
+impl From<PageMiss> for Stop {
+    fn from(miss: PageMiss) -> Stop {
+        Stop::PageMiss(miss)
     }
 }
 
@@ -57,7 +57,7 @@ pub fn poll<T>(turn: &Turn<'_>, mut step: impl FnMut() -> Step<T>) -> Poll<Resul
             Ok(value) => return Poll::Ready(Ok(value)),
             Err(Stop::Spent) => return Poll::Pending,
             Err(Stop::Failed(failure)) => return Poll::Ready(Err(failure)),
-            Err(Stop::Missing(missing)) => ready!(missing.poll(turn.waker))?,
+            Err(Stop::PageMiss(miss)) => ready!(miss.poll(turn.waker))?,
         }
     }
 }
@@ -65,7 +65,7 @@ pub fn poll<T>(turn: &Turn<'_>, mut step: impl FnMut() -> Step<T>) -> Poll<Resul
 /// Ends a step that nobody waits for: a page that it misses is read for the next try. A failure is left to
 /// the next reader of that page.
 pub fn leave<T>(step: Step<T>) {
-    if let Err(Stop::Missing(missing)) = step {
-        drop(missing.fetch());
+    if let Err(Stop::PageMiss(miss)) = step {
+        drop(miss.fetch());
     }
 }

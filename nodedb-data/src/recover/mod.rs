@@ -36,16 +36,16 @@ use crate::shard::schema_codec::SchemaRecord;
 use crate::store;
 use crate::wal::{Chain, ChainEnd, ChainReader, Position, Wal, WalConfig, open_dir, scan_chains};
 use replay::Replay;
-use start::{From, Start};
+use start::{ReplayFrom, Start};
 
 /// Recovers the core; its failure breaks the core.
 pub async fn recover(state: Rc<State>) {
     match recover_all(&state).await {
         Ok(()) => {
             state.recovered.set(true);
-            state.covered.note_recovered();
-            state.spawner.spawn(state.clone().clean_loop());
-            state.spawner.spawn(state.clone().pack_loop());
+            state.watermarks.note_recovered();
+            state.spawner.spawn(state.clone().compaction_loop());
+            state.spawner.spawn(state.clone().columnar_loop());
             state.spawner.spawn(after_beginning(state.clone()));
         }
         Err(failure) => state.break_with(failure),
@@ -64,12 +64,14 @@ async fn recover_all(state: &Rc<State>) -> Result<()> {
     let mut replay = Replay::new(state, &start);
     for chain in &mut chains {
         let end = match start.from(chain) {
-            From::Nowhere => chain.end,
-            From::Beginning => {
+            ReplayFrom::Nowhere => chain.end,
+            ReplayFrom::Beginning => {
                 let from = chain.beginning();
                 Some(read_chain(state, &dir, chain, from, &mut replay).await?)
             }
-            From::Position(from) => Some(read_chain(state, &dir, chain, from, &mut replay).await?),
+            ReplayFrom::Position(from) => {
+                Some(read_chain(state, &dir, chain, from, &mut replay).await?)
+            }
         };
         chain.end = end;
         ends.extend(end.map(|end| ChainEnd {
@@ -88,8 +90,8 @@ async fn recover_all(state: &Rc<State>) -> Result<()> {
     state.spawner.spawn(state.clone().flush_loop());
     state.spawner.spawn(state.clone().apply_loop());
     state.spawner.spawn(state.clone().space_loop());
-    settle_transactions(state, open).await?;
-    settle_indexes(state).await?;
+    resolve_in_doubt(state, open).await?;
+    recover_indexes(state).await?;
     for table in state.shards.values().flat_map(|shard| shard.tables()) {
         state.measure(&table);
         state.spend(1).await;
@@ -132,7 +134,7 @@ async fn read_chain(
 }
 
 /// Logs and applies the outcome of every transaction that is prepared here without one.
-async fn settle_transactions(
+async fn resolve_in_doubt(
     state: &Rc<State>,
     open: Vec<(Rc<Transaction>, Option<CommitTs>)>,
 ) -> Result<()> {
@@ -145,9 +147,9 @@ async fn settle_transactions(
         })
         .collect();
     for (txn, outcome) in ids {
-        let conclude = nodedb_bridge::plan::Finish { txn, outcome };
+        let finish = nodedb_bridge::plan::Finish { txn, outcome };
         if state.wal().has_begun() {
-            state.conclude(conclude).await?;
+            state.finish_transaction(finish).await?;
             continue;
         }
         if outcome != Outcome::Aborted {
@@ -159,7 +161,7 @@ async fn settle_transactions(
         }
         let waiting = state.clone();
         state.spawner.spawn(async move {
-            if let Err(failure) = waiting.conclude(conclude).await {
+            if let Err(failure) = waiting.finish_transaction(finish).await {
                 waiting.break_with(failure);
             }
         });
@@ -168,7 +170,7 @@ async fn settle_transactions(
 }
 
 /// Drops indexes that were not finished and builds those that were not loaded.
-async fn settle_indexes(state: &Rc<State>) -> Result<()> {
+async fn recover_indexes(state: &Rc<State>) -> Result<()> {
     for index in state.known_indexes() {
         if index.state == IndexState::WriteOnly {
             drop_index(state, index.id).await?;
@@ -183,7 +185,7 @@ async fn settle_indexes(state: &Rc<State>) -> Result<()> {
         }
         let mut done = 0;
         for (table, part) in &parts {
-            while state.build_piece(table, part, &mut done).await? {}
+            while state.build_step(table, part, &mut done).await? {}
         }
     }
     Ok(())

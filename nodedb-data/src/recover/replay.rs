@@ -32,7 +32,7 @@ struct Prepared {
 }
 
 /// What is known of a transaction without an outcome.
-struct Open {
+struct InDoubt {
     actor: ActorId,
     parts: Vec<Part>,
     at: Vec<PreparedAt>,
@@ -231,9 +231,9 @@ impl<'a> Replay<'a> {
     /// one.
     pub fn finish(self) -> Result<Vec<(Rc<Transaction>, Option<CommitTs>)>> {
         let state = &self.state;
-        let mut open: BTreeMap<TxnId, Open> = BTreeMap::new();
+        let mut open: BTreeMap<TxnId, InDoubt> = BTreeMap::new();
         for ((txn, shard), prepared) in self.prepared {
-            let entry = open.entry(txn).or_insert_with(|| Open {
+            let entry = open.entry(txn).or_insert_with(|| InDoubt {
                 actor: prepared.actor,
                 parts: Vec::new(),
                 at: Vec::new(),
@@ -250,7 +250,7 @@ impl<'a> Replay<'a> {
                 }
             }
         }
-        let outcome = |(txn, open): (TxnId, Open)| {
+        let outcome = |(txn, open): (TxnId, InDoubt)| {
             let parts = (!open.is_out).then_some(open.parts);
             let transaction = Transaction::recovered(txn, open.actor, parts, open.at);
             (transaction, self.decisions.get(&txn).copied())

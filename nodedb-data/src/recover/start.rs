@@ -8,7 +8,7 @@ use nodedb_types::{Lsn, Result, ShardId, TxnId};
 
 use crate::core::state::State;
 use crate::shard::Shard;
-use crate::shard::checkpoint::{self, Loaded};
+use crate::shard::checkpoint::{self, LoadedShard};
 use crate::shard::manifest::Root;
 use crate::store::file::StoreFile;
 use crate::wal::{Chain, Position};
@@ -24,7 +24,7 @@ pub struct Start {
 
 /// What is to be read of a chain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum From {
+pub enum ReplayFrom {
     /// Nothing: every shard's checkpoint is past it.
     Nowhere,
     /// All that is kept. Some shard has no checkpoint of that start or a later one. If segments are
@@ -72,40 +72,46 @@ impl Start {
         root: &Root,
     ) -> Result<()> {
         let loaded = checkpoint::load(shard, file, root, &state.budget).await?;
-        let Loaded {
+        let LoadedShard {
             manifest,
-            images,
+            index_snapshots,
             dropped,
         } = loaded;
-        state.count(|stats| stats.images += images);
+        state.count(|stats| stats.index_snapshots += index_snapshots);
         let mut catalog = state.catalog.borrow_mut();
         for table in manifest.tables.iter().filter(|t| !t.dropped) {
             catalog.insert(table.collection.id, table.collection.clone());
         }
         self.open
             .extend(manifest.open.iter().map(|&txn| (txn, shard.id)));
-        dropped.into_iter().for_each(|t| state.upkeep.dropped(t));
+        dropped
+            .into_iter()
+            .for_each(|t| state.maintenance.dropped(t));
         Ok(())
     }
 
     /// What a start needs of a chain, for any shard.
-    pub fn from(&self, chain: &Chain) -> From {
+    pub fn from(&self, chain: &Chain) -> ReplayFrom {
         let of_root = |root: &Option<Root>| match root {
-            Some(root) if root.chain == chain.id => From::Position(root.from),
-            Some(root) if root.chain.epoch >= chain.id.epoch => From::Nowhere,
-            Some(_) | None => From::Beginning,
+            Some(root) if root.chain == chain.id => ReplayFrom::Position(root.from),
+            Some(root) if root.chain.epoch >= chain.id.epoch => ReplayFrom::Nowhere,
+            Some(_) | None => ReplayFrom::Beginning,
         };
         let least = |a, b| match (a, b) {
-            (From::Nowhere, other) | (other, From::Nowhere) => other,
-            (From::Position(a), From::Position(b)) => From::Position(a.min(b)),
-            (From::Beginning, _) | (_, From::Beginning) => From::Beginning,
+            (ReplayFrom::Nowhere, other) | (other, ReplayFrom::Nowhere) => other,
+            (ReplayFrom::Position(a), ReplayFrom::Position(b)) => ReplayFrom::Position(a.min(b)),
+            (ReplayFrom::Beginning, _) | (_, ReplayFrom::Beginning) => ReplayFrom::Beginning,
         };
-        let needed = self.roots.iter().map(of_root).fold(From::Nowhere, least);
+        let needed = self
+            .roots
+            .iter()
+            .map(of_root)
+            .fold(ReplayFrom::Nowhere, least);
         // Its own shards may all have gone on in a later start, while one of another core has not and may have to
         // look up a decision here.
         let is_of_epoch = |root: &Root| root.chain.epoch == chain.id.epoch;
         match self.roots.iter().flatten().any(is_of_epoch) {
-            true if needed == From::Nowhere => From::Beginning,
+            true if needed == ReplayFrom::Nowhere => ReplayFrom::Beginning,
             _ => needed,
         }
     }

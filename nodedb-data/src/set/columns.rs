@@ -13,8 +13,8 @@ use nodedb_types::{Collection, DataType, Failure, Result};
 use super::context::Context;
 use super::part::Part;
 use super::rows::Version;
-use crate::store::columns::scan::Wanted;
-use crate::store::buffer_pool::Reading;
+use crate::store::buffer_pool::PendingRead;
+use crate::store::columns::scan::ScanColumn;
 
 /// Rows that are asked for at once: where they are stored column by column, more cost less.
 pub(super) const ROWS_MAX: usize = 4096;
@@ -28,7 +28,7 @@ pub(super) struct Columns {
     inputs: Vec<Input>,
     /// Some are fields of documents, which are searched row by row.
     has_fields: bool,
-    wanted: Vec<Wanted>,
+    wanted: Vec<ScanColumn>,
     batch: BatchBuilder,
 }
 
@@ -47,7 +47,7 @@ impl Columns {
         let typed = inputs.iter().zip(&named);
         Ok(Columns {
             wanted: typed
-                .map(|(input, (_, data_type))| Wanted::new(input.column, *data_type))
+                .map(|(input, (_, data_type))| ScanColumn::new(input.column, *data_type))
                 .collect(),
             inputs: inputs.to_vec(),
             has_fields: inputs.iter().any(|input| input.path.is_some()),
@@ -95,7 +95,7 @@ pub(super) fn by_value(array: &ArrayRef) -> Result<ArrayRef> {
 
 impl Part {
     /// How many of the first of these rows are known to have values outside of the bounds.
-    pub(super) async fn count_outside(
+    pub(super) async fn count_pruned(
         &self,
         cx: &Context,
         ids: &[u32],
@@ -104,10 +104,10 @@ impl Part {
         if bounds.is_empty() {
             return Ok(0);
         }
-        let mut reading = Reading::default();
+        let mut reading = PendingRead::default();
         cx.drive(|turn| {
             self.rows
-                .poll_outside(ids, bounds, cx.snapshot(), &mut reading, turn)
+                .poll_pruned(ids, bounds, cx.snapshot(), &mut reading, turn)
         })
         .await
     }
@@ -126,7 +126,7 @@ impl Part {
         if columns.has_fields {
             return self.columns_by_row(cx, ids, columns).await;
         }
-        let mut reading = Reading::default();
+        let mut reading = PendingRead::default();
         let stretch = cx.drive(|turn| {
             let (wanted, snapshot) = (&mut columns.wanted, cx.snapshot());
             self.rows
@@ -171,7 +171,7 @@ impl Part {
             batch,
             ..
         } = columns;
-        let (mut done, mut reading) = (0, Reading::default());
+        let (mut done, mut reading) = (0, PendingRead::default());
         cx.drive(|turn| {
             let mut see = |version: Version<'_>| {
                 let row = RowView::new(version.row)?;

@@ -15,7 +15,7 @@ use super::part::{Form, Part};
 use super::rows::Version;
 use crate::index::step;
 use crate::pace::ROW_READ;
-use crate::store::buffer_pool::Reading;
+use crate::store::buffer_pool::PendingRead;
 
 /// Changed rows that are judged; of more, the set itself is made.
 const CHANGED_MAX: usize = 256;
@@ -26,12 +26,12 @@ pub(super) async fn by_index(part: &Part, cx: &Context) -> Result<Option<u64>> {
     let SetExpr::Source(at) = &part.set else {
         return Ok(None);
     };
-    let Form::Index { engine, source } = part.leaf(*at)?.form() else {
+    let Form::Index { method, source } = part.leaf(*at)?.form() else {
         return Ok(None);
     };
     for _ in 0..TRIES_MAX {
         let mark = part.rows.mark();
-        let count = || engine.borrow().count(&source.borrow());
+        let count = || method.borrow().count(&source.borrow());
         let Some(rows) = cx.drive(|turn| step::poll(turn, count)).await? else {
             return Ok(None);
         };
@@ -42,11 +42,11 @@ pub(super) async fn by_index(part: &Part, cx: &Context) -> Result<Option<u64>> {
         for row in changed {
             // `is_applied`: as the index has it, else as the statement sees it.
             let holds = async |is_applied: bool| {
-                let (mut reading, mut holds) = (Reading::default(), false);
+                let (mut reading, mut holds) = (PendingRead::default(), false);
                 cx.drive(|turn| {
                     let mut see = |version: Version<'_>| {
                         let row = RowView::new(version.row)?;
-                        holds = engine.borrow().matches(&source.borrow(), &row)? == Some(true);
+                        holds = method.borrow().matches(&source.borrow(), &row)? == Some(true);
                         Ok(())
                     };
                     let (rows, reading) = (&part.rows, &mut reading);

@@ -26,7 +26,7 @@ use crate::pace::{BLOCK_OPERATION, ROW_READ};
 
 /// Which state the leaves are asked about.
 #[derive(Clone, Copy)]
-pub(super) enum Of<'a> {
+pub(super) enum EvaluatedState<'a> {
     /// The applied state; answers about rows of U mean nothing.
     Applied,
     /// The visible versions of these rows of U, row by row.
@@ -37,7 +37,7 @@ pub(super) enum Of<'a> {
 #[derive(Clone, Copy)]
 pub(super) struct Scope<'a> {
     pub(super) block: u16,
-    pub(super) of: Of<'a>,
+    pub(super) of: EvaluatedState<'a>,
 }
 
 type Evaluation<'a> = Pin<Box<dyn Future<Output = Result<Truth>> + 'a>>;
@@ -98,8 +98,8 @@ impl Part {
 
     fn alive(&self, scope: Scope<'_>) -> BlockSet {
         match scope.of {
-            Of::Applied => self.rows.alive(scope.block),
-            Of::Visible(rows) => rows.clone(),
+            EvaluatedState::Applied => self.rows.alive(scope.block),
+            EvaluatedState::Visible(rows) => rows.clone(),
         }
     }
 
@@ -198,16 +198,16 @@ impl Part {
         scope: Scope<'_>,
         wanted: Option<&BlockSet>,
     ) -> Result<Truth> {
-        let Of::Applied = scope.of else {
+        let EvaluatedState::Applied = scope.of else {
             let rows = wanted.cloned().unwrap_or_else(|| self.alive(scope));
             return self.row_wise(cx, leaf, scope.block, &rows).await;
         };
         let all = self.rows.rows_alive();
         let truth = match leaf.form() {
-            Form::Index { engine, source } if !is_cheaper_by_row(leaf, wanted, all) => {
+            Form::Index { method, source } if !is_cheaper_by_row(leaf, wanted, all) => {
                 cx.drive(|turn| {
                     let source = &mut source.borrow_mut();
-                    engine
+                    method
                         .borrow()
                         .poll_block(source, scope.block, wanted, turn)
                 })

@@ -7,7 +7,7 @@
 //! Descending order bytes are complemented: no key's bytes begin another's, so that turns their
 //! order around and one comparison serves both directions.
 
-use nodedb_bridge::op::EngineOp;
+use nodedb_bridge::op::IndexOp;
 use nodedb_bridge::plan::Direction;
 use nodedb_types::{IndexId, Result};
 
@@ -15,20 +15,20 @@ use super::block::BlockSet;
 use super::context::Context;
 use super::part::{Part, index_of};
 use super::scan::Scan;
-use super::send::{Held, Sender};
+use super::send::{MemoryCharge, Sender};
 use super::sorter::{Sorted, Sorter};
 use super::walk;
 
 /// What orders rows.
 #[derive(Clone, Copy)]
-pub(super) enum By<'q> {
+pub(super) enum OrderSource<'q> {
     Key,
     /// By its first columns.
     Index {
         index: IndexId,
         columns: usize,
         /// The condition on the index that all rows meet.
-        within: Option<&'q EngineOp>,
+        within: Option<&'q IndexOp>,
     },
 }
 
@@ -45,7 +45,7 @@ fn size(entry: &Entry) -> usize {
 pub(super) async fn send(
     cx: &Context,
     parts: &[Part],
-    by: By<'_>,
+    by: OrderSource<'_>,
     direction: Direction,
     sender: &mut Sender<'_>,
 ) -> Result<Option<u64>> {
@@ -77,10 +77,10 @@ pub(super) async fn finish<T: Ord>(cx: &Context, sorter: Sorter<T>) -> Result<So
 /// Rows with their places, of which the first are kept.
 pub(super) struct Gather<'a> {
     cx: &'a Context,
-    by: By<'a>,
+    by: OrderSource<'a>,
     direction: Direction,
     sorter: Sorter<Entry>,
-    held: Held<'a>,
+    held: MemoryCharge<'a>,
 }
 
 /// Turns the order of places around where it is descending.
@@ -94,7 +94,7 @@ fn turn(mut order: Box<[u8]>, direction: Direction) -> Box<[u8]> {
 impl<'a> Gather<'a> {
     pub(super) fn new(
         cx: &'a Context,
-        by: By<'a>,
+        by: OrderSource<'a>,
         direction: Direction,
         limit: Option<u64>,
     ) -> Gather<'a> {
@@ -103,7 +103,7 @@ impl<'a> Gather<'a> {
             by,
             direction,
             sorter: Sorter::new(limit),
-            held: Held::new(cx),
+            held: MemoryCharge::new(cx),
         }
     }
 
@@ -132,18 +132,20 @@ impl<'a> Gather<'a> {
         block: u16,
         rows: &BlockSet,
     ) -> Result<()> {
-        let engine = match self.by {
-            By::Key => None,
-            By::Index { index, columns, .. } => Some((index_of(&*part.rows, index)?, columns)),
+        let method = match self.by {
+            OrderSource::Key => None,
+            OrderSource::Index { index, columns, .. } => {
+                Some((index_of(&*part.rows, index)?, columns))
+            }
         };
         part.examined.set(part.examined.get() + rows.len() as u64);
         let (cx, direction) = (self.cx, self.direction);
         let (sorter, held) = (&mut self.sorter, &mut self.held);
         part.read_each(cx, rows.surrogates(block), 2, |version, row| {
-            let (order, key): (Box<[u8]>, &[u8]) = match &engine {
+            let (order, key): (Box<[u8]>, &[u8]) = match &method {
                 None => (version.key.into(), &[]),
-                Some((engine, columns)) => {
-                    (engine.borrow().order_bytes(row, *columns)?, version.key)
+                Some((method, columns)) => {
+                    (method.borrow().order_bytes(row, *columns)?, version.key)
                 }
             };
             let order = turn(order, direction);

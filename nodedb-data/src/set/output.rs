@@ -107,7 +107,7 @@ impl Batcher {
         self.batch.rows() > 0 && self.batch.bytes() + cells > FRAME_BYTES_MAX
     }
 
-    /// Appends a row of `shard`. `truth` answers for index sources. [`Batcher::settle_full`] must follow.
+    /// Appends a row of `shard`. `truth` answers for index sources. [`Batcher::evaluate_full`] must follow.
     pub(super) fn push(
         &mut self,
         shard: ShardId,
@@ -139,10 +139,10 @@ impl Batcher {
     }
 
     /// Evaluates the expressions that have collected enough rows.
-    pub(super) async fn settle_full(&mut self, cx: &Context) -> Result<()> {
+    pub(super) async fn evaluate_full(&mut self, cx: &Context) -> Result<()> {
         for deferred in &mut self.deferred {
             if Expression::is_full(&deferred.rows) {
-                deferred.settle(cx, &mut self.batch).await?;
+                deferred.evaluate_pending(cx, &mut self.batch).await?;
             }
         }
         Ok(())
@@ -151,14 +151,14 @@ impl Batcher {
     /// The batch; this is empty afterwards and can be used again.
     pub(super) async fn finish(&mut self, cx: &Context) -> Result<RecordBatch> {
         for deferred in &mut self.deferred {
-            deferred.settle(cx, &mut self.batch).await?;
+            deferred.evaluate_pending(cx, &mut self.batch).await?;
         }
         self.batch.finish()
     }
 }
 
 impl Deferred {
-    async fn settle(&mut self, cx: &Context, batch: &mut BatchBuilder) -> Result<()> {
+    async fn evaluate_pending(&mut self, cx: &Context, batch: &mut BatchBuilder) -> Result<()> {
         if self.rows.rows() == 0 {
             return Ok(());
         }

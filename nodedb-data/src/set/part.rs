@@ -23,7 +23,7 @@ use super::keys::Keys;
 use super::rows::{Rows, Version};
 use crate::index::{Estimate, SharedIndex, Source, Truth};
 use crate::pace::{EXPRESSION_CALL, EXPRESSION_ROW, ROW_READ, ROWS_PER_UNIT, UNITS_PER_TURN};
-use crate::store::buffer_pool::Reading;
+use crate::store::buffer_pool::PendingRead;
 
 /// Rows of a set that a source after it goes on with for a unit.
 const SET_ROWS_PER_UNIT: u64 = 16;
@@ -49,7 +49,7 @@ pub(super) struct Leaf {
 
 pub(super) enum Form {
     Index {
-        engine: SharedIndex,
+        method: SharedIndex,
         source: RefCell<Source>,
     },
     Keys(RefCell<Keys>),
@@ -126,9 +126,9 @@ impl Part {
         let leaf = |source: &SourcePlan| {
             let form = match source {
                 SourcePlan::Index { index, op } => {
-                    let engine = index_of(&*rows, *index)?;
-                    let source = RefCell::new(engine.borrow().source(op)?);
-                    Form::Index { engine, source }
+                    let method = index_of(&*rows, *index)?;
+                    let source = RefCell::new(method.borrow().source(op)?);
+                    Form::Index { method, source }
                 }
                 SourcePlan::Keys(op) => {
                     let is_whole = collection.key.len() == 1;
@@ -270,7 +270,7 @@ impl Part {
     ) -> Result<()> {
         let mut ids = ids.into_iter();
         let mut next = ids.next();
-        let mut reading = Reading::default();
+        let mut reading = PendingRead::default();
         cx.drive(|turn| {
             while let Some(id) = next {
                 let Some(surrogate) = Surrogate::new(id) else {
@@ -298,13 +298,13 @@ impl Part {
         block: u16,
         rows: &BlockSet,
     ) -> Result<Truth> {
-        let mut found = Found::default();
+        let mut found = MatchCollector::default();
         self.examined.set(self.examined.get() + rows.len() as u64);
         match &leaf.form {
-            Form::Index { engine, source } => {
+            Form::Index { method, source } => {
                 let units = leaf.estimate(0).row;
                 let see = |version: Version<'_>, row: &RowView<'_>| {
-                    let value = engine.borrow().matches(&source.borrow(), row)?;
+                    let value = method.borrow().matches(&source.borrow(), row)?;
                     found.add(version.surrogate.get() as u16, value);
                     Ok(())
                 };
@@ -335,7 +335,7 @@ impl Part {
         expression: &Expression,
         block: u16,
         rows: &BlockSet,
-        found: &mut Found,
+        found: &mut MatchCollector,
     ) -> Result<()> {
         let mut columns = Columns::new(&self.collection, &expression.inputs)?;
         let rows_max = match expression.expression.is_light() {
@@ -346,7 +346,7 @@ impl Part {
         let mut left = &rows[..];
         let bounds = expression.expression.bounds();
         while !left.is_empty() {
-            let outside = self.count_outside(cx, left, bounds).await?;
+            let outside = self.count_pruned(cx, left, bounds).await?;
             if outside > 0 {
                 self.examined.set(self.examined.get() - outside as u64);
                 left = &left[outside..];
@@ -418,7 +418,7 @@ impl Leaf {
     /// `all`: rows alive.
     pub(super) fn estimate(&self, all: u64) -> Estimate {
         match &self.form {
-            Form::Index { engine, source } => engine.borrow().estimate(&source.borrow()),
+            Form::Index { method, source } => method.borrow().estimate(&source.borrow()),
             Form::Keys(keys) => keys.borrow().estimate(all),
             Form::Expression(_) => Estimate::default(),
         }
@@ -451,12 +451,12 @@ impl Leaf {
 
 /// Values of rows that come in ascending surrogates.
 #[derive(Default)]
-struct Found {
+struct MatchCollector {
     yes: Vec<u16>,
     unknown: Vec<u16>,
 }
 
-impl Found {
+impl MatchCollector {
     fn add(&mut self, low: u16, value: Option<bool>) {
         match value {
             Some(true) => self.yes.push(low),

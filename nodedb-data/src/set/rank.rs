@@ -11,7 +11,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use nodedb_bridge::op::EngineRank;
+use nodedb_bridge::op::IndexRank;
 use nodedb_bridge::plan::RankSpec;
 use nodedb_types::row::{RowView, ValueRef};
 use nodedb_types::vector::{Probe, check_dimensions};
@@ -23,7 +23,7 @@ use super::ordered::finish;
 use super::part::{Part, index_of};
 use super::row_set::RowSet;
 use super::scan::Scan;
-use super::send::{Held, Sender};
+use super::send::{MemoryCharge, Sender};
 use super::sorter::Sorter;
 use crate::index::{Ranked, Ranking, SharedIndex, smallest_first};
 use crate::pace::BLOCK_OPERATION;
@@ -79,7 +79,7 @@ pub(super) struct Outcome {
 }
 
 /// Scored rows of all parts, and those that may have no score.
-struct Found<'a> {
+struct ScoredRows<'a> {
     sorter: Sorter<Scored>,
     scored: u64,
     /// One part alone has as many rows as are wanted with this score or better ones.
@@ -87,12 +87,12 @@ struct Found<'a> {
     /// A set for each part; besides those without a score, rows that its ranker held back
     /// because their scores are worse than what it gave.
     unscored: Vec<RowSet>,
-    held: Held<'a>,
+    held: MemoryCharge<'a>,
     /// Rows that were ranked, and those of them that were scored, by how.
     hows: BTreeMap<&'static str, (u64, u64)>,
 }
 
-impl Found<'_> {
+impl ScoredRows<'_> {
     /// Takes note of the best `k` rows of a part, best first.
     fn note(&mut self, ranked: &Ranked, k: usize, smallest_first: bool) {
         let Some((kth, _)) = k.checked_sub(1).and_then(|at| ranked.rows.get(at)) else {
@@ -127,13 +127,13 @@ pub(super) async fn send(
     spec: &RankSpec,
     sender: &mut Sender<'_>,
 ) -> Result<Outcome> {
-    let mut found = Found {
+    let mut found = ScoredRows {
         // All that a ranker gives may tie with the last one, so none is dropped here.
         sorter: Sorter::new(None),
         scored: 0,
         sure: None,
         unscored: Vec::new(),
-        held: Held::new(cx),
+        held: MemoryCharge::new(cx),
         hows: BTreeMap::new(),
     };
     let mut set_rows = 0;
@@ -194,7 +194,7 @@ async fn send_equal(
     sender: &mut Sender<'_>,
 ) -> Result<()> {
     let mut sorter = Sorter::<(Box<[u8]>, usize, u32)>::new(sender.limit());
-    let mut held = Held::new(cx);
+    let mut held = MemoryCharge::new(cx);
     let mut read = 0;
     for (at, (part, set)) in parts.iter().zip(rows).enumerate() {
         read += set.len();
@@ -228,11 +228,11 @@ async fn rank_part(
     part: &Part,
     spec: &RankSpec,
     limit: Option<u64>,
-    found: &mut Found<'_>,
+    found: &mut ScoredRows<'_>,
 ) -> Result<u64> {
     let mark = part.rows.mark();
-    let mut set = Final::default();
-    let mut held = Held::new(cx);
+    let mut set = MatchingRows::default();
+    let mut held = MemoryCharge::new(cx);
     let mut scan = Scan::new(part, cx, false);
     while let Some(piece) = scan.next().await? {
         set.steady.add_block(piece.block, piece.steady);
@@ -249,15 +249,15 @@ async fn rank_part(
     };
     let scorer = match spec.index {
         Some(index) => {
-            let engine = index_of(&*part.rows, index)?;
-            let ranking = engine.borrow().ranking(&spec.rank)?;
+            let method = index_of(&*part.rows, index)?;
+            let ranking = method.borrow().ranking(&spec.rank)?;
             let k = limit.map_or(usize::MAX, |k| usize::try_from(k).unwrap_or(usize::MAX));
-            let wanted = Wanted {
+            let wanted = RankRequest {
                 k,
                 sure: found.sure,
             };
             let ranked = set
-                .rank(cx, part, &engine, &spec.rank, wanted, mark)
+                .rank(cx, part, &method, &spec.rank, wanted, mark)
                 .await?;
             found.note(&ranked, k, smallest_first);
             for (score, row) in ranked.rows {
@@ -266,7 +266,7 @@ async fn rank_part(
                 cx.spend(1).await?;
             }
             found.count(ranked.how, ranked.seen, ranked.scored);
-            Scorer::Index { engine, ranking }
+            Scorer::Index { method, ranking }
         }
         None => {
             found.count("scores", rows, rows);
@@ -293,7 +293,7 @@ async fn rank_part(
 
 /// The rows of a part that satisfy the predicate.
 #[derive(Default)]
-struct Final {
+struct MatchingRows {
     /// Their applied version is the visible one.
     steady: RowSet,
     /// Their visible version is another, or was when we looked.
@@ -302,32 +302,32 @@ struct Final {
 
 /// What is wanted of a part's ranking.
 #[derive(Clone, Copy)]
-struct Wanted {
+struct RankRequest {
     k: usize,
     /// Rows with worse scores are not.
     sure: Option<f64>,
 }
 
-impl Final {
+impl MatchingRows {
     /// Ranks the steady rows, and moves those that changed meanwhile to the others. `mark` was
     /// taken before the set was built.
     async fn rank(
         &mut self,
         cx: &Context,
         part: &Part,
-        engine: &SharedIndex,
-        rank: &EngineRank,
-        Wanted { k, sure }: Wanted,
+        method: &SharedIndex,
+        rank: &IndexRank,
+        RankRequest { k, sure }: RankRequest,
         mut mark: Mark,
     ) -> Result<Ranked> {
         loop {
-            let mut ranking = engine.borrow().ranking(rank)?;
+            let mut ranking = method.borrow().ranking(rank)?;
             if let Some(sure) = sure {
-                engine.borrow().confine(&mut ranking, sure);
+                method.borrow().confine(&mut ranking, sure);
             }
             let allowed = &self.steady;
             let mut ranked = cx
-                .drive(|turn| engine.borrow().poll_rank(&mut ranking, allowed, k, turn))
+                .drive(|turn| method.borrow().poll_rank(&mut ranking, allowed, k, turn))
                 .await?;
             // Taken in the turn of the last score.
             let mut late = part.rows.changed_after(mark, cx.snapshot())?;
@@ -351,7 +351,7 @@ impl Final {
 /// Scores single rows.
 enum Scorer {
     Index {
-        engine: SharedIndex,
+        method: SharedIndex,
         ranking: Ranking,
     },
     Vector {
@@ -363,9 +363,9 @@ enum Scorer {
 
 impl Scorer {
     /// Without an index, from the columns alone.
-    fn of_columns(rank: &EngineRank, collection: &Collection) -> Result<Scorer> {
+    fn of_columns(rank: &IndexRank, collection: &Collection) -> Result<Scorer> {
         match rank {
-            EngineRank::Vector(rank) => {
+            IndexRank::Vector(rank) => {
                 let Some(column) = collection.columns.get(rank.column) else {
                     return Err(Failure::internal("a ranking by a column that is not there"));
                 };
@@ -375,11 +375,11 @@ impl Scorer {
                     probe: Probe::new(rank.metric, &rank.query),
                 })
             }
-            EngineRank::Text(_) => Err(Failure::new(
+            IndexRank::Text(_) => Err(Failure::new(
                 SqlState::UndefinedObject,
                 "a ranking by text needs a fulltext index",
             )),
-            EngineRank::Place(_) => Err(Failure::internal(
+            IndexRank::Spatial(_) => Err(Failure::internal(
                 "a ranking by distance without a place index",
             )),
         }
@@ -395,7 +395,7 @@ impl Scorer {
 
     fn score(&self, row: &RowView<'_>) -> Result<Option<f64>> {
         match self {
-            Scorer::Index { engine, ranking } => engine.borrow().score(ranking, row),
+            Scorer::Index { method, ranking } => method.borrow().score(ranking, row),
             Scorer::Vector {
                 column,
                 data_type,

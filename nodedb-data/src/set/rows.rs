@@ -17,8 +17,8 @@ use super::changes::Mark;
 use super::row_set::RowSet;
 use crate::index::SharedIndex;
 use crate::pace::{ROW_SCANNED, Turn};
-use crate::store::columns::scan::{Stretch, Wanted};
-use crate::store::buffer_pool::Reading;
+use crate::store::buffer_pool::PendingRead;
+use crate::store::columns::scan::{ColumnBatch, ScanColumn};
 
 /// One version of a row, lent for the length of a call.
 #[derive(Clone, Copy, Debug)]
@@ -41,7 +41,7 @@ pub struct KeyCursor {
     /// The last key that was given.
     pub after: Option<Box<[u8]>>,
     /// What the next entries wait for.
-    pub reading: Reading,
+    pub reading: PendingRead,
 }
 
 impl KeyCursor {
@@ -49,7 +49,7 @@ impl KeyCursor {
         KeyCursor {
             direction,
             after: None,
-            reading: Reading::default(),
+            reading: PendingRead::default(),
         }
     }
 }
@@ -97,7 +97,7 @@ pub trait Rows {
         &self,
         surrogate: Surrogate,
         snapshot: CommitTs,
-        reading: &mut Reading,
+        reading: &mut PendingRead,
         turn: &Turn<'_>,
         see: &mut dyn FnMut(Version<'_>) -> Result<()>,
     ) -> Poll<Result<bool>>;
@@ -106,7 +106,7 @@ pub trait Rows {
     fn poll_applied(
         &self,
         surrogate: Surrogate,
-        reading: &mut Reading,
+        reading: &mut PendingRead,
         turn: &Turn<'_>,
         see: &mut dyn FnMut(Version<'_>) -> Result<()>,
     ) -> Poll<Result<bool>> {
@@ -121,7 +121,7 @@ pub trait Rows {
         ids: &[u32],
         done: &mut usize,
         snapshot: CommitTs,
-        reading: &mut Reading,
+        reading: &mut PendingRead,
         turn: &Turn<'_>,
         see: &mut dyn FnMut(Version<'_>) -> Result<bool>,
     ) -> Poll<Result<()>> {
@@ -144,23 +144,23 @@ pub trait Rows {
     fn poll_columns(
         &self,
         ids: &[u32],
-        wanted: &mut [Wanted],
+        wanted: &mut [ScanColumn],
         snapshot: CommitTs,
-        reading: &mut Reading,
+        reading: &mut PendingRead,
         turn: &Turn<'_>,
-    ) -> Poll<Result<Option<Stretch>>> {
+    ) -> Poll<Result<Option<ColumnBatch>>> {
         let _ = (ids, wanted, snapshot, reading, turn);
         Poll::Ready(Ok(None))
     }
 
     /// How many of the first of these rows are known to have values outside of the bounds, without a look at
     /// them. Otherwise as [`Rows::poll_columns`].
-    fn poll_outside(
+    fn poll_pruned(
         &self,
         ids: &[u32],
         bounds: &[Bounds],
         snapshot: CommitTs,
-        reading: &mut Reading,
+        reading: &mut PendingRead,
         turn: &Turn<'_>,
     ) -> Poll<Result<usize>> {
         let _ = (ids, bounds, snapshot, reading, turn);
@@ -183,7 +183,7 @@ pub(crate) fn poll_next<R: Rows + ?Sized>(
     rows: &R,
     id: u32,
     snapshot: CommitTs,
-    reading: &mut Reading,
+    reading: &mut PendingRead,
     turn: &Turn<'_>,
     see: &mut dyn FnMut(Version<'_>) -> Result<bool>,
 ) -> Poll<Result<bool>> {

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use nodedb_bridge::expression::Input;
-use nodedb_bridge::op::EngineRank;
+use nodedb_bridge::op::IndexRank;
 use nodedb_bridge::op::text::{Counted, Rank};
 use nodedb_bridge::plan::{
     Grouping, Order, Output, OutputColumn, ScanReport, SetExpr, SetQuery, Source, SourceReport,
@@ -205,7 +205,8 @@ async fn rows(
     match &query.order {
         Order::Any => any(query, parts, cx, sender).await,
         Order::Key(direction) => {
-            let set_rows = ordered::send(cx, parts, ordered::By::Key, *direction, sender).await?;
+            let set_rows =
+                ordered::send(cx, parts, ordered::OrderSource::Key, *direction, sender).await?;
             Ok(Totals {
                 set_rows,
                 ..Totals::default()
@@ -217,7 +218,7 @@ async fn rows(
             direction,
             within,
         } => {
-            let by = ordered::By::Index {
+            let by = ordered::OrderSource::Index {
                 index: *index,
                 columns: *columns,
                 within: within.as_ref(),
@@ -287,8 +288,8 @@ fn report(query: &SetQuery, parts: &[Part], cx: &Context, totals: Totals) -> Sca
 fn describe(source: &Source, part: Option<&Part>, collection: Option<&Collection>) -> String {
     match source {
         Source::Index { index, .. } => {
-            let engine = part.and_then(|part| part.rows.index(*index));
-            engine.map_or_else(String::new, |engine| engine.borrow().describe().to_owned())
+            let method = part.and_then(|part| part.rows.index(*index));
+            method.map_or_else(String::new, |method| method.borrow().describe().to_owned())
         }
         Source::Keys(_) | Source::KeyList(_) => "keys".to_owned(),
         Source::Expression(expression) => {
@@ -350,25 +351,25 @@ async fn rows_of(query: &SetQuery, rows: Rc<dyn Rows>, cx: &Context) -> Result<R
 /// core's shards, as of the applied state.
 pub async fn statistics(
     index: IndexId,
-    rank: &EngineRank,
+    rank: &IndexRank,
     shards: &[Rc<dyn Rows>],
     cx: &Context,
 ) -> Result<TextStatistics> {
     cx.check()?;
     let mut total = TextStatistics::default();
     for rows in shards {
-        let engine = index_of(&**rows, index)?;
+        let method = index_of(&**rows, index)?;
         let of = match rank {
-            EngineRank::Text(Rank {
+            IndexRank::Text(Rank {
                 of: Some(Counted(of)),
                 ..
             }) => Some(rows_of(of, rows.clone(), cx).await?),
             _ => None,
         };
-        let mut ranking = engine.borrow().ranking(rank)?;
+        let mut ranking = method.borrow().ranking(rank)?;
         let of = of.as_ref();
         let part = cx
-            .drive(|turn| engine.borrow().poll_statistics(&mut ranking, of, turn))
+            .drive(|turn| method.borrow().poll_statistics(&mut ranking, of, turn))
             .await?;
         total.merge(&part);
     }

@@ -9,7 +9,7 @@ use nodedb_types::Result;
 
 use super::block::BlockSet;
 use super::context::Context;
-use super::evaluate::{Of, Scope};
+use super::evaluate::{EvaluatedState, Scope};
 use super::part::{Form, Part};
 use crate::pace::BLOCK_OPERATION;
 
@@ -26,7 +26,7 @@ pub(super) struct Scan<'a> {
 }
 
 /// The rows of one piece that satisfy the predicate at the snapshot.
-pub(super) struct Piece {
+pub(super) struct ScanChunk {
     pub(super) block: u16,
     /// Those that have not changed since.
     pub(super) steady: BlockSet,
@@ -34,7 +34,7 @@ pub(super) struct Piece {
     pub(super) changed: BlockSet,
 }
 
-impl Piece {
+impl ScanChunk {
     pub(super) fn len(&self) -> u64 {
         (self.steady.len() + self.changed.len()) as u64
     }
@@ -60,7 +60,7 @@ impl<'a> Scan<'a> {
     }
 
     /// The next piece with rows in it, in ascending surrogates.
-    pub(super) async fn next(&mut self) -> Result<Option<Piece>> {
+    pub(super) async fn next(&mut self) -> Result<Option<ScanChunk>> {
         while self.from < 1 << 32 {
             let Some(piece) = self.step().await? else {
                 self.from = 1 << 32;
@@ -74,7 +74,7 @@ impl<'a> Scan<'a> {
         Ok(None)
     }
 
-    async fn step(&mut self) -> Result<Option<Piece>> {
+    async fn step(&mut self) -> Result<Option<ScanChunk>> {
         let (part, cx) = (self.part, self.cx);
         let from = (self.from >> 16) as u16;
         let candidate = part.next_block(cx, &part.set, from).await?;
@@ -85,7 +85,7 @@ impl<'a> Scan<'a> {
         let range = self.take(block);
         let scope = Scope {
             block,
-            of: Of::Applied,
+            of: EvaluatedState::Applied,
         };
         let mut steady = BlockSet::new();
         if candidate == Some(block) {
@@ -107,7 +107,7 @@ impl<'a> Scan<'a> {
         if !changed.is_empty() {
             changed = part.visible(cx, block, &changed).await?;
         }
-        Ok(Some(Piece {
+        Ok(Some(ScanChunk {
             block,
             steady,
             changed,
@@ -145,7 +145,7 @@ impl Part {
         }
         let scope = Scope {
             block,
-            of: Of::Visible(&there),
+            of: EvaluatedState::Visible(&there),
         };
         let truth = self
             .evaluate_set(cx, &self.set, scope, Some(&there), false)
@@ -162,10 +162,10 @@ impl Part {
                 Ok(self.rows.next_alive_block(from))
             }
             SetExpr::Source(at) => match self.leaf(*at)?.form() {
-                Form::Index { engine, source } => {
+                Form::Index { method, source } => {
                     cx.drive(|turn| {
                         let source = &mut source.borrow_mut();
-                        engine.borrow().poll_next_block(source, from, turn)
+                        method.borrow().poll_next_block(source, from, turn)
                     })
                     .await
                 }

@@ -13,7 +13,7 @@ use super::output::Batcher;
 use super::part::{Form, Part};
 use super::rows::Version;
 use crate::pace::ROW_READ;
-use crate::store::buffer_pool::Reading;
+use crate::store::buffer_pool::PendingRead;
 
 /// Fewer neighbouring rows are gathered with others before they are sent, unless they are stored in columns.
 const BATCH_ROWS_MIN: usize = 256;
@@ -118,8 +118,8 @@ impl<'a> Sender<'a> {
                 }
                 let row = RowView::new(version.row)?;
                 let truth = |at: usize| match part.leaf(at)?.form() {
-                    Form::Index { engine, source } => {
-                        engine.borrow().matches(&source.borrow(), &row)
+                    Form::Index { method, source } => {
+                        method.borrow().matches(&source.borrow(), &row)
                     }
                     Form::Keys(keys) => Ok(Some(keys.borrow().holds(version.key))),
                     Form::Expression(_) => Err(Failure::internal("an expression is deferred")),
@@ -127,7 +127,7 @@ impl<'a> Sender<'a> {
                 batcher.push(part.shard(), &version, &row, score, truth)
             };
             let snapshot = self.cx.snapshot();
-            let mut reading = Reading::default();
+            let mut reading = PendingRead::default();
             let found = self.cx.drive(|turn| {
                 let rows = &part.rows;
                 rows.poll_read(surrogate, snapshot, &mut reading, turn, &mut show)
@@ -135,7 +135,7 @@ impl<'a> Sender<'a> {
             if !found.await? {
                 return Err(Failure::internal(format!("row {id} is no longer visible")));
             }
-            self.batcher.settle_full(self.cx).await?;
+            self.batcher.evaluate_full(self.cx).await?;
             self.cx.spend(ROW_READ + units).await?;
             if !full {
                 break;
@@ -158,14 +158,14 @@ impl<'a> Sender<'a> {
 }
 
 /// Bytes held for a statement; given back when it goes.
-pub(super) struct Held<'a> {
+pub(super) struct MemoryCharge<'a> {
     cx: &'a Context,
     bytes: usize,
 }
 
-impl<'a> Held<'a> {
-    pub(super) fn new(cx: &'a Context) -> Held<'a> {
-        Held { cx, bytes: 0 }
+impl<'a> MemoryCharge<'a> {
+    pub(super) fn new(cx: &'a Context) -> MemoryCharge<'a> {
+        MemoryCharge { cx, bytes: 0 }
     }
 
     /// Charges or gives back the difference; fails with 53200.
@@ -188,7 +188,7 @@ impl<'a> Held<'a> {
     }
 }
 
-impl Drop for Held<'_> {
+impl Drop for MemoryCharge<'_> {
     fn drop(&mut self) {
         self.cx.statement().account.release(self.bytes);
     }

@@ -14,10 +14,10 @@ const RUN_UNITS: u32 = 3_000;
 
 /// Takes items in any order and gives them back ascending.
 pub(super) struct Sorter<T> {
-    keep: Keep<T>,
+    keep: SortBuffer<T>,
 }
 
-enum Keep<T> {
+enum SortBuffer<T> {
     /// At most `limit`, which is not above [`RUN`].
     Best {
         limit: usize,
@@ -33,11 +33,11 @@ impl<T: Ord> Sorter<T> {
     /// `limit`: how many of the smallest are needed.
     pub(super) fn new(limit: Option<u64>) -> Sorter<T> {
         let keep = match limit.map(usize::try_from) {
-            Some(Ok(limit)) if limit <= RUN => Keep::Best {
+            Some(Ok(limit)) if limit <= RUN => SortBuffer::Best {
                 limit,
                 heap: BinaryHeap::new(),
             },
-            _ => Keep::Runs {
+            _ => SortBuffer::Runs {
                 sorted: Vec::new(),
                 tail: Vec::new(),
             },
@@ -49,17 +49,17 @@ impl<T: Ord> Sorter<T> {
     /// once. It spares making the item.
     pub(super) fn wants(&self, compare: impl Fn(&T) -> std::cmp::Ordering) -> bool {
         match &self.keep {
-            Keep::Best { limit, heap } if heap.len() >= *limit => {
+            SortBuffer::Best { limit, heap } if heap.len() >= *limit => {
                 heap.peek().is_some_and(|worst| compare(worst).is_lt())
             }
-            Keep::Best { .. } | Keep::Runs { .. } => true,
+            SortBuffer::Best { .. } | SortBuffer::Runs { .. } => true,
         }
     }
 
     /// Gives the units it took, and an item that is no longer needed.
     pub(super) fn push(&mut self, item: T) -> (u32, Option<T>) {
         match &mut self.keep {
-            Keep::Best { limit, heap } => {
+            SortBuffer::Best { limit, heap } => {
                 heap.push(item);
                 let over = if heap.len() > *limit {
                     heap.pop()
@@ -68,7 +68,7 @@ impl<T: Ord> Sorter<T> {
                 };
                 (1, over)
             }
-            Keep::Runs { sorted, tail } => {
+            SortBuffer::Runs { sorted, tail } => {
                 tail.push(item);
                 if tail.len() < RUN {
                     return (0, None);
@@ -84,8 +84,8 @@ impl<T: Ord> Sorter<T> {
     /// Units that [`Sorter::finish`] takes.
     pub(super) fn finish_units(&self) -> u32 {
         let items = match &self.keep {
-            Keep::Best { heap, .. } => heap.len(),
-            Keep::Runs { sorted, tail } => tail.len() + sorted.len(),
+            SortBuffer::Best { heap, .. } => heap.len(),
+            SortBuffer::Runs { sorted, tail } => tail.len() + sorted.len(),
         };
         (items * RUN_UNITS as usize / RUN) as u32
     }
@@ -93,8 +93,8 @@ impl<T: Ord> Sorter<T> {
     /// The items, smallest first.
     pub(super) fn finish(self) -> Sorted<T> {
         let runs = match self.keep {
-            Keep::Best { heap, .. } => vec![heap.into_sorted_vec()],
-            Keep::Runs {
+            SortBuffer::Best { heap, .. } => vec![heap.into_sorted_vec()],
+            SortBuffer::Runs {
                 mut sorted,
                 mut tail,
             } => {

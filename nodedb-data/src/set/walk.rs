@@ -17,13 +17,13 @@ use nodedb_types::Result;
 use super::block::BlockSet;
 use super::changes::Mark;
 use super::context::Context;
-use super::evaluate::{Of, Scope};
+use super::evaluate::{EvaluatedState, Scope};
 use super::keys::Keys;
-use super::ordered::{By, Gather};
+use super::ordered::{Gather, OrderSource};
 use super::part::{Form, Part, index_of};
 use super::row_set::RowSet;
 use super::rows::KeyCursor;
-use crate::index::{Place, SharedIndex, Source};
+use crate::index::{OrderPosition, SharedIndex, Source};
 
 /// Largest limit for which a walk is thought of.
 const LIMIT_MAX: u64 = 1024;
@@ -38,7 +38,7 @@ const GIVE_UP_PART: u64 = 4;
 pub(super) async fn best<'a>(
     cx: &'a Context,
     parts: &[Part],
-    by: By<'a>,
+    by: OrderSource<'a>,
     direction: Direction,
     limit: Option<u64>,
 ) -> Result<Option<Gather<'a>>> {
@@ -47,7 +47,7 @@ pub(super) async fn best<'a>(
     };
     let mut gather = Gather::new(cx, by, direction, Some(limit));
     for (at, part) in parts.iter().enumerate() {
-        let way = Way::new(part, by, direction)?;
+        let way = WalkPlan::new(part, by, direction)?;
         if !way.is_worth_it(part, limit) {
             return Ok(None);
         }
@@ -68,37 +68,37 @@ pub(super) async fn best<'a>(
 }
 
 /// What a walk goes along, and where it may begin and end.
-struct Way<'a> {
+struct WalkPlan<'a> {
     direction: Direction,
-    along: Along<'a>,
+    along: WalkIndex<'a>,
 }
 
-enum Along<'a> {
+enum WalkIndex<'a> {
     /// With the condition on it that all rows meet.
     Key(Option<&'a RefCell<Keys>>),
     Index(SharedIndex, Option<Source>),
 }
 
-impl<'a> Way<'a> {
-    fn new(part: &'a Part, by: By<'_>, direction: Direction) -> Result<Way<'a>> {
+impl<'a> WalkPlan<'a> {
+    fn new(part: &'a Part, by: OrderSource<'_>, direction: Direction) -> Result<WalkPlan<'a>> {
         let along = match by {
-            By::Key => Along::Key(part.keys()),
-            By::Index { index, within, .. } => {
-                let engine = index_of(&*part.rows, index)?;
-                let source = within.map(|op| engine.borrow().source(op)).transpose()?;
-                Along::Index(engine, source)
+            OrderSource::Key => WalkIndex::Key(part.keys()),
+            OrderSource::Index { index, within, .. } => {
+                let method = index_of(&*part.rows, index)?;
+                let source = within.map(|op| method.borrow().source(op)).transpose()?;
+                WalkIndex::Index(method, source)
             }
         };
-        Ok(Way { direction, along })
+        Ok(WalkPlan { direction, along })
     }
 
     /// Weighs the entries that the walk will meet against the rows that a sort has to read.
     fn is_worth_it(&self, part: &Part, limit: u64) -> bool {
         let alive = part.rows.rows_alive();
         let all = match &self.along {
-            Along::Key(Some(keys)) => keys.borrow().estimate(alive).rows.max(1),
-            Along::Index(engine, Some(source)) => engine.borrow().estimate(source).rows.max(1),
-            Along::Key(None) | Along::Index(_, None) => alive,
+            WalkIndex::Key(Some(keys)) => keys.borrow().estimate(alive).rows.max(1),
+            WalkIndex::Index(method, Some(source)) => method.borrow().estimate(source).rows.max(1),
+            WalkIndex::Key(None) | WalkIndex::Index(_, None) => alive,
         };
         let likely = part.likely_rows(&part.set).max(1);
         limit.saturating_mul(all) / likely < likely.saturating_mul(2)
@@ -107,10 +107,10 @@ impl<'a> Way<'a> {
     /// Whether no row from the last one met on can be in the set.
     fn is_over(&self, last: &[u8]) -> bool {
         match &self.along {
-            Along::Key(keys) => keys.is_some_and(|k| k.borrow().is_over(last, self.direction)),
-            Along::Index(engine, source) => source
+            WalkIndex::Key(keys) => keys.is_some_and(|k| k.borrow().is_over(last, self.direction)),
+            WalkIndex::Index(method, source) => source
                 .as_ref()
-                .is_some_and(|source| engine.borrow().is_over(source, last, self.direction)),
+                .is_some_and(|source| method.borrow().is_over(source, last, self.direction)),
         }
     }
 }
@@ -123,20 +123,20 @@ struct Terms<'a> {
 }
 
 impl<'a> Terms<'a> {
-    fn new(part: &'a Part, along: &Along<'_>) -> Result<Terms<'a>> {
+    fn new(part: &'a Part, along: &WalkIndex<'_>) -> Result<Terms<'a>> {
         let mut terms = match &part.set {
             SetExpr::And(terms) => terms.clone(),
             one => vec![one.clone()],
         };
         let mut by_entry = Vec::new();
-        if let Along::Index(walked, _) = along {
+        if let WalkIndex::Index(walked, _) = along {
             for at in (0..terms.len()).rev() {
                 if let SetExpr::Source(leaf) = &terms[at]
-                    && let Form::Index { engine, source } = part.leaf(*leaf)?.form()
-                    && std::ptr::addr_eq(Rc::as_ptr(engine), Rc::as_ptr(walked))
-                    && engine.borrow().holds(&source.borrow(), &[]).is_some()
+                    && let Form::Index { method, source } = part.leaf(*leaf)?.form()
+                    && std::ptr::addr_eq(Rc::as_ptr(method), Rc::as_ptr(walked))
+                    && method.borrow().holds(&source.borrow(), &[]).is_some()
                 {
-                    by_entry.push((engine.clone(), source));
+                    by_entry.push((method.clone(), source));
                     terms.remove(at);
                 }
             }
@@ -151,7 +151,7 @@ impl<'a> Terms<'a> {
 
     fn hold(&self, order: &[u8]) -> bool {
         let mut each = self.by_entry.iter();
-        each.all(|(engine, source)| engine.borrow().holds(&source.borrow(), order) == Some(true))
+        each.all(|(method, source)| method.borrow().holds(&source.borrow(), order) == Some(true))
     }
 }
 
@@ -194,8 +194,8 @@ impl Walk<'_> {
     }
 
     /// Walks until no later row can be among the first; false when it gave up.
-    async fn go(&mut self, gather: &mut Gather<'_>, way: Way<'_>) -> Result<bool> {
-        let mut stretches = Stretches::new(self.part, &way);
+    async fn go(&mut self, gather: &mut Gather<'_>, way: WalkPlan<'_>) -> Result<bool> {
+        let mut stretches = EntryBatches::new(self.part, &way);
         let give_up = GIVE_UP_MIN.max(self.part.rows.rows_alive() / GIVE_UP_PART);
         let (mut walked, mut length) = (0, STRETCH_MIN);
         loop {
@@ -218,7 +218,7 @@ impl Walk<'_> {
     }
 
     /// Decides about the rows of a stretch, and then about those that changed since the last.
-    async fn take(&mut self, gather: &mut Gather<'_>, entries: &[Place]) -> Result<()> {
+    async fn take(&mut self, gather: &mut Gather<'_>, entries: &[OrderPosition]) -> Result<()> {
         let (part, cx) = (self.part, self.cx);
         let mut blocks: BTreeMap<u16, Vec<u16>> = BTreeMap::new();
         for (_, row) in entries.iter().filter(|(order, _)| self.terms.hold(order)) {
@@ -231,7 +231,7 @@ impl Walk<'_> {
             let rows: BlockSet = rows.into_iter().collect();
             let scope = Scope {
                 block,
-                of: Of::Applied,
+                of: EvaluatedState::Applied,
             };
             let truth = part
                 .evaluate_set(cx, &self.terms.rest, scope, Some(&rows), false)
@@ -252,32 +252,32 @@ impl Walk<'_> {
 }
 
 /// The entries of an order, a stretch at a time.
-enum Stretches<'a> {
+enum EntryBatches<'a> {
     Key(&'a Part, KeyCursor),
-    Index(crate::index::SharedIndex, Direction, Option<Place>),
+    Index(crate::index::SharedIndex, Direction, Option<OrderPosition>),
 }
 
-impl<'a> Stretches<'a> {
-    fn new(part: &'a Part, way: &Way<'_>) -> Stretches<'a> {
+impl<'a> EntryBatches<'a> {
+    fn new(part: &'a Part, way: &WalkPlan<'_>) -> EntryBatches<'a> {
         let direction = way.direction;
         match &way.along {
-            Along::Key(keys) => {
+            WalkIndex::Key(keys) => {
                 let mut cursor = KeyCursor::new(direction);
                 cursor.after = keys.and_then(|k| k.borrow().walk_from(direction));
-                Stretches::Key(part, cursor)
+                EntryBatches::Key(part, cursor)
             }
-            Along::Index(engine, source) => {
+            WalkIndex::Index(method, source) => {
                 let source = source.as_ref();
-                let from = source.and_then(|s| engine.borrow().walk_from(s, direction));
-                Stretches::Index(engine.clone(), direction, from)
+                let from = source.and_then(|s| method.borrow().walk_from(s, direction));
+                EntryBatches::Index(method.clone(), direction, from)
             }
         }
     }
 
     /// At most `max` entries; none at the end.
-    async fn next(&mut self, cx: &Context, max: usize) -> Result<Vec<Place>> {
+    async fn next(&mut self, cx: &Context, max: usize) -> Result<Vec<OrderPosition>> {
         match self {
-            Stretches::Key(part, cursor) => {
+            EntryBatches::Key(part, cursor) => {
                 let mut keys = Vec::new();
                 cx.drive(|turn| part.rows.poll_keys(cursor, max, &mut keys, turn))
                     .await?;
@@ -286,9 +286,9 @@ impl<'a> Stretches<'a> {
                     .map(|(key, row)| (key, row.get()))
                     .collect())
             }
-            Stretches::Index(engine, direction, after) => {
+            EntryBatches::Index(method, direction, after) => {
                 let walk = cx.drive(|turn| {
-                    engine
+                    method
                         .borrow()
                         .poll_walk(*direction, after.as_ref(), max, turn)
                 });

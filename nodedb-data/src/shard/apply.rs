@@ -15,9 +15,9 @@ use super::effect::RowEffect;
 use super::fields::malformed;
 use super::table::{Table, TableIndex};
 use crate::core::executor::Critical;
-use crate::index::IndexEngine;
-use crate::store::history::{Entry, Grave};
-use crate::store::buffer_pool::Missing;
+use crate::index::DynIndexMethod;
+use crate::store::buffer_pool::PageMiss;
+use crate::store::history::{Entry, Tombstone};
 use crate::store::row_log::{Location, Version};
 
 /// What the effects of one commit share.
@@ -74,7 +74,7 @@ impl RowChange<'_> {
 impl Table {
     /// Applies one effect as a whole, or nothing of it as long as something that it needs is
     /// missing. Gives the units of work that it took.
-    pub fn try_apply(&self, effect: &RowEffect, commit: Commit) -> Result<Result<u32>, Missing> {
+    pub fn try_apply(&self, effect: &RowEffect, commit: Commit) -> Result<Result<u32>, PageMiss> {
         let _whole = Critical;
         let surrogate = effect.surrogate;
         let before = self.before(surrogate)?;
@@ -89,8 +89,8 @@ impl Table {
             .borrow_mut()
             .record(commit.commit_ts, surrogate);
         self.put_version(effect, commit);
-        let indexed = self.each_index(&change, |engine| {
-            engine.apply(surrogate, change.before.as_ref(), change.after.as_ref())
+        let indexed = self.each_index(&change, |method| {
+            method.apply(surrogate, change.before.as_ref(), change.after.as_ref())
         });
         let indexes = self.indexes.borrow().len();
         let bytes = effect.after.len() + before.map_or(0, |b| b.len());
@@ -99,7 +99,7 @@ impl Table {
     }
 
     /// The row as it is, if indexes need it.
-    fn before(&self, surrogate: Surrogate) -> Result<Option<Arc<[u8]>>, Missing> {
+    fn before(&self, surrogate: Surrogate) -> Result<Option<Arc<[u8]>>, PageMiss> {
         if self.indexes.borrow().is_empty() {
             return Ok(None);
         }
@@ -107,10 +107,10 @@ impl Table {
     }
 
     /// Brings an effect into the key index: as a whole, or not at all while pages are missing.
-    fn change_key(&self, effect: &RowEffect) -> Result<(), Missing> {
+    fn change_key(&self, effect: &RowEffect) -> Result<(), PageMiss> {
         let id = effect.surrogate.get();
-        let is_packed = self.newest_location(effect.surrogate) == Location::COLUMNS;
-        let columns = self.columns.as_ref().filter(|_| is_packed);
+        let is_columnar = self.newest_location(effect.surrogate) == Location::COLUMNS;
+        let columns = self.columns.as_ref().filter(|_| is_columnar);
         let has_no_entry = columns.is_some_and(|c| c.borrow().has_key_of(effect.surrogate));
         let mut keys = self.keys.borrow_mut();
         let pages = &mut self.pages.borrow_mut();
@@ -198,12 +198,12 @@ impl Table {
         } else {
             alive.insert(surrogate.get());
         }
-        let grave = deleted.then(|| Grave {
+        let tombstone = deleted.then(|| Tombstone {
             key: effect.key.clone(),
             location,
         });
         let mut history = self.history.borrow_mut();
-        history.push(commit.commit_ts, surrogate, older, grave);
+        history.push(commit.commit_ts, surrogate, older, tombstone);
     }
 
     /// Pins the pages that the indexes need for an effect.
@@ -218,8 +218,8 @@ impl Table {
             before: before.map(RowView::new).transpose()?,
             after: has_after.then(|| RowView::new(&effect.after)).transpose()?,
         };
-        self.each_index(&change, |engine| {
-            engine.pin(
+        self.each_index(&change, |method| {
+            method.pin(
                 change.surrogate,
                 change.before.as_ref(),
                 change.after.as_ref(),
@@ -229,7 +229,7 @@ impl Table {
     }
 
     /// Asks every index, so that their pages are read at the same time.
-    fn check_pinned(&self, change: &RowChange<'_>) -> Result<(), Missing> {
+    fn check_pinned(&self, change: &RowChange<'_>) -> Result<(), PageMiss> {
         let mut all = Ok(());
         for index in self
             .indexes
@@ -237,7 +237,7 @@ impl Table {
             .iter()
             .filter(|index| change.concerns(index))
         {
-            all = all.and(index.engine.borrow().pages().check_pinned());
+            all = all.and(index.method.borrow().pages().check_pinned());
         }
         all
     }
@@ -246,14 +246,14 @@ impl Table {
     fn each_index(
         &self,
         change: &RowChange<'_>,
-        call: impl Fn(&mut dyn IndexEngine) -> Result<()>,
+        call: impl Fn(&mut dyn DynIndexMethod) -> Result<()>,
     ) -> Result<()> {
         if self.loses_updates.get() && change.before.is_some() && change.after.is_some() {
             return Ok(());
         }
         let indexes = self.indexes.borrow();
         let mut concerned = indexes.iter().filter(|index| change.concerns(index));
-        concerned.try_for_each(|index| call(&mut *index.engine.borrow_mut()))
+        concerned.try_for_each(|index| call(&mut *index.method.borrow_mut()))
     }
 
     /// Releases versions that no reader at or above `oldest` reaches, at most `max` of them.
@@ -290,10 +290,10 @@ impl Table {
             _ if !entry.older.is_none() => log.release(entry.older),
             _ => {}
         }
-        if let Some(grave) = &entry.grave {
+        if let Some(tombstone) = &entry.tombstone {
             let mut locations = self.locations.borrow_mut();
             locations.set(entry.surrogate, Location::NONE);
-            log.release(grave.location);
+            log.release(tombstone.location);
         }
     }
 

@@ -1,7 +1,7 @@
 //! A shard's checkpoint: frozen in one turn, written in many, read back at a start.
 //!
-//! [`Shard::freeze`] is called between two commits and costs some pointers a table. The frozen
-//! shard is written by [`FrozenShard::write`] while the shard changes on: first what is not stored
+//! [`Shard::snapshot`] is called between two commits and costs some pointers a table. The frozen
+//! shard is written by [`ShardSnapshot::write`] while the shard changes on: first what is not stored
 //! yet, then the manifest, then, after a sync, the root. [`load`] reads a shard back from the root
 //! that counts.
 
@@ -15,23 +15,23 @@ use std::sync::Arc;
 use nodedb_types::{Collection, CommitTs, Failure, Index, IndexId, Lsn, Result, SqlState, TxnId};
 
 use super::Shard;
-use super::manifest::{self, ColumnsEntry, ImageEntry, IndexEntry, Manifest, Root, TableEntry};
+use super::manifest::{self, ColumnsEntry, IndexEntry, Manifest, Root, SnapshotEntry, TableEntry};
 use super::table::{Table, TableIndex};
 use crate::core::executor::Signal;
-use crate::index::snapshot::IMAGE_HEADER_BYTES_MAX;
 use crate::index::pages::Page;
-use crate::index::{Frozen, FrozenPart, ThawPart, step};
+use crate::index::snapshot::SNAPSHOT_HEADER_BYTES_MAX;
+use crate::index::{IndexSnapshot, LoadedPart, SnapshotPart, step};
 use crate::io::IoHandle;
 use crate::pace::Budget;
+use crate::store::buffer_pool::PageKind;
 use crate::store::columns::{self, Columns};
-use crate::store::file::{PieceReader, PieceWriter, StoreFile, damaged};
+use crate::store::extent::{Extent, OwnedExtent};
+use crate::store::file::{ExtentReader, ExtentWriter, StoreFile, damaged};
 use crate::store::key_index::KeyIndex;
-use crate::store::page_table::Leaves;
+use crate::store::key_page::{KeyPagesSnapshot, PageId, PageStore};
 use crate::store::location::{Chunk, LocationTable};
-use crate::store::key_page::{FrozenPages, PageId, PageStore};
-use crate::store::buffer_pool::Owner;
+use crate::store::page_table::PageTable;
 use crate::store::row_log::{RowLog, Segment};
-use crate::store::extent::{Piece, Stored};
 use crate::wal::{ChainId, Position};
 
 /// Bytes of a part that are gathered before they are written.
@@ -46,7 +46,7 @@ pub struct Store {
     file: RefCell<Option<Rc<StoreFile>>>,
     sequence: Cell<u64>,
     /// The manifest of the last checkpoint.
-    manifest: RefCell<Vec<Stored>>,
+    manifest: RefCell<Vec<OwnedExtent>>,
     /// The parts of index images that it names.
     parts: RefCell<Parts>,
     is_written_to: Cell<bool>,
@@ -54,29 +54,29 @@ pub struct Store {
 }
 
 /// The right to write to a shard's file. Two writers could each give a leaf another place.
-struct Writing<'a>(&'a Store);
+struct WriteGuard<'a>(&'a Store);
 
 impl Store {
-    async fn begin_writing(&self) -> Writing<'_> {
+    async fn begin_writing(&self) -> WriteGuard<'_> {
         while self.is_written_to.replace(true) {
             self.written.wait().await;
         }
-        Writing(self)
+        WriteGuard(self)
     }
 }
 
-impl Drop for Writing<'_> {
+impl Drop for WriteGuard<'_> {
     fn drop(&mut self) {
         self.0.is_written_to.set(false);
         self.0.written.notify();
     }
 }
 
-type Parts = HashMap<IndexId, HashMap<u64, Rc<Vec<Stored>>>>;
+type Parts = HashMap<IndexId, HashMap<u64, Rc<Vec<OwnedExtent>>>>;
 
 /// Which checkpoint is to be made.
 #[derive(Clone, Copy, Debug)]
-pub struct Mark {
+pub struct CheckpointInfo {
     pub database: u64,
     pub clock: CommitTs,
     pub chain: ChainId,
@@ -85,52 +85,52 @@ pub struct Mark {
 }
 
 /// A shard as it was between two commits.
-pub struct FrozenShard {
+pub struct ShardSnapshot {
     lsn: Lsn,
     open: Vec<TxnId>,
-    segments: Leaves<Segment>,
+    segments: PageTable<Segment>,
     next_segment: u32,
-    tables: Vec<FrozenTable>,
-    mark: Mark,
+    tables: Vec<TableSnapshot>,
+    mark: CheckpointInfo,
 }
 
-struct FrozenTable {
+struct TableSnapshot {
     collection: Arc<Collection>,
     emit: Option<NonZeroU64>,
     dropped: bool,
     next_id: u64,
     keys: (PageId, usize),
-    pages: FrozenPages,
-    locations: Leaves<Chunk>,
-    columns: Option<columns::Frozen>,
-    indexes: Vec<(Arc<Index>, Option<Frozen>, Leaves<Page>)>,
+    pages: KeyPagesSnapshot,
+    locations: PageTable<Chunk>,
+    columns: Option<columns::ColumnsSnapshot>,
+    indexes: Vec<(Arc<Index>, Option<IndexSnapshot>, PageTable<Page>)>,
 }
 
 impl Table {
-    fn freeze(&self) -> Result<FrozenTable> {
+    fn snapshot(&self) -> Result<TableSnapshot> {
         let dropped = self.is_dropped();
         let mut indexes = Vec::new();
         for index in self.indexes.borrow().iter().filter(|_| !dropped) {
             // One that is not public yet becomes so by a record behind this checkpoint, or goes.
-            let image = match index.built.get() == u32::MAX {
-                true => index.engine.borrow_mut().freeze()?,
+            let index_snapshot = match index.built.get() == u32::MAX {
+                true => index.method.borrow_mut().save()?,
                 false => None,
             };
-            let pages = index.engine.borrow().pages().freeze();
-            indexes.push((index.definition.clone(), image, pages));
+            let pages = index.method.borrow().pages().save();
+            indexes.push((index.definition.clone(), index_snapshot, pages));
         }
-        Ok(FrozenTable {
+        Ok(TableSnapshot {
             collection: self.collection(),
             emit: self.emit.get(),
             dropped,
             next_id: self.ids.borrow().next(),
             keys: self.keys.borrow().parts(),
-            pages: self.pages.borrow().freeze(),
-            locations: self.locations.borrow().freeze(),
+            pages: self.pages.borrow().snapshot(),
+            locations: self.locations.borrow().snapshot(),
             columns: self
                 .columns
                 .as_ref()
-                .map(|columns| columns.borrow().freeze()),
+                .map(|columns| columns.borrow().snapshot()),
             indexes,
         })
     }
@@ -138,14 +138,14 @@ impl Table {
 
 impl Shard {
     /// The shard as it is now: no commit may be half applied.
-    pub fn freeze(&self, mark: Mark, open: Vec<TxnId>) -> Result<FrozenShard> {
-        let (segments, next_segment) = self.log.borrow().freeze();
+    pub fn snapshot(&self, mark: CheckpointInfo, open: Vec<TxnId>) -> Result<ShardSnapshot> {
+        let (segments, next_segment) = self.log.borrow().snapshot();
         let mut dropping = self.dropping.borrow_mut();
         dropping.retain(|table| table.strong_count() > 0);
         let dropped: Vec<_> = dropping.iter().filter_map(Weak::upgrade).collect();
         let live = self.tables();
-        let tables = live.iter().chain(&dropped).map(|t| t.freeze());
-        Ok(FrozenShard {
+        let tables = live.iter().chain(&dropped).map(|t| t.snapshot());
+        Ok(ShardSnapshot {
             lsn: self.applied_lsn.get(),
             open,
             segments,
@@ -162,9 +162,9 @@ impl Shard {
     }
 
     /// Bytes of its file that the next checkpoint frees.
-    pub fn shelved_bytes(&self) -> u64 {
+    pub fn pending_free_bytes(&self) -> u64 {
         let file = self.store.file.borrow();
-        file.as_ref().map_or(0, |file| file.shelved_bytes())
+        file.as_ref().map_or(0, |file| file.pending_free_bytes())
     }
 
     /// The shard's file, made when there is none.
@@ -182,7 +182,7 @@ impl Shard {
     pub async fn reset_damaged_indexes(&self, table: &Table) -> Result<bool> {
         let mut any = false;
         for index in table.indexes() {
-            let pages = index.engine.borrow().pages().clone();
+            let pages = index.method.borrow().pages().clone();
             match table.paged(|_| pages.check_pinned()).await {
                 Err(failure) if failure.code() == SqlState::DataCorrupted => {
                     self.store.parts.borrow_mut().remove(&index.definition.id);
@@ -201,22 +201,22 @@ impl Shard {
         let _writing = self.store.begin_writing().await;
         let file = self.store_file(io, dir).await?;
         free(&file, &file.take_unnamed(), budget).await;
-        let mut writer = PieceWriter::new(&file, budget);
-        let (segments, _) = self.log.borrow().freeze();
-        writer.put_leaves(&segments).await?;
+        let mut writer = ExtentWriter::new(&file, budget);
+        let (segments, _) = self.log.borrow().snapshot();
+        writer.put_pages(&segments).await?;
         for table in self.tables() {
-            let keys = table.pages.borrow().freeze();
-            writer.put_leaves(&keys.0).await?;
+            let keys = table.pages.borrow().snapshot();
+            writer.put_pages(&keys.0).await?;
             if let Some(columns) = table
                 .columns
                 .as_ref()
-                .map(|columns| columns.borrow().freeze())
+                .map(|columns| columns.borrow().snapshot())
             {
-                writer.put_leaves(&columns.parts).await?;
+                writer.put_pages(&columns.parts).await?;
             }
             for index in table.indexes() {
-                let pages = index.engine.borrow().pages().freeze();
-                writer.put_leaves(&pages).await?;
+                let pages = index.method.borrow().pages().save();
+                writer.put_pages(&pages).await?;
             }
         }
         writer.flush().await
@@ -228,7 +228,7 @@ impl Shard {
     /// therefore stays until a later one. `is_at_rest`: nothing has been logged for a while.
     pub async fn write_checkpoint(
         &self,
-        frozen: FrozenShard,
+        snapshot: ShardSnapshot,
         io: &Rc<IoHandle>,
         dir: &Path,
         budget: &Budget,
@@ -237,9 +237,9 @@ impl Shard {
     ) -> Result<u64> {
         let _writing = self.store.begin_writing().await;
         let file = self.store_file(io, dir).await?;
-        let freed = file.take_shelf();
-        let written = self.write_pieces(&file, &frozen, budget).await;
-        drop(frozen);
+        let freed = file.take_pending_free();
+        let written = self.write_extents(&file, &snapshot, budget).await;
+        drop(snapshot);
         match written {
             Ok(bytes) if held() => {
                 file.put_back(freed);
@@ -257,16 +257,16 @@ impl Shard {
         }
     }
 
-    async fn write_pieces(
+    async fn write_extents(
         &self,
         file: &StoreFile,
-        frozen: &FrozenShard,
+        snapshot: &ShardSnapshot,
         budget: &Budget,
     ) -> Result<u64> {
-        let mut writer = PieceWriter::new(file, budget);
+        let mut writer = ExtentWriter::new(file, budget);
         let old = self.store.parts.take();
         let mut parts = Parts::new();
-        let written = write_manifest(&mut writer, frozen, &old, &mut parts).await;
+        let written = write_manifest(&mut writer, snapshot, &old, &mut parts).await;
         let manifest = match written {
             Ok(manifest) => manifest,
             Err(failure) => {
@@ -274,7 +274,7 @@ impl Shard {
                 return Err(failure);
             }
         };
-        let ended = self.write_root(file, frozen, &manifest).await;
+        let ended = self.write_root(file, snapshot, &manifest).await;
         if let Err(error) = ended {
             *self.store.parts.borrow_mut() = old;
             return Err(error);
@@ -287,20 +287,20 @@ impl Shard {
     async fn write_root(
         &self,
         file: &StoreFile,
-        frozen: &FrozenShard,
-        manifest: &[Stored],
+        snapshot: &ShardSnapshot,
+        manifest: &[OwnedExtent],
     ) -> Result<()> {
-        let mark = &frozen.mark;
+        let mark = &snapshot.mark;
         let sequence = self.store.sequence.get() + 1;
         let root = Root {
             database: mark.database,
             shard: self.id,
             sequence,
-            lsn: frozen.lsn,
+            lsn: snapshot.lsn,
             clock: mark.clock,
             chain: mark.chain,
             from: mark.from,
-            manifest: manifest.iter().map(Stored::piece).collect(),
+            manifest: manifest.iter().map(OwnedExtent::extent).collect(),
         };
         let root = root.encode()?;
         file.sync().await?;
@@ -310,9 +310,9 @@ impl Shard {
     }
 }
 
-async fn free(file: &StoreFile, pieces: &[Piece], budget: &Budget) {
-    for pieces in pieces.chunks(FREED_AT_A_TIME) {
-        file.free(pieces);
+async fn free(file: &StoreFile, extents: &[Extent], budget: &Budget) {
+    for extents in extents.chunks(FREED_AT_A_TIME) {
+        file.free(extents);
         if !budget.spend(FREED_AT_A_TIME as u32 * FREE_UNITS) {
             budget.turn().await;
         }
@@ -320,39 +320,46 @@ async fn free(file: &StoreFile, pieces: &[Piece], budget: &Budget) {
 }
 
 async fn write_manifest(
-    writer: &mut PieceWriter<'_>,
-    frozen: &FrozenShard,
+    writer: &mut ExtentWriter<'_>,
+    snapshot: &ShardSnapshot,
     old: &Parts,
     parts: &mut Parts,
-) -> Result<Vec<Stored>> {
+) -> Result<Vec<OwnedExtent>> {
     let mut manifest = Manifest {
-        open: frozen.open.clone(),
-        segments: writer.put_leaves(&frozen.segments).await?,
-        next_segment: frozen.next_segment,
+        open: snapshot.open.clone(),
+        segments: writer.put_pages(&snapshot.segments).await?,
+        next_segment: snapshot.next_segment,
         tables: Vec::new(),
     };
-    for table in &frozen.tables {
+    for table in &snapshot.tables {
         let mut indexes = Vec::new();
-        for (definition, image, pages) in &table.indexes {
+        for (definition, index_snapshot, pages) in &table.indexes {
             // Those of an index that is being built are written only to leave memory.
-            let pages = writer.put_leaves(pages).await?;
+            let pages = writer.put_pages(pages).await?;
             let kept = parts.entry(definition.id).or_default();
-            let image = match image {
-                Some(image) => {
-                    Some(write_image(writer, image, pages, old.get(&definition.id), kept).await?)
-                }
+            let index_snapshot = match index_snapshot {
+                Some(index_snapshot) => Some(
+                    write_index_snapshot(
+                        writer,
+                        index_snapshot,
+                        pages,
+                        old.get(&definition.id),
+                        kept,
+                    )
+                    .await?,
+                ),
                 None => None,
             };
             indexes.push(IndexEntry {
                 definition: definition.clone(),
-                image,
+                index_snapshot,
             });
         }
         let columns = match &table.columns {
             None => None,
             Some(columns) => Some(ColumnsEntry {
-                heads: writer.put_leaves(&columns.heads).await?,
-                parts: writer.put_leaves(&columns.parts).await?,
+                heads: writer.put_pages(&columns.heads).await?,
+                parts: writer.put_pages(&columns.parts).await?,
                 next: columns.next,
             }),
         };
@@ -364,8 +371,8 @@ async fn write_manifest(
             next_id: table.next_id,
             keys_root: table.keys.0.0,
             keys_len: table.keys.1 as u64,
-            pages: writer.put_leaves(&table.pages.0).await?,
-            locations: writer.put_leaves(&table.locations).await?,
+            pages: writer.put_pages(&table.pages.0).await?,
+            locations: writer.put_pages(&table.locations).await?,
             indexes,
         });
     }
@@ -374,32 +381,32 @@ async fn write_manifest(
     Ok(stored)
 }
 
-async fn write_image(
-    writer: &mut PieceWriter<'_>,
-    image: &Frozen,
-    pages: Vec<(u32, Piece)>,
-    old: Option<&HashMap<u64, Rc<Vec<Stored>>>>,
-    kept: &mut HashMap<u64, Rc<Vec<Stored>>>,
-) -> Result<ImageEntry> {
-    assert!(image.header.len() <= IMAGE_HEADER_BYTES_MAX);
-    let header = image.header.clone();
+async fn write_index_snapshot(
+    writer: &mut ExtentWriter<'_>,
+    index_snapshot: &IndexSnapshot,
+    pages: Vec<(u32, Extent)>,
+    old: Option<&HashMap<u64, Rc<Vec<OwnedExtent>>>>,
+    kept: &mut HashMap<u64, Rc<Vec<OwnedExtent>>>,
+) -> Result<SnapshotEntry> {
+    assert!(index_snapshot.header.len() <= SNAPSHOT_HEADER_BYTES_MAX);
+    let header = index_snapshot.header.clone();
     #[cfg(test)]
     let header = crate::index::snapshot::of_other_version(header);
     let (mut entries, mut bytes) = (Vec::new(), Vec::new());
-    for part in &image.parts {
+    for part in &index_snapshot.parts {
         let id = part.id;
         let stored = match old.and_then(|o| o.get(&id)) {
             Some(stored) => stored.clone(),
             None => Rc::new(write_part(writer, part, &mut bytes).await?),
         };
-        entries.push((id, stored.iter().map(Stored::piece).collect()));
+        entries.push((id, stored.iter().map(OwnedExtent::extent).collect()));
         let new = kept.insert(id, stored).is_none();
         assert!(new, "parts of an image have different ids");
         if !writer.budget().spend(1) {
             writer.budget().turn().await;
         }
     }
-    Ok(ImageEntry {
+    Ok(SnapshotEntry {
         header,
         pages: Some(pages),
         parts: entries,
@@ -408,10 +415,10 @@ async fn write_image(
 
 /// `bytes` is room that is kept from part to part.
 async fn write_part(
-    writer: &mut PieceWriter<'_>,
-    part: &FrozenPart,
+    writer: &mut ExtentWriter<'_>,
+    part: &SnapshotPart,
     bytes: &mut Vec<u8>,
-) -> Result<Vec<Stored>> {
+) -> Result<Vec<OwnedExtent>> {
     let (mut cursor, mut stored) = (0, Vec::new());
     bytes.clear();
     loop {
@@ -434,7 +441,7 @@ async fn write_part(
 pub async fn read_root(file: &StoreFile, database: u64) -> Result<Option<Root>> {
     let roots = file.read_roots().await?;
     let newest = Root::newest(&roots, database, file.shard);
-    for (version, is_whole) in roots.iter().filter_map(|slot| Root::other_version(slot)) {
+    for (version, is_whole) in roots.iter().filter_map(|block| Root::other_version(block)) {
         // Beside a root of this version, one that is not whole is damaged.
         if is_whole || newest.is_none() {
             let message = format!(
@@ -452,28 +459,33 @@ pub async fn read_root(file: &StoreFile, database: u64) -> Result<Option<Root>> 
 }
 
 /// The manifest of a root.
-pub async fn read_manifest(reader: &mut PieceReader<'_>, root: &Root) -> Result<Manifest> {
+pub async fn read_manifest(reader: &mut ExtentReader<'_>, root: &Root) -> Result<Manifest> {
     let bytes = reader.get_all(&root.manifest).await?;
     let manifest = Manifest::decode(&bytes);
     manifest.map_err(|failure| damaged(root.shard, failure.message()))
 }
 
 /// What a shard's checkpoint holds beside its tables.
-pub struct Loaded {
+pub struct LoadedShard {
     pub manifest: Manifest,
     /// Indexes that came back from their images.
-    pub images: u64,
+    pub index_snapshots: u64,
     /// Tables whose rows are still to be freed.
     pub dropped: Vec<Rc<Table>>,
 }
 
 /// Brings an empty shard to the state of its checkpoint.
-pub async fn load(shard: &Shard, file: StoreFile, root: &Root, budget: &Budget) -> Result<Loaded> {
-    let mut reader = PieceReader::new(&file, budget);
+pub async fn load(
+    shard: &Shard,
+    file: StoreFile,
+    root: &Root,
+    budget: &Budget,
+) -> Result<LoadedShard> {
+    let mut reader = ExtentReader::new(&file, budget);
     let manifest = read_manifest(&mut reader, root).await?;
-    let segments = Leaves::new(&shard.residency, Owner::Rows);
-    let segments = reader.get_leaves(&manifest.segments, segments).await?;
-    *shard.log.borrow_mut() = RowLog::thaw(segments, manifest.next_segment);
+    let segments = PageTable::new(&shard.buffer_pool, PageKind::Rows);
+    let segments = reader.get_pages(&manifest.segments, segments).await?;
+    *shard.log.borrow_mut() = RowLog::from_snapshot(segments, manifest.next_segment);
     let (mut parts, mut dropped) = (Parts::new(), Vec::new());
     for entry in &manifest.tables {
         let mut load = LoadTable {
@@ -495,19 +507,19 @@ pub async fn load(shard: &Shard, file: StoreFile, root: &Root, budget: &Budget) 
     let store = &shard.store;
     store.sequence.set(root.sequence);
     *store.manifest.borrow_mut() = root.manifest.iter().map(|&p| file.own(p)).collect();
-    let images = parts.len() as u64;
+    let index_snapshots = parts.len() as u64;
     *store.parts.borrow_mut() = parts;
     *store.file.borrow_mut() = Some(Rc::new(file));
-    Ok(Loaded {
+    Ok(LoadedShard {
         manifest,
-        images,
+        index_snapshots,
         dropped,
     })
 }
 
 struct LoadTable<'a, 'b> {
     shard: &'a Shard,
-    reader: &'a mut PieceReader<'b>,
+    reader: &'a mut ExtentReader<'b>,
     budget: &'a Budget,
     clock: CommitTs,
 }
@@ -525,16 +537,16 @@ impl LoadTable<'_, '_> {
             return Err(damaged(self.shard.id, "a key index has no root"));
         }
         let keys = KeyIndex::at(root, entry.keys_len as usize);
-        let residency = &self.shard.residency;
-        let locations = Leaves::new(residency, Owner::Locations);
-        let locations = self.reader.get_leaves(&entry.locations, locations).await?;
+        let buffer_pool = &self.shard.buffer_pool;
+        let locations = PageTable::new(buffer_pool, PageKind::Locations);
+        let locations = self.reader.get_pages(&entry.locations, locations).await?;
         let log = self.shard.log.clone();
-        let table = Table::new(self.shard.share, entry.collection.clone(), log, residency);
+        let table = Table::new(self.shard.share, entry.collection.clone(), log, buffer_pool);
         *table.pages.borrow_mut() = pages;
         *table.keys.borrow_mut() = keys;
         table.emit.set(entry.emit);
         table.history.borrow_mut().begin_at(self.clock);
-        let locations = LocationTable::thaw(locations, self.shard.share);
+        let locations = LocationTable::from_snapshot(locations, self.shard.share);
         let mut end = locations.end();
         if let (Some(columns), Some(entry)) = (&table.columns, &entry.columns) {
             let loaded = self.columns(entry).await?;
@@ -551,52 +563,55 @@ impl LoadTable<'_, '_> {
         }
         for index in &entry.indexes {
             table.add_index(index.definition.clone())?;
-            let Some(image) = &index.image else {
+            let Some(index_snapshot) = &index.index_snapshot else {
                 continue;
             };
             let added = table.find_index(index.definition.id);
             let added = added.expect("it was added");
             // One that another release has written is built from the rows.
-            let version = image.header.first_chunk().map(|v| u16::from_le_bytes(*v));
-            if version.is_some_and(|v| v != added.engine.borrow().image_version()) {
-                self.skip_image(image, file).await?;
+            let version = index_snapshot
+                .header
+                .first_chunk()
+                .map(|v| u16::from_le_bytes(*v));
+            if version.is_some_and(|v| v != added.method.borrow().snapshot_version()) {
+                self.skip_index_snapshot(index_snapshot, file).await?;
                 continue;
             }
-            let kept = self.image(&added, image, file).await?;
+            let kept = self.index_snapshot(&added, index_snapshot, file).await?;
             parts.insert(index.definition.id, kept);
             added.built.set(u32::MAX);
         }
         Ok(Rc::new(table))
     }
 
-    async fn key_pages(&mut self, tables: &[(u32, Piece)]) -> Result<PageStore> {
-        let pages = Leaves::new(&self.shard.residency, Owner::Keys);
-        let pages = FrozenPages(self.reader.get_leaves(tables, pages).await?);
-        Ok(PageStore::thaw(pages))
+    async fn key_pages(&mut self, tables: &[(u32, Extent)]) -> Result<PageStore> {
+        let pages = PageTable::new(&self.shard.buffer_pool, PageKind::Keys);
+        let pages = KeyPagesSnapshot(self.reader.get_pages(tables, pages).await?);
+        Ok(PageStore::from_snapshot(pages))
     }
 
     async fn columns(&mut self, entry: &ColumnsEntry) -> Result<Columns> {
-        let residency = &self.shard.residency;
-        let heads = Leaves::new(residency, Owner::Locations);
-        let parts = Leaves::new(residency, Owner::Rows);
-        let state = columns::Frozen {
-            heads: self.reader.get_leaves(&entry.heads, heads).await?,
-            parts: self.reader.get_leaves(&entry.parts, parts).await?,
+        let buffer_pool = &self.shard.buffer_pool;
+        let heads = PageTable::new(buffer_pool, PageKind::Locations);
+        let parts = PageTable::new(buffer_pool, PageKind::Rows);
+        let state = columns::ColumnsSnapshot {
+            heads: self.reader.get_pages(&entry.heads, heads).await?,
+            parts: self.reader.get_pages(&entry.parts, parts).await?,
             next: entry.next,
         };
-        Ok(Columns::thaw(state, self.shard.share))
+        Ok(Columns::from_snapshot(state, self.shard.share))
     }
 
     /// Rows that are stored column by column are alive, unless they have a location.
-    async fn packed_rows(&self, table: &Table, columns: &RefCell<Columns>) {
+    async fn columnar_rows(&self, table: &Table, columns: &RefCell<Columns>) {
         let mut from = 0;
         loop {
-            let Some(extent) = columns.borrow().next_extent(from) else {
+            let Some(id_range) = columns.borrow().next_id_range(from) else {
                 return;
             };
-            from = extent + 1;
+            from = id_range + 1;
             let mut seen = 0;
-            columns.borrow().walk(extent, |surrogate| {
+            columns.borrow().walk(id_range, |surrogate| {
                 table.alive.borrow_mut().insert(surrogate.get());
                 seen += 1;
             });
@@ -609,7 +624,7 @@ impl LoadTable<'_, '_> {
     /// Sets the locations of the rows alive; deletions that were kept for readers are over.
     async fn rows(&self, table: &Table, mut locations: LocationTable) -> Result<()> {
         if let Some(columns) = &table.columns {
-            self.packed_rows(table, columns).await;
+            self.columnar_rows(table, columns).await;
         }
         let (mut next, mut over) = (Some(0), Vec::new());
         let log = self.shard.log.clone();
@@ -644,44 +659,50 @@ impl LoadTable<'_, '_> {
     }
 
     /// The root names the pieces of an image that is not read, so they stay until the next checkpoint has ended.
-    async fn skip_image(&mut self, image: &ImageEntry, file: &StoreFile) -> Result<()> {
-        let leaves = Leaves::<Page>::new(&self.shard.residency, Owner::Indexes);
-        let groups = image.pages.as_deref().unwrap_or_default();
-        self.reader.get_leaves(groups, leaves).await?;
-        for &piece in image.parts.iter().flat_map(|(_, pieces)| pieces) {
-            self.reader.skip(piece);
-            drop(file.own(piece));
+    async fn skip_index_snapshot(
+        &mut self,
+        index_snapshot: &SnapshotEntry,
+        file: &StoreFile,
+    ) -> Result<()> {
+        let page_table = PageTable::<Page>::new(&self.shard.buffer_pool, PageKind::Indexes);
+        let groups = index_snapshot.pages.as_deref().unwrap_or_default();
+        self.reader.get_pages(groups, page_table).await?;
+        for &extent in index_snapshot.parts.iter().flat_map(|(_, extents)| extents) {
+            self.reader.skip(extent);
+            drop(file.own(extent));
         }
         Ok(())
     }
 
-    async fn image(
+    async fn index_snapshot(
         &mut self,
         index: &TableIndex,
-        image: &ImageEntry,
+        index_snapshot: &SnapshotEntry,
         file: &StoreFile,
-    ) -> Result<HashMap<u64, Rc<Vec<Stored>>>> {
-        let engine = &index.engine;
-        let pages = engine.borrow().pages().clone();
-        let leaves = Leaves::new(&self.shard.residency, Owner::Indexes);
-        let groups = image.pages.as_deref().unwrap_or_default();
-        let leaves = self.reader.get_leaves(groups, leaves).await?;
-        pages.thaw(leaves, image.parts.iter().map(|(id, _)| *id));
-        engine.borrow_mut().thaw(&image.header, image.parts.len())?;
+    ) -> Result<HashMap<u64, Rc<Vec<OwnedExtent>>>> {
+        let method = &index.method;
+        let pages = method.borrow().pages().clone();
+        let page_table = PageTable::new(&self.shard.buffer_pool, PageKind::Indexes);
+        let groups = index_snapshot.pages.as_deref().unwrap_or_default();
+        let page_table = self.reader.get_pages(groups, page_table).await?;
+        pages.load(page_table, index_snapshot.parts.iter().map(|(id, _)| *id));
+        method
+            .borrow_mut()
+            .load(&index_snapshot.header, index_snapshot.parts.len())?;
         let mut kept = HashMap::new();
-        for (number, (id, pieces)) in image.parts.iter().enumerate() {
-            let bytes = self.reader.get_all(pieces).await?;
-            let mut part = ThawPart::new(number, *id, &bytes);
-            let mut thaw = || engine.borrow_mut().thaw_part(&mut part, self.budget);
+        for (number, (id, extents)) in index_snapshot.parts.iter().enumerate() {
+            let bytes = self.reader.get_all(extents).await?;
+            let mut part = LoadedPart::new(number, *id, &bytes);
+            let mut load = || method.borrow_mut().load_part(&mut part, self.budget);
             self.budget
-                .drive(|turn| step::poll(turn, &mut thaw))
+                .drive(|turn| step::poll(turn, &mut load))
                 .await?;
-            let stored = pieces.iter().map(|&p| file.own(p)).collect();
+            let stored = extents.iter().map(|&p| file.own(p)).collect();
             if kept.insert(*id, Rc::new(stored)).is_some() {
                 return Err(damaged(self.shard.id, "an image has two parts of one id"));
             }
         }
-        pages.release_unclaimed();
+        pages.release_unreferenced();
         Ok(kept)
     }
 }

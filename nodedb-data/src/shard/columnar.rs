@@ -16,12 +16,12 @@ use nodedb_types::limits::ROW_BYTES_MAX;
 use nodedb_types::{Collection, CommitTs, Result, Surrogate};
 use smallvec::SmallVec;
 
-use super::table::{Held, Table};
+use super::table::{LoadedVersion, Table};
 use crate::core::executor::Critical;
-use crate::store::columns::build::{BlockBuilder, Encoder};
+use crate::store::buffer_pool::PageMiss;
+use crate::store::columns::build::{Encoder, RowGroupBuilder};
 use crate::store::columns::column::PUSHED_MAX;
 use crate::store::columns::keys;
-use crate::store::buffer_pool::Missing;
 use crate::store::row_log::{Location, Version};
 
 /// An extent with fewer rows in the log than this part of its ids is left alone.
@@ -37,19 +37,19 @@ const SEARCHES_MAX: usize = 32;
 
 /// What is to be done with an extent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Due {
+pub enum RangeAction {
     Nothing,
     /// New rows lie behind those of its blocks: they become a block.
     Tail,
     /// All rows become new blocks.
     All,
     /// The rows that are left go back to the row log.
-    Unpack,
+    ToRowLog,
 }
 
 /// A row that was copied.
 #[derive(Clone, Copy, Debug)]
-pub struct Copied {
+pub struct CopiedRow {
     surrogate: Surrogate,
     /// Where its newest version stood.
     from: Location,
@@ -58,23 +58,23 @@ pub struct Copied {
 }
 
 /// Rows that are copied into a block.
-pub struct Packing {
-    extent: u32,
+pub struct Conversion {
+    id_range: u32,
     /// The first place, the next one, and the end.
     first: u64,
     next: u64,
     end: u64,
-    first_of_extent: u64,
+    first_of_id_range: u64,
     collection: Arc<Collection>,
-    builder: BlockBuilder,
-    rows: Vec<Copied>,
+    builder: RowGroupBuilder,
+    rows: Vec<CopiedRow>,
     /// Some must be packed later, because they are still read in another version.
     pub is_held_back: bool,
 }
 
 /// What a step of copying has come to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Step {
+pub struct CopyProgress {
     /// Values and bytes of the rows that were copied.
     pub cells: usize,
     pub bytes: usize,
@@ -82,8 +82,8 @@ pub struct Step {
     pub is_last: bool,
 }
 
-impl Packing {
-    pub fn rows(&self) -> &[Copied] {
+impl Conversion {
+    pub fn rows(&self) -> &[CopiedRow] {
         &self.rows
     }
 
@@ -99,7 +99,7 @@ impl Packing {
 
     /// The block, to be encoded; `None` without rows.
     pub fn encode(&mut self) -> Option<Encoder> {
-        let empty = BlockBuilder::new(&self.collection, 0, 0);
+        let empty = RowGroupBuilder::new(&self.collection, 0, 0);
         let builder = std::mem::replace(&mut self.builder, empty);
         (builder.rows() > 0).then(|| builder.finish())
     }
@@ -112,12 +112,12 @@ impl Table {
 
     /// Rows that are in blocks, whose newest version that is.
     #[cfg(test)]
-    pub fn rows_packed(&self) -> u64 {
+    pub fn columnar_row_count(&self) -> u64 {
         self.columns.as_ref().map_or(0, |c| c.borrow().newest())
     }
 
     /// Extents in which something may be due, and the number of changes so far.
-    pub fn touched_extents(&self) -> (Vec<u32>, u64) {
+    pub fn touched_id_ranges(&self) -> (Vec<u32>, u64) {
         let columns = self.columns.as_ref().map(|columns| columns.borrow());
         columns.map_or_else(Default::default, |c| (c.touched(), c.changes()))
     }
@@ -128,81 +128,86 @@ impl Table {
     }
 
     /// The first place of an extent.
-    pub fn first_place(&self, extent: u32) -> u64 {
-        u64::from(extent) * self.ids.borrow().share.extent_ids()
+    pub fn first_ordinal(&self, id_range: u32) -> u64 {
+        u64::from(id_range) * self.ids.borrow().share.ids_per_range()
     }
 
     /// Whether the extent is to be looked at again before a row of it changes.
-    pub fn set_touched(&self, extent: u32, is_touched: bool) {
+    pub fn set_touched(&self, id_range: u32, is_touched: bool) {
         if let Some(columns) = &self.columns {
-            columns.borrow_mut().set_touched(extent, is_touched);
+            columns.borrow_mut().set_touched(id_range, is_touched);
         }
     }
 
     /// What is due in an extent. `is_quiet`: no row of the table has changed for a while.
-    pub fn due(&self, extent: u32, is_quiet: bool) -> Due {
+    pub fn due(&self, id_range: u32, is_quiet: bool) -> RangeAction {
         let Some(columns) = &self.columns else {
-            return Due::Nothing;
+            return RangeAction::Nothing;
         };
         let ids = self.ids.borrow();
-        let extent_ids = ids.share.extent_ids();
-        let first = u64::from(extent) * extent_ids;
-        let end = first + extent_ids;
-        let fill = columns.borrow().fill(extent);
+        let ids_per_range = ids.share.ids_per_range();
+        let first = u64::from(id_range) * ids_per_range;
+        let end = first + ids_per_range;
+        let fill = columns.borrow().fill(id_range);
         let locations = self.locations.borrow();
         let logged = locations.used_in(first..end);
-        let rows_min = (extent_ids / ROWS_MIN_PART).max(1);
+        let rows_min = (ids_per_range / ROWS_MIN_PART).max(1);
         if is_quiet && fill.rows > 0 {
             if fill.rows + logged < rows_min / 2 {
-                return Due::Unpack;
+                return RangeAction::ToRowLog;
             }
-            if fill.rows * 2 < fill.packed {
-                return Due::All;
+            if fill.rows * 2 < fill.row_count {
+                return RangeAction::All;
             }
         }
         let enough = match is_quiet {
             true => rows_min,
             // Ids of the extent are being given out.
-            false if (first..end).contains(&ids.next()) => return Due::Nothing,
+            false if (first..end).contains(&ids.next()) => return RangeAction::Nothing,
             // Rows that have ids of it are not applied yet.
-            false if self.is_loading(first..end) => return Due::Nothing,
-            false => (extent_ids / BUSY_ROWS_MIN_PART).max(1),
+            false if self.is_loading(first..end) => return RangeAction::Nothing,
+            false => (ids_per_range / BUSY_ROWS_MIN_PART).max(1),
         };
         let tail = locations.used_in(first + u64::from(fill.end)..end);
         match logged {
-            _ if tail >= enough => Due::Tail,
-            _ if logged >= enough => Due::All,
-            _ => Due::Nothing,
+            _ if tail >= enough => RangeAction::Tail,
+            _ if logged >= enough => RangeAction::All,
+            _ => RangeAction::Nothing,
         }
     }
 
     /// Whether a load has given one of these places, which are of one extent, to a row.
-    fn is_loading(&self, places: Range<u64>) -> bool {
-        let Some(last) = self.share().id(places.end - 1) else {
+    fn is_loading(&self, ordinals: Range<u64>) -> bool {
+        let Some(last) = self.share().id(ordinals.end - 1) else {
             return false;
         };
-        let first = last.get() - (places.end - 1 - places.start) as u32;
-        let named = self.claims.borrow().loads.next_named(first.checked_sub(1));
+        let first = last.get() - (ordinals.end - 1 - ordinals.start) as u32;
+        let named = self.intents.borrow().loads.next_named(first.checked_sub(1));
         named.is_some_and(|id| id <= last.get())
     }
 
     /// Begins to copy rows of an extent: all from a place on, or those behind its blocks.
-    pub fn pack(&self, extent: u32, from: Option<u64>, rows_max: usize) -> Packing {
-        let extent_ids = self.ids.borrow().share.extent_ids();
-        let first_of_extent = u64::from(extent) * extent_ids;
+    pub fn begin_conversion(
+        &self,
+        id_range: u32,
+        from: Option<u64>,
+        rows_max: usize,
+    ) -> Conversion {
+        let ids_per_range = self.ids.borrow().share.ids_per_range();
+        let first_of_id_range = u64::from(id_range) * ids_per_range;
         let columns = self.columns.as_ref().expect("a table that stores columns");
-        let behind = || first_of_extent + u64::from(columns.borrow().fill(extent).end);
+        let behind = || first_of_id_range + u64::from(columns.borrow().fill(id_range).end);
         let collection = self.collection();
         let first = from.unwrap_or_else(behind);
-        let end = first_of_extent + extent_ids;
+        let end = first_of_id_range + ids_per_range;
         let rows = self.locations.borrow().used_in(first..end);
-        Packing {
-            extent,
+        Conversion {
+            id_range,
             first,
             next: first,
             end,
-            first_of_extent,
-            builder: BlockBuilder::new(&collection, rows as usize, rows_max),
+            first_of_id_range,
+            builder: RowGroupBuilder::new(&collection, rows as usize, rows_max),
             collection,
             rows: Vec::new(),
             is_held_back: false,
@@ -213,109 +218,118 @@ impl Table {
     /// Fails when a row cannot be packed, or the table has changed: nothing comes of it then.
     pub fn copy_some(
         &self,
-        packing: &mut Packing,
+        conversion: &mut Conversion,
         oldest: CommitTs,
-    ) -> Result<Result<Step>, Missing> {
+    ) -> Result<Result<CopyProgress>, PageMiss> {
         let share = self.share();
         let (locations, log) = (self.locations.borrow(), self.log.borrow());
         let mut finder = locations.finder();
         let columns = self.columns.as_ref().expect("a table that stores columns");
         let columns = columns.borrow();
-        let most = (COPIED_CELLS_MAX / (packing.collection.columns.len() + 1)).clamp(1, PUSHED_MAX);
-        let mut places = packing.next..packing.end.min(packing.next + most as u64);
+        let most =
+            (COPIED_CELLS_MAX / (conversion.collection.columns.len() + 1)).clamp(1, PUSHED_MAX);
+        let mut ordinals = conversion.next..conversion.end.min(conversion.next + most as u64);
         // The rows of one step stand in one segment of the log.
         let mut found: SmallVec<[(u64, Surrogate, Location); PUSHED_MAX]> = SmallVec::new();
-        for place in places.clone() {
-            let Some(id) = share.id(place) else { continue };
-            let (location, is_in_block) = (finder.get(id), columns.contains(id));
+        for ordinal in ordinals.clone() {
+            let Some(id) = share.id(ordinal) else {
+                continue;
+            };
+            let (location, is_in_row_group) = (finder.get(id), columns.contains(id));
             let is_elsewhere = |(_, _, first): &(_, _, Location)| !location.is_beside(*first);
-            match (location.is_none(), is_in_block) {
+            match (location.is_none(), is_in_row_group) {
                 (true, false) => {}
                 _ if location.is_deletion() => {}
-                (false, true) => packing.is_held_back = true,
+                (false, true) => conversion.is_held_back = true,
                 _ if found.first().is_some_and(is_elsewhere) => {
-                    places.end = place;
+                    ordinals.end = ordinal;
                     break;
                 }
                 (true, true) => {
-                    let held = Held::Packed(Box::new(columns.read(id, &self.collection.borrow())?));
-                    let row = (place, Location::COLUMNS, self.version(&held, id));
-                    return Ok(self.copy(packing, [row].into_iter(), place + 1, oldest));
+                    let held = LoadedVersion::Columnar(Box::new(
+                        columns.read(id, &self.collection.borrow())?,
+                    ));
+                    let row = (ordinal, Location::COLUMNS, self.version(&held, id));
+                    return Ok(self.copy(conversion, [row].into_iter(), ordinal + 1, oldest));
                 }
-                (false, false) => found.push((place, id, location)),
+                (false, false) => found.push((ordinal, id, location)),
             }
         }
         let segment = found.first().map(|(_, _, first)| log.segment(*first));
         let Some(segment) = segment.transpose()? else {
-            return Ok(self.copy(packing, std::iter::empty(), places.end, oldest));
+            return Ok(self.copy(conversion, std::iter::empty(), ordinals.end, oldest));
         };
         let rows = found.iter();
-        let rows = rows.map(|&(place, _, location)| (place, location, segment.version(location)));
-        Ok(self.copy(packing, rows, places.end, oldest))
+        let rows =
+            rows.map(|&(ordinal, _, location)| (ordinal, location, segment.version(location)));
+        Ok(self.copy(conversion, rows, ordinals.end, oldest))
     }
 
     /// Copies the versions that were found at the places up to `end`, as far as the block has room.
     fn copy<'a>(
         &self,
-        packing: &mut Packing,
+        conversion: &mut Conversion,
         found: impl Iterator<Item = (u64, Location, Version<'a>)>,
         end: u64,
         oldest: CommitTs,
-    ) -> Result<Step> {
+    ) -> Result<CopyProgress> {
         let added = self.added.borrow();
-        let has_key = packing.collection.has_key();
+        let has_key = conversion.collection.has_key();
         let mut rows: SmallVec<[(u32, Version<'a>); PUSHED_MAX]> = SmallVec::new();
         let (mut bytes, mut next) = (0, end);
-        for (place, from, version) in found {
+        for (ordinal, from, version) in found {
             if version.commit_ts > oldest {
-                packing.is_held_back = true;
+                conversion.is_held_back = true;
                 continue;
             }
             let added_bytes = added.as_ref().map_or(0, |added| added.len());
             let own = (version.row.len() + added_bytes).min(ROW_BYTES_MAX);
-            if !packing.builder.has_room(rows.len() + 1, bytes + own) {
-                next = place;
+            if !conversion.builder.has_room(rows.len() + 1, bytes + own) {
+                next = ordinal;
                 break;
             }
             bytes += own;
-            rows.push(((place - packing.first_of_extent) as u32, version));
-            packing.rows.push(Copied {
+            rows.push(((ordinal - conversion.first_of_id_range) as u32, version));
+            conversion.rows.push(CopiedRow {
                 surrogate: version.surrogate,
                 from,
                 key: keys::number(version.key).filter(|_| !has_key),
             });
         }
-        let builder = &mut packing.builder;
-        builder.push(&rows, added.as_deref(), &packing.collection)?;
-        packing.next = next;
-        Ok(Step {
-            cells: rows.len() * packing.collection.columns.len(),
+        let builder = &mut conversion.builder;
+        builder.push(&rows, added.as_deref(), &conversion.collection)?;
+        conversion.next = next;
+        Ok(CopyProgress {
+            cells: rows.len() * conversion.collection.columns.len(),
             bytes,
-            is_last: next == packing.end || next < end && rows.is_empty(),
+            is_last: next == conversion.end || next < end && rows.is_empty(),
         })
     }
 
     /// Whether the rows that were copied still have the table's columns.
-    pub fn is_packable(&self, packing: &Packing) -> bool {
-        !self.is_dropped() && Arc::ptr_eq(&packing.collection, &self.collection.borrow())
+    pub fn is_convertible(&self, conversion: &Conversion) -> bool {
+        !self.is_dropped() && Arc::ptr_eq(&conversion.collection, &self.collection.borrow())
     }
 
     /// Puts a block, whose rows are to be admitted. Gives its number.
-    pub fn put_block(&self, packing: &Packing, encoded: Encoder) -> u32 {
+    pub fn put_row_group(&self, conversion: &Conversion, encoded: Encoder) -> u32 {
         let columns = self.columns.as_ref().expect("a table that stores columns");
-        columns.borrow_mut().put(packing.extent, encoded)
+        columns.borrow_mut().put(conversion.id_range, encoded)
     }
 
     /// From now on the first of some rows are read from the block, unless they have changed since they were copied.
     /// Returns how many it has dealt with; `None` when the block is gone, because all its rows are.
     pub fn admit_some(
         &self,
-        packing: &Packing,
-        block: u32,
-        rows: &[Copied],
-    ) -> Result<Option<usize>, Missing> {
+        conversion: &Conversion,
+        row_group: u32,
+        rows: &[CopiedRow],
+    ) -> Result<Option<usize>, PageMiss> {
         let columns = self.columns.as_ref().expect("a table that stores columns");
-        if !columns.borrow().holds_block(packing.extent, block) {
+        if !columns
+            .borrow()
+            .holds_row_group(conversion.id_range, row_group)
+        {
             return Ok(None);
         }
         let first = rows[0];
@@ -327,7 +341,7 @@ impl Table {
             if !columns.borrow().has_key_of(first.surrogate) {
                 self.remove_hidden_keys(&[first])?;
             }
-            columns.borrow_mut().admit(first.surrogate, block);
+            columns.borrow_mut().admit(first.surrogate, row_group);
             return Ok(Some(1));
         }
         // A segment goes in one step where that is possible, so the cleaner does not find it half empty.
@@ -341,7 +355,9 @@ impl Table {
         };
         let rows = &rows[..self.remove_hidden_keys(&rows[..unchanged])?];
         let ids = || rows.iter().map(|row| row.surrogate);
-        columns.borrow_mut().admit_new(packing.extent, block, ids());
+        columns
+            .borrow_mut()
+            .admit_new(conversion.id_range, row_group, ids());
         let bytes = rows.iter().map(|row| row.from.bytes()).sum();
         self.log.borrow_mut().discard(first.from, bytes);
         let mut locations = self.locations.borrow_mut();
@@ -350,12 +366,12 @@ impl Table {
     }
 
     /// Takes the hidden keys of the first rows out of the key index; returns the number of these rows, at least one.
-    fn remove_hidden_keys(&self, rows: &[Copied]) -> Result<usize, Missing> {
+    fn remove_hidden_keys(&self, rows: &[CopiedRow]) -> Result<usize, PageMiss> {
         if rows[0].key.is_none() {
             return Ok(rows.len());
         }
         let entries = |from: usize| {
-            let entry = |row: &Copied| Some((keys::bytes(row.key?), row.surrogate.get()));
+            let entry = |row: &CopiedRow| Some((keys::bytes(row.key?), row.surrogate.get()));
             rows[from..].iter().map_while(entry)
         };
         let (mut index, mut pages) = (self.keys.borrow_mut(), self.pages.borrow_mut());
@@ -370,25 +386,25 @@ impl Table {
     }
 
     /// Drops the blocks of an extent that no row was admitted to.
-    pub fn end_packing(&self, extent: u32) {
+    pub fn end_conversion(&self, id_range: u32) {
         if let Some(columns) = &self.columns {
-            columns.borrow_mut().drop_empty(extent);
+            columns.borrow_mut().drop_empty(id_range);
         }
     }
 
     /// Rows of an extent that are in blocks.
-    pub fn packed_rows(&self, extent: u32) -> Vec<Surrogate> {
+    pub fn columnar_rows(&self, id_range: u32) -> Vec<Surrogate> {
         let mut rows = Vec::new();
         if let Some(columns) = &self.columns {
             columns
                 .borrow()
-                .walk(extent, |surrogate| rows.push(surrogate));
+                .walk(id_range, |surrogate| rows.push(surrogate));
         }
         rows
     }
 
     /// Brings a row back to the log, unless it is there.
-    pub fn unpack(&self, surrogate: Surrogate) -> Result<(), Missing> {
+    pub fn move_to_row_log(&self, surrogate: Surrogate) -> Result<(), PageMiss> {
         if self.newest_location(surrogate) != Location::COLUMNS {
             return Ok(());
         }
@@ -401,7 +417,7 @@ impl Table {
             let mut keys = self.keys.borrow_mut();
             keys.insert(&mut self.pages.borrow_mut(), &found.key, surrogate.get())?;
         }
-        let held = Held::Packed(Box::new(found));
+        let held = LoadedVersion::Columnar(Box::new(found));
         let location = self
             .log
             .borrow_mut()

@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::effect::RowEffect;
 use super::table::Table;
-use crate::store::buffer_pool::Missing;
+use crate::store::buffer_pool::PageMiss;
 
 /// Rows that are prefetched together. A processor waits for about so many cache lines at once.
 pub const PREFETCHED_MAX: usize = 12;
@@ -62,7 +62,7 @@ impl KeyHints {
     }
 
     /// As [`Table::surrogate_of`].
-    pub fn surrogate_of(&self, table: &Table, key: &[u8]) -> Result<Option<Surrogate>, Missing> {
+    pub fn surrogate_of(&self, table: &Table, key: &[u8]) -> Result<Option<Surrogate>, PageMiss> {
         let hash = hash_of(table, key);
         if let Some(id) = self.get(hash).filter(|id| table.has_key_at(*id, key)) {
             return Ok(Some(id));

@@ -13,8 +13,8 @@ use super::apply::Commit;
 use super::effect::{self, RowEffect};
 use super::table::Table;
 use crate::core::executor::Critical;
+use crate::store::buffer_pool::PageMiss;
 use crate::store::ids::IdRun;
-use crate::store::buffer_pool::Missing;
 use crate::store::row_log::{Location, Version};
 
 /// Rows of a run at the most, and bytes from which on it takes no more rows (P2).
@@ -114,7 +114,7 @@ pub struct Inserted {
 
 impl Table {
     /// Applies the first rows of a run to a table without indexes: at least one, or none while a page is missing.
-    pub fn try_insert(&self, run: Run<'_>, commit: Commit) -> Result<Inserted, Missing> {
+    pub fn try_insert(&self, run: Run<'_>, commit: Commit) -> Result<Inserted, PageMiss> {
         assert!(!self.is_indexed(), "indexes take one row at a time");
         let _whole = Critical;
         let (run, searches) = self.insert_keys(run)?;
@@ -159,7 +159,7 @@ impl Table {
     }
 
     /// Brings the keys of the first rows into the key index, and returns these rows with the number of searches.
-    fn insert_keys<'a>(&self, run: Run<'a>) -> Result<(Run<'a>, u32), Missing> {
+    fn insert_keys<'a>(&self, run: Run<'a>) -> Result<(Run<'a>, u32), PageMiss> {
         let mut entries = Vec::with_capacity(run.ids.len());
         let mut bytes = 0;
         for (surrogate, row) in run.rows() {

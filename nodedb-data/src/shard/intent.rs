@@ -52,21 +52,21 @@ pub enum Phase {
     /// The rows are as the owner left them, until somebody changes them again.
     Applied,
     /// Nothing of the owner takes effect.
-    GivenUp,
+    Aborted,
 }
 
 /// A statement or transaction that holds claims.
 #[derive(Debug)]
-pub struct Owner {
+pub struct IntentOwner {
     phase: Cell<Phase>,
     txn: Option<TxnId>,
     /// It has given up a claim, or is over.
     pub released: Signal,
 }
 
-impl Owner {
-    pub fn new(txn: Option<TxnId>) -> Rc<Owner> {
-        Rc::new(Owner {
+impl IntentOwner {
+    pub fn new(txn: Option<TxnId>) -> Rc<IntentOwner> {
+        Rc::new(IntentOwner {
             phase: Cell::new(Phase::Planning),
             txn,
             released: Signal::default(),
@@ -91,7 +91,7 @@ impl Owner {
     /// Whether a reader at `snapshot` has to wait for the end of this.
     pub fn delays(&self, snapshot: CommitTs) -> bool {
         match self.phase() {
-            Phase::Planning | Phase::Prepared(None) | Phase::Applied | Phase::GivenUp => false,
+            Phase::Planning | Phase::Prepared(None) | Phase::Applied | Phase::Aborted => false,
             Phase::Logged(ts) | Phase::Decided(ts) | Phase::Prepared(Some(ts)) => ts <= snapshot,
         }
     }
@@ -100,7 +100,7 @@ impl Owner {
     pub fn commit_ts(&self) -> Option<CommitTs> {
         match self.phase() {
             Phase::Logged(ts) | Phase::Decided(ts) => Some(ts),
-            Phase::Planning | Phase::Prepared(_) | Phase::Applied | Phase::GivenUp => None,
+            Phase::Planning | Phase::Prepared(_) | Phase::Applied | Phase::Aborted => None,
         }
     }
 
@@ -109,7 +109,7 @@ impl Owner {
     pub fn lower_bound(&self) -> Option<CommitTs> {
         match self.phase() {
             Phase::Logged(ts) | Phase::Decided(ts) | Phase::Prepared(Some(ts)) => Some(ts),
-            Phase::Planning | Phase::Prepared(None) | Phase::Applied | Phase::GivenUp => None,
+            Phase::Planning | Phase::Prepared(None) | Phase::Applied | Phase::Aborted => None,
         }
     }
 
@@ -118,13 +118,13 @@ impl Owner {
     }
 
     pub(super) fn is_over(&self) -> bool {
-        matches!(self.phase(), Phase::Applied | Phase::GivenUp)
+        matches!(self.phase(), Phase::Applied | Phase::Aborted)
     }
 }
 
 /// Owners whose rows a writer's decision depends on although they are not applied yet.
 #[derive(Default, Debug)]
-pub struct Dependencies(Vec<Rc<Owner>>);
+pub struct Dependencies(Vec<Rc<IntentOwner>>);
 
 /// What has become of [`Dependencies`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -139,7 +139,7 @@ pub enum DependencyState {
 
 impl Dependencies {
     /// Adds the owner that a row was found with.
-    pub fn add(&mut self, owner: Option<Rc<Owner>>) {
+    pub fn add(&mut self, owner: Option<Rc<IntentOwner>>) {
         let Some(owner) = owner else { return };
         if !self.0.last().is_some_and(|last| Rc::ptr_eq(last, &owner)) {
             self.0.push(owner);
@@ -152,7 +152,7 @@ impl Dependencies {
             match owner.phase() {
                 Phase::Applied => {}
                 Phase::Logged(_) | Phase::Decided(_) => state = DependencyState::Logged,
-                Phase::Planning | Phase::Prepared(_) | Phase::GivenUp => {
+                Phase::Planning | Phase::Prepared(_) | Phase::Aborted => {
                     return DependencyState::Lost;
                 }
             }
@@ -163,7 +163,7 @@ impl Dependencies {
 
 /// A row as the next writer finds it.
 #[derive(Clone, Debug)]
-pub struct Newest {
+pub struct NewestVersion {
     pub surrogate: Surrogate,
     /// Commit timestamp of this version.
     pub version: CommitTs,
@@ -173,7 +173,7 @@ pub struct Newest {
 
 /// What a claim leaves behind: the row's identity and its new content.
 #[derive(Clone, Debug)]
-pub struct Claimed {
+pub struct IntentRow {
     /// None while no surrogate has been given to a new row.
     pub surrogate: Option<Surrogate>,
     /// None: the owner's commit is the row's birth.
@@ -184,7 +184,7 @@ pub struct Claimed {
     pub is_whole: bool,
 }
 
-impl Claimed {
+impl IntentRow {
     /// How firmly the row is held.
     fn lock(&self) -> Lock {
         let keeps_key = self.birth.is_some() && self.row.is_some();
@@ -195,8 +195,8 @@ impl Claimed {
     }
 
     /// The row once it is committed at `version`.
-    fn committed(&self, version: CommitTs) -> Option<Newest> {
-        Some(Newest {
+    fn committed(&self, version: CommitTs) -> Option<NewestVersion> {
+        Some(NewestVersion {
             surrogate: self.surrogate?,
             version,
             birth: self.birth.unwrap_or(version),
@@ -210,50 +210,50 @@ impl Claimed {
     }
 }
 
-struct Claim {
-    owner: Rc<Owner>,
-    after: Claimed,
+struct WriteIntent {
+    owner: Rc<IntentOwner>,
+    after: IntentRow,
 }
 
 /// What a writer finds at a key.
-pub enum Found {
+pub enum KeyState {
     /// No claim: the applied state decides.
     Applied,
     /// An open claim of somebody else.
     Locked,
     /// The row after the last claim.
-    Row(FoundRow),
+    Row(WritableRow),
     /// The writer's own claim.
-    Own(Claimed),
+    Own(IntentRow),
 }
 
 /// What claims add to the applied state of a key, for a reader at a snapshot.
-pub enum Pending {
+pub enum PendingWrite {
     Nothing,
     /// The row after the last commit that the snapshot sees. That commit may not be durable yet.
-    Logged(Option<Newest>),
+    Logged(Option<NewestVersion>),
     /// The reader has to wait for the end of a transaction.
     Unknown,
 }
 
 /// A row that the next writer may change.
 #[derive(Clone, Debug)]
-pub struct FoundRow {
+pub struct WritableRow {
     /// `None`: there is no row.
-    pub newest: Option<Newest>,
+    pub newest: Option<NewestVersion>,
     /// Who has left it so, while that is not applied.
-    pub owner: Option<Rc<Owner>>,
+    pub owner: Option<Rc<IntentOwner>>,
 }
 
 /// A transaction that holds a row beside others.
-type Holder = (Rc<Owner>, Lock);
+type Holder = (Rc<IntentOwner>, Lock);
 
 /// The claims on one table's keys.
 #[derive(Default)]
-pub struct Claims {
-    by_key: SplitMap<Arc<[u8]>, SmallVec<[Claim; 1]>>,
+pub struct WriteIntents {
+    by_key: SplitMap<Arc<[u8]>, SmallVec<[WriteIntent; 1]>>,
     /// Owners with claims here that were logged or prepared.
-    owners: Vec<Rc<Owner>>,
+    owners: Vec<Rc<IntentOwner>>,
     /// Ids of new rows.
     new_ids: RowSet,
     /// Rows that several transactions may hold.
@@ -262,7 +262,7 @@ pub struct Claims {
     pub loads: Loads,
 }
 
-impl Claims {
+impl WriteIntents {
     /// Whether a claim gives the id to a new row.
     pub fn names(&self, id: Surrogate) -> bool {
         self.new_ids.contains(id.get()) || self.loads.names(id)
@@ -281,34 +281,34 @@ impl Claims {
     }
 
     /// What `writer` finds at the key.
-    pub fn find(&self, key: &[u8], writer: &Rc<Owner>) -> Found {
+    pub fn find(&self, key: &[u8], writer: &Rc<IntentOwner>) -> KeyState {
         // What is over is taken out piece by piece and counts for nothing meanwhile.
-        let counts = |c: &&Claim| !c.owner.is_over();
-        let claims = self.by_key.get(key);
-        let Some(last) = claims.and_then(|claims| claims.iter().rev().find(counts)) else {
+        let counts = |c: &&WriteIntent| !c.owner.is_over();
+        let intents = self.by_key.get(key);
+        let Some(last) = intents.and_then(|intents| intents.iter().rev().find(counts)) else {
             return match self.loads.holder(key) {
-                Some(_) => Found::Locked,
-                None => Found::Applied,
+                Some(_) => KeyState::Locked,
+                None => KeyState::Applied,
             };
         };
         if Rc::ptr_eq(&last.owner, writer) {
-            return Found::Own(last.after.clone());
+            return KeyState::Own(last.after.clone());
         }
         if last.owner.is_open() {
-            return Found::Locked;
+            return KeyState::Locked;
         }
         let version = last
             .owner
             .commit_ts()
             .expect("an owner that is neither open nor over has it");
-        Found::Row(FoundRow {
+        KeyState::Row(WritableRow {
             newest: last.after.committed(version),
             owner: Some(last.owner.clone()),
         })
     }
 
     /// The transactions that keep `writer` from this lock of the key.
-    pub fn holders(&self, key: &[u8], writer: &Rc<Owner>, lock: Lock) -> Vec<TxnId> {
+    pub fn holders(&self, key: &[u8], writer: &Rc<IntentOwner>, lock: Lock) -> Vec<TxnId> {
         let sharers = self.sharers(key, writer, lock);
         let mut holders: Vec<TxnId> = sharers.filter_map(|owner| owner.txn()).collect();
         let holder = self.holder(key);
@@ -318,24 +318,24 @@ impl Claims {
 
     /// The transaction that has locked the key, if it is one.
     pub fn holder(&self, key: &[u8]) -> Option<TxnId> {
-        let claims = self.by_key.get(key).into_iter().flatten();
-        let mut open = claims.rev().filter(|claim| !claim.owner.is_over());
-        let owner = open.next().map(|claim| &claim.owner);
+        let intents = self.by_key.get(key).into_iter().flatten();
+        let mut open = intents.rev().filter(|intent| !intent.owner.is_over());
+        let owner = open.next().map(|intent| &intent.owner);
         owner.or_else(|| self.loads.holder(key))?.txn()
     }
 
     /// The owner of the last claim on the key, unless transactions share the key.
-    pub fn sole_owner(&self, key: &[u8]) -> Option<Rc<Owner>> {
+    pub fn sole_owner(&self, key: &[u8]) -> Option<Rc<IntentOwner>> {
         let last = self.by_key.get(key)?.iter().rfind(|c| !c.owner.is_over())?;
         (!self.is_shared(key)).then(|| last.owner.clone())
     }
 
     /// Whether the claim on the key leaves room for this lock of another transaction.
     pub fn admits(&self, key: &[u8], lock: Lock) -> bool {
-        let claims = self.by_key.get(key).into_iter().flatten();
-        let mut open = claims.rev().filter(|claim| !claim.owner.is_over());
+        let intents = self.by_key.get(key).into_iter().flatten();
+        let mut open = intents.rev().filter(|intent| !intent.owner.is_over());
         match open.next() {
-            Some(claim) => claim.after.lock().goes_with(lock),
+            Some(intent) => intent.after.lock().goes_with(lock),
             None => self.loads.holder(key).is_none(),
         }
     }
@@ -344,9 +344,9 @@ impl Claims {
     fn sharers<'a>(
         &'a self,
         key: &[u8],
-        writer: &'a Rc<Owner>,
+        writer: &'a Rc<IntentOwner>,
         lock: Lock,
-    ) -> impl Iterator<Item = &'a Rc<Owner>> {
+    ) -> impl Iterator<Item = &'a Rc<IntentOwner>> {
         let holders = self.shared.get(key).into_iter().flatten();
         let others =
             holders.filter(move |(owner, _)| !owner.is_over() && !Rc::ptr_eq(owner, writer));
@@ -354,12 +354,17 @@ impl Claims {
         against.map(|(owner, _)| owner)
     }
 
-    pub fn is_shared_with(&self, key: &[u8], writer: &Rc<Owner>, lock: Lock) -> bool {
+    pub fn is_shared_with(&self, key: &[u8], writer: &Rc<IntentOwner>, lock: Lock) -> bool {
         self.sharers(key, writer, lock).next().is_some()
     }
 
     /// Whether a write that leaves this behind would change what another transaction holds.
-    pub fn is_shared_against(&self, key: &[u8], writer: &Rc<Owner>, after: &Claimed) -> bool {
+    pub fn is_shared_against(
+        &self,
+        key: &[u8],
+        writer: &Rc<IntentOwner>,
+        after: &IntentRow,
+    ) -> bool {
         self.is_shared_with(key, writer, after.lock())
     }
 
@@ -370,7 +375,7 @@ impl Claims {
 
     /// Holds the key beside others; false when the owner did so before. A firmer lock takes the place of
     /// a weaker one.
-    pub fn share(&mut self, key: &Arc<[u8]>, owner: &Rc<Owner>, lock: Lock) -> bool {
+    pub fn share(&mut self, key: &Arc<[u8]>, owner: &Rc<IntentOwner>, lock: Lock) -> bool {
         if self.shared.get(&**key).is_none() {
             self.shared.insert(key.clone(), Vec::new());
         }
@@ -389,7 +394,7 @@ impl Claims {
         }
     }
 
-    pub fn unshare(&mut self, key: &[u8], owner: &Rc<Owner>) {
+    pub fn unshare(&mut self, key: &[u8], owner: &Rc<IntentOwner>) {
         if let Some(holders) = self.shared.get_mut(key) {
             holders.retain(|(held, _)| !Rc::ptr_eq(held, owner));
             if holders.is_empty() {
@@ -399,25 +404,25 @@ impl Claims {
     }
 
     /// Drops whatever the transaction holds of the row.
-    pub fn release(&mut self, key: &[u8], owner: &Rc<Owner>) {
+    pub fn release(&mut self, key: &[u8], owner: &Rc<IntentOwner>) {
         self.remove(key, owner);
         self.unshare(key, owner);
     }
 
     /// Claims the key for the writer, who has just looked at it, or changes its claim.
-    pub fn put(&mut self, key: &Arc<[u8]>, writer: &Rc<Owner>, after: Claimed) {
+    pub fn put(&mut self, key: &Arc<[u8]>, writer: &Rc<IntentOwner>, after: IntentRow) {
         if let Some(id) = after.new_id() {
             self.new_ids.insert(id.get());
         }
-        let claim = |after| Claim {
+        let intent = |after| WriteIntent {
             owner: writer.clone(),
             after,
         };
-        let Some(claims) = self.by_key.get_mut(&**key) else {
-            self.by_key.insert(key.clone(), smallvec![claim(after)]);
+        let Some(intents) = self.by_key.get_mut(&**key) else {
+            self.by_key.insert(key.clone(), smallvec![intent(after)]);
             return;
         };
-        match claims.last_mut() {
+        match intents.last_mut() {
             Some(last) if Rc::ptr_eq(&last.owner, writer) => {
                 let before = last.after.new_id();
                 assert!(
@@ -426,38 +431,38 @@ impl Claims {
                 );
                 last.after = after;
             }
-            _ => claims.push(claim(after)),
+            _ => intents.push(intent(after)),
         }
     }
 
     /// Ends the owner's claim on the key.
-    pub fn remove(&mut self, key: &[u8], owner: &Rc<Owner>) {
+    pub fn remove(&mut self, key: &[u8], owner: &Rc<IntentOwner>) {
         owner.released.notify();
         // Most keys have one claim, and are looked up once then.
-        let Some((key, mut claims)) = self.by_key.remove_entry(key) else {
+        let Some((key, mut intents)) = self.by_key.remove_entry(key) else {
             return;
         };
-        claims.retain(|claim| {
-            let stays = !Rc::ptr_eq(&claim.owner, owner);
-            if !stays && let Some(id) = claim.after.new_id() {
+        intents.retain(|intent| {
+            let stays = !Rc::ptr_eq(&intent.owner, owner);
+            if !stays && let Some(id) = intent.after.new_id() {
                 self.new_ids.remove(id.get());
             }
             stays
         });
-        if !claims.is_empty() {
-            self.by_key.insert(key, claims);
+        if !intents.is_empty() {
+            self.by_key.insert(key, intents);
         }
     }
 
     /// The owner's rows here are logged or prepared: readers of the whole table look at it.
-    pub fn enter(&mut self, owner: &Rc<Owner>) {
+    pub fn enter(&mut self, owner: &Rc<IntentOwner>) {
         if !self.owners.iter().any(|o| Rc::ptr_eq(o, owner)) {
             self.owners.push(owner.clone());
         }
     }
 
     /// The owner is over here.
-    pub fn leave(&mut self, owner: &Rc<Owner>) {
+    pub fn leave(&mut self, owner: &Rc<IntentOwner>) {
         self.owners.retain(|o| !Rc::ptr_eq(o, owner));
     }
 
@@ -467,29 +472,29 @@ impl Claims {
     }
 
     /// Owners with rows here that are logged or prepared.
-    pub fn owners(&self) -> &[Rc<Owner>] {
+    pub fn owners(&self) -> &[Rc<IntentOwner>] {
         &self.owners
     }
 
     /// What a reader of the key at `snapshot` must see and is not applied yet.
-    pub fn pending(&self, key: &[u8], snapshot: CommitTs) -> Pending {
+    pub fn pending(&self, key: &[u8], snapshot: CommitTs) -> PendingWrite {
         if self.loads.delay_key(key, snapshot) {
-            return Pending::Unknown;
+            return PendingWrite::Unknown;
         }
-        let mut claims = self.by_key.get(key).into_iter().flatten();
-        let Some(last) = claims.rfind(|claim| claim.owner.delays(snapshot)) else {
-            return Pending::Nothing;
+        let mut intents = self.by_key.get(key).into_iter().flatten();
+        let Some(last) = intents.rfind(|intent| intent.owner.delays(snapshot)) else {
+            return PendingWrite::Nothing;
         };
         match last.owner.phase() {
-            Phase::Logged(version) => Pending::Logged(last.after.committed(version)),
-            _ => Pending::Unknown,
+            Phase::Logged(version) => PendingWrite::Logged(last.after.committed(version)),
+            _ => PendingWrite::Unknown,
         }
     }
 
     /// Whether a reader of the key at `snapshot` has to wait.
     pub fn delay_key(&self, key: &[u8], snapshot: CommitTs) -> bool {
-        let claims = self.by_key.get(key);
-        claims.is_some_and(|claims| claims.iter().any(|c| c.owner.delays(snapshot)))
+        let intents = self.by_key.get(key);
+        intents.is_some_and(|intents| intents.iter().any(|c| c.owner.delays(snapshot)))
             || self.loads.delay_key(key, snapshot)
     }
 
@@ -503,8 +508,8 @@ impl Claims {
 mod tests {
     use super::*;
 
-    fn claimed(row: Option<&[u8]>) -> Claimed {
-        Claimed {
+    fn intent_row(row: Option<&[u8]>) -> IntentRow {
+        IntentRow {
             surrogate: Surrogate::new(7),
             birth: None,
             row: row.map(Into::into),
@@ -514,19 +519,19 @@ mod tests {
 
     #[test]
     fn later_writers_build_on_what_is_logged() {
-        let mut claims = Claims::default();
-        let (first, second) = (Owner::new(None), Owner::new(None));
+        let mut intents = WriteIntents::default();
+        let (first, second) = (IntentOwner::new(None), IntentOwner::new(None));
         let key: Arc<[u8]> = b"k"[..].into();
-        assert!(matches!(claims.find(&key, &first), Found::Applied));
-        claims.put(&key, &first, claimed(Some(b"a")));
-        assert!(matches!(claims.find(&key, &second), Found::Locked));
-        assert!(matches!(claims.find(&key, &first), Found::Own(_)));
+        assert!(matches!(intents.find(&key, &first), KeyState::Applied));
+        intents.put(&key, &first, intent_row(Some(b"a")));
+        assert!(matches!(intents.find(&key, &second), KeyState::Locked));
+        assert!(matches!(intents.find(&key, &first), KeyState::Own(_)));
         first.set_phase(Phase::Logged(CommitTs(5)));
-        claims.enter(&first);
-        let Found::Row(FoundRow {
+        intents.enter(&first);
+        let KeyState::Row(WritableRow {
             newest: Some(newest),
             owner,
-        }) = claims.find(&key, &second)
+        }) = intents.find(&key, &second)
         else {
             panic!("the pending row is found")
         };
@@ -538,34 +543,34 @@ mod tests {
             (newest.version, newest.birth, &newest.row[..]),
             (CommitTs(5), CommitTs(5), &b"a"[..])
         );
-        claims.put(&key, &second, claimed(None));
+        intents.put(&key, &second, intent_row(None));
         second.set_phase(Phase::Logged(CommitTs(6)));
-        claims.enter(&second);
-        let third = Owner::new(None);
+        intents.enter(&second);
+        let third = IntentOwner::new(None);
         assert!(matches!(
-            claims.find(&key, &third),
-            Found::Row(FoundRow { newest: None, .. })
+            intents.find(&key, &third),
+            KeyState::Row(WritableRow { newest: None, .. })
         ));
         for (phase, state) in [
             (Phase::Applied, DependencyState::Applied),
             (Phase::Decided(CommitTs(5)), DependencyState::Logged),
             (Phase::Prepared(Some(CommitTs(4))), DependencyState::Lost),
-            (Phase::GivenUp, DependencyState::Lost),
+            (Phase::Aborted, DependencyState::Lost),
         ] {
             first.set_phase(phase);
             assert_eq!(dependencies.state(), state, "{phase:?}");
         }
-        claims.remove(&key, &first);
-        claims.leave(&first);
-        assert!(claims.delay_key(&key, CommitTs(6)) && !claims.delay_key(&key, CommitTs(5)));
-        claims.remove(&key, &second);
-        claims.leave(&second);
-        assert!(claims.is_empty());
+        intents.remove(&key, &first);
+        intents.leave(&first);
+        assert!(intents.delay_key(&key, CommitTs(6)) && !intents.delay_key(&key, CommitTs(5)));
+        intents.remove(&key, &second);
+        intents.leave(&second);
+        assert!(intents.is_empty());
     }
 
     #[test]
     fn readers_wait_for_what_may_be_below_them() {
-        let owner = Owner::new(Some(TxnId(1)));
+        let owner = IntentOwner::new(Some(TxnId(1)));
         let at = CommitTs(10);
         for (phase, delays) in [
             (Phase::Planning, false),
@@ -576,7 +581,7 @@ mod tests {
             (Phase::Decided(CommitTs(9)), true),
             (Phase::Logged(CommitTs(10)), true),
             (Phase::Applied, false),
-            (Phase::GivenUp, false),
+            (Phase::Aborted, false),
         ] {
             owner.set_phase(phase);
             assert_eq!(owner.delays(at), delays, "{phase:?}");

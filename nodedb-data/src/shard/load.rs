@@ -10,7 +10,7 @@ use std::rc::Rc;
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_types::{CommitTs, Surrogate};
 
-use super::intent::Owner;
+use super::intent::IntentOwner;
 use crate::chunks::{Chunks, SplitMap};
 use crate::set::RowSet;
 use crate::store::ids::IdRun;
@@ -94,7 +94,7 @@ impl Keys {
 
 /// What one statement loads into a table.
 struct Load {
-    owner: Rc<Owner>,
+    owner: Rc<IntentOwner>,
     command: CommandNumber,
     keys: Keys,
     /// Of the rows that are not applied yet.
@@ -111,14 +111,14 @@ impl Loads {
     }
 
     /// Whose load has claimed the key, unless that is over.
-    pub fn holder(&self, key: &[u8]) -> Option<&Rc<Owner>> {
+    pub fn holder(&self, key: &[u8]) -> Option<&Rc<IntentOwner>> {
         let mut open = self.0.iter().filter(|load| !load.owner.is_over());
         open.find(|load| load.keys.contains(key))
             .map(|load| &load.owner)
     }
 
     /// Whether the owner itself has claimed the key.
-    pub fn is_of(&self, key: &[u8], owner: &Rc<Owner>) -> bool {
+    pub fn is_of(&self, key: &[u8], owner: &Rc<IntentOwner>) -> bool {
         let holder = if self.0.is_empty() {
             None
         } else {
@@ -128,7 +128,7 @@ impl Loads {
     }
 
     /// Claims a key that is free.
-    pub fn claim(&mut self, key: &[u8], owner: &Rc<Owner>, command: CommandNumber) {
+    pub fn put_intent(&mut self, key: &[u8], owner: &Rc<IntentOwner>, command: CommandNumber) {
         let is_it = |load: &Load| load.command == command && Rc::ptr_eq(&load.owner, owner);
         let at = self.0.iter().position(is_it).unwrap_or_else(|| {
             self.0.push(Load {
@@ -143,7 +143,7 @@ impl Loads {
     }
 
     /// Gives rows their ids.
-    pub fn name(&mut self, ids: IdRun, owner: &Rc<Owner>, command: CommandNumber) {
+    pub fn name(&mut self, ids: IdRun, owner: &Rc<IntentOwner>, command: CommandNumber) {
         let is_it = |load: &&mut Load| load.command == command && Rc::ptr_eq(&load.owner, owner);
         if let Some(load) = self.0.iter_mut().find(is_it) {
             load.ids.add_block(ids.block(), ids.to_set());
@@ -182,7 +182,7 @@ impl Loads {
 
     /// Gives up some of the claims that statements from this number on have made for the owner; false when
     /// there are none left.
-    pub fn release_some(&mut self, owner: &Rc<Owner>, from: CommandNumber) -> bool {
+    pub fn release_some(&mut self, owner: &Rc<IntentOwner>, from: CommandNumber) -> bool {
         let is_it = |load: &Load| load.command >= from && Rc::ptr_eq(&load.owner, owner);
         let Some(at) = self.0.iter().position(is_it) else {
             return false;
@@ -199,34 +199,34 @@ mod tests {
     use nodedb_types::TxnId;
 
     use super::*;
-    use crate::shard::intent::{Claims, Found, Phase};
+    use crate::shard::intent::{KeyState, Phase, WriteIntents};
 
     #[test]
     fn loaded_keys_are_locked_until_all_is_applied() {
-        let mut claims = Claims::default();
-        let (owner, other) = (Owner::new(Some(TxnId(7))), Owner::new(None));
+        let mut intents = WriteIntents::default();
+        let (owner, other) = (IntentOwner::new(Some(TxnId(7))), IntentOwner::new(None));
         let key = *b"k";
         let id = Surrogate::new(3).unwrap();
-        claims.loads.claim(&key, &owner, 1);
-        claims.loads.name(IdRun::one(id), &owner, 1);
-        assert!(claims.names(id) && claims.new_ids() == 1);
+        intents.loads.put_intent(&key, &owner, 1);
+        intents.loads.name(IdRun::one(id), &owner, 1);
+        assert!(intents.names(id) && intents.new_ids() == 1);
         for phase in [
             Phase::Planning,
             Phase::Prepared(Some(CommitTs(5))),
             Phase::Decided(CommitTs(6)),
         ] {
             owner.set_phase(phase);
-            assert!(matches!(claims.find(&key, &other), Found::Locked));
-            assert_eq!(claims.holder(&key), Some(TxnId(7)));
+            assert!(matches!(intents.find(&key, &other), KeyState::Locked));
+            assert_eq!(intents.holder(&key), Some(TxnId(7)));
         }
-        assert!(claims.delay_key(&key, CommitTs(6)) && !claims.delay_key(&key, CommitTs(5)));
-        claims.loads.applied(IdRun::one(id));
-        assert!(!claims.names(id));
-        assert!(matches!(claims.find(&key, &other), Found::Locked));
+        assert!(intents.delay_key(&key, CommitTs(6)) && !intents.delay_key(&key, CommitTs(5)));
+        intents.loads.applied(IdRun::one(id));
+        assert!(!intents.names(id));
+        assert!(matches!(intents.find(&key, &other), KeyState::Locked));
         owner.set_phase(Phase::Applied);
-        assert!(matches!(claims.find(&key, &other), Found::Applied));
-        while claims.loads.release_some(&owner, 0) {}
-        assert!(claims.is_empty());
+        assert!(matches!(intents.find(&key, &other), KeyState::Applied));
+        while intents.loads.release_some(&owner, 0) {}
+        assert!(intents.is_empty());
     }
 
     #[test]

@@ -10,7 +10,7 @@ use nodedb_types::{Collection, CommitTs, CoreId, Index, Lsn, Result, ShardId, Tx
 
 use super::fields::{Fields, malformed};
 use super::schema_codec::{SchemaRecord, decode_step, encode_step};
-use crate::store::extent::{Piece, SLOT_BYTES};
+use crate::store::extent::{BLOCK_BYTES, Extent};
 use crate::wal::{ChainId, Position};
 
 const MAGIC: [u8; 8] = *b"NDBSTORE";
@@ -19,7 +19,7 @@ pub const VERSION: u32 = 5;
 pub const OLDEST: u32 = 3;
 const ROOT_HEADER_BYTES: usize = 128;
 /// Most pieces of a manifest.
-const MANIFEST_PIECES_MAX: usize = (SLOT_BYTES - ROOT_HEADER_BYTES) / Piece::ENCODED;
+const MANIFEST_EXTENTS_MAX: usize = (BLOCK_BYTES - ROOT_HEADER_BYTES) / Extent::ENCODED;
 
 /// The first thing that is read of a shard: how far its checkpoint goes, and where the rest is.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,19 +37,19 @@ pub struct Root {
     pub chain: ChainId,
     /// Where a start reads that chain from.
     pub from: Position,
-    pub manifest: Vec<Piece>,
+    pub manifest: Vec<Extent>,
 }
 
 impl Root {
     /// Fails with 54000 when the manifest has more pieces than a root can name.
     pub fn encode(&self) -> Result<Vec<u8>> {
-        if self.manifest.len() > MANIFEST_PIECES_MAX {
+        if self.manifest.len() > MANIFEST_EXTENTS_MAX {
             return Err(nodedb_types::Failure::new(
                 nodedb_types::SqlState::ProgramLimitExceeded,
                 "a shard's manifest is too long",
             ));
         }
-        let mut out = Vec::with_capacity(SLOT_BYTES);
+        let mut out = Vec::with_capacity(BLOCK_BYTES);
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&VERSION.to_le_bytes());
         out.extend_from_slice(&[0; 4]);
@@ -64,7 +64,7 @@ impl Root {
         out.extend_from_slice(&(self.manifest.len() as u32).to_le_bytes());
         out.resize(ROOT_HEADER_BYTES, 0);
         self.manifest.iter().for_each(|p| p.encode(&mut out));
-        out.resize(SLOT_BYTES, 0);
+        out.resize(BLOCK_BYTES, 0);
         let crc = root_crc(&out);
         out[12..16].copy_from_slice(&crc.to_le_bytes());
         Ok(out)
@@ -72,7 +72,7 @@ impl Root {
 
     /// The root of a database's shard; `None` for a slot that holds no whole one.
     pub fn decode(bytes: &[u8], database: u64, shard: ShardId) -> Option<Root> {
-        let whole = bytes.len() == SLOT_BYTES && bytes.starts_with(&MAGIC);
+        let whole = bytes.len() == BLOCK_BYTES && bytes.starts_with(&MAGIC);
         if !whole || bytes[12..16] != root_crc(bytes).to_le_bytes() {
             return None;
         }
@@ -81,9 +81,9 @@ impl Root {
     }
 
     /// The one of two slots that counts.
-    pub fn newest(slots: &[Vec<u8>; 2], database: u64, shard: ShardId) -> Option<Root> {
-        let whole = slots.iter();
-        let whole = whole.filter_map(|slot| Root::decode(slot, database, shard));
+    pub fn newest(blocks: &[Vec<u8>; 2], database: u64, shard: ShardId) -> Option<Root> {
+        let whole = blocks.iter();
+        let whole = whole.filter_map(|block| Root::decode(block, database, shard));
         whole.max_by_key(|root| root.sequence)
     }
 
@@ -114,9 +114,11 @@ impl Root {
         let sequence = fields.u64()?;
         let lsn = Lsn(fields.u64()?);
         let clock = CommitTs(fields.u64()?);
-        let pieces = fields.u32()?;
+        let extents = fields.u32()?;
         fields.bytes(ROOT_HEADER_BYTES - 68)?;
-        let manifest = (0..pieces).map(|_| piece(fields)).collect::<Result<_>>()?;
+        let manifest = (0..extents)
+            .map(|_| extent(fields))
+            .collect::<Result<_>>()?;
         Ok(Root {
             database,
             shard,
@@ -138,7 +140,7 @@ fn is_read(version: u32) -> bool {
 /// the version and the checksum.
 fn version(bytes: &[u8]) -> Option<(u32, bool)> {
     let after = bytes.strip_prefix(&MAGIC);
-    let after = after.filter(|_| bytes.len() == SLOT_BYTES)?;
+    let after = after.filter(|_| bytes.len() == BLOCK_BYTES)?;
     let is_whole = bytes[12..16] == root_crc(bytes).to_le_bytes();
     Some((u32::from_le_bytes(*after.first_chunk()?), is_whole))
 }
@@ -149,7 +151,7 @@ fn root_crc(bytes: &[u8]) -> u32 {
 }
 
 /// Groups of leaves: number and table of each.
-pub type Tables = Vec<(u32, Piece)>;
+pub type PageGroups = Vec<(u32, Extent)>;
 
 /// What a checkpoint holds of a shard.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -157,7 +159,7 @@ pub struct Manifest {
     /// Transactions that are prepared here and not concluded: their Prepare records are read though
     /// they are below the checkpoint's LSN.
     pub open: Vec<TxnId>,
-    pub segments: Tables,
+    pub segments: PageGroups,
     /// Number of the next segment of the row log.
     pub next_segment: u32,
     pub tables: Vec<TableEntry>,
@@ -176,8 +178,8 @@ pub struct TableEntry {
     /// Root page and number of keys of the key index.
     pub keys_root: u32,
     pub keys_len: u64,
-    pub pages: Tables,
-    pub locations: Tables,
+    pub pages: PageGroups,
+    pub locations: PageGroups,
     /// What a table that stores columns has beside that.
     pub columns: Option<ColumnsEntry>,
     pub indexes: Vec<IndexEntry>,
@@ -186,8 +188,8 @@ pub struct TableEntry {
 /// Rows that are stored column by column.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ColumnsEntry {
-    pub heads: Tables,
-    pub parts: Tables,
+    pub heads: PageGroups,
+    pub parts: PageGroups,
     /// Number of the next leaf of `parts`.
     pub next: u32,
 }
@@ -196,16 +198,16 @@ pub struct ColumnsEntry {
 #[derive(Clone, PartialEq, Debug)]
 pub struct IndexEntry {
     pub definition: Arc<Index>,
-    pub image: Option<ImageEntry>,
+    pub index_snapshot: Option<SnapshotEntry>,
 }
 
 /// What an index is brought back from.
 #[derive(Clone, PartialEq, Debug)]
-pub struct ImageEntry {
+pub struct SnapshotEntry {
     pub header: Vec<u8>,
-    pub pages: Option<Tables>,
+    pub pages: Option<PageGroups>,
     /// Id and pieces of each part.
-    pub parts: Vec<(u64, Vec<Piece>)>,
+    pub parts: Vec<(u64, Vec<Extent>)>,
 }
 
 fn put_len(out: &mut Vec<u8>, len: usize) {
@@ -218,7 +220,7 @@ fn put_blob(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-fn put_tables(out: &mut Vec<u8>, tables: &Tables) {
+fn put_tables(out: &mut Vec<u8>, tables: &PageGroups) {
     put_len(out, tables.len());
     for (number, table) in tables {
         out.extend_from_slice(&number.to_le_bytes());
@@ -314,20 +316,20 @@ impl TableEntry {
 impl IndexEntry {
     fn encode(&self, out: &mut Vec<u8>) {
         put_step(out, &SchemaRecord::AddIndex(self.definition.clone()));
-        out.push(u8::from(self.image.is_some()));
-        let Some(image) = &self.image else {
+        out.push(u8::from(self.index_snapshot.is_some()));
+        let Some(index_snapshot) = &self.index_snapshot else {
             return;
         };
-        put_blob(out, &image.header);
-        out.push(u8::from(image.pages.is_some()));
-        if let Some(pages) = &image.pages {
+        put_blob(out, &index_snapshot.header);
+        out.push(u8::from(index_snapshot.pages.is_some()));
+        if let Some(pages) = &index_snapshot.pages {
             put_tables(out, pages);
         }
-        put_len(out, image.parts.len());
-        for (id, pieces) in &image.parts {
+        put_len(out, index_snapshot.parts.len());
+        for (id, extents) in &index_snapshot.parts {
             out.extend_from_slice(&id.to_le_bytes());
-            put_len(out, pieces.len());
-            pieces.iter().for_each(|p| p.encode(out));
+            put_len(out, extents.len());
+            extents.iter().for_each(|p| p.encode(out));
         }
     }
 
@@ -335,18 +337,21 @@ impl IndexEntry {
         let SchemaRecord::AddIndex(definition) = decode_step(blob(fields)?)? else {
             return Err(malformed("an index without its definition"));
         };
-        let image = match flag(fields)? {
+        let index_snapshot = match flag(fields)? {
             false => None,
-            true => Some(ImageEntry {
+            true => Some(SnapshotEntry {
                 header: blob(fields)?.to_vec(),
                 pages: match flag(fields)? {
                     false => None,
                     true => Some(list(fields, table)?),
                 },
-                parts: list(fields, |f| Ok((f.u64()?, list(f, piece)?)))?,
+                parts: list(fields, |f| Ok((f.u64()?, list(f, extent)?)))?,
             }),
         };
-        Ok(IndexEntry { definition, image })
+        Ok(IndexEntry {
+            definition,
+            index_snapshot,
+        })
     }
 }
 
@@ -371,16 +376,16 @@ fn list<'a, T>(
     (0..fields.u32()?).map(|_| item(fields)).collect()
 }
 
-fn piece(fields: &mut Fields<'_>) -> Result<Piece> {
-    Piece::decode(fields.bytes(Piece::ENCODED)?).ok_or_else(|| malformed("a piece of no place"))
+fn extent(fields: &mut Fields<'_>) -> Result<Extent> {
+    Extent::decode(fields.bytes(Extent::ENCODED)?).ok_or_else(|| malformed("a piece of no place"))
 }
 
-fn table(fields: &mut Fields<'_>) -> Result<(u32, Piece)> {
+fn table(fields: &mut Fields<'_>) -> Result<(u32, Extent)> {
     let number = fields.u32()?;
     if number >= 1 << 23 {
         return Err(malformed("a group of leaves beyond the last"));
     }
-    Ok((number, piece(fields)?))
+    Ok((number, extent(fields)?))
 }
 
 /// A root as the previous version has written it.
@@ -398,11 +403,11 @@ mod tests {
 
     use super::*;
 
-    fn piece(slot: u32) -> Piece {
-        Piece {
-            slot,
+    fn extent(block: u32) -> Extent {
+        Extent {
+            block,
             bytes: 9000,
-            packed: 0,
+            compressed: 0,
             crc: 5,
         }
     }
@@ -419,7 +424,7 @@ mod tests {
                 core: CoreId(1),
             },
             from: Position::new(2, 4096),
-            manifest: vec![piece(5), piece(8)],
+            manifest: vec![extent(5), extent(8)],
         }
     }
 
@@ -442,7 +447,7 @@ mod tests {
         previous[8] = 2;
         assert_eq!(Root::other_version(&previous), Some((2, false)));
         let long = Root {
-            manifest: vec![piece(5); 700],
+            manifest: vec![extent(5); 700],
             ..root()
         };
         assert!(long.encode().is_err());
@@ -482,18 +487,18 @@ mod tests {
             included: Vec::new(),
             comments: Default::default(),
         });
-        let image = ImageEntry {
+        let index_snapshot = SnapshotEntry {
             header: b"header".to_vec(),
-            pages: Some(vec![(0, piece(40))]),
-            parts: vec![(7, vec![piece(50), piece(60)]), (8, Vec::new())],
+            pages: Some(vec![(0, extent(40))]),
+            parts: vec![(7, vec![extent(50), extent(60)]), (8, Vec::new())],
         };
         let plain = IndexEntry {
             definition: definition.clone(),
-            image: None,
+            index_snapshot: None,
         };
         let imaged = IndexEntry {
             definition,
-            image: Some(image),
+            index_snapshot: Some(index_snapshot),
         };
         let table = TableEntry {
             collection,
@@ -502,8 +507,8 @@ mod tests {
             next_id: 7,
             keys_root: 2,
             keys_len: 6,
-            pages: vec![(0, piece(10))],
-            locations: vec![(3, piece(20))],
+            pages: vec![(0, extent(10))],
+            locations: vec![(3, extent(20))],
             columns: None,
             indexes: vec![plain, imaged],
         };
@@ -513,8 +518,8 @@ mod tests {
                 ..Collection::clone(&table.collection)
             }),
             columns: Some(ColumnsEntry {
-                heads: vec![(0, piece(70))],
-                parts: vec![(2, piece(80))],
+                heads: vec![(0, extent(70))],
+                parts: vec![(2, extent(80))],
                 next: 1500,
             }),
             indexes: Vec::new(),
@@ -522,7 +527,7 @@ mod tests {
         };
         Manifest {
             open: vec![TxnId(5)],
-            segments: vec![(0, piece(30))],
+            segments: vec![(0, extent(30))],
             next_segment: 12,
             tables: vec![table, columnar],
         }

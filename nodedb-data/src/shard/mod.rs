@@ -1,17 +1,17 @@
 //! A shard: the unit of everything durable. Its tables share one row log and one sequence of LSNs.
 
 pub mod apply;
-pub mod intent;
+pub mod checkpoint;
+pub mod columnar;
 pub mod convert;
 pub mod effect;
 pub mod fields;
 pub mod hints;
-pub mod checkpoint;
 pub mod insert;
+pub mod intent;
 pub mod load;
 pub mod manifest;
 pub mod own;
-pub mod columnar;
 mod rows;
 pub mod schema_codec;
 pub mod table;
@@ -23,8 +23,8 @@ use std::sync::Arc;
 
 use nodedb_types::{Collection, CollectionId, Lsn, ShardId};
 
-use crate::store::ids::Share;
-use crate::store::buffer_pool::{Missing, Residency};
+use crate::store::buffer_pool::{BufferPool, PageMiss};
+use crate::store::ids::ShardIds;
 use crate::store::row_log::RowLog;
 use checkpoint::Store;
 use table::Table;
@@ -33,7 +33,7 @@ use table::Table;
 pub struct Shard {
     pub id: ShardId,
     /// Its ids of every collection.
-    share: Share,
+    share: ShardIds,
     log: Rc<RefCell<RowLog>>,
     tables: RefCell<BTreeMap<CollectionId, Rc<Table>>>,
     /// The last LSN given to a record.
@@ -45,22 +45,22 @@ pub struct Shard {
     /// Dropped tables whose rows may not be freed yet.
     dropping: RefCell<Vec<Weak<Table>>>,
     store: Store,
-    residency: Rc<Residency>,
+    buffer_pool: Rc<BufferPool>,
 }
 
 impl Shard {
-    pub fn new(share: Share, residency: &Rc<Residency>) -> Shard {
+    pub fn new(share: ShardIds, buffer_pool: &Rc<BufferPool>) -> Shard {
         Shard {
             id: share.shard,
             share,
-            log: Rc::new(RefCell::new(RowLog::new(residency))),
+            log: Rc::new(RefCell::new(RowLog::new(buffer_pool))),
             tables: RefCell::default(),
             last_lsn: Cell::default(),
             durable_lsn: Cell::default(),
             applied_lsn: Cell::default(),
             dropping: RefCell::default(),
             store: Store::default(),
-            residency: residency.clone(),
+            buffer_pool: buffer_pool.clone(),
         }
     }
 
@@ -117,7 +117,7 @@ impl Shard {
         let table = tables.entry(collection.id).or_insert_with(|| {
             let log = self.log.clone();
             let collection = collection.clone();
-            Rc::new(Table::new(self.share, collection, log, &self.residency))
+            Rc::new(Table::new(self.share, collection, log, &self.buffer_pool))
         });
         table.set_collection(collection.clone());
         table.clone()
@@ -143,7 +143,7 @@ impl Shard {
     /// Looks at the version that stands at `offset` of a segment and moves it to the end of the log
     /// if it is the newest of a row alive. Versions before it stay for the snapshots that read
     /// them. Gives its bytes and whether it was moved; `None` at the segment's end.
-    pub fn clean(&self, segment: u32, offset: usize) -> Result<Option<(usize, bool)>, Missing> {
+    pub fn compact(&self, segment: u32, offset: usize) -> Result<Option<(usize, bool)>, PageMiss> {
         let mut log = self.log.borrow_mut();
         let Some(found) = log.find(segment, offset)? else {
             return Ok(None);

@@ -16,13 +16,13 @@ use std::task::{Poll, ready};
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_types::{Collection, CommitTs, IndexId, Result, ShardId, Surrogate};
 
-use super::intent::{Claimed, Newest};
+use super::intent::{IntentRow, NewestVersion};
 use super::table::Table;
 use crate::chunks::{Chunks, SplitMap};
 use crate::index::SharedIndex;
 use crate::pace::{ROW_SCANNED, Turn};
 use crate::set::{BlockSet, KeyCursor, Mark, RowSet, Rows, Version, poll_next};
-use crate::store::buffer_pool::Reading;
+use crate::store::buffer_pool::PendingRead;
 
 /// A row as a statement has left it: `None` when it was deleted.
 type Content = Option<Arc<[u8]>>;
@@ -31,7 +31,7 @@ type Content = Option<Arc<[u8]>>;
 #[derive(Debug)]
 pub struct OwnRow {
     /// The newest committed version, which stays that while the row is locked.
-    pub base: Option<Newest>,
+    pub base: Option<NewestVersion>,
     /// Of the base, or given to a new row.
     pub surrogate: Option<Surrogate>,
     locked_at: CommandNumber,
@@ -69,8 +69,8 @@ impl OwnRow {
     }
 
     /// What its claim says.
-    pub fn claimed(&self) -> Claimed {
-        Claimed {
+    pub fn intent_row(&self) -> IntentRow {
+        IntentRow {
             surrogate: self.surrogate,
             birth: self.base.as_ref().map(|base| base.birth),
             row: self.content(),
@@ -127,7 +127,7 @@ pub enum Undone {
     /// The row is not held any more.
     Released(Arc<[u8]>),
     /// It is held, with this content.
-    Held(Arc<[u8]>, Claimed),
+    Held(Arc<[u8]>, IntentRow),
 }
 
 impl OwnRows {
@@ -136,7 +136,7 @@ impl OwnRows {
     }
 
     /// Holds a row from now on; nothing changes for one that is held.
-    pub fn lock(&mut self, key: &Arc<[u8]>, base: Option<Newest>, command: CommandNumber) {
+    pub fn lock(&mut self, key: &Arc<[u8]>, base: Option<NewestVersion>, command: CommandNumber) {
         if self.by_key.get(&**key).is_some() {
             return;
         }
@@ -253,8 +253,8 @@ impl OwnRows {
                 return (Undone::Released(key), dropped);
             }
         }
-        let claimed = row.claimed();
-        (Undone::Held(key, claimed), dropped)
+        let intent_row = row.intent_row();
+        (Undone::Held(key, intent_row), dropped)
     }
 
     /// Takes out the row of the next step at the end of the transaction: nothing when an earlier step has
@@ -270,12 +270,12 @@ impl OwnRows {
     }
 
     /// The row with this key as a statement sees it; `None` when it is as committed.
-    pub fn by_key(&self, key: &[u8], command: CommandNumber) -> Option<Option<Seen<'_>>> {
+    pub fn by_key(&self, key: &[u8], command: CommandNumber) -> Option<Option<OwnVersion<'_>>> {
         let row = self.by_key.get(key)?;
         let content = row.seen_by(command)?;
         Some(content.as_deref().zip(row.surrogate).map(|(bytes, id)| {
             let birth = row.base.as_ref().map_or(CommitTs::default(), |b| b.birth);
-            Seen {
+            OwnVersion {
                 row: bytes,
                 surrogate: id,
                 birth,
@@ -285,7 +285,7 @@ impl OwnRows {
 }
 
 /// A row that the transaction has written, lent for a call.
-pub struct Seen<'a> {
+pub struct OwnVersion<'a> {
     pub row: &'a [u8],
     pub surrogate: Surrogate,
     pub birth: CommitTs,
@@ -362,7 +362,7 @@ impl Rows for View {
         &self,
         surrogate: Surrogate,
         snapshot: CommitTs,
-        reading: &mut Reading,
+        reading: &mut PendingRead,
         turn: &Turn<'_>,
         see: &mut dyn FnMut(Version<'_>) -> Result<()>,
     ) -> Poll<Result<bool>> {
@@ -392,7 +392,7 @@ impl Rows for View {
     fn poll_applied(
         &self,
         surrogate: Surrogate,
-        reading: &mut Reading,
+        reading: &mut PendingRead,
         turn: &Turn<'_>,
         see: &mut dyn FnMut(Version<'_>) -> Result<()>,
     ) -> Poll<Result<bool>> {
@@ -404,7 +404,7 @@ impl Rows for View {
         ids: &[u32],
         done: &mut usize,
         snapshot: CommitTs,
-        reading: &mut Reading,
+        reading: &mut PendingRead,
         turn: &Turn<'_>,
         see: &mut dyn FnMut(Version<'_>) -> Result<bool>,
     ) -> Poll<Result<()>> {

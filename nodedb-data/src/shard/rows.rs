@@ -12,8 +12,8 @@ use super::table::Table;
 use crate::index::SharedIndex;
 use crate::pace::{BLOCK_OPERATION, CELLS_PER_UNIT, INDEX_STEP, ROW_SCANNED, Turn};
 use crate::set::{BlockSet, KeyCursor, Mark, RowSet, Rows, Version, poll_next};
-use crate::store::columns::scan::{Stretch, Wanted};
-use crate::store::buffer_pool::Reading;
+use crate::store::buffer_pool::PendingRead;
+use crate::store::columns::scan::{ColumnBatch, ScanColumn};
 use crate::store::row_log::Location;
 
 impl Rows for Table {
@@ -26,7 +26,7 @@ impl Rows for Table {
     }
 
     fn index(&self, index: IndexId) -> Option<SharedIndex> {
-        self.find_index(index).map(|i| i.engine)
+        self.find_index(index).map(|i| i.method)
     }
 
     fn rows_alive(&self) -> u64 {
@@ -68,7 +68,7 @@ impl Rows for Table {
         &self,
         surrogate: Surrogate,
         snapshot: CommitTs,
-        reading: &mut Reading,
+        reading: &mut PendingRead,
         turn: &Turn<'_>,
         see: &mut dyn FnMut(Version<'_>) -> Result<()>,
     ) -> Poll<Result<bool>> {
@@ -87,7 +87,7 @@ impl Rows for Table {
             match seen {
                 Ok(Some(seen)) => return Poll::Ready(seen.map(|()| true)),
                 Ok(None) => return Poll::Ready(Ok(false)),
-                Err(missing) => ready!(reading.poll_fetch(missing, turn.waker))?,
+                Err(miss) => ready!(reading.poll_fetch(miss, turn.waker))?,
             }
         }
     }
@@ -97,7 +97,7 @@ impl Rows for Table {
         ids: &[u32],
         done: &mut usize,
         snapshot: CommitTs,
-        reading: &mut Reading,
+        reading: &mut PendingRead,
         turn: &Turn<'_>,
         see: &mut dyn FnMut(Version<'_>) -> Result<bool>,
     ) -> Poll<Result<()>> {
@@ -106,9 +106,9 @@ impl Rows for Table {
             // Otherwise it is in the middle of a row's history.
             if reading.at.is_none() {
                 match self.see_newest(ids, done, snapshot, turn, see)? {
-                    Walk::Over => return Poll::Ready(Ok(())),
-                    Walk::Paused => return Poll::Pending,
-                    Walk::Stopped => {}
+                    WalkEnd::Over => return Poll::Ready(Ok(())),
+                    WalkEnd::Paused => return Poll::Pending,
+                    WalkEnd::Stopped => {}
                 }
             }
             let goes_on = ready!(poll_next(self, ids[*done], snapshot, reading, turn, see))?;
@@ -125,11 +125,11 @@ impl Rows for Table {
     fn poll_columns(
         &self,
         ids: &[u32],
-        wanted: &mut [Wanted],
+        wanted: &mut [ScanColumn],
         snapshot: CommitTs,
-        reading: &mut Reading,
+        reading: &mut PendingRead,
         turn: &Turn<'_>,
-    ) -> Poll<Result<Option<Stretch>>> {
+    ) -> Poll<Result<Option<ColumnBatch>>> {
         let Some(columns) = &self.columns else {
             return Poll::Ready(Ok(None));
         };
@@ -152,17 +152,17 @@ impl Rows for Table {
                     return Poll::Ready(Ok(stretch));
                 }
                 Ok(Err(failure)) => return Poll::Ready(Err(failure)),
-                Err(missing) => ready!(reading.poll_fetch(missing, turn.waker))?,
+                Err(miss) => ready!(reading.poll_fetch(miss, turn.waker))?,
             }
         }
     }
 
-    fn poll_outside(
+    fn poll_pruned(
         &self,
         ids: &[u32],
         bounds: &[Bounds],
         snapshot: CommitTs,
-        reading: &mut Reading,
+        reading: &mut PendingRead,
         turn: &Turn<'_>,
     ) -> Poll<Result<usize>> {
         let Some(columns) = &self.columns else {
@@ -172,14 +172,14 @@ impl Rows for Table {
         loop {
             self.check_snapshot(snapshot)?;
             let locations = self.locations.borrow();
-            let counted = columns.borrow().count_outside(ids, bounds, &locations);
+            let counted = columns.borrow().count_pruned(ids, bounds, &locations);
             drop(locations);
             match counted {
                 Ok(rows) => {
                     turn.budget.spend(BLOCK_OPERATION);
                     return Poll::Ready(Ok(rows));
                 }
-                Err(missing) => ready!(reading.poll_fetch(missing, turn.waker))?,
+                Err(miss) => ready!(reading.poll_fetch(miss, turn.waker))?,
             }
         }
     }
@@ -202,7 +202,7 @@ impl Rows for Table {
             let scanned = self.scan(from, ascending, max, &mut found);
             match scanned {
                 Ok(()) => break,
-                Err(missing) => ready!(cursor.reading.poll_fetch(missing, turn.waker))?,
+                Err(miss) => ready!(cursor.reading.poll_fetch(miss, turn.waker))?,
             }
         }
         if let Some((last, _)) = found.last() {
@@ -219,7 +219,7 @@ impl Rows for Table {
 }
 
 /// Why a walk over newest versions has ended.
-enum Walk {
+enum WalkEnd {
     /// All rows were seen, or no more are wanted.
     Over,
     /// The turn is.
@@ -237,7 +237,7 @@ impl Table {
         snapshot: CommitTs,
         turn: &Turn<'_>,
         see: &mut dyn FnMut(Version<'_>) -> Result<bool>,
-    ) -> Result<Walk> {
+    ) -> Result<WalkEnd> {
         self.check_snapshot(snapshot)?;
         let (locations, log) = (self.locations.borrow(), self.log.borrow());
         let (mut finder, mut reader) = (locations.finder(), log.reader());
@@ -246,13 +246,13 @@ impl Table {
             let surrogate = Surrogate::new(*id);
             let location = surrogate.map_or(Location::NONE, |surrogate| finder.get(surrogate));
             if location.is_none() || location.is_deletion() {
-                return Ok(Walk::Stopped);
+                return Ok(WalkEnd::Stopped);
             }
             let Ok(version) = reader.read(location) else {
-                return Ok(Walk::Stopped);
+                return Ok(WalkEnd::Stopped);
             };
             if version.commit_ts > snapshot {
-                return Ok(Walk::Stopped);
+                return Ok(WalkEnd::Stopped);
             }
             let seen = Version {
                 row: version.row,
@@ -270,12 +270,12 @@ impl Table {
             };
             *done += 1;
             if !goes_on {
-                return Ok(Walk::Over);
+                return Ok(WalkEnd::Over);
             }
             if !turn.spend(ROW_SCANNED) {
-                return Ok(Walk::Paused);
+                return Ok(WalkEnd::Paused);
             }
         }
-        Ok(Walk::Over)
+        Ok(WalkEnd::Over)
     }
 }

@@ -15,24 +15,24 @@ use nodedb_types::{
     ShardId, SqlState, Surrogate, row,
 };
 
-use super::intent::{Claims, Found, FoundRow, Newest, Owner};
+use super::intent::{IntentOwner, KeyState, NewestVersion, WritableRow, WriteIntents};
 use crate::index::pages::Pages;
 use crate::index::{self, SharedIndex};
 use crate::set::{Changes, RowSet};
+use crate::store::buffer_pool::{BufferPool, PageKind, PageMiss};
 use crate::store::columns::{self, Columns};
 use crate::store::history::History;
-use crate::store::ids::{IdRun, Ids, Share};
+use crate::store::ids::{IdAllocator, IdRun, ShardIds};
 use crate::store::key_index::{KeyEntry, KeyIndex};
-use crate::store::location::LocationTable;
 use crate::store::key_page::PageStore;
-use crate::store::buffer_pool::{Missing, Owner as Memory, Residency};
+use crate::store::location::LocationTable;
 use crate::store::row_log::{self, Location, RowLog, Version};
 
 /// An index of the table.
 #[derive(Clone)]
 pub struct TableIndex {
     pub definition: Arc<Index>,
-    pub engine: SharedIndex,
+    pub method: SharedIndex,
     /// Rows up to this surrogate are in it; the build brings in those behind. 0 before the build
     /// begins, the largest id once it is complete.
     pub built: Rc<Cell<u32>>,
@@ -46,9 +46,9 @@ impl TableIndex {
 }
 
 /// A version that is in memory.
-pub(super) enum Held<'a> {
-    Logged(row_log::Held<'a>),
-    Packed(Box<columns::Found>),
+pub(super) enum LoadedVersion<'a> {
+    Logged(row_log::VersionRef<'a>),
+    Columnar(Box<columns::DecodedRow>),
 }
 
 pub struct Table {
@@ -61,7 +61,7 @@ pub struct Table {
     /// from the newest so many bytes of log.
     pub emit: Cell<Option<NonZeroU64>>,
     pub(super) log: Rc<RefCell<RowLog>>,
-    residency: Rc<Residency>,
+    buffer_pool: Rc<BufferPool>,
     pub(super) pages: RefCell<PageStore>,
     pub(super) keys: RefCell<KeyIndex>,
     pub(super) locations: RefCell<LocationTable>,
@@ -70,8 +70,8 @@ pub struct Table {
     pub(super) alive: RefCell<RowSet>,
     pub(super) changes: RefCell<Changes>,
     pub(super) history: RefCell<History>,
-    pub(super) ids: RefCell<Ids>,
-    pub claims: RefCell<Claims>,
+    pub(super) ids: RefCell<IdAllocator>,
+    pub intents: RefCell<WriteIntents>,
     pub(super) indexes: RefCell<Vec<TableIndex>>,
     pub(super) dropped: Cell<bool>,
     /// It stands in the core's list of tables with history.
@@ -87,15 +87,15 @@ pub struct Table {
 impl Table {
     /// An empty table.
     pub fn new(
-        share: Share,
+        share: ShardIds,
         collection: Arc<Collection>,
         log: Rc<RefCell<RowLog>>,
-        residency: &Rc<Residency>,
+        buffer_pool: &Rc<BufferPool>,
     ) -> Table {
-        let mut pages = PageStore::new(residency, Memory::Keys);
+        let mut pages = PageStore::new(buffer_pool, PageKind::Keys);
         let keys = KeyIndex::new(&mut pages);
         let has_columns = collection.engine.has_columns();
-        let columns = has_columns.then(|| RefCell::new(Columns::new(residency, share)));
+        let columns = has_columns.then(|| RefCell::new(Columns::new(buffer_pool, share)));
         Table {
             columns,
             shard: share.shard,
@@ -104,15 +104,15 @@ impl Table {
             collection: RefCell::new(collection),
             emit: Cell::new(None),
             log,
-            residency: residency.clone(),
+            buffer_pool: buffer_pool.clone(),
             pages: RefCell::new(pages),
             keys: RefCell::new(keys),
-            locations: RefCell::new(LocationTable::new(residency, share)),
+            locations: RefCell::new(LocationTable::new(buffer_pool, share)),
             alive: RefCell::default(),
             changes: RefCell::default(),
             history: RefCell::default(),
-            ids: RefCell::new(Ids::new(share)),
-            claims: RefCell::default(),
+            ids: RefCell::new(IdAllocator::new(share)),
+            intents: RefCell::default(),
             indexes: RefCell::default(),
             dropped: Cell::new(false),
             is_aged: Cell::new(false),
@@ -162,26 +162,26 @@ impl Table {
     /// no free id among the next ones, and the caller asks again. Fails with 54000 when all ids of
     /// the shard are in use.
     pub fn take_id(&self) -> Result<Option<Surrogate>> {
-        let (locations, claims) = (self.locations.borrow(), self.claims.borrow());
+        let (locations, intents) = (self.locations.borrow(), self.intents.borrow());
         let mut ids = self.ids.borrow_mut();
         let columns = self.columns.as_ref().map(RefCell::borrow);
-        let packed = columns.as_ref().map_or(0, |columns| columns.newest());
-        let used = locations.used() + packed + claims.new_ids();
+        let columnar = columns.as_ref().map_or(0, |columns| columns.newest());
+        let used = locations.used() + columnar + intents.new_ids();
         if used >= ids.share.capacity() {
             return Err(self.is_full());
         }
-        let mut places = ids.candidates(used);
-        while let Some(place) = locations.first_free(places.clone()) {
-            places.start = place + 1;
-            let is_packed = |id| columns.as_ref().is_some_and(|columns| columns.contains(id));
+        let mut ordinals = ids.candidates(used);
+        while let Some(ordinal) = locations.first_free(ordinals.clone()) {
+            ordinals.start = ordinal + 1;
+            let is_columnar = |id| columns.as_ref().is_some_and(|columns| columns.contains(id));
             // 0 names no row.
-            let id = ids.share.id(place);
-            if let Some(id) = id.filter(|id| !claims.names(*id) && !is_packed(*id)) {
-                ids.advance(places.start);
+            let id = ids.share.id(ordinal);
+            if let Some(id) = id.filter(|id| !intents.names(*id) && !is_columnar(*id)) {
+                ids.advance(ordinals.start);
                 return Ok(Some(id));
             }
         }
-        ids.advance(places.end);
+        ids.advance(ordinals.end);
         Ok(None)
     }
 
@@ -191,21 +191,21 @@ impl Table {
             return Ok(None);
         };
         let mut ids = self.ids.borrow_mut();
-        let places = ids.following();
-        let places = places.start..places.end.min(places.start + u64::from(most) - 1);
+        let ordinals = ids.following();
+        let ordinals = ordinals.start..ordinals.end.min(ordinals.start + u64::from(most) - 1);
         let columns = self.columns.as_ref().map(RefCell::borrow);
-        if places.is_empty() || columns.is_some_and(|columns| columns.reach_beyond(first)) {
+        if ordinals.is_empty() || columns.is_some_and(|columns| columns.reach_beyond(first)) {
             return Ok(Some(IdRun::one(first)));
         }
-        let free = self.locations.borrow().free_from(places.clone());
-        let named = self.claims.borrow().next_named(first);
+        let free = self.locations.borrow().free_from(ordinals.clone());
+        let named = self.intents.borrow().next_named(first);
         let more = named.map_or(free, |named| free.min(u64::from(named - first.get()) - 1));
-        ids.advance(places.start + more);
+        ids.advance(ordinals.start + more);
         Ok(Some(IdRun::new(first, more as u16)))
     }
 
     /// The ids that its rows can have.
-    pub fn share(&self) -> Share {
+    pub fn share(&self) -> ShardIds {
         self.ids.borrow().share
     }
 
@@ -221,28 +221,28 @@ impl Table {
 
     /// Runs a step that needs pages or versions, bringing in what is missing: as often as it takes
     /// to find everything in memory in one go.
-    pub async fn paged<T>(&self, mut step: impl FnMut(&Table) -> Result<T, Missing>) -> Result<T> {
+    pub async fn paged<T>(&self, mut step: impl FnMut(&Table) -> Result<T, PageMiss>) -> Result<T> {
         loop {
             match step(self) {
                 Ok(value) => return Ok(value),
-                Err(missing) => missing.fetch().await?,
+                Err(miss) => miss.fetch().await?,
             }
         }
     }
 
     /// The newest applied version of the row with this key, if it is alive.
-    pub fn applied(&self, key: &[u8]) -> Result<Option<Newest>, Missing> {
+    pub fn applied(&self, key: &[u8]) -> Result<Option<NewestVersion>, PageMiss> {
         self.applied_row(self.surrogate_of(key)?)
     }
 
-    fn applied_row(&self, alive: Option<Surrogate>) -> Result<Option<Newest>, Missing> {
+    fn applied_row(&self, alive: Option<Surrogate>) -> Result<Option<NewestVersion>, PageMiss> {
         let Some(surrogate) = alive else {
             return Ok(None);
         };
         let log = self.log.borrow();
         let held = self.held(&log, surrogate, self.newest_location(surrogate))?;
         Ok(Some(self.show(self.version(&held, surrogate), |version| {
-            Newest {
+            NewestVersion {
                 surrogate,
                 version: version.commit_ts,
                 birth: version.birth,
@@ -251,8 +251,8 @@ impl Table {
         })))
     }
 
-    /// The row as `writer` finds it: [`Found::Applied`] is resolved to the applied row.
-    pub fn newest(&self, key: &[u8], writer: &Rc<Owner>) -> Result<Found, Missing> {
+    /// The row as `writer` finds it: [`KeyState::Applied`] is resolved to the applied row.
+    pub fn newest(&self, key: &[u8], writer: &Rc<IntentOwner>) -> Result<KeyState, PageMiss> {
         self.newest_by(key, writer, || self.surrogate_of(key))
     }
 
@@ -260,11 +260,11 @@ impl Table {
     pub fn newest_by(
         &self,
         key: &[u8],
-        writer: &Rc<Owner>,
-        find: impl FnOnce() -> Result<Option<Surrogate>, Missing>,
-    ) -> Result<Found, Missing> {
-        match self.claims.borrow().find(key, writer) {
-            Found::Applied => Ok(Found::Row(FoundRow {
+        writer: &Rc<IntentOwner>,
+        find: impl FnOnce() -> Result<Option<Surrogate>, PageMiss>,
+    ) -> Result<KeyState, PageMiss> {
+        match self.intents.borrow().find(key, writer) {
+            KeyState::Applied => Ok(KeyState::Row(WritableRow {
                 newest: self.applied_row(find()?)?,
                 owner: None,
             })),
@@ -273,7 +273,7 @@ impl Table {
     }
 
     /// The surrogate of the row alive that has the key.
-    pub fn surrogate_of(&self, key: &[u8]) -> Result<Option<Surrogate>, Missing> {
+    pub fn surrogate_of(&self, key: &[u8]) -> Result<Option<Surrogate>, PageMiss> {
         let found = self.keys.borrow().get(&self.pages.borrow(), key)?;
         match &self.columns {
             Some(columns) if found.is_none() => {
@@ -287,12 +287,12 @@ impl Table {
 
     /// Whether a row with the key was deleted which a snapshot may still reach.
     pub fn was_deleted(&self, key: &[u8]) -> bool {
-        !self.history.borrow().buried(key).is_empty()
+        !self.history.borrow().tombstones_of(key).is_empty()
     }
 
     /// Surrogates that the key has or had, as far as a snapshot may still reach.
-    pub fn surrogates_of(&self, key: &[u8]) -> Result<Vec<Surrogate>, Missing> {
-        let mut all = self.history.borrow().buried(key).to_vec();
+    pub fn surrogates_of(&self, key: &[u8]) -> Result<Vec<Surrogate>, PageMiss> {
+        let mut all = self.history.borrow().tombstones_of(key).to_vec();
         all.extend(self.surrogate_of(key)?);
         Ok(all)
     }
@@ -304,7 +304,7 @@ impl Table {
         ascending: bool,
         max: usize,
         entries: &mut Vec<KeyEntry>,
-    ) -> Result<(), Missing> {
+    ) -> Result<(), PageMiss> {
         let (keys, pages) = (self.keys.borrow(), self.pages.borrow());
         let before = entries.len();
         keys.scan(&pages, from, ascending, max, entries)?;
@@ -313,21 +313,21 @@ impl Table {
         };
         let is_newest = |row| self.newest_location(row) == Location::COLUMNS;
         let bounds = columns::keys::bounds(from, ascending);
-        let packed = columns
+        let columnar = columns
             .borrow()
             .scan_keys(bounds, ascending, max, &is_newest);
-        let packed = match packed {
-            Ok(packed) => packed,
-            Err(missing) => {
+        let columnar = match columnar {
+            Ok(columnar) => columnar,
+            Err(miss) => {
                 entries.truncate(before);
-                return Err(missing);
+                return Err(miss);
             }
         };
-        if packed.is_empty() {
+        if columnar.is_empty() {
             return Ok(());
         }
-        let packed = packed.into_iter();
-        entries.extend(packed.map(|(key, row)| (columns::keys::bytes(key).into(), row.get())));
+        let columnar = columnar.into_iter();
+        entries.extend(columnar.map(|(key, row)| (columns::keys::bytes(key).into(), row.get())));
         let all = &mut entries[before..];
         match ascending {
             true => all.sort_unstable(),
@@ -350,7 +350,7 @@ impl Table {
             self.check_snapshot(snapshot)?;
             match self.visible_from(surrogate, snapshot, &mut at, &mut see) {
                 Ok(seen) => return Ok(seen),
-                Err(missing) => missing.fetch().await?,
+                Err(miss) => miss.fetch().await?,
             }
         }
     }
@@ -367,7 +367,7 @@ impl Table {
         snapshot: CommitTs,
         at: &mut Location,
         see: impl FnOnce(Version<'_>) -> T,
-    ) -> Result<Option<T>, Missing> {
+    ) -> Result<Option<T>, PageMiss> {
         let mut next = match at.is_none() {
             true => self.newest_location(surrogate),
             false => *at,
@@ -402,7 +402,7 @@ impl Table {
         &self,
         surrogate: Surrogate,
         see: impl FnOnce(Version<'_>) -> T,
-    ) -> Result<Option<T>, Missing> {
+    ) -> Result<Option<T>, PageMiss> {
         let location = self.newest_location(surrogate);
         if location.is_none() || location.is_deletion() {
             return Ok(None);
@@ -429,22 +429,26 @@ impl Table {
         log: &'a RowLog,
         surrogate: Surrogate,
         location: Location,
-    ) -> Result<Held<'a>, Missing> {
+    ) -> Result<LoadedVersion<'a>, PageMiss> {
         match &self.columns {
             Some(columns) if location == Location::COLUMNS => {
                 let found = columns
                     .borrow()
                     .read(surrogate, &self.collection.borrow())?;
-                Ok(Held::Packed(Box::new(found)))
+                Ok(LoadedVersion::Columnar(Box::new(found)))
             }
-            _ => Ok(Held::Logged(log.read(location)?)),
+            _ => Ok(LoadedVersion::Logged(log.read(location)?)),
         }
     }
 
-    pub(super) fn version<'a>(&self, held: &'a Held<'_>, surrogate: Surrogate) -> Version<'a> {
+    pub(super) fn version<'a>(
+        &self,
+        held: &'a LoadedVersion<'_>,
+        surrogate: Surrogate,
+    ) -> Version<'a> {
         match held {
-            Held::Logged(held) => held.version(),
-            Held::Packed(found) => Version {
+            LoadedVersion::Logged(held) => held.version(),
+            LoadedVersion::Columnar(found) => Version {
                 commit_ts: found.commit_ts,
                 birth: found.birth,
                 older: Location::NONE,
@@ -510,10 +514,14 @@ impl Table {
         if self.find_index(definition.id).is_some() {
             return Ok(());
         }
-        let engine = index::open(&definition, &self.collection(), Pages::new(&self.residency))?;
+        let method = index::open(
+            &definition,
+            &self.collection(),
+            Pages::new(&self.buffer_pool),
+        )?;
         self.indexes.borrow_mut().push(TableIndex {
             definition,
-            engine,
+            method,
             built: Rc::new(Cell::new(0)),
         });
         Ok(())
@@ -527,10 +535,10 @@ impl Table {
             .iter_mut()
             .filter(|index| index.definition.id == id)
         {
-            index.engine = index::open(
+            index.method = index::open(
                 &index.definition,
                 &self.collection(),
-                Pages::new(&self.residency),
+                Pages::new(&self.buffer_pool),
             )?;
             index.built.set(0);
         }
@@ -552,12 +560,12 @@ impl Table {
     pub fn drop_index(&self, id: IndexId) -> Option<SharedIndex> {
         let mut indexes = self.indexes.borrow_mut();
         let at = indexes.iter().position(|i| i.definition.id == id)?;
-        Some(indexes.remove(at).engine)
+        Some(indexes.remove(at).method)
     }
 
     /// Takes an index of a dropped table out.
     pub fn take_index(&self) -> Option<SharedIndex> {
-        self.indexes.borrow_mut().pop().map(|index| index.engine)
+        self.indexes.borrow_mut().pop().map(|index| index.method)
     }
 
     /// Nobody will write here again; readers that began before go on.
@@ -572,7 +580,7 @@ impl Table {
     /// Memory of the indexes without the content of their pages, bytes.
     pub fn index_bytes(&self) -> usize {
         let indexes = self.indexes.borrow();
-        indexes.iter().map(|i| i.engine.borrow().bytes()).sum()
+        indexes.iter().map(|i| i.method.borrow().bytes()).sum()
     }
 
     /// Ids of indexes ascend.

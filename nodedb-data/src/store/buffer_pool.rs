@@ -2,7 +2,7 @@
 //!
 //! A leaf that is *clean* (it is stored in the shard's file, see [`super::page_table`]) may leave memory
 //! and is read back when somebody asks for it. A reader asks synchronously and gets the leaf or a
-//! [`Missing`] that stands for it; [`Missing::fetch`] begins the reading, or joins one that is under
+//! [`PageMiss`] that stands for it; [`PageMiss::fetch`] begins the reading, or joins one that is under
 //! way, and the caller repeats its step when that has ended. So nothing of a step may be changed
 //! before everything that it needs has been read. A leaf under way is held by its reading, and with
 //! it its place in the file: when it was freed or changed meanwhile, what was read goes with the
@@ -10,7 +10,7 @@
 //!
 //! **Eviction** is a clock with a second chance over all leaves of a core that may go, whatever
 //! structure they belong to: reading a leaf sets a bit, the hand takes the bit away, and a clean
-//! leaf without it goes. [`Residency::sweep`] moves the hand in pieces. *Dirty* leaves stay until a
+//! leaf without it goes. [`BufferPool::sweep`] moves the hand in pieces. *Dirty* leaves stay until a
 //! checkpoint has written them; when they alone take half of the budget, one is asked for. At three
 //! quarters writers write them out themselves (`core::memory`). A quarter of the budget is always left
 //! to clean leaves, so that a step finds together what it has brought in one by one.
@@ -28,9 +28,9 @@ use std::task::{Context, Poll, Waker};
 
 use nodedb_types::Result;
 
-use super::file::{damaged, spend_piece};
+use super::extent::{Extent, PendingFreeList};
+use super::file::{damaged, spend_extent};
 use super::row_log::Location;
-use super::extent::{Piece, Shelf};
 use crate::core::executor::{LocalFuture, next_turn};
 use crate::pace::Budget;
 
@@ -40,13 +40,13 @@ const CLEAN_BYTES_MIN: usize = 1 << 20;
 /// Leaves that stay readable when faults are on: more than the steps under way need at once.
 const RECENT_UNDER_FAULTS: usize = 32;
 /// Entries of leaves that are gone which the hand carries along before it looks for them.
-const LITTER_MAX: usize = 1024;
+const STALE_ENTRIES_MAX: usize = 1024;
 /// With so many reads under way, no leaf is read ahead.
 const READS_AHEAD_MAX: usize = 32;
 
 /// What leaves are held for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Owner {
+pub enum PageKind {
     Rows,
     Keys,
     /// Always in memory: 8 bytes a row.
@@ -54,17 +54,22 @@ pub enum Owner {
     Indexes,
 }
 
-impl Owner {
-    const ALL: [Owner; 4] = [Owner::Rows, Owner::Keys, Owner::Locations, Owner::Indexes];
+impl PageKind {
+    const ALL: [PageKind; 4] = [
+        PageKind::Rows,
+        PageKind::Keys,
+        PageKind::Locations,
+        PageKind::Indexes,
+    ];
 
-    pub fn may_go(self) -> bool {
-        !matches!(self, Owner::Locations)
+    pub fn is_evictable(self) -> bool {
+        !matches!(self, PageKind::Locations)
     }
 }
 
 /// Counters since the start.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct ResidencyStats {
+pub struct BufferPoolStats {
     /// Leaves read back from the shards' files.
     pub read: u64,
     /// Leaves dropped from memory.
@@ -78,13 +83,13 @@ type Spawn = Box<dyn Fn(LocalFuture)>;
 pub const SWEEP_UNITS: u32 = 4;
 
 /// The leaves of a core in memory.
-pub struct Residency {
+pub struct BufferPool {
     /// Bytes of leaves that may go, at the most.
     limit: Cell<usize>,
     /// With faults: how many leaves stay readable.
     faults: Option<usize>,
-    /// Bytes by [`Owner`].
-    held: [Cell<usize>; Owner::ALL.len()],
+    /// Bytes by [`PageKind`].
+    held: [Cell<usize>; PageKind::ALL.len()],
     /// Bytes of leaves that may go once they are stored.
     dirty: Cell<usize>,
     /// Bytes of pinned leaves. They do not take the room of those that the same write needs beside them.
@@ -92,20 +97,20 @@ pub struct Residency {
     /// Leaves that are being read.
     reads: Cell<usize>,
     /// The clock: every leaf in memory that may go, and leaves that are gone.
-    hand: RefCell<VecDeque<Weak<dyn Resident>>>,
+    hand: RefCell<VecDeque<Weak<dyn PooledPage>>>,
     /// Entries of the clock whose leaves are not gone.
     entries: Cell<usize>,
     /// With faults: the leaves that are readable, oldest first.
-    recent: RefCell<VecDeque<Weak<dyn Resident>>>,
-    stats: Cell<ResidencyStats>,
+    recent: RefCell<VecDeque<Weak<dyn PooledPage>>>,
+    stats: Cell<BufferPoolStats>,
     budget: Rc<Budget>,
     spawn: Spawn,
 }
 
 /// A leaf, whatever it is a leaf of.
-pub trait Resident {
+pub trait PooledPage {
     /// Where to read it back from; `None` when it is in memory.
-    fn away(&self) -> Option<(Piece, Rc<Shelf>)>;
+    fn stored_at(&self) -> Option<(Extent, Rc<PendingFreeList>)>;
 
     /// Takes its bytes; false when they cannot be those of such a leaf.
     fn fill(&self, bytes: &[u8]) -> bool;
@@ -120,16 +125,16 @@ pub trait Resident {
     fn pass(&self) -> bool;
 
     /// The read under way, or the last one if it has failed.
-    fn load(&self) -> &RefCell<Option<Rc<Load>>>;
+    fn load(&self) -> &RefCell<Option<Rc<PageRead>>>;
 
-    fn residency(&self) -> &Rc<Residency>;
+    fn buffer_pool(&self) -> &Rc<BufferPool>;
 }
 
-impl Residency {
+impl BufferPool {
     /// `limit`: bytes of leaves that may go. `spawn` starts the tasks that read; they and the sweep
     /// spend from `budget`. `faults`: leaves are missing as often as possible.
-    pub fn new(limit: usize, faults: bool, budget: Rc<Budget>, spawn: Spawn) -> Rc<Residency> {
-        Rc::new(Residency {
+    pub fn new(limit: usize, faults: bool, budget: Rc<Budget>, spawn: Spawn) -> Rc<BufferPool> {
+        Rc::new(BufferPool {
             limit: Cell::new(limit),
             faults: faults.then_some(RECENT_UNDER_FAULTS),
             held: Default::default(),
@@ -146,13 +151,13 @@ impl Residency {
     }
 
     /// Bytes in memory for an owner.
-    pub fn held(&self, owner: Owner) -> usize {
-        self.held[owner as usize].get()
+    pub fn held(&self, kind: PageKind) -> usize {
+        self.held[kind as usize].get()
     }
 
     /// Bytes in memory that count against the limit.
     pub fn bytes(&self) -> usize {
-        let owners = Owner::ALL.into_iter().filter(|o| o.may_go());
+        let owners = PageKind::ALL.into_iter().filter(|o| o.is_evictable());
         owners.map(|o| self.held(o)).sum()
     }
 
@@ -179,7 +184,7 @@ impl Residency {
         &self.budget
     }
 
-    pub fn stats(&self) -> ResidencyStats {
+    pub fn stats(&self) -> BufferPoolStats {
         self.stats.get()
     }
 
@@ -189,8 +194,8 @@ impl Residency {
     }
 
     /// Whether a start may read leaves of this owner before somebody asks for them.
-    pub fn has_room(&self, owner: Owner) -> bool {
-        !owner.may_go() || self.faults.is_none() && self.bytes() < self.limit()
+    pub fn has_room(&self, kind: PageKind) -> bool {
+        !kind.is_evictable() || self.faults.is_none() && self.bytes() < self.limit()
     }
 
     fn is_over(&self) -> bool {
@@ -200,13 +205,13 @@ impl Residency {
         (self.bytes() - dirty).saturating_sub(self.pinned.get()) > room.max(CLEAN_BYTES_MIN)
     }
 
-    fn is_littered(&self) -> bool {
-        self.hand.borrow().len() > 2 * self.entries.get() + LITTER_MAX
+    fn has_stale_entries(&self) -> bool {
+        self.hand.borrow().len() > 2 * self.entries.get() + STALE_ENTRIES_MAX
     }
 
-    /// Whether there is anything for [`Residency::sweep`] to do.
+    /// Whether there is anything for [`BufferPool::sweep`] to do.
     pub fn needs_sweep(&self) -> bool {
-        self.is_over() || self.is_littered()
+        self.is_over() || self.has_stale_entries()
     }
 
     /// Moves the hand past at most `max` leaves, as long as there are too many, and spends
@@ -216,17 +221,17 @@ impl Residency {
         let entries = self.hand.borrow().len();
         for _ in 0..max.min(entries) {
             let is_over = self.is_over();
-            if !is_over && !self.is_littered() {
+            if !is_over && !self.has_stale_entries() {
                 return false;
             }
             let Some(entry) = self.hand.borrow_mut().pop_front() else {
                 return false;
             };
             self.budget.spend(SWEEP_UNITS);
-            let Some(leaf) = entry.upgrade() else {
+            let Some(page) = entry.upgrade() else {
                 continue;
             };
-            if is_over && leaf.pass() {
+            if is_over && page.pass() {
                 self.entries.set(self.entries.get() - 1);
             } else {
                 self.hand.borrow_mut().push_back(entry);
@@ -236,9 +241,9 @@ impl Residency {
     }
 
     /// Enters a leaf that came into memory into the clock; once until it has passed or is gone.
-    pub(super) fn enter(&self, leaf: Weak<dyn Resident>) {
+    pub(super) fn enter(&self, page: Weak<dyn PooledPage>) {
         self.entries.set(self.entries.get() + 1);
-        self.hand.borrow_mut().push_back(leaf);
+        self.hand.borrow_mut().push_back(page);
     }
 
     /// A leaf that stands in the clock is gone.
@@ -247,13 +252,13 @@ impl Residency {
     }
 
     /// With faults: the leaf is readable from now on, and another one is not any more.
-    pub(super) fn note_recent(&self, leaf: &Rc<impl Resident + 'static>) {
+    pub(super) fn note_recent(&self, page: &Rc<impl PooledPage + 'static>) {
         let Some(readable) = self.faults else {
             return;
         };
-        let leaf: Rc<dyn Resident> = leaf.clone();
+        let page: Rc<dyn PooledPage> = page.clone();
         let mut recent = self.recent.borrow_mut();
-        recent.push_back(Rc::downgrade(&leaf));
+        recent.push_back(Rc::downgrade(&page));
         if recent.len() > readable
             && let Some(oldest) = recent.pop_front().and_then(|o| o.upgrade())
         {
@@ -262,10 +267,10 @@ impl Residency {
     }
 
     /// A leaf's bytes changed.
-    pub(super) fn charge(&self, owner: Owner, before: usize, after: usize, is_dirty: bool) {
+    pub(super) fn charge(&self, kind: PageKind, before: usize, after: usize, is_dirty: bool) {
         let count = |cell: &Cell<usize>| cell.set(cell.get() - before + after);
-        count(&self.held[owner as usize]);
-        if is_dirty && owner.may_go() {
+        count(&self.held[kind as usize]);
+        if is_dirty && kind.is_evictable() {
             count(&self.dirty);
         }
     }
@@ -276,8 +281,8 @@ impl Residency {
     }
 
     /// A leaf was stored, or changed after it was.
-    pub(super) fn note_dirty(&self, owner: Owner, bytes: usize, is_dirty: bool) {
-        if owner.may_go() {
+    pub(super) fn note_dirty(&self, kind: PageKind, bytes: usize, is_dirty: bool) {
+        if kind.is_evictable() {
             let dirty = self.dirty.get();
             self.dirty.set(match is_dirty {
                 true => dirty + bytes,
@@ -286,7 +291,7 @@ impl Residency {
         }
     }
 
-    fn count(&self, change: impl FnOnce(&mut ResidencyStats)) {
+    fn count(&self, change: impl FnOnce(&mut BufferPoolStats)) {
         let mut stats = self.stats.get();
         change(&mut stats);
         self.stats.set(stats);
@@ -299,38 +304,38 @@ impl Residency {
 
 /// A leaf that has to be brought in before the read can go on.
 #[derive(Clone)]
-pub struct Missing(Rc<dyn Resident>);
+pub struct PageMiss(Rc<dyn PooledPage>);
 
-impl fmt::Debug for Missing {
+impl fmt::Debug for PageMiss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Missing")
-            .field(&self.0.away().map(|(piece, _)| piece))
+            .field(&self.0.stored_at().map(|(extent, _)| extent))
             .finish()
     }
 }
 
-impl Missing {
-    pub(super) fn new(leaf: Rc<dyn Resident>) -> Missing {
-        Missing(leaf)
+impl PageMiss {
+    pub(super) fn new(page: Rc<dyn PooledPage>) -> PageMiss {
+        PageMiss(page)
     }
 
     /// Begins to read the leaf, or joins who reads it already.
     pub fn fetch(self) -> Fetch {
-        let Missing(leaf) = self;
-        if let Some(load) = &*leaf.load().borrow()
+        let PageMiss(page) = self;
+        if let Some(load) = &*page.load().borrow()
             && load.result.borrow().is_none()
         {
             return Fetch(load.clone());
         }
-        let load = Rc::new(Load::default());
-        *leaf.load().borrow_mut() = Some(load.clone());
-        let residency = leaf.residency().clone();
-        residency.reads.update(|reads| reads + 1);
-        (residency.spawn)(Box::pin(bring(leaf, load.clone())));
+        let load = Rc::new(PageRead::default());
+        *page.load().borrow_mut() = Some(load.clone());
+        let buffer_pool = page.buffer_pool().clone();
+        buffer_pool.reads.update(|reads| reads + 1);
+        (buffer_pool.spawn)(Box::pin(read_into_pool(page, load.clone())));
         Fetch(load)
     }
 
-    /// [`Missing::fetch`] for a reader that keeps nothing between its tries. A read that has failed stays with
+    /// [`PageMiss::fetch`] for a reader that keeps nothing between its tries. A read that has failed stays with
     /// its leaf, and the next such reader takes the failure.
     pub fn poll(self, waker: &Waker) -> Poll<Result<()>> {
         let failed = self
@@ -343,30 +348,30 @@ impl Missing {
     }
 }
 
-async fn bring(leaf: Rc<dyn Resident>, load: Rc<Load>) {
-    let result = match leaf.away() {
+async fn read_into_pool(page: Rc<dyn PooledPage>, load: Rc<PageRead>) {
+    let result = match page.stored_at() {
         None => {
             next_turn().await;
             Ok(())
         }
-        Some((piece, shelf)) => read(&*leaf, piece, &shelf).await,
+        Some((extent, pending_free)) => read(&*page, extent, &pending_free).await,
     };
-    leaf.residency().reads.update(|reads| reads - 1);
+    page.buffer_pool().reads.update(|reads| reads - 1);
     if result.is_ok() {
-        leaf.load().borrow_mut().take();
-        leaf.admit();
+        page.load().borrow_mut().take();
+        page.admit();
     }
     load.finish(result);
 }
 
-async fn read(leaf: &dyn Resident, piece: Piece, shelf: &Shelf) -> Result<()> {
-    let residency = leaf.residency();
-    spend_piece(&residency.budget, piece).await;
-    let file = shelf.file().expect("what is stored is in a file");
-    let buf = file.read(piece).await?;
-    let right = leaf.fill(&buf[..piece.bytes as usize]);
+async fn read(page: &dyn PooledPage, extent: Extent, pending_free: &PendingFreeList) -> Result<()> {
+    let buffer_pool = page.buffer_pool();
+    spend_extent(&buffer_pool.budget, extent).await;
+    let file = pending_free.file().expect("what is stored is in a file");
+    let buf = file.read(extent).await?;
+    let right = page.fill(&buf[..extent.bytes as usize]);
     file.io.recycle(buf);
-    residency.count(|stats| stats.read += 1);
+    buffer_pool.count(|stats| stats.read += 1);
     match right {
         true => Ok(()),
         false => Err(damaged(file.shard, "a leaf is of another kind")),
@@ -375,12 +380,12 @@ async fn read(leaf: &dyn Resident, piece: Piece, shelf: &Shelf) -> Result<()> {
 
 /// The reading of one leaf.
 #[derive(Default)]
-pub struct Load {
+pub struct PageRead {
     result: RefCell<Option<Result<()>>>,
     waiting: RefCell<Vec<Waker>>,
 }
 
-impl Load {
+impl PageRead {
     fn finish(&self, result: Result<()>) {
         *self.result.borrow_mut() = Some(result);
         self.waiting.take().into_iter().for_each(Waker::wake);
@@ -390,7 +395,7 @@ impl Load {
 /// Ends when the leaf can be read; fails with XX001 when its bytes are not what was written, with
 /// 58030 when the disk does not give them. Dropping it does not stop the reading.
 #[derive(Clone)]
-pub struct Fetch(Rc<Load>);
+pub struct Fetch(Rc<PageRead>);
 
 impl Future for Fetch {
     type Output = Result<()>;
@@ -415,14 +420,14 @@ impl fmt::Debug for Fetch {
 
 /// How far a pollable read has come that had to wait.
 #[derive(Clone, Default, Debug)]
-pub struct Reading {
+pub struct PendingRead {
     /// The version that is to be looked at next; none for the newest. Good as long as the
     /// snapshot's history is there.
     pub at: Location,
     fetch: Option<Fetch>,
 }
 
-impl Reading {
+impl PendingRead {
     /// Waits for what is under way.
     pub fn poll(&mut self, waker: &Waker) -> Poll<Result<()>> {
         let Some(fetch) = &mut self.fetch else {
@@ -436,29 +441,29 @@ impl Reading {
     }
 
     /// Begins to bring a leaf in and waits for it.
-    pub fn poll_fetch(&mut self, missing: Missing, waker: &Waker) -> Poll<Result<()>> {
-        self.fetch = Some(missing.fetch());
+    pub fn poll_fetch(&mut self, miss: PageMiss, waker: &Waker) -> Poll<Result<()>> {
+        self.fetch = Some(miss.fetch());
         self.poll(waker)
     }
 }
 
 #[cfg(test)]
-impl Residency {
+impl BufferPool {
     /// For tests without a core: what is to be read is read at once.
-    pub fn alone(limit: usize, faults: bool) -> Rc<Residency> {
+    pub fn alone(limit: usize, faults: bool) -> Rc<BufferPool> {
         let spawn = |mut task: LocalFuture| {
             let mut context = Context::from_waker(Waker::noop());
             while task.as_mut().poll(&mut context).is_pending() {}
         };
         let budget = Rc::new(Budget::new(u32::MAX));
-        Residency::new(limit, faults, budget, Box::new(spawn))
+        BufferPool::new(limit, faults, budget, Box::new(spawn))
     }
 
     /// The same with faults that leave so many leaves readable.
-    pub fn forgetful(readable: usize) -> Rc<Residency> {
-        let mut residency = Residency::alone(usize::MAX, true);
-        Rc::get_mut(&mut residency).unwrap().faults = Some(readable);
-        residency
+    pub fn forgetful(readable: usize) -> Rc<BufferPool> {
+        let mut buffer_pool = BufferPool::alone(usize::MAX, true);
+        Rc::get_mut(&mut buffer_pool).unwrap().faults = Some(readable);
+        buffer_pool
     }
 
     /// Drops every leaf that may go now.
@@ -469,7 +474,7 @@ impl Residency {
                 return;
             };
             match entry.upgrade() {
-                Some(leaf) if leaf.pass() => self.leave(),
+                Some(page) if page.pass() => self.leave(),
                 _ => self.hand.borrow_mut().push_back(entry),
             }
         }

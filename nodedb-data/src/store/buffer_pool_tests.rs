@@ -9,10 +9,10 @@ use std::task::{Context, Poll, Waker};
 
 use nodedb_types::{Result, ShardId, SqlState};
 
-use super::file::{PieceWriter, StoreFile};
-use super::page_table::Leaves;
+use super::buffer_pool::{BufferPool, Fetch, PageKind};
+use super::file::{ExtentWriter, StoreFile};
+use super::page_table::PageTable;
 use super::page_table::tests::BYTES;
-use super::buffer_pool::{Fetch, Owner, Residency};
 use crate::core::executor::LocalFuture;
 use crate::io::sim::SimDisk;
 use crate::io::{IoHandle, drive};
@@ -20,50 +20,50 @@ use crate::pace::Budget;
 
 type Tasks = Rc<RefCell<Vec<LocalFuture>>>;
 
-struct Shelved {
+struct PendingFree {
     disk: SimDisk,
     io: Rc<IoHandle>,
     file: StoreFile,
-    residency: Rc<Residency>,
+    buffer_pool: Rc<BufferPool>,
     /// Readings that were begun.
     tasks: Tasks,
-    leaves: Leaves<u32>,
+    page_table: PageTable<u32>,
 }
 
 /// Leaves 0 to 3, stored and not in memory.
-fn shelved() -> Shelved {
+fn pending_free() -> PendingFree {
     let disk = SimDisk::new(1);
     let io = IoHandle::new(Box::new(disk.io()));
     let budget = Rc::new(Budget::new(u32::MAX));
     let tasks = Tasks::default();
     let begun = tasks.clone();
     let spawn = Box::new(move |task| begun.borrow_mut().push(task));
-    let residency = Residency::new(0, false, budget.clone(), spawn);
-    let mut leaves = Leaves::new(&residency, Owner::Rows);
-    (0..4u32).for_each(|n| leaves.put(n, n * 10, 0));
+    let buffer_pool = BufferPool::new(0, false, budget.clone(), spawn);
+    let mut page_table = PageTable::new(&buffer_pool, PageKind::Rows);
+    (0..4u32).for_each(|n| page_table.put(n, n * 10, 0));
     let file: Option<Result<StoreFile>> = drive::run(&io, async {
         let file = StoreFile::create(&io, Path::new("/"), ShardId(0)).await?;
-        let mut writer = PieceWriter::new(&file, &budget);
-        writer.put_leaves(&leaves).await?;
+        let mut writer = ExtentWriter::new(&file, &budget);
+        writer.put_pages(&page_table).await?;
         writer.flush().await?;
         drop(writer);
         Ok(file)
     });
-    residency.drop_clean();
-    assert_eq!((residency.bytes(), residency.stats().evicted), (0, 4));
-    Shelved {
+    buffer_pool.drop_clean();
+    assert_eq!((buffer_pool.bytes(), buffer_pool.stats().evicted), (0, 4));
+    PendingFree {
         file: file.unwrap().unwrap(),
         disk,
         io,
-        residency,
+        buffer_pool,
         tasks,
-        leaves,
+        page_table,
     }
 }
 
-impl Shelved {
+impl PendingFree {
     fn fetch(&self, number: u32) -> Fetch {
-        self.leaves.read(number).unwrap_err().fetch()
+        self.page_table.read(number).unwrap_err().fetch()
     }
 
     /// Runs what was begun to its end.
@@ -79,8 +79,8 @@ fn poll(fetch: Fetch) -> Poll<Result<()>> {
 }
 
 #[test]
-fn who_misses_one_leaf_shares_its_reading() {
-    let mut all = shelved();
+fn misses_of_one_page_share_one_read() {
+    let mut all = pending_free();
     let (first, second) = (all.fetch(2), all.fetch(2));
     assert_eq!(all.tasks.borrow().len(), 1);
     assert!(poll(first.clone()).is_pending());
@@ -89,68 +89,68 @@ fn who_misses_one_leaf_shares_its_reading() {
         (poll(first), poll(second)),
         (Poll::Ready(Ok(())), Poll::Ready(Ok(())))
     );
-    assert_eq!(*all.leaves.read(2).unwrap(), 20);
+    assert_eq!(*all.page_table.read(2).unwrap(), 20);
     assert_eq!(
-        (all.residency.bytes(), all.residency.stats().read),
+        (all.buffer_pool.bytes(), all.buffer_pool.stats().read),
         (BYTES, 1)
     );
     // Read and changed, it stays until it is stored again.
-    *all.leaves.change(2) = 21;
-    all.residency.drop_clean();
-    assert_eq!(*all.leaves.read(2).unwrap(), 21);
+    *all.page_table.change(2) = 21;
+    all.buffer_pool.drop_clean();
+    assert_eq!(*all.page_table.read(2).unwrap(), 21);
 }
 
 #[test]
 fn what_is_freed_on_its_way_does_not_come_back_and_keeps_its_place_until_then() {
-    let mut all = shelved();
+    let mut all = pending_free();
     let fetch = all.fetch(1);
-    all.leaves.remove(1);
-    let on_shelf = |all: &Shelved| all.file.take_shelf().len();
-    assert_eq!(on_shelf(&all), 1, "the table of the group");
+    all.page_table.remove(1);
+    let on_pending_free = |all: &PendingFree| all.file.take_pending_free().len();
+    assert_eq!(on_pending_free(&all), 1, "the table of the group");
     all.finish();
     assert_eq!(poll(fetch), Poll::Ready(Ok(())));
-    assert!(!all.leaves.contains(1));
-    assert_eq!((on_shelf(&all), all.residency.bytes()), (1, 0));
+    assert!(!all.page_table.contains(1));
+    assert_eq!((on_pending_free(&all), all.buffer_pool.bytes()), (1, 0));
     // Another leaf in its place is not touched by a reading of the old one.
     let fetch = all.fetch(0);
-    all.leaves.remove(0);
-    all.leaves.put(0, 7, 0);
+    all.page_table.remove(0);
+    all.page_table.put(0, 7, 0);
     all.finish();
     drop(fetch);
-    assert_eq!(*all.leaves.read(0).unwrap(), 7);
-    assert_eq!(all.residency.bytes(), BYTES);
+    assert_eq!(*all.page_table.read(0).unwrap(), 7);
+    assert_eq!(all.buffer_pool.bytes(), BYTES);
 }
 
 #[test]
-fn a_frozen_state_of_what_is_away_needs_only_its_place() {
-    let mut all = shelved();
+fn a_snapshot_state_of_what_is_away_needs_only_its_place() {
+    let mut all = pending_free();
     let fetch = all.fetch(3);
     all.finish();
     drop(fetch);
-    *all.leaves.change(3) = 31;
-    let frozen = all.leaves.clone();
-    *all.leaves.change(3) = 32;
+    *all.page_table.change(3) = 31;
+    let snapshot = all.page_table.clone();
+    *all.page_table.change(3) = 32;
     let budget = Budget::new(u32::MAX);
-    let mut writer = PieceWriter::new(&all.file, &budget);
+    let mut writer = ExtentWriter::new(&all.file, &budget);
     let written: Option<Result<u64>> = drive::run(&all.io, async {
-        writer.put_leaves(&frozen).await?;
+        writer.put_pages(&snapshot).await?;
         writer.flush().await?;
         Ok(writer.written())
     });
     assert_eq!(written.unwrap(), Ok(4 + 4 * 16), "one leaf and the table");
-    assert_eq!(frozen.piece(3).map(|p| p.bytes), Some(4));
-    assert_eq!(all.leaves.piece(3), None, "it changed since");
-    assert_eq!(all.leaves.piece(0), frozen.piece(0));
-    drop(frozen);
+    assert_eq!(snapshot.extent(3).map(|p| p.bytes), Some(4));
+    assert_eq!(all.page_table.extent(3), None, "it changed since");
+    assert_eq!(all.page_table.extent(0), snapshot.extent(0));
+    drop(snapshot);
     assert_eq!(
-        (all.residency.bytes(), all.residency.dirty()),
+        (all.buffer_pool.bytes(), all.buffer_pool.dirty()),
         (BYTES, BYTES)
     );
 }
 
 #[test]
 fn a_reading_that_fails_tells_those_who_wait_and_the_next_one_tries_again() {
-    let all = shelved();
+    let all = pending_free();
     let fetch = all.fetch(1);
     all.disk.fail_read(1);
     all.finish();
@@ -158,12 +158,12 @@ fn a_reading_that_fails_tells_those_who_wait_and_the_next_one_tries_again() {
         panic!("the disk does not give it")
     };
     assert_eq!(failure.code(), SqlState::IoError);
-    let at = u64::from(all.leaves.piece(1).unwrap().slot) * 8192;
+    let at = u64::from(all.page_table.extent(1).unwrap().block) * 8192;
     let path = all.disk.files()[0].0.clone();
     for expected in [Some(SqlState::DataCorrupted), None] {
         assert!(all.disk.flip_bit(&path, at, 0));
         if expected.is_none() {
-            assert!(all.leaves.read(1).is_err());
+            assert!(all.page_table.read(1).is_err());
         }
         let fetch = all.fetch(1);
         all.finish();
@@ -173,5 +173,5 @@ fn a_reading_that_fails_tells_those_who_wait_and_the_next_one_tries_again() {
         };
         assert_eq!(code, expected);
     }
-    assert_eq!(*all.leaves.read(1).unwrap(), 10);
+    assert_eq!(*all.page_table.read(1).unwrap(), 10);
 }

@@ -3,85 +3,85 @@
 //!
 //! In the file stands first how many bytes the versions of a segment are once they are
 //! [condensed](super::delta), 0 for any other content (4 bytes). These bytes, or the content, are
-//! cut into blocks of [`BLOCK_BYTES`], so that no turn of a core compresses more than one. For each
+//! cut into blocks of [`CHUNK_BYTES`], so that no turn of a core compresses more than one. For each
 //! block there are its length as it is stored (4 bytes) and its bytes: in Snappy's raw format, or as
 //! they are where that saves less than an eighth. Zeros fill the last slot.
 
 use snap::raw::{Decoder, Encoder, max_compress_len};
 
-use super::delta::{condense, expand};
-use super::extent::{PIECE_BYTES_MAX, SLOT_BYTES};
+use super::delta::{delta_decode, delta_encode};
+use super::extent::{BLOCK_BYTES, EXTENT_BYTES_MAX};
 use crate::pace::Budget;
 
-const BLOCK_BYTES: usize = 32 << 10;
+const CHUNK_BYTES: usize = 32 << 10;
 const LENGTH_BYTES: usize = 4;
 /// Bytes that a unit pays for when they are condensed, when they are compressed, and when content is
 /// made of them again.
-const CONDENSED_PER_UNIT: usize = 300;
+const DELTA_ENCODED_PER_UNIT: usize = 300;
 const COMPRESSED_PER_UNIT: usize = 50;
-const UNPACKED_PER_UNIT: usize = 150;
+const DECOMPRESSED_PER_UNIT: usize = 150;
 
 /// Units for unpacking so many bytes of content.
-pub fn unpack_units(bytes: usize) -> u32 {
-    (bytes / UNPACKED_PER_UNIT) as u32
+pub fn decompress_units(bytes: usize) -> u32 {
+    (bytes / DECOMPRESSED_PER_UNIT) as u32
 }
 
 /// Packs content, and keeps the memory for it from piece to piece.
-pub struct Packer {
+pub struct Compressor {
     encoder: Encoder,
-    condensed: Vec<u8>,
-    packed: Vec<u8>,
+    deltas: Vec<u8>,
+    compressed: Vec<u8>,
 }
 
-impl Default for Packer {
-    fn default() -> Packer {
-        Packer {
+impl Default for Compressor {
+    fn default() -> Compressor {
+        Compressor {
             encoder: Encoder::new(),
-            condensed: Vec::new(),
-            packed: Vec::new(),
+            deltas: Vec::new(),
+            compressed: Vec::new(),
         }
     }
 }
 
-impl Packer {
+impl Compressor {
     /// The content as it is to be stored, in whole slots; `None` when that saves none. The memory is
-    /// to be [given back](Packer::recycle). `is_segment`: the content is versions of rows.
-    pub async fn pack(
+    /// to be [given back](Compressor::recycle). `is_segment`: the content is versions of rows.
+    pub async fn compress(
         &mut self,
         content: &[u8],
         is_segment: bool,
         budget: &Budget,
     ) -> Option<Vec<u8>> {
-        let bytes_max = (content.len() - 1) / SLOT_BYTES * SLOT_BYTES;
+        let bytes_max = (content.len() - 1) / BLOCK_BYTES * BLOCK_BYTES;
         if bytes_max == 0 {
             return None;
         }
-        self.condensed.clear();
-        let mut blocks = content;
+        self.deltas.clear();
+        let mut chunks = content;
         if is_segment {
-            spend(budget, content.len() / CONDENSED_PER_UNIT).await;
-            match condense(content, &mut self.condensed) {
-                true => blocks = &self.condensed,
-                false => self.condensed.clear(),
+            spend(budget, content.len() / DELTA_ENCODED_PER_UNIT).await;
+            match delta_encode(content, &mut self.deltas) {
+                true => chunks = &self.deltas,
+                false => self.deltas.clear(),
             }
         }
-        self.packed.clear();
-        let condensed = self.condensed.len() as u32;
-        self.packed.extend_from_slice(&condensed.to_le_bytes());
-        for block in blocks.chunks(BLOCK_BYTES) {
-            if self.packed.len() > bytes_max {
+        self.compressed.clear();
+        let deltas = self.deltas.len() as u32;
+        self.compressed.extend_from_slice(&deltas.to_le_bytes());
+        for chunk in chunks.chunks(CHUNK_BYTES) {
+            if self.compressed.len() > bytes_max {
                 return None;
             }
-            put_block(block, &mut self.encoder, &mut self.packed);
-            spend(budget, block.len() / COMPRESSED_PER_UNIT).await;
+            put_chunk(chunk, &mut self.encoder, &mut self.compressed);
+            spend(budget, chunk.len() / COMPRESSED_PER_UNIT).await;
         }
-        let bytes = self.packed.len().next_multiple_of(SLOT_BYTES);
-        self.packed.resize(bytes, 0);
-        (bytes <= bytes_max).then(|| std::mem::take(&mut self.packed))
+        let bytes = self.compressed.len().next_multiple_of(BLOCK_BYTES);
+        self.compressed.resize(bytes, 0);
+        (bytes <= bytes_max).then(|| std::mem::take(&mut self.compressed))
     }
 
-    pub fn recycle(&mut self, packed: Vec<u8>) {
-        self.packed = packed;
+    pub fn recycle(&mut self, compressed: Vec<u8>) {
+        self.compressed = compressed;
     }
 }
 
@@ -91,37 +91,37 @@ async fn spend(budget: &Budget, units: usize) {
     }
 }
 
-fn put_block(block: &[u8], encoder: &mut Encoder, out: &mut Vec<u8>) {
+fn put_chunk(chunk: &[u8], encoder: &mut Encoder, out: &mut Vec<u8>) {
     let from = out.len() + LENGTH_BYTES;
-    out.resize(from + max_compress_len(block.len()), 0);
-    let len = encoder.compress(block, &mut out[from..]);
+    out.resize(from + max_compress_len(chunk.len()), 0);
+    let len = encoder.compress(chunk, &mut out[from..]);
     let mut len = len.expect("there is room for what cannot be compressed");
     // What is hardly shorter is not worth the time that reading it would take.
-    if len > block.len() / 8 * 7 {
-        len = block.len();
-        out[from..from + len].copy_from_slice(block);
+    if len > chunk.len() / 8 * 7 {
+        len = chunk.len();
+        out[from..from + len].copy_from_slice(chunk);
     }
     out.truncate(from + len);
     out[from - LENGTH_BYTES..from].copy_from_slice(&(len as u32).to_le_bytes());
 }
 
 /// Fills `content` from what was stored of it; false when that cannot be.
-pub fn unpack(stored: &[u8], content: &mut [u8]) -> bool {
-    let Some((len, blocks)) = stored.split_first_chunk() else {
+pub fn decompress(stored: &[u8], content: &mut [u8]) -> bool {
+    let Some((len, chunks)) = stored.split_first_chunk() else {
         return false;
     };
     match u32::from_le_bytes(*len) as usize {
-        0 => take_blocks(blocks, content),
-        len if len > PIECE_BYTES_MAX => false,
+        0 => take_chunks(chunks, content),
+        len if len > EXTENT_BYTES_MAX => false,
         len => {
-            let mut condensed = vec![0; len];
-            take_blocks(blocks, &mut condensed) && expand(&condensed, content)
+            let mut deltas = vec![0; len];
+            take_chunks(chunks, &mut deltas) && delta_decode(&deltas, content)
         }
     }
 }
 
-fn take_blocks(mut stored: &[u8], content: &mut [u8]) -> bool {
-    content.chunks_mut(BLOCK_BYTES).all(|block| {
+fn take_chunks(mut stored: &[u8], content: &mut [u8]) -> bool {
+    content.chunks_mut(CHUNK_BYTES).all(|chunk| {
         let Some((len, rest)) = stored.split_first_chunk() else {
             return false;
         };
@@ -129,12 +129,12 @@ fn take_blocks(mut stored: &[u8], content: &mut [u8]) -> bool {
             return false;
         };
         stored = rest;
-        if bytes.len() == block.len() {
-            block.copy_from_slice(bytes);
+        if bytes.len() == chunk.len() {
+            chunk.copy_from_slice(bytes);
             return true;
         }
-        let len = Decoder::new().decompress(bytes, block);
-        len.is_ok_and(|len| len == block.len())
+        let len = Decoder::new().decompress(bytes, chunk);
+        len.is_ok_and(|len| len == chunk.len())
     })
 }
 
@@ -147,12 +147,12 @@ mod tests {
 
     use super::*;
 
-    fn pack(content: &[u8], is_segment: bool) -> Option<Vec<u8>> {
+    fn compress(content: &[u8], is_segment: bool) -> Option<Vec<u8>> {
         let budget = Budget::new(u32::MAX);
-        let mut packer = Packer::default();
-        let packing = pin!(packer.pack(content, is_segment, &budget));
-        match packing.poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(packed) => packed,
+        let mut compressor = Compressor::default();
+        let compression = pin!(compressor.compress(content, is_segment, &budget));
+        match compression.poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(compressed) => compressed,
             Poll::Pending => panic!("there is a budget for all of it"),
         }
     }
@@ -167,20 +167,20 @@ mod tests {
             byte in any::<u8>(),
         ) {
             let content: Vec<u8> = words.iter().copied().cycle().take(len).collect();
-            let Some(mut stored) = pack(&content, is_segment) else {
-                prop_assert!(len <= SLOT_BYTES);
+            let Some(mut stored) = compress(&content, is_segment) else {
+                prop_assert!(len <= BLOCK_BYTES);
                 return Ok(());
             };
-            prop_assert!(stored.len().is_multiple_of(SLOT_BYTES));
+            prop_assert!(stored.len().is_multiple_of(BLOCK_BYTES));
             prop_assert!(stored.len() < len);
             let mut found = vec![9; len];
-            prop_assert!(unpack(&stored, &mut found));
+            prop_assert!(decompress(&stored, &mut found));
             prop_assert_eq!(&found, &content);
             // Nothing that lies in a file makes it panic.
             let at = at.index(stored.len());
             stored[at] = byte;
-            unpack(&stored, &mut found);
-            unpack(&stored[..at], &mut found);
+            decompress(&stored, &mut found);
+            decompress(&stored[..at], &mut found);
         }
     }
 
@@ -208,22 +208,22 @@ mod tests {
     }
 
     #[test]
-    fn what_saves_no_slot_stays_as_it_is() {
-        assert_eq!(pack(&noise(200_000), false), None);
-        assert_eq!(pack(&noise(SLOT_BYTES), false), None);
-        let slots = |content: &[u8]| pack(content, false).map(|p| p.len() / SLOT_BYTES);
-        assert_eq!(slots(&[0; SLOT_BYTES]), None);
-        assert_eq!(slots(&[0; SLOT_BYTES + 1]), Some(1));
+    fn what_saves_no_block_stays_as_it_is() {
+        assert_eq!(compress(&noise(200_000), false), None);
+        assert_eq!(compress(&noise(BLOCK_BYTES), false), None);
+        let blocks = |content: &[u8]| compress(content, false).map(|p| p.len() / BLOCK_BYTES);
+        assert_eq!(blocks(&[0; BLOCK_BYTES]), None);
+        assert_eq!(blocks(&[0; BLOCK_BYTES + 1]), Some(1));
     }
 
     #[test]
     fn of_a_segment_the_rows_are_left() {
         let content = segment(&noise(32_000), 64);
         assert_eq!(content.len(), 60_000);
-        let stored = pack(&content, true).expect("it saves slots");
-        assert_eq!(stored.len(), 5 * SLOT_BYTES);
+        let stored = compress(&content, true).expect("it saves slots");
+        assert_eq!(stored.len(), 5 * BLOCK_BYTES);
         let mut found = vec![0; content.len()];
-        assert!(unpack(&stored, &mut found));
+        assert!(decompress(&stored, &mut found));
         assert_eq!(found, content);
     }
 }

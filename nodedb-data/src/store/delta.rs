@@ -25,14 +25,14 @@ const LENGTHS: usize = 5;
 const COMPARED: usize = 32;
 
 /// What the next version is compared with.
-struct Before {
+struct PreviousVersion {
     words: [u64; WORDS],
     start: [u8; COMPARED],
 }
 
-impl Before {
-    fn nothing() -> Before {
-        Before {
+impl PreviousVersion {
+    fn nothing() -> PreviousVersion {
+        PreviousVersion {
             words: [0; WORDS],
             start: [0; COMPARED],
         }
@@ -51,8 +51,8 @@ fn lengths(words: &[u64; WORDS]) -> (usize, usize) {
 }
 
 /// Appends the versions of a segment; false when these bytes are none.
-pub fn condense(mut segment: &[u8], out: &mut Vec<u8>) -> bool {
-    let mut before = Before::nothing();
+pub fn delta_encode(mut segment: &[u8], out: &mut Vec<u8>) -> bool {
+    let mut before = PreviousVersion::nothing();
     while !segment.is_empty() {
         let Some((header, rest)) = segment.split_first_chunk::<HEADER_BYTES>() else {
             return false;
@@ -77,7 +77,7 @@ pub fn condense(mut segment: &[u8], out: &mut Vec<u8>) -> bool {
     true
 }
 
-fn put_words(words: &[u64; WORDS], before: &Before, out: &mut Vec<u8>) {
+fn put_words(words: &[u64; WORDS], before: &PreviousVersion, out: &mut Vec<u8>) {
     let at = out.len();
     out.push(0);
     for (n, word) in words.iter().enumerate() {
@@ -95,7 +95,7 @@ fn put_words(words: &[u64; WORDS], before: &Before, out: &mut Vec<u8>) {
     }
 }
 
-fn put_body(body: &[u8], before: &mut Before, out: &mut Vec<u8>) {
+fn put_body(body: &[u8], before: &mut PreviousVersion, out: &mut Vec<u8>) {
     let Some((start, rest)) = body.split_first_chunk::<COMPARED>() else {
         out.extend_from_slice(body);
         return;
@@ -115,14 +115,14 @@ fn put_body(body: &[u8], before: &mut Before, out: &mut Vec<u8>) {
     before.start = *start;
 }
 
-/// Fills a segment from what [`condense`] has made of it; false when that cannot be.
-pub fn expand(mut condensed: &[u8], mut segment: &mut [u8]) -> bool {
-    let mut before = Before::nothing();
+/// Fills a segment from what [`delta_encode`] has made of it; false when that cannot be.
+pub fn delta_decode(mut deltas: &[u8], mut segment: &mut [u8]) -> bool {
+    let mut before = PreviousVersion::nothing();
     while !segment.is_empty() {
         let Some((header, rest)) = segment.split_first_chunk_mut::<HEADER_BYTES>() else {
             return false;
         };
-        if take_words(&mut condensed, &mut before).is_none() {
+        if take_words(&mut deltas, &mut before).is_none() {
             return false;
         }
         let (words, _) = header.as_chunks_mut();
@@ -136,23 +136,23 @@ pub fn expand(mut condensed: &[u8], mut segment: &mut [u8]) -> bool {
         let Some((zeros, rest)) = rest.split_at_mut_checked(padding) else {
             return false;
         };
-        if take_body(&mut condensed, &mut before, body).is_none() {
+        if take_body(&mut deltas, &mut before, body).is_none() {
             return false;
         }
         zeros.fill(0);
         segment = rest;
     }
-    condensed.is_empty()
+    deltas.is_empty()
 }
 
-fn take_words(condensed: &mut &[u8], before: &mut Before) -> Option<()> {
-    let differs = *condensed.split_off_first()?;
+fn take_words(deltas: &mut &[u8], before: &mut PreviousVersion) -> Option<()> {
+    let differs = *deltas.split_off_first()?;
     for n in 0..WORDS {
         let mut difference = 0;
         if differs & (1 << n) != 0 {
             let mut folded = 0;
             for shift in (0..64).step_by(7) {
-                let byte = *condensed.split_off_first()?;
+                let byte = *deltas.split_off_first()?;
                 folded |= u64::from(byte & 0x7f) << shift;
                 if byte < 0x80 {
                     break;
@@ -165,14 +165,14 @@ fn take_words(condensed: &mut &[u8], before: &mut Before) -> Option<()> {
     Some(())
 }
 
-fn take_body(condensed: &mut &[u8], before: &mut Before, body: &mut [u8]) -> Option<()> {
+fn take_body(deltas: &mut &[u8], before: &mut PreviousVersion, body: &mut [u8]) -> Option<()> {
     let rest = match body.split_first_chunk_mut::<COMPARED>() {
         None => body,
         Some((start, rest)) => {
-            let (differs, bytes) = condensed.split_first_chunk()?;
+            let (differs, bytes) = deltas.split_first_chunk()?;
             let mut differs = u32::from_le_bytes(*differs);
             let (bytes, left) = bytes.split_at_checked(differs.count_ones() as usize)?;
-            *condensed = left;
+            *deltas = left;
             for byte in bytes {
                 before.start[differs.trailing_zeros() as usize] = *byte;
                 differs &= differs - 1;
@@ -181,7 +181,7 @@ fn take_body(condensed: &mut &[u8], before: &mut Before, body: &mut [u8]) -> Opt
             rest
         }
     };
-    rest.copy_from_slice(condensed.split_off(..rest.len())?);
+    rest.copy_from_slice(deltas.split_off(..rest.len())?);
     Some(())
 }
 
@@ -220,25 +220,25 @@ mod tests {
             for (words, body) in &versions {
                 put_version(*words, body, &mut segment);
             }
-            let mut condensed = Vec::new();
-            prop_assert!(condense(&segment, &mut condensed));
+            let mut deltas = Vec::new();
+            prop_assert!(delta_encode(&segment, &mut deltas));
             let mut found = vec![7; segment.len()];
-            prop_assert!(expand(&condensed, &mut found));
+            prop_assert!(delta_decode(&deltas, &mut found));
             prop_assert_eq!(&found, &segment);
             if segment.is_empty() {
                 return Ok(());
             }
             // Nothing that lies in a file makes it panic, nor anything that is no segment.
-            let place = at.index(condensed.len());
-            expand(&condensed[..place], &mut found);
-            condensed[place] = byte;
-            expand(&condensed, &mut found);
+            let place = at.index(deltas.len());
+            delta_decode(&deltas[..place], &mut found);
+            deltas[place] = byte;
+            delta_decode(&deltas, &mut found);
             let place = at.index(segment.len());
-            condense(&segment[..place], &mut Vec::new());
+            delta_encode(&segment[..place], &mut Vec::new());
             segment[place] = byte;
-            let mut condensed = Vec::new();
-            if condense(&segment, &mut condensed) {
-                prop_assert!(expand(&condensed, &mut found));
+            let mut deltas = Vec::new();
+            if delta_encode(&segment, &mut deltas) {
+                prop_assert!(delta_decode(&deltas, &mut found));
                 prop_assert_eq!(&found, &segment);
             }
         }
@@ -252,9 +252,9 @@ mod tests {
             body.extend(format!("text of row {n:03}").bytes());
             put_version([9, 9, 0, n + 5, 7, 0, 0], &body, &mut segment);
         }
-        let mut condensed = Vec::new();
-        assert!(condense(&segment, &mut condensed));
+        let mut deltas = Vec::new();
+        assert!(delta_encode(&segment, &mut deltas));
         assert_eq!(segment.len(), 104 * 100);
-        assert!(condensed.len() < 22 * 100 + 100, "{}", condensed.len());
+        assert!(deltas.len() < 22 * 100 + 100, "{}", deltas.len());
     }
 }

@@ -1,8 +1,8 @@
 //! Room in a shard's file: which slots are free, and who still needs the others.
 //!
-//! The file is cut into slots of [`SLOT_BYTES`]. A [`Piece`] is a run of slots with some bytes and
-//! their checksum. Whoever refers to a piece in memory owns a [`Stored`]; when the last owner lets
-//! go of it (the page was changed, the run was merged away), the piece goes onto the [`Shelf`], not
+//! The file is cut into slots of [`BLOCK_BYTES`]. A [`Extent`] is a run of slots with some bytes and
+//! their checksum. Whoever refers to a piece in memory owns a [`OwnedExtent`]; when the last owner lets
+//! go of it (the page was changed, the run was merged away), the piece goes onto the [`PendingFreeList`], not
 //! to the free slots: the last checkpoint may name it. The next checkpoint takes what is on the
 //! shelf when it begins, and frees that once its own manifest is durable, for then nothing names it
 //! any more. So no slot that a manifest names is ever written over.
@@ -14,48 +14,48 @@ use std::rc::Rc;
 use super::file::OpenFile;
 
 /// Bytes of a slot: one page.
-pub const SLOT_BYTES: usize = 8192;
+pub const BLOCK_BYTES: usize = 8192;
 /// Largest piece, bytes: a row of the largest size with its key and header.
-pub const PIECE_BYTES_MAX: usize = 1 << 20;
+pub const EXTENT_BYTES_MAX: usize = 1 << 20;
 /// Slots before the first piece: the two roots.
-pub const FIRST_SLOT: u32 = 2;
+pub const FIRST_BLOCK: u32 = 2;
 /// Free runs that are looked at for a fit before the file is made longer.
 const RUNS_TRIED: usize = 64;
 
 /// Bits of an encoded piece that hold the bytes of its content; those above hold its packed slots.
 const BYTES_BITS: u32 = 21;
 
-const _: () = assert!(PIECE_BYTES_MAX < 1 << BYTES_BITS);
-const _: () = assert!(PIECE_BYTES_MAX / SLOT_BYTES <= u8::MAX as usize);
+const _: () = assert!(EXTENT_BYTES_MAX < 1 << BYTES_BITS);
+const _: () = assert!(EXTENT_BYTES_MAX / BLOCK_BYTES <= u8::MAX as usize);
 
 /// Some bytes in a shard's file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Piece {
-    pub slot: u32,
+pub struct Extent {
+    pub block: u32,
     /// Bytes of the content, above 0.
     pub bytes: u32,
     /// Slots that a packed piece takes (see [`super::compression`]); 0 for one that is stored as it is.
-    pub packed: u8,
+    pub compressed: u8,
     /// Of the stored bytes.
     pub crc: u32,
 }
 
-impl Piece {
+impl Extent {
     /// Bytes of an encoded piece: slot (4), bytes and packed slots (4), CRC-32C (4).
     pub const ENCODED: usize = 12;
 
-    pub fn slots(self) -> u32 {
-        match self.packed {
-            0 => self.bytes.div_ceil(SLOT_BYTES as u32),
-            slots => u32::from(slots),
+    pub fn blocks(self) -> u32 {
+        match self.compressed {
+            0 => self.bytes.div_ceil(BLOCK_BYTES as u32),
+            blocks => u32::from(blocks),
         }
     }
 
     /// Bytes that the checksum is of: those of a packed piece fill its slots.
     pub fn stored_bytes(self) -> usize {
-        match self.packed {
+        match self.compressed {
             0 => self.bytes as usize,
-            slots => usize::from(slots) * SLOT_BYTES,
+            blocks => usize::from(blocks) * BLOCK_BYTES,
         }
     }
 
@@ -65,51 +65,52 @@ impl Piece {
     }
 
     pub fn encode(self, out: &mut Vec<u8>) {
-        let size = self.bytes | u32::from(self.packed) << BYTES_BITS;
-        out.extend_from_slice(&self.slot.to_le_bytes());
+        let size = self.bytes | u32::from(self.compressed) << BYTES_BITS;
+        out.extend_from_slice(&self.block.to_le_bytes());
         out.extend_from_slice(&size.to_le_bytes());
         out.extend_from_slice(&self.crc.to_le_bytes());
     }
 
     /// `None` for bytes that cannot be a piece.
-    pub fn decode(bytes: &[u8]) -> Option<Piece> {
-        let (slot, rest) = bytes.split_first_chunk()?;
+    pub fn decode(bytes: &[u8]) -> Option<Extent> {
+        let (block, rest) = bytes.split_first_chunk()?;
         let (size, rest) = rest.split_first_chunk()?;
         let (crc, []) = rest.split_first_chunk()? else {
             return None;
         };
         let size = u32::from_le_bytes(*size);
-        let piece = Piece {
-            slot: u32::from_le_bytes(*slot),
+        let extent = Extent {
+            block: u32::from_le_bytes(*block),
             bytes: size % (1 << BYTES_BITS),
-            packed: u8::try_from(size >> BYTES_BITS).ok()?,
+            compressed: u8::try_from(size >> BYTES_BITS).ok()?,
             crc: u32::from_le_bytes(*crc),
         };
         // What is packed takes fewer slots than it would as it is.
-        let fits = (1..=PIECE_BYTES_MAX as u32).contains(&piece.bytes)
-            && (piece.packed == 0 || piece.slots() < piece.bytes.div_ceil(SLOT_BYTES as u32))
-            && piece.slot.checked_add(piece.slots()).is_some();
-        (fits && piece.slot >= FIRST_SLOT).then_some(piece)
+        let fits = (1..=EXTENT_BYTES_MAX as u32).contains(&extent.bytes)
+            && (extent.compressed == 0
+                || extent.blocks() < extent.bytes.div_ceil(BLOCK_BYTES as u32))
+            && extent.block.checked_add(extent.blocks()).is_some();
+        (fits && extent.block >= FIRST_BLOCK).then_some(extent)
     }
 }
 
 /// Bytes of the slots that pieces take.
-pub fn bytes_of(pieces: &[Piece]) -> u64 {
-    let slots = pieces.iter().map(|piece| u64::from(piece.slots()));
-    slots.sum::<u64>() * SLOT_BYTES as u64
+pub fn bytes_of(extents: &[Extent]) -> u64 {
+    let blocks = extents.iter().map(|extent| u64::from(extent.blocks()));
+    blocks.sum::<u64>() * BLOCK_BYTES as u64
 }
 
 /// Pieces of a file that memory refers to no more.
 #[derive(Default)]
-pub struct Shelf {
-    pieces: RefCell<Vec<Piece>>,
+pub struct PendingFreeList {
+    extents: RefCell<Vec<Extent>>,
     file: Option<OpenFile>,
 }
 
-impl Shelf {
-    pub fn of(file: OpenFile) -> Shelf {
-        Shelf {
-            pieces: RefCell::default(),
+impl PendingFreeList {
+    pub fn of(file: OpenFile) -> PendingFreeList {
+        PendingFreeList {
+            extents: RefCell::default(),
             file: Some(file),
         }
     }
@@ -120,50 +121,50 @@ impl Shelf {
     }
 
     pub fn bytes(&self) -> u64 {
-        bytes_of(&self.pieces.borrow())
+        bytes_of(&self.extents.borrow())
     }
 
-    pub fn take(&self) -> Vec<Piece> {
-        self.pieces.take()
+    pub fn take(&self) -> Vec<Extent> {
+        self.extents.take()
     }
 
-    pub fn put_back(&self, pieces: Vec<Piece>) {
-        self.pieces.borrow_mut().extend(pieces);
+    pub fn put_back(&self, extents: Vec<Extent>) {
+        self.extents.borrow_mut().extend(extents);
     }
 }
 
 /// A piece that is needed as long as this lives.
-pub struct Stored {
-    piece: Piece,
-    shelf: Rc<Shelf>,
+pub struct OwnedExtent {
+    extent: Extent,
+    pending_free: Rc<PendingFreeList>,
 }
 
-impl Stored {
-    pub fn new(piece: Piece, shelf: &Rc<Shelf>) -> Stored {
-        Stored {
-            piece,
-            shelf: shelf.clone(),
+impl OwnedExtent {
+    pub fn new(extent: Extent, pending_free: &Rc<PendingFreeList>) -> OwnedExtent {
+        OwnedExtent {
+            extent,
+            pending_free: pending_free.clone(),
         }
     }
 
-    pub fn piece(&self) -> Piece {
-        self.piece
+    pub fn extent(&self) -> Extent {
+        self.extent
     }
 
-    pub fn shelf(&self) -> &Rc<Shelf> {
-        &self.shelf
+    pub fn pending_free(&self) -> &Rc<PendingFreeList> {
+        &self.pending_free
     }
 }
 
-impl Drop for Stored {
+impl Drop for OwnedExtent {
     fn drop(&mut self) {
-        self.shelf.pieces.borrow_mut().push(self.piece);
+        self.pending_free.extents.borrow_mut().push(self.extent);
     }
 }
 
 /// The free slots of a file.
 #[derive(Debug)]
-pub struct SlotMap {
+pub struct BlockAllocator {
     /// Runs by their first slot, with their lengths; no two of them touch.
     free: BTreeMap<u32, u32>,
     /// Slots from here on are free.
@@ -172,27 +173,27 @@ pub struct SlotMap {
     used_to: u32,
 }
 
-impl Default for SlotMap {
-    fn default() -> SlotMap {
-        SlotMap {
+impl Default for BlockAllocator {
+    fn default() -> BlockAllocator {
+        BlockAllocator {
             free: BTreeMap::new(),
-            end: FIRST_SLOT,
-            used_to: FIRST_SLOT,
+            end: FIRST_BLOCK,
+            used_to: FIRST_BLOCK,
         }
     }
 }
 
-impl SlotMap {
+impl BlockAllocator {
     /// The free slots of a file in which these pieces are. `None` when two of them overlap.
-    pub fn around(mut pieces: Vec<Piece>) -> Option<SlotMap> {
-        pieces.sort_unstable_by_key(|p| p.slot);
-        let mut map = SlotMap::default();
-        for piece in pieces {
-            let gap = piece.slot.checked_sub(map.end)?;
+    pub fn around(mut extents: Vec<Extent>) -> Option<BlockAllocator> {
+        extents.sort_unstable_by_key(|p| p.block);
+        let mut map = BlockAllocator::default();
+        for extent in extents {
+            let gap = extent.block.checked_sub(map.end)?;
             if gap > 0 {
                 map.free.insert(map.end, gap);
             }
-            map.end = piece.slot + piece.slots();
+            map.end = extent.block + extent.blocks();
         }
         map.used_to = map.end;
         Some(map)
@@ -218,8 +219,8 @@ impl SlotMap {
         Some(first)
     }
 
-    pub fn release(&mut self, piece: Piece) {
-        self.put_back(piece.slot, piece.slots());
+    pub fn release(&mut self, extent: Extent) {
+        self.put_back(extent.block, extent.blocks());
     }
 
     /// Takes the next free run at or behind a slot: its first slot and length. Behind all pieces comes the
@@ -273,64 +274,72 @@ mod tests {
 
     use super::*;
 
-    fn piece(slot: u32, slots: u32) -> Piece {
-        Piece {
-            slot,
-            bytes: slots * SLOT_BYTES as u32,
-            packed: 0,
+    fn extent(block: u32, blocks: u32) -> Extent {
+        Extent {
+            block,
+            bytes: blocks * BLOCK_BYTES as u32,
+            compressed: 0,
             crc: 0,
         }
     }
 
     proptest! {
         #[test]
-        fn no_slot_is_given_twice(steps in prop::collection::vec((0u32..6, 0usize..30), 1..200)) {
-            let mut map = SlotMap::default();
-            let mut held: Vec<Piece> = Vec::new();
+        fn no_block_is_given_twice(steps in prop::collection::vec((0u32..6, 0usize..30), 1..200)) {
+            let mut map = BlockAllocator::default();
+            let mut held: Vec<Extent> = Vec::new();
             for (count, at) in steps {
                 if count == 0 && !held.is_empty() {
                     map.release(held.swap_remove(at % held.len()));
                 } else {
                     let count = count.max(1);
-                    held.push(piece(map.allocate(count).unwrap(), count));
+                    held.push(extent(map.allocate(count).unwrap(), count));
                 }
-                let again = SlotMap::around(held.clone()).expect("pieces do not overlap");
+                let again = BlockAllocator::around(held.clone()).expect("pieces do not overlap");
                 prop_assert_eq!(&again.free, &map.free);
                 prop_assert_eq!(again.end, map.end);
             }
             held.into_iter().for_each(|p| map.release(p));
-            prop_assert_eq!((map.end(), map.free()), (FIRST_SLOT, 0));
+            prop_assert_eq!((map.end(), map.free()), (FIRST_BLOCK, 0));
         }
     }
 
     #[test]
-    fn pieces_are_read_back_and_nonsense_is_refused() {
-        let packed = |slots| Piece {
-            packed: slots,
-            ..piece(7, 128)
+    fn extents_are_read_back_and_nonsense_is_refused() {
+        let compressed = |blocks| Extent {
+            compressed: blocks,
+            ..extent(7, 128)
         };
-        for one in [piece(7, 3), packed(1), packed(127)] {
+        for one in [extent(7, 3), compressed(1), compressed(127)] {
             let mut bytes = Vec::new();
             one.encode(&mut bytes);
-            assert_eq!(Piece::decode(&bytes), Some(one));
-            assert_eq!(Piece::decode(&bytes[..11]), None);
+            assert_eq!(Extent::decode(&bytes), Some(one));
+            assert_eq!(Extent::decode(&bytes[..11]), None);
         }
-        assert_eq!((packed(5).slots(), packed(5).stored_bytes()), (5, 40_960));
-        let wrong = [piece(1, 1), piece(u32::MAX, 2), piece(9, 0), piece(9, 200)];
-        for wrong in wrong.into_iter().chain([packed(128), packed(200)]) {
+        assert_eq!(
+            (compressed(5).blocks(), compressed(5).stored_bytes()),
+            (5, 40_960)
+        );
+        let wrong = [
+            extent(1, 1),
+            extent(u32::MAX, 2),
+            extent(9, 0),
+            extent(9, 200),
+        ];
+        for wrong in wrong.into_iter().chain([compressed(128), compressed(200)]) {
             let mut bytes = Vec::new();
             wrong.encode(&mut bytes);
-            assert_eq!(Piece::decode(&bytes), None, "{wrong:?}");
+            assert_eq!(Extent::decode(&bytes), None, "{wrong:?}");
         }
-        assert!(SlotMap::around(vec![piece(2, 2), piece(3, 1)]).is_none());
+        assert!(BlockAllocator::around(vec![extent(2, 2), extent(3, 1)]).is_none());
     }
 
     #[test]
     fn free_runs_are_taken_one_after_the_other() {
-        let mut map = SlotMap::default();
-        let pieces = [2, 1, 3, 1, 4].map(|count| piece(map.allocate(count).unwrap(), count));
+        let mut map = BlockAllocator::default();
+        let extents = [2, 1, 3, 1, 4].map(|count| extent(map.allocate(count).unwrap(), count));
         for at in [0, 2, 4] {
-            map.release(pieces[at]);
+            map.release(extents[at]);
         }
         let (mut from, mut found) = (0, Vec::new());
         while let Some((first, len)) = map.take_run(from) {
@@ -346,11 +355,11 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_refers_to_lies_on_the_shelf() {
-        let shelf = Rc::new(Shelf::default());
-        let stored = Stored::new(piece(4, 1), &shelf);
-        assert!(shelf.take().is_empty());
+    fn unreferenced_extents_are_pending_free() {
+        let pending_free = Rc::new(PendingFreeList::default());
+        let stored = OwnedExtent::new(extent(4, 1), &pending_free);
+        assert!(pending_free.take().is_empty());
         drop(stored);
-        assert_eq!(shelf.take(), [piece(4, 1)]);
+        assert_eq!(pending_free.take(), [extent(4, 1)]);
     }
 }

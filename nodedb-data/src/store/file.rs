@@ -1,6 +1,6 @@
 //! A shard's file: two roots in its first slots, pieces in the others.
 //!
-//! A checkpoint writes its pieces with a [`PieceWriter`], syncs, and then writes the root with the
+//! A checkpoint writes its pieces with a [`ExtentWriter`], syncs, and then writes the root with the
 //! next sequence number over the older of the two and syncs again; so the file always holds a
 //! whole root whose pieces are whole, and a torn root leaves the one before. Bytes are in
 //! `docs/format/store.md`; what the pieces mean is in `crate::shard::manifest`.
@@ -12,9 +12,11 @@ use std::rc::Rc;
 
 use nodedb_types::{Failure, Result, ShardId, SqlState};
 
-use super::page_table::{ENTRY_BYTES, GROUP, Group, Kept, Leaf, Leaves, Place};
-use super::compression::{Packer, unpack, unpack_units};
-use super::extent::{PIECE_BYTES_MAX, Piece, SLOT_BYTES, Shelf, SlotMap, Stored, bytes_of};
+use super::compression::{Compressor, decompress, decompress_units};
+use super::extent::{
+    BLOCK_BYTES, BlockAllocator, EXTENT_BYTES_MAX, Extent, OwnedExtent, PendingFreeList, bytes_of,
+};
+use super::page_table::{ENTRY_BYTES, GROUP, Group, LoadedEntry, PageFrame, PageTable, Pageable};
 use crate::io::buf::round_up;
 use crate::io::{AlignedBuf, Create, FileId, IoError, IoErrorKind, IoHandle, OpenMode};
 use crate::pace::Budget;
@@ -40,11 +42,11 @@ pub async fn spend_bytes(budget: &Budget, bytes: usize) {
 }
 
 /// The same for reading a piece.
-pub async fn spend_piece(budget: &Budget, piece: Piece) {
-    if piece.packed > 0 && !budget.spend(unpack_units(piece.bytes as usize)) {
+pub async fn spend_extent(budget: &Budget, extent: Extent) {
+    if extent.compressed > 0 && !budget.spend(decompress_units(extent.bytes as usize)) {
         budget.turn().await;
     }
-    spend_bytes(budget, piece.bytes as usize).await;
+    spend_bytes(budget, extent.bytes as usize).await;
 }
 
 /// What is found to be wrong with a shard's file: XX001.
@@ -79,12 +81,12 @@ impl OpenFile {
     /// The slots of the two roots as they are; shorter where the file is.
     pub async fn read_roots(&self) -> Result<[Vec<u8>; 2]> {
         let mut roots = [Vec::new(), Vec::new()];
-        let buf = self.io.buffer(2 * SLOT_BYTES);
+        let buf = self.io.buffer(2 * BLOCK_BYTES);
         let (read, buf) = self.io.read(self.file, 0, buf).await;
         let read = *read.as_ref().map_err(|e| *e)?;
         for (n, root) in roots.iter_mut().enumerate() {
-            let from = (n * SLOT_BYTES).min(read);
-            root.extend_from_slice(&buf[from..((n + 1) * SLOT_BYTES).min(read)]);
+            let from = (n * BLOCK_BYTES).min(read);
+            root.extend_from_slice(&buf[from..((n + 1) * BLOCK_BYTES).min(read)]);
         }
         self.io.recycle(buf);
         Ok(roots)
@@ -92,34 +94,34 @@ impl OpenFile {
 
     /// A buffer that begins with the content of a piece. Fails with XX001 when the piece is not what
     /// was written.
-    pub async fn read(&self, piece: Piece) -> Result<AlignedBuf> {
-        let buf = self.io.buffer(piece.slots() as usize * SLOT_BYTES);
-        let offset = u64::from(piece.slot) * SLOT_BYTES as u64;
+    pub async fn read(&self, extent: Extent) -> Result<AlignedBuf> {
+        let buf = self.io.buffer(extent.blocks() as usize * BLOCK_BYTES);
+        let offset = u64::from(extent.block) * BLOCK_BYTES as u64;
         let (read, buf) = self.io.read(self.file, offset, buf).await;
-        let stored = piece.stored_bytes();
+        let stored = extent.stored_bytes();
         let whole = match read {
-            Ok(len) => len >= stored && piece.holds(&buf[..stored]),
+            Ok(len) => len >= stored && extent.holds(&buf[..stored]),
             Err(error) => {
                 self.io.recycle(buf);
                 return Err(error.into());
             }
         };
-        if whole && piece.packed == 0 {
+        if whole && extent.compressed == 0 {
             return Ok(buf);
         }
-        let mut content = self.io.buffer(piece.bytes as usize);
-        let is_unpacked = whole && unpack(&buf[..stored], &mut content);
+        let mut content = self.io.buffer(extent.bytes as usize);
+        let is_decompressed = whole && decompress(&buf[..stored], &mut content);
         self.io.recycle(buf);
-        if is_unpacked {
+        if is_decompressed {
             return Ok(content);
         }
         self.io.recycle(content);
-        Err(not_written(self.shard, piece))
+        Err(not_written(self.shard, extent))
     }
 }
 
-fn not_written(shard: ShardId, piece: Piece) -> Failure {
-    let what = format!("slot {} does not hold what was written", piece.slot);
+fn not_written(shard: ShardId, extent: Extent) -> Failure {
+    let what = format!("slot {} does not hold what was written", extent.block);
     damaged(shard, &what)
 }
 
@@ -128,8 +130,8 @@ pub struct StoreFile {
     pub shard: ShardId,
     io: Rc<IoHandle>,
     file: FileId,
-    slots: RefCell<SlotMap>,
-    shelf: Rc<Shelf>,
+    blocks: RefCell<BlockAllocator>,
+    pending_free: Rc<PendingFreeList>,
     /// Pieces were written since the last sync.
     is_unsynced: Cell<bool>,
     /// Bytes that were free when room was given back.
@@ -190,8 +192,8 @@ impl StoreFile {
             shard,
             io: io.clone(),
             file,
-            slots: RefCell::default(),
-            shelf: Rc::new(Shelf::of(OpenFile {
+            blocks: RefCell::default(),
+            pending_free: Rc::new(PendingFreeList::of(OpenFile {
                 shard,
                 io: io.clone(),
                 file,
@@ -209,17 +211,20 @@ impl StoreFile {
 
     /// See [`OpenFile::read_roots`].
     pub async fn read_roots(&self) -> Result<[Vec<u8>; 2]> {
-        let file = self.shelf.file().expect("an open file is on its shelf");
+        let file = self
+            .pending_free
+            .file()
+            .expect("an open file is on its shelf");
         file.read_roots().await
     }
 
     /// Writes a root of at most a slot durably into the place of its sequence number.
     pub async fn write_root(&self, sequence: u64, root: &[u8]) -> Result<(), IoError> {
         assert!(!self.is_unsynced.get(), "a root names what is durable");
-        let mut buf = self.io.buffer(SLOT_BYTES);
+        let mut buf = self.io.buffer(BLOCK_BYTES);
         buf.fill(0);
         buf[..root.len()].copy_from_slice(root);
-        let offset = sequence % 2 * SLOT_BYTES as u64;
+        let offset = sequence % 2 * BLOCK_BYTES as u64;
         let (written, buf) = self.io.write_synced(self.file, offset, buf).await;
         self.io.recycle(buf);
         written
@@ -233,48 +238,48 @@ impl StoreFile {
     }
 
     /// Tells which slots the pieces of the root that was loaded take. Fails when two overlap.
-    pub fn occupy(&self, pieces: Vec<Piece>) -> Result<()> {
-        let map = SlotMap::around(pieces);
-        *self.slots.borrow_mut() =
+    pub fn occupy(&self, extents: Vec<Extent>) -> Result<()> {
+        let map = BlockAllocator::around(extents);
+        *self.blocks.borrow_mut() =
             map.ok_or_else(|| damaged(self.shard, "two pieces lie in one place"))?;
         Ok(())
     }
 
     /// Owns a piece that a loaded root names.
-    pub fn own(&self, piece: Piece) -> Stored {
-        Stored::new(piece, &self.shelf)
+    pub fn own(&self, extent: Extent) -> OwnedExtent {
+        OwnedExtent::new(extent, &self.pending_free)
     }
 
     /// Begins a checkpoint: takes the pieces that nobody needs since the last one began.
-    pub fn take_shelf(&self) -> Vec<Piece> {
+    pub fn take_pending_free(&self) -> Vec<Extent> {
         self.unnamed.take();
-        self.shelf.take()
+        self.pending_free.take()
     }
 
     /// Begins to write outside of a checkpoint: takes the pieces that were written so and that nobody needs any
     /// more. No root has named them, so they may be freed at once.
-    pub fn take_unnamed(&self) -> Vec<Piece> {
+    pub fn take_unnamed(&self) -> Vec<Extent> {
         let mut unnamed = self.unnamed.borrow_mut();
         let unnamed = unnamed.get_or_insert_default();
         let (taken, named) = self
-            .shelf
+            .pending_free
             .take()
             .into_iter()
-            .partition(|piece| unnamed.remove(&piece.slot));
-        self.shelf.put_back(named);
+            .partition(|extent| unnamed.remove(&extent.block));
+        self.pending_free.put_back(named);
         taken
     }
 
     /// A checkpoint that took them did not end.
-    pub fn put_back(&self, pieces: Vec<Piece>) {
-        self.shelf.put_back(pieces);
+    pub fn put_back(&self, extents: Vec<Extent>) {
+        self.pending_free.put_back(extents);
     }
 
     /// Frees pieces that no durable root names any more.
-    pub fn free(&self, pieces: &[Piece]) {
-        self.freed.update(|freed| freed + bytes_of(pieces));
-        let mut slots = self.slots.borrow_mut();
-        pieces.iter().for_each(|&p| slots.release(p));
+    pub fn free(&self, extents: &[Extent]) {
+        self.freed.update(|freed| freed + bytes_of(extents));
+        let mut blocks = self.blocks.borrow_mut();
+        extents.iter().for_each(|&p| blocks.release(p));
     }
 
     /// Gives the room of long free runs back to the file system, once much more is free than when that was
@@ -296,20 +301,20 @@ impl StoreFile {
         let mut from = 0;
         loop {
             // Nobody gets the slots meanwhile.
-            let run = self.slots.borrow_mut().take_run(from);
+            let run = self.blocks.borrow_mut().take_run(from);
             let Some((first, len)) = run else {
                 break;
             };
             from = first + len;
             if len >= run_min {
-                let bytes = |slots: u32| u64::from(slots) * SLOT_BYTES as u64;
+                let bytes = |blocks: u32| u64::from(blocks) * BLOCK_BYTES as u64;
                 let released = self.io.release(self.file, bytes(first), bytes(len)).await;
                 if released.is_err() {
                     // Some file systems do not know how. The room is used again anyway.
                     from = u32::MAX;
                 }
             }
-            self.slots.borrow_mut().put_back(first, len);
+            self.blocks.borrow_mut().put_back(first, len);
             if !budget.spend(1) {
                 budget.turn().await;
             }
@@ -317,39 +322,39 @@ impl StoreFile {
     }
 
     /// Bytes that the next checkpoint frees.
-    pub fn shelved_bytes(&self) -> u64 {
-        self.shelf.bytes()
+    pub fn pending_free_bytes(&self) -> u64 {
+        self.pending_free.bytes()
     }
 
     /// Bytes of the file up to its last piece, and how many of them are free.
     pub fn bytes(&self) -> (u64, u64) {
-        let slots = self.slots.borrow();
-        let bytes = |slots: u64| slots * SLOT_BYTES as u64;
-        (bytes(u64::from(slots.end())), bytes(slots.free()))
+        let blocks = self.blocks.borrow();
+        let bytes = |blocks: u64| blocks * BLOCK_BYTES as u64;
+        (bytes(u64::from(blocks.end())), bytes(blocks.free()))
     }
 
-    /// A place for so many bytes of content that are stored as these. `packed`: see [`Piece`].
-    fn allocate(&self, bytes: usize, stored: &[u8], packed: u8) -> Result<Stored> {
-        let mut piece = Piece {
-            slot: 0,
+    /// A place for so many bytes of content that are stored as these. `compressed`: see [`Extent`].
+    fn allocate(&self, bytes: usize, stored: &[u8], compressed: u8) -> Result<OwnedExtent> {
+        let mut extent = Extent {
+            block: 0,
             bytes: bytes as u32,
-            packed,
+            compressed,
             crc: crc32c::crc32c(stored),
         };
-        let slot = self.slots.borrow_mut().allocate(piece.slots());
-        piece.slot = slot.ok_or_else(|| {
+        let block = self.blocks.borrow_mut().allocate(extent.blocks());
+        extent.block = block.ok_or_else(|| {
             Failure::new(SqlState::ProgramLimitExceeded, "a shard's file is full")
         })?;
         if let Some(unnamed) = &mut *self.unnamed.borrow_mut() {
-            unnamed.insert(piece.slot);
+            unnamed.insert(extent.block);
         }
-        Ok(Stored::new(piece, &self.shelf))
+        Ok(OwnedExtent::new(extent, &self.pending_free))
     }
 }
 
-/// Writes pieces, neighbours together. What it has put is on its way until [`PieceWriter::flush`];
+/// Writes pieces, neighbours together. What it has put is on its way until [`ExtentWriter::flush`];
 /// the leaves are marked as stored then, so after a failure they are simply written again.
-pub struct PieceWriter<'a> {
+pub struct ExtentWriter<'a> {
     file: &'a StoreFile,
     budget: &'a Budget,
     buf: AlignedBuf,
@@ -357,24 +362,24 @@ pub struct PieceWriter<'a> {
     first: u32,
     count: u32,
     /// The leaf that is being put.
-    leaf: Vec<u8>,
-    packer: Packer,
+    page: Vec<u8>,
+    compressor: Compressor,
     /// What is told once the buffer is written.
     then: Vec<Box<dyn FnOnce() + 'a>>,
     /// Bytes stored so far.
     written: u64,
 }
 
-impl<'a> PieceWriter<'a> {
-    pub fn new(file: &'a StoreFile, budget: &'a Budget) -> PieceWriter<'a> {
-        PieceWriter {
+impl<'a> ExtentWriter<'a> {
+    pub fn new(file: &'a StoreFile, budget: &'a Budget) -> ExtentWriter<'a> {
+        ExtentWriter {
             file,
             budget,
             buf: file.io.buffer(WINDOW_BYTES),
             first: 0,
             count: 0,
-            leaf: Vec::new(),
-            packer: Packer::default(),
+            page: Vec::new(),
+            compressor: Compressor::default(),
             then: Vec::new(),
             written: 0,
         }
@@ -388,35 +393,43 @@ impl<'a> PieceWriter<'a> {
         self.written
     }
 
-    /// Writes content (1 to [`PIECE_BYTES_MAX`] bytes) as a piece, packed where that saves slots.
-    pub async fn put(&mut self, content: &[u8]) -> Result<Stored> {
+    /// Writes content (1 to [`EXTENT_BYTES_MAX`] bytes) as a piece, packed where that saves slots.
+    pub async fn put(&mut self, content: &[u8]) -> Result<OwnedExtent> {
         self.put_as(content, false).await
     }
 
-    async fn put_as(&mut self, content: &[u8], is_segment: bool) -> Result<Stored> {
-        assert!((1..=PIECE_BYTES_MAX).contains(&content.len()));
+    async fn put_as(&mut self, content: &[u8], is_segment: bool) -> Result<OwnedExtent> {
+        assert!((1..=EXTENT_BYTES_MAX).contains(&content.len()));
         spend_bytes(self.budget, content.len()).await;
-        let packed = self.packer.pack(content, is_segment, self.budget).await;
-        let Some(packed) = packed else {
+        let compressed = self
+            .compressor
+            .compress(content, is_segment, self.budget)
+            .await;
+        let Some(compressed) = compressed else {
             return self.put_stored(content.len(), content, 0).await;
         };
-        let slots = (packed.len() / SLOT_BYTES) as u8;
-        let stored = self.put_stored(content.len(), &packed, slots).await;
-        self.packer.recycle(packed);
+        let blocks = (compressed.len() / BLOCK_BYTES) as u8;
+        let stored = self.put_stored(content.len(), &compressed, blocks).await;
+        self.compressor.recycle(compressed);
         stored
     }
 
-    async fn put_stored(&mut self, content: usize, bytes: &[u8], packed: u8) -> Result<Stored> {
-        let stored = self.file.allocate(content, bytes, packed)?;
-        let piece = stored.piece();
-        let used = self.count as usize * SLOT_BYTES;
-        let padded = piece.slots() as usize * SLOT_BYTES;
-        let follows = self.count > 0 && self.first + self.count == piece.slot;
+    async fn put_stored(
+        &mut self,
+        content: usize,
+        bytes: &[u8],
+        compressed: u8,
+    ) -> Result<OwnedExtent> {
+        let stored = self.file.allocate(content, bytes, compressed)?;
+        let extent = stored.extent();
+        let used = self.count as usize * BLOCK_BYTES;
+        let padded = extent.blocks() as usize * BLOCK_BYTES;
+        let follows = self.count > 0 && self.first + self.count == extent.block;
         let (at, end) = if follows && used + padded <= self.buf.capacity() {
             (used, used + padded)
         } else {
             self.flush().await?;
-            self.first = piece.slot;
+            self.first = extent.block;
             if padded > self.buf.capacity() {
                 let small = std::mem::replace(&mut self.buf, self.file.io.buffer(padded));
                 self.file.io.recycle(small);
@@ -426,13 +439,13 @@ impl<'a> PieceWriter<'a> {
         self.buf.set_len(end);
         self.buf[at..at + bytes.len()].copy_from_slice(bytes);
         self.buf[at + bytes.len()..].fill(0);
-        self.count = piece.slot + piece.slots() - self.first;
+        self.count = extent.block + extent.blocks() - self.first;
         self.written += bytes.len() as u64;
         Ok(stored)
     }
 
     /// Writes any number of bytes as pieces.
-    pub async fn put_all(&mut self, bytes: &[u8]) -> Result<Vec<Stored>> {
+    pub async fn put_all(&mut self, bytes: &[u8]) -> Result<Vec<OwnedExtent>> {
         let mut all = Vec::new();
         for part in bytes.chunks(WINDOW_BYTES) {
             all.push(self.put(part).await?);
@@ -447,7 +460,7 @@ impl<'a> PieceWriter<'a> {
         }
         let buf = std::mem::take(&mut self.buf);
         self.file.is_unsynced.set(true);
-        let offset = u64::from(self.first) * SLOT_BYTES as u64;
+        let offset = u64::from(self.first) * BLOCK_BYTES as u64;
         let (written, buf) = self.file.io.write(self.file.file, offset, buf).await;
         self.buf = buf;
         self.count = 0;
@@ -459,14 +472,17 @@ impl<'a> PieceWriter<'a> {
 
     /// Writes the leaves that are not stored, and the tables of their groups: the groups with
     /// their tables' pieces.
-    pub async fn put_leaves<L: Leaf>(&mut self, leaves: &Leaves<L>) -> Result<Vec<(u32, Piece)>> {
+    pub async fn put_pages<L: Pageable>(
+        &mut self,
+        page_table: &PageTable<L>,
+    ) -> Result<Vec<(u32, Extent)>> {
         let mut tables = Vec::new();
-        for (number, group) in leaves.groups() {
-            let piece = match group.mark.piece() {
-                Some(piece) => piece,
+        for (number, group) in page_table.groups() {
+            let extent = match group.mark.extent() {
+                Some(extent) => extent,
                 None => self.put_group(group).await?,
             };
-            tables.push((number, piece));
+            tables.push((number, extent));
             if !self.budget.spend(1) {
                 self.budget.turn().await;
             }
@@ -474,68 +490,68 @@ impl<'a> PieceWriter<'a> {
         Ok(tables)
     }
 
-    async fn put_group<L: Leaf>(&mut self, group: &Rc<Group<L>>) -> Result<Piece> {
+    async fn put_group<L: Pageable>(&mut self, group: &Rc<Group<L>>) -> Result<Extent> {
         let mut table = Vec::new();
-        for place in group.places() {
-            let Some((kept, note)) = place else {
+        for entry_or_none in group.entries() {
+            let Some((frame, note)) = entry_or_none else {
                 table.extend_from_slice(&[0; ENTRY_BYTES]);
                 continue;
             };
-            let piece = match kept.piece() {
-                Some(piece) => piece,
-                None => self.put_leaf(kept).await?,
+            let extent = match frame.extent() {
+                Some(extent) => extent,
+                None => self.put_page(frame).await?,
             };
-            piece.encode(&mut table);
+            extent.encode(&mut table);
             table.extend_from_slice(&note.to_le_bytes());
         }
         let stored = self.put(&table).await?;
-        let piece = stored.piece();
+        let extent = stored.extent();
         let group = group.clone();
         self.then.push(Box::new(move || group.mark.set(stored)));
-        Ok(piece)
+        Ok(extent)
     }
 
-    async fn put_leaf<L: Leaf>(&mut self, kept: &Rc<Kept<L>>) -> Result<Piece> {
-        let mut bytes = std::mem::take(&mut self.leaf);
+    async fn put_page<L: Pageable>(&mut self, frame: &Rc<PageFrame<L>>) -> Result<Extent> {
+        let mut bytes = std::mem::take(&mut self.page);
         bytes.clear();
-        kept.encode(&mut bytes);
+        frame.encode(&mut bytes);
         let stored = self.put_as(&bytes, L::IS_SEGMENT).await;
-        self.leaf = bytes;
+        self.page = bytes;
         let stored = stored?;
-        let piece = stored.piece();
-        let kept = kept.clone();
-        self.then.push(Box::new(move || kept.set_stored(stored)));
-        Ok(piece)
+        let extent = stored.extent();
+        let frame = frame.clone();
+        self.then.push(Box::new(move || frame.set_stored(stored)));
+        Ok(extent)
     }
 }
 
-impl Drop for PieceWriter<'_> {
+impl Drop for ExtentWriter<'_> {
     fn drop(&mut self) {
         self.file.io.recycle(std::mem::take(&mut self.buf));
     }
 }
 
 /// Reads pieces, each checked against its sum.
-pub struct PieceReader<'a> {
+pub struct ExtentReader<'a> {
     file: &'a StoreFile,
     budget: &'a Budget,
     window: AlignedBuf,
     /// Where the window begins in the file.
     start: u64,
     /// The content of the last piece that was packed.
-    unpacked: Vec<u8>,
+    decompressed: Vec<u8>,
     /// All that was read, for [`StoreFile::occupy`].
-    seen: Vec<Piece>,
+    seen: Vec<Extent>,
 }
 
-impl<'a> PieceReader<'a> {
-    pub fn new(file: &'a StoreFile, budget: &'a Budget) -> PieceReader<'a> {
-        PieceReader {
+impl<'a> ExtentReader<'a> {
+    pub fn new(file: &'a StoreFile, budget: &'a Budget) -> ExtentReader<'a> {
+        ExtentReader {
             file,
             budget,
             window: AlignedBuf::default(),
             start: 0,
-            unpacked: Vec::new(),
+            decompressed: Vec::new(),
             seen: Vec::new(),
         }
     }
@@ -546,30 +562,30 @@ impl<'a> PieceReader<'a> {
     }
 
     /// Notes that a piece is in use without reading it.
-    pub fn skip(&mut self, piece: Piece) {
-        self.seen.push(piece);
+    pub fn skip(&mut self, extent: Extent) {
+        self.seen.push(extent);
     }
 
     /// The content of a piece. Fails with XX001 when the piece is not what was written.
-    pub async fn get(&mut self, piece: Piece) -> Result<&[u8]> {
-        spend_piece(self.budget, piece).await;
-        self.seen.push(piece);
-        let len = piece.stored_bytes();
-        let offset = u64::from(piece.slot) * SLOT_BYTES as u64;
+    pub async fn get(&mut self, extent: Extent) -> Result<&[u8]> {
+        spend_extent(self.budget, extent).await;
+        self.seen.push(extent);
+        let len = extent.stored_bytes();
+        let offset = u64::from(extent.block) * BLOCK_BYTES as u64;
         let loaded = self.start..self.start + self.window.len() as u64;
         if !(loaded.contains(&offset) && offset + len as u64 <= loaded.end) {
             self.fill(offset, len.max(WINDOW_BYTES)).await?;
         }
         let at = (offset - self.start) as usize;
-        let stored = self.window.get(at..at + len).filter(|b| piece.holds(b));
-        let stored = stored.ok_or_else(|| not_written(self.file.shard, piece))?;
-        if piece.packed == 0 {
+        let stored = self.window.get(at..at + len).filter(|b| extent.holds(b));
+        let stored = stored.ok_or_else(|| not_written(self.file.shard, extent))?;
+        if extent.compressed == 0 {
             return Ok(stored);
         }
-        self.unpacked.resize(piece.bytes as usize, 0);
-        match unpack(stored, &mut self.unpacked) {
-            true => Ok(&self.unpacked),
-            false => Err(not_written(self.file.shard, piece)),
+        self.decompressed.resize(extent.bytes as usize, 0);
+        match decompress(stored, &mut self.decompressed) {
+            true => Ok(&self.decompressed),
+            false => Err(not_written(self.file.shard, extent)),
         }
     }
 
@@ -590,21 +606,21 @@ impl<'a> PieceReader<'a> {
     }
 
     /// The content of several pieces one after the other.
-    pub async fn get_all(&mut self, pieces: &[Piece]) -> Result<Vec<u8>> {
+    pub async fn get_all(&mut self, extents: &[Extent]) -> Result<Vec<u8>> {
         let mut all = Vec::new();
-        for &piece in pieces {
-            all.extend_from_slice(self.get(piece).await?);
+        for &extent in extents {
+            all.extend_from_slice(self.get(extent).await?);
         }
         Ok(all)
     }
 
     /// Leaves from the tables of their groups: all of an owner whose leaves stay in memory, else
     /// as many as there is room for.
-    pub async fn get_leaves<L: Leaf>(
+    pub async fn get_pages<L: Pageable>(
         &mut self,
-        tables: &[(u32, Piece)],
-        mut leaves: Leaves<L>,
-    ) -> Result<Leaves<L>> {
+        tables: &[(u32, Extent)],
+        mut page_table: PageTable<L>,
+    ) -> Result<PageTable<L>> {
         for &(number, table) in tables {
             let entries = self.get(table).await?.to_vec();
             let (entries, rest) = entries.as_chunks::<ENTRY_BYTES>();
@@ -614,42 +630,42 @@ impl<'a> PieceReader<'a> {
                     "a table of leaves has no such length",
                 ));
             }
-            let mut places = Vec::with_capacity(entries.len());
+            let mut loaded = Vec::with_capacity(entries.len());
             for entry in entries {
-                places.push(self.get_leaf(entry, &leaves).await?);
+                loaded.push(self.get_page(entry, &page_table).await?);
             }
-            leaves.restore(number, self.file.own(table), places);
+            page_table.restore(number, self.file.own(table), loaded);
         }
-        Ok(leaves)
+        Ok(page_table)
     }
 
-    async fn get_leaf<L: Leaf>(
+    async fn get_page<L: Pageable>(
         &mut self,
         entry: &[u8; ENTRY_BYTES],
-        leaves: &Leaves<L>,
-    ) -> Result<Place<L>> {
+        page_table: &PageTable<L>,
+    ) -> Result<LoadedEntry<L>> {
         if *entry == [0; ENTRY_BYTES] {
             return Ok(None);
         }
-        let (piece, note) = entry.split_at(Piece::ENCODED);
+        let (extent, note) = entry.split_at(Extent::ENCODED);
         let shard = self.file.shard;
         let nonsense = || damaged(shard, "a table of leaves names none");
-        let piece = Piece::decode(piece).ok_or_else(nonsense)?;
+        let extent = Extent::decode(extent).ok_or_else(nonsense)?;
         let note = u32::from_le_bytes(note.try_into().expect("four bytes are left"));
-        let leaf = if leaves.wants() {
-            Some(L::of_bytes(self.get(piece).await?).ok_or_else(nonsense)?)
+        let page = if page_table.wants() {
+            Some(L::of_bytes(self.get(extent).await?).ok_or_else(nonsense)?)
         } else {
-            self.skip(piece);
+            self.skip(extent);
             if !self.budget.spend(1) {
                 self.budget.turn().await;
             }
             None
         };
-        Ok(Some((leaves.stored(leaf, self.file.own(piece)), note)))
+        Ok(Some((page_table.stored(page, self.file.own(extent)), note)))
     }
 }
 
-impl Drop for PieceReader<'_> {
+impl Drop for ExtentReader<'_> {
     fn drop(&mut self) {
         self.file.io.recycle(std::mem::take(&mut self.window));
     }

@@ -27,12 +27,12 @@ pub struct Entry {
     /// The version that it superseded, if there was one.
     pub older: Location,
     /// It deleted the row.
-    pub grave: Option<Box<Grave>>,
+    pub tombstone: Option<Box<Tombstone>>,
 }
 
 /// The end of a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Grave {
+pub struct Tombstone {
     pub key: Arc<[u8]>,
     /// The version that says so.
     pub location: Location,
@@ -41,8 +41,8 @@ pub struct Grave {
 impl Entry {
     /// Bytes that go when the entry does.
     fn bytes(&self) -> usize {
-        let grave = self.grave.as_ref();
-        self.older.bytes() + grave.map_or(0, |g| g.location.bytes())
+        let tombstone = self.tombstone.as_ref();
+        self.older.bytes() + tombstone.map_or(0, |g| g.location.bytes())
     }
 }
 
@@ -52,7 +52,7 @@ pub struct History {
     running_max: CommitTs,
     /// Entries dropped so far reached up to here: older snapshots cannot be read.
     floor: CommitTs,
-    graves: BTreeMap<Arc<[u8]>, Vec<Surrogate>>,
+    tombstones: BTreeMap<Arc<[u8]>, Vec<Surrogate>>,
     bytes: usize,
 }
 
@@ -69,33 +69,33 @@ impl History {
         commit_ts: CommitTs,
         surrogate: Surrogate,
         older: Location,
-        grave: Option<Grave>,
+        tombstone: Option<Tombstone>,
     ) {
         self.running_max = self.running_max.max(commit_ts);
-        if let Some(grave) = &grave {
-            let rows = self.graves.entry(grave.key.clone()).or_default();
+        if let Some(tombstone) = &tombstone {
+            let rows = self.tombstones.entry(tombstone.key.clone()).or_default();
             rows.push(surrogate);
         }
         let entry = Entry {
             running_max: self.running_max,
             surrogate,
             older,
-            grave: grave.map(Box::new),
+            tombstone: tombstone.map(Box::new),
         };
         self.bytes += entry.bytes();
         self.entries.push(entry);
     }
 
     /// Rows that had the key and were deleted, as far as somebody may still read them.
-    pub fn buried(&self, key: &[u8]) -> &[Surrogate] {
-        self.graves.get(key).map_or(&[], Vec::as_slice)
+    pub fn tombstones_of(&self, key: &[u8]) -> &[Surrogate] {
+        self.tombstones.get(key).map_or(&[], Vec::as_slice)
     }
 
-    fn unbury(&mut self, key: &[u8], surrogate: Surrogate) {
-        if let Some(rows) = self.graves.get_mut(key) {
+    fn remove_tombstone(&mut self, key: &[u8], surrogate: Surrogate) {
+        if let Some(rows) = self.tombstones.get_mut(key) {
             rows.retain(|&s| s != surrogate);
             if rows.is_empty() {
-                self.graves.remove(key);
+                self.tombstones.remove(key);
             }
         }
     }
@@ -134,8 +134,8 @@ impl History {
         let entry = self.entries.pop_front()?;
         self.bytes -= entry.bytes();
         self.floor = self.floor.max(entry.running_max);
-        if let Some(grave) = &entry.grave {
-            self.unbury(&grave.key, entry.surrogate);
+        if let Some(tombstone) = &entry.tombstone {
+            self.remove_tombstone(&tombstone.key, entry.surrogate);
         }
         Some(entry)
     }
@@ -183,17 +183,17 @@ mod tests {
     fn a_key_leads_to_its_deleted_rows() {
         let mut history = History::default();
         for (ts, s) in [(5, 2), (6, 3)] {
-            let grave = Grave {
+            let tombstone = Tombstone {
                 key: b"k"[..].into(),
                 location: Location::new(0, 64, 56, true),
             };
-            history.push(CommitTs(ts), surrogate(s), Location::NONE, Some(grave));
+            history.push(CommitTs(ts), surrogate(s), Location::NONE, Some(tombstone));
         }
-        assert_eq!(history.buried(b"k"), [surrogate(2), surrogate(3)]);
+        assert_eq!(history.tombstones_of(b"k"), [surrogate(2), surrogate(3)]);
         assert_eq!(history.bytes(), 112);
         history.pop_below(CommitTs(5)).unwrap();
-        assert_eq!(history.buried(b"k"), [surrogate(3)]);
+        assert_eq!(history.tombstones_of(b"k"), [surrogate(3)]);
         history.pop_below(CommitTs(6)).unwrap();
-        assert!(history.buried(b"k").is_empty() && history.bytes() == 0);
+        assert!(history.tombstones_of(b"k").is_empty() && history.bytes() == 0);
     }
 }

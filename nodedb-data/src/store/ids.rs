@@ -26,7 +26,7 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use nodedb_types::limits::{CHUNK_IDS, EXTENT_IDS};
+use nodedb_types::limits::{CHUNK_IDS, IDS_PER_RANGE};
 use nodedb_types::{ShardId, Surrogate};
 
 use crate::set::BlockSet;
@@ -34,44 +34,44 @@ use crate::set::BlockSet;
 /// How the ids of each collection are divided among the shards. Fixed for the life of a data
 /// directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Space {
+pub struct IdSpace {
     /// Ids of an extent, a power of two.
-    pub extent_ids: u32,
+    pub ids_per_range: u32,
     /// Extents of a collection, a power of two; at least one for each shard.
-    pub extents: u32,
+    pub id_ranges: u32,
 }
 
-impl Default for Space {
-    fn default() -> Space {
-        Space {
-            extent_ids: EXTENT_IDS,
-            extents: 1 << (32 - EXTENT_IDS.ilog2()),
+impl Default for IdSpace {
+    fn default() -> IdSpace {
+        IdSpace {
+            ids_per_range: IDS_PER_RANGE,
+            id_ranges: 1 << (32 - IDS_PER_RANGE.ilog2()),
         }
     }
 }
 
-impl Space {
+impl IdSpace {
     /// Whether this many shards can share it.
     pub fn is_valid(&self, shards: u16) -> bool {
-        self.extent_ids.is_power_of_two()
-            && self.extents.is_power_of_two()
-            && u64::from(self.extent_ids) * u64::from(self.extents) <= 1 << 32
-            && self.extents.is_multiple_of(u32::from(shards))
+        self.ids_per_range.is_power_of_two()
+            && self.id_ranges.is_power_of_two()
+            && u64::from(self.ids_per_range) * u64::from(self.id_ranges) <= 1 << 32
+            && self.id_ranges.is_multiple_of(u32::from(shards))
     }
 }
 
 /// The ids of a collection that one shard owns.
 #[derive(Clone, Copy, Debug)]
-pub struct Share {
-    space: Space,
+pub struct ShardIds {
+    space: IdSpace,
     pub shard: ShardId,
     shards: u16,
 }
 
-impl Share {
-    pub fn new(space: Space, shard: ShardId, shards: u16) -> Share {
+impl ShardIds {
+    pub fn new(space: IdSpace, shard: ShardId, shards: u16) -> ShardIds {
         assert!(space.is_valid(shards) && shard.0 < shards);
-        Share {
+        ShardIds {
             space,
             shard,
             shards,
@@ -79,56 +79,56 @@ impl Share {
     }
 
     /// Ids of an extent, which are places one after the other.
-    pub fn extent_ids(&self) -> u64 {
-        u64::from(self.space.extent_ids)
+    pub fn ids_per_range(&self) -> u64 {
+        u64::from(self.space.ids_per_range)
     }
 
     /// Both numbers are powers of two, and a shift is many times faster than a division.
     fn bits(&self) -> (u32, u32) {
         (
-            self.space.extent_ids.trailing_zeros(),
+            self.space.ids_per_range.trailing_zeros(),
             self.shards.trailing_zeros(),
         )
     }
 
     /// Number of places.
-    pub fn places(&self) -> u64 {
-        let (extent_bits, shard_bits) = self.bits();
-        u64::from(self.space.extents >> shard_bits) << extent_bits
+    pub fn ordinals(&self) -> u64 {
+        let (id_range_bits, shard_bits) = self.bits();
+        u64::from(self.space.id_ranges >> shard_bits) << id_range_bits
     }
 
     /// Rows that can have an id: 0 names none.
     pub fn capacity(&self) -> u64 {
-        self.places() - u64::from(self.shard.0 == 0)
+        self.ordinals() - u64::from(self.shard.0 == 0)
     }
 
     /// The id at a place; `None` for id 0, which names no row, and behind the last place.
-    pub fn id(&self, place: u64) -> Option<Surrogate> {
-        let (extent_bits, shard_bits) = self.bits();
-        let extent = place >> extent_bits << shard_bits | u64::from(self.shard.0);
-        let id = u32::try_from(extent << extent_bits | place & (self.extent_ids() - 1));
-        let id = id.ok().filter(|_| place < self.places());
+    pub fn id(&self, ordinal: u64) -> Option<Surrogate> {
+        let (id_range_bits, shard_bits) = self.bits();
+        let id_range = ordinal >> id_range_bits << shard_bits | u64::from(self.shard.0);
+        let id = u32::try_from(id_range << id_range_bits | ordinal & (self.ids_per_range() - 1));
+        let id = id.ok().filter(|_| ordinal < self.ordinals());
         id.and_then(Surrogate::new)
     }
 
     /// The place of an id; `None` for one that belongs to another shard or to no extent.
-    pub fn place(&self, surrogate: Surrogate) -> Option<u64> {
-        let (id, (extent_bits, shard_bits)) = (surrogate.get(), self.bits());
-        let extent = id >> extent_bits;
-        let shard = extent & u32::from(self.shards - 1);
-        let is_own = extent < self.space.extents && shard == u32::from(self.shard.0);
-        let before = u64::from(extent >> shard_bits) << extent_bits;
-        is_own.then(|| before + u64::from(id & (self.space.extent_ids - 1)))
+    pub fn ordinal(&self, surrogate: Surrogate) -> Option<u64> {
+        let (id, (id_range_bits, shard_bits)) = (surrogate.get(), self.bits());
+        let id_range = id >> id_range_bits;
+        let shard = id_range & u32::from(self.shards - 1);
+        let is_own = id_range < self.space.id_ranges && shard == u32::from(self.shard.0);
+        let before = u64::from(id_range >> shard_bits) << id_range_bits;
+        is_own.then(|| before + u64::from(id & (self.space.ids_per_range - 1)))
     }
 
     /// Whether the ids of [`CHUNK_IDS`] places, counted from the first, are neighbours.
     pub fn has_whole_chunks(&self) -> bool {
-        self.space.extent_ids.is_multiple_of(CHUNK_IDS)
+        self.space.ids_per_range.is_multiple_of(CHUNK_IDS)
     }
 
     /// Whether rows of the shard can have this id.
     pub fn owns(&self, surrogate: Surrogate) -> bool {
-        self.place(surrogate).is_some()
+        self.ordinal(surrogate).is_some()
     }
 }
 
@@ -187,29 +187,29 @@ impl IdRun {
     }
 
     /// Adds an id if it is the next one of the extent.
-    pub fn extend(&mut self, id: Surrogate, share: Share) -> bool {
+    pub fn extend(&mut self, id: Surrogate, share: ShardIds) -> bool {
         let is_next = u64::from(id.get()) == u64::from(self.first.get()) + self.len() as u64;
-        let begins_extent = id
+        let begins_id_range = id
             .get()
-            .is_multiple_of(share.space.extent_ids.min(EXTENT_IDS));
-        self.more += u16::from(is_next && !begins_extent);
-        is_next && !begins_extent
+            .is_multiple_of(share.space.ids_per_range.min(IDS_PER_RANGE));
+        self.more += u16::from(is_next && !begins_id_range);
+        is_next && !begins_id_range
     }
 }
 
 /// The cursor of one collection on one shard.
 #[derive(Clone, Copy, Debug)]
-pub struct Ids {
-    pub share: Share,
+pub struct IdAllocator {
+    pub share: ShardIds,
     /// The place to go on with.
     next: u64,
     /// Places below this one have been used so far.
     end: u64,
 }
 
-impl Ids {
-    pub fn new(share: Share) -> Ids {
-        Ids {
+impl IdAllocator {
+    pub fn new(share: ShardIds) -> IdAllocator {
+        IdAllocator {
             share,
             next: 0,
             end: 0,
@@ -221,25 +221,25 @@ impl Ids {
     pub fn restore(&mut self, next: u64, end: u64) -> bool {
         self.next = next;
         self.grow_to(next.max(end));
-        next.max(end) <= self.share.places()
+        next.max(end) <= self.share.ordinals()
     }
 
-    /// What [`Ids::restore`] needs.
+    /// What [`IdAllocator::restore`] needs.
     pub fn next(&self) -> u64 {
         self.next
     }
 
     /// The log gives this id to a new row.
     pub fn observe(&mut self, surrogate: Surrogate) {
-        if let Some(place) = self.share.place(surrogate) {
-            self.next = place + 1;
+        if let Some(ordinal) = self.share.ordinal(surrogate) {
+            self.next = ordinal + 1;
             self.grow_to(self.next);
         }
     }
 
-    fn grow_to(&mut self, places: u64) {
-        let whole = places.next_multiple_of(u64::from(CHUNK_IDS));
-        self.end = self.end.max(whole.min(self.share.places()));
+    fn grow_to(&mut self, ordinals: u64) {
+        let whole = ordinals.next_multiple_of(u64::from(CHUNK_IDS));
+        self.end = self.end.max(whole.min(self.share.ordinals()));
     }
 
     /// The places to look at next, all of one chunk. `used` ids of the shard are in use, fewer than
@@ -247,7 +247,7 @@ impl Ids {
     pub fn candidates(&mut self, used: u64) -> Range<u64> {
         assert!(used < self.share.capacity(), "the caller refuses the row");
         if self.next >= self.end {
-            if used * 2 >= self.end && self.end < self.share.places() {
+            if used * 2 >= self.end && self.end < self.share.ordinals() {
                 self.grow_to(self.end + 1);
             } else {
                 self.next = 0;
@@ -259,13 +259,13 @@ impl Ids {
 
     /// The places behind the one that was given last, as far as they are of its chunk and its extent.
     pub fn following(&self) -> Range<u64> {
-        let together = u64::from(CHUNK_IDS).min(self.share.extent_ids());
+        let together = u64::from(CHUNK_IDS).min(self.share.ids_per_range());
         self.next..self.end.min(self.next.next_multiple_of(together))
     }
 
     /// What is below this place is in use now, or was passed over.
-    pub fn advance(&mut self, place: u64) {
-        self.next = place;
+    pub fn advance(&mut self, ordinal: u64) {
+        self.next = ordinal;
     }
 }
 
@@ -277,22 +277,22 @@ mod tests {
 
     use super::*;
 
-    const SMALL: Space = Space {
-        extent_ids: 16,
-        extents: 8,
+    const SMALL: IdSpace = IdSpace {
+        ids_per_range: 16,
+        id_ranges: 8,
     };
 
     /// The ids in use of a shard, as the location table and the claims know them.
     struct Shard {
-        ids: Ids,
+        ids: IdAllocator,
         used: BTreeSet<u32>,
     }
 
     impl Shard {
-        fn new(space: Space, shard: u16, shards: u16) -> Shard {
-            let share = Share::new(space, ShardId(shard), shards);
+        fn new(space: IdSpace, shard: u16, shards: u16) -> Shard {
+            let share = ShardIds::new(space, ShardId(shard), shards);
             Shard {
-                ids: Ids::new(share),
+                ids: IdAllocator::new(share),
                 used: BTreeSet::new(),
             }
         }
@@ -302,15 +302,15 @@ mod tests {
                 return None;
             }
             for _ in 0..1 << 20 {
-                let places = self.ids.candidates(self.used.len() as u64);
-                for place in places.clone() {
-                    let id = self.ids.share.id(place).map(Surrogate::get);
+                let ordinals = self.ids.candidates(self.used.len() as u64);
+                for ordinal in ordinals.clone() {
+                    let id = self.ids.share.id(ordinal).map(Surrogate::get);
                     if let Some(id) = id.filter(|id| self.used.insert(*id)) {
-                        self.ids.advance(place + 1);
+                        self.ids.advance(ordinal + 1);
                         return Some(id);
                     }
                 }
-                self.ids.advance(places.end);
+                self.ids.advance(ordinals.end);
             }
             panic!("a free id is found");
         }
@@ -328,19 +328,19 @@ mod tests {
             assert_eq!(shard.used.len() as u64, shard.ids.share.capacity());
         }
         assert!(all.into_iter().eq(1..128));
-        let space = Space::default();
+        let space = IdSpace::default();
         assert!(space.is_valid(256) && !space.is_valid(3));
-        let last = Share::new(space, ShardId(255), 256);
+        let last = ShardIds::new(space, ShardId(255), 256);
         assert!(last.owns(Surrogate::new(u32::MAX).unwrap()));
-        assert_eq!(last.id(last.places() - 1), Surrogate::new(u32::MAX));
-        assert_eq!(last.id(last.places()), None);
-        let only = Share::new(space, ShardId(0), 1);
+        assert_eq!(last.id(last.ordinals() - 1), Surrogate::new(u32::MAX));
+        assert_eq!(last.id(last.ordinals()), None);
+        let only = ShardIds::new(space, ShardId(0), 1);
         assert_eq!((only.id(0), only.capacity()), (None, u64::from(u32::MAX)));
     }
 
     #[test]
     fn ids_stay_dense_and_return_after_a_round() {
-        let mut shard = Shard::new(Space::default(), 1, 4);
+        let mut shard = Shard::new(IdSpace::default(), 1, 4);
         let first = shard.take().unwrap();
         assert_eq!(first, 65_536);
         // A queue: the oldest row goes when a new one comes.
@@ -377,9 +377,9 @@ mod tests {
                     let id = *shard.used.iter().nth(at.index(shard.used.len())).unwrap();
                     shard.used.remove(&id);
                 }
-                let mut again = Ids::new(shard.ids.share);
+                let mut again = IdAllocator::new(shard.ids.share);
                 let last = shard.used.last().and_then(|&id| Surrogate::new(id));
-                let last = last.and_then(|last| shard.ids.share.place(last));
+                let last = last.and_then(|last| shard.ids.share.ordinal(last));
                 prop_assert!(again.restore(shard.ids.next(), last.map_or(0, |last| last + 1)));
                 prop_assert_eq!(again.next(), shard.ids.next());
             }

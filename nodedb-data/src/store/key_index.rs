@@ -1,7 +1,7 @@
 //! The key index of a (collection, shard): a B+tree from canonical key bytes to surrogates.
 //!
 //! Every operation runs within one turn: it reads the pages of its path first and either ends with
-//! [`Missing`], having changed nothing, or does its work. Leaves are not chained: a walk goes on by
+//! [`PageMiss`], having changed nothing, or does its work. Leaves are not chained: a walk goes on by
 //! asking for the keys after the last one it got, so it never holds a position that a split could
 //! move. A leaf is removed when it is empty; pages are not merged before (keys are mostly added,
 //! and B-trees that free only empty pages stay well filled under random deletes).
@@ -10,9 +10,9 @@ use std::cell::Ref;
 use std::cmp::Ordering;
 use std::ops::Bound;
 
-use super::node;
+use super::buffer_pool::PageMiss;
 use super::key_page::{PAGE_BYTES, PAGE_BYTES_MIN, Page, PageId, PageStore};
-use super::buffer_pool::Missing;
+use super::node;
 
 /// Deepest tree: with at least two cells a page, 2^32 keys need no more; usual ones have four.
 const DEPTH_MAX: usize = 40;
@@ -39,7 +39,7 @@ struct Finger {
 type Path = Vec<(PageId, usize)>;
 
 /// A leaf, what [`node::search`] finds there, and its number of cells.
-type Place = (PageId, Result<usize, usize>, usize);
+type KeyPosition = (PageId, Result<usize, usize>, usize);
 
 impl KeyIndex {
     pub fn new(store: &mut PageStore) -> KeyIndex {
@@ -72,7 +72,7 @@ impl KeyIndex {
         self.len == 0
     }
 
-    pub fn get(&self, store: &PageStore, key: &[u8]) -> Result<Option<u32>, Missing> {
+    pub fn get(&self, store: &PageStore, key: &[u8]) -> Result<Option<u32>, PageMiss> {
         let (_, page) = self.leaf(store, key)?;
         let slot = node::search(&page, key).ok();
         Ok(slot.map(|slot| node::value(&page, slot)))
@@ -83,7 +83,7 @@ impl KeyIndex {
         &self,
         store: &'a PageStore,
         key: &[u8],
-    ) -> Result<(Finger, Ref<'a, Page>), Missing> {
+    ) -> Result<(Finger, Ref<'a, Page>), PageMiss> {
         let (mut leaf, mut is_last) = (self.root, true);
         let mut page = store.read(leaf)?;
         while node::level(&page) > 0 {
@@ -96,7 +96,7 @@ impl KeyIndex {
     }
 
     /// Where a key that is to be changed stands or would stand.
-    fn place(&mut self, store: &PageStore, key: &[u8]) -> Result<Place, Missing> {
+    fn place(&mut self, store: &PageStore, key: &[u8]) -> Result<KeyPosition, PageMiss> {
         if let Some(finger) = self.finger
             && let Ok(page) = store.read(finger.leaf)
             && let cells @ 1.. = node::count(&page)
@@ -121,7 +121,7 @@ impl KeyIndex {
         store: &mut PageStore,
         key: &[u8],
         value: u32,
-    ) -> Result<Option<u32>, Missing> {
+    ) -> Result<Option<u32>, PageMiss> {
         assert!(
             key.len() <= node::KEY_MAX,
             "keys are bounded before they come here"
@@ -152,7 +152,7 @@ impl KeyIndex {
         &mut self,
         store: &mut PageStore,
         entries: &[(&[u8], u32)],
-    ) -> Result<usize, Missing> {
+    ) -> Result<usize, PageMiss> {
         let (first, value) = entries[0];
         let replaced = self.insert(store, first, value)?;
         assert!(replaced.is_none(), "a key is given to one row at a time");
@@ -189,7 +189,7 @@ impl KeyIndex {
         &self,
         store: &PageStore,
         key: &[u8],
-    ) -> Result<(PageId, usize, Option<Vec<u8>>), Missing> {
+    ) -> Result<(PageId, usize, Option<Vec<u8>>), PageMiss> {
         let (mut id, mut next) = (self.root, None);
         loop {
             let page = &*store.read(id)?;
@@ -210,7 +210,7 @@ impl KeyIndex {
         &mut self,
         store: &mut PageStore,
         mut entries: impl Iterator<Item = (K, u32)>,
-    ) -> Result<usize, Missing> {
+    ) -> Result<usize, PageMiss> {
         let Some((first, value)) = entries.next() else {
             return Ok(0);
         };
@@ -236,7 +236,7 @@ impl KeyIndex {
     }
 
     /// Removes the key; gives its value.
-    pub fn remove(&mut self, store: &mut PageStore, key: &[u8]) -> Result<Option<u32>, Missing> {
+    pub fn remove(&mut self, store: &mut PageStore, key: &[u8]) -> Result<Option<u32>, PageMiss> {
         let (leaf, place, cells) = self.place(store, key)?;
         let Ok(slot) = place else {
             return Ok(None);
@@ -286,7 +286,7 @@ impl KeyIndex {
         ascending: bool,
         max: usize,
         out: &mut Vec<KeyEntry>,
-    ) -> Result<(), Missing> {
+    ) -> Result<(), PageMiss> {
         let before = out.len();
         let done = self.scan_page(store, self.root, from, ascending, max + before, out);
         if done.is_err() {
@@ -303,7 +303,7 @@ impl KeyIndex {
         ascending: bool,
         end: usize,
         out: &mut Vec<KeyEntry>,
-    ) -> Result<(), Missing> {
+    ) -> Result<(), PageMiss> {
         let page = &*store.read(id)?;
         let cells = node::count(page);
         if node::level(page) == 0 {
@@ -338,7 +338,7 @@ impl KeyIndex {
         Ok(())
     }
 
-    fn descend(&self, store: &PageStore, key: &[u8]) -> Result<(Path, PageId), Missing> {
+    fn descend(&self, store: &PageStore, key: &[u8]) -> Result<(Path, PageId), PageMiss> {
         let mut path = Vec::new();
         let mut id = self.root;
         loop {
@@ -475,23 +475,23 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::store::buffer_pool::{Owner, Residency};
+    use crate::store::buffer_pool::{BufferPool, PageKind};
 
     fn store(faults: bool) -> PageStore {
-        PageStore::new(&Residency::alone(usize::MAX, faults), Owner::Keys)
+        PageStore::new(&BufferPool::alone(usize::MAX, faults), PageKind::Keys)
     }
 
     /// Repeats an operation as a core would, loading what is missing.
     fn retry<T>(
         store: &RefCell<PageStore>,
-        mut operation: impl FnMut(&mut PageStore) -> Result<T, Missing>,
+        mut operation: impl FnMut(&mut PageStore) -> Result<T, PageMiss>,
     ) -> T {
         for _ in 0..10_000 {
             let result = operation(&mut store.borrow_mut());
             match result {
                 Ok(value) => return value,
-                Err(missing) => {
-                    let fetch = std::pin::pin!(missing.fetch());
+                Err(miss) => {
+                    let fetch = std::pin::pin!(miss.fetch());
                     let mut context = Context::from_waker(Waker::noop());
                     assert!(fetch.poll(&mut context).is_ready());
                 }
@@ -637,23 +637,23 @@ mod tests {
 
     #[test]
     fn ascending_keys_fill_their_pages_and_all_can_go() {
-        let residency = Residency::alone(usize::MAX, false);
-        let mut store = PageStore::new(&residency, Owner::Keys);
+        let buffer_pool = BufferPool::alone(usize::MAX, false);
+        let mut store = PageStore::new(&buffer_pool, PageKind::Keys);
         let mut index = KeyIndex::new(&mut store);
         // 12 bytes a key with its slot, 8,176 a page; one page doubles until it has 8 KiB.
         for n in 0u32..20_000 {
             index.insert(&mut store, &n.to_be_bytes(), n).unwrap();
             if n < 600 {
                 let needed = 16 + 12 * (n as usize + 1);
-                assert_eq!(residency.bytes(), needed.next_power_of_two().max(64));
+                assert_eq!(buffer_pool.bytes(), needed.next_power_of_two().max(64));
             }
         }
-        let bytes = residency.bytes();
+        let bytes = buffer_pool.bytes();
         assert!(bytes < 20_000 * 12 * 11 / 10 + 4 * 8192, "{bytes}");
         for n in 0u32..20_000 {
             assert_eq!(index.remove(&mut store, &n.to_be_bytes()).unwrap(), Some(n));
         }
         assert!(index.is_empty());
-        assert_eq!(residency.bytes(), PAGE_BYTES_MIN);
+        assert_eq!(buffer_pool.bytes(), PAGE_BYTES_MIN);
     }
 }

@@ -1,28 +1,28 @@
 //! Pages addressed by id: what key indexes are made of. A page has 8 KiB, or less while it holds little.
 //!
-//! A reader asks for a page and either gets it in the same turn or a [`Missing`]; the caller then
-//! waits for [`Missing::fetch`] and repeats what it was doing from the start (nothing is changed
+//! A reader asks for a page and either gets it in the same turn or a [`PageMiss`]; the caller then
+//! waits for [`PageMiss::fetch`] and repeats what it was doing from the start (nothing is changed
 //! before every page that a change needs has been read). Which pages are in memory is the business
 //! of [`super::buffer_pool`].
 //!
-//! **In a checkpoint.** [`PageStore::freeze`] gives the pages as they are now and costs a pointer
+//! **In a checkpoint.** [`PageStore::snapshot`] gives the pages as they are now and costs a pointer
 //! for each 512 of them; from then on a page is copied before it is changed. The checkpoint writes
-//! the pages that changed since the one before, and [`PageStore::thaw`] makes the store again.
+//! the pages that changed since the one before, and [`PageStore::from_snapshot`] makes the store again.
 //! Ids stay the same.
 
 use std::cell::{Ref, RefMut};
 use std::rc::Rc;
 
-use super::page_table::{Leaf, Leaves};
-use super::buffer_pool::{Missing, Owner, Residency};
-use super::extent::SLOT_BYTES;
+use super::buffer_pool::{BufferPool, PageKind, PageMiss};
+use super::extent::BLOCK_BYTES;
+use super::page_table::{PageTable, Pageable};
 
 /// Bytes of a page at the most: several keys of the longest kind fit.
 pub const PAGE_BYTES: usize = 8192;
 /// Bytes of a page at the least. Most tables have few rows on a shard, or none.
 pub const PAGE_BYTES_MIN: usize = 64;
 
-const _: () = assert!(PAGE_BYTES == SLOT_BYTES);
+const _: () = assert!(PAGE_BYTES == BLOCK_BYTES);
 const _: () = assert!(PAGE_BYTES.is_power_of_two() && PAGE_BYTES_MIN.is_power_of_two());
 
 /// Names a page within its store. Given again after the page was freed.
@@ -32,7 +32,7 @@ pub struct PageId(pub u32);
 /// One page's bytes, a power of two. The first four are not the owner's: they are zero.
 pub type Page = [u8];
 
-impl Leaf for Box<Page> {
+impl Pageable for Box<Page> {
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(self);
     }
@@ -50,28 +50,28 @@ impl Leaf for Box<Page> {
 
 /// Pages of one owner at the moment of a freeze.
 #[derive(Clone)]
-pub struct FrozenPages(pub(crate) Leaves<Box<Page>>);
+pub struct KeyPagesSnapshot(pub(crate) PageTable<Box<Page>>);
 
 /// Pages of one owner.
 pub struct PageStore {
-    pages: Leaves<Box<Page>>,
+    pages: PageTable<Box<Page>>,
     free: Vec<PageId>,
     /// Ids from here on have not been given.
     next: u32,
 }
 
 impl PageStore {
-    pub fn new(residency: &Rc<Residency>, owner: Owner) -> PageStore {
+    pub fn new(buffer_pool: &Rc<BufferPool>, kind: PageKind) -> PageStore {
         PageStore {
-            pages: Leaves::new(residency, owner),
+            pages: PageTable::new(buffer_pool, kind),
             free: Vec::new(),
             next: 0,
         }
     }
 
     /// The store whose pages these were.
-    pub fn thaw(frozen: FrozenPages) -> PageStore {
-        let pages = frozen.0;
+    pub fn from_snapshot(snapshot: KeyPagesSnapshot) -> PageStore {
+        let pages = snapshot.0;
         let next = pages.numbers().last().map_or(0, |id| id + 1);
         let free = (0..next).filter(|&id| !pages.contains(id));
         PageStore {
@@ -82,8 +82,8 @@ impl PageStore {
     }
 
     /// The pages as they are now; those of the store go on changing.
-    pub fn freeze(&self) -> FrozenPages {
-        FrozenPages(self.pages.clone())
+    pub fn snapshot(&self) -> KeyPagesSnapshot {
+        KeyPagesSnapshot(self.pages.clone())
     }
 
     /// A page of so many zeros.
@@ -119,7 +119,7 @@ impl PageStore {
         self.pages.contains(id.0)
     }
 
-    pub fn read(&self, id: PageId) -> Result<Ref<'_, Page>, Missing> {
+    pub fn read(&self, id: PageId) -> Result<Ref<'_, Page>, PageMiss> {
         Ok(Ref::map(self.pages.read(id.0)?, |page| &**page))
     }
 
@@ -141,15 +141,15 @@ mod tests {
 
     #[test]
     fn pages_are_reused_and_faults_make_old_ones_missing() {
-        let residency = Residency::alone(usize::MAX, true);
-        let mut store = PageStore::new(&residency, Owner::Keys);
+        let buffer_pool = BufferPool::alone(usize::MAX, true);
+        let mut store = PageStore::new(&buffer_pool, PageKind::Keys);
         let first = store.allocate(PAGE_BYTES);
         store.change(first)[100] = 7;
         for _ in 0..100 {
             store.allocate(PAGE_BYTES_MIN);
         }
-        let missing = store.read(first).unwrap_err();
-        drop(missing.fetch());
+        let miss = store.read(first).unwrap_err();
+        drop(miss.fetch());
         assert_eq!(store.read(first).unwrap()[100], 7);
         store.release(first);
         assert_eq!(store.allocate(PAGE_BYTES), first);
@@ -157,16 +157,16 @@ mod tests {
     }
 
     #[test]
-    fn a_thawed_store_is_the_frozen_one() {
-        let residency = Residency::alone(usize::MAX, false);
-        let mut store = PageStore::new(&residency, Owner::Keys);
+    fn a_loaded_store_is_the_snapshot_one() {
+        let buffer_pool = BufferPool::alone(usize::MAX, false);
+        let mut store = PageStore::new(&buffer_pool, PageKind::Keys);
         let ids: Vec<PageId> = (0..4).map(|_| store.allocate(PAGE_BYTES)).collect();
         store.change(ids[2])[9] = 1;
         store.release(ids[1]);
-        let frozen = store.freeze();
+        let snapshot = store.snapshot();
         store.change(ids[2])[9] = 2;
         store.release(ids[3]);
-        let mut again = PageStore::thaw(frozen);
+        let mut again = PageStore::from_snapshot(snapshot);
         assert_eq!(again.read(ids[2]).unwrap()[9], 1);
         assert!(again.holds(ids[3]) && !again.holds(ids[1]));
         assert_eq!(again.allocate(64), ids[1], "free ids are found again");

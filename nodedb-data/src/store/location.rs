@@ -14,9 +14,9 @@ use nodedb_types::Surrogate;
 use nodedb_types::limits::CHUNK_IDS;
 use nodedb_types::simd::cache::prefetch;
 
-use super::ids::Share;
-use super::page_table::{Leaf, Leaves};
-use super::buffer_pool::{Owner, Residency};
+use super::buffer_pool::{BufferPool, PageKind};
+use super::ids::ShardIds;
+use super::page_table::{PageTable, Pageable};
 use super::row_log::Location;
 
 const CHUNK: usize = CHUNK_IDS as usize;
@@ -31,7 +31,7 @@ pub struct Chunk {
     used: usize,
 }
 
-impl Leaf for Chunk {
+impl Pageable for Chunk {
     fn encode(&self, out: &mut Vec<u8>) {
         let last = self.locations.iter().rposition(|l| !l.is_none());
         let locations = &self.locations[..last.map_or(1, |l| l + 1)];
@@ -78,8 +78,8 @@ impl Chunk {
 }
 
 pub struct LocationTable {
-    chunks: Leaves<Chunk>,
-    share: Share,
+    chunks: PageTable<Chunk>,
+    share: ShardIds,
     used: u64,
 }
 
@@ -115,12 +115,12 @@ impl Finder<'_> {
 }
 
 impl LocationTable {
-    pub fn new(residency: &Rc<Residency>, share: Share) -> LocationTable {
-        LocationTable::thaw(Leaves::new(residency, Owner::Locations), share)
+    pub fn new(buffer_pool: &Rc<BufferPool>, share: ShardIds) -> LocationTable {
+        LocationTable::from_snapshot(PageTable::new(buffer_pool, PageKind::Locations), share)
     }
 
     /// The table with these chunks.
-    pub fn thaw(chunks: Leaves<Chunk>, share: Share) -> LocationTable {
+    pub fn from_snapshot(chunks: PageTable<Chunk>, share: ShardIds) -> LocationTable {
         let used = chunks.iter_from(0).map(|(_, chunk)| chunk.used as u64);
         LocationTable {
             used: used.sum(),
@@ -130,7 +130,7 @@ impl LocationTable {
     }
 
     /// The chunks as they are now; those of the table go on changing.
-    pub fn freeze(&self) -> Leaves<Chunk> {
+    pub fn snapshot(&self) -> PageTable<Chunk> {
         self.chunks.clone()
     }
 
@@ -141,13 +141,13 @@ impl LocationTable {
 
     /// The chunk and the slot of an id; `None` for an id of another shard.
     fn split(&self, surrogate: Surrogate) -> Option<(u32, usize)> {
-        Some(split(self.share.place(surrogate)?))
+        Some(split(self.share.ordinal(surrogate)?))
     }
 
     /// The newest version of the row; [`Location::NONE`] when the id names no row.
     pub fn get(&self, surrogate: Surrogate) -> Location {
-        let place = self.split(surrogate);
-        let found = place.and_then(|(chunk, slot)| Some(self.chunks.peek(chunk)?.get(slot)));
+        let ordinal = self.split(surrogate);
+        let found = ordinal.and_then(|(chunk, slot)| Some(self.chunks.peek(chunk)?.get(slot)));
         found.unwrap_or(Location::NONE)
     }
 
@@ -168,9 +168,9 @@ impl LocationTable {
     pub fn set_all(&mut self, rows: impl IntoIterator<Item = (Surrogate, Location)>) -> usize {
         let share = self.share;
         let placed = |(surrogate, location)| {
-            let place = share.place(surrogate);
+            let ordinal = share.ordinal(surrogate);
             (
-                split(place.expect("rows have ids of their shard")),
+                split(ordinal.expect("rows have ids of their shard")),
                 location,
             )
         };
@@ -211,33 +211,33 @@ impl LocationTable {
     }
 
     /// How many of these places, which are of one chunk, name no version from the first one on.
-    pub fn free_from(&self, places: Range<u64>) -> u64 {
-        let Some(chunk) = self.chunks.peek(split(places.start).0) else {
-            return places.end - places.start;
+    pub fn free_from(&self, ordinals: Range<u64>) -> u64 {
+        let Some(chunk) = self.chunks.peek(split(ordinals.start).0) else {
+            return ordinals.end - ordinals.start;
         };
-        let free = places.take_while(|&place| chunk.get(split(place).1).is_none());
+        let free = ordinals.take_while(|&ordinal| chunk.get(split(ordinal).1).is_none());
         free.count() as u64
     }
 
     /// The first of these places, which are of one chunk, whose id names no version.
-    pub fn first_free(&self, places: Range<u64>) -> Option<u64> {
-        let mut places = places;
-        let (number, _) = split(places.start);
+    pub fn first_free(&self, ordinals: Range<u64>) -> Option<u64> {
+        let mut ordinals = ordinals;
+        let (number, _) = split(ordinals.start);
         let Some(chunk) = self.chunks.peek(number) else {
-            return places.next();
+            return ordinals.next();
         };
         if chunk.used == CHUNK {
             return None;
         }
-        places.find(|&place| chunk.get(split(place).1).is_none())
+        ordinals.find(|&ordinal| chunk.get(split(ordinal).1).is_none())
     }
 
     /// How many of these places have ids that name versions.
-    pub fn used_in(&self, places: Range<u64>) -> u64 {
-        let (mut used, mut from) = (0, places.start);
-        while from < places.end {
+    pub fn used_in(&self, ordinals: Range<u64>) -> u64 {
+        let (mut used, mut from) = (0, ordinals.start);
+        while from < ordinals.end {
             let (number, slot) = split(from);
-            let end = places.end.min(from + CHUNK as u64 - slot as u64);
+            let end = ordinals.end.min(from + CHUNK as u64 - slot as u64);
             if let Some(chunk) = self.chunks.peek(number) {
                 used += match end - from == CHUNK as u64 {
                     true => chunk.used,
@@ -289,12 +289,12 @@ impl LocationTable {
         for (number, chunk) in self.chunks.iter_from(first) {
             let skipped = if number == first { skipped } else { 0 };
             for (slot, &location) in chunk.locations.iter().enumerate().skip(skipped) {
-                let place = u64::from(number) * u64::from(CHUNK_IDS) + slot as u64;
+                let ordinal = u64::from(number) * u64::from(CHUNK_IDS) + slot as u64;
                 if !location.is_none()
-                    && let Some(surrogate) = self.share.id(place)
+                    && let Some(surrogate) = self.share.id(ordinal)
                     && !visit(surrogate, location)
                 {
-                    return Some(place + 1);
+                    return Some(ordinal + 1);
                 }
             }
         }
@@ -303,10 +303,10 @@ impl LocationTable {
 }
 
 /// The chunk and the slot of a place.
-fn split(place: u64) -> (u32, usize) {
+fn split(ordinal: u64) -> (u32, usize) {
     let chunk = u64::from(CHUNK_IDS);
-    let number = u32::try_from(place / chunk).expect("a place of the shard");
-    (number, (place % chunk) as usize)
+    let number = u32::try_from(ordinal / chunk).expect("a place of the shard");
+    (number, (ordinal % chunk) as usize)
 }
 
 #[cfg(test)]
@@ -314,10 +314,10 @@ mod tests {
     use nodedb_types::ShardId;
 
     use super::*;
-    use crate::store::ids::Space;
+    use crate::store::ids::IdSpace;
 
-    fn share() -> Share {
-        Share::new(Space::default(), ShardId(1), 4)
+    fn share() -> ShardIds {
+        ShardIds::new(IdSpace::default(), ShardId(1), 4)
     }
 
     fn surrogate(id: u32) -> Surrogate {
@@ -326,8 +326,8 @@ mod tests {
 
     #[test]
     fn set_get_and_walk() {
-        let residency = Residency::alone(0, true);
-        let mut table = LocationTable::new(&residency, share());
+        let buffer_pool = BufferPool::alone(0, true);
+        let mut table = LocationTable::new(&buffer_pool, share());
         // Extents 1, 5 and 9 are the shard's first three.
         let ids = [65_536u32, 65_537, 66_560, 131_071, 327_680, 600_000];
         for id in ids {
@@ -352,8 +352,12 @@ mod tests {
             all += chunk.memory();
         }
         assert!(Chunk::of_bytes(&[0; (CHUNK + 1) * 8]).is_none());
-        assert_eq!(all, residency.held(Owner::Locations));
-        assert_eq!(residency.bytes(), 0, "they do not count against the limit");
+        assert_eq!(all, buffer_pool.held(PageKind::Locations));
+        assert_eq!(
+            buffer_pool.bytes(),
+            0,
+            "they do not count against the limit"
+        );
         for from in [0, 1, 2, 1024, 1025, 65_535, 65_536, 65_537, end] {
             let (mut seen, mut next) = (Vec::new(), Some(from));
             // Two at a time.
@@ -365,7 +369,7 @@ mod tests {
                 });
             }
             let expected = ids.into_iter();
-            let expected = expected.filter(|&id| share().place(surrogate(id)) >= Some(from));
+            let expected = expected.filter(|&id| share().ordinal(surrogate(id)) >= Some(from));
             assert!(seen.into_iter().eq(expected), "from {from}");
         }
         let mut taken = Vec::new();
@@ -373,22 +377,26 @@ mod tests {
             taken.extend(some.iter().map(|l| (l.0 / 8) as u32));
         }
         assert_eq!(
-            (&taken[..], residency.held(Owner::Locations), table.used()),
+            (
+                &taken[..],
+                buffer_pool.held(PageKind::Locations),
+                table.used()
+            ),
             (&ids[..], 0, 0)
         );
     }
 
     #[test]
     fn a_chunk_takes_memory_for_its_rows() {
-        let residency = Residency::alone(0, false);
-        let mut table = LocationTable::new(&residency, share());
-        let id = |place: u64| share().id(place).unwrap();
+        let buffer_pool = BufferPool::alone(0, false);
+        let mut table = LocationTable::new(&buffer_pool, share());
+        let id = |ordinal: u64| share().id(ordinal).unwrap();
         table.set(id(7), Location::NONE);
-        assert_eq!(residency.held(Owner::Locations), 0);
-        for place in 1024..1030 {
-            table.set(id(place), Location(8));
+        assert_eq!(buffer_pool.held(PageKind::Locations), 0);
+        for ordinal in 1024..1030 {
+            table.set(id(ordinal), Location(8));
         }
-        assert_eq!(residency.held(Owner::Locations), CHUNK_MIN * 8);
+        assert_eq!(buffer_pool.held(PageKind::Locations), CHUNK_MIN * 8);
         assert_eq!(table.first_free(1024..1030), None);
         assert_eq!(table.first_free(1025..2048), Some(1030));
         assert_eq!(table.first_free(5..9), Some(5));
@@ -397,14 +405,17 @@ mod tests {
         assert_eq!(table.used_in(1026..1029), 3);
         table.set(id(1027), Location::NONE);
         assert_eq!(table.first_free(1024..2048), Some(1027));
-        for place in 1024..1030 {
-            table.set(id(place), Location::NONE);
+        for ordinal in 1024..1030 {
+            table.set(id(ordinal), Location::NONE);
         }
-        assert_eq!((residency.held(Owner::Locations), table.used()), (0, 0));
-        for place in 1024..2048 {
-            table.set(id(place), Location(8));
+        assert_eq!(
+            (buffer_pool.held(PageKind::Locations), table.used()),
+            (0, 0)
+        );
+        for ordinal in 1024..2048 {
+            table.set(id(ordinal), Location(8));
         }
         assert_eq!(table.first_free(1024..2048), None);
-        assert_eq!(residency.held(Owner::Locations), CHUNK * 8);
+        assert_eq!(buffer_pool.held(PageKind::Locations), CHUNK * 8);
     }
 }

@@ -16,20 +16,20 @@
 //! * [`file`]: the shard's file: roots, and pieces written and read in order.
 //! * [`compression`]: pieces that are compressed in the file; [`delta`]: versions of rows in fewer bytes.
 
+pub mod buffer_pool;
+#[cfg(test)]
+mod buffer_pool_tests;
 pub mod columns;
+mod compression;
 mod delta;
+pub mod extent;
 pub mod file;
 pub mod fill;
 pub mod history;
 pub mod ids;
 pub mod key_index;
-pub mod page_table;
+pub mod key_page;
 pub mod location;
 pub mod node;
-mod compression;
-pub mod key_page;
-pub mod buffer_pool;
-#[cfg(test)]
-mod buffer_pool_tests;
+pub mod page_table;
 pub mod row_log;
-pub mod extent;

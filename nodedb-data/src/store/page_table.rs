@@ -8,7 +8,7 @@
 //! leaf forgets where it is stored, and so does its group.
 //!
 //! A leaf that is stored may be dropped from memory (see [`super::buffer_pool`]), for the living and
-//! the frozen structure at once: both refer to one [`Kept`], and a checkpoint needs only its place.
+//! the frozen structure at once: both refer to one [`PageFrame`], and a checkpoint needs only its place.
 //! A leaf that is not stored is in memory. Only leaves in memory are changed.
 //!
 //! On disk a group is a table, a piece of its own: 16 bytes for each of its leaves up to the last,
@@ -18,22 +18,22 @@
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
 
-use super::buffer_pool::{Load, Missing, Owner, Residency, Resident};
-use super::extent::{Piece, Shelf, Stored};
+use super::buffer_pool::{BufferPool, PageKind, PageMiss, PageRead, PooledPage};
+use super::extent::{Extent, OwnedExtent, PendingFreeList};
 
 /// Leaves of a group: their table fits a slot.
 pub const GROUP: usize = 512;
 /// Bytes of a leaf's entry in its group's table.
-pub const ENTRY_BYTES: usize = Piece::ENCODED + 4;
+pub const ENTRY_BYTES: usize = Extent::ENCODED + 4;
 
-const _: () = assert!(GROUP * ENTRY_BYTES <= super::extent::SLOT_BYTES);
+const _: () = assert!(GROUP * ENTRY_BYTES <= super::extent::BLOCK_BYTES);
 
 /// A block of bytes.
-pub trait Leaf: Clone + 'static {
+pub trait Pageable: Clone + 'static {
     /// What is written of it are versions of rows.
     const IS_SEGMENT: bool = false;
 
-    /// Appends what is written: not nothing, at most [`super::extent::PIECE_BYTES_MAX`].
+    /// Appends what is written: not nothing, at most [`super::extent::EXTENT_BYTES_MAX`].
     fn encode(&self, out: &mut Vec<u8>);
 
     /// What was written; `None` when it cannot have been.
@@ -45,14 +45,14 @@ pub trait Leaf: Clone + 'static {
 
 /// Where a group's table is stored, if it is.
 #[derive(Default)]
-pub struct Mark(RefCell<Option<Stored>>);
+pub struct GroupExtent(RefCell<Option<OwnedExtent>>);
 
-impl Mark {
-    pub fn piece(&self) -> Option<Piece> {
-        self.0.borrow().as_ref().map(Stored::piece)
+impl GroupExtent {
+    pub fn extent(&self) -> Option<Extent> {
+        self.0.borrow().as_ref().map(OwnedExtent::extent)
     }
 
-    pub fn set(&self, stored: Stored) {
+    pub fn set(&self, stored: OwnedExtent) {
         *self.0.borrow_mut() = Some(stored);
     }
 
@@ -62,7 +62,7 @@ impl Mark {
 }
 
 /// A leaf and where it is stored; in memory or not.
-pub struct Kept<L> {
+pub struct PageFrame<L> {
     /// There unless the leaf is stored.
     content: RefCell<Option<L>>,
     /// May be read: there, and not missing by a fault.
@@ -75,16 +75,16 @@ pub struct Kept<L> {
     is_entered: Cell<bool>,
     /// Bytes that are charged for it.
     charged: Cell<usize>,
-    stored: RefCell<Option<Stored>>,
-    load: RefCell<Option<Rc<Load>>>,
-    residency: Rc<Residency>,
-    owner: Owner,
+    stored: RefCell<Option<OwnedExtent>>,
+    load: RefCell<Option<Rc<PageRead>>>,
+    buffer_pool: Rc<BufferPool>,
+    kind: PageKind,
 }
 
-impl<L> Kept<L> {
+impl<L> PageFrame<L> {
     /// Where it is stored.
-    pub fn piece(&self) -> Option<Piece> {
-        self.stored.borrow().as_ref().map(Stored::piece)
+    pub fn extent(&self) -> Option<Extent> {
+        self.stored.borrow().as_ref().map(OwnedExtent::extent)
     }
 
     fn is_stored(&self) -> bool {
@@ -92,33 +92,33 @@ impl<L> Kept<L> {
     }
 
     /// It was written as it is.
-    pub fn set_stored(&self, stored: Stored) {
+    pub fn set_stored(&self, stored: OwnedExtent) {
         if self.stored.replace(Some(stored)).is_none() {
-            let residency = &self.residency;
-            residency.note_dirty(self.owner, self.charged.get(), false);
+            let buffer_pool = &self.buffer_pool;
+            buffer_pool.note_dirty(self.kind, self.charged.get(), false);
         }
     }
 
     fn forget_stored(&self) {
         if self.stored.take().is_some() {
-            let residency = &self.residency;
-            residency.note_dirty(self.owner, self.charged.get(), true);
+            let buffer_pool = &self.buffer_pool;
+            buffer_pool.note_dirty(self.kind, self.charged.get(), true);
         }
     }
 
     fn charge(&self, bytes: usize) {
         let before = self.charged.replace(bytes);
         if self.is_pinned.get() {
-            self.residency.note_pinned(before, bytes);
+            self.buffer_pool.note_pinned(before, bytes);
         }
-        self.residency
-            .charge(self.owner, before, bytes, !self.is_stored());
+        self.buffer_pool
+            .charge(self.kind, before, bytes, !self.is_stored());
     }
 
     fn set_pinned(&self, is_pinned: bool) -> bool {
         let was_pinned = self.is_pinned.replace(is_pinned);
         let bytes = |is_pinned| usize::from(is_pinned) * self.charged.get();
-        self.residency
+        self.buffer_pool
             .note_pinned(bytes(was_pinned), bytes(is_pinned));
         was_pinned
     }
@@ -131,22 +131,22 @@ impl<L> Kept<L> {
         if content.take().is_some() {
             self.is_ready.set(false);
             self.charge(0);
-            self.residency.note_evicted();
+            self.buffer_pool.note_evicted();
         }
         true
     }
 }
 
-impl<L: Leaf> Kept<L> {
+impl<L: Pageable> PageFrame<L> {
     fn new(
-        leaf: Option<L>,
-        stored: Option<Stored>,
-        residency: &Rc<Residency>,
-        owner: Owner,
-    ) -> Rc<Kept<L>> {
-        let memory = leaf.as_ref().map(L::memory);
-        let kept = Rc::new(Kept {
-            content: RefCell::new(leaf),
+        page: Option<L>,
+        stored: Option<OwnedExtent>,
+        buffer_pool: &Rc<BufferPool>,
+        kind: PageKind,
+    ) -> Rc<PageFrame<L>> {
+        let memory = page.as_ref().map(L::memory);
+        let frame = Rc::new(PageFrame {
+            content: RefCell::new(page),
             is_ready: Cell::new(false),
             is_used: Cell::new(false),
             is_pinned: Cell::new(false),
@@ -154,40 +154,40 @@ impl<L: Leaf> Kept<L> {
             charged: Cell::new(0),
             stored: RefCell::new(stored),
             load: RefCell::default(),
-            residency: residency.clone(),
-            owner,
+            buffer_pool: buffer_pool.clone(),
+            kind,
         });
         if let Some(memory) = memory {
-            kept.charge(memory);
-            kept.make_ready();
+            frame.charge(memory);
+            frame.make_ready();
         }
-        kept
+        frame
     }
 
     /// The leaf is in memory and may be read from now on.
     fn make_ready(self: &Rc<Self>) {
         self.is_ready.set(true);
         self.is_used.set(true);
-        if !self.owner.may_go() {
+        if !self.kind.is_evictable() {
             return;
         }
         if !self.is_entered.replace(true) {
-            let leaf: Rc<dyn Resident> = self.clone();
-            self.residency.enter(Rc::downgrade(&leaf));
+            let page: Rc<dyn PooledPage> = self.clone();
+            self.buffer_pool.enter(Rc::downgrade(&page));
         }
-        self.residency.note_recent(self);
+        self.buffer_pool.note_recent(self);
     }
 
     /// Appends what is to be written of a leaf that is not stored.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let content = self.content.borrow();
-        let leaf = content.as_ref();
-        leaf.expect("what is not stored is in memory").encode(out);
+        let page = content.as_ref();
+        page.expect("what is not stored is in memory").encode(out);
     }
 
-    fn read(self: &Rc<Self>) -> Result<Ref<'_, L>, Missing> {
+    fn read(self: &Rc<Self>) -> Result<Ref<'_, L>, PageMiss> {
         if !self.is_ready.get() {
-            return Err(Missing::new(self.clone()));
+            return Err(PageMiss::new(self.clone()));
         }
         self.is_used.set(true);
         let content = Ref::map(self.content.borrow(), |c| {
@@ -201,22 +201,22 @@ impl<L: Leaf> Kept<L> {
     }
 }
 
-impl<L: Leaf> Resident for Kept<L> {
-    fn away(&self) -> Option<(Piece, Rc<Shelf>)> {
+impl<L: Pageable> PooledPage for PageFrame<L> {
+    fn stored_at(&self) -> Option<(Extent, Rc<PendingFreeList>)> {
         if self.content.borrow().is_some() {
             return None;
         }
         let stored = self.stored.borrow();
         let stored = stored.as_ref().expect("what is not in memory is stored");
-        Some((stored.piece(), stored.shelf().clone()))
+        Some((stored.extent(), stored.pending_free().clone()))
     }
 
     fn fill(&self, bytes: &[u8]) -> bool {
-        let Some(leaf) = L::of_bytes(bytes) else {
+        let Some(page) = L::of_bytes(bytes) else {
             return false;
         };
-        let memory = leaf.memory();
-        *self.content.borrow_mut() = Some(leaf);
+        let memory = page.memory();
+        *self.content.borrow_mut() = Some(page);
         self.charge(memory);
         true
     }
@@ -247,39 +247,39 @@ impl<L: Leaf> Resident for Kept<L> {
         true
     }
 
-    fn load(&self) -> &RefCell<Option<Rc<Load>>> {
+    fn load(&self) -> &RefCell<Option<Rc<PageRead>>> {
         &self.load
     }
 
-    fn residency(&self) -> &Rc<Residency> {
-        &self.residency
+    fn buffer_pool(&self) -> &Rc<BufferPool> {
+        &self.buffer_pool
     }
 }
 
-impl<L> Drop for Kept<L> {
+impl<L> Drop for PageFrame<L> {
     fn drop(&mut self) {
         self.charge(0);
         if self.is_entered.get() {
-            self.residency.leave();
+            self.buffer_pool.leave();
         }
     }
 }
 
 /// A run of leaves and where their table is stored.
 pub struct Group<L> {
-    slots: Vec<Option<Slot<L>>>,
-    pub mark: Mark,
+    entries: Vec<Option<PageEntry<L>>>,
+    pub mark: GroupExtent,
 }
 
-struct Slot<L> {
-    kept: Rc<Kept<L>>,
+struct PageEntry<L> {
+    frame: Rc<PageFrame<L>>,
     note: u32,
 }
 
-impl<L> Clone for Slot<L> {
-    fn clone(&self) -> Slot<L> {
-        Slot {
-            kept: self.kept.clone(),
+impl<L> Clone for PageEntry<L> {
+    fn clone(&self) -> PageEntry<L> {
+        PageEntry {
+            frame: self.frame.clone(),
             note: self.note,
         }
     }
@@ -287,63 +287,63 @@ impl<L> Clone for Slot<L> {
 
 impl<L> Group<L> {
     /// The places of the group up to the last leaf, with the notes.
-    pub fn places(&self) -> impl Iterator<Item = Option<(&Rc<Kept<L>>, u32)>> {
-        let last = self.slots.iter().rposition(Option::is_some);
-        let used = &self.slots[..last.map_or(0, |l| l + 1)];
-        used.iter().map(|s| s.as_ref().map(|s| (&s.kept, s.note)))
+    pub fn entries(&self) -> impl Iterator<Item = Option<(&Rc<PageFrame<L>>, u32)>> {
+        let last = self.entries.iter().rposition(Option::is_some);
+        let used = &self.entries[..last.map_or(0, |l| l + 1)];
+        used.iter().map(|s| s.as_ref().map(|s| (&s.frame, s.note)))
     }
 }
 
 /// Leaves by number. A clone is the frozen state.
-pub struct Leaves<L> {
+pub struct PageTable<L> {
     groups: Vec<Option<Rc<Group<L>>>>,
-    residency: Rc<Residency>,
-    owner: Owner,
+    buffer_pool: Rc<BufferPool>,
+    kind: PageKind,
 }
 
-impl<L> Clone for Leaves<L> {
-    fn clone(&self) -> Leaves<L> {
-        Leaves {
+impl<L> Clone for PageTable<L> {
+    fn clone(&self) -> PageTable<L> {
+        PageTable {
             groups: self.groups.clone(),
-            residency: self.residency.clone(),
-            owner: self.owner,
+            buffer_pool: self.buffer_pool.clone(),
+            kind: self.kind,
         }
     }
 }
 
 /// A place of a group with its leaf and its note, if there is one.
-pub type Place<L> = Option<(Rc<Kept<L>>, u32)>;
+pub type LoadedEntry<L> = Option<(Rc<PageFrame<L>>, u32)>;
 
 fn split(number: u32) -> (usize, usize) {
     (number as usize / GROUP, number as usize % GROUP)
 }
 
-impl<L> Leaves<L> {
-    pub fn new(residency: &Rc<Residency>, owner: Owner) -> Leaves<L> {
-        Leaves {
+impl<L> PageTable<L> {
+    pub fn new(buffer_pool: &Rc<BufferPool>, kind: PageKind) -> PageTable<L> {
+        PageTable {
             groups: Vec::new(),
-            residency: residency.clone(),
-            owner,
+            buffer_pool: buffer_pool.clone(),
+            kind,
         }
     }
 
-    fn slot(&self, number: u32) -> Option<&Slot<L>> {
+    fn entry(&self, number: u32) -> Option<&PageEntry<L>> {
         let (group, at) = split(number);
-        self.groups.get(group)?.as_ref()?.slots.get(at)?.as_ref()
+        self.groups.get(group)?.as_ref()?.entries.get(at)?.as_ref()
     }
 
     pub fn contains(&self, number: u32) -> bool {
-        self.slot(number).is_some()
+        self.entry(number).is_some()
     }
 
     /// The owner's number about a leaf.
     pub fn note(&self, number: u32) -> Option<u32> {
-        Some(self.slot(number)?.note)
+        Some(self.entry(number)?.note)
     }
 
     /// Where a leaf is stored.
-    pub fn piece(&self, number: u32) -> Option<Piece> {
-        self.slot(number)?.kept.piece()
+    pub fn extent(&self, number: u32) -> Option<Extent> {
+        self.entry(number)?.frame.extent()
     }
 
     /// Groups that have leaves, by number.
@@ -354,148 +354,152 @@ impl<L> Leaves<L> {
 
     /// The numbers of the leaves, ascending.
     pub fn numbers(&self) -> impl Iterator<Item = u32> {
-        self.slots_from(0).map(|(number, _)| number)
+        self.entries_from(0).map(|(number, _)| number)
     }
 
-    fn slots_from(&self, from: u32) -> impl Iterator<Item = (u32, &Slot<L>)> {
+    fn entries_from(&self, from: u32) -> impl Iterator<Item = (u32, &PageEntry<L>)> {
         let (first_group, first_at) = split(from);
         let groups = self.groups.iter().enumerate().skip(first_group);
         groups.flat_map(move |(n, group)| {
             let skipped = if n == first_group { first_at } else { 0 };
-            let slots = group.iter().flat_map(|g| g.slots.iter().enumerate());
-            slots
+            let entries = group.iter().flat_map(|g| g.entries.iter().enumerate());
+            entries
                 .skip(skipped)
-                .filter_map(move |(at, slot)| Some(((n * GROUP + at) as u32, slot.as_ref()?)))
+                .filter_map(move |(at, entry)| Some(((n * GROUP + at) as u32, entry.as_ref()?)))
         })
     }
 
-    fn place(&mut self, number: u32) -> &mut Option<Slot<L>> {
+    fn entry_mut(&mut self, number: u32) -> &mut Option<PageEntry<L>> {
         let (group, at) = split(number);
         if self.groups.len() <= group {
             self.groups.resize_with(group + 1, || None);
         }
         let group = self.groups[group].get_or_insert_with(|| {
             Rc::new(Group {
-                slots: Vec::new(),
-                mark: Mark::default(),
+                entries: Vec::new(),
+                mark: GroupExtent::default(),
             })
         });
         if Rc::get_mut(group).is_none() {
             *group = Rc::new(Group {
-                slots: group.slots.clone(),
-                mark: Mark::default(),
+                entries: group.entries.clone(),
+                mark: GroupExtent::default(),
             });
         }
         let group = Rc::get_mut(group).expect("it was made to be owned alone");
         group.mark.clear();
-        if group.slots.len() <= at {
-            group.slots.resize_with(at + 1, || None);
+        if group.entries.len() <= at {
+            group.entries.resize_with(at + 1, || None);
         }
-        &mut group.slots[at]
+        &mut group.entries[at]
     }
 
     /// Takes a leaf out, and its group when that was the last one in it.
     pub fn remove(&mut self, number: u32) {
-        *self.place(number) = None;
+        *self.entry_mut(number) = None;
         let (group, _) = split(number);
-        let place = &mut self.groups[group];
-        if place
+        let entry_or_none = &mut self.groups[group];
+        if entry_or_none
             .as_ref()
-            .is_some_and(|g| g.slots.iter().all(Option::is_none))
+            .is_some_and(|g| g.entries.iter().all(Option::is_none))
         {
-            *place = None;
+            *entry_or_none = None;
         }
     }
 
     /// The owner's number about a leaf that is there.
     pub fn set_note(&mut self, number: u32, note: u32) {
-        let slot = self.place(number).as_mut();
-        slot.expect("a leaf in use is there").note = note;
+        let entry = self.entry_mut(number).as_mut();
+        entry.expect("a leaf in use is there").note = note;
     }
 }
 
-impl<L: Leaf> Leaves<L> {
+impl<L: Pageable> PageTable<L> {
     /// A leaf that is there, if it is in memory.
-    pub fn read(&self, number: u32) -> Result<Ref<'_, L>, Missing> {
-        let slot = self.slot(number);
-        slot.expect("a leaf in use is there").kept.read()
+    pub fn read(&self, number: u32) -> Result<Ref<'_, L>, PageMiss> {
+        let entry = self.entry(number);
+        entry.expect("a leaf in use is there").frame.read()
     }
 
     /// A leaf, if it is there and in memory; faults do not hide it.
     pub fn peek(&self, number: u32) -> Option<Ref<'_, L>> {
-        self.slot(number)?.kept.peek()
+        self.entry(number)?.frame.peek()
     }
 
     /// The leaves from a number on, ascending, of an owner whose leaves are always in memory.
     pub fn iter_from(&self, from: u32) -> impl Iterator<Item = (u32, Ref<'_, L>)> {
-        assert!(!self.owner.may_go());
-        self.slots_from(from).map(|(number, slot)| {
-            let leaf = slot.kept.peek();
-            (number, leaf.expect("they are always in memory"))
+        assert!(!self.kind.is_evictable());
+        self.entries_from(from).map(|(number, entry)| {
+            let page = entry.frame.peek();
+            (number, page.expect("they are always in memory"))
         })
     }
 
     /// Puts a new leaf.
-    pub fn put(&mut self, number: u32, leaf: L, note: u32) {
-        let kept = Kept::new(Some(leaf), None, &self.residency, self.owner);
-        *self.place(number) = Some(Slot { kept, note });
+    pub fn put(&mut self, number: u32, page: L, note: u32) {
+        let frame = PageFrame::new(Some(page), None, &self.buffer_pool, self.kind);
+        *self.entry_mut(number) = Some(PageEntry { frame, note });
     }
 
     /// A leaf in memory, to be changed. One that changes its size is to be
-    /// [charged](Leaves::recharge) afterwards.
+    /// [charged](PageTable::recharge) afterwards.
     pub fn change(&mut self, number: u32) -> RefMut<'_, L> {
-        let slot = self.place(number).as_mut().expect("a leaf in use is there");
-        if Rc::strong_count(&slot.kept) > 1 {
-            let old = &slot.kept;
+        let entry = self
+            .entry_mut(number)
+            .as_mut()
+            .expect("a leaf in use is there");
+        if Rc::strong_count(&entry.frame) > 1 {
+            let old = &entry.frame;
             old.set_pinned(false);
             let copy = old.peek().as_deref().cloned();
-            slot.kept = Kept::new(copy, None, &old.residency, old.owner);
+            entry.frame = PageFrame::new(copy, None, &old.buffer_pool, old.kind);
         }
-        slot.kept.forget_stored();
-        slot.kept.is_used.set(true);
-        RefMut::map(slot.kept.content.borrow_mut(), |content| {
+        entry.frame.forget_stored();
+        entry.frame.is_used.set(true);
+        RefMut::map(entry.frame.content.borrow_mut(), |content| {
             content.as_mut().expect("what is changed is in memory")
         })
     }
 
     /// Replaces a leaf in memory by another form that is encoded as the same bytes.
-    pub fn convert(&self, number: u32, leaf: L) {
-        let kept = &self.slot(number).expect("a leaf in use is there").kept;
-        kept.charge(leaf.memory());
-        kept.content.replace(Some(leaf));
+    pub fn convert(&self, number: u32, page: L) {
+        let frame = &self.entry(number).expect("a leaf in use is there").frame;
+        frame.charge(page.memory());
+        frame.content.replace(Some(page));
     }
 
     /// Says whether a leaf must stay in memory, if it is there. Returns what was said before.
     pub fn set_pinned(&self, number: u32, is_pinned: bool) -> bool {
-        self.slot(number)
-            .is_some_and(|slot| slot.kept.set_pinned(is_pinned))
+        self.entry(number)
+            .is_some_and(|entry| entry.frame.set_pinned(is_pinned))
     }
 
     /// Charges a leaf in memory as it is now.
     pub fn recharge(&self, number: u32) {
-        let slot = self.slot(number).expect("a leaf in use is there");
-        let memory = slot.kept.peek().map(|leaf| leaf.memory());
-        slot.kept.charge(memory.unwrap_or(0));
+        let entry = self.entry(number).expect("a leaf in use is there");
+        let memory = entry.frame.peek().map(|page| page.memory());
+        entry.frame.charge(memory.unwrap_or(0));
     }
 
     /// Whether a leaf's content is wanted when a start finds it.
     pub fn wants(&self) -> bool {
-        self.residency.has_room(self.owner)
+        self.buffer_pool.has_room(self.kind)
     }
 
     /// A leaf as a checkpoint left it, to be put with its group; without its content it is read
     /// when somebody asks for it.
-    pub fn stored(&self, leaf: Option<L>, stored: Stored) -> Rc<Kept<L>> {
-        Kept::new(leaf, Some(stored), &self.residency, self.owner)
+    pub fn stored(&self, page: Option<L>, stored: OwnedExtent) -> Rc<PageFrame<L>> {
+        PageFrame::new(page, Some(stored), &self.buffer_pool, self.kind)
     }
 
     /// Puts a group as a checkpoint left it, with its table's piece; leaves by place.
-    pub fn restore(&mut self, number: u32, table: Stored, places: Vec<Place<L>>) {
-        let slots = places.into_iter();
-        let slots = slots.map(|place| place.map(|(kept, note)| Slot { kept, note }));
+    pub fn restore(&mut self, number: u32, table: OwnedExtent, loaded: Vec<LoadedEntry<L>>) {
+        let entries = loaded.into_iter();
+        let entries = entries
+            .map(|entry_or_none| entry_or_none.map(|(frame, note)| PageEntry { frame, note }));
         let group = Group {
-            slots: slots.collect(),
-            mark: Mark::default(),
+            entries: entries.collect(),
+            mark: GroupExtent::default(),
         };
         group.mark.set(table);
         let at = number as usize;
@@ -513,7 +517,7 @@ pub mod tests {
     /// Of a leaf: two of them are more than is kept whatever the limit.
     pub const BYTES: usize = 600 << 10;
 
-    impl Leaf for u32 {
+    impl Pageable for u32 {
         fn encode(&self, out: &mut Vec<u8>) {
             out.extend_from_slice(&self.to_le_bytes());
         }
@@ -527,135 +531,144 @@ pub mod tests {
         }
     }
 
-    fn stored(shelf: &Rc<Shelf>, slot: u32) -> Stored {
-        let piece = Piece {
-            slot,
+    fn stored(pending_free: &Rc<PendingFreeList>, block: u32) -> OwnedExtent {
+        let extent = Extent {
+            block,
             bytes: 4,
-            packed: 0,
+            compressed: 0,
             crc: 0,
         };
-        Stored::new(piece, shelf)
+        OwnedExtent::new(extent, pending_free)
     }
 
-    fn all(leaves: &Leaves<u32>) -> Vec<(u32, u32)> {
-        let numbers = leaves.numbers();
-        numbers.map(|n| (n, *leaves.peek(n).unwrap())).collect()
+    fn all(page_table: &PageTable<u32>) -> Vec<(u32, u32)> {
+        let numbers = page_table.numbers();
+        numbers.map(|n| (n, *page_table.peek(n).unwrap())).collect()
     }
 
     #[test]
-    fn a_frozen_state_stays_and_a_change_forgets_where_it_was_stored() {
-        let shelf = Rc::new(Shelf::default());
-        let residency = Residency::alone(usize::MAX, false);
-        let mut live = Leaves::new(&residency, Owner::Rows);
+    fn a_snapshot_state_stays_and_a_change_forgets_where_it_was_stored() {
+        let pending_free = Rc::new(PendingFreeList::default());
+        let buffer_pool = BufferPool::alone(usize::MAX, false);
+        let mut live = PageTable::new(&buffer_pool, PageKind::Rows);
         for n in [0u32, 1, 600] {
             live.put(n, n, n * 2);
         }
         assert_eq!(
-            (residency.bytes(), residency.dirty()),
+            (buffer_pool.bytes(), buffer_pool.dirty()),
             (3 * BYTES, 3 * BYTES)
         );
         for (n, group) in live.groups() {
-            group.mark.set(stored(&shelf, 100 + n));
-            for (kept, _) in group.places().flatten() {
-                let leaf = *kept.peek().unwrap();
-                kept.set_stored(stored(&shelf, 200 + leaf));
+            group.mark.set(stored(&pending_free, 100 + n));
+            for (frame, _) in group.entries().flatten() {
+                let page = *frame.peek().unwrap();
+                frame.set_stored(stored(&pending_free, 200 + page));
             }
         }
-        assert_eq!((residency.bytes(), residency.dirty()), (3 * BYTES, 0));
-        let frozen = live.clone();
+        assert_eq!((buffer_pool.bytes(), buffer_pool.dirty()), (3 * BYTES, 0));
+        let snapshot = live.clone();
         *live.change(1) = 77;
         live.set_note(0, 5);
         live.remove(600);
-        assert_eq!((residency.bytes(), residency.dirty()), (4 * BYTES, BYTES));
+        assert_eq!(
+            (buffer_pool.bytes(), buffer_pool.dirty()),
+            (4 * BYTES, BYTES)
+        );
         assert_eq!(all(&live), [(0, 0), (1, 77)]);
-        assert_eq!(all(&frozen), [(0, 0), (1, 1), (600, 600)]);
-        assert_eq!((live.note(0), frozen.note(0)), (Some(5), Some(0)));
-        let marks = |leaves: &Leaves<u32>| -> Vec<_> {
-            let group = leaves.groups().next().unwrap().1;
-            let inner = group.places().flatten().map(|(k, _)| k.piece());
-            std::iter::once(group.mark.piece())
+        assert_eq!(all(&snapshot), [(0, 0), (1, 1), (600, 600)]);
+        assert_eq!((live.note(0), snapshot.note(0)), (Some(5), Some(0)));
+        let marks = |page_table: &PageTable<u32>| -> Vec<_> {
+            let group = page_table.groups().next().unwrap().1;
+            let inner = group.entries().flatten().map(|(k, _)| k.extent());
+            std::iter::once(group.mark.extent())
                 .chain(inner)
-                .map(|p| p.map(|p| p.slot))
+                .map(|p| p.map(|p| p.block))
                 .collect()
         };
         assert_eq!(marks(&live), [None, Some(200), None]);
-        assert_eq!(marks(&frozen), [Some(100), Some(200), Some(201)]);
-        assert!(shelf.take().is_empty(), "the frozen state still needs them");
-        drop(frozen);
-        let mut left: Vec<u32> = shelf.take().iter().map(|p| p.slot).collect();
+        assert_eq!(marks(&snapshot), [Some(100), Some(200), Some(201)]);
+        assert!(
+            pending_free.take().is_empty(),
+            "the frozen state still needs them"
+        );
+        drop(snapshot);
+        let mut left: Vec<u32> = pending_free.take().iter().map(|p| p.block).collect();
         left.sort_unstable();
         assert_eq!(left, [100, 101, 201, 800]);
-        assert_eq!((residency.bytes(), residency.dirty()), (2 * BYTES, BYTES));
+        assert_eq!(
+            (buffer_pool.bytes(), buffer_pool.dirty()),
+            (2 * BYTES, BYTES)
+        );
         drop(live);
-        assert_eq!((residency.bytes(), residency.dirty()), (0, 0));
+        assert_eq!((buffer_pool.bytes(), buffer_pool.dirty()), (0, 0));
     }
 
     #[test]
     fn the_hand_takes_what_is_stored_and_was_not_read() {
-        let shelf = Rc::new(Shelf::default());
-        let residency = Residency::alone(5 * BYTES / 2, false);
-        let mut leaves = Leaves::new(&residency, Owner::Rows);
-        (0..5u32).for_each(|n| leaves.put(n, n, 0));
-        assert!(!residency.sweep(100), "dirty leaves stay");
-        assert!(residency.wants_checkpoint());
-        let frozen = leaves.clone();
-        for (kept, _) in frozen.groups().next().unwrap().1.places().flatten() {
-            let leaf = *kept.peek().unwrap();
-            if leaf != 1 {
-                kept.set_stored(stored(&shelf, leaf));
+        let pending_free = Rc::new(PendingFreeList::default());
+        let buffer_pool = BufferPool::alone(5 * BYTES / 2, false);
+        let mut page_table = PageTable::new(&buffer_pool, PageKind::Rows);
+        (0..5u32).for_each(|n| page_table.put(n, n, 0));
+        assert!(!buffer_pool.sweep(100), "dirty leaves stay");
+        assert!(buffer_pool.wants_checkpoint());
+        let snapshot = page_table.clone();
+        for (frame, _) in snapshot.groups().next().unwrap().1.entries().flatten() {
+            let page = *frame.peek().unwrap();
+            if page != 1 {
+                frame.set_stored(stored(&pending_free, page));
             }
         }
         // The first round takes the bits away.
-        assert!(residency.sweep(5));
-        assert_eq!(residency.stats().evicted, 0);
-        assert_eq!(*leaves.read(2).unwrap(), 2);
-        assert!(!residency.sweep(5), "a leaf is passed once");
-        assert_eq!(all_there(&leaves), [1, 2]);
-        assert_eq!(all_there(&frozen), [1, 2], "it is gone for both");
+        assert!(buffer_pool.sweep(5));
+        assert_eq!(buffer_pool.stats().evicted, 0);
+        assert_eq!(*page_table.read(2).unwrap(), 2);
+        assert!(!buffer_pool.sweep(5), "a leaf is passed once");
+        assert_eq!(all_there(&page_table), [1, 2]);
+        assert_eq!(all_there(&snapshot), [1, 2], "it is gone for both");
         assert_eq!(
-            (residency.bytes(), residency.stats().evicted),
+            (buffer_pool.bytes(), buffer_pool.stats().evicted),
             (2 * BYTES, 3)
         );
-        assert!(leaves.read(0).is_err() && leaves.contains(0));
+        assert!(page_table.read(0).is_err() && page_table.contains(0));
         // What is not in memory can be freed; its place is free once nobody refers to it.
-        leaves.remove(0);
-        assert!(shelf.take().is_empty());
-        drop(frozen);
-        assert_eq!(shelf.take().len(), 1);
+        page_table.remove(0);
+        assert!(pending_free.take().is_empty());
+        drop(snapshot);
+        assert_eq!(pending_free.take().len(), 1);
     }
 
-    fn all_there(leaves: &Leaves<u32>) -> Vec<u32> {
-        let numbers = leaves.numbers();
-        numbers.filter(|&n| leaves.peek(n).is_some()).collect()
+    fn all_there(page_table: &PageTable<u32>) -> Vec<u32> {
+        let numbers = page_table.numbers();
+        numbers.filter(|&n| page_table.peek(n).is_some()).collect()
     }
 
     #[test]
     fn what_is_gone_does_not_fill_the_clock() {
-        let residency = Residency::alone(usize::MAX, false);
-        let mut leaves = Leaves::new(&residency, Owner::Keys);
-        leaves.put(7, 7, 0);
+        let buffer_pool = BufferPool::alone(usize::MAX, false);
+        let mut page_table = PageTable::new(&buffer_pool, PageKind::Keys);
+        page_table.put(7, 7, 0);
         for n in 0..3000u32 {
-            leaves.put(0, n, 0);
+            page_table.put(0, n, 0);
         }
-        assert!(residency.needs_sweep());
-        while residency.sweep(100) {}
-        assert!(!residency.needs_sweep());
-        assert_eq!(residency.bytes(), 2 * BYTES);
-        assert_eq!(all(&leaves), [(0, 2999), (7, 7)]);
+        assert!(buffer_pool.needs_sweep());
+        while buffer_pool.sweep(100) {}
+        assert!(!buffer_pool.needs_sweep());
+        assert_eq!(buffer_pool.bytes(), 2 * BYTES);
+        assert_eq!(all(&page_table), [(0, 2999), (7, 7)]);
     }
 
     #[test]
-    fn with_faults_every_leaf_pends_once_stored_or_not() {
-        let residency = Residency::alone(usize::MAX, true);
-        let mut leaves = Leaves::new(&residency, Owner::Keys);
+    fn with_faults_every_page_pends_once_stored_or_not() {
+        let buffer_pool = BufferPool::alone(usize::MAX, true);
+        let mut page_table = PageTable::new(&buffer_pool, PageKind::Keys);
         for n in 0..100u32 {
-            leaves.put(n, n, 0);
+            page_table.put(n, n, 0);
         }
-        let missing = leaves.read(3).unwrap_err();
-        assert!(leaves.read(99).is_ok());
-        drop(missing.fetch());
-        assert_eq!(*leaves.read(3).unwrap(), 3);
-        *leaves.change(3) = 4;
-        assert_eq!(*leaves.read(3).unwrap(), 4);
+        let miss = page_table.read(3).unwrap_err();
+        assert!(page_table.read(99).is_ok());
+        drop(miss.fetch());
+        assert_eq!(*page_table.read(3).unwrap(), 3);
+        *page_table.change(3) = 4;
+        assert_eq!(*page_table.read(3).unwrap(), 4);
     }
 }

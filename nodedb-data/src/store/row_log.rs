@@ -11,7 +11,7 @@
 //! when nobody reads at a snapshot from before.
 //!
 //! A [`Location`] says how long its version is, so versions are superseded and released without
-//! being read; reading one may have to wait for its segment ([`Missing`]).
+//! being read; reading one may have to wait for its segment ([`PageMiss`]).
 //!
 //! A version in its segment, little-endian, padded to 8 bytes:
 //!
@@ -37,10 +37,10 @@ use std::rc::Rc;
 use nodedb_types::simd::cache::prefetch;
 use nodedb_types::{ActorId, CollectionId, CommitTs, SchemaVersion, ShardId, Surrogate};
 
+use super::buffer_pool::{BufferPool, PageKind, PageMiss};
+use super::extent::EXTENT_BYTES_MAX;
 use super::fill::{Fill, Fills};
-use super::page_table::{Leaf, Leaves};
-use super::buffer_pool::{Missing, Owner, Residency};
-use super::extent::PIECE_BYTES_MAX;
+use super::page_table::{PageTable, Pageable};
 
 /// Bytes after which a segment is full. A longer version makes it longer.
 const SEGMENT_BYTES: usize = 64 << 10;
@@ -54,7 +54,7 @@ const AHEAD_BYTES: usize = 512;
 const VERSION_BYTES_MAX: usize =
     HEADER_BYTES + nodedb_types::limits::KEY_BYTES_MAX + nodedb_types::limits::ROW_BYTES_MAX + 8;
 
-const _: () = assert!(VERSION_BYTES_MAX <= PIECE_BYTES_MAX);
+const _: () = assert!(VERSION_BYTES_MAX <= EXTENT_BYTES_MAX);
 
 /// Where a version stands, in 64 bits: from the top the number of its segment plus 1 (34), whether
 /// the version says that its row is deleted (1), its offset in the segment (13) and its length
@@ -218,7 +218,7 @@ impl Segment {
     }
 }
 
-impl Leaf for Segment {
+impl Pageable for Segment {
     const IS_SEGMENT: bool = true;
 
     fn encode(&self, out: &mut Vec<u8>) {
@@ -235,9 +235,9 @@ impl Leaf for Segment {
 }
 
 /// A version in the log that is in memory.
-pub struct Held<'a>(Ref<'a, [u8]>);
+pub struct VersionRef<'a>(Ref<'a, [u8]>);
 
-impl Held<'_> {
+impl VersionRef<'_> {
     pub fn version(&self) -> Version<'_> {
         Version::decode(&self.0)
     }
@@ -252,7 +252,7 @@ pub struct Reader<'a> {
 impl Reader<'_> {
     /// As [`RowLog::read`].
     #[inline(always)]
-    pub fn read(&mut self, location: Location) -> Result<Version<'_>, Missing> {
+    pub fn read(&mut self, location: Location) -> Result<Version<'_>, PageMiss> {
         let number = segment_of(location);
         if self
             .segment
@@ -267,27 +267,27 @@ impl Reader<'_> {
 }
 
 pub struct RowLog {
-    segments: Leaves<Segment>,
+    segments: PageTable<Segment>,
     fills: Fills,
     /// The number of the next segment.
     next: u32,
 }
 
 /// A version as the cleaner finds it.
-pub struct Found {
+pub struct VersionInfo {
     pub location: Location,
     pub collection: CollectionId,
     pub surrogate: Surrogate,
 }
 
 impl RowLog {
-    pub fn new(residency: &Rc<Residency>) -> RowLog {
-        RowLog::thaw(Leaves::new(residency, Owner::Rows), 0)
+    pub fn new(buffer_pool: &Rc<BufferPool>) -> RowLog {
+        RowLog::from_snapshot(PageTable::new(buffer_pool, PageKind::Rows), 0)
     }
 
     /// The log with these segments, of which what is current is live. `next`: the number of the
     /// next segment.
-    pub fn thaw(mut segments: Leaves<Segment>, next: u32) -> RowLog {
+    pub fn from_snapshot(mut segments: PageTable<Segment>, next: u32) -> RowLog {
         let numbers = segments.numbers();
         let dead = numbers.filter(|&n| segments.note(n) == Some(0) || n >= next);
         for number in dead.collect::<Vec<_>>() {
@@ -295,7 +295,7 @@ impl RowLog {
         }
         let mut fills = Fills::default();
         for number in segments.numbers() {
-            let used = segments.piece(number).map_or(0, |piece| piece.bytes);
+            let used = segments.extent(number).map_or(0, |extent| extent.bytes);
             let live = segments.note(number).unwrap_or(0);
             fills.add(number, Fill { used, live });
             fills.close(number);
@@ -308,7 +308,7 @@ impl RowLog {
     }
 
     /// The segments as they are now, and the number of the next; those of the log go on changing.
-    pub fn freeze(&self) -> (Leaves<Segment>, u32) {
+    pub fn snapshot(&self) -> (PageTable<Segment>, u32) {
         (self.segments.clone(), self.next)
     }
 
@@ -416,14 +416,14 @@ impl RowLog {
     }
 
     /// The version at a location that was appended and not released.
-    pub fn read(&self, location: Location) -> Result<Held<'_>, Missing> {
+    pub fn read(&self, location: Location) -> Result<VersionRef<'_>, PageMiss> {
         let segment = self.segments.read(segment_of(location))?;
         let (at, len) = (location.offset(), location.bytes());
-        Ok(Held(Ref::map(segment, |s| &s.0[at..at + len])))
+        Ok(VersionRef(Ref::map(segment, |s| &s.0[at..at + len])))
     }
 
     /// The segment of such a location.
-    pub fn segment(&self, location: Location) -> Result<Ref<'_, Segment>, Missing> {
+    pub fn segment(&self, location: Location) -> Result<Ref<'_, Segment>, PageMiss> {
         self.segments.read(segment_of(location))
     }
 
@@ -466,7 +466,7 @@ impl RowLog {
 
     /// The version that stands at an offset of a segment; `None` at the segment's end, and when it
     /// has been freed meanwhile. The version may have been released.
-    pub fn find(&self, segment: u32, offset: usize) -> Result<Option<Found>, Missing> {
+    pub fn find(&self, segment: u32, offset: usize) -> Result<Option<VersionInfo>, PageMiss> {
         if !self.segments.contains(segment) {
             return Ok(None);
         }
@@ -476,7 +476,7 @@ impl RowLog {
         };
         let version = Version::decode(bytes);
         let len = version.stored_bytes();
-        Ok(Some(Found {
+        Ok(Some(VersionInfo {
             location: Location::new(segment, offset, len, version.deleted),
             collection: version.collection,
             surrogate: version.surrogate,
@@ -485,7 +485,7 @@ impl RowLog {
 
     /// Moves a newest version of a row alive to the end of the log; gives its new place. Nobody may
     /// know the old one but the location table.
-    pub fn relocate(&mut self, location: Location) -> Result<Location, Missing> {
+    pub fn relocate(&mut self, location: Location) -> Result<Location, PageMiss> {
         let bytes = self.read(location)?.0.to_vec();
         let moved = self.put(bytes.len(), false, |out| out.extend_from_slice(&bytes));
         self.discard(location, location.bytes());
@@ -494,9 +494,9 @@ impl RowLog {
 
     /// Whether a location that a checkpoint holds can be one of this log, which was just loaded.
     pub fn could_hold(&self, location: Location) -> bool {
-        let piece = location.segment().and_then(|n| self.segments.piece(n));
+        let extent = location.segment().and_then(|n| self.segments.extent(n));
         let end = location.offset() + location.bytes();
-        location.bytes() >= HEADER_BYTES && piece.is_some_and(|p| end <= p.bytes as usize)
+        location.bytes() >= HEADER_BYTES && extent.is_some_and(|p| end <= p.bytes as usize)
     }
 
     /// Bytes of versions that were not released.
@@ -537,7 +537,7 @@ mod tests {
 
     #[test]
     fn what_is_appended_is_read_back() {
-        let mut log = RowLog::new(&Residency::alone(usize::MAX, false));
+        let mut log = RowLog::new(&BufferPool::alone(usize::MAX, false));
         let a = log.append(&version(1, Location::NONE, b"first row"));
         let b = log.append(&version(1, a, b""));
         holds(&log, a, &version(1, Location::NONE, b"first row"));
@@ -555,17 +555,17 @@ mod tests {
 
     #[test]
     fn a_segment_goes_when_nothing_in_it_is_live() {
-        let residency = Residency::alone(usize::MAX, false);
-        let mut log = RowLog::new(&residency);
+        let buffer_pool = BufferPool::alone(usize::MAX, false);
+        let mut log = RowLog::new(&buffer_pool);
         let row = vec![1u8; 30_000];
         let places: Vec<_> = (1..8)
             .map(|n| log.append(&version(n, Location::NONE, &row)))
             .collect();
-        let full = residency.held(Owner::Rows);
+        let full = buffer_pool.held(PageKind::Rows);
         for &place in &places[..3] {
             log.release(place);
         }
-        assert!(residency.held(Owner::Rows) < full - 50_000);
+        assert!(buffer_pool.held(PageKind::Rows) < full - 50_000);
         assert_eq!(log.read(places[3]).unwrap().version().row, row);
         for &place in &places[3..] {
             log.release(place);
@@ -575,7 +575,7 @@ mod tests {
 
     #[test]
     fn what_lives_in_a_sparse_segment_is_moved() {
-        let mut log = RowLog::new(&Residency::alone(usize::MAX, false));
+        let mut log = RowLog::new(&BufferPool::alone(usize::MAX, false));
         let row = vec![1u8; 10_000];
         let places: Vec<_> = (1..9)
             .map(|n| log.append(&version(n, Location::NONE, &row)))

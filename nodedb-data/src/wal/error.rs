@@ -22,7 +22,7 @@ pub enum WalError {
     Full,
     /// A write or sync failed; the log takes nothing more until the restart.
     #[error("the log failed: {0}")]
-    Latched(IoError),
+    Failed(IoError),
     /// Reading, listing or preparing files failed at start.
     #[error("{0}")]
     Io(#[from] IoError),
@@ -56,7 +56,7 @@ impl From<WalError> for Failure {
                 "too many writes are waiting",
             )
             .retryable(),
-            WalError::Latched(cause) => Failure::new(
+            WalError::Failed(cause) => Failure::new(
                 SqlState::ReadOnly,
                 "the node is read-only after a failed write",
             )

@@ -98,7 +98,7 @@ impl<T> Wal<T> {
     /// The next thing to prepare; `Some(None)` when there is nothing to prepare ever again.
     fn next_task(&self) -> Option<Option<Task>> {
         let state = self.state.borrow();
-        if state.closed || state.latched.is_some() {
+        if state.closed || state.failure.is_some() {
             return Some(None);
         }
         match (&state.next, state.spare) {
@@ -126,7 +126,7 @@ impl<T> Wal<T> {
                 state.note_space(false);
             }
             Err(error) => {
-                state.latched.get_or_insert(error);
+                state.failure.get_or_insert(error);
             }
         }
     }
@@ -143,7 +143,7 @@ impl<T> Wal<T> {
                 state.note_space(false);
             }
             Err(error) => {
-                state.latched.get_or_insert(error);
+                state.failure.get_or_insert(error);
             }
         }
     }
@@ -151,12 +151,12 @@ impl<T> Wal<T> {
     /// Whether the log takes nothing new for want of space.
     pub fn is_full(&self) -> bool {
         let state = self.state.borrow();
-        state.latched.is_none() && (state.is_full || !state.begun)
+        state.failure.is_none() && (state.is_full || !state.begun)
     }
 
     /// Waits until [`Wal::is_full`] says this, or the log has failed.
     pub async fn until_full(&self, is_full: bool) {
-        let is_so = || (self.is_full() == is_full || self.latched().is_some()).then_some(());
+        let is_so = || (self.is_full() == is_full || self.failure().is_some()).then_some(());
         self.changed.until(is_so).await;
     }
 
@@ -166,7 +166,7 @@ impl<T> Wal<T> {
     pub async fn space(&self) -> Result<(), WalError> {
         {
             let state = &mut *self.state.borrow_mut();
-            if !state.is_full || state.latched.is_some() {
+            if !state.is_full || state.failure.is_some() {
                 return Ok(());
             }
             if matches!(state.next, NextSegment::NoSpace) {
@@ -179,7 +179,7 @@ impl<T> Wal<T> {
         self.changed.notify();
         let is_known = || {
             let state = self.state.borrow();
-            let is_over = !state.is_preparing() || state.latched.is_some() || state.closed;
+            let is_over = !state.is_preparing() || state.failure.is_some() || state.closed;
             is_over.then_some(state.is_full)
         };
         match self.changed.until(is_known).await {
@@ -205,7 +205,7 @@ impl<T> Wal<T> {
         }
         self.changed.notify();
         let mut left = self.changed.until(|| self.next_segment()).await;
-        if left == Err(WalError::NoSpace) && self.claim_spare() {
+        if left == Err(WalError::NoSpace) && self.reserve_spare() {
             self.enter_spare().await?;
             left = self.changed.until(|| self.next_segment()).await;
         }
@@ -216,8 +216,8 @@ impl<T> Wal<T> {
     /// Switches to the next segment when it is ready; the file of the one that was left.
     fn next_segment(&self) -> Option<Result<FileId, WalError>> {
         let state = &mut *self.state.borrow_mut();
-        if let Some(cause) = state.latched {
-            return Some(Err(WalError::Latched(cause)));
+        if let Some(cause) = state.failure {
+            return Some(Err(WalError::Failed(cause)));
         }
         match state.next {
             NextSegment::Ready(segment) => {
@@ -232,7 +232,7 @@ impl<T> Wal<T> {
     }
 
     /// Keeps others from the spare segment, if it may be used now.
-    fn claim_spare(&self) -> bool {
+    fn reserve_spare(&self) -> bool {
         let state = &mut *self.state.borrow_mut();
         let may = state.spare == Spare::Ready
             && !state.has_statements
@@ -258,8 +258,8 @@ impl<T> Wal<T> {
             }),
             Ok(None) => NextSegment::NoSpace,
             Err(error) => {
-                state.latched.get_or_insert(error);
-                return Err(WalError::Latched(error));
+                state.failure.get_or_insert(error);
+                return Err(WalError::Failed(error));
             }
         };
         Ok(())
@@ -280,8 +280,8 @@ impl<T> Wal<T> {
             Ok(None) => Err(WalError::NoSpace),
             Err(error) if error.is_no_space() => Err(WalError::NoSpace),
             Err(error) => {
-                self.state.borrow_mut().latched.get_or_insert(error);
-                Err(WalError::Latched(error))
+                self.state.borrow_mut().failure.get_or_insert(error);
+                Err(WalError::Failed(error))
             }
         }
     }

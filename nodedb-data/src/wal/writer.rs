@@ -75,7 +75,7 @@ pub(super) struct State<T> {
     holds_ends: bool,
     /// The last frame is a seal, or there is none.
     sealed: bool,
-    pub(super) latched: Option<IoError>,
+    pub(super) failure: Option<IoError>,
     pub(super) closed: bool,
     stats: WalStats,
 }
@@ -110,7 +110,7 @@ pub struct Refused<T> {
 pub struct FlushFailed<T> {
     /// [`WalError::NoSpace`]: none of it will be found after a crash, and the log goes on from the
     /// last durable frame; the LSNs and timestamps of what was abandoned are free again.
-    /// [`WalError::Latched`]: the outcome is unknown and the log takes nothing more.
+    /// [`WalError::Failed`]: the outcome is unknown and the log takes nothing more.
     pub error: WalError,
     /// What was in flight or appended since, in log order.
     pub abandoned: Vec<T>,
@@ -141,7 +141,7 @@ impl<T> Wal<T> {
             segments: BTreeMap::new(),
             holds_ends: !ends.is_empty(),
             sealed: true,
-            latched: None,
+            failure: None,
             closed: false,
             stats: WalStats::default(),
         };
@@ -174,7 +174,7 @@ impl<T> Wal<T> {
     /// that follows, whole or not at all, and `value` comes back from it.
     ///
     /// Fails with [`WalError::TooLarge`], with [`WalError::Full`] (see [`Wal::room`]) and, after a
-    /// failure, with [`WalError::Latched`].
+    /// failure, with [`WalError::Failed`].
     pub fn append(&self, records: &[Record<'_>], value: T) -> Result<(), Refused<T>> {
         self.add(records, value)?;
         self.state.borrow_mut().has_statements = true;
@@ -189,8 +189,8 @@ impl<T> Wal<T> {
     fn add(&self, records: &[Record<'_>], value: T) -> Result<(), Refused<T>> {
         let bytes = Group::<T>::frame_bytes_of(records);
         let mut state = self.state.borrow_mut();
-        let refusal = if let Some(cause) = state.latched {
-            Some(WalError::Latched(cause))
+        let refusal = if let Some(cause) = state.failure {
+            Some(WalError::Failed(cause))
         } else if bytes > self.config.frame_bytes_max() {
             Some(WalError::TooLarge { bytes })
         } else if !state.group.has_room(bytes) {
@@ -218,7 +218,7 @@ impl<T> Wal<T> {
     /// Whether [`Wal::room`] would return at once.
     pub fn has_room(&self, record_bytes: usize) -> bool {
         let state = self.state.borrow();
-        state.latched.is_some() || state.group.has_room(FRAME_HEADER_BYTES + record_bytes)
+        state.failure.is_some() || state.group.has_room(FRAME_HEADER_BYTES + record_bytes)
     }
 
     /// Waits until there is something to flush, or the log has failed and a flush would say so.
@@ -226,7 +226,7 @@ impl<T> Wal<T> {
         self.appended
             .until(|| {
                 let state = self.state.borrow();
-                (!state.group.is_empty() || state.latched.is_some()).then_some(())
+                (!state.group.is_empty() || state.failure.is_some()).then_some(())
             })
             .await;
     }
@@ -245,7 +245,7 @@ impl<T> Wal<T> {
     pub async fn due(&self) {
         let is_due = || {
             let state = self.state.borrow();
-            (state.is_urgent || state.group.is_large() || state.latched.is_some()).then_some(())
+            (state.is_urgent || state.group.is_large() || state.failure.is_some()).then_some(())
         };
         self.appended.until(is_due).await;
     }
@@ -282,7 +282,7 @@ impl<T> Wal<T> {
     /// True once after the last write: an idle core should [`Wal::seal`].
     pub fn needs_seal(&self) -> bool {
         let state = self.state.borrow();
-        if state.sealed || state.latched.is_some() {
+        if state.sealed || state.failure.is_some() {
             return false;
         }
         let is_idle = state.group.is_empty() && !self.flushing.get();
@@ -331,8 +331,8 @@ impl<T> Wal<T> {
     }
 
     /// Why the log takes nothing more, if it does not.
-    pub fn latched(&self) -> Option<IoError> {
-        self.state.borrow().latched
+    pub fn failure(&self) -> Option<IoError> {
+        self.state.borrow().failure
     }
 
     /// Where the durable part ends; where a checkpoint that covers all of it would say to go on.
@@ -437,8 +437,8 @@ impl<T> Wal<T> {
     }
 
     async fn flush_alone(&self) -> Result<Vec<Durable<T>>, FlushFailed<T>> {
-        if let Some(cause) = self.latched() {
-            return Err(self.abandon(WalError::Latched(cause), Vec::new()));
+        if let Some(cause) = self.failure() {
+            return Err(self.abandon(WalError::Failed(cause), Vec::new()));
         }
         if self.state.borrow().group.is_empty() {
             return Ok(Vec::new());
@@ -610,8 +610,8 @@ impl<T> Wal<T> {
                 Err(error) => cause = error,
             }
         }
-        self.state.borrow_mut().latched.get_or_insert(cause);
-        WalError::Latched(cause)
+        self.state.borrow_mut().failure.get_or_insert(cause);
+        WalError::Failed(cause)
     }
 
     /// Gives up what is in flight and everything appended since.

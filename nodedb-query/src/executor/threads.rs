@@ -220,7 +220,7 @@ impl Executor {
         let mut computations = Vec::new();
         for number in 0..config.threads.max(1) {
             let (jobs, queue) = mpsc::channel(COMPUTATIONS_PER_THREAD_MAX);
-            start(format!("bulk-{number}"), schedule::stand_back, || {
+            start(format!("bulk-{number}"), schedule::bulk_priority, || {
                 compute(queue);
             })?;
             computations.push(Worker::of(jobs));
@@ -264,7 +264,7 @@ impl Executor {
             results,
             stop: rows.stop.clone(),
         });
-        self.line.serve(state, schedule::give_way)?;
+        self.line.serve(state, schedule::low_priority)?;
         Ok(rows)
     }
 

@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::expression::Input;
-use nodedb_bridge::op::{EngineOp, ordered};
+use nodedb_bridge::op::{IndexOp, ordered};
 use nodedb_bridge::plan::{
     Direction, Get, Grouping, Measure, OnConflict, Operand, Order, Output, OutputColumn, RowAction,
     RowWrite, SetExpr, SetQuery, Source,
@@ -522,13 +522,13 @@ impl Db {
                 Source::Keys(op) => {
                     let (key, op) = (
                         collection.key_column().unwrap(),
-                        EngineOp::Ordered(op.clone()),
+                        IndexOp::Ordered(op.clone()),
                     );
                     own.iter().map(|(_, row)| test(&op, &row[key])).collect()
                 }
                 Source::KeyList(list) => {
                     let key = collection.key_column().unwrap();
-                    let op = EngineOp::Ordered(list.op().unwrap().clone());
+                    let op = IndexOp::Ordered(list.op().unwrap().clone());
                     own.iter().map(|(_, row)| test(&op, &row[key])).collect()
                 }
                 Source::Index { index, op } => {
@@ -749,18 +749,18 @@ fn surrogate(key: &[u8]) -> i64 {
     i64::from(hash | 1)
 }
 
-fn test(op: &EngineOp, value: &Value) -> Option<bool> {
+fn test(op: &IndexOp, value: &Value) -> Option<bool> {
     use std::ops::Bound;
     let order = |other: &Value| crate::function::compare::order(value, other).unwrap();
     match op {
-        EngineOp::Ordered(ordered::Op::IsNull) => Some(value.is_null()),
+        IndexOp::Ordered(ordered::Op::IsNull) => Some(value.is_null()),
         _ if value.is_null() => None,
-        EngineOp::Ordered(ordered::Op::In(values)) => Some(values.iter().any(|v| order(v).is_eq())),
-        EngineOp::Ordered(ordered::Op::Listed(list)) => {
+        IndexOp::Ordered(ordered::Op::In(values)) => Some(values.iter().any(|v| order(v).is_eq())),
+        IndexOp::Ordered(ordered::Op::Listed(list)) => {
             let bytes = nodedb_types::key::of(value).unwrap();
             Some(list.bytes().iter().any(|listed| **listed == *bytes))
         }
-        EngineOp::Ordered(ordered::Op::Range { low, high }) => {
+        IndexOp::Ordered(ordered::Op::Range { low, high }) => {
             let above = match low {
                 Bound::Included(v) => order(v).is_ge(),
                 Bound::Excluded(v) => order(v).is_gt(),
@@ -773,7 +773,7 @@ fn test(op: &EngineOp, value: &Value) -> Option<bool> {
             };
             Some(above && below)
         }
-        EngineOp::Text(op) => {
+        IndexOp::Text(op) => {
             let Value::Text(text) = value else {
                 return None;
             };
@@ -818,12 +818,12 @@ fn score(order: &Order, row: &[Value]) -> Option<f64> {
         return None;
     };
     match &spec.rank {
-        nodedb_bridge::op::EngineRank::Vector(rank) => match &row[rank.column] {
+        nodedb_bridge::op::IndexRank::Vector(rank) => match &row[rank.column] {
             Value::Vector(v) => Some(nodedb_types::vector::distance(rank.metric, v, &rank.query)),
             _ => None,
         },
-        nodedb_bridge::op::EngineRank::Text(_) => Some(1.0),
-        nodedb_bridge::op::EngineRank::Place(_) => unreachable!("no index of places is made here"),
+        nodedb_bridge::op::IndexRank::Text(_) => Some(1.0),
+        nodedb_bridge::op::IndexRank::Spatial(_) => unreachable!("no index of places is made here"),
     }
 }
 

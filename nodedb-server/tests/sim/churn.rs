@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use nodedb_data::io::sim::TearVariant;
-use nodedb_data::store::ids::Space;
+use nodedb_data::store::ids::IdSpace;
 use nodedb_types::SqlState;
 
 use crate::machine::{Machine, Server};
@@ -86,9 +86,9 @@ fn compare(server: &mut Server, model: &Model, random: &mut Random) {
 
 fn churn(seed: u64) {
     let mut machine = Machine::new(seed);
-    machine.space = Space {
-        extent_ids: 4,
-        extents: 16,
+    machine.space = IdSpace {
+        ids_per_range: 4,
+        id_ranges: 16,
     };
     let mut random = Random::new(seed);
     let mut server = machine.start(2).expect("no power fails here");

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use nodedb_data::io::sim::TearVariant;
-use nodedb_data::store::ids::Space;
+use nodedb_data::store::ids::IdSpace;
 use nodedb_types::SqlState;
 
 use crate::machine::{Client, Down, Machine, Rows, Server};
@@ -116,12 +116,12 @@ fn ask(server: &mut Server, mut client: Client, sql: String) -> Result<(Client, 
 fn loads_in_runs_equal_a_set() {
     let seed = setting("NODEDB_TEST_SEED", 1);
     eprintln!("replay with NODEDB_TEST_SEED={seed}");
-    for (extent_ids, page_faults) in [(64, true), (2048, false)] {
+    for (ids_per_range, page_faults) in [(64, true), (2048, false)] {
         let mut machine = Machine::new(seed);
         machine.page_faults = page_faults;
-        machine.space = Space {
-            extent_ids,
-            extents: 256,
+        machine.space = IdSpace {
+            ids_per_range,
+            id_ranges: 256,
         };
         run(&mut machine, &mut Random::new(seed)).expect("the power fails only during loads");
     }

@@ -27,10 +27,10 @@ use nodedb_control::persist::boot;
 use nodedb_control::runtime::Runtime;
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::Execution;
-use nodedb_data::core::{Core, CoreConfig, Covered, Faults, NodeLatch, Progress, Shared};
+use nodedb_data::core::{Core, CoreConfig, Faults, LogWatermarks, Progress, ReadOnlyFlag, Shared};
 use nodedb_data::emit::log::{EventLogConfig, LogReader};
 use nodedb_data::io::sim::{SimDisk, TearVariant};
-use nodedb_data::store::ids::Space;
+use nodedb_data::store::ids::IdSpace;
 use nodedb_event::log::LogServer;
 use nodedb_event::{LogClient, Plane};
 use nodedb_protocol::pgwire::value;
@@ -60,7 +60,7 @@ pub struct Machine {
     pub disk: SimDisk,
     pub faults: Faults,
     /// Row ids are few, so that they return.
-    pub space: Space,
+    pub space: IdSpace,
     /// Leaves are missing as often as possible.
     pub page_faults: bool,
     time: Arc<Time>,
@@ -75,9 +75,9 @@ impl Machine {
         Machine {
             disk: SimDisk::new(seed),
             faults: Faults::default(),
-            space: Space {
-                extent_ids: 16,
-                extents: 32,
+            space: IdSpace {
+                ids_per_range: 16,
+                id_ranges: 32,
             },
             time: Arc::default(),
             page_faults: true,
@@ -136,8 +136,8 @@ impl Machine {
         let shared = Shared {
             clock: clock.clone(),
             snapshots: snapshots.clone(),
-            latch: NodeLatch::default(),
-            covered: Covered::new(cores),
+            read_only: ReadOnlyFlag::default(),
+            watermarks: LogWatermarks::new(cores),
         };
         let cores_of = core_ends.into_iter().map(|ends| {
             let config = CoreConfig {
@@ -145,8 +145,8 @@ impl Machine {
                 page_faults: self.page_faults,
                 checkpoint_units: 400,
                 small_segments: true,
-                pack_ns: 10 * STEP_NS,
-                piece_bytes_min: 1,
+                columnar_interval_ns: 10 * STEP_NS,
+                load_chunk_bytes_min: 1,
                 faults: self.faults,
                 space: self.space,
                 ..CoreConfig::new(ends.core, cores, SHARDS, PathBuf::from("/"))

@@ -3,7 +3,7 @@
 //! The table `fast` has columns, integers and numerics of a known scale. `plain` has the same values in rows, as
 //! open numerics: no join filters by those, no scan skips them, and they are computed value by value.
 
-use nodedb_data::store::ids::Space;
+use nodedb_data::store::ids::IdSpace;
 
 use crate::machine::{Machine, Server};
 
@@ -59,9 +59,9 @@ fn figure(server: &mut Server, name: &str, query: &str) -> u64 {
 #[test]
 fn packed_rows_are_skipped_and_give_the_same_answers() {
     let mut machine = Machine::new(1);
-    machine.space = Space {
-        extent_ids: 4096,
-        extents: 32,
+    machine.space = IdSpace {
+        ids_per_range: 4096,
+        id_ranges: 32,
     };
     machine.page_faults = false;
     let mut server = machine.start(2).expect("power");

@@ -91,7 +91,7 @@ impl File {
         let (batches, mut waiting) = mpsc::channel::<Option<RecordBatch>>(WAITING_MAX);
         let (done, outcome) = oneshot::channel();
         let run = move || {
-            schedule::give_way();
+            schedule::low_priority();
             let write = || {
                 let mut file = create()?;
                 while let Some(next) = waiting.blocking_recv() {

@@ -10,7 +10,7 @@ use nodedb_types::{CommitTs, Failure, Result, Surrogate};
 use super::rows::{judged, written_now};
 use crate::set::Rows;
 use crate::shard::table::Table;
-use crate::store::buffer_pool::Missing;
+use crate::store::buffer_pool::PageMiss;
 
 /// A row that was written and is not committed yet: its key, and what is left of it.
 type OwnRow = (Arc<[u8]>, Option<Arc<[u8]>>);
@@ -49,7 +49,7 @@ pub fn checked(
 }
 
 /// One step of reading applied rows.
-fn list(table: &Table, prefix: &[u8]) -> Result<Vec<ListedRow>, Missing> {
+fn list(table: &Table, prefix: &[u8]) -> Result<Vec<ListedRow>, PageMiss> {
     let mut entries = Vec::new();
     let most = LISTED_MAX + 1;
     table.scan(Bound::Included(prefix), true, most, &mut entries)?;

@@ -15,10 +15,10 @@ use crate::chunks::KeyHasher;
 use crate::core::open::Writer;
 use crate::core::state::State;
 use crate::core::transaction::locked;
-use crate::core::write::{Plan, Planned, check_key, check_row};
-use crate::shard::intent::{Dependencies, Found};
+use crate::core::write::{Plan, PlannedRow, check_key, check_row};
+use crate::shard::intent::{Dependencies, KeyState};
 use crate::shard::table::Table;
-use crate::store::buffer_pool::Missing;
+use crate::store::buffer_pool::PageMiss;
 
 /// Rows whose positions are noted in one piece (P2).
 const UNNOTED_MAX: usize = 1024;
@@ -39,7 +39,7 @@ pub struct Planning<'a> {
 
 impl<'a> Planning<'a> {
     pub fn new(state: &'a State, run: &'a Run) -> Planning<'a> {
-        let mut plan = Plan::new(state, run.programs.len());
+        let mut plan = Plan::new(state, run.operations.len());
         plan.is_lazy = run.is_lazy;
         Planning {
             state,
@@ -51,19 +51,19 @@ impl<'a> Planning<'a> {
         }
     }
 
-    fn newest(&self, table: &Table, key: &[u8]) -> Result<Found, Missing> {
+    fn newest(&self, table: &Table, key: &[u8]) -> Result<KeyState, PageMiss> {
         let find = || self.state.hints.surrogate_of(table, key);
         table.newest_by(key, &self.plan.owner, find)
     }
 
     /// Locks a row that was found in this turn.
-    fn hold(&mut self, table: &Rc<Table>, key: &Arc<[u8]>, found: Found) -> Result<Read<Self>> {
+    fn hold(&mut self, table: &Rc<Table>, key: &Arc<[u8]>, found: KeyState) -> Result<Read<Self>> {
         check_key(key)?;
         let found = match found {
-            Found::Row(found) => found,
-            Found::Own(_) => return self.held(table, key),
-            Found::Applied => unreachable!("resolved by the table"),
-            Found::Locked => {
+            KeyState::Row(found) => found,
+            KeyState::Own(_) => return self.held(table, key),
+            KeyState::Applied => unreachable!("resolved by the table"),
+            KeyState::Locked => {
                 self.may_wait = !self.state.is_held_open(table, key);
                 return Err(locked());
             }
@@ -71,7 +71,7 @@ impl<'a> Planning<'a> {
         self.dependencies.add(found.owner);
         let base = found.newest;
         let read = (self.plan.rows.len(), base.as_ref().map(committed));
-        let row = Planned {
+        let row = PlannedRow {
             table: table.clone(),
             key: key.clone(),
             surrogate: base.as_ref().map(|base| base.surrogate),
@@ -79,7 +79,7 @@ impl<'a> Planning<'a> {
             base,
             is_held: true,
         };
-        row.claim(&self.plan.owner);
+        row.put_intent(&self.plan.owner);
         self.plan.rows.push(row);
         if self.plan.rows.len() - self.positions.len() >= UNNOTED_MAX {
             self.note_positions();
@@ -126,7 +126,7 @@ impl Source for Planning<'_> {
         loop {
             match self.newest(table, key) {
                 Ok(found) => return self.hold(table, key, found),
-                Err(missing) => fetch(self.run, missing).await?,
+                Err(miss) => fetch(self.run, miss).await?,
             }
         }
     }
@@ -152,11 +152,11 @@ impl Source for Planning<'_> {
         }
         row.after = after;
         row.is_held = false;
-        let (mut claims, claimed) = (row.table.claims.borrow_mut(), row.claimed());
-        if claims.is_shared_against(&row.key, owner, &claimed) {
+        let (mut intents, intent_row) = (row.table.intents.borrow_mut(), row.intent_row());
+        if intents.is_shared_against(&row.key, owner, &intent_row) {
             return Err(locked());
         }
-        claims.put(&row.key, owner, claimed);
+        intents.put(&row.key, owner, intent_row);
         Ok(())
     }
 }
@@ -208,7 +208,7 @@ async fn applied_by_now(state: &State, table: &Table) {
     let now = state.clock.now();
     loop {
         let changed = state.changed.wait();
-        if !table.claims.borrow().delay_all(now) {
+        if !table.intents.borrow().delay_all(now) {
             return;
         }
         state.wal().hurry();

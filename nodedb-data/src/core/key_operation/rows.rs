@@ -14,8 +14,8 @@ use nodedb_types::{CollectionId, CommitTs, Failure, Result, ShardId};
 use smallvec::SmallVec;
 
 use crate::core::state::State;
-use crate::shard::intent::Newest;
 use crate::shard::hints::PREFETCHED_MAX;
+use crate::shard::intent::NewestVersion;
 use crate::shard::table::Table;
 
 /// Units for running a program, and for reading a row.
@@ -25,7 +25,7 @@ pub const ROW_UNITS: u32 = 5;
 const FEW: usize = 8;
 
 /// Where a row stands: its table, by position in the request, and its key.
-type Place = (usize, Arc<[u8]>);
+type RowKey = (usize, Arc<[u8]>);
 
 /// Where programs get their rows from.
 pub trait Source {
@@ -51,8 +51,8 @@ pub trait Source {
 pub type Read<S> = (<S as Source>::Handle, Option<KeyRow>);
 
 /// A row that was read for the program.
-struct Known<H> {
-    place: Place,
+struct CachedRow<H> {
+    place: RowKey,
     handle: H,
     row: Option<KeyRow>,
     /// Set when the present run of the program has written it.
@@ -60,24 +60,24 @@ struct Known<H> {
 }
 
 /// What a program sees. The programs of a request use it one after the other.
-struct Seen<'a, S: Source> {
+struct RowCache<'a, S: Source> {
     state: &'a State,
     source: &'a mut S,
     collections: &'a [CollectionId],
     shard: ShardId,
     now_us: i64,
-    rows: Vec<Known<S::Handle>>,
+    rows: Vec<CachedRow<S::Handle>>,
     /// The positions of all rows but the first [`FEW`].
-    positions: BTreeMap<Place, usize>,
+    positions: BTreeMap<RowKey, usize>,
     /// By the prefix of their keys.
-    lists: Vec<(Place, Arc<[ListedRow]>)>,
-    unread: Vec<Place>,
-    unlisted: Option<Place>,
+    lists: Vec<(RowKey, Arc<[ListedRow]>)>,
+    unread: Vec<RowKey>,
+    unlisted: Option<RowKey>,
 }
 
 /// Runs the programs of a request in their order, and returns their answers.
 pub async fn run_all(state: &State, run: &Run, source: &mut impl Source) -> Result<Vec<Box<[u8]>>> {
-    let mut seen = Seen {
+    let mut seen = RowCache {
         state,
         source,
         collections: &run.collections,
@@ -89,22 +89,22 @@ pub async fn run_all(state: &State, run: &Run, source: &mut impl Source) -> Resu
         unread: Vec::new(),
         unlisted: None,
     };
-    let mut answers = Vec::with_capacity(run.programs.len());
-    for programs in run.programs.chunks(PREFETCHED_MAX) {
-        if programs.len() > 1 {
-            prefetch_first_rows(state, run, programs);
+    let mut answers = Vec::with_capacity(run.operations.len());
+    for operations in run.operations.chunks(PREFETCHED_MAX) {
+        if operations.len() > 1 {
+            prefetch_first_rows(state, run, operations);
         }
-        for placed in programs {
+        for placed in operations {
             answers.push(seen.run(placed).await?);
         }
     }
     Ok(answers)
 }
 
-fn prefetch_first_rows(state: &State, run: &Run, programs: &[PlacedOperation]) {
+fn prefetch_first_rows(state: &State, run: &Run, operations: &[PlacedOperation]) {
     let mut rows: SmallVec<[_; PREFETCHED_MAX]> = SmallVec::new();
-    for placed in programs {
-        if let Some((key, collection)) = placed.program.first_key().zip(run.collections.first())
+    for placed in operations {
+        if let Some((key, collection)) = placed.operation.first_key().zip(run.collections.first())
             && let Ok(table) = state.table(placed.shard, *collection)
         {
             rows.push((table, key));
@@ -114,11 +114,11 @@ fn prefetch_first_rows(state: &State, run: &Run, programs: &[PlacedOperation]) {
     state.hints.prefetch(rows);
 }
 
-impl<S: Source> Seen<'_, S> {
+impl<S: Source> RowCache<'_, S> {
     async fn run(&mut self, placed: &PlacedOperation) -> Result<Box<[u8]>> {
         self.shard = placed.shard;
         let answer = loop {
-            let stop = match placed.program.run(self) {
+            let stop = match placed.operation.run(self) {
                 Ok(answer) => break answer,
                 Err(stop) => stop,
             };
@@ -175,13 +175,13 @@ impl<S: Source> Seen<'_, S> {
         }
     }
 
-    fn keep(&mut self, table: &Table, place: Place, (handle, row): Read<S>) -> Result<usize> {
+    fn keep(&mut self, table: &Table, place: RowKey, (handle, row): Read<S>) -> Result<usize> {
         let row = judged(table, row, self.now_us)?;
         let position = self.rows.len();
         if position >= FEW {
             self.positions.insert(place.clone(), position);
         }
-        self.rows.push(Known {
+        self.rows.push(CachedRow {
             place,
             handle,
             row,
@@ -208,7 +208,7 @@ impl<S: Source> Seen<'_, S> {
     }
 }
 
-impl<S: Source> KeyRows for Seen<'_, S> {
+impl<S: Source> KeyRows for RowCache<'_, S> {
     fn now_us(&self) -> i64 {
         self.now_us
     }
@@ -233,7 +233,7 @@ impl<S: Source> KeyRows for Seen<'_, S> {
     }
 
     fn list(&mut self, table: usize, prefix: &[u8]) -> Result<Arc<[ListedRow]>, Stop> {
-        let place: Place = (table, prefix.into());
+        let place: RowKey = (table, prefix.into());
         match self.lists.iter().find(|(known, _)| *known == place) {
             Some((_, rows)) => Ok(rows.clone()),
             None => {
@@ -259,7 +259,7 @@ pub fn written_now(row: Arc<[u8]>) -> KeyRow {
     }
 }
 
-pub fn committed(newest: &Newest) -> KeyRow {
+pub fn committed(newest: &NewestVersion) -> KeyRow {
     KeyRow {
         row: newest.row.clone(),
         version: newest.version,

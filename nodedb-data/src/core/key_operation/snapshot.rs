@@ -13,9 +13,9 @@ use super::list::{checked, listed_at};
 use super::rows::{Read, Source, committed};
 use crate::core::reply::Reply;
 use crate::core::state::State;
-use crate::shard::intent::Pending;
+use crate::shard::intent::PendingWrite;
 use crate::shard::table::Table;
-use crate::store::buffer_pool::Missing;
+use crate::store::buffer_pool::PageMiss;
 use crate::store::row_log::Location;
 
 pub struct Snapshot<'a> {
@@ -27,23 +27,23 @@ pub struct Snapshot<'a> {
 
 /// Why a row cannot be read in this turn.
 enum Obstacle {
-    Missing(Missing),
+    PageMiss(PageMiss),
     /// A commit is still to be applied, or the key has had several rows.
-    Unsettled,
+    Unapplied,
 }
 
 impl Snapshot<'_> {
     fn row(&self, table: &Table, key: &[u8]) -> Result<Option<KeyRow>, Obstacle> {
         let snapshot = self.statement.snapshot;
-        match table.claims.borrow().pending(key, snapshot) {
-            Pending::Nothing if !table.was_deleted(key) => {}
-            Pending::Logged(newest) if self.run.is_lazy => {
+        match table.intents.borrow().pending(key, snapshot) {
+            PendingWrite::Nothing if !table.was_deleted(key) => {}
+            PendingWrite::Logged(newest) if self.run.is_lazy => {
                 return Ok(newest.as_ref().map(committed));
             }
-            _ => return Err(Obstacle::Unsettled),
+            _ => return Err(Obstacle::Unapplied),
         }
         let found = self.state.hints.surrogate_of(table, key);
-        let Some(id) = found.map_err(Obstacle::Missing)? else {
+        let Some(id) = found.map_err(Obstacle::PageMiss)? else {
             return Ok(None);
         };
         let mut from = Location::NONE;
@@ -52,7 +52,7 @@ impl Snapshot<'_> {
             version: version.commit_ts,
             is_expired: false,
         });
-        row.map_err(Obstacle::Missing)
+        row.map_err(Obstacle::PageMiss)
     }
 }
 
@@ -72,10 +72,12 @@ impl Source for Snapshot<'_> {
         table.check_snapshot(statement.snapshot)?;
         match self.row(table, key) {
             Ok(row) => return Ok(((), row)),
-            Err(Obstacle::Missing(missing)) => fetch(self.run, missing).await?,
-            Err(Obstacle::Unsettled) => {}
+            Err(Obstacle::PageMiss(miss)) => fetch(self.run, miss).await?,
+            Err(Obstacle::Unapplied) => {}
         }
-        state.settle_key(table, key, statement, self.reply).await?;
+        state
+            .wait_key_applied(table, key, statement, self.reply)
+            .await?;
         let mut found = None;
         let find = state.find(table, key, statement, |row| {
             found = Some(KeyRow {
@@ -96,7 +98,9 @@ impl Source for Snapshot<'_> {
         now_us: i64,
     ) -> Result<Arc<[ListedRow]>> {
         let (state, tables) = (self.state, std::slice::from_ref(table));
-        state.settle(tables, self.statement, self.reply).await?;
+        state
+            .wait_applied(tables, self.statement, self.reply)
+            .await?;
         let rows = listed_at(table, prefix, self.statement.snapshot).await?;
         checked(table, rows.into_iter(), now_us)
     }

@@ -111,7 +111,7 @@ fn script(node: &mut Node, known: &mut Known) -> Option<()> {
         }
         let ts = node.decide(&staged)?;
         known.acknowledge();
-        node.conclude(&staged, Outcome::Committed(ts))?;
+        node.finish_transaction(&staged, Outcome::Committed(ts))?;
         checkpoint(node)?;
         known.next.remove(&(round + 1));
         let row = deletion(node, round + 1);
@@ -336,8 +336,12 @@ fn a_large_index_is_in_a_checkpoint_before_it_is_public() {
     drop(node);
     machine.restart(TearVariant::LoseUnsynced);
     let mut node = machine.start(2).unwrap();
-    let images: u64 = node.cores.iter().map(|c| c.checkpoints().images).sum();
-    assert_eq!(images, 8, "two a shard");
+    let index_snapshots: u64 = node
+        .cores
+        .iter()
+        .map(|c| c.checkpoints().index_snapshots)
+        .sum();
+    assert_eq!(index_snapshots, 8, "two a shard");
     assert_eq!(node.count(INDEX, 7, 7).unwrap(), 1200);
     assert!(node.check().unwrap().is_empty());
     // Without space for the checkpoint there is no index, and the rows are as they were.
@@ -369,7 +373,7 @@ fn a_full_disk_puts_a_checkpoint_off() {
     node.cores[0].checkpoint();
     node.until(|node| node.cores[0].checkpoints().abandoned > 0)
         .unwrap();
-    assert!(node.shared.latch.why().is_none());
+    assert!(node.shared.read_only.why().is_none());
     put(&mut node, 1, "a write goes on").unwrap();
     machine.disk.set_capacity(None);
     checkpoint(&mut node).unwrap();
@@ -381,14 +385,14 @@ fn a_full_disk_puts_a_checkpoint_off() {
 }
 
 #[test]
-fn a_failed_write_of_a_checkpoint_latches_the_node() {
+fn a_failed_write_of_a_checkpoint_makes_the_node_read_only() {
     let mut machine = Machine::new(36, 4);
     let mut node = with_collection(&mut machine, 1);
     put(&mut node, 1, "kept").unwrap();
     let next = machine.disk.operations() + 3;
     machine.disk.fail_at(next, Fault::Eio);
     node.cores[0].checkpoint();
-    node.until(|node| node.shared.latch.why().is_some())
+    node.until(|node| node.shared.read_only.why().is_some())
         .unwrap();
     let row = node.insert(2, None, "late", OnConflict::Fail);
     fails(&node.write(vec![row]).unwrap(), SqlState::ReadOnly);

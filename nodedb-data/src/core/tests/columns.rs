@@ -9,7 +9,7 @@ use nodedb_types::{Engine, IndexId};
 use super::checkpoints::{checkpoint, deletion, index_steps};
 use super::machine::{COLLECTION, Cells, Machine, Node, index_on_n, index_on_t, with_collection};
 use crate::io::sim::{Rng, TearVariant};
-use crate::store::ids::Space;
+use crate::store::ids::IdSpace;
 
 type Model = BTreeMap<i64, Cells>;
 
@@ -19,9 +19,9 @@ const INDEX: IndexId = IndexId(5);
 fn machine(seed: u64) -> Machine {
     let mut machine = Machine::new(seed, 4);
     machine.engine = Engine::Columnar;
-    machine.space = Space {
-        extent_ids: 128,
-        extents: 64,
+    machine.space = IdSpace {
+        ids_per_range: 128,
+        id_ranges: 64,
     };
     machine
 }
@@ -40,13 +40,13 @@ fn write(node: &mut Node, model: &mut Model, rows: impl Iterator<Item = (i64, Op
     }
 }
 
-fn packed(node: &Node) -> u64 {
+fn columnar(node: &Node) -> u64 {
     let shards = node
         .cores
         .iter()
         .flat_map(|core| core.state.shards.values());
     let tables = shards.filter_map(|shard| shard.table(COLLECTION));
-    tables.map(|table| table.rows_packed()).sum()
+    tables.map(|table| table.columnar_row_count()).sum()
 }
 
 fn logged_bytes(node: &Node) -> usize {
@@ -63,7 +63,7 @@ fn cells(rng: &mut Rng, round: i32) -> Cells {
 }
 
 #[test]
-fn rows_are_packed_and_stay_what_they_are() {
+fn rows_become_columnar_and_stay_what_they_are() {
     for (page_faults, has_hidden_keys) in
         [(false, false), (true, false), (false, true), (true, true)]
     {
@@ -77,7 +77,11 @@ fn rows_are_packed_and_stay_what_they_are() {
         rest(&mut node);
         // Of each extent, two in a shard, fewer rows than a sixteenth of its ids may stay in the log.
         let few = 2 * 4 * 128 / 16;
-        assert!(packed(&node) > ROWS as u64 - few, "{} rows", packed(&node));
+        assert!(
+            columnar(&node) > ROWS as u64 - few,
+            "{} rows",
+            columnar(&node)
+        );
         assert!(logged_bytes(&node) < 4 * 128 / 16 * 128);
         assert_eq!(node.all().unwrap(), model);
         for definition in [index_on_n(INDEX), index_on_t(IndexId(6))] {
@@ -120,7 +124,7 @@ fn rows_are_packed_and_stay_what_they_are() {
             assert_eq!(node.all().unwrap(), model);
             assert!(node.check().unwrap().is_empty());
             rest(&mut node);
-            assert!(packed(&node) > model.len() as u64 - few);
+            assert!(columnar(&node) > model.len() as u64 - few);
             assert_eq!(node.all().unwrap(), model);
         }
 
@@ -129,7 +133,7 @@ fn rows_are_packed_and_stay_what_they_are() {
         let gone: Vec<_> = gone.into_iter().map(|&id| (id, None)).collect();
         write(&mut node, &mut model, gone.into_iter());
         rest(&mut node);
-        assert_eq!(packed(&node), 0);
+        assert_eq!(columnar(&node), 0);
         assert_eq!(node.all().unwrap(), model);
         let again: Vec<_> = (0..ROWS)
             .map(|id| (id, Some(cells(&mut rng, 90))))

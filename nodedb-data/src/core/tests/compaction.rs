@@ -42,7 +42,7 @@ fn write(node: &mut Node, model: &mut Model, rows: &[(i64, Option<Cells>)]) -> O
 }
 
 /// Steps until nothing of the past is kept and the cleaner has done its work.
-fn settle(node: &mut Node) -> Option<()> {
+fn wait_for_compaction(node: &mut Node) -> Option<()> {
     for _ in 0..2_000 {
         node.step();
     }
@@ -74,7 +74,7 @@ fn the_store_stays_near_the_size_of_what_lives() {
         let gone = new.filter(|id| id % 50 != 0).map(|id| (id, None));
         write(&mut node, &mut model, &gone.collect::<Vec<_>>()).unwrap();
         if round % 10 == 9 {
-            settle(&mut node).unwrap();
+            wait_for_compaction(&mut node).unwrap();
             let live: usize = model.values().map(|(_, text)| text.len()).sum();
             let store = bytes_in(&machine, "/store");
             assert!(
@@ -152,7 +152,7 @@ const LIMIT: usize = 1 << 20;
 #[test]
 fn rows_are_moved_no_faster_than_checkpoints_write_them() {
     let mut machine = Machine::new(63, 4);
-    machine.leaf_bytes_max = LIMIT;
+    machine.buffer_pool_bytes_max = LIMIT;
     let mut node = with_collection(&mut machine, 1);
     let (mut rng, mut model) = (Rng::new(5), Model::new());
     let rows = (0..3000).map(|id| (id, Some(cells(&mut rng, 0))));
@@ -164,7 +164,7 @@ fn rows_are_moved_no_faster_than_checkpoints_write_them() {
     let mut most = 0;
     for _ in 0..20_000 {
         node.step();
-        most = most.max(node.cores[0].leaves().unwritten_bytes);
+        most = most.max(node.cores[0].pages().unwritten_bytes);
     }
     assert!(
         most < 2 * LIMIT as u64,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use nodedb_bridge::expression::{Rewrite, RowRewrite};
-use nodedb_bridge::op::{EngineOp, ordered};
+use nodedb_bridge::op::{IndexOp, ordered};
 use nodedb_bridge::plan::{
     CommitDecision, Expected, Finish, Get, GetRow, Outcome, Output, OutputColumn, Prepare,
     RowAction, RowWrite, SchemaStep, SetExpr, Source, StageRows, StagedRow, WriteBatch,
@@ -202,15 +202,15 @@ async fn try_move(node: &Shared, from: i64, to: i64, sum: i32) -> bool {
             txn,
             commit_ts,
             participants: participants.clone(),
-            pieces: [].into(),
+            chunks: [].into(),
         });
         call(node, core, at, decide).await.result.unwrap();
         outcome = Some(Outcome::Committed(commit_ts));
     }
     let outcome = outcome.expect("it ends one way or the other");
     for &core in &cores {
-        let conclude = Op::Finish(Finish { txn, outcome });
-        call(node, core, at, conclude).await.result.unwrap();
+        let finish = Op::Finish(Finish { txn, outcome });
+        call(node, core, at, finish).await.result.unwrap();
     }
     matches!(outcome, Outcome::Committed(_))
 }
@@ -284,7 +284,7 @@ async fn indexer(node: Shared, mut rng: Rng) {
     let snapshot = now(&node);
     every_core(SchemaStep::BuildIndex { index, snapshot }).await;
     every_core(SchemaStep::PublishIndex(index)).await;
-    let op = EngineOp::Ordered(ordered::Op::Range {
+    let op = IndexOp::Ordered(ordered::Op::Range {
         low: Bound::Unbounded,
         high: Bound::Included(Value::Int4(i32::MAX)),
     });
@@ -317,7 +317,7 @@ fn run(seed: u64, cores: u16) {
     let mut machine = Machine::new(seed, 8);
     machine.page_faults = seed.is_multiple_of(2);
     machine.checkpoint_units = 500;
-    machine.leaf_bytes_max = 64 << 10;
+    machine.buffer_pool_bytes_max = 64 << 10;
     let mut node = with_collection(&mut machine, cores);
     for id in 0..ACCOUNTS {
         let row = node.put(id, Some(EACH), "account");

@@ -142,7 +142,7 @@ fn a_transaction_does_not_prepare_on_a_row_that_was_given_up() {
         let vote = node.finish(voted).unwrap();
         // The deletion did not happen, so the key is not free.
         assert!(vote.result.is_err(), "step {steps}: {vote:?}");
-        node.conclude(&staged, Outcome::Aborted).unwrap();
+        node.finish_transaction(&staged, Outcome::Aborted).unwrap();
         assert_eq!(node.get(7).unwrap(), Some((Some(0), "kept".into())));
         holds_after_restart(&mut machine, node);
     }
@@ -158,15 +158,15 @@ fn nobody_builds_on_an_outcome_that_has_to_be_logged_again() {
         node.prepare(&staged).unwrap().unwrap();
         let ts = node.decide(&staged).unwrap();
         fill_up(&machine);
-        let conclude = Op::Finish(Finish {
+        let finish = Op::Finish(Finish {
             txn: staged.txn,
             outcome: Outcome::Committed(ts),
         });
-        let concluded = node.send(CoreId(0), node.statement(), conclude);
+        let finished = node.send(CoreId(0), node.statement(), finish);
         (0..steps).for_each(|_| node.step());
         let rows = with_more(&node, node.put(1, Some(2), "second"));
         let written = node.start_write(rows);
-        node.finish(concluded).unwrap().result.unwrap();
+        node.finish(finished).unwrap().result.unwrap();
         let written = node.finish(written).unwrap();
         let expected = match written.result {
             Ok(()) => (Some(2), "second".to_owned()),

@@ -119,7 +119,7 @@ fn a_failed_sync_makes_the_node_read_only_until_it_is_restarted() {
 }
 
 #[test]
-fn a_decided_transaction_takes_effect_though_its_core_has_latched() {
+fn a_decided_transaction_takes_effect_on_a_read_only_node() {
     let mut machine = Machine::new(23, 4);
     let mut node = with_collection(&mut machine, 2);
     let rows: Vec<_> = (0..8)
@@ -133,7 +133,8 @@ fn a_decided_transaction_takes_effect_though_its_core_has_latched() {
             .disk
             .fail_at(machine.disk.operations() + operation, Fault::Eio);
     }
-    node.conclude(&staged, Outcome::Committed(ts)).unwrap();
+    node.finish_transaction(&staged, Outcome::Committed(ts))
+        .unwrap();
     assert_eq!(node.all().unwrap().len(), 8);
     drop(node);
     machine.restart(TearVariant::LoseUnsynced);

@@ -9,12 +9,12 @@ use super::checkpoints::{checkpoint, index_steps};
 use super::machine::{Machine, Node, encode, fails, index_on_n, index_on_t, with_collection};
 use super::model::DeleteIt;
 use crate::io::sim::TearVariant;
-use crate::store::ids::Space;
+use crate::store::ids::IdSpace;
 
 /// 16 ids for each of four shards.
-const SPACE: Space = Space {
-    extent_ids: 4,
-    extents: 16,
+const SPACE: IdSpace = IdSpace {
+    ids_per_range: 4,
+    id_ranges: 16,
 };
 const SHARD: ShardId = ShardId(1);
 const IDS: usize = 16;
@@ -136,7 +136,7 @@ fn an_id_belongs_to_a_prepared_transaction_until_that_is_aborted() {
     node.prepare(&staged).unwrap().unwrap();
     let full = insert(&mut node, other);
     assert_eq!(full, Err(SqlState::ProgramLimitExceeded));
-    node.conclude(&staged, Outcome::Aborted).unwrap();
+    node.finish_transaction(&staged, Outcome::Aborted).unwrap();
     insert(&mut node, other).unwrap();
     delete(&mut node, &[other]);
 

@@ -162,7 +162,7 @@ fn check(node: &mut Node) {
 }
 
 #[test]
-fn indexes_of_all_engines_come_back_from_their_images() {
+fn indexes_of_all_methods_come_back_from_their_snapshots() {
     for faults in [false, true] {
         let mut machine = Machine::new(51, 4);
         machine.page_faults = faults;
@@ -191,7 +191,7 @@ fn indexes_of_all_engines_come_back_from_their_images() {
 
 /// Images that another release has written do not keep the node from starting.
 #[test]
-fn indexes_with_images_of_another_version_are_built_from_the_rows() {
+fn indexes_with_snapshots_of_another_version_are_built_from_the_rows() {
     let mut machine = Machine::new(52, 4);
     machine.checkpoint_units = 2_000;
     let mut rng = Rng::new(8);
@@ -222,7 +222,7 @@ fn cold(machine: &mut Machine, mut node: Node) -> Node {
     super::checkpoints::checkpoint(&mut node).unwrap();
     drop(node);
     machine.restart(TearVariant::LoseUnsynced);
-    machine.leaf_bytes_max = 0;
+    machine.buffer_pool_bytes_max = 0;
     machine.start(1).unwrap()
 }
 
@@ -272,7 +272,7 @@ fn a_start_builds_an_index_again_whose_page_is_damaged() {
         if !machine.disk.flip_bit(path, slot * 8192 + 1, 3) {
             break;
         }
-        machine.leaf_bytes_max = 0;
+        machine.buffer_pool_bytes_max = 0;
         let mut node = machine.boot(1);
         let is_broken = (0..20_000).any(|n| {
             matches!(

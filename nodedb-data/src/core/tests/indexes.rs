@@ -85,18 +85,18 @@ fn a_build_finds_rows_that_come_late_with_lower_surrogates() {
             .unwrap()
             .unwrap();
         let ts = node.decide(&staged).unwrap();
-        let conclude = Op::Finish(Finish {
+        let finish = Op::Finish(Finish {
             txn: staged.txn,
             outcome: Outcome::Committed(ts),
         });
-        let conclude = node.send(CoreId(0), node.statement(), conclude);
+        let finish = node.send(CoreId(0), node.statement(), finish);
         (0..steps).for_each(|_| node.step());
         let build = Op::Schema(SchemaStep::BuildIndex {
             index: INDEX,
             snapshot: CommitTs(0),
         });
         let build = node.send(CoreId(0), node.statement(), build);
-        node.finish(conclude).unwrap().result.unwrap();
+        node.finish(finish).unwrap().result.unwrap();
         node.finish(build).unwrap().result.unwrap();
         node.schema(SchemaStep::PublishIndex(INDEX))
             .unwrap()

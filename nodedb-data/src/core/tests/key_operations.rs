@@ -30,12 +30,12 @@ impl KeyOperation for Swap {
 fn send(node: &mut Node, ids: impl IntoIterator<Item = i64>, text: Option<&str>) -> ReplyReader {
     let placed = |id| {
         let (shard, key) = node.place(id);
-        let program = Arc::new(Swap(key, text.map(|text| encode(id, None, text))));
-        PlacedOperation { shard, program }
+        let operation = Arc::new(Swap(key, text.map(|text| encode(id, None, text))));
+        PlacedOperation { shard, operation }
     };
     let run = Run {
         collections: [COLLECTION].into(),
-        programs: ids.into_iter().map(placed).collect(),
+        operations: ids.into_iter().map(placed).collect(),
         is_lazy: true,
         is_batch: false,
     };
@@ -73,7 +73,7 @@ fn a_reader_waits_for_a_transaction_that_is_decided() {
     node.prepare(&staged).unwrap().unwrap();
     let commit_ts = node.decide(&staged).unwrap();
     let read = send(&mut node, [1], None);
-    node.conclude(&staged, Outcome::Committed(commit_ts))
+    node.finish_transaction(&staged, Outcome::Committed(commit_ts))
         .unwrap();
     assert_eq!(last_answer(&mut node, read), row);
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::clock::{Clock, SnapshotSlot, Snapshots, TimeSource};
-use nodedb_bridge::op::{EngineOp, ordered};
+use nodedb_bridge::op::{IndexOp, ordered};
 use nodedb_bridge::plan::{
     CommitDecision, Expected, Finish, Get, GetRow, OnConflict, Order, Outcome, Output,
     OutputColumn, Prepare, RowAction, RowWrite, SchemaStep, SetExpr, SetQuery, Source, StageRows,
@@ -27,10 +27,10 @@ use nodedb_types::{
     key, row,
 };
 
-use crate::core::{Core, CoreConfig, Covered, Faults, NodeLatch, Progress, Shared};
+use crate::core::{Core, CoreConfig, Faults, LogWatermarks, Progress, ReadOnlyFlag, Shared};
 use crate::io::sim::{Rng, SimDisk, TearVariant};
 use crate::pace::OVERDRAFT_MAX;
-use crate::store::ids::Space;
+use crate::store::ids::IdSpace;
 
 /// The columns n and t of a row.
 pub type Cells = (Option<i32>, String);
@@ -61,8 +61,8 @@ pub struct Machine {
     pub history_bytes_max: usize,
     /// See `CoreConfig`.
     pub checkpoint_units: u64,
-    pub leaf_bytes_max: usize,
-    pub space: Space,
+    pub buffer_pool_bytes_max: usize,
+    pub space: IdSpace,
     pub fixed_bytes_max: usize,
     pub faults: Faults,
     /// Of the collection of these tests.
@@ -87,8 +87,8 @@ impl Machine {
             },
             history_bytes_max: 1 << 20,
             checkpoint_units: u64::MAX,
-            leaf_bytes_max: usize::MAX,
-            space: Space::default(),
+            buffer_pool_bytes_max: usize::MAX,
+            space: IdSpace::default(),
             fixed_bytes_max: usize::MAX,
             faults: Faults::default(),
             engine: usual_engine(),
@@ -123,8 +123,8 @@ impl Machine {
         let shared = Shared {
             snapshots: Snapshots::new(1, clock.clone()),
             clock,
-            latch: NodeLatch::default(),
-            covered: Covered::new(cores),
+            read_only: ReadOnlyFlag::default(),
+            watermarks: LogWatermarks::new(cores),
         };
         let config = |core: CoreId| CoreConfig {
             epoch: self.epoch,
@@ -132,11 +132,11 @@ impl Machine {
             small_segments: true,
             history_bytes_max: self.history_bytes_max,
             checkpoint_units: self.checkpoint_units,
-            leaf_bytes_max: self.leaf_bytes_max,
+            buffer_pool_bytes_max: self.buffer_pool_bytes_max,
             space: self.space,
             fixed_bytes_max: self.fixed_bytes_max,
             faults: self.faults,
-            pack_ns: 1_000_000,
+            columnar_interval_ns: 1_000_000,
             ..CoreConfig::new(core, cores, self.shards, PathBuf::from("/"))
         };
         let cores = core_ends.into_iter().map(|ends| {
@@ -483,7 +483,7 @@ impl Node {
             };
             let answer = self.call(core, Op::Prepare(prepare))?;
             if answer.result.is_err() {
-                self.conclude(staged, Outcome::Aborted)?;
+                self.finish_transaction(staged, Outcome::Aborted)?;
                 return Some(answer.result);
             }
             assert!(matches!(answer.frames[..], [Frame::Vote { .. }]));
@@ -499,17 +499,17 @@ impl Node {
             txn: staged.txn,
             commit_ts,
             participants: staged.participants.clone(),
-            pieces: [].into(),
+            chunks: [].into(),
         };
         self.call(core, Op::CommitDecision(decide))?.result.unwrap();
         Some(commit_ts)
     }
 
-    pub fn conclude(&mut self, staged: &Staged, outcome: Outcome) -> Option<()> {
+    pub fn finish_transaction(&mut self, staged: &Staged, outcome: Outcome) -> Option<()> {
         for &core in &staged.cores {
             let txn = staged.txn;
-            let conclude = Op::Finish(Finish { txn, outcome });
-            self.call(core, conclude)?.result.unwrap();
+            let finish = Op::Finish(Finish { txn, outcome });
+            self.call(core, finish)?.result.unwrap();
         }
         Some(())
     }
@@ -576,7 +576,7 @@ impl Node {
 
     /// The same as of a snapshot.
     pub fn count_at(&mut self, at: CommitTs, index: IndexId, low: i32, high: i32) -> Option<u64> {
-        let op = EngineOp::Ordered(ordered::Op::Range {
+        let op = IndexOp::Ordered(ordered::Op::Range {
             low: Bound::Included(Value::Int4(low)),
             high: Bound::Included(Value::Int4(high)),
         });

@@ -16,8 +16,8 @@ use crate::io::sim::TearVariant;
 use crate::shard::apply::Commit;
 use crate::shard::effect::RowEffect;
 use crate::shard::table::Table;
-use crate::store::ids::{Share, Space};
-use crate::store::buffer_pool::Residency;
+use crate::store::buffer_pool::BufferPool;
+use crate::store::ids::{IdSpace, ShardIds};
 use crate::store::row_log::{Location, RowLog};
 
 const INDEX: IndexId = IndexId(5);
@@ -60,15 +60,15 @@ fn holds(node: &mut Node, rows: &Rows) {
     assert_eq!(node.count(INDEX, 0, 1000).unwrap(), rows.len() as u64);
     assert!(node.check().unwrap().is_empty());
     node.until(|node| {
-        let mut cores = node.cores.iter().map(|core| core.leaves());
+        let mut cores = node.cores.iter().map(|core| core.pages());
         cores.all(|l| l.bytes <= l.unwritten_bytes + LIMIT as u64)
     })
     .unwrap();
 }
 
 fn total(node: &Node) -> (u64, u64) {
-    let leaves = node.cores.iter().map(|core| core.leaves());
-    leaves.fold((0, 0), |(read, evicted), l| {
+    let pages = node.cores.iter().map(|core| core.pages());
+    pages.fold((0, 0), |(read, evicted), l| {
         (read + l.read, evicted + l.evicted)
     })
 }
@@ -76,7 +76,7 @@ fn total(node: &Node) -> (u64, u64) {
 fn outgrow(seed: u64, faults: bool) {
     let mut machine = Machine::new(seed, 4);
     machine.page_faults = faults;
-    machine.leaf_bytes_max = LIMIT;
+    machine.buffer_pool_bytes_max = LIMIT;
     machine.history_bytes_max = 64 << 20;
     let mut node = with_collection(&mut machine, 2);
     for step in index_steps(index_on_n(INDEX)) {
@@ -147,15 +147,15 @@ fn cold(machine: &mut Machine, rows: &mut Rows) -> Node {
     checkpoint(&mut node).unwrap();
     drop(node);
     machine.restart(TearVariant::LoseUnsynced);
-    machine.leaf_bytes_max = 0;
+    machine.buffer_pool_bytes_max = 0;
     machine.start(1).unwrap()
 }
 
 #[test]
-fn readers_of_one_leaf_share_its_reading() {
+fn readers_of_one_page_share_its_reading() {
     let (mut machine, mut rows) = (Machine::new(43, 4), Rows::new());
     let mut node = cold(&mut machine, &mut rows);
-    assert_eq!((total(&node).0, node.cores[0].leaves().bytes), (0, 0));
+    assert_eq!((total(&node).0, node.cores[0].pages().bytes), (0, 0));
     let get = |id| {
         let (shard, key) = node.place(id);
         (shard, (shard, key))
@@ -274,10 +274,10 @@ fn read_each(node: &mut Node, rows: &Rows, at: CommitTs) -> usize {
 /// A reader waits for what says that a row is gone while the last snapshot that saw the row ends.
 #[test]
 fn a_deletion_may_go_while_it_is_on_its_way_to_a_reader() {
-    let residency = Residency::alone(usize::MAX, true);
-    let log = Rc::new(RefCell::new(RowLog::new(&residency)));
-    let share = Share::new(Space::default(), ShardId(0), 4);
-    let table = Table::new(share, collection(), log, &residency);
+    let buffer_pool = BufferPool::alone(usize::MAX, true);
+    let log = Rc::new(RefCell::new(RowLog::new(&buffer_pool)));
+    let share = ShardIds::new(IdSpace::default(), ShardId(0), 4);
+    let table = Table::new(share, collection(), log, &buffer_pool);
     let apply = |op, id: u32, ts, row: &[u8]| {
         let effect = RowEffect {
             op,
@@ -292,8 +292,8 @@ fn a_deletion_may_go_while_it_is_on_its_way_to_a_reader() {
             actor: ActorId(1),
             schema: SchemaVersion(1),
         };
-        while let Err(missing) = table.try_apply(&effect, commit) {
-            drop(missing.fetch());
+        while let Err(miss) = table.try_apply(&effect, commit) {
+            drop(miss.fetch());
         }
     };
     apply(EventOp::Insert, 1, 1, b"row");
@@ -303,11 +303,11 @@ fn a_deletion_may_go_while_it_is_on_its_way_to_a_reader() {
     (2..42).for_each(|id| apply(EventOp::Insert, id, 3, &long));
     let (row, snapshot) = (Surrogate::new(1).unwrap(), CommitTs(4));
     let mut at = Location::NONE;
-    let missing = table
+    let miss = table
         .visible_from(row, snapshot, &mut at, |_| ())
         .unwrap_err();
     while table.trim(snapshot, None, 100).more {}
-    drop(missing.fetch());
+    drop(miss.fetch());
     table.check_snapshot(snapshot).unwrap();
     let seen = table.visible_from(row, snapshot, &mut at, |_| ());
     assert_eq!(seen.unwrap(), None);

@@ -1,8 +1,8 @@
 //! Cores over the simulated disk, driven through their rings.
 
 mod checkpoints;
-mod compaction;
 mod columns;
+mod compaction;
 mod concurrent;
 mod convert;
 mod dependents;
@@ -10,12 +10,12 @@ mod faults;
 mod ids;
 mod index_snapshots;
 mod indexes;
+mod key_operations;
 mod keys;
 mod machine;
 mod memory;
 mod model;
 mod panics;
-mod key_operations;
 mod replay;
 mod streams;
 mod threads;

@@ -15,7 +15,7 @@ use nodedb_types::{CommitTs, Engine, IndexId, Result};
 
 use super::machine::{Cells, Machine, Node, encode, index_on_n, seeds};
 use crate::io::sim::{Rng, TearVariant};
-use crate::store::ids::Space;
+use crate::store::ids::IdSpace;
 
 type Model = BTreeMap<i64, Cells>;
 
@@ -119,12 +119,12 @@ impl KeyOperation {
             let staged = node.stage(&rows)?;
             node.prepare(&staged)?.unwrap();
             if abort {
-                node.conclude(&staged, Outcome::Aborted)?;
+                node.finish_transaction(&staged, Outcome::Aborted)?;
                 return Some(false);
             }
             let ts = node.decide(&staged)?;
             // The statement is acknowledged here; what follows may be cut off.
-            let _ = node.conclude(&staged, Outcome::Committed(ts));
+            let _ = node.finish_transaction(&staged, Outcome::Committed(ts));
             Some(true)
         };
         let acknowledged = run();
@@ -217,13 +217,13 @@ fn history(seed: u64) {
     }
     if seed.is_multiple_of(3) {
         // A start reads nothing ahead, and what changes is soon to be written.
-        machine.leaf_bytes_max = 64 << 10;
+        machine.buffer_pool_bytes_max = 64 << 10;
     }
     if !seed.is_multiple_of(5) {
         // 64 ids for each shard, which return again and again.
-        machine.space = Space {
-            extent_ids: 8,
-            extents: 32,
+        machine.space = IdSpace {
+            ids_per_range: 8,
+            id_ranges: 32,
         };
     }
     if seed / 2 % 2 == 1 {

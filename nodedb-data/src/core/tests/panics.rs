@@ -36,7 +36,7 @@ fn a_request_that_panics_fails_alone() {
 }
 
 #[test]
-fn a_prepare_that_panics_can_be_concluded() {
+fn a_prepare_that_panics_can_be_finished() {
     let mut machine = Machine::new(42, 4);
     machine.faults.panics_in = Some(PanicIn::Prepare);
     let mut node = with_collection(&mut machine, 1);
@@ -49,7 +49,7 @@ fn a_prepare_that_panics_can_be_concluded() {
         may_commit: false,
     });
     fails(&node.call(CoreId(0), prepare).unwrap(), SqlState::Internal);
-    node.conclude(&staged, Outcome::Aborted).unwrap();
+    node.finish_transaction(&staged, Outcome::Aborted).unwrap();
     let row = node.put(1, Some(2), "next");
     node.write(vec![row]).unwrap().result.unwrap();
     assert_eq!(node.get(1).unwrap(), Some((Some(2), "next".into())));

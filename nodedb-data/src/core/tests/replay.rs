@@ -49,7 +49,8 @@ fn transaction(node: &mut Node, rows: &[(i64, Option<Vec<u8>>)]) {
     let staged = node.stage(rows).unwrap();
     node.prepare(&staged).unwrap().unwrap();
     let ts = node.decide(&staged).unwrap();
-    node.conclude(&staged, Outcome::Committed(ts)).unwrap();
+    node.finish_transaction(&staged, Outcome::Committed(ts))
+        .unwrap();
 }
 
 fn reader(machine: &Machine, node: &Node) -> LogReader {

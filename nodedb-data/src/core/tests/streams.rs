@@ -32,7 +32,8 @@ fn answered(drained: bool) -> (Node, Vec<u64>) {
             let staged = node.stage(&[row(id), row(id + 1), row(id + 2)]).unwrap();
             node.prepare(&staged).unwrap().unwrap();
             let ts = node.decide(&staged).unwrap();
-            node.conclude(&staged, Outcome::Committed(ts)).unwrap();
+            node.finish_transaction(&staged, Outcome::Committed(ts))
+                .unwrap();
         }
         times.push(node.shared.clock.time().monotonic_ns());
         for ring in node.events.events.iter_mut().filter(|_| drained) {
@@ -93,16 +94,19 @@ fn a_stream_begins_when_nothing_is_open_that_lacks_before_images() {
     assert!(!is_answered(&mut node, &mut begun));
     // What is staged only is not waited for: it will be drafted with them.
     let ts = node.decide(&early).unwrap();
-    node.conclude(&early, Outcome::Committed(ts)).unwrap();
+    node.finish_transaction(&early, Outcome::Committed(ts))
+        .unwrap();
     assert!(is_answered(&mut node, &mut begun));
     let created = node.shared.clock.next();
     node.prepare(&late).unwrap().unwrap();
     let ts = node.decide(&late).unwrap();
-    node.conclude(&late, Outcome::Committed(ts)).unwrap();
+    node.finish_transaction(&late, Outcome::Committed(ts))
+        .unwrap();
     let delete = node.stage(&[(2, None)]).unwrap();
     node.prepare(&delete).unwrap().unwrap();
     let ts = node.decide(&delete).unwrap();
-    node.conclude(&delete, Outcome::Committed(ts)).unwrap();
+    node.finish_transaction(&delete, Outcome::Committed(ts))
+        .unwrap();
     node.step();
     let mut shown = Vec::new();
     while let Ok(Emitted::Batch(batch)) = node.events.events[0].pop() {

@@ -16,7 +16,7 @@ use nodedb_types::{ActorId, CoreId, Failure, SessionId, ShardId, SqlState, Trace
 
 use super::machine::{COLLECTION, collection, encode};
 use crate::core::run::{CoreThread, IoChoice, ThreadConfig};
-use crate::core::{CoreConfig, Covered, Faults, NodeLatch, PanicIn, Shared};
+use crate::core::{CoreConfig, Faults, LogWatermarks, PanicIn, ReadOnlyFlag, Shared};
 use crate::io::probe_uring;
 
 struct Wall(Instant);
@@ -56,8 +56,8 @@ impl Server {
         let shared = Shared {
             snapshots: Snapshots::new(1, clock.clone()),
             clock: clock.clone(),
-            latch: NodeLatch::default(),
-            covered: Covered::new(cores),
+            read_only: ReadOnlyFlag::default(),
+            watermarks: LogWatermarks::new(cores),
         };
         let (told, ready) = channel();
         let start = |ends: nodedb_bridge::wiring::CoreEnds| {

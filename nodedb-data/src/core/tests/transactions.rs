@@ -22,7 +22,8 @@ fn filled(machine: &mut Machine, cores: u16) -> Node {
     assert!(staged.participants.len() > 1, "the rows are spread");
     node.prepare(&staged).unwrap().unwrap();
     let ts = node.decide(&staged).unwrap();
-    node.conclude(&staged, Outcome::Committed(ts)).unwrap();
+    node.finish_transaction(&staged, Outcome::Committed(ts))
+        .unwrap();
     node
 }
 
@@ -59,7 +60,8 @@ fn a_crash_after_the_decision_commits_and_before_it_aborts() {
                 let staged = node.stage(&rows).unwrap();
                 node.prepare(&staged).unwrap().unwrap();
                 let ts = node.decide(&staged).unwrap();
-                node.conclude(&staged, Outcome::Committed(ts)).unwrap();
+                node.finish_transaction(&staged, Outcome::Committed(ts))
+                    .unwrap();
                 drop(node);
                 machine.restart(variant);
             }
@@ -98,7 +100,8 @@ fn readers_wait_for_a_prepared_transaction_and_writers_for_its_keys() {
     assert!(write.take().is_none() && read.take().is_none());
     let ts = node.decide(&staged).unwrap();
     assert!(ts > at);
-    node.conclude(&staged, Outcome::Committed(ts)).unwrap();
+    node.finish_transaction(&staged, Outcome::Committed(ts))
+        .unwrap();
     let answer = node.finish(read).unwrap();
     let rows = answer.rows(&[nodedb_types::DataType::Int4]);
     assert_eq!(
@@ -172,7 +175,8 @@ fn a_key_moves_to_another_row_in_one_statement() {
     }
     node.prepare(&staged).unwrap().unwrap();
     let ts = node.decide(&staged).unwrap();
-    node.conclude(&staged, Outcome::Committed(ts)).unwrap();
+    node.finish_transaction(&staged, Outcome::Committed(ts))
+        .unwrap();
     let all = node.all().unwrap();
     let expected = (1..9).map(|id| (id, (Some(id as i32), "moved".to_owned())));
     assert!(all.into_iter().eq(expected));

@@ -7,21 +7,21 @@ use nodedb_bridge::plan::{Finish, Outcome};
 use nodedb_types::{Result, SqlState};
 
 use super::{Stage, Transaction};
-use crate::core::commit::{Draft, What};
+use crate::core::commit::{Draft, WorkKind};
 use crate::core::state::State;
-use crate::shard::intent::{Claimed, Phase};
+use crate::shard::intent::{IntentRow, Phase};
 
 /// Pause before an outcome is logged again that found the disk full.
 const RETRY_NS: u64 = 50_000_000;
 
 impl State {
     /// Answers `Op::Finish`. Nothing is done for a transaction that this core does not know.
-    pub async fn conclude(&self, conclude: Finish) -> Result<()> {
+    pub async fn finish_transaction(&self, finish: Finish) -> Result<()> {
         let transaction = loop {
             let changed = self.changed.wait();
-            let found = self.transactions.borrow().get(&conclude.txn).cloned();
+            let found = self.transactions.borrow().get(&finish.txn).cloned();
             let Some(transaction) = found else {
-                self.give_up(conclude.txn).await;
+                self.abort_open(finish.txn).await;
                 return Ok(());
             };
             match transaction.stage.get() {
@@ -33,14 +33,14 @@ impl State {
                 Stage::Prepared => break transaction,
             }
         };
-        if conclude.outcome != Outcome::Aborted {
+        if finish.outcome != Outcome::Aborted {
             self.bring_back(&transaction).await?;
         }
-        let loads = self.conclude_loads(&transaction, conclude.outcome).await;
-        let result = self.log_outcome(&transaction, conclude.outcome).await;
+        let loads = self.finish_loads(&transaction, finish.outcome).await;
+        let result = self.log_outcome(&transaction, finish.outcome).await;
         self.release_loads(&transaction, 0).await;
         self.release_held(&transaction).await;
-        self.transactions.borrow_mut().remove(&conclude.txn);
+        self.transactions.borrow_mut().remove(&finish.txn);
         if let Some(parts) = Rc::into_inner(transaction.parts.take()) {
             self.drop_parts(parts).await;
         }
@@ -60,7 +60,7 @@ impl State {
             let bytes = drafts.iter().map(Draft::bytes).sum();
             let logged = match self.reserve_outcome(bytes).await {
                 Ok(()) => {
-                    let what = What::Concluded(transaction.clone(), outcome);
+                    let what = WorkKind::Finished(transaction.clone(), outcome);
                     // The client has its answer, and the commit of another transaction will flush the log soon.
                     let is_lazy = transaction.is_open
                         && outcome != Outcome::Aborted
@@ -86,7 +86,7 @@ impl State {
             };
             // Without a record it is aborted as well.
             if outcome == Outcome::Aborted || failure.code() != SqlState::DiskFull {
-                return self.conclude_unlogged(transaction, outcome).await;
+                return self.finish_unlogged(transaction, outcome).await;
             }
             self.timers
                 .until(Some(self.timers.now_ns() + RETRY_NS))
@@ -104,25 +104,21 @@ impl State {
             for rows in std::mem::take(&mut part.loaded) {
                 part.effects.extend(rows.effects());
             }
-            let mut claims = part.table.claims.borrow_mut();
-            claims.enter(owner);
+            let mut intents = part.table.intents.borrow_mut();
+            intents.enter(owner);
             for effect in &part.effects {
-                let claimed = Claimed {
+                let intent_row = IntentRow {
                     surrogate: Some(effect.surrogate),
                     birth: effect.birth,
                     row: (effect.op != EventOp::Delete).then(|| effect.after.clone()),
                     is_whole: false,
                 };
-                claims.put(&effect.key, owner, claimed);
+                intents.put(&effect.key, owner, intent_row);
             }
         }
     }
 
-    async fn conclude_unlogged(
-        &self,
-        transaction: &Rc<Transaction>,
-        outcome: Outcome,
-    ) -> Result<()> {
+    async fn finish_unlogged(&self, transaction: &Rc<Transaction>, outcome: Outcome) -> Result<()> {
         let parts = transaction.parts();
         match outcome {
             Outcome::Committed(ts) => {
@@ -131,10 +127,10 @@ impl State {
                 self.apply_rows(owner, actor, &parts, &[]).await?;
             }
             Outcome::Aborted => {
-                transaction.owner.set_phase(Phase::GivenUp);
+                transaction.owner.set_phase(Phase::Aborted);
                 self.leave(&transaction.owner);
                 self.changed.notify();
-                self.release_claims(&transaction.owner, &parts).await;
+                self.release_intents(&transaction.owner, &parts).await;
             }
         }
         self.changed.notify();

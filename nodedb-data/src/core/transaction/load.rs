@@ -13,7 +13,7 @@
 //!    come between them. Readers of the table wait until all are applied.
 //!
 //! Statements of the transaction see loaded rows as well. Before the first one that comes after the load
-//! does anything, the rows become rows of the usual kind ([`State::unpack`]), which must fit the memory.
+//! does anything, the rows become rows of the usual kind ([`State::materialize_loads`]), which must fit the memory.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -30,20 +30,20 @@ use super::{Stage, Transaction};
 use crate::core::commit::Part;
 use crate::core::executor::first_of;
 use crate::core::memory::Growth;
-use crate::core::open::{Busy, ROW_BYTES as OPEN_ROW_BYTES, Writer};
+use crate::core::open::{BusyGuard, ROW_BYTES as OPEN_ROW_BYTES, Writer};
 use crate::core::queue::Queue;
 use crate::core::reply::{Reply, cancelled};
 use crate::core::state::State;
 use crate::core::write::{check_key, check_row};
-use crate::shard::intent::{Dependencies, Found, FoundRow, Owner};
 use crate::shard::insert::{Inserts, RUN_ROWS_MAX};
+use crate::shard::intent::{Dependencies, IntentOwner, KeyState, WritableRow};
 use crate::shard::table::Table;
 use crate::store::ids::IdRun;
 
 const _: () = assert!(ROW_BYTES <= OPEN_ROW_BYTES);
 
 /// Pieces of large loads grow with them, so that one frame has the decisions of all.
-const PIECES_OF_A_SIZE: usize = 1024;
+const CHUNKS_OF_A_SIZE: usize = 1024;
 /// Units for claiming and keeping a row.
 const ROW_UNITS: u32 = 6;
 /// Memory of a row beside its key and content, bytes; and of one whose content has left memory.
@@ -57,13 +57,13 @@ type LoadedTables = BTreeMap<(ShardId, CollectionId), (Rc<Table>, Option<IndexId
 
 /// What a transaction has loaded on this core.
 #[derive(Default)]
-pub struct Loaded {
+pub struct LoadState {
     /// Rows that no piece has yet.
     rows: RefCell<BTreeMap<(ShardId, CollectionId), Part>>,
     size: Cell<Size>,
     /// The statement that loads them.
     command: Cell<CommandNumber>,
-    pieces: RefCell<Vec<Piece>>,
+    chunks: RefCell<Vec<LoadChunk>>,
     /// Bytes of rows that pieces have.
     logged_bytes: Cell<usize>,
     tables: RefCell<LoadedTables>,
@@ -104,7 +104,7 @@ impl Size {
     }
 
     /// The same of rows that the transaction holds in the usual way.
-    fn unpacked(self) -> usize {
+    fn materialized(self) -> usize {
         self.bytes + self.keys + self.rows * OPEN_ROW_BYTES
     }
 
@@ -115,34 +115,34 @@ impl Size {
 }
 
 /// Rows that are logged, or about to be.
-struct Piece {
+struct LoadChunk {
     transaction: Rc<Transaction>,
     command: CommandNumber,
     size: Size,
 }
 
-impl Loaded {
+impl LoadState {
     pub fn is_empty(&self) -> bool {
         self.tables.borrow().is_empty()
     }
 
     /// Waits until no request loads or unpacks. A statement that has enough rows ends without waiting for all cores, so
     /// its request may still be unpacking when the commit comes.
-    pub async fn until_settled(&self) {
+    pub async fn until_idle(&self) {
         if !self.is_empty() {
             drop(self.queue.enter().await);
         }
     }
 
     /// The numbers that the log has for it.
-    pub fn pieces(&self) -> Box<[TxnId]> {
-        let pieces = self.pieces.borrow();
-        pieces.iter().map(|piece| piece.transaction.id).collect()
+    pub fn chunks(&self) -> Box<[TxnId]> {
+        let chunks = self.chunks.borrow();
+        chunks.iter().map(|chunk| chunk.transaction.id).collect()
     }
 
-    fn all_pieces(&self) -> Vec<Rc<Transaction>> {
-        let pieces = self.pieces.borrow();
-        pieces.iter().map(|p| p.transaction.clone()).collect()
+    fn all_chunks(&self) -> Vec<Rc<Transaction>> {
+        let chunks = self.chunks.borrow();
+        chunks.iter().map(|p| p.transaction.clone()).collect()
     }
 
     fn tables(&self) -> Vec<Rc<Table>> {
@@ -165,27 +165,27 @@ impl Loaded {
     }
 
     /// Whether the rows that no piece has are enough for one of at least so many bytes.
-    fn is_piece(&self, bytes_min: usize) -> bool {
-        let grown = self.logged_bytes.get() / PIECES_OF_A_SIZE;
+    fn is_chunk(&self, bytes_min: usize) -> bool {
+        let grown = self.logged_bytes.get() / CHUNKS_OF_A_SIZE;
         self.size.get().bytes >= bytes_min.max(grown)
     }
 }
 
 /// Whether no row has the key, and nobody has claimed it.
-async fn is_free(table: &Table, key: &[u8], writer: &Rc<Owner>) -> Result<bool> {
+async fn is_free(table: &Table, key: &[u8], writer: &Rc<IntentOwner>) -> Result<bool> {
     let found = table.paged(|t| t.newest(key, writer)).await?;
     let is_absent = matches!(
         found,
-        Found::Row(FoundRow {
+        KeyState::Row(WritableRow {
             newest: None,
             owner: None
         })
     );
-    Ok(is_absent && !table.claims.borrow().is_shared(key))
+    Ok(is_absent && !table.intents.borrow().is_shared(key))
 }
 
 /// Writes a row in the usual way: the transaction has written its key before, or others have locked it.
-async fn write_alone(writer: &Writer<'_>, table: &Rc<Table>, row: LoadRow<'_>) -> Result<()> {
+async fn write_row(writer: &Writer<'_>, table: &Rc<Table>, row: LoadRow<'_>) -> Result<()> {
     let write = RowWrite {
         shard: table.shard,
         key: row.key.into(),
@@ -199,11 +199,11 @@ async fn write_alone(writer: &Writer<'_>, table: &Rc<Table>, row: LoadRow<'_>) -
 
 impl Transaction {
     /// Rows of a load that are logged under a number of their own.
-    fn piece(id: TxnId, actor: ActorId, parts: Vec<Part>) -> Transaction {
-        let piece = Transaction::new(id, actor, None);
-        piece.stage.set(Stage::Prepared);
-        *piece.parts.borrow_mut() = Rc::new(parts);
-        piece
+    fn chunk(id: TxnId, actor: ActorId, parts: Vec<Part>) -> Transaction {
+        let chunk = Transaction::new(id, actor, None);
+        chunk.stage.set(Stage::Prepared);
+        *chunk.parts.borrow_mut() = Rc::new(parts);
+        chunk
     }
 
     /// The same parts without their rows, which are in the log.
@@ -226,8 +226,8 @@ impl State {
         let loaded = &transaction.loaded;
         let _place = loaded.queue.enter().await;
         writer.check()?;
-        self.latch.check()?;
-        self.check_pins(statement)?;
+        self.read_only.check()?;
+        self.check_schema_versions(statement)?;
         if loaded.command.get() != within.command {
             self.seal(&transaction).await?;
             loaded.command.set(within.command);
@@ -240,22 +240,22 @@ impl State {
             self.await_earlier_loads(&transaction, reply).await?;
             transaction.charge(size.held())?;
             loaded.enter(&table);
-            let claimed = self.claim_rows(&writer, &table, relation, rows).await?;
-            loaded.keep(&table, claimed);
+            let accepted = self.lock_new_rows(&writer, &table, relation, rows).await?;
+            loaded.keep(&table, accepted);
             loaded.size.set(loaded.size.get().add(size));
         }
         // What all cores hold of rows that are not logged is a small part of what the statement may hold.
         let account = transaction.account.as_ref();
         let share = account.map_or(usize::MAX, |account| account.limit() / 16);
         let share = share / usize::from(self.config.cores);
-        match loaded.is_piece(self.config.piece_bytes_min.min(share)) {
+        match loaded.is_chunk(self.config.load_chunk_bytes_min.min(share)) {
             true => self.seal(&transaction).await,
             false => Ok(()),
         }
     }
 
     /// Claims the keys of new rows and gives them their ids.
-    async fn claim_rows(
+    async fn lock_new_rows(
         &self,
         writer: &Writer<'_>,
         table: &Rc<Table>,
@@ -271,30 +271,33 @@ impl State {
         let (owner, command) = (&writer.transaction().owner, writer.command());
         let has_key = table.has_key();
         // The claimed rows, once there is one that is not.
-        let mut claimed: Option<RowList> = None;
+        let mut accepted: Option<RowList> = None;
         for (at, row) in rows.iter().enumerate() {
             let checked = check_key(row.key).and_then(|()| check_row(table, row.row));
             checked.map_err(|failure| placed(failure, row))?;
             // No other row ever gets the same hidden key.
             if !has_key || is_free(table, row.key, owner).await? {
-                let claims = &table.claims;
-                claims.borrow_mut().loads.claim(row.key, owner, command);
-                claimed.iter_mut().for_each(|claimed| claimed.push(row));
+                let intents = &table.intents;
+                intents
+                    .borrow_mut()
+                    .loads
+                    .put_intent(row.key, owner, command);
+                accepted.iter_mut().for_each(|accepted| accepted.push(row));
             } else {
-                let written = Box::pin(write_alone(writer, table, row)).await;
+                let written = Box::pin(write_row(writer, table, row)).await;
                 written.map_err(|failure| placed(failure, row))?;
-                claimed.get_or_insert_with(|| rows.iter().take(at).collect());
+                accepted.get_or_insert_with(|| rows.iter().take(at).collect());
             }
             let is_cheap = !has_key && !table.is_indexed();
             self.spend(if is_cheap { 1 } else { ROW_UNITS }).await;
         }
-        let rows = claimed.unwrap_or(rows);
+        let rows = accepted.unwrap_or(rows);
         let (mut ids, mut named) = (Vec::new(), 0);
         while named < rows.len() {
             let most = (rows.len() - named).min(RUN_ROWS_MAX as usize);
             let run = writer.take_ids(table, most as u32).await;
             let run = run.map_err(|failure| placed(failure, rows.get(named)))?;
-            table.claims.borrow_mut().loads.name(run, owner, command);
+            table.intents.borrow_mut().loads.name(run, owner, command);
             named += run.len();
             ids.push(run);
             self.spend(ROW_UNITS + run.len() as u32 / 8).await;
@@ -313,18 +316,18 @@ impl State {
         let is_much = || account.free() < account.limit() / 2 + bytes;
         while self.config.page_faults || is_much() {
             let next = {
-                let pieces = loaded.pieces.borrow();
-                let place = pieces.iter().skip(at).position(|p| !p.transaction.is_out());
-                at += place.unwrap_or(pieces.len());
-                pieces.get(at).map(|p| (p.transaction.clone(), p.size))
+                let chunks = loaded.chunks.borrow();
+                let place = chunks.iter().skip(at).position(|p| !p.transaction.is_out());
+                at += place.unwrap_or(chunks.len());
+                chunks.get(at).map(|p| (p.transaction.clone(), p.size))
             };
-            let Some((piece, size)) = next else {
+            let Some((chunk, size)) = next else {
                 return Ok(());
             };
-            self.flushed(&piece).await?;
-            let empty = Rc::new(piece.without_rows());
-            let parts = piece.parts.replace(empty);
-            piece.is_out.set(true);
+            self.flushed(&chunk).await?;
+            let empty = Rc::new(chunk.without_rows());
+            let parts = chunk.parts.replace(empty);
+            chunk.is_out.set(true);
             if let Some(parts) = Rc::into_inner(parts) {
                 self.drop_parts(parts).await;
             }
@@ -358,21 +361,21 @@ impl State {
         }
         let size = loaded.size.take();
         let id = TxnId(self.clock.next().0);
-        let piece = Rc::new(Transaction::piece(id, transaction.actor, parts));
-        self.transactions.borrow_mut().insert(id, piece.clone());
-        loaded.pieces.borrow_mut().push(Piece {
-            transaction: piece.clone(),
+        let chunk = Rc::new(Transaction::chunk(id, transaction.actor, parts));
+        self.transactions.borrow_mut().insert(id, chunk.clone());
+        loaded.chunks.borrow_mut().push(LoadChunk {
+            transaction: chunk.clone(),
             command: loaded.command.get(),
             size,
         });
         let logged = loaded.logged_bytes.get() + size.bytes;
         loaded.logged_bytes.set(logged);
-        let parts = piece.parts();
+        let parts = chunk.parts();
         let mut growth = loaded.growth.get();
         self.check_memory_in_turns(&parts, &mut growth).await?;
         loaded.growth.set(growth);
         let dependencies = Dependencies::default();
-        self.log_prepare(&piece, &dependencies, &parts, &[]).await
+        self.log_prepare(&chunk, &dependencies, &parts, &[]).await
     }
 
     /// Logs the rest of what was loaded, and waits until all of it is durable.
@@ -387,26 +390,26 @@ impl State {
             |(table, newest): &&(Rc<Table>, Option<IndexId>)| table.newest_index() != *newest;
         let reindexed = tables.values().filter(has_new_index);
         let reindexed: Vec<Rc<Table>> = reindexed.map(|(table, _)| table.clone()).collect();
-        for piece in loaded.all_pieces() {
-            self.flushed(&piece).await?;
+        for chunk in loaded.all_chunks() {
+            self.flushed(&chunk).await?;
             if reindexed.is_empty() {
-                self.check_schema(&piece.parts(), &[]).await?;
+                self.check_schema(&chunk.parts(), &[]).await?;
             } else {
-                let parts = self.rows_of(&piece).await?;
+                let parts = self.rows_of(&chunk).await?;
                 self.check_schema(&parts, &reindexed).await?;
             }
         }
         for (table, _) in tables.values() {
-            table.claims.borrow_mut().enter(&transaction.owner);
+            table.intents.borrow_mut().enter(&transaction.owner);
         }
         Ok(())
     }
 
     /// The rows of a piece, from memory or from the log.
-    async fn rows_of(&self, piece: &Rc<Transaction>) -> Result<Rc<Vec<Part>>> {
-        match piece.is_out() {
-            true => Ok(Rc::new(self.read_back(piece).await?)),
-            false => Ok(piece.parts()),
+    async fn rows_of(&self, chunk: &Rc<Transaction>) -> Result<Rc<Vec<Part>>> {
+        match chunk.is_out() {
+            true => Ok(Rc::new(self.read_back(chunk).await?)),
+            false => Ok(chunk.parts()),
         }
     }
 
@@ -423,7 +426,7 @@ impl State {
     }
 
     /// Applies what a committed transaction has loaded, piece by piece.
-    pub(super) async fn conclude_loads(
+    pub(super) async fn finish_loads(
         &self,
         transaction: &Transaction,
         outcome: Outcome,
@@ -433,30 +436,30 @@ impl State {
             return Ok(());
         }
         self.loads_applied.update(|loads| loads + 1);
-        let applied = self.apply_pieces(transaction, outcome).await;
+        let applied = self.apply_chunks(transaction, outcome).await;
         self.loads_applied.update(|loads| loads - 1);
         applied
     }
 
-    async fn apply_pieces(&self, transaction: &Transaction, outcome: Outcome) -> Result<()> {
-        for Piece {
-            transaction: piece, ..
-        } in transaction.loaded.pieces.take()
+    async fn apply_chunks(&self, transaction: &Transaction, outcome: Outcome) -> Result<()> {
+        for LoadChunk {
+            transaction: chunk, ..
+        } in transaction.loaded.chunks.take()
         {
-            self.bring_back(&piece).await?;
-            self.end_piece(&piece, outcome).await?;
+            self.bring_back(&chunk).await?;
+            self.end_chunk(&chunk, outcome).await?;
         }
         Ok(())
     }
 
-    async fn end_piece(&self, piece: &Rc<Transaction>, outcome: Outcome) -> Result<()> {
-        let is_logged = !piece.prepared_at.borrow().is_empty();
+    async fn end_chunk(&self, chunk: &Rc<Transaction>, outcome: Outcome) -> Result<()> {
+        let is_logged = !chunk.prepared_at.borrow().is_empty();
         let logged = match is_logged {
-            true => self.log_outcome(piece, outcome).await,
+            true => self.log_outcome(chunk, outcome).await,
             false => Ok(()),
         };
-        self.transactions.borrow_mut().remove(&piece.id);
-        if let Some(parts) = Rc::into_inner(piece.parts.take()) {
+        self.transactions.borrow_mut().remove(&chunk.id);
+        if let Some(parts) = Rc::into_inner(chunk.parts.take()) {
             self.drop_parts(parts).await;
         }
         logged
@@ -467,7 +470,7 @@ impl State {
         let loaded = &transaction.loaded;
         for table in loaded.tables() {
             while table
-                .claims
+                .intents
                 .borrow_mut()
                 .loads
                 .release_some(&transaction.owner, from)
@@ -477,7 +480,7 @@ impl State {
         }
         if from == 0 {
             for (table, _) in loaded.tables.take().into_values() {
-                table.claims.borrow_mut().leave(&transaction.owner);
+                table.intents.borrow_mut().leave(&transaction.owner);
             }
         }
         self.changed.notify();
@@ -495,17 +498,17 @@ impl State {
             self.drop_parts(parts).await;
         }
         loop {
-            let last = loaded.pieces.borrow_mut().pop_if(|p| p.command >= from);
-            let Some(piece) = last else {
+            let last = loaded.chunks.borrow_mut().pop_if(|p| p.command >= from);
+            let Some(chunk) = last else {
                 break;
             };
-            self.abort_piece(transaction, &piece).await;
+            self.abort_chunk(transaction, &chunk).await;
         }
         self.release_loads(transaction, from).await;
     }
 
-    async fn abort_piece(&self, transaction: &Transaction, piece: &Piece) {
-        let (size, rows) = (piece.size, &piece.transaction);
+    async fn abort_chunk(&self, transaction: &Transaction, chunk: &LoadChunk) {
+        let (size, rows) = (chunk.size, &chunk.transaction);
         transaction.release(match rows.is_out() {
             true => size.kept(),
             false => size.held(),
@@ -517,12 +520,12 @@ impl State {
             self.drop_parts(parts).await;
         }
         // Without the record, the next start aborts it.
-        let _ = self.end_piece(rows, Outcome::Aborted).await;
+        let _ = self.end_chunk(rows, Outcome::Aborted).await;
     }
 
     /// Whether the request is about a collection into which its transaction has loaded rows that statements
     /// do not see yet.
-    pub fn is_packed(&self, statement: &Statement, op: &Op) -> bool {
+    pub fn has_loaded_rows(&self, statement: &Statement, op: &Op) -> bool {
         let Some(within) = &statement.within else {
             return false;
         };
@@ -535,7 +538,7 @@ impl State {
     }
 
     /// Makes what the transaction has loaded rows of the usual kind.
-    pub async fn unpack(&self, statement: &Statement) -> Result<()> {
+    pub async fn materialize_loads(&self, statement: &Statement) -> Result<()> {
         let Some(within) = &statement.within else {
             return Ok(());
         };
@@ -543,7 +546,7 @@ impl State {
         let Some(transaction) = found else {
             return Ok(());
         };
-        let _busy = Busy::new(transaction.clone());
+        let _busy = BusyGuard::new(transaction.clone());
         let loaded = &transaction.loaded;
         let _place = loaded.queue.enter().await;
         if loaded.is_empty() {
@@ -551,11 +554,11 @@ impl State {
         }
         let more = |size: Size, is_out: bool| {
             let held = if is_out { size.kept() } else { size.held() };
-            size.unpacked() - held
+            size.materialized() - held
         };
         let bytes = {
-            let pieces = loaded.pieces.borrow();
-            let all = pieces.iter().map(|p| more(p.size, p.transaction.is_out()));
+            let chunks = loaded.chunks.borrow();
+            let all = chunks.iter().map(|p| more(p.size, p.transaction.is_out()));
             all.sum::<usize>() + more(loaded.size.get(), false)
         };
         // All of it now, so that nothing is changed when it does not fit.
@@ -566,33 +569,34 @@ impl State {
         })?;
         loop {
             let first = loaded
-                .pieces
+                .chunks
                 .borrow()
                 .first()
                 .map(|p| p.transaction.clone());
-            let Some(piece) = first else {
+            let Some(chunk) = first else {
                 break;
             };
-            let parts = self.rows_of(&piece).await?;
-            let command = loaded.pieces.borrow()[0].command;
-            self.unpack_rows(&transaction, &parts, command, within)
+            let parts = self.rows_of(&chunk).await?;
+            let command = loaded.chunks.borrow()[0].command;
+            self.materialize_rows(&transaction, &parts, command, within)
                 .await;
             drop(parts);
-            loaded.pieces.borrow_mut().remove(0);
+            loaded.chunks.borrow_mut().remove(0);
             // Its rows are logged again when the transaction commits.
-            let _ = self.flushed(&piece).await;
-            let _ = self.end_piece(&piece, Outcome::Aborted).await;
+            let _ = self.flushed(&chunk).await;
+            let _ = self.end_chunk(&chunk, Outcome::Aborted).await;
         }
         let rest: Vec<Part> = loaded.rows.take().into_values().collect();
         loaded.size.take();
         let command = loaded.command.get();
-        self.unpack_rows(&transaction, &rest, command, within).await;
+        self.materialize_rows(&transaction, &rest, command, within)
+            .await;
         self.drop_parts(rest).await;
         self.release_loads(&transaction, 0).await;
         Ok(())
     }
 
-    async fn unpack_rows(
+    async fn materialize_rows(
         &self,
         transaction: &Rc<Transaction>,
         parts: &[Part],
@@ -608,10 +612,10 @@ impl State {
                     rows.lock(key, None, command);
                     rows.write(key, id, Some(effect.after.clone()), command, &within.points);
                     if let Some(row) = rows.get(key) {
-                        let mut claims = part.table.claims.borrow_mut();
+                        let mut intents = part.table.intents.borrow_mut();
                         // The id counts once.
-                        claims.loads.applied(IdRun::one(id));
-                        claims.put(key, &transaction.owner, row.claimed());
+                        intents.loads.applied(IdRun::one(id));
+                        intents.put(key, &transaction.owner, row.intent_row());
                     }
                 }
                 self.spend(ROW_UNITS).await;

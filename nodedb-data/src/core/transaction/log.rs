@@ -9,12 +9,12 @@ use nodedb_types::{CollectionId, Result, ShardId};
 
 use super::record::{fitting, put_participants, room_for_effects};
 use super::{Transaction, locked, participants};
-use crate::core::commit::{Draft, Part, What};
+use crate::core::commit::{Draft, Part, WorkKind};
 use crate::core::state::State;
-use crate::shard::intent::{Dependencies, DependencyState};
 use crate::shard::effect::{self, EFFECT_OVERHEAD, RowEffect};
 use crate::shard::fields::{Fields, malformed};
 use crate::shard::insert::{Inserts, RUN_ROWS_MAX};
+use crate::shard::intent::{Dependencies, DependencyState};
 use crate::store::ids::IdRun;
 use crate::wal::{Chain, ChainReader, RecordKind};
 
@@ -98,7 +98,7 @@ impl State {
             return Err(locked());
         }
         draft.commit_ts = self.clock.now();
-        let ticket = self.append(&[draft], What::Prepared(transaction.clone()))?;
+        let ticket = self.append(&[draft], WorkKind::Prepared(transaction.clone()))?;
         transaction.tickets.borrow_mut().push(ticket);
         self.spend((bytes / COPY_BYTES_PER_UNIT) as u32 + 1).await;
         Ok(())
@@ -147,13 +147,13 @@ impl State {
     async fn decode_prepare(&self, payload: &[u8], part: &mut Part) -> Result<()> {
         let mut fields = Fields::new(payload);
         // Only the pieces of a load name no participants.
-        let is_piece = participants(&mut fields)?.is_empty();
+        let is_chunk = participants(&mut fields)?.is_empty();
         let (mut rows, mut ids) = (RowList::default(), Vec::<IdRun>::new());
         let (share, mut bytes) = (part.table.share(), 0);
         for _ in 0..fields.u32()? {
             let effect = effect::read(&mut fields)?;
             bytes += EFFECT_OVERHEAD + effect.key.len() + effect.after.len();
-            if is_piece && effect.op == EventOp::Insert && effect.birth.is_none() {
+            if is_chunk && effect.op == EventOp::Insert && effect.birth.is_none() {
                 let (key, row) = (effect.key, effect.after);
                 rows.push(LoadRow { key, row, line: 0 });
                 let last = ids

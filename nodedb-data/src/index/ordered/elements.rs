@@ -4,15 +4,15 @@
 use std::task::Poll;
 
 use nodedb_bridge::op::elements::is_scalar;
-use nodedb_bridge::op::{EngineOp, ordered};
+use nodedb_bridge::op::{IndexOp, ordered};
 use nodedb_types::json::Json;
 use nodedb_types::row::RowView;
 use nodedb_types::{Collection, Failure, Index, Result, Surrogate, Value, key};
 
-use super::{Order, Ordered, OrderedSource, OrderedSurvey, entry_hash};
+use super::{Order, Ordered, OrderedHashScan, OrderedSource, entry_hash};
 use crate::index::pages::Pages;
 use crate::index::step::Step;
-use crate::index::{Engine, Estimate, Frozen, Hashes, ThawPart, Truth};
+use crate::index::{Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, Truth};
 use crate::pace::{Budget, Turn};
 use crate::set::BlockSet;
 
@@ -49,10 +49,10 @@ impl Elements {
     }
 }
 
-impl Engine for Elements {
+impl IndexMethod for Elements {
     type Source = OrderedSource;
     type Ranking = ();
-    type Survey = OrderedSurvey;
+    type HashScan = OrderedHashScan;
 
     fn pages(&self) -> &Pages {
         self.0.pages()
@@ -91,12 +91,12 @@ impl Engine for Elements {
         })
     }
 
-    fn source(&self, op: &EngineOp) -> Result<OrderedSource> {
-        let EngineOp::Elements(op) = op else {
+    fn source(&self, op: &IndexOp) -> Result<OrderedSource> {
+        let IndexOp::Elements(op) = op else {
             return Err(Failure::internal("a gin index was asked for another op"));
         };
         let listed = ordered::Op::In(vec![op.value.clone()]);
-        OrderedSource::new(&self.0, &EngineOp::Ordered(listed))
+        OrderedSource::new(&self.0, &IndexOp::Ordered(listed))
     }
 
     fn estimate(&self, source: &OrderedSource) -> Estimate {
@@ -141,27 +141,27 @@ impl Engine for Elements {
 
     fn poll_hashes(
         &self,
-        survey: &mut OrderedSurvey,
+        hash_scan: &mut OrderedHashScan,
         hashes: &mut Hashes,
         turn: &Turn<'_>,
     ) -> Poll<Result<()>> {
-        self.0.poll_hashes(survey, hashes, turn)
+        self.0.poll_hashes(hash_scan, hashes, turn)
     }
 
-    fn image_version(&self) -> u16 {
-        self.0.image_version()
+    fn snapshot_version(&self) -> u16 {
+        self.0.snapshot_version()
     }
 
-    fn freeze(&mut self) -> Result<Option<Frozen>> {
-        self.0.freeze()
+    fn save(&mut self) -> Result<Option<IndexSnapshot>> {
+        self.0.save()
     }
 
-    fn thaw(&mut self, header: &[u8], parts: usize) -> Result<()> {
-        self.0.thaw(header, parts)
+    fn load(&mut self, header: &[u8], parts: usize) -> Result<()> {
+        self.0.load(header, parts)
     }
 
-    fn thaw_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
-        self.0.thaw_part(part, budget)
+    fn load_part(&mut self, part: &mut LoadedPart<'_>, budget: &Budget) -> Step<()> {
+        self.0.load_part(part, budget)
     }
 
     fn bytes(&self) -> usize {

@@ -1,16 +1,16 @@
 //! The ordered index (`btree`): values in order, each with the rows that hold it. That of several
-//! columns is [`Several`].
+//! columns is [`Composite`].
 //!
 //! Values are kept as their canonical, order-preserving bytes (`nodedb_types::key`), so one map
 //! serves every type and equal values meet whatever their display form. Rows whose value is NULL
 //! stand apart: they are unknown to every predicate but `IS NULL`, and in an order they come
 //! after all values.
 
+mod composite;
 mod elements;
 mod gather;
 mod node;
 mod postings;
-mod composite;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -18,7 +18,7 @@ mod values;
 
 use std::task::Poll;
 
-use nodedb_bridge::op::EngineOp;
+use nodedb_bridge::op::IndexOp;
 use nodedb_bridge::plan::Direction;
 use nodedb_types::row::RowView;
 use nodedb_types::{Collection, DataType, Failure, Index, Result, Surrogate, Value, key};
@@ -26,14 +26,14 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use self::elements::Elements;
 
-pub use self::composite::Several;
+pub use self::composite::Composite;
 pub use self::source::OrderedSource;
 use self::values::{LEAF_BYTES, Values};
-use super::snapshot::read_header;
 use super::codec::{Sets, read_set_entry, sets_part};
 use super::pages::Pages;
+use super::snapshot::read_header;
 use super::step::{self, Step, Stop, pay};
-use super::{Engine, Estimate, Frozen, Hashes, Place, ThawPart, Truth, mix};
+use super::{Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, OrderPosition, Truth, mix};
 use crate::pace::{Budget, INDEX_STEP, Turn};
 use crate::set::{BlockSet, RowSet};
 
@@ -60,7 +60,7 @@ struct Content {
     /// Their id in images; none once they have changed.
     nulls_id: Option<u64>,
     /// They, while an image is read.
-    thawing: Sets,
+    loader: Sets,
 }
 
 impl Content {
@@ -69,7 +69,7 @@ impl Content {
             values: Values::new(leaf_bytes, pages),
             nulls: RowSet::new(),
             nulls_id: None,
-            thawing: Sets::new(),
+            loader: Sets::new(),
         }
     }
 
@@ -86,22 +86,22 @@ impl Content {
     }
 
     /// The parts are the rows with NULL and the branches.
-    fn frozen(&mut self) -> Frozen {
+    fn saved(&mut self) -> IndexSnapshot {
         let id = *self
             .nulls_id
             .get_or_insert_with(|| self.values.pages.part_id());
         let mut parts = vec![sets_part(id, [(0, &self.nulls)])];
-        parts.extend(self.values.freeze());
-        Frozen::new(VERSION, &[], parts)
+        parts.extend(self.values.save());
+        IndexSnapshot::new(VERSION, &[], parts)
     }
 
-    fn thaw_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
+    fn load_part(&mut self, part: &mut LoadedPart<'_>, budget: &Budget) -> Step<()> {
         if part.number > 0 {
             budget.spend((part.reader.left() / BRANCH_BYTES_PER_UNIT) as u32);
-            return Ok(self.values.thaw(part)?);
+            return Ok(self.values.load(part)?);
         }
-        part.entries(budget, |reader| read_set_entry(reader, &mut self.thawing))?;
-        self.nulls = self.thawing.remove(&0).unwrap_or_default();
+        part.entries(budget, |reader| read_set_entry(reader, &mut self.loader))?;
+        self.nulls = self.loader.remove(&0).unwrap_or_default();
         self.nulls_id = Some(part.id);
         Ok(())
     }
@@ -175,13 +175,13 @@ impl Ordered {
     }
 
     /// [`Values::walk`] with the NULLs, which come last ascending and first descending.
-    fn walk(&self, direction: Direction, after: After<'_>, see: See<'_>) -> Step<bool> {
-        let nulls = |after: Option<u32>, see: See<'_>| {
+    fn walk(&self, direction: Direction, after: WalkStart<'_>, see: Visitor<'_>) -> Step<bool> {
+        let nulls = |after: Option<u32>, see: Visitor<'_>| {
             let next = |row: &u32| self.content.nulls.next_after(Some(*row));
             std::iter::successors(self.content.nulls.next_after(after), next)
                 .all(|row| see(&self.null, row))
         };
-        let values = |after, see: See<'_>| self.content.values.walk(direction, after, see);
+        let values = |after, see: Visitor<'_>| self.content.values.walk(direction, after, see);
         let in_nulls = after
             .filter(|(value, _)| **value == *self.null)
             .map(|(_, row)| row);
@@ -196,17 +196,17 @@ impl Ordered {
 }
 
 /// The value and the row behind which a walk begins.
-type After<'a> = Option<(&'a [u8], u32)>;
+type WalkStart<'a> = Option<(&'a [u8], u32)>;
 /// Is shown the entries of a walk, and says whether to go on.
-type See<'a> = &'a mut dyn FnMut(&[u8], u32) -> bool;
+type Visitor<'a> = &'a mut dyn FnMut(&[u8], u32) -> bool;
 
 /// The next entries of a walk: at most `max`, and none only at its end.
 fn next_entries(
-    after: Option<&Place>,
+    after: Option<&OrderPosition>,
     max: usize,
     budget: &Budget,
-    walk: impl Fn(After<'_>, See<'_>) -> Step<bool>,
-) -> Step<Vec<Place>> {
+    walk: impl Fn(WalkStart<'_>, Visitor<'_>) -> Step<bool>,
+) -> Step<Vec<OrderPosition>> {
     let mut entries = Vec::new();
     let walked = walk(
         after.map(|(value, row)| (&**value, *row)),
@@ -216,17 +216,17 @@ fn next_entries(
         },
     );
     match walked {
-        Err(Stop::Missing(_)) if !entries.is_empty() => Ok(entries),
+        Err(Stop::PageMiss(_)) if !entries.is_empty() => Ok(entries),
         walked => walked.map(|_| entries),
     }
 }
 
 /// Adds the hashes of the entries of a walk, which has come to `after`.
 fn add_hashes(
-    after: &mut Option<Place>,
+    after: &mut Option<OrderPosition>,
     hashes: &mut Hashes,
     budget: &Budget,
-    walk: impl Fn(After<'_>, See<'_>) -> Step<bool>,
+    walk: impl Fn(WalkStart<'_>, Visitor<'_>) -> Step<bool>,
 ) -> Step<()> {
     loop {
         let mut entries = next_entries(after.as_ref(), HASHED, budget, &walk)?;
@@ -243,18 +243,18 @@ fn add_hashes(
 
 /// Where a survey stands: behind an entry.
 #[derive(Default)]
-pub struct OrderedSurvey {
-    after: Option<Place>,
+pub struct OrderedHashScan {
+    after: Option<OrderPosition>,
 }
 
 fn entry_hash(surrogate: u32, order: &[u8]) -> u64 {
     xxh3_64_with_seed(order, u64::from(surrogate))
 }
 
-impl Engine for Ordered {
+impl IndexMethod for Ordered {
     type Source = OrderedSource;
     type Ranking = ();
-    type Survey = OrderedSurvey;
+    type HashScan = OrderedHashScan;
 
     fn pages(&self) -> &Pages {
         &self.content.values.pages
@@ -290,7 +290,7 @@ impl Engine for Ordered {
         }
     }
 
-    fn source(&self, op: &EngineOp) -> Result<OrderedSource> {
+    fn source(&self, op: &IndexOp) -> Result<OrderedSource> {
         OrderedSource::new(self, op)
     }
 
@@ -328,11 +328,11 @@ impl Engine for Ordered {
     fn poll_walk(
         &self,
         direction: Direction,
-        after: Option<&Place>,
+        after: Option<&OrderPosition>,
         max: usize,
         turn: &Turn<'_>,
-    ) -> Poll<Result<Vec<Place>>> {
-        let walk = |after: After<'_>, see: See<'_>| self.walk(direction, after, see);
+    ) -> Poll<Result<Vec<OrderPosition>>> {
+        let walk = |after: WalkStart<'_>, see: Visitor<'_>| self.walk(direction, after, see);
         step::poll(turn, || next_entries(after, max, turn.budget, walk))
     }
 
@@ -357,30 +357,31 @@ impl Engine for Ordered {
 
     fn poll_hashes(
         &self,
-        survey: &mut OrderedSurvey,
+        hash_scan: &mut OrderedHashScan,
         hashes: &mut Hashes,
         turn: &Turn<'_>,
     ) -> Poll<Result<()>> {
-        let walk = |after: After<'_>, see: See<'_>| self.walk(Direction::Ascending, after, see);
+        let walk =
+            |after: WalkStart<'_>, see: Visitor<'_>| self.walk(Direction::Ascending, after, see);
         step::poll(turn, || {
-            add_hashes(&mut survey.after, hashes, turn.budget, walk)
+            add_hashes(&mut hash_scan.after, hashes, turn.budget, walk)
         })
     }
 
-    fn image_version(&self) -> u16 {
+    fn snapshot_version(&self) -> u16 {
         VERSION
     }
 
-    fn freeze(&mut self) -> Result<Option<Frozen>> {
-        Ok(Some(self.content.frozen()))
+    fn save(&mut self) -> Result<Option<IndexSnapshot>> {
+        Ok(Some(self.content.saved()))
     }
 
-    fn thaw(&mut self, header: &[u8], parts: usize) -> Result<()> {
+    fn load(&mut self, header: &[u8], parts: usize) -> Result<()> {
         read_header(header, VERSION, parts).map(|[]| ())
     }
 
-    fn thaw_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
-        self.content.thaw_part(part, budget)
+    fn load_part(&mut self, part: &mut LoadedPart<'_>, budget: &Budget) -> Step<()> {
+        self.content.load_part(part, budget)
     }
 
     fn bytes(&self) -> usize {

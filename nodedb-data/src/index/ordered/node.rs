@@ -7,9 +7,9 @@
 use nodedb_types::Result;
 
 use super::postings::Postings;
-use crate::index::snapshot::malformed;
 use crate::index::codec::{Reader, ids_bytes, read_block_head};
 use crate::index::pages::Content;
+use crate::index::snapshot::malformed;
 
 /// Order bytes, and a block or [`BEHIND`].
 pub(super) type Key<'a> = (&'a [u8], u32);

@@ -5,7 +5,7 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use nodedb_bridge::op::{EngineOp, ordered::Op};
+use nodedb_bridge::op::{IndexOp, ordered::Op};
 use nodedb_types::{Failure, Result, Value, key};
 
 use super::gather::{Gathered, LOOKUP};
@@ -93,8 +93,8 @@ impl Predicate {
 }
 
 impl OrderedSource {
-    pub(super) fn new(index: &Ordered, op: &EngineOp) -> Result<OrderedSource> {
-        let EngineOp::Ordered(op) = op else {
+    pub(super) fn new(index: &Ordered, op: &IndexOp) -> Result<OrderedSource> {
+        let IndexOp::Ordered(op) = op else {
             return Err(Failure::internal(
                 "an ordered index was asked for another op",
             ));

@@ -144,14 +144,14 @@ fn hashes_of_rows(index: &Ordered, model: &BTreeMap<u32, Option<i32>>) -> Hashes
 }
 
 fn hashes_of_entries(index: &Ordered, units: u32) -> Hashes {
-    let (mut survey, mut hashes) = (OrderedSurvey::default(), Hashes::new());
+    let (mut hash_scan, mut hashes) = (OrderedHashScan::default(), Hashes::new());
     finish(units, |turn| {
-        index.poll_hashes(&mut survey, &mut hashes, turn)
+        index.poll_hashes(&mut hash_scan, &mut hashes, turn)
     });
     hashes
 }
 
-fn walk(index: &Ordered, direction: Direction) -> Vec<Place> {
+fn walk(index: &Ordered, direction: Direction) -> Vec<OrderPosition> {
     let mut all = Vec::new();
     loop {
         let more = finish(100_000, |turn| {
@@ -208,7 +208,7 @@ proptest! {
             write(&mut index, &mut model, id, new);
         }
         for op in &ops {
-            let mut source = index.source(&EngineOp::Ordered(op.clone())).unwrap();
+            let mut source = index.source(&IndexOp::Ordered(op.clone())).unwrap();
             let truth = |id: &u32| expected(op, model[id]);
             for block in 0..3u16 {
                 let next = finish(units, |turn| index.poll_next_block(&mut source, block, turn));
@@ -297,7 +297,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn a_frozen_index_comes_back(
+    fn a_saved_index_comes_back(
         load in writes(120),
         more in writes(20),
         rest in writes(60),
@@ -308,38 +308,38 @@ proptest! {
             writes.iter().for_each(|(id, new)| write(index, model, *id, *new));
         };
         apply(&mut live, &mut model, &load);
-        let first = testing::write(&live.image(), None, units);
+        let first = testing::write(&live.snapshot(), None, units);
         apply(&mut live, &mut model, &more);
-        let frozen = live.image();
+        let saved = live.snapshot();
         let mut known = model.clone();
         apply(&mut live, &mut model, &rest);
-        let image = testing::write(&frozen, Some(&first), units);
+        let snapshot = testing::write(&saved, Some(&first), units);
 
-        let mut thawed = testing::thaw(open(), &image, units).unwrap();
-        let again = thawed.image();
-        prop_assert_eq!(&testing::write(&again, Some(&image), units), &image);
-        prop_assert_eq!(hashes_of_entries(&thawed, units), hashes_of_rows(&thawed, &known));
-        apply(&mut thawed, &mut known, &rest);
-        for index in [&live, &thawed] {
+        let mut loaded = testing::load(open(), &snapshot, units).unwrap();
+        let again = loaded.snapshot();
+        prop_assert_eq!(&testing::write(&again, Some(&snapshot), units), &snapshot);
+        prop_assert_eq!(hashes_of_entries(&loaded, units), hashes_of_rows(&loaded, &known));
+        apply(&mut loaded, &mut known, &rest);
+        for index in [&live, &loaded] {
             prop_assert_eq!(hashes_of_entries(index, units), hashes_of_rows(index, &model));
         }
         for direction in [Direction::Ascending, Direction::Descending] {
-            prop_assert_eq!(walk(&live, direction), walk(&thawed, direction));
+            prop_assert_eq!(walk(&live, direction), walk(&loaded, direction));
         }
-        prop_assert_eq!(live.content.values.rows(), thawed.content.values.rows());
+        prop_assert_eq!(live.content.values.rows(), loaded.content.values.rows());
         for id in model.keys().copied().collect::<Vec<_>>() {
-            write(&mut thawed, &mut model, id, None);
+            write(&mut loaded, &mut model, id, None);
         }
-        prop_assert_eq!((thawed.content.values.rows(), thawed.content.values.heap_bytes()), (0, 0));
-        prop_assert_eq!(thawed.pages().count(), 0);
+        prop_assert_eq!((loaded.content.values.rows(), loaded.content.values.heap_bytes()), (0, 0));
+        prop_assert_eq!(loaded.pages().count(), 0);
     }
 
     #[test]
-    fn damaged_images_are_refused(load in writes(100)) {
+    fn damaged_snapshots_are_refused(load in writes(100)) {
         let (mut index, mut model) = (open(), BTreeMap::new());
         load.into_iter().for_each(|(id, new)| write(&mut index, &mut model, id, new));
-        let image = testing::write(&index.image(), None, 10_000);
-        testing::refuses_damage(open, &image);
+        let snapshot = testing::write(&index.snapshot(), None, 10_000);
+        testing::refuses_damage(open, &snapshot);
     }
 }
 
@@ -352,14 +352,14 @@ fn a_row_changes_one_leaf() {
     for n in 0..rows {
         write(&mut index, &mut model, n + 1, Some(Some(n as i32 * 10)));
     }
-    let first = testing::write(&index.image(), None, 100);
+    let first = testing::write(&index.snapshot(), None, 100);
     assert_eq!(
         first.pages.len(),
         (rows as usize * 13).div_ceil(LEAF_BYTES),
         "ascending values fill"
     );
     write(&mut index, &mut model, 1, None);
-    let second = testing::write(&index.image(), Some(&first), 100);
+    let second = testing::write(&index.snapshot(), Some(&first), 100);
     assert_eq!(testing::new_pages(&second, &first), 1);
     for id in 100..rows {
         write(&mut index, &mut model, id, None);
@@ -418,9 +418,9 @@ fn neighbours_of_a_frequent_value_share_leaves() {
         write(&mut index, &mut model, id, Some(Some(value)));
     }
     assert_eq!(index.pages().count(), 3);
-    let thawed = testing::thaw(open(), &testing::write(&index.image(), None, 100), 100).unwrap();
+    let loaded = testing::load(open(), &testing::write(&index.snapshot(), None, 100), 100).unwrap();
     assert_eq!(
-        hashes_of_entries(&thawed, 100),
+        hashes_of_entries(&loaded, 100),
         hashes_of_rows(&index, &model)
     );
 }

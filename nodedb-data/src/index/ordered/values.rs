@@ -16,13 +16,13 @@ use nodedb_types::Result;
 
 use super::node::{BEHIND, FIRST, Key, LAST, Leaf, Node, key_of, read_value, write_value};
 use super::postings::Postings;
-use crate::index::snapshot::{FrozenPart, ThawPart, malformed};
 use crate::index::pages::{PageId, Pages};
+use crate::index::snapshot::{LoadedPart, SnapshotPart, malformed};
 use crate::index::step::Step;
-use crate::store::extent::SLOT_BYTES;
+use crate::store::extent::BLOCK_BYTES;
 
 /// Bytes of a leaf with several entries.
-pub(super) const LEAF_BYTES: usize = SLOT_BYTES;
+pub(super) const LEAF_BYTES: usize = BLOCK_BYTES;
 /// A branch has a leaf for so many bytes of a leaf.
 const BYTES_PER_CHILD: usize = 32;
 
@@ -415,11 +415,11 @@ impl Values {
         }
     }
 
-    pub(super) fn freeze(&mut self) -> impl Iterator<Item = FrozenPart> {
+    pub(super) fn save(&mut self) -> impl Iterator<Item = SnapshotPart> {
         self.branches.iter_mut().map(|branch| {
             let id = *branch.id.get_or_insert_with(|| self.pages.part_id());
             let leaves = branch.leaves.clone();
-            FrozenPart::list(id, leaves.len(), move |at, out| {
+            SnapshotPart::list(id, leaves.len(), move |at, out| {
                 let ((value, block), child) = (leaves.key(at), leaves.item(at));
                 write_value(value, out);
                 out.extend((block as u16).to_le_bytes());
@@ -430,7 +430,7 @@ impl Values {
     }
 
     /// Adds a branch of an image behind all others.
-    pub(super) fn thaw(&mut self, part: &mut ThawPart<'_>) -> Result<()> {
+    pub(super) fn load(&mut self, part: &mut LoadedPart<'_>) -> Result<()> {
         let (reader, mut leaves) = (&mut part.reader, Node::default());
         while leaves.len() == 0 || !reader.is_at_end() {
             let key = (read_value(reader)?, u32::from(reader.u16()?));
@@ -443,7 +443,7 @@ impl Values {
                 return Err(malformed("the leaves are not in order"));
             }
             let child = Child {
-                page: self.pages.claim(reader)?,
+                page: self.pages.adopt(reader)?,
                 rows: reader.u32()?,
             };
             leaves.insert(leaves.len(), key, child);

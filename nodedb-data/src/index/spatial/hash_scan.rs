@@ -5,10 +5,10 @@ use std::rc::Rc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::Places;
+use super::SpatialIndex;
 use super::bounds::Bounds;
 use super::run::Run;
-use super::store::{Place, null_hash};
+use super::store::{SpatialValue, null_hash};
 use crate::index::step::{Step, pay};
 use crate::index::{Hashes, mix};
 use crate::pace::{Budget, INDEX_STEP};
@@ -18,16 +18,19 @@ fn bounds_hash(row: u32, bounds: Bounds) -> u64 {
 }
 
 /// The hash of all entries of a row.
-pub(super) fn row_hash(row: u32, place: Option<Place<'_>>) -> u64 {
-    let Some(place) = place else {
+pub(super) fn row_hash(row: u32, spatial_value: Option<SpatialValue<'_>>) -> u64 {
+    let Some(spatial_value) = spatial_value else {
         return null_hash(row);
     };
-    place.hash(row) ^ place.bounds().map_or(0, |bounds| bounds_hash(row, bounds))
+    spatial_value.hash(row)
+        ^ spatial_value
+            .bounds()
+            .map_or(0, |bounds| bounds_hash(row, bounds))
 }
 
 /// Where a walk over all entries stands.
 #[derive(Default)]
-pub struct PlaceSurvey {
+pub struct SpatialHashScan {
     /// The last row of the store that was hashed.
     after: Option<u32>,
     /// The runs that are left, once the tail is hashed, and the next entry of the last of them.
@@ -35,10 +38,10 @@ pub struct PlaceSurvey {
     at: usize,
 }
 
-impl PlaceSurvey {
+impl SpatialHashScan {
     pub(super) fn add_hashes(
         &mut self,
-        index: &Places,
+        index: &SpatialIndex,
         hashes: &mut Hashes,
         budget: &Budget,
     ) -> Step<()> {
@@ -77,7 +80,7 @@ impl PlaceSurvey {
             mix(
                 hashes,
                 row,
-                found.map_or(null_hash(row), |found| found.place().hash(row)),
+                found.map_or(null_hash(row), |found| found.spatial_value().hash(row)),
             );
             self.after = Some(row);
             pay(budget, 2 * INDEX_STEP)?;

@@ -12,8 +12,7 @@
 //! the rows wanted, as they would fail row by row.
 
 mod bounds;
-#[cfg(test)]
-mod snapshot_tests;
+mod hash_scan;
 mod points;
 mod predicate;
 mod ranking;
@@ -21,31 +20,32 @@ mod ranking;
 mod ranking_tests;
 mod run;
 mod shapes;
+#[cfg(test)]
+mod snapshot_tests;
 mod source;
 mod store;
-mod hash_scan;
 #[cfg(test)]
 mod tests;
 mod tree;
 
 use std::task::Poll;
 
-use nodedb_bridge::op::{EngineOp, EngineRank};
+use nodedb_bridge::op::{IndexOp, IndexRank};
 use nodedb_types::row::RowView;
 use nodedb_types::{Collection, DataType, Failure, Index, Result, Surrogate};
 
 use self::bounds::World;
+pub use self::hash_scan::SpatialHashScan;
 use self::predicate::Predicate;
-pub use self::ranking::PlaceRanking;
-pub use self::source::PlaceSource;
-use self::store::{Place, Store};
-pub use self::hash_scan::PlaceSurvey;
+pub use self::ranking::SpatialRanking;
+pub use self::source::SpatialSource;
+use self::store::{SpatialValue, Store};
 use self::tree::Tree;
-use super::snapshot::{malformed, read_header};
 use super::codec::Sets;
 use super::pages::Pages;
+use super::snapshot::{malformed, read_header};
 use super::step::{self, Step};
-use super::{Engine, Estimate, Frozen, Hashes, Ranked, ThawPart, Truth};
+use super::{Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, Ranked, Truth};
 use crate::pace::{Budget, Turn};
 use crate::set::{BlockSet, RowSet};
 
@@ -54,18 +54,18 @@ const VERSION: u16 = 2;
 const RUNS_MAX: usize = 32;
 
 /// One column of one collection on one shard.
-pub struct Places {
+pub struct SpatialIndex {
     column: usize,
     is_geodetic: bool,
     store: Store,
     tree: Tree,
     pages: Pages,
     /// Sets of an image that is being read.
-    thawing: Sets,
+    loader: Sets,
 }
 
-impl Places {
-    pub fn open(index: &Index, collection: &Collection, pages: Pages) -> Result<Places> {
+impl SpatialIndex {
+    pub fn open(index: &Index, collection: &Collection, pages: Pages) -> Result<SpatialIndex> {
         let [column] = index.columns[..] else {
             return Err(Failure::internal("a place index has one column"));
         };
@@ -74,34 +74,39 @@ impl Places {
             DataType::Geometry(_) => false,
             _ => return Err(Failure::internal("a place index needs a column of places")),
         };
-        Ok(Places::new(column, is_geodetic, tree::TAIL_MAX, pages))
+        Ok(SpatialIndex::new(
+            column,
+            is_geodetic,
+            tree::TAIL_MAX,
+            pages,
+        ))
     }
 
-    fn new(column: usize, is_geodetic: bool, tail_max: usize, pages: Pages) -> Places {
+    fn new(column: usize, is_geodetic: bool, tail_max: usize, pages: Pages) -> SpatialIndex {
         let world = match is_geodetic {
             true => World::Globe,
             false => World::Plane,
         };
-        Places {
+        SpatialIndex {
             column,
             is_geodetic,
             store: Store::new(is_geodetic, pages.clone()),
             tree: Tree::new(world, tail_max, pages.clone()),
             pages,
-            thawing: Sets::new(),
+            loader: Sets::new(),
         }
     }
 
-    fn place<'a>(&self, row: &RowView<'a>) -> Result<Option<Place<'a>>> {
+    fn spatial_value<'a>(&self, row: &RowView<'a>) -> Result<Option<SpatialValue<'a>>> {
         let ewkb = row.column_bytes(self.column)?;
-        ewkb.map(Place::read).transpose()
+        ewkb.map(SpatialValue::read).transpose()
     }
 }
 
-impl Engine for Places {
-    type Source = PlaceSource;
-    type Ranking = PlaceRanking;
-    type Survey = PlaceSurvey;
+impl IndexMethod for SpatialIndex {
+    type Source = SpatialSource;
+    type Ranking = SpatialRanking;
+    type HashScan = SpatialHashScan;
 
     fn pages(&self) -> &Pages {
         &self.pages
@@ -131,35 +136,41 @@ impl Engine for Places {
         after: Option<&RowView<'_>>,
     ) -> Result<()> {
         let surrogate = surrogate.get();
-        let place = after.map(|row| self.place(row)).transpose()?;
-        match place {
+        let spatial_value = after.map(|row| self.spatial_value(row)).transpose()?;
+        match spatial_value {
             Some(None) => self.store.set_null(surrogate)?,
-            place => self.store.set(surrogate, place.flatten().as_ref())?,
+            spatial_value => self
+                .store
+                .set(surrogate, spatial_value.flatten().as_ref())?,
         }
-        self.tree
-            .set(surrogate, place.flatten().and_then(|place| place.bounds()));
+        self.tree.set(
+            surrogate,
+            spatial_value
+                .flatten()
+                .and_then(|spatial_value| spatial_value.bounds()),
+        );
         Ok(())
     }
 
     fn check_row(&self, row: &RowView<'_>) -> Result<()> {
-        self.place(row).map(|_| ())
+        self.spatial_value(row).map(|_| ())
     }
 
-    fn source(&self, op: &EngineOp) -> Result<PlaceSource> {
-        let EngineOp::Place(op) = op else {
+    fn source(&self, op: &IndexOp) -> Result<SpatialSource> {
+        let IndexOp::Spatial(op) = op else {
             return Err(Failure::internal("a place index was asked for another op"));
         };
         let predicate = Predicate::new(op, self.is_geodetic)?;
-        Ok(PlaceSource::new(self, predicate))
+        Ok(SpatialSource::new(self, predicate))
     }
 
-    fn estimate(&self, source: &PlaceSource) -> Estimate {
+    fn estimate(&self, source: &SpatialSource) -> Estimate {
         source.estimate()
     }
 
     fn poll_next_block(
         &self,
-        source: &mut PlaceSource,
+        source: &mut SpatialSource,
         from: u16,
         turn: &Turn<'_>,
     ) -> Poll<Result<Option<u16>>> {
@@ -168,7 +179,7 @@ impl Engine for Places {
 
     fn poll_block(
         &self,
-        source: &mut PlaceSource,
+        source: &mut SpatialSource,
         block: u16,
         wanted: Option<&BlockSet>,
         turn: &Turn<'_>,
@@ -176,29 +187,29 @@ impl Engine for Places {
         step::poll(turn, || source.block(self, block, wanted, turn.budget))
     }
 
-    fn matches(&self, source: &PlaceSource, row: &RowView<'_>) -> Result<Option<bool>> {
-        let Some(place) = self.place(row)? else {
+    fn matches(&self, source: &SpatialSource, row: &RowView<'_>) -> Result<Option<bool>> {
+        let Some(spatial_value) = self.spatial_value(row)? else {
             return Ok(None);
         };
-        Ok(Some(source.predicate.holds(&place)?.0))
+        Ok(Some(source.predicate.holds(&spatial_value)?.0))
     }
 
-    fn ranking(&self, rank: &EngineRank) -> Result<PlaceRanking> {
-        let EngineRank::Place(rank) = rank else {
+    fn ranking(&self, rank: &IndexRank) -> Result<SpatialRanking> {
+        let IndexRank::Spatial(rank) = rank else {
             return Err(Failure::internal(
                 "a place index was asked for another rank",
             ));
         };
-        PlaceRanking::new(rank, self.is_geodetic)
+        SpatialRanking::new(rank, self.is_geodetic)
     }
 
-    fn confine(&self, ranking: &mut PlaceRanking, score: f64) {
+    fn confine(&self, ranking: &mut SpatialRanking, score: f64) {
         ranking.confine(score);
     }
 
     fn poll_rank(
         &self,
-        ranking: &mut PlaceRanking,
+        ranking: &mut SpatialRanking,
         allowed: &RowSet,
         k: usize,
         turn: &Turn<'_>,
@@ -206,52 +217,55 @@ impl Engine for Places {
         step::poll(turn, || ranking.rank(self, allowed, k, turn))
     }
 
-    fn score(&self, ranking: &PlaceRanking, row: &RowView<'_>) -> Result<Option<f64>> {
-        let place = self.place(row)?;
-        place.map_or(Ok(None), |place| ranking.score(&place))
+    fn score(&self, ranking: &SpatialRanking, row: &RowView<'_>) -> Result<Option<f64>> {
+        let spatial_value = self.spatial_value(row)?;
+        spatial_value.map_or(Ok(None), |spatial_value| ranking.score(&spatial_value))
     }
 
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64> {
-        Ok(hash_scan::row_hash(surrogate.get(), self.place(row)?))
+        Ok(hash_scan::row_hash(
+            surrogate.get(),
+            self.spatial_value(row)?,
+        ))
     }
 
     fn poll_hashes(
         &self,
-        survey: &mut PlaceSurvey,
+        hash_scan: &mut SpatialHashScan,
         hashes: &mut Hashes,
         turn: &Turn<'_>,
     ) -> Poll<Result<()>> {
-        step::poll(turn, || survey.add_hashes(self, hashes, turn.budget))
+        step::poll(turn, || hash_scan.add_hashes(self, hashes, turn.budget))
     }
 
     fn work(&mut self, budget: &Budget) -> Step<()> {
         self.tree.work(budget)
     }
 
-    fn image_version(&self) -> u16 {
+    fn snapshot_version(&self) -> u16 {
         VERSION
     }
 
-    fn freeze(&mut self) -> Result<Option<Frozen>> {
-        let parts = self.store.freeze().into_iter().chain(self.tree.freeze());
-        Ok(Some(Frozen::new(
+    fn save(&mut self) -> Result<Option<IndexSnapshot>> {
+        let parts = self.store.save().into_iter().chain(self.tree.save());
+        Ok(Some(IndexSnapshot::new(
             VERSION,
             &[u8::from(self.is_geodetic)],
             parts.collect(),
         )))
     }
 
-    fn thaw(&mut self, header: &[u8], parts: usize) -> Result<()> {
+    fn load(&mut self, header: &[u8], parts: usize) -> Result<()> {
         match read_header(header, VERSION, parts)? == [u8::from(self.is_geodetic)] {
             true => Ok(()),
             false => Err(malformed("its places are of another kind")),
         }
     }
 
-    fn thaw_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
+    fn load_part(&mut self, part: &mut LoadedPart<'_>, budget: &Budget) -> Step<()> {
         match part.number.checked_sub(store::PARTS) {
-            None => self.store.thaw(part, &mut self.thawing, budget),
-            Some(number) => self.tree.thaw(number, part, &mut self.thawing, budget),
+            None => self.store.load(part, &mut self.loader, budget),
+            Some(number) => self.tree.load(number, part, &mut self.loader, budget),
         }
     }
 

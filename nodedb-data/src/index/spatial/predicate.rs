@@ -11,7 +11,7 @@ use nodedb_types::geo::{Geometry, SRID_WGS84, bbox, planar};
 use nodedb_types::{Failure, Result, Value};
 
 use super::bounds::Bounds;
-use super::store::Place;
+use super::store::SpatialValue;
 
 /// A radius that surely holds all that geographies call touching, metres.
 const TOUCHING_M: f64 = 1e-3;
@@ -164,9 +164,9 @@ impl Predicate {
 
     /// The exact answer, and the steps it took.
     #[inline]
-    pub(super) fn holds(&self, place: &Place<'_>) -> Result<(bool, u32)> {
-        match (place, &self.circle) {
-            (Place::Point { x, y, .. }, Some(circle)) => {
+    pub(super) fn holds(&self, spatial_value: &SpatialValue<'_>) -> Result<(bool, u32)> {
+        match (spatial_value, &self.circle) {
+            (SpatialValue::Point { x, y, .. }, Some(circle)) => {
                 let decided = circle.decide(*x, *y);
                 match (decided, self.relation) {
                     (Some(false), _) => Ok((false, SINGLE)),
@@ -178,11 +178,11 @@ impl Predicate {
                     }
                 }
             }
-            (Place::Point { x, y, srid }, None) => {
+            (SpatialValue::Point { x, y, srid }, None) => {
                 let point = Geometry::point(*x, *y, *srid)?;
                 Ok((self.compare(&point)?, self.units * STEPS_PER_UNIT))
             }
-            (Place::Shape(ewkb), _) => {
+            (SpatialValue::Shape(ewkb), _) => {
                 let units = self.units + (ewkb.len() / POINT_BYTES) as u32;
                 let shape = Geometry::from_ewkb(ewkb)?;
                 Ok((self.compare(&shape)?, units * STEPS_PER_UNIT))
@@ -205,15 +205,19 @@ impl Predicate {
         (holds, GEODESIC * STEPS_PER_UNIT)
     }
 
-    fn compare(&self, place: &Geometry) -> Result<bool> {
+    fn compare(&self, spatial_value: &Geometry) -> Result<bool> {
         match (self.is_geodetic, self.relation) {
-            (true, Relation::DWithin(radius)) => geography::dwithin(place, &self.shape, radius),
-            (true, Relation::Intersects) => geography::intersects(place, &self.shape),
+            (true, Relation::DWithin(radius)) => {
+                geography::dwithin(spatial_value, &self.shape, radius)
+            }
+            (true, Relation::Intersects) => geography::intersects(spatial_value, &self.shape),
             (true, Relation::TransactionRef | Relation::Contains) => Err(no_topology()),
-            (false, Relation::DWithin(radius)) => planar::dwithin(place, &self.shape, radius),
-            (false, Relation::Intersects) => planar::intersects(place, &self.shape),
-            (false, Relation::TransactionRef) => planar::within(place, &self.shape),
-            (false, Relation::Contains) => planar::contains(place, &self.shape),
+            (false, Relation::DWithin(radius)) => {
+                planar::dwithin(spatial_value, &self.shape, radius)
+            }
+            (false, Relation::Intersects) => planar::intersects(spatial_value, &self.shape),
+            (false, Relation::TransactionRef) => planar::within(spatial_value, &self.shape),
+            (false, Relation::Contains) => planar::contains(spatial_value, &self.shape),
         }
     }
 }

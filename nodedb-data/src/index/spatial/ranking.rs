@@ -24,10 +24,10 @@ use nodedb_types::geo::least::{Origin, between_boxes};
 use nodedb_types::geo::{Geometry, Kind, bbox, geography, planar};
 use nodedb_types::{Failure, Result, Value};
 
-use super::Places;
+use super::SpatialIndex;
 use super::predicate::GEODESIC;
 use super::run::{Children, Entry, Run};
-use super::store::{LARGE, Place};
+use super::store::{LARGE, SpatialValue};
 use crate::index::Ranked;
 use crate::index::step::{Step, paced, pay};
 use crate::index::top::Top;
@@ -94,30 +94,30 @@ impl Measure {
     }
 
     /// The distance, none where it is NULL, and what measuring cost.
-    fn distance(&self, place: &Place<'_>) -> Result<(Option<f64>, u32)> {
-        let (place, units) = match (place, &self.base) {
-            (Place::Point { x, y, .. }, Base::Globe(origin)) => {
+    fn distance(&self, spatial_value: &SpatialValue<'_>) -> Result<(Option<f64>, u32)> {
+        let (spatial_value, units) = match (spatial_value, &self.base) {
+            (SpatialValue::Point { x, y, .. }, Base::Globe(origin)) => {
                 let point = [x.to_bits(), y.to_bits()];
                 if let Some((_, distance)) = self.last.get().filter(|(last, _)| *last == point) {
                     return Ok((Some(distance), 1));
                 }
-                let (place, origin) = ((*x, *y), origin.degrees());
+                let (spatial_value, origin) = ((*x, *y), origin.degrees());
                 let distance = match self.is_column_first {
-                    true => geography::distance_m(place, origin),
-                    false => geography::distance_m(origin, place),
+                    true => geography::distance_m(spatial_value, origin),
+                    false => geography::distance_m(origin, spatial_value),
                 };
                 self.last.set(Some((point, distance)));
                 return Ok((Some(distance), GEODESIC));
             }
-            (Place::Point { x, y, srid }, _) => (Geometry::point(*x, *y, *srid)?, 1),
-            (Place::Shape(ewkb), _) => {
+            (SpatialValue::Point { x, y, srid }, _) => (Geometry::point(*x, *y, *srid)?, 1),
+            (SpatialValue::Shape(ewkb), _) => {
                 let units = ewkb.len() / BYTES_PER_UNIT;
                 (Geometry::from_ewkb(ewkb)?, units as u32)
             }
         };
         let (a, b) = match self.is_column_first {
-            true => (&place, &self.shape),
-            false => (&self.shape, &place),
+            true => (&spatial_value, &self.shape),
+            false => (&self.shape, &spatial_value),
         };
         let distance = match self.is_geodetic {
             true => geography::distance(a, b)?,
@@ -145,7 +145,7 @@ impl Measure {
 }
 
 /// A ranking by distance.
-pub struct PlaceRanking {
+pub struct SpatialRanking {
     measure: Measure,
     /// Rows with larger distances are not wanted.
     confined: Option<f64>,
@@ -154,9 +154,9 @@ pub struct PlaceRanking {
     pub(super) few: u64,
 }
 
-impl PlaceRanking {
-    pub(super) fn new(rank: &Rank, is_geodetic: bool) -> Result<PlaceRanking> {
-        Ok(PlaceRanking {
+impl SpatialRanking {
+    pub(super) fn new(rank: &Rank, is_geodetic: bool) -> Result<SpatialRanking> {
+        Ok(SpatialRanking {
             measure: Measure::new(rank, is_geodetic)?,
             confined: None,
             search: None,
@@ -169,13 +169,15 @@ impl PlaceRanking {
     }
 
     /// The distance of a row by itself.
-    pub(super) fn score(&self, place: &Place<'_>) -> Result<Option<f64>> {
-        self.measure.distance(place).map(|(distance, _)| distance)
+    pub(super) fn score(&self, spatial_value: &SpatialValue<'_>) -> Result<Option<f64>> {
+        self.measure
+            .distance(spatial_value)
+            .map(|(distance, _)| distance)
     }
 
     pub(super) fn rank(
         &mut self,
-        index: &Places,
+        index: &SpatialIndex,
         allowed: &RowSet,
         k: usize,
         turn: &Turn<'_>,
@@ -206,7 +208,7 @@ struct Search {
     /// Entries of the tail that are still to be looked at.
     tail: Vec<Entry>,
     /// The nearest on top.
-    near: BinaryHeap<Near>,
+    near: BinaryHeap<Candidate>,
     /// Rows that were measured. A row may have several entries.
     measured: RowSet,
     /// Rows that were looked at, allowed or not.
@@ -225,7 +227,7 @@ enum Stage {
 }
 
 /// A node or a row and the least that its distance can be.
-struct Near {
+struct Candidate {
     least: f64,
     item: Item,
 }
@@ -237,35 +239,37 @@ enum Item {
     Node(u32, u32, u32),
 }
 
-impl Ord for Near {
+impl Ord for Candidate {
     /// The least distance is the greatest. It is never NaN.
-    fn cmp(&self, other: &Near) -> Ordering {
+    fn cmp(&self, other: &Candidate) -> Ordering {
         let distances = other.least.total_cmp(&self.least);
         distances.then_with(|| other.item.cmp(&self.item))
     }
 }
 
-impl PartialOrd for Near {
-    fn partial_cmp(&self, other: &Near) -> Option<Ordering> {
+impl PartialOrd for Candidate {
+    fn partial_cmp(&self, other: &Candidate) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Near {
-    fn eq(&self, other: &Near) -> bool {
+impl PartialEq for Candidate {
+    fn eq(&self, other: &Candidate) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Near {}
+impl Eq for Candidate {}
 
 impl Search {
-    fn new(index: &Places, top: Top, is_selective: bool) -> Search {
+    fn new(index: &SpatialIndex, top: Top, is_selective: bool) -> Search {
         let (runs, tail) = index.tree.snapshot();
-        let roots = (0..).zip(&runs).map(|(run, tree): (u32, &Rc<Run>)| Near {
-            least: 0.0,
-            item: Item::Node(run, tree.top_level(), 0),
-        });
+        let roots = (0..)
+            .zip(&runs)
+            .map(|(run, tree): (u32, &Rc<Run>)| Candidate {
+                least: 0.0,
+                item: Item::Node(run, tree.top_level(), 0),
+            });
         Search {
             top,
             is_selective,
@@ -281,7 +285,12 @@ impl Search {
     }
 
     /// Does the next piece; gives its units, and none when all is done.
-    fn step(&mut self, index: &Places, allowed: &RowSet, measure: &Measure) -> Step<Option<u32>> {
+    fn step(
+        &mut self,
+        index: &SpatialIndex,
+        allowed: &RowSet,
+        measure: &Measure,
+    ) -> Step<Option<u32>> {
         match &mut self.stage {
             Stage::Single(from, left) => {
                 if let Some(&row) = left.last() {
@@ -319,7 +328,7 @@ impl Search {
                     let found = index.store.get(row)?;
                     self.stage = Stage::Scan(next);
                     let is_near = found.is_some_and(|found| {
-                        let bounds = found.place().exact_bounds();
+                        let bounds = found.spatial_value().exact_bounds();
                         bounds.is_none_or(|bounds| measure.least(&bounds, &self.top).is_some())
                     });
                     if is_near && !self.measured.contains(row) {
@@ -342,7 +351,7 @@ impl Search {
 
     fn step_tree(
         &mut self,
-        index: &Places,
+        index: &SpatialIndex,
         allowed: &RowSet,
         measure: &Measure,
     ) -> Step<Option<u32>> {
@@ -369,7 +378,7 @@ impl Search {
     fn visit(
         &mut self,
         item: Item,
-        index: &Places,
+        index: &SpatialIndex,
         allowed: &RowSet,
         measure: &Measure,
     ) -> Step<Option<u32>> {
@@ -391,7 +400,7 @@ impl Search {
                 for (at, bounds) in (first..).zip(nodes) {
                     if let Some(least) = measure.least(&bounds.wide(), &self.top) {
                         let item = Item::Node(run, level - 1, at);
-                        self.near.push(Near { least, item });
+                        self.near.push(Candidate { least, item });
                     }
                 }
                 Ok(Some(NODE_UNITS))
@@ -405,7 +414,7 @@ impl Search {
         for entry in entries.iter().filter(|e| allowed.contains(e.surrogate)) {
             if let Some(least) = measure.least(&entry.bounds.wide(), &self.top) {
                 let item = Item::Row(entry.surrogate);
-                self.near.push(Near { least, item });
+                self.near.push(Candidate { least, item });
                 added += 1;
             }
         }
@@ -413,13 +422,13 @@ impl Search {
     }
 
     /// Measures a row, if that has not been done; gives what it cost.
-    fn measure(&mut self, row: u32, index: &Places, measure: &Measure) -> Step<u32> {
+    fn measure(&mut self, row: u32, index: &SpatialIndex, measure: &Measure) -> Step<u32> {
         // An entry may be of a place that the row has no longer: its present one counts.
         let found = index.store.get(row)?;
         let Some(found) = found.filter(|_| self.measured.insert(row)) else {
             return Ok(1);
         };
-        let (distance, units) = measure.distance(&found.place())?;
+        let (distance, units) = measure.distance(&found.spatial_value())?;
         if let Some(distance) = distance {
             self.top.offer(distance, row);
             self.scored += 1;

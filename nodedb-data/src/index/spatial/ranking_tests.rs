@@ -6,23 +6,25 @@ use nodedb_bridge::op::spatial::Rank;
 use nodedb_types::geo::{Geometry, geography, planar};
 use proptest::prelude::*;
 
-use super::tests::{Rows, Step, drive, encode, geometry, odd, place, put, step, take, value};
+use super::tests::{
+    Rows, Step, drive, encode, geometry, odd, put, spatial_value, step, take, value,
+};
 use super::*;
 use crate::index::testing::{self, Driven};
 use crate::pace::UNITS_PER_TURN;
 
-fn rank(shape: &Geometry, is_geodetic: bool, is_column_first: bool) -> EngineRank {
-    EngineRank::Place(Rank {
+fn rank(shape: &Geometry, is_geodetic: bool, is_column_first: bool) -> IndexRank {
+    IndexRank::Spatial(Rank {
         shape: value(shape, is_geodetic),
         is_column_first,
     })
 }
 
 /// By the functions of SQL.
-fn distance(place: &Geometry, shape: &Geometry, case: &Case) -> Result<Option<f64>> {
+fn distance(spatial_value: &Geometry, shape: &Geometry, case: &Case) -> Result<Option<f64>> {
     let (a, b) = match case.is_column_first {
-        true => (place, shape),
-        false => (shape, place),
+        true => (spatial_value, shape),
+        false => (shape, spatial_value),
     };
     match case.is_geodetic {
         true => geography::distance(a, b),
@@ -51,7 +53,7 @@ fn case() -> impl Strategy<Value = Case> {
     any::<bool>().prop_flat_map(|is_geodetic| {
         let odd_rows = prop::collection::vec((1u32..300, odd(is_geodetic)), 0..3);
         let steps = |n| prop::collection::vec(step(is_geodetic), n);
-        let shape = prop_oneof![9 => place(is_geodetic), 1 => odd(is_geodetic)];
+        let shape = prop_oneof![9 => spatial_value(is_geodetic), 1 => odd(is_geodetic)];
         let rows = (
             steps(0..400),
             prop_oneof![5 => Just(Vec::new()), 1 => odd_rows],
@@ -88,21 +90,21 @@ fn case() -> impl Strategy<Value = Case> {
 }
 
 fn ranking_equals_measuring_all(case: Case) {
-    let mut index = Places::new(1, case.is_geodetic, 4, testing::pages());
+    let mut index = SpatialIndex::new(1, case.is_geodetic, 4, testing::pages());
     let mut rows = Rows::new();
     for step in case.before.clone() {
         take(&mut index, &mut rows, step);
     }
-    for (id, place) in case.odd.clone() {
-        put(&mut index, &mut rows, id, Some(Some(place)));
+    for (id, spatial_value) in case.odd.clone() {
+        put(&mut index, &mut rows, id, Some(Some(spatial_value)));
     }
     let allowed: RowSet = rows.keys().copied().step_by(case.allowed).collect();
     let mut measured = Vec::new();
     let mut failures = Vec::new();
-    for (id, place) in rows.iter().filter(|(id, _)| allowed.contains(**id)) {
-        match place
+    for (id, spatial_value) in rows.iter().filter(|(id, _)| allowed.contains(**id)) {
+        match spatial_value
             .as_ref()
-            .map(|place| distance(place, &case.shape, &case))
+            .map(|spatial_value| distance(spatial_value, &case.shape, &case))
         {
             None | Some(Ok(None)) => {}
             Some(Ok(Some(distance))) => measured.push((distance, *id)),
@@ -114,12 +116,12 @@ fn ranking_equals_measuring_all(case: Case) {
     let wanted = rank(&case.shape, case.is_geodetic, case.is_column_first);
     let mut ranking = index.ranking(&wanted).unwrap();
     ranking.few = case.few;
-    for (id, place) in &rows {
-        let row = encode(place.as_ref(), case.is_geodetic);
+    for (id, spatial_value) in &rows {
+        let row = encode(spatial_value.as_ref(), case.is_geodetic);
         let score = index.score(&ranking, &RowView::new(&row).unwrap());
-        let expected = place
+        let expected = spatial_value
             .as_ref()
-            .map(|place| distance(place, &case.shape, &case));
+            .map(|spatial_value| distance(spatial_value, &case.shape, &case));
         assert_eq!(score, expected.transpose().map(Option::flatten), "{id}");
     }
     let confined = case
@@ -169,7 +171,7 @@ proptest! {
 /// Many points: few are measured, no turn is overdrawn, and few or far rows are not searched for.
 #[test]
 fn the_nearest_of_many_points() {
-    let mut index = Places::new(1, true, tree::TAIL_MAX, testing::pages());
+    let mut index = SpatialIndex::new(1, true, tree::TAIL_MAX, testing::pages());
     let mut rows = Rows::new();
     let mut state = 1u64;
     let mut unit = || {
@@ -179,16 +181,22 @@ fn the_nearest_of_many_points() {
         (state >> 11) as f64 / (1u64 << 53) as f64
     };
     for id in 1..=20_000 {
-        let place = Geometry::point(unit() * 360.0 - 180.0, unit() * 180.0 - 90.0, 4326).unwrap();
-        put(&mut index, &mut rows, id, Some(Some(place)));
+        let spatial_value =
+            Geometry::point(unit() * 360.0 - 180.0, unit() * 180.0 - 90.0, 4326).unwrap();
+        put(&mut index, &mut rows, id, Some(Some(spatial_value)));
     }
-    while index.upkeep(&Budget::new(UNITS_PER_TURN)).unwrap() {}
+    while index.maintenance(&Budget::new(UNITS_PER_TURN)).unwrap() {}
     let centre = geometry("POINT(179.9 10)").into_geography().unwrap();
     let mut measured: Vec<(f64, u32)> = rows
         .iter()
-        .map(|(id, place)| {
-            let place = place.as_ref().unwrap();
-            (geography::distance(place, &centre).unwrap().unwrap(), *id)
+        .map(|(id, spatial_value)| {
+            let spatial_value = spatial_value.as_ref().unwrap();
+            (
+                geography::distance(spatial_value, &centre)
+                    .unwrap()
+                    .unwrap(),
+                *id,
+            )
         })
         .collect();
     measured.sort_by(|a, b| a.partial_cmp(b).unwrap());

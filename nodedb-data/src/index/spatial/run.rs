@@ -16,9 +16,9 @@ use std::rc::Rc;
 use nodedb_types::Result;
 
 use super::bounds::Bounds;
-use crate::index::snapshot::{FrozenPart, malformed};
 use crate::index::codec::Reader;
 use crate::index::pages::{Content, PageList, Pages};
+use crate::index::snapshot::{SnapshotPart, malformed};
 use crate::index::step::Step;
 use crate::set::RowSet;
 
@@ -164,9 +164,9 @@ impl Run {
         nodes * size_of::<Bounds>() + self.live.borrow().heap_bytes()
     }
 
-    pub(super) fn freeze(self: &Rc<Run>) -> FrozenPart {
+    pub(super) fn save(self: &Rc<Run>) -> SnapshotPart {
         let run = self.clone();
-        FrozenPart::list(run.id, run.pages.ids().len(), move |at, out| {
+        SnapshotPart::list(run.id, run.pages.ids().len(), move |at, out| {
             let first = at * PAGE_ENTRIES;
             let entries = PAGE_ENTRIES.min(run.len - first);
             out.extend(run.pages.ids()[at].0.to_le_bytes());
@@ -233,7 +233,7 @@ impl Builder {
 
     /// Reads what an image says of the next page.
     pub(super) fn read_page(&mut self, reader: &mut Reader<'_>) -> Result<()> {
-        self.run.pages.claim(reader)?;
+        self.run.pages.adopt(reader)?;
         let entries = usize::from(reader.u16()?);
         if !(1..=PAGE_ENTRIES).contains(&entries) || !self.run.len.is_multiple_of(PAGE_ENTRIES) {
             return Err(malformed("a page of a run has another length"));

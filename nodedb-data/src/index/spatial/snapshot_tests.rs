@@ -12,9 +12,9 @@ use super::tests::{
 use super::*;
 use crate::index::testing::{self, Driven};
 
-fn answers_equal_brute_force(index: &Places, rows: &Rows, ops: &[Op]) {
+fn answers_equal_brute_force(index: &SpatialIndex, rows: &Rows, ops: &[Op]) {
     for op in ops {
-        let Ok(mut source) = index.source(&EngineOp::Place(op.clone())) else {
+        let Ok(mut source) = index.source(&IndexOp::Spatial(op.clone())) else {
             continue;
         };
         for block in [0, 1, u16::MAX] {
@@ -69,15 +69,20 @@ fn case() -> impl Strategy<Value = Case> {
     })
 }
 
-fn filled(case: &Case) -> (Places, Rows) {
+fn filled(case: &Case) -> (SpatialIndex, Rows) {
     let (mut index, mut rows) = (
-        Places::new(1, case.is_geodetic, 4, testing::pages()),
+        SpatialIndex::new(1, case.is_geodetic, 4, testing::pages()),
         Rows::new(),
     );
     let load = case.load.iter().cloned();
     load.for_each(|step| take(&mut index, &mut rows, step));
-    for (id, place) in &case.odd {
-        put(&mut index, &mut rows, *id, Some(Some(place.clone())));
+    for (id, spatial_value) in &case.odd {
+        put(
+            &mut index,
+            &mut rows,
+            *id,
+            Some(Some(spatial_value.clone())),
+        );
     }
     (index, rows)
 }
@@ -86,56 +91,56 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(80))]
 
     #[test]
-    fn a_frozen_index_comes_back(case in case()) {
+    fn a_saved_index_comes_back(case in case()) {
         let (mut live, mut rows) = filled(&case);
         let units = case.units;
-        let first = testing::write(&live.image(), None, units);
+        let first = testing::write(&live.snapshot(), None, units);
         case.more.into_iter().for_each(|step| take(&mut live, &mut rows, step));
-        let frozen = live.image();
+        let saved = live.snapshot();
         let mut known = rows.clone();
         case.rest.iter().cloned().for_each(|step| take(&mut live, &mut rows, step));
-        let image = testing::write(&frozen, Some(&first), units);
+        let snapshot = testing::write(&saved, Some(&first), units);
 
-        let open = Places::new(1, case.is_geodetic, 4, testing::pages());
-        let mut thawed = testing::thaw(open, &image, units).unwrap();
-        let again = thawed.image();
-        prop_assert_eq!(&testing::write(&again, Some(&image), units), &image);
+        let open = SpatialIndex::new(1, case.is_geodetic, 4, testing::pages());
+        let mut loaded = testing::load(open, &snapshot, units).unwrap();
+        let again = loaded.snapshot();
+        prop_assert_eq!(&testing::write(&again, Some(&snapshot), units), &snapshot);
         drop(again);
-        check_hashes(&thawed, &known, units);
-        answers_equal_brute_force(&thawed, &known, &case.ops);
-        case.rest.into_iter().for_each(|step| take(&mut thawed, &mut known, step));
-        for index in [&mut live, &mut thawed] {
-            while index.upkeep(&Budget::new(units)).unwrap() {}
+        check_hashes(&loaded, &known, units);
+        answers_equal_brute_force(&loaded, &known, &case.ops);
+        case.rest.into_iter().for_each(|step| take(&mut loaded, &mut known, step));
+        for index in [&mut live, &mut loaded] {
+            while index.maintenance(&Budget::new(units)).unwrap() {}
             check_hashes(index, &rows, units);
             answers_equal_brute_force(index, &rows, &case.ops);
         }
         for id in rows.keys().copied().collect::<Vec<_>>() {
-            take(&mut thawed, &mut rows, Step::Delete(id));
+            take(&mut loaded, &mut rows, Step::Delete(id));
         }
-        prop_assert_eq!(thawed.store.len(), 0);
-        while thawed.upkeep(&Budget::new(units)).unwrap() {}
-        prop_assert_eq!(thawed.pages.count(), thawed.tree.runs().len(), "few stale entries are left");
+        prop_assert_eq!(loaded.store.len(), 0);
+        while loaded.maintenance(&Budget::new(units)).unwrap() {}
+        prop_assert_eq!(loaded.pages.count(), loaded.tree.runs().len(), "few stale entries are left");
     }
 
     #[test]
-    fn damaged_images_are_refused(case in case()) {
+    fn damaged_snapshots_are_refused(case in case()) {
         let (mut index, _) = filled(&case);
-        let image = testing::write(&index.image(), None, 10_000);
-        testing::refuses_damage(|| Places::new(1, case.is_geodetic, 4, testing::pages()), &image);
+        let snapshot = testing::write(&index.snapshot(), None, 10_000);
+        testing::refuses_damage(|| SpatialIndex::new(1, case.is_geodetic, 4, testing::pages()), &snapshot);
     }
 }
 
 #[test]
 fn a_row_changes_one_page() {
-    let (mut index, mut rows) = (Places::new(1, true, 4, testing::pages()), Rows::new());
+    let (mut index, mut rows) = (SpatialIndex::new(1, true, 4, testing::pages()), Rows::new());
     let point = |n: u32| Some(Geometry::point(f64::from(n % 170), 1.0, 4326).unwrap());
     for n in 0..9 {
         take(&mut index, &mut rows, Step::Put(1 + n * 600, point(n)));
     }
-    let first = testing::write(&index.image(), None, 100);
+    let first = testing::write(&index.snapshot(), None, 100);
     assert_eq!(first.pages.len(), 7, "five chunks and two runs");
     take(&mut index, &mut rows, Step::Put(1, point(77)));
-    let second = testing::write(&index.image(), Some(&first), 100);
+    let second = testing::write(&index.snapshot(), Some(&first), 100);
     assert_eq!(testing::new_pages(&second, &first), 1);
     // The only row of a chunk has NULL now.
     take(&mut index, &mut rows, Step::Put(3601, None));

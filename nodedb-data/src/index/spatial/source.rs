@@ -11,7 +11,7 @@ use nodedb_types::geo::geography::Prepared;
 
 use nodedb_types::simd::bands::{Points, ROW};
 
-use super::Places;
+use super::SpatialIndex;
 use super::points::{PointPage, chunk_of};
 use super::predicate::{PREPARE_UNITS, Predicate, SCATTERED, SINGLE, STEPS_PER_UNIT};
 use super::store::Store;
@@ -30,7 +30,7 @@ pub(super) const PIECE: usize = 256;
 const SCATTERED_MAX: u32 = STEPS_PER_UNIT / SCATTERED / 2;
 
 /// A predicate made ready.
-pub struct PlaceSource {
+pub struct SpatialSource {
     pub(super) predicate: Predicate,
     /// Rows for which it is true, as far as can be told beforehand.
     rows: u64,
@@ -38,15 +38,15 @@ pub struct PlaceSource {
     walk_units: u64,
     /// Units of the answer for all rows.
     whole_units: u64,
-    proposals: Proposals,
+    proposals: Candidates,
     /// The block that is not answered yet.
-    asking: Option<Asking>,
+    asking: Option<BlockCheck>,
     /// [`PREPARE_MIN`], and [`PIECE`] at the most: small blocks of tests reach as much with less.
     pub(super) prepare_min: usize,
     pub(super) piece: usize,
 }
 
-enum Proposals {
+enum Candidates {
     /// Every row that has a place.
     All,
     Gathering {
@@ -56,8 +56,8 @@ enum Proposals {
     Gathered(RowSet),
 }
 
-impl PlaceSource {
-    pub(super) fn new(index: &Places, predicate: Predicate) -> PlaceSource {
+impl SpatialSource {
+    pub(super) fn new(index: &SpatialIndex, predicate: Predicate) -> SpatialSource {
         let rows = index
             .tree
             .estimate(predicate.boxes())
@@ -66,13 +66,13 @@ impl PlaceSource {
         let walk_units = index.tree.walk_units(rows);
         let (all, proposed) = (asking(index.store.len()), walk_units + asking(rows));
         let proposals = match all <= proposed {
-            true => Proposals::All,
-            false => Proposals::Gathering {
+            true => Candidates::All,
+            false => Candidates::Gathering {
                 walk: Walk::Start,
                 rows: RowSetBuilder::default(),
             },
         };
-        PlaceSource {
+        SpatialSource {
             walk_units,
             whole_units: all.min(proposed),
             predicate,
@@ -88,8 +88,8 @@ impl PlaceSource {
     /// reading them.
     pub(super) fn estimate(&self) -> Estimate {
         let rows = match &self.proposals {
-            Proposals::Gathered(rows) => rows.len(),
-            Proposals::Gathering { .. } | Proposals::All => self.rows,
+            Candidates::Gathered(rows) => rows.len(),
+            Candidates::Gathering { .. } | Candidates::All => self.rows,
         };
         Estimate {
             rows,
@@ -102,35 +102,35 @@ impl PlaceSource {
     /// Units to be spent before the tree's proposals are there.
     fn gather_units(&self) -> u64 {
         match &self.proposals {
-            Proposals::Gathering { .. } => self.walk_units,
-            Proposals::All | Proposals::Gathered(_) => 0,
+            Candidates::Gathering { .. } => self.walk_units,
+            Candidates::All | Candidates::Gathered(_) => 0,
         }
     }
 
-    fn gather(&mut self, index: &Places, budget: &Budget) -> Step<()> {
-        if let Proposals::Gathering { walk, rows } = &mut self.proposals {
+    fn gather(&mut self, index: &SpatialIndex, budget: &Budget) -> Step<()> {
+        if let Candidates::Gathering { walk, rows } = &mut self.proposals {
             walk.advance(
                 &index.tree,
                 |bounds| self.predicate.may_hold(bounds),
                 |entry| rows.insert(entry.surrogate),
                 budget,
             )?;
-            self.proposals = Proposals::Gathered(rows.finish());
+            self.proposals = Candidates::Gathered(rows.finish());
         }
         Ok(())
     }
 
     pub(super) fn next_block(
         &mut self,
-        index: &Places,
+        index: &SpatialIndex,
         from: u16,
         budget: &Budget,
     ) -> Step<Option<u16>> {
         self.gather(index, budget)?;
         let proposed = match &self.proposals {
-            Proposals::All => index.store.next_block(from),
-            Proposals::Gathered(rows) => rows.next_block(from),
-            Proposals::Gathering { .. } => None,
+            Candidates::All => index.store.next_block(from),
+            Candidates::Gathered(rows) => rows.next_block(from),
+            Candidates::Gathering { .. } => None,
         };
         let single = index.store.next_single_block(from, self.predicate.srid());
         Ok(proposed.into_iter().chain(single).min())
@@ -138,7 +138,7 @@ impl PlaceSource {
 
     pub(super) fn block(
         &mut self,
-        index: &Places,
+        index: &SpatialIndex,
         block: u16,
         wanted: Option<&BlockSet>,
         budget: &Budget,
@@ -152,7 +152,7 @@ impl PlaceSource {
                     units += PREPARE_UNITS;
                 }
                 budget.spend(units);
-                Asking::new(block, rows)
+                BlockCheck::new(block, rows)
             }
         };
         if let Err(stop) = asking.ask(&self.predicate, &index.store, self.piece, budget) {
@@ -171,7 +171,7 @@ impl PlaceSource {
     /// The rows of a block to be asked: those wanted where they are few.
     fn rows(
         &mut self,
-        index: &Places,
+        index: &SpatialIndex,
         block: u16,
         wanted: Option<&BlockSet>,
         budget: &Budget,
@@ -188,11 +188,11 @@ impl PlaceSource {
     }
 
     /// The rows of a block for which it may be true or fail.
-    fn to_ask(&self, index: &Places, block: u16, wanted: Option<&BlockSet>) -> BlockSet {
+    fn to_ask(&self, index: &SpatialIndex, block: u16, wanted: Option<&BlockSet>) -> BlockSet {
         let mut rows = match &self.proposals {
-            Proposals::All => index.store.rows(block),
-            Proposals::Gathering { .. } => BlockSet::new(),
-            Proposals::Gathered(rows) => {
+            Candidates::All => index.store.rows(block),
+            Candidates::Gathering { .. } => BlockSet::new(),
+            Candidates::Gathered(rows) => {
                 let mut rows = rows.block(block).cloned().unwrap_or_default();
                 rows.union(&index.store.single(block, self.predicate.srid()));
                 rows
@@ -207,7 +207,7 @@ impl PlaceSource {
 
 /// Rows of one block being asked, in ascending pieces, over as many turns as it takes. It holds
 /// row numbers only; places are looked up when their rows are asked.
-struct Asking {
+struct BlockCheck {
     block: u16,
     /// The rows to be asked, as they were found when it began.
     rows: BlockSet,
@@ -221,9 +221,9 @@ struct Asking {
     unpaid: u32,
 }
 
-impl Asking {
-    fn new(block: u16, rows: BlockSet) -> Asking {
-        Asking {
+impl BlockCheck {
+    fn new(block: u16, rows: BlockSet) -> BlockCheck {
+        BlockCheck {
             block,
             from: (!rows.is_empty()).then_some(0),
             rows,
@@ -270,7 +270,7 @@ impl Asking {
         let Some(found) = store.get(surrogate)? else {
             return Ok(SINGLE);
         };
-        let (holds, steps) = predicate.holds(&found.place())?;
+        let (holds, steps) = predicate.holds(&found.spatial_value())?;
         if holds {
             self.yes.insert(low);
         }
@@ -311,7 +311,7 @@ impl Asking {
         Ok(steps)
     }
 
-    /// [`Asking::decide`] for the rows that `wanted` has bits for, the lowest of 64 times `word`.
+    /// [`BlockCheck::decide`] for the rows that `wanted` has bits for, the lowest of 64 times `word`.
     fn decide_word(
         &mut self,
         word: usize,

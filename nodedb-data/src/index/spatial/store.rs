@@ -14,10 +14,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::bounds::Bounds;
 use super::points::{PointPage, chunk_of};
 use super::shapes::ShapePage;
-use crate::index::directory::Directory;
-use crate::index::snapshot::{FrozenPart, ThawPart};
 use crate::index::codec::{Sets, read_set_entry, sets_part};
+use crate::index::directory::Directory;
 use crate::index::pages::Pages;
+use crate::index::snapshot::{LoadedPart, SnapshotPart};
 use crate::index::step::Step;
 use crate::pace::Budget;
 use crate::set::{BlockSet, RowSet};
@@ -27,36 +27,36 @@ pub(super) const LARGE: f64 = 1e100;
 
 /// A value of the indexed column.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Place<'a> {
+pub(super) enum SpatialValue<'a> {
     /// A point that is not empty.
     Point { x: f64, y: f64, srid: i32 },
     /// EWKB of anything else.
     Shape(&'a [u8]),
 }
 
-impl<'a> Place<'a> {
-    pub(super) fn read(ewkb: &'a [u8]) -> Result<Place<'a>> {
+impl<'a> SpatialValue<'a> {
+    pub(super) fn read(ewkb: &'a [u8]) -> Result<SpatialValue<'a>> {
         let Some((_, srid)) = kind_of(ewkb) else {
             let message = "a stored place is no geometry";
             return Err(Failure::new(SqlState::DataCorrupted, message));
         };
         Ok(match point_of(ewkb) {
-            Some((x, y)) => Place::Point { x, y, srid },
-            None => Place::Shape(ewkb),
+            Some((x, y)) => SpatialValue::Point { x, y, srid },
+            None => SpatialValue::Shape(ewkb),
         })
     }
 
     fn srid(&self) -> i32 {
         match self {
-            Place::Point { srid, .. } => *srid,
-            Place::Shape(ewkb) => kind_of(ewkb).map_or(0, |(_, srid)| srid),
+            SpatialValue::Point { srid, .. } => *srid,
+            SpatialValue::Shape(ewkb) => kind_of(ewkb).map_or(0, |(_, srid)| srid),
         }
     }
 
     pub(super) fn exact_bounds(&self) -> Option<[f64; 4]> {
         match self {
-            Place::Point { x, y, .. } => Some([*x, *y, *x, *y]),
-            Place::Shape(ewkb) => bbox(ewkb),
+            SpatialValue::Point { x, y, .. } => Some([*x, *y, *x, *y]),
+            SpatialValue::Shape(ewkb) => bbox(ewkb),
         }
     }
 
@@ -69,14 +69,14 @@ impl<'a> Place<'a> {
     pub(super) fn hash(&self, surrogate: u32) -> u64 {
         let seed = u64::from(surrogate);
         match self {
-            Place::Point { x, y, srid } => {
+            SpatialValue::Point { x, y, srid } => {
                 let mut bytes = [0; 20];
                 bytes[..4].copy_from_slice(&srid.to_le_bytes());
                 bytes[4..12].copy_from_slice(&x.to_le_bytes());
                 bytes[12..].copy_from_slice(&y.to_le_bytes());
                 xxh3_64_with_seed(&bytes, seed)
             }
-            Place::Shape(ewkb) => xxh3_64_with_seed(ewkb, seed),
+            SpatialValue::Shape(ewkb) => xxh3_64_with_seed(ewkb, seed),
         }
     }
 }
@@ -87,16 +87,16 @@ pub(super) fn null_hash(surrogate: u32) -> u64 {
 }
 
 /// A place as the store gives it.
-pub(super) enum Found {
+pub(super) enum StoredValue {
     Point([f64; 2], i32),
     Shape(Rc<[u8]>),
 }
 
-impl Found {
-    pub(super) fn place(&self) -> Place<'_> {
+impl StoredValue {
+    pub(super) fn spatial_value(&self) -> SpatialValue<'_> {
         match self {
-            &Found::Point([x, y], srid) => Place::Point { x, y, srid },
-            Found::Shape(ewkb) => Place::Shape(ewkb),
+            &StoredValue::Point([x, y], srid) => SpatialValue::Point { x, y, srid },
+            StoredValue::Shape(ewkb) => SpatialValue::Shape(ewkb),
         }
     }
 }
@@ -135,7 +135,7 @@ impl Store {
         }
     }
 
-    pub(super) fn get(&self, surrogate: u32) -> Step<Option<Found>> {
+    pub(super) fn get(&self, surrogate: u32) -> Step<Option<StoredValue>> {
         if self.shaped.contains(surrogate)
             && let Some((_, page)) = self.shapes.floor(surrogate)
         {
@@ -143,10 +143,10 @@ impl Store {
                 .pages
                 .get::<ShapePage>(page)?
                 .get(surrogate)
-                .map(Found::Shape));
+                .map(StoredValue::Shape));
         }
         let point = self.points(surrogate)?.and_then(|page| page.get(surrogate));
-        Ok(point.map(|point| Found::Point(point, self.system_of(surrogate))))
+        Ok(point.map(|point| StoredValue::Point(point, self.system_of(surrogate))))
     }
 
     /// The points of the chunk of a row.
@@ -183,10 +183,14 @@ impl Store {
     }
 
     /// Sets the place of a row that is pinned; `None` takes the row out.
-    pub(super) fn set(&mut self, surrogate: u32, place: Option<&Place<'_>>) -> Result<()> {
-        let (point, shape) = match place {
-            Some(Place::Point { x, y, .. }) => (Some([*x, *y]), None),
-            Some(Place::Shape(ewkb)) => (None, Some(*ewkb)),
+    pub(super) fn set(
+        &mut self,
+        surrogate: u32,
+        spatial_value: Option<&SpatialValue<'_>>,
+    ) -> Result<()> {
+        let (point, shape) = match spatial_value {
+            Some(SpatialValue::Point { x, y, .. }) => (Some([*x, *y]), None),
+            Some(SpatialValue::Shape(ewkb)) => (None, Some(*ewkb)),
             None => (None, None),
         };
         self.set_point(surrogate, point)?;
@@ -196,12 +200,12 @@ impl Store {
         self.odd.remove(surrogate);
         self.systems
             .retain(|_, rows| !rows.remove(surrogate) || !rows.is_empty());
-        if let Some(place) = place {
+        if let Some(spatial_value) = spatial_value {
             self.systems
-                .entry(place.srid())
+                .entry(spatial_value.srid())
                 .or_default()
                 .insert(surrogate);
-            if self.is_odd(place) {
+            if self.is_odd(spatial_value) {
                 self.odd.insert(surrogate);
             }
         }
@@ -253,14 +257,16 @@ impl Store {
         Ok(())
     }
 
-    fn is_odd(&self, place: &Place<'_>) -> bool {
-        let is_mixed = match place {
-            Place::Point { .. } => false,
-            Place::Shape(_) if self.is_geodetic => true,
-            Place::Shape(ewkb) => kind_of(ewkb).is_some_and(|(k, _)| k == Kind::GeometryCollection),
+    fn is_odd(&self, spatial_value: &SpatialValue<'_>) -> bool {
+        let is_mixed = match spatial_value {
+            SpatialValue::Point { .. } => false,
+            SpatialValue::Shape(_) if self.is_geodetic => true,
+            SpatialValue::Shape(ewkb) => {
+                kind_of(ewkb).is_some_and(|(k, _)| k == Kind::GeometryCollection)
+            }
         };
         is_mixed
-            || place
+            || spatial_value
                 .exact_bounds()
                 .is_some_and(|b| b.iter().any(|c| c.abs() > LARGE))
     }
@@ -331,14 +337,14 @@ impl Store {
         next.into_iter().chain(self.odd.next_block(from)).min()
     }
 
-    pub(super) fn freeze(&mut self) -> [FrozenPart; PARTS] {
+    pub(super) fn save(&mut self) -> [SnapshotPart; PARTS] {
         let pages = &self.pages;
         let [systems, others] = *self
             .ids
             .get_or_insert_with(|| [pages.part_id(), pages.part_id()]);
         [
-            self.points.freeze(pages),
-            self.shapes.freeze(pages),
+            self.points.save(pages),
+            self.shapes.save(pages),
             sets_part(
                 systems,
                 self.systems
@@ -350,15 +356,15 @@ impl Store {
     }
 
     /// `sets` keeps what was read of a part between the turns.
-    pub(super) fn thaw(
+    pub(super) fn load(
         &mut self,
-        part: &mut ThawPart<'_>,
+        part: &mut LoadedPart<'_>,
         sets: &mut Sets,
         budget: &Budget,
     ) -> Step<()> {
         match part.number {
-            0 => return self.points.thaw(part, &self.pages, budget),
-            1 => return self.shapes.thaw(part, &self.pages, budget),
+            0 => return self.points.load(part, &self.pages, budget),
+            1 => return self.shapes.load(part, &self.pages, budget),
             _ => part.entries(budget, |reader| read_set_entry(reader, sets))?,
         }
         let mut sets = std::mem::take(sets);

@@ -17,30 +17,41 @@ use crate::pace::UNITS_PER_TURN;
 /// The places of the model's rows; None is NULL.
 pub(super) type Rows = BTreeMap<u32, Option<Geometry>>;
 
-pub(super) fn value(place: &Geometry, is_geodetic: bool) -> Value {
+pub(super) fn value(spatial_value: &Geometry, is_geodetic: bool) -> Value {
     match is_geodetic {
-        true => Value::Geography(place.to_ewkb()),
-        false => Value::Geometry(place.to_ewkb()),
+        true => Value::Geography(spatial_value.to_ewkb()),
+        false => Value::Geometry(spatial_value.to_ewkb()),
     }
 }
 
-pub(super) fn encode(place: Option<&Geometry>, is_geodetic: bool) -> Vec<u8> {
-    let place = place.map_or(Value::Null, |place| value(place, is_geodetic));
+pub(super) fn encode(spatial_value: Option<&Geometry>, is_geodetic: bool) -> Vec<u8> {
+    let spatial_value = spatial_value.map_or(Value::Null, |spatial_value| {
+        value(spatial_value, is_geodetic)
+    });
     let data_type = match is_geodetic {
         true => DataType::Geography(None),
         false => DataType::Geometry(None),
     };
-    row::encode(&[Value::Int4(7), place], &[DataType::Int4, data_type]).unwrap()
+    row::encode(
+        &[Value::Int4(7), spatial_value],
+        &[DataType::Int4, data_type],
+    )
+    .unwrap()
 }
 
-pub(super) fn put(index: &mut Places, rows: &mut Rows, id: u32, place: Option<Option<Geometry>>) {
+pub(super) fn put(
+    index: &mut SpatialIndex,
+    rows: &mut Rows,
+    id: u32,
+    spatial_value: Option<Option<Geometry>>,
+) {
     let is_geodetic = index.is_geodetic;
     let before = rows
         .get(&id)
-        .map(|place| encode(place.as_ref(), is_geodetic));
-    let after = place
+        .map(|spatial_value| encode(spatial_value.as_ref(), is_geodetic));
+    let after = spatial_value
         .as_ref()
-        .map(|place| encode(place.as_ref(), is_geodetic));
+        .map(|spatial_value| encode(spatial_value.as_ref(), is_geodetic));
     let before = before.as_deref().map(|row| RowView::new(row).unwrap());
     let after = after.as_deref().map(|row| RowView::new(row).unwrap());
     if before.is_some() || after.is_some() {
@@ -49,8 +60,8 @@ pub(super) fn put(index: &mut Places, rows: &mut Rows, id: u32, place: Option<Op
             .write(surrogate, before.as_ref(), after.as_ref())
             .unwrap();
     }
-    match place {
-        Some(place) => rows.insert(id, place),
+    match spatial_value {
+        Some(spatial_value) => rows.insert(id, spatial_value),
         None => rows.remove(&id),
     };
 }
@@ -77,7 +88,7 @@ pub(super) fn drive<T>(
 }
 
 /// The predicate of one place by the functions of SQL.
-fn oracle(op: &Op, place: &Geometry) -> Result<bool> {
+fn oracle(op: &Op, spatial_value: &Geometry) -> Result<bool> {
     let shape = |value: &Value| match value {
         Value::Geography(ewkb) | Value::Geometry(ewkb) => Geometry::from_ewkb(ewkb).unwrap(),
         other => panic!("{other:?}"),
@@ -86,14 +97,14 @@ fn oracle(op: &Op, place: &Geometry) -> Result<bool> {
         Op::DWithin {
             shape: s @ Value::Geography(_),
             distance,
-        } => Ok(geography::distance(place, &shape(s))?.is_some_and(|d| d <= *distance)),
+        } => Ok(geography::distance(spatial_value, &shape(s))?.is_some_and(|d| d <= *distance)),
         Op::Intersects {
             shape: s @ Value::Geography(_),
-        } => geography::intersects(place, &shape(s)),
-        Op::DWithin { shape: s, distance } => planar::dwithin(place, &shape(s), *distance),
-        Op::Intersects { shape: s } => planar::intersects(place, &shape(s)),
-        Op::Within { shape: s } => planar::within(place, &shape(s)),
-        Op::Contains { shape: s } => planar::contains(place, &shape(s)),
+        } => geography::intersects(spatial_value, &shape(s)),
+        Op::DWithin { shape: s, distance } => planar::dwithin(spatial_value, &shape(s), *distance),
+        Op::Intersects { shape: s } => planar::intersects(spatial_value, &shape(s)),
+        Op::Within { shape: s } => planar::within(spatial_value, &shape(s)),
+        Op::Contains { shape: s } => planar::contains(spatial_value, &shape(s)),
     }
 }
 
@@ -104,13 +115,13 @@ pub(super) fn brute_force(
     wanted: &BTreeSet<u32>,
 ) -> Result<(BTreeSet<u32>, BTreeSet<u32>)> {
     let (mut yes, mut unknown) = (BTreeSet::new(), BTreeSet::new());
-    for (id, place) in rows.iter().filter(|(id, _)| wanted.contains(id)) {
-        match place {
+    for (id, spatial_value) in rows.iter().filter(|(id, _)| wanted.contains(id)) {
+        match spatial_value {
             None => {
                 unknown.insert(*id);
             }
-            Some(place) => {
-                if oracle(op, place)? {
+            Some(spatial_value) => {
+                if oracle(op, spatial_value)? {
                     yes.insert(*id);
                 }
             }
@@ -124,17 +135,17 @@ pub(super) fn block_set(ids: &BTreeSet<u32>, block: u16) -> BlockSet {
     BlockSet::from_sorted(of_block.map(|id| *id as u16))
 }
 
-pub(super) fn check_hashes(index: &Places, rows: &Rows, units: u32) {
-    let (mut survey, mut hashes) = (PlaceSurvey::default(), Hashes::new());
+pub(super) fn check_hashes(index: &SpatialIndex, rows: &Rows, units: u32) {
+    let (mut hash_scan, mut hashes) = (SpatialHashScan::default(), Hashes::new());
     drive(
         units,
-        |turn| index.poll_hashes(&mut survey, &mut hashes, turn),
+        |turn| index.poll_hashes(&mut hash_scan, &mut hashes, turn),
         || {},
     )
     .unwrap();
     let mut want = Hashes::new();
-    for (id, place) in rows {
-        let row = encode(place.as_ref(), index.is_geodetic);
+    for (id, spatial_value) in rows {
+        let row = encode(spatial_value.as_ref(), index.is_geodetic);
         let surrogate = Surrogate::new(*id).unwrap();
         mix(
             &mut want,
@@ -211,7 +222,7 @@ pub(super) fn odd(is_geodetic: bool) -> BoxedStrategy<Geometry> {
         .boxed()
 }
 
-pub(super) fn place(is_geodetic: bool) -> BoxedStrategy<Geometry> {
+pub(super) fn spatial_value(is_geodetic: bool) -> BoxedStrategy<Geometry> {
     match is_geodetic {
         true => prop_oneof![
             12 => on_globe(),
@@ -223,7 +234,9 @@ pub(super) fn place(is_geodetic: bool) -> BoxedStrategy<Geometry> {
 }
 
 pub(super) fn op(is_geodetic: bool) -> BoxedStrategy<Op> {
-    let shape = move || place(is_geodetic).prop_map(move |place| value(&place, is_geodetic));
+    let shape = move || {
+        spatial_value(is_geodetic).prop_map(move |spatial_value| value(&spatial_value, is_geodetic))
+    };
     let distance = match is_geodetic {
         true => prop::sample::select(vec![0.0, 12_000.0, 1.5e6, 1e7, 1.9e7, 3e7, f64::INFINITY]),
         false => prop::sample::select(vec![0.0, 0.5, 1.0, 1.5, 2.5, 20.0, f64::INFINITY]),
@@ -246,20 +259,23 @@ pub(super) enum Step {
 }
 
 pub(super) fn step(is_geodetic: bool) -> impl Strategy<Value = Step> {
-    let put = (id(), prop::option::weighted(0.9, place(is_geodetic)));
+    let put = (
+        id(),
+        prop::option::weighted(0.9, spatial_value(is_geodetic)),
+    );
     prop_oneof![
-        8 => put.prop_map(|(id, place)| Step::Put(id, place)),
+        8 => put.prop_map(|(id, spatial_value)| Step::Put(id, spatial_value)),
         2 => id().prop_map(Step::Delete),
         1 => (1u32..40).prop_map(Step::Work),
     ]
 }
 
-pub(super) fn take(index: &mut Places, rows: &mut Rows, step: Step) {
+pub(super) fn take(index: &mut SpatialIndex, rows: &mut Rows, step: Step) {
     match step {
-        Step::Put(id, place) => put(index, rows, id, Some(place)),
+        Step::Put(id, spatial_value) => put(index, rows, id, Some(spatial_value)),
         Step::Delete(id) => put(index, rows, id, None),
         Step::Work(units) => {
-            index.upkeep(&Budget::new(units)).unwrap();
+            index.maintenance(&Budget::new(units)).unwrap();
         }
     }
 }
@@ -275,7 +291,7 @@ struct Case {
     wanted: Option<BTreeSet<u32>>,
     units: u32,
     begins_with_next: bool,
-    /// As of [`PlaceSource`].
+    /// As of [`SpatialSource`].
     prepare_min: usize,
     piece: usize,
 }
@@ -316,13 +332,13 @@ fn case() -> impl Strategy<Value = Case> {
 }
 
 fn answers_equal_brute_force(case: Case) {
-    let mut index = Places::new(1, case.is_geodetic, 4, testing::pages());
+    let mut index = SpatialIndex::new(1, case.is_geodetic, 4, testing::pages());
     let mut rows = Rows::new();
     for step in case.before {
         take(&mut index, &mut rows, step);
     }
-    for (id, place) in case.odd {
-        put(&mut index, &mut rows, id, Some(Some(place)));
+    for (id, spatial_value) in case.odd {
+        put(&mut index, &mut rows, id, Some(Some(spatial_value)));
     }
     check_hashes(&index, &rows, case.units);
     let everything: BTreeSet<u32> = rows.keys().copied().collect();
@@ -336,7 +352,7 @@ fn answers_equal_brute_force(case: Case) {
         Some(step) => take(&mut index.borrow_mut(), &mut rows, step),
         None => {}
     };
-    let source = index.borrow().source(&EngineOp::Place(case.op.clone()));
+    let source = index.borrow().source(&IndexOp::Spatial(case.op.clone()));
     let mut source = match source {
         Ok(source) => source,
         Err(failure) => {
@@ -364,14 +380,14 @@ fn answers_equal_brute_force(case: Case) {
         blocks.extend(block);
         from = block.and_then(|block| block.checked_add(1));
     }
-    for (id, place) in original.iter().filter(|(id, _)| asked.contains(id)) {
-        let row = encode(place.as_ref(), case.is_geodetic);
+    for (id, spatial_value) in original.iter().filter(|(id, _)| asked.contains(id)) {
+        let row = encode(spatial_value.as_ref(), case.is_geodetic);
         let matches = index
             .borrow()
             .matches(&source, &RowView::new(&row).unwrap());
-        let want = place
+        let want = spatial_value
             .as_ref()
-            .map(|place| oracle(&case.op, place))
+            .map(|spatial_value| oracle(&case.op, spatial_value))
             .transpose();
         assert_eq!(matches, want);
         let is_no = matches!(want, Ok(Some(false) | None));
@@ -421,7 +437,7 @@ fn answers_equal_brute_force(case: Case) {
     }
 
     let mut index = index.into_inner();
-    while index.upkeep(&Budget::new(case.units)).unwrap() {}
+    while index.maintenance(&Budget::new(case.units)).unwrap() {}
     check_hashes(&index, &rows, case.units);
     let entries: usize = index.tree.runs().iter().map(|run| run.len()).sum();
     assert!(entries as u64 <= 2 * index.store.len() + 16);
@@ -453,7 +469,7 @@ proptest! {
 /// Twenty thousand points: a selective question reads few of them, and no turn is overdrawn.
 #[test]
 fn a_small_circle_among_many_points() {
-    let mut index = Places::new(1, true, tree::TAIL_MAX, testing::pages());
+    let mut index = SpatialIndex::new(1, true, tree::TAIL_MAX, testing::pages());
     let mut rows = Rows::new();
     let mut state = 1u64;
     let mut unit = || {
@@ -463,11 +479,12 @@ fn a_small_circle_among_many_points() {
         (state >> 11) as f64 / (1u64 << 53) as f64
     };
     for id in 1..=20_000 {
-        let place = Geometry::point(unit() * 360.0 - 180.0, unit() * 180.0 - 90.0, 4326).unwrap();
-        put(&mut index, &mut rows, id, Some(Some(place)));
+        let spatial_value =
+            Geometry::point(unit() * 360.0 - 180.0, unit() * 180.0 - 90.0, 4326).unwrap();
+        put(&mut index, &mut rows, id, Some(Some(spatial_value)));
     }
     let budget = Budget::new(UNITS_PER_TURN);
-    while index.upkeep(&budget).unwrap() {
+    while index.maintenance(&budget).unwrap() {
         assert!(budget.overdrawn() <= 10);
         budget.refill(UNITS_PER_TURN);
     }
@@ -478,7 +495,7 @@ fn a_small_circle_among_many_points() {
             shape: value(&centre, true),
             distance: radius,
         };
-        let mut source = index.source(&EngineOp::Place(op.clone())).unwrap();
+        let mut source = index.source(&IndexOp::Spatial(op.clone())).unwrap();
         let estimate = index.estimate(&source);
         let wanted = rows.keys().copied().collect();
         let (yes, _) = brute_force(&rows, &op, &wanted).unwrap();
@@ -493,7 +510,7 @@ fn a_small_circle_among_many_points() {
         assert_eq!(truth.unwrap().yes, block_set(&yes, 0));
         // In short turns nothing is done again.
         let (spent, mut turns) = (1_000_000 - budget.left(), 0);
-        let mut source = index.source(&EngineOp::Place(op.clone())).unwrap();
+        let mut source = index.source(&IndexOp::Spatial(op.clone())).unwrap();
         let poll = |turn: &Turn<'_>| index.poll_block(&mut source, 0, None, turn);
         let truth = drive(100, poll, || turns += 1).unwrap();
         assert_eq!(truth.yes, block_set(&yes, 0));
@@ -514,9 +531,9 @@ fn a_small_circle_among_many_points() {
 #[test]
 fn refusals_have_their_own_codes() {
     let code = |is_geodetic: bool, op: Op| {
-        let index = Places::new(1, is_geodetic, 4, testing::pages());
+        let index = SpatialIndex::new(1, is_geodetic, 4, testing::pages());
         index
-            .source(&EngineOp::Place(op))
+            .source(&IndexOp::Spatial(op))
             .err()
             .map(|failure| failure.code())
     };

@@ -12,9 +12,9 @@ use std::rc::Rc;
 
 use super::bounds::{Bounds, World};
 use super::run::{Builder, Entry, Run};
-use crate::index::snapshot::{FrozenPart, ThawPart};
 use crate::index::codec::{Sets, read_set_entry, sets_part};
 use crate::index::pages::{Content, Pages};
+use crate::index::snapshot::{LoadedPart, SnapshotPart};
 use crate::index::step::{Step, pay};
 use crate::pace::Budget;
 use crate::set::RowSet;
@@ -42,7 +42,7 @@ pub(super) struct Tree {
     /// The ids in images of the tail and of the live rows; none once they have changed.
     ids: Option<[u64; 2]>,
     /// The run that is being read from an image.
-    thawing: Option<Builder>,
+    loader: Option<Builder>,
 }
 
 impl Tree {
@@ -56,7 +56,7 @@ impl Tree {
             merge: None,
             pages,
             ids: None,
-            thawing: None,
+            loader: None,
         }
     }
 
@@ -106,25 +106,25 @@ impl Tree {
     }
 
     /// The parts are the tail, the live rows of each run, and the runs.
-    pub(super) fn freeze(&mut self) -> Vec<FrozenPart> {
+    pub(super) fn save(&mut self) -> Vec<SnapshotPart> {
         let [tail_id, live_id] = *self
             .ids
             .get_or_insert_with(|| [self.pages.part_id(), self.pages.part_id()]);
         let tail = self.live_tail();
         let live: Vec<_> = self.runs.iter().map(|run| run.live.borrow()).collect();
         let mut parts = vec![
-            FrozenPart::list(tail_id, 1, move |_, out| tail.encode(out)),
+            SnapshotPart::list(tail_id, 1, move |_, out| tail.encode(out)),
             sets_part(live_id, (0..).zip(live.iter().map(|live| &**live))),
         ];
-        parts.extend(self.runs.iter().map(Run::freeze));
+        parts.extend(self.runs.iter().map(Run::save));
         parts
     }
 
     /// Reads the part that is `number` among those. `live` keeps the second until the runs have come.
-    pub(super) fn thaw(
+    pub(super) fn load(
         &mut self,
         number: usize,
-        part: &mut ThawPart<'_>,
+        part: &mut LoadedPart<'_>,
         live: &mut Sets,
         budget: &Budget,
     ) -> Step<()> {
@@ -135,13 +135,11 @@ impl Tree {
             }
             1 => part.entries(budget, |reader| read_set_entry(reader, live))?,
             _ => {
-                let builder = self
-                    .thawing
-                    .get_or_insert_with(|| Builder::new(&self.pages));
+                let builder = self.loader.get_or_insert_with(|| Builder::new(&self.pages));
                 part.entries(budget, |reader| builder.read_page(reader))?;
                 let live = live.remove(&(number as u32 - 2)).unwrap_or_default();
                 self.runs.extend(
-                    self.thawing
+                    self.loader
                         .take()
                         .and_then(|builder| builder.finish(part.id, live)),
                 );

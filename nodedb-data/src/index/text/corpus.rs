@@ -15,9 +15,9 @@ use super::merge::Merge;
 use super::part::{Body, Part, part_of};
 use super::run::Kind;
 use super::tail::Tail;
-use crate::index::snapshot::FrozenPart;
 use crate::index::codec::sets_part;
 use crate::index::pages::Pages;
+use crate::index::snapshot::SnapshotPart;
 use crate::index::step::{Step, pay};
 use crate::pace::Budget;
 use crate::set::RowSet;
@@ -146,7 +146,7 @@ impl Corpus {
             .insert(surrogate);
         self.tail().put(surrogate, document);
         let bytes_max =
-            (self.pages.residency().limit() / TAIL_SHARE).clamp(TAIL_BYTES_MIN, TAIL_BYTES_MAX);
+            (self.pages.buffer_pool().limit() / TAIL_SHARE).clamp(TAIL_BYTES_MIN, TAIL_BYTES_MAX);
         let documents = self.tail().documents.len();
         if documents >= self.limits.tail_documents || self.tail().bytes() >= bytes_max {
             self.seal();
@@ -282,7 +282,7 @@ impl Corpus {
     }
 
     /// For an image: set 0 has the rows without a document, set i the live rows of sealed part i.
-    pub(super) fn frozen_sets(&mut self) -> FrozenPart {
+    pub(super) fn saved_sets(&mut self) -> SnapshotPart {
         let id = *self.sets_id.get_or_insert_with(|| self.pages.part_id());
         let live: Vec<_> = self
             .sealed()

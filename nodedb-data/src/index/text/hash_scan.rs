@@ -94,16 +94,16 @@ pub(super) fn row_hash(surrogate: u32, columns: Option<&[&str]>) -> u64 {
 
 /// Where a walk over the entries stands.
 #[derive(Default)]
-pub struct TextSurvey {
+pub struct TextHashScan {
     /// The last row whose columns are all NULL that was hashed.
     null: Option<u32>,
     /// The parts that are left; the last one is under way.
     parts: Option<Vec<Rc<Part>>>,
-    walk: PartSurvey,
+    walk: PartHashScan,
 }
 
 #[derive(Default)]
-struct PartSurvey {
+struct PartHashScan {
     /// The digests of the tokens by their ids.
     digests: Vec<u32>,
     /// The token under way, its live rows, and the last of them that was hashed.
@@ -115,7 +115,7 @@ struct PartSurvey {
     left: usize,
 }
 
-impl TextSurvey {
+impl TextHashScan {
     pub(super) fn add_hashes(
         &mut self,
         corpus: &Corpus,
@@ -133,14 +133,14 @@ impl TextSurvey {
                 self.walk.add_tokens(part, hashes, budget)?;
             }
             self.walk.add_documents(part, hashes, budget)?;
-            self.walk = PartSurvey::default();
+            self.walk = PartHashScan::default();
             parts.pop();
         }
         Ok(())
     }
 }
 
-impl PartSurvey {
+impl PartHashScan {
     fn add_tokens(&mut self, part: &Part, hashes: &mut Hashes, budget: &Budget) -> Step<()> {
         loop {
             while let Some((token, row)) = self.token.as_ref().zip(self.rows.next_after(self.row)) {

@@ -6,13 +6,13 @@ use super::FullText;
 use super::analyze::Analyzer;
 use super::backlog::{Change, Columns};
 use super::document::Document;
-use super::save::{PUT, PUT_NULL, REMOVE, RUN, SEALED, VERSION};
 use super::part::{Body, Part};
 use super::run::Run;
+use super::save::{PUT, PUT_NULL, REMOVE, RUN, SEALED, VERSION};
 use super::tail::Tail;
-use crate::index::snapshot::{ThawPart, malformed, read_header};
 use crate::index::codec::{Reader, Sets, copy_units, read_set_entry};
 use crate::index::pages::Pages;
+use crate::index::snapshot::{LoadedPart, malformed, read_header};
 use crate::index::step::{Step, pay};
 use crate::pace::Budget;
 
@@ -24,16 +24,16 @@ const LINKS_PER_UNIT: usize = 2;
 
 /// An index on its way back.
 #[derive(Default)]
-pub(super) struct Thawing {
+pub(super) struct Loader {
     /// The number of the part with changes that wait.
     waiting: Option<usize>,
     length: u64,
     sets: Sets,
-    building: Option<Building>,
+    building: Option<PartLoader>,
 }
 
 /// A sealed tail or a run on its way back.
-struct Building {
+struct PartLoader {
     body: Body,
     tokens: u32,
     /// The row that was read last, and the ids of its tokens that are not linked yet.
@@ -41,43 +41,43 @@ struct Building {
     unlinked: Vec<u32>,
 }
 
-impl Thawing {
-    pub(super) fn new(header: &[u8], parts: usize) -> Result<Thawing> {
+impl Loader {
+    pub(super) fn new(header: &[u8], parts: usize) -> Result<Loader> {
         let [is_waiting, length @ ..] = read_header::<9>(header, VERSION, parts)?;
-        Ok(Thawing {
+        Ok(Loader {
             waiting: parts.checked_sub(1).filter(|_| is_waiting != 0),
             length: u64::from_le_bytes(length),
-            ..Thawing::default()
+            ..Loader::default()
         })
     }
 }
 
 impl FullText {
-    pub(super) fn read_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
-        let (thawing, state) = (&mut self.thawing, self.state.get_mut());
+    pub(super) fn read_part(&mut self, part: &mut LoadedPart<'_>, budget: &Budget) -> Step<()> {
+        let (loader, state) = (&mut self.loader, self.state.get_mut());
         if part.number == 0 {
-            part.entries(budget, |reader| read_set_entry(reader, &mut thawing.sets))?;
+            part.entries(budget, |reader| read_set_entry(reader, &mut loader.sets))?;
             state.corpus.restore(
                 part.id,
-                thawing.sets.remove(&0).unwrap_or_default(),
-                thawing.length,
+                loader.sets.remove(&0).unwrap_or_default(),
+                loader.length,
             );
             return Ok(());
         }
-        if thawing.waiting == Some(part.number) {
+        if loader.waiting == Some(part.number) {
             return part.entries(budget, |reader| {
                 read_change(reader, self.columns.len()).map(|change| state.backlog.change(change))
             });
         }
-        let mut building = match thawing.building.take() {
+        let mut building = match loader.building.take() {
             Some(building) => building,
-            None => Building::begin(&mut part.reader, &self.pages)?,
+            None => PartLoader::begin(&mut part.reader, &self.pages)?,
         };
         if let Err(stop) = building.read(part, &self.analyzer, budget) {
-            thawing.building = Some(building);
+            loader.building = Some(building);
             return Err(stop);
         }
-        let live = thawing
+        let live = loader
             .sets
             .remove(&(part.number as u32))
             .unwrap_or_default();
@@ -88,14 +88,14 @@ impl FullText {
     }
 }
 
-impl Building {
-    fn begin(reader: &mut Reader<'_>, pages: &Pages) -> Result<Building> {
+impl PartLoader {
+    fn begin(reader: &mut Reader<'_>, pages: &Pages) -> Result<PartLoader> {
         let body = match reader.u8()? {
             SEALED => Body::Tail(Box::default()),
             RUN => Body::Run(Box::new(Run::new(pages))),
             _ => return Err(malformed("a part of no known kind")),
         };
-        Ok(Building {
+        Ok(PartLoader {
             body,
             tokens: reader.u32()?,
             row: 0,
@@ -103,7 +103,12 @@ impl Building {
         })
     }
 
-    fn read(&mut self, part: &mut ThawPart<'_>, analyzer: &Analyzer, budget: &Budget) -> Step<()> {
+    fn read(
+        &mut self,
+        part: &mut LoadedPart<'_>,
+        analyzer: &Analyzer,
+        budget: &Budget,
+    ) -> Step<()> {
         let tail = match &mut self.body {
             Body::Run(run) => return part.entries(budget, |reader| run.read_page(reader)),
             Body::Tail(tail) => tail.get_mut(),

@@ -14,33 +14,33 @@ mod analyze;
 mod backlog;
 mod corpus;
 mod document;
-pub(crate) mod save;
-#[cfg(test)]
-mod snapshot_tests;
+mod hash_scan;
+mod load;
 mod merge;
 mod part;
 mod query;
 mod rank;
 mod rows;
 mod run;
+pub(crate) mod save;
+#[cfg(test)]
+mod snapshot_tests;
 mod sorted;
 mod source;
 mod stem;
 mod stems;
-mod hash_scan;
 mod table;
 mod tail;
 mod terms;
 #[cfg(test)]
 mod tests;
-mod load;
 mod top;
 mod words;
 
 use std::cell::RefCell;
 use std::task::{Poll, ready};
 
-use nodedb_bridge::op::{EngineOp, EngineRank};
+use nodedb_bridge::op::{IndexOp, IndexRank};
 use nodedb_bridge::plan::TextStatistics;
 use nodedb_types::row::{RowView, ValueRef};
 use nodedb_types::{Collection, DataType, Failure, Index, Result, Surrogate};
@@ -48,18 +48,18 @@ use nodedb_types::{Collection, DataType, Failure, Index, Result, Surrogate};
 use self::analyze::Analyzer;
 use self::backlog::Backlog;
 use self::corpus::{Corpus, Limits};
+pub use self::hash_scan::TextHashScan;
+use self::load::Loader;
 use self::query::Compiled;
 pub use self::rank::TextRanking;
 pub use self::source::TextSource;
-pub use self::hash_scan::TextSurvey;
-use self::load::Thawing;
 use super::pages::Pages;
 use super::step::{self, Step};
-use super::{Engine, Estimate, Frozen, Hashes, Ranked, ThawPart, Truth};
+use super::{Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, Ranked, Truth};
 use crate::pace::{Budget, Turn};
 use crate::set::{BlockSet, RowSet};
 
-/// Bytes of text that may wait before [`Engine::poll_ready`] holds writers back.
+/// Bytes of text that may wait before [`IndexMethod::poll_ready`] holds writers back.
 const BACKLOG_BYTES: usize = 1 << 20;
 /// Bytes of text that wait at the most: above, `apply` does the work at once.
 const BACKLOG_BYTES_MAX: usize = 16 << 20;
@@ -76,7 +76,7 @@ pub struct FullText {
     state: RefCell<State>,
     pages: Pages,
     /// While an image is read.
-    thawing: Thawing,
+    loader: Loader,
 }
 
 struct State {
@@ -106,7 +106,7 @@ impl FullText {
                 backlog: Backlog::default(),
             }),
             pages,
-            thawing: Thawing::default(),
+            loader: Loader::default(),
         })
     }
 
@@ -140,10 +140,10 @@ impl FullText {
     }
 }
 
-impl Engine for FullText {
+impl IndexMethod for FullText {
     type Source = TextSource;
     type Ranking = TextRanking;
-    type Survey = TextSurvey;
+    type HashScan = TextHashScan;
 
     fn pages(&self) -> &Pages {
         &self.pages
@@ -202,8 +202,8 @@ impl Engine for FullText {
         Ok(())
     }
 
-    fn source(&self, op: &EngineOp) -> Result<TextSource> {
-        let EngineOp::Text(op) = op else {
+    fn source(&self, op: &IndexOp) -> Result<TextSource> {
+        let IndexOp::Text(op) = op else {
             return Err(Failure::internal(
                 "a fulltext index was asked for another op",
             ));
@@ -241,8 +241,8 @@ impl Engine for FullText {
         Ok(texts.map(|texts| query.holds(&query.occurrences(&texts, &self.analyzer))))
     }
 
-    fn ranking(&self, rank: &EngineRank) -> Result<TextRanking> {
-        let EngineRank::Text(rank) = rank else {
+    fn ranking(&self, rank: &IndexRank) -> Result<TextRanking> {
+        let IndexRank::Text(rank) = rank else {
             return Err(Failure::internal(
                 "a fulltext index was asked for another rank",
             ));
@@ -284,12 +284,12 @@ impl Engine for FullText {
 
     fn poll_hashes(
         &self,
-        survey: &mut TextSurvey,
+        hash_scan: &mut TextHashScan,
         hashes: &mut Hashes,
         turn: &Turn<'_>,
     ) -> Poll<Result<()>> {
         self.poll(turn, |corpus| {
-            survey.add_hashes(corpus, hashes, turn.budget)
+            hash_scan.add_hashes(corpus, hashes, turn.budget)
         })
     }
 
@@ -306,26 +306,26 @@ impl Engine for FullText {
         corpus.dismantle(budget)
     }
 
-    fn poll_settle(&mut self, turn: &Turn<'_>) -> Poll<Result<()>> {
+    fn poll_prepare_save(&mut self, turn: &Turn<'_>) -> Poll<Result<()>> {
         // A change whose page cannot be read is written as one that waits.
         self.poll(turn, |_| Ok(())).map(|_| Ok(()))
     }
 
-    fn freeze(&mut self) -> Result<Option<Frozen>> {
+    fn save(&mut self) -> Result<Option<IndexSnapshot>> {
         let State { corpus, backlog } = self.state.get_mut();
-        Ok(Some(save::freeze(corpus, backlog, &self.pages)))
+        Ok(Some(save::save(corpus, backlog, &self.pages)))
     }
 
-    fn image_version(&self) -> u16 {
+    fn snapshot_version(&self) -> u16 {
         save::VERSION
     }
 
-    fn thaw(&mut self, header: &[u8], parts: usize) -> Result<()> {
-        self.thawing = Thawing::new(header, parts)?;
+    fn load(&mut self, header: &[u8], parts: usize) -> Result<()> {
+        self.loader = Loader::new(header, parts)?;
         Ok(())
     }
 
-    fn thaw_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
+    fn load_part(&mut self, part: &mut LoadedPart<'_>, budget: &Budget) -> Step<()> {
         self.read_part(part, budget)
     }
 

@@ -110,7 +110,7 @@ struct Compiler<'a> {
 
 /// Where a part of a query stands.
 #[derive(Clone, Copy)]
-struct Place {
+struct ParseContext {
     scores: bool,
     /// Every row of the answer satisfies the part, so leaving some of it out loses no row.
     is_required: bool,
@@ -120,11 +120,11 @@ struct Place {
 
 impl Compiler<'_> {
     /// None for a part without words.
-    fn node(&mut self, query: &Query, place: Place) -> Result<Option<Node>> {
+    fn node(&mut self, query: &Query, place: ParseContext) -> Result<Option<Node>> {
         if place.depth > DEPTH_MAX {
             return Err(too_complex("a text query is nested too deeply"));
         }
-        let below = Place {
+        let below = ParseContext {
             depth: place.depth + 1,
             ..place
         };
@@ -132,14 +132,14 @@ impl Compiler<'_> {
             Query::And(list) => self.nodes(list, below, Node::And)?,
             Query::Or(list) => {
                 let is_required = below.is_required && list.len() == 1;
-                let below = Place {
+                let below = ParseContext {
                     is_required,
                     ..below
                 };
                 self.nodes(list, below, Node::Or)?
             }
             Query::Not(inner) => {
-                let below = Place {
+                let below = ParseContext {
                     scores: false,
                     is_required: false,
                     ..below
@@ -150,7 +150,7 @@ impl Compiler<'_> {
             Query::In(column, _, inner) => {
                 // There is nothing to tell where there is one column.
                 let column = (self.analyzer.columns > 1).then_some(*column as u32);
-                self.node(inner, Place { column, ..below })?
+                self.node(inner, ParseContext { column, ..below })?
             }
             Query::Prefix(text) => self.words(text, true, place)?,
             Query::Word(text) | Query::Phrase(text) => self.words(text, false, place)?,
@@ -160,7 +160,7 @@ impl Compiler<'_> {
     fn nodes(
         &mut self,
         list: &[Query],
-        place: Place,
+        place: ParseContext,
         join: fn(Vec<Node>) -> Node,
     ) -> Result<Option<Node>> {
         let mut nodes = Vec::with_capacity(list.len());
@@ -175,7 +175,7 @@ impl Compiler<'_> {
     }
 
     /// Words side by side, the last one perhaps a prefix.
-    fn words(&mut self, text: &str, is_prefix: bool, place: Place) -> Result<Option<Node>> {
+    fn words(&mut self, text: &str, is_prefix: bool, place: ParseContext) -> Result<Option<Node>> {
         let mut words = Vec::new();
         let (mut cursor, mut buffer) = (Cursor::default(), String::new());
         let mut is_in_pair = false;
@@ -249,7 +249,7 @@ impl Compiled {
             phrases: Vec::new(),
             words: 0,
         };
-        let place = Place {
+        let place = ParseContext {
             scores: true,
             is_required: true,
             column: None,

@@ -9,9 +9,9 @@
 use nodedb_types::Result;
 
 use super::table::Table;
-use crate::index::snapshot::malformed;
 use crate::index::codec::{Reader, ids_bytes, read_block_head, read_ids};
 use crate::index::pages::Pages;
+use crate::index::snapshot::malformed;
 use crate::set::RowSet;
 
 /// Up to so many rows of a block are taken one by one.

@@ -10,8 +10,8 @@ use super::backlog::{Backlog, Change};
 use super::corpus::Corpus;
 use super::part::{Body, Part};
 use super::tail::Tail;
-use crate::index::snapshot::{Frozen, FrozenPart};
 use crate::index::pages::Pages;
+use crate::index::snapshot::{IndexSnapshot, SnapshotPart};
 
 /// Runs hold tokens and stems, so a change of either needs another version.
 pub(super) const VERSION: u16 = 3;
@@ -39,8 +39,8 @@ fn write_of_tail(tail: &Tail, at: u64, out: &mut Vec<u8>) -> Option<u64> {
     Some(ids + u64::from(*row) + 1)
 }
 
-fn freeze_part(part: Rc<Part>) -> FrozenPart {
-    FrozenPart::new(part.id, move |cursor, out| {
+fn save_part(part: Rc<Part>) -> SnapshotPart {
+    SnapshotPart::new(part.id, move |cursor, out| {
         let Some(at) = cursor.checked_sub(1) else {
             out.push(if part.is_run() { RUN } else { SEALED });
             out.extend(part.ids().to_le_bytes());
@@ -74,20 +74,20 @@ fn write_change(change: &Change, out: &mut Vec<u8>) {
     }
 }
 
-pub(super) fn freeze(corpus: &mut Corpus, backlog: &mut Backlog, pages: &Pages) -> Frozen {
+pub(super) fn save(corpus: &mut Corpus, backlog: &mut Backlog, pages: &Pages) -> IndexSnapshot {
     backlog.restart();
     corpus.seal();
-    let mut parts = vec![corpus.frozen_sets()];
-    parts.extend(corpus.sealed().iter().cloned().map(freeze_part));
+    let mut parts = vec![corpus.saved_sets()];
+    parts.extend(corpus.sealed().iter().cloned().map(save_part));
     let changes = backlog.changes();
     let mut header = vec![u8::from(!changes.is_empty())];
     header.extend(corpus.length().to_le_bytes());
     if !changes.is_empty() {
-        parts.push(FrozenPart::list(
+        parts.push(SnapshotPart::list(
             pages.part_id(),
             changes.len(),
             move |at, out| write_change(&changes[at], out),
         ));
     }
-    Frozen::new(VERSION, &header, parts)
+    IndexSnapshot::new(VERSION, &header, parts)
 }

@@ -6,19 +6,19 @@ use nodedb_bridge::op::text::{Op, Query};
 use proptest::prelude::*;
 
 use super::tests::{
-    Model, Oracle, Text, analyzer, filled, finish, large, limits, of_rows, open, queries, settle,
-    write, writes,
+    Model, Oracle, Text, analyzer, filled, finish, finish_merges, large, limits, of_rows, open,
+    queries, write, writes,
 };
 use super::*;
 use crate::index::testing::{self, Driven};
 use crate::pace::UNITS_PER_TURN;
 
 fn hashes(index: &mut FullText) -> Hashes {
-    let (mut survey, mut hashes) = (TextSurvey::default(), Hashes::new());
+    let (mut hash_scan, mut hashes) = (TextHashScan::default(), Hashes::new());
     finish(
         index,
         1000,
-        |index, turn| index.poll_hashes(&mut survey, &mut hashes, turn),
+        |index, turn| index.poll_hashes(&mut hash_scan, &mut hashes, turn),
         |_| {},
     );
     hashes
@@ -30,7 +30,7 @@ fn answers_equal_a_scan(index: &mut FullText, model: &Model, queries: &[Query]) 
     };
     for query in queries {
         let query = Arc::new(query.clone());
-        let op = EngineOp::Text(Op {
+        let op = IndexOp::Text(Op {
             query: query.clone(),
         });
         let mut source = index.source(&op).unwrap();
@@ -56,69 +56,69 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(120))]
 
     #[test]
-    fn a_frozen_index_comes_back(
+    fn a_saved_index_comes_back(
         limits in limits(),
         load in writes(40),
         more in writes(12),
         rest in writes(12),
         work in prop::collection::vec(1u32..200, 0..4),
         queries in prop::collection::vec(queries(), 1..4),
-        settles in any::<bool>(),
+        merges in any::<bool>(),
         units in prop_oneof![Just(1u32), 1u32..60, Just(10_000)],
     ) {
         let open = || open(true, limits);
         let mut live = open();
         let mut model = filled(&mut live, load, &work);
-        let first = live.image();
+        let first = live.snapshot();
         let first = testing::write(&first, None, units);
         for (id, new) in more {
             write(&mut live, &mut model, id, new);
         }
-        live.upkeep(&Budget::new(units)).unwrap();
-        if settles {
-            settle(&mut live, 50);
+        live.maintenance(&Budget::new(units)).unwrap();
+        if merges {
+            finish_merges(&mut live, 50);
         }
-        let frozen = live.image();
-        let at_freeze = model.clone();
+        let saved = live.snapshot();
+        let at_save = model.clone();
         // What is written was frozen before these changes.
         for (id, new) in rest.clone() {
             write(&mut live, &mut model, id, new);
-            live.upkeep(&Budget::new(units)).unwrap();
+            live.maintenance(&Budget::new(units)).unwrap();
         }
-        let image = testing::write(&frozen, Some(&first), units);
-        drop(frozen);
+        let snapshot = testing::write(&saved, Some(&first), units);
+        drop(saved);
 
-        let mut thawed = testing::thaw(open(), &image, units).unwrap();
-        let again = thawed.image();
-        let again = testing::write(&again, Some(&image), units);
-        let is_waiting = image.header[6] == 1;
-        prop_assert!(is_waiting || again.parts == image.parts, "nothing has changed");
-        prop_assert_eq!(of_rows(&thawed, &at_freeze), hashes(&mut thawed));
-        answers_equal_a_scan(&mut thawed, &at_freeze, &queries);
+        let mut loaded = testing::load(open(), &snapshot, units).unwrap();
+        let again = loaded.snapshot();
+        let again = testing::write(&again, Some(&snapshot), units);
+        let is_waiting = snapshot.header[6] == 1;
+        prop_assert!(is_waiting || again.parts == snapshot.parts, "nothing has changed");
+        prop_assert_eq!(of_rows(&loaded, &at_save), hashes(&mut loaded));
+        answers_equal_a_scan(&mut loaded, &at_save, &queries);
 
-        let mut known = at_freeze;
+        let mut known = at_save;
         for (id, new) in rest {
-            write(&mut thawed, &mut known, id, new);
-            thawed.upkeep(&Budget::new(units)).unwrap();
+            write(&mut loaded, &mut known, id, new);
+            loaded.maintenance(&Budget::new(units)).unwrap();
         }
-        for index in [&mut live, &mut thawed] {
+        for index in [&mut live, &mut loaded] {
             prop_assert_eq!(of_rows(index, &model), hashes(index));
-            settle(index, 50);
+            finish_merges(index, 50);
             prop_assert_eq!(of_rows(index, &model), hashes(index));
             answers_equal_a_scan(index, &model, &queries);
         }
     }
 
     #[test]
-    fn damaged_images_are_refused(
+    fn damaged_snapshots_are_refused(
         limits in limits(),
         load in writes(25),
         work in prop::collection::vec(1u32..200, 0..4),
     ) {
         let mut index = open(true, limits);
         filled(&mut index, load, &work);
-        let frozen = index.image();
-        testing::refuses_damage(|| open(true, limits), &testing::write(&frozen, None, 10_000));
+        let saved = index.snapshot();
+        testing::refuses_damage(|| open(true, limits), &testing::write(&saved, None, 10_000));
     }
 }
 
@@ -131,8 +131,8 @@ fn an_unchanged_index_is_not_written_again() {
         write(&mut index, &mut model, id, Some(text(id)));
     }
     let names = |index: &mut FullText| -> Vec<u64> {
-        let frozen = index.image();
-        frozen.0.parts.iter().map(|part| part.id).collect()
+        let saved = index.snapshot();
+        saved.0.parts.iter().map(|part| part.id).collect()
     };
     let first = names(&mut index);
     assert_eq!(first.len(), 2);
@@ -149,18 +149,18 @@ fn an_unchanged_index_is_not_written_again() {
 
 /// What was merged while a checkpoint wrote it goes, in pieces, once that is over.
 #[test]
-fn what_an_image_shared_is_freed_after_it() {
+fn what_an_snapshot_shared_is_freed_after_it() {
     let mut index = open(true, Limits::default());
     let mut model = Model::new();
     for id in 1..300 {
         let text = [Some(format!("row {id} of many")), None];
         write(&mut index, &mut model, id, Some(text));
     }
-    let frozen = index.image();
-    settle(&mut index, 50);
+    let saved = index.snapshot();
+    finish_merges(&mut index, 50);
     assert_eq!(index.state.get_mut().corpus.retired(), 1);
-    drop(frozen);
-    settle(&mut index, 50);
+    drop(saved);
+    finish_merges(&mut index, 50);
     assert_eq!(index.state.get_mut().corpus.retired(), 0);
     assert_eq!(of_rows(&index, &model), hashes(&mut index));
 }
@@ -181,20 +181,20 @@ fn a_large_row_may_be_under_way() {
                 Some([Some(large(100_000)), None]),
             );
             if removes {
-                settle(&mut index, 5_000);
+                finish_merges(&mut index, 5_000);
                 write(&mut index, &mut model, 1, None);
             }
             for _ in 0..steps {
-                index.upkeep(&Budget::new(1_000)).unwrap();
+                index.maintenance(&Budget::new(1_000)).unwrap();
             }
             write(&mut index, &mut model, 3, Some(small));
-            let frozen = index.image();
-            let image = testing::write(&frozen, None, 5_000);
+            let saved = index.snapshot();
+            let snapshot = testing::write(&saved, None, 5_000);
             let empty = open(true, Limits::default());
-            let mut thawed = testing::thaw(empty, &image, 5_000).unwrap();
-            for index in [&mut index, &mut thawed] {
+            let mut loaded = testing::load(empty, &snapshot, 5_000).unwrap();
+            for index in [&mut index, &mut loaded] {
                 assert_eq!(of_rows(index, &model), hashes(index));
-                settle(index, 5_000);
+                finish_merges(index, 5_000);
                 assert_eq!(of_rows(index, &model), hashes(index));
             }
         }
@@ -214,7 +214,7 @@ fn large_rows_fit_the_turn() {
             Some([Some(large(400_000)), None]),
         );
     }
-    settle(&mut index, UNITS_PER_TURN);
+    finish_merges(&mut index, UNITS_PER_TURN);
     // One more waits.
     write(
         &mut index,
@@ -222,10 +222,10 @@ fn large_rows_fit_the_turn() {
         4,
         Some([Some(large(400_000)), None]),
     );
-    let frozen = index.image();
-    let image = testing::write(&frozen, None, UNITS_PER_TURN);
-    let thawed = testing::thaw(open(true, Limits::default()), &image, UNITS_PER_TURN);
-    assert_eq!(hashes(&mut thawed.unwrap()), of_rows(&index, &model));
+    let saved = index.snapshot();
+    let snapshot = testing::write(&saved, None, UNITS_PER_TURN);
+    let loaded = testing::load(open(true, Limits::default()), &snapshot, UNITS_PER_TURN);
+    assert_eq!(hashes(&mut loaded.unwrap()), of_rows(&index, &model));
 }
 
 /// Pairs of Chinese characters make a document of several pages.
@@ -244,11 +244,11 @@ fn a_document_may_be_longer_than_a_page() {
             Some([Some(text.to_owned()), None]),
         );
     }
-    settle(&mut index, 5_000);
-    let image = testing::write(&index.image(), None, 5_000);
-    let mut thawed = testing::thaw(open(true, Limits::default()), &image, 5_000).unwrap();
-    assert!(thawed.state.get_mut().corpus.parts()[0].is_run());
-    assert_eq!(hashes(&mut thawed), of_rows(&index, &model));
-    write(&mut thawed, &mut model, 2, None);
-    assert_eq!(thawed.state.get_mut().corpus.length(), 2);
+    finish_merges(&mut index, 5_000);
+    let snapshot = testing::write(&index.snapshot(), None, 5_000);
+    let mut loaded = testing::load(open(true, Limits::default()), &snapshot, 5_000).unwrap();
+    assert!(loaded.state.get_mut().corpus.parts()[0].is_run());
+    assert_eq!(hashes(&mut loaded), of_rows(&index, &model));
+    write(&mut loaded, &mut model, 2, None);
+    assert_eq!(loaded.state.get_mut().corpus.length(), 2);
 }

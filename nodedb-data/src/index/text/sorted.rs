@@ -22,7 +22,7 @@ pub(super) struct Head<'a> {
 }
 
 /// What both are ordered by: the order of the texts.
-pub(super) trait Place {
+pub(super) trait SortKey {
     fn place(&self) -> Head<'_>;
 }
 
@@ -61,7 +61,7 @@ impl<'a> Head<'a> {
     }
 }
 
-impl<T: AsRef<str>> Place for Sorted<T> {
+impl<T: AsRef<str>> SortKey for Sorted<T> {
     fn place(&self) -> Head<'_> {
         Head {
             head: self.head,
@@ -70,38 +70,38 @@ impl<T: AsRef<str>> Place for Sorted<T> {
     }
 }
 
-impl Place for Head<'_> {
+impl SortKey for Head<'_> {
     fn place(&self) -> Head<'_> {
         *self
     }
 }
 
-impl<'a, T: AsRef<str> + 'a> Borrow<dyn Place + 'a> for Sorted<T> {
-    fn borrow(&self) -> &(dyn Place + 'a) {
+impl<'a, T: AsRef<str> + 'a> Borrow<dyn SortKey + 'a> for Sorted<T> {
+    fn borrow(&self) -> &(dyn SortKey + 'a) {
         self
     }
 }
 
-impl Ord for dyn Place + '_ {
+impl Ord for dyn SortKey + '_ {
     fn cmp(&self, other: &Self) -> Ordering {
         let (a, b) = (self.place(), other.place());
         a.head.cmp(&b.head).then_with(|| a.text.cmp(b.text))
     }
 }
 
-impl PartialOrd for dyn Place + '_ {
+impl PartialOrd for dyn SortKey + '_ {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for dyn Place + '_ {
+impl PartialEq for dyn SortKey + '_ {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for dyn Place + '_ {}
+impl Eq for dyn SortKey + '_ {}
 
 impl<T: AsRef<str>> Ord for Sorted<T> {
     fn cmp(&self, other: &Self) -> Ordering {
@@ -138,7 +138,7 @@ mod tests {
             let (x, y) = (Sorted::new(a.clone()), Sorted::new(b.clone()));
             prop_assert_eq!(x.cmp(&y), a.cmp(&b));
             prop_assert_eq!(x == y, a == b);
-            let (x, y): (&dyn Place, &dyn Place) = (&Head::new(&a), &y);
+            let (x, y): (&dyn SortKey, &dyn SortKey) = (&Head::new(&a), &y);
             prop_assert_eq!(x.cmp(y), a.cmp(&b));
         }
     }
@@ -148,10 +148,10 @@ mod tests {
         let texts = ["debug", "debugger", "debugging", "performance"];
         let map: BTreeMap<_, _> = texts.iter().map(|t| (Sorted::new(*t), *t)).collect();
         for text in texts {
-            let found = map.get(&Head::new(text) as &dyn Place);
+            let found = map.get(&Head::new(text) as &dyn SortKey);
             assert_eq!(found, Some(&text));
         }
-        assert_eq!(map.get(&Head::new("debugs") as &dyn Place), None);
+        assert_eq!(map.get(&Head::new("debugs") as &dyn SortKey), None);
         assert_eq!(map.keys().map(Sorted::text).collect::<Vec<_>>(), texts);
     }
 }

@@ -37,7 +37,7 @@ const BEGINNINGS: [&[u8]; 9] = [
 
 /// What a suffix needs before it.
 #[derive(Clone, Copy)]
-enum Needs {
+enum Precondition {
     Nothing,
     /// One of these bytes.
     Byte(&'static [u8]),
@@ -46,69 +46,69 @@ enum Needs {
 }
 
 /// A suffix, what replaces it, and when.
-type Rule = (&'static [u8], &'static [u8], Needs);
+type Rule = (&'static [u8], &'static [u8], Precondition);
 
 /// For each step the suffixes; the longest that fits decides alone. A longer one stands before
 /// those that it ends with.
 const STEP_2: [Rule; 25] = [
-    (b"ational", b"ate", Needs::Nothing),
-    (b"tional", b"tion", Needs::Nothing),
-    (b"enci", b"ence", Needs::Nothing),
-    (b"anci", b"ance", Needs::Nothing),
-    (b"abli", b"able", Needs::Nothing),
-    (b"entli", b"ent", Needs::Nothing),
-    (b"izer", b"ize", Needs::Nothing),
-    (b"ization", b"ize", Needs::Nothing),
-    (b"ation", b"ate", Needs::Nothing),
-    (b"ator", b"ate", Needs::Nothing),
-    (b"alism", b"al", Needs::Nothing),
-    (b"aliti", b"al", Needs::Nothing),
-    (b"alli", b"al", Needs::Nothing),
-    (b"fulness", b"ful", Needs::Nothing),
-    (b"ousli", b"ous", Needs::Nothing),
-    (b"ousness", b"ous", Needs::Nothing),
-    (b"iveness", b"ive", Needs::Nothing),
-    (b"iviti", b"ive", Needs::Nothing),
-    (b"biliti", b"ble", Needs::Nothing),
-    (b"bli", b"ble", Needs::Nothing),
-    (b"ogist", b"og", Needs::Nothing),
-    (b"ogi", b"og", Needs::Byte(b"l")),
-    (b"fulli", b"ful", Needs::Nothing),
-    (b"lessli", b"less", Needs::Nothing),
-    (b"li", b"", Needs::Byte(b"cdeghkmnrt")),
+    (b"ational", b"ate", Precondition::Nothing),
+    (b"tional", b"tion", Precondition::Nothing),
+    (b"enci", b"ence", Precondition::Nothing),
+    (b"anci", b"ance", Precondition::Nothing),
+    (b"abli", b"able", Precondition::Nothing),
+    (b"entli", b"ent", Precondition::Nothing),
+    (b"izer", b"ize", Precondition::Nothing),
+    (b"ization", b"ize", Precondition::Nothing),
+    (b"ation", b"ate", Precondition::Nothing),
+    (b"ator", b"ate", Precondition::Nothing),
+    (b"alism", b"al", Precondition::Nothing),
+    (b"aliti", b"al", Precondition::Nothing),
+    (b"alli", b"al", Precondition::Nothing),
+    (b"fulness", b"ful", Precondition::Nothing),
+    (b"ousli", b"ous", Precondition::Nothing),
+    (b"ousness", b"ous", Precondition::Nothing),
+    (b"iveness", b"ive", Precondition::Nothing),
+    (b"iviti", b"ive", Precondition::Nothing),
+    (b"biliti", b"ble", Precondition::Nothing),
+    (b"bli", b"ble", Precondition::Nothing),
+    (b"ogist", b"og", Precondition::Nothing),
+    (b"ogi", b"og", Precondition::Byte(b"l")),
+    (b"fulli", b"ful", Precondition::Nothing),
+    (b"lessli", b"less", Precondition::Nothing),
+    (b"li", b"", Precondition::Byte(b"cdeghkmnrt")),
 ];
 
 const STEP_3: [Rule; 9] = [
-    (b"ational", b"ate", Needs::Nothing),
-    (b"tional", b"tion", Needs::Nothing),
-    (b"alize", b"al", Needs::Nothing),
-    (b"icate", b"ic", Needs::Nothing),
-    (b"iciti", b"ic", Needs::Nothing),
-    (b"ical", b"ic", Needs::Nothing),
-    (b"ful", b"", Needs::Nothing),
-    (b"ness", b"", Needs::Nothing),
-    (b"ative", b"", Needs::SecondRegion),
+    (b"ational", b"ate", Precondition::Nothing),
+    (b"tional", b"tion", Precondition::Nothing),
+    (b"alize", b"al", Precondition::Nothing),
+    (b"icate", b"ic", Precondition::Nothing),
+    (b"iciti", b"ic", Precondition::Nothing),
+    (b"ical", b"ic", Precondition::Nothing),
+    (b"ful", b"", Precondition::Nothing),
+    (b"ness", b"", Precondition::Nothing),
+    (b"ative", b"", Precondition::SecondRegion),
 ];
 
 const STEP_4: [Rule; 18] = [
-    (b"al", b"", Needs::Nothing),
-    (b"ance", b"", Needs::Nothing),
-    (b"ence", b"", Needs::Nothing),
-    (b"er", b"", Needs::Nothing),
-    (b"ic", b"", Needs::Nothing),
-    (b"able", b"", Needs::Nothing),
-    (b"ible", b"", Needs::Nothing),
-    (b"ant", b"", Needs::Nothing),
-    (b"ement", b"", Needs::Nothing),
-    (b"ment", b"", Needs::Nothing),
-    (b"ent", b"", Needs::Nothing),
-    (b"ism", b"", Needs::Nothing),
-    (b"ate", b"", Needs::Nothing),
-    (b"iti", b"", Needs::Nothing),
-    (b"ous", b"", Needs::Nothing),
-    (b"ive", b"", Needs::Nothing),
-    (b"ize", b"", Needs::Nothing),
-    (b"ion", b"", Needs::Byte(b"st")),
+    (b"al", b"", Precondition::Nothing),
+    (b"ance", b"", Precondition::Nothing),
+    (b"ence", b"", Precondition::Nothing),
+    (b"er", b"", Precondition::Nothing),
+    (b"ic", b"", Precondition::Nothing),
+    (b"able", b"", Precondition::Nothing),
+    (b"ible", b"", Precondition::Nothing),
+    (b"ant", b"", Precondition::Nothing),
+    (b"ement", b"", Precondition::Nothing),
+    (b"ment", b"", Precondition::Nothing),
+    (b"ent", b"", Precondition::Nothing),
+    (b"ism", b"", Precondition::Nothing),
+    (b"ate", b"", Precondition::Nothing),
+    (b"iti", b"", Precondition::Nothing),
+    (b"ous", b"", Precondition::Nothing),
+    (b"ive", b"", Precondition::Nothing),
+    (b"ize", b"", Precondition::Nothing),
+    (b"ion", b"", Precondition::Byte(b"st")),
 ];
 
 /// The stem of a token in lower case.
@@ -309,9 +309,9 @@ impl Word {
         };
         let at = before.len();
         let fits = match needs {
-            Needs::Nothing => true,
-            Needs::Byte(wanted) => before.last().is_some_and(|last| wanted.contains(last)),
-            Needs::SecondRegion => at >= self.second,
+            Precondition::Nothing => true,
+            Precondition::Byte(wanted) => before.last().is_some_and(|last| wanted.contains(last)),
+            Precondition::SecondRegion => at >= self.second,
         };
         if fits && at >= region {
             self.replace(at, end);

@@ -17,14 +17,14 @@ use nodedb_types::Result;
 use nodedb_types::simd::cache::prefetch;
 
 use super::sorted::head;
-use crate::index::snapshot::malformed;
 use crate::index::codec::Reader;
 use crate::index::pages::{Content, PageList, Pages};
+use crate::index::snapshot::malformed;
 use crate::index::step::Step;
-use crate::store::extent::PIECE_BYTES_MAX;
+use crate::store::extent::EXTENT_BYTES_MAX;
 
 /// Bytes of a value in one page.
-const VALUE_BYTES_MAX: usize = PIECE_BYTES_MAX / 2;
+const VALUE_BYTES_MAX: usize = EXTENT_BYTES_MAX / 2;
 /// Bytes of a record beside its key and value.
 const RECORD_BYTES: usize = 2 + 4;
 /// Bytes that the processor loads ahead when a reader goes from record to record.
@@ -325,7 +325,7 @@ impl Table {
     }
 
     pub(super) fn read_page(&mut self, reader: &mut Reader<'_>) -> Result<()> {
-        self.pages.claim(reader)?;
+        self.pages.adopt(reader)?;
         let (end, len) = (reader.u32()?, reader.u16()?);
         if end < self.len {
             return Err(malformed("the pages of a table are not in order"));

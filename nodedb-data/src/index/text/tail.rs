@@ -11,7 +11,7 @@ use std::rc::Rc;
 use super::analyze::Analyzer;
 use super::rows::Rows;
 
-use super::sorted::{Head, Place, Sorted};
+use super::sorted::{Head, SortKey, Sorted};
 use super::stems::Stems;
 use crate::chunks::{Chunks, SplitMap};
 
@@ -43,7 +43,7 @@ struct Token {
 }
 
 /// For look-ups in the sorted map.
-fn place<'a>(head: &'a Head<'_>) -> &'a dyn Place {
+fn place<'a>(head: &'a Head<'_>) -> &'a dyn SortKey {
     head
 }
 
@@ -141,7 +141,9 @@ impl Tail {
     pub(super) fn next_token(&self, from: Bound<&str>) -> Option<(&str, u32)> {
         let from = from.map(Head::new);
         let from = from.as_ref().map(place);
-        let mut range = self.sorted.range::<dyn Place, _>((from, Bound::Unbounded));
+        let mut range = self
+            .sorted
+            .range::<dyn SortKey, _>((from, Bound::Unbounded));
         range.next().map(|(text, id)| (text.text(), *id))
     }
 

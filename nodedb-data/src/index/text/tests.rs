@@ -115,8 +115,8 @@ pub(super) fn finish<T>(
 }
 
 /// Upkeep to its end.
-pub(super) fn settle(index: &mut FullText, units: u32) {
-    while index.upkeep(&Budget::new(units)).unwrap() {}
+pub(super) fn finish_merges(index: &mut FullText, units: u32) {
+    while index.maintenance(&Budget::new(units)).unwrap() {}
 }
 
 // The oracle.
@@ -397,14 +397,14 @@ pub(super) fn filled(
     for (at, (id, new)) in writes.into_iter().enumerate() {
         write(index, &mut model, id, new);
         if let Some(units) = work.get(at % (work.len() + 1)) {
-            index.upkeep(&Budget::new(*units)).unwrap();
+            index.maintenance(&Budget::new(*units)).unwrap();
         }
     }
     model
 }
 
-fn rank(query: &Query, statistics: Option<TextStatistics>) -> EngineRank {
-    EngineRank::Text(Rank {
+fn rank(query: &Query, statistics: Option<TextStatistics>) -> IndexRank {
+    IndexRank::Text(Rank {
         query: Arc::new(query.clone()),
         statistics: statistics.map(Arc::new),
         of: None,
@@ -441,12 +441,12 @@ proptest! {
         let mut model = filled(&mut index, load, &work);
         let mut churn = churn.into_iter();
         for query in &queries {
-            let op = EngineOp::Text(Op { query: Arc::new(query.clone()) });
+            let op = IndexOp::Text(Op { query: Arc::new(query.clone()) });
             let mut source = index.source(&op).unwrap();
             // Rows that change from here on are corrected by the caller.
             let mut steady = model.clone();
             let mut between = |index: &mut FullText, steady: &mut Model, model: &mut Model| {
-                index.upkeep(&Budget::new(units)).unwrap();
+                index.maintenance(&Budget::new(units)).unwrap();
                 if let Some((id, new)) = churn.next() {
                     steady.remove(&id);
                     write(index, model, id, new);
@@ -525,7 +525,7 @@ proptest! {
                 index,
                 units,
                 |index, turn| index.poll_statistics(&mut ranking, None, turn),
-                |index| { index.upkeep(&Budget::new(units)).unwrap(); },
+                |index| { index.maintenance(&Budget::new(units)).unwrap(); },
             );
             statistics.merge(&part);
         }
@@ -545,7 +545,7 @@ proptest! {
             &mut index,
             units,
             |index, turn| index.poll_rank(&mut ranking, &allowed, k, turn),
-            |index| { index.upkeep(&Budget::new(units)).unwrap(); },
+            |index| { index.maintenance(&Budget::new(units)).unwrap(); },
         );
         let mut expected: Vec<(f64, u32)> = allowed
             .iter()
@@ -580,17 +580,17 @@ proptest! {
         let mut index = open(true, limits);
         let model = filled(&mut index, load, &work);
         let of_entries = |index: &mut FullText| {
-            let (mut survey, mut hashes) = (TextSurvey::default(), Hashes::new());
+            let (mut hash_scan, mut hashes) = (TextHashScan::default(), Hashes::new());
             finish(
                 index,
                 units,
-                |index, turn| index.poll_hashes(&mut survey, &mut hashes, turn),
-                |index| { index.upkeep(&Budget::new(units)).unwrap(); },
+                |index, turn| index.poll_hashes(&mut hash_scan, &mut hashes, turn),
+                |index| { index.maintenance(&Budget::new(units)).unwrap(); },
             );
             hashes
         };
         prop_assert_eq!(of_rows(&index, &model), of_entries(&mut index));
-        settle(&mut index, units);
+        finish_merges(&mut index, units);
         prop_assert_eq!(of_rows(&index, &model), of_entries(&mut index));
         if let Some(id) = model.keys().next() {
             // The index has been told of another text than the row has.
@@ -611,7 +611,7 @@ proptest! {
         for id in model.clone().into_keys() {
             write(&mut index, &mut model, id, None);
         }
-        settle(&mut index, 50);
+        finish_merges(&mut index, 50);
         let state = index.state.get_mut();
         prop_assert_eq!(state.backlog.bytes(), 0);
         prop_assert!(state.corpus.documents().is_empty() && state.corpus.nulls().is_empty());
@@ -672,7 +672,7 @@ fn a_large_row_takes_many_turns_and_no_reader_misses_it() {
     );
     assert!(!index.state.get_mut().backlog.is_empty());
     let query = Arc::new(parse("w00000", &[]).unwrap());
-    let mut source = index.source(&EngineOp::Text(Op { query })).unwrap();
+    let mut source = index.source(&IndexOp::Text(Op { query })).unwrap();
     let mut turns = 0;
     let units = 5_000;
     let mut overdrawn = 0;
@@ -699,7 +699,7 @@ fn a_large_row_takes_many_turns_and_no_reader_misses_it() {
     // Taking it out again is cut as well.
     write(&mut index, &mut model, 1, None);
     assert!(!index.state.get_mut().backlog.is_empty());
-    settle(&mut index, units);
+    finish_merges(&mut index, units);
     assert_eq!(index.state.get_mut().corpus.tail().tokens(), 2);
 }
 
@@ -724,13 +724,13 @@ fn writers_of_large_rows_are_held_back() {
     };
     assert!(index.poll_ready(&turn).is_pending());
     assert!(index.bytes() > held);
-    settle(&mut index, 5_000);
+    finish_merges(&mut index, 5_000);
     assert!(index.poll_ready(&turn).is_ready());
 }
 
 fn found(index: &mut FullText, query: &str) -> Vec<u16> {
     let query = Arc::new(parse(query, &["title", "body"]).unwrap());
-    let mut source = index.source(&EngineOp::Text(Op { query })).unwrap();
+    let mut source = index.source(&IndexOp::Text(Op { query })).unwrap();
     let poll = |index: &FullText, turn: &Turn<'_>| index.poll_block(&mut source, 0, None, turn);
     let truth = finish(index, 1000, poll, |_| {});
     truth.yes.iter().collect()
@@ -759,9 +759,9 @@ fn long_words_are_found_whole_and_by_their_beginning() {
         assert_eq!(found(&mut index, &format!("{}*", &base[..41])), [1, 2, 4]);
         assert_eq!(found(&mut index, &format!("{}*", &base[..199])), [1, 2]);
         assert_eq!(found(&mut index, &format!("{}*", &base[..250])), [1, 2]);
-        settle(&mut index, 500);
+        finish_merges(&mut index, 500);
         index.state.get_mut().corpus.seal();
-        settle(&mut index, 500);
+        finish_merges(&mut index, 500);
     }
 }
 
@@ -775,7 +775,7 @@ fn very_long_queries() {
     assert_eq!(found(&mut index, &text), [1]);
     assert_eq!(found(&mut index, &format!("京都 {text}")), [1]);
     let query = Arc::new(parse(&format!("a OR {text}"), &[]).unwrap());
-    let refused = index.source(&EngineOp::Text(Op { query })).err();
+    let refused = index.source(&IndexOp::Text(Op { query })).err();
     let code = refused.map(|failure| failure.code());
     assert_eq!(code, Some(nodedb_types::SqlState::StatementTooComplex));
 }
@@ -783,7 +783,7 @@ fn very_long_queries() {
 #[test]
 fn other_ops_are_refused() {
     let index = open(true, Limits::default());
-    let op = EngineOp::Ordered(nodedb_bridge::op::ordered::Op::IsNull);
+    let op = IndexOp::Ordered(nodedb_bridge::op::ordered::Op::IsNull);
     assert!(index.source(&op).is_err());
     let query = parse("a", &[]).unwrap();
     let mut ranking = index.ranking(&rank(&query, None)).unwrap();
@@ -807,14 +807,14 @@ fn a_tail_that_is_being_merged_goes_in_pieces() {
     let mut model = Model::new();
     write(&mut index, &mut model, 1, Some([Some(large(70_000)), None]));
     while !index.state.get_mut().backlog.is_empty() {
-        let _ = index.upkeep(&Budget::new(500)).unwrap();
+        let _ = index.maintenance(&Budget::new(500)).unwrap();
     }
     let pieces = |index: &mut FullText| {
         let turns = std::iter::repeat_with(|| index.dismantle(&Budget::new(500)).is_err());
         turns.take_while(|more| *more).count()
     };
     // The tail is sealed, and half of its run is made.
-    (0..100).for_each(|_| assert!(index.upkeep(&Budget::new(500)).unwrap()));
+    (0..100).for_each(|_| assert!(index.maintenance(&Budget::new(500)).unwrap()));
     let of_tail = 10_000 * 3 * 4 / 500;
     let turns = pieces(&mut index);
     assert!(turns > of_tail * 9 / 10, "{turns}");

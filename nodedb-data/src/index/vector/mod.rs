@@ -16,7 +16,7 @@ mod tests;
 use std::task::Poll;
 
 use nodedb_bridge::op::vector::metric_of;
-use nodedb_bridge::op::{EngineOp, EngineRank};
+use nodedb_bridge::op::{IndexOp, IndexRank};
 use nodedb_types::row::RowView;
 use nodedb_types::simd::distance::squared_norm;
 use nodedb_types::vector::code::{Halves, Scale, encode, half_bytes};
@@ -26,10 +26,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use self::ranking::VectorRanking;
 use self::records::Records;
-use super::snapshot::{malformed, read_header};
 use super::pages::Pages;
+use super::snapshot::{malformed, read_header};
 use super::step::{self, Step, pay};
-use super::{Engine, Estimate, Frozen, Hashes, Ranked, ThawPart, Truth, mix};
+use super::{Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, Ranked, Truth, mix};
 use crate::pace::{Budget, Turn};
 use crate::set::{BlockSet, RowSet};
 
@@ -57,13 +57,13 @@ pub struct Vectors {
 }
 
 /// Where a survey stands: the surrogate to go on with.
-pub struct VectorSurvey {
+pub struct VectorHashScan {
     next: Option<u32>,
 }
 
-impl Default for VectorSurvey {
-    fn default() -> VectorSurvey {
-        VectorSurvey { next: Some(0) }
+impl Default for VectorHashScan {
+    fn default() -> VectorHashScan {
+        VectorHashScan { next: Some(0) }
     }
 }
 
@@ -141,28 +141,31 @@ impl Vectors {
 
     fn add_hashes(
         &self,
-        survey: &mut VectorSurvey,
+        hash_scan: &mut VectorHashScan,
         hashes: &mut Hashes,
         budget: &Budget,
     ) -> Step<()> {
-        while let Some(row) = survey.next.and_then(|from| self.vectors.next_covered(from)) {
+        while let Some(row) = hash_scan
+            .next
+            .and_then(|from| self.vectors.next_covered(from))
+        {
             if let Some((vectors, slot)) = self.vectors.get(row)?
                 && self.codes.get(row)?.is_some()
             {
                 mix(hashes, row, entry_hash(row, vectors.field(0, slot)));
             }
-            survey.next = row.checked_add(1);
+            hash_scan.next = row.checked_add(1);
             pay(budget, self.units())?;
         }
         Ok(())
     }
 }
 
-impl Engine for Vectors {
+impl IndexMethod for Vectors {
     /// It answers no predicate.
     type Source = std::convert::Infallible;
     type Ranking = VectorRanking;
-    type Survey = VectorSurvey;
+    type HashScan = VectorHashScan;
 
     fn pages(&self) -> &Pages {
         &self.pages
@@ -199,7 +202,7 @@ impl Engine for Vectors {
         )
     }
 
-    fn source(&self, _: &EngineOp) -> Result<Self::Source> {
+    fn source(&self, _: &IndexOp) -> Result<Self::Source> {
         Err(Failure::internal("a vector index answers no predicate"))
     }
 
@@ -230,8 +233,8 @@ impl Engine for Vectors {
         match *source {}
     }
 
-    fn ranking(&self, rank: &EngineRank) -> Result<VectorRanking> {
-        let EngineRank::Vector(rank) = rank else {
+    fn ranking(&self, rank: &IndexRank) -> Result<VectorRanking> {
+        let IndexRank::Vector(rank) = rank else {
             return Err(Failure::internal(
                 "a vector index was asked for another rank",
             ));
@@ -281,27 +284,27 @@ impl Engine for Vectors {
 
     fn poll_hashes(
         &self,
-        survey: &mut VectorSurvey,
+        hash_scan: &mut VectorHashScan,
         hashes: &mut Hashes,
         turn: &Turn<'_>,
     ) -> Poll<Result<()>> {
-        step::poll(turn, || self.add_hashes(survey, hashes, turn.budget))
+        step::poll(turn, || self.add_hashes(hash_scan, hashes, turn.budget))
     }
 
-    fn image_version(&self) -> u16 {
+    fn snapshot_version(&self) -> u16 {
         VERSION
     }
 
-    fn freeze(&mut self) -> Result<Option<Frozen>> {
-        let parts = vec![self.vectors.freeze(), self.codes.freeze()];
-        Ok(Some(Frozen::new(
+    fn save(&mut self) -> Result<Option<IndexSnapshot>> {
+        let parts = vec![self.vectors.save(), self.codes.save()];
+        Ok(Some(IndexSnapshot::new(
             VERSION,
             self.shape().as_flattened(),
             parts,
         )))
     }
 
-    fn thaw(&mut self, header: &[u8], parts: usize) -> Result<()> {
+    fn load(&mut self, header: &[u8], parts: usize) -> Result<()> {
         match read_header::<12>(header, VERSION, parts)? == self.shape().as_flattened()
             && parts == 2
         {
@@ -310,10 +313,10 @@ impl Engine for Vectors {
         }
     }
 
-    fn thaw_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
+    fn load_part(&mut self, part: &mut LoadedPart<'_>, budget: &Budget) -> Step<()> {
         match part.number {
-            0 => self.vectors.thaw(part, budget),
-            _ => self.codes.thaw(part, budget),
+            0 => self.vectors.load(part, budget),
+            _ => self.codes.load(part, budget),
         }
     }
 

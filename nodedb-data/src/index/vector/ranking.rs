@@ -55,14 +55,14 @@ pub struct VectorRanking {
     /// The surrogate to go on with; None when all were looked at.
     next: Option<u32>,
     /// Rows of the batch that may be among the best, the least bound on top.
-    near: BinaryHeap<Near>,
+    near: BinaryHeap<Candidate>,
     /// Rows of the batch with bounds above this are still to be lined up.
     cut: Option<f64>,
     /// Rows of the batch that are scored without a look at their bounds, the next one last.
     due: Vec<u32>,
     /// Room for the rows of a batch, and for those of them that have a code.
     batch: Vec<u32>,
-    placed: Vec<Placed>,
+    placed: Vec<CodePosition>,
     /// The pages of these codes.
     pages: Vec<Rc<RecordPage<3>>>,
     bounds: Vec<f64>,
@@ -83,13 +83,13 @@ enum Codes {
 
 /// A row of a batch: the page of its code among those of the batch, and its slot there.
 #[derive(Clone, Copy)]
-struct Placed {
+struct CodePosition {
     row: u32,
     page: u16,
     slot: u16,
 }
 
-impl Placed {
+impl CodePosition {
     #[inline]
     fn field(self, field: usize, pages: &[Rc<RecordPage<3>>]) -> &[u8] {
         pages[usize::from(self.page)].field(field, self.slot)
@@ -97,33 +97,33 @@ impl Placed {
 }
 
 /// A row and the least that its distance can be.
-struct Near {
+struct Candidate {
     bound: f64,
-    at: Placed,
+    at: CodePosition,
     is_close: bool,
 }
 
-impl Ord for Near {
+impl Ord for Candidate {
     /// The least bound is the greatest. Bounds are never NaN.
-    fn cmp(&self, other: &Near) -> Ordering {
+    fn cmp(&self, other: &Candidate) -> Ordering {
         let bounds = other.bound.total_cmp(&self.bound);
         bounds.then(other.at.row.cmp(&self.at.row))
     }
 }
 
-impl PartialOrd for Near {
-    fn partial_cmp(&self, other: &Near) -> Option<Ordering> {
+impl PartialOrd for Candidate {
+    fn partial_cmp(&self, other: &Candidate) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Near {
-    fn eq(&self, other: &Near) -> bool {
+impl PartialEq for Candidate {
+    fn eq(&self, other: &Candidate) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Near {}
+impl Eq for Candidate {}
 
 impl VectorRanking {
     pub(super) fn new(probe: Probe) -> VectorRanking {
@@ -256,7 +256,7 @@ impl VectorRanking {
         };
         let mut rows = [None; REFINED];
         for row in &mut rows {
-            let is_due = |near: &&Near| !near.is_close && !top.is_beyond(near.bound);
+            let is_due = |near: &&Candidate| !near.is_close && !top.is_beyond(near.bound);
             let Some(near) = self.near.peek().filter(is_due) else {
                 break;
             };
@@ -268,7 +268,7 @@ impl VectorRanking {
             let bound =
                 codes.lower_bound(field(COARSE), field(FINE), &Scale::from_bytes(field(SCALE)));
             if !top.is_beyond(bound) {
-                self.near.push(Near {
+                self.near.push(Candidate {
                     bound,
                     at,
                     is_close: true,
@@ -312,7 +312,7 @@ impl VectorRanking {
             let rest = self.batch[taken..].iter();
             for &row in rest.take_while(|row| **row - first < index.codes.page_rows()) {
                 if let Some(slot) = found.as_ref().and_then(|found| found.slot(row - first)) {
-                    self.placed.push(Placed { row, page, slot });
+                    self.placed.push(CodePosition { row, page, slot });
                 }
                 taken += 1;
             }
@@ -355,13 +355,13 @@ impl VectorRanking {
 
 /// Rows with their coarse bounds, where these are as wanted.
 fn nearer<'a>(
-    placed: &'a [Placed],
+    placed: &'a [CodePosition],
     bounds: &'a [f64],
     is_wanted: impl Fn(f64) -> bool + 'a,
-) -> impl Iterator<Item = Near> + 'a {
+) -> impl Iterator<Item = Candidate> + 'a {
     let both = placed.iter().zip(bounds);
     both.filter(move |(_, bound)| is_wanted(**bound))
-        .map(|(at, bound)| Near {
+        .map(|(at, bound)| Candidate {
             bound: *bound,
             at: *at,
             is_close: false,
@@ -377,7 +377,7 @@ fn code_units(index: &Vectors, codes: usize) -> u32 {
 fn take_bounds(
     pages: &[Rc<RecordPage<3>>],
     codes: &CodeProbe,
-    placed: &[Placed],
+    placed: &[CodePosition],
     bounds: &mut Vec<f64>,
 ) {
     bounds.clear();

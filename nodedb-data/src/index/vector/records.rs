@@ -13,10 +13,10 @@ use std::rc::Rc;
 
 use nodedb_types::Result;
 
-use crate::index::directory::Directory;
-use crate::index::snapshot::{FrozenPart, ThawPart, malformed};
 use crate::index::codec::Reader;
+use crate::index::directory::Directory;
 use crate::index::pages::{Content, Pages};
+use crate::index::snapshot::{LoadedPart, SnapshotPart, malformed};
 use crate::index::step::Step;
 use crate::pace::Budget;
 use crate::set::RowSet;
@@ -225,11 +225,11 @@ impl<const N: usize> Records<N> {
         Ok(())
     }
 
-    pub(super) fn freeze(&mut self) -> FrozenPart {
-        self.directory.freeze(&self.pages)
+    pub(super) fn save(&mut self) -> SnapshotPart {
+        self.directory.save(&self.pages)
     }
 
-    pub(super) fn thaw(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
-        self.directory.thaw(part, &self.pages, budget)
+    pub(super) fn load(&mut self, part: &mut LoadedPart<'_>, budget: &Budget) -> Step<()> {
+        self.directory.load(part, &self.pages, budget)
     }
 }

@@ -52,8 +52,8 @@ fn drive<T>(
     }
 }
 
-fn rank(metric: Metric, query: &[f32]) -> EngineRank {
-    EngineRank::Vector(Rank {
+fn rank(metric: Metric, query: &[f32]) -> IndexRank {
+    IndexRank::Vector(Rank {
         column: 1,
         metric,
         query: Arc::from(query),
@@ -155,10 +155,10 @@ fn take(index: &mut Vectors, rows: &mut Rows, step: Step) {
 }
 
 fn check_hashes(index: &Vectors, rows: &Rows, units: u32) {
-    let (mut survey, mut hashes) = (VectorSurvey::default(), Hashes::new());
+    let (mut hash_scan, mut hashes) = (VectorHashScan::default(), Hashes::new());
     drive(
         units,
-        |turn| index.poll_hashes(&mut survey, &mut hashes, turn),
+        |turn| index.poll_hashes(&mut hash_scan, &mut hashes, turn),
         || {},
     );
     let mut want = Hashes::new();
@@ -243,7 +243,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn a_frozen_index_comes_back(
+    fn a_saved_index_comes_back(
         load in prop::collection::vec(step(), 0..60),
         more in prop::collection::vec(step(), 0..20),
         rest in prop::collection::vec(step(), 0..20),
@@ -254,36 +254,36 @@ proptest! {
         let open = || Vectors::new(1, metric, DIMENSIONS, 64, testing::pages());
         let (mut live, mut rows) = (open(), Rows::new());
         load.into_iter().for_each(|step| take(&mut live, &mut rows, step));
-        let first = testing::write(&live.image(), None, units);
+        let first = testing::write(&live.snapshot(), None, units);
         more.into_iter().for_each(|step| take(&mut live, &mut rows, step));
-        let frozen = live.image();
+        let saved = live.snapshot();
         let (mut known, then) = (rows.clone(), ranked(&live, metric, &query));
         rest.clone().into_iter().for_each(|step| take(&mut live, &mut rows, step));
-        let image = testing::write(&frozen, Some(&first), units);
+        let snapshot = testing::write(&saved, Some(&first), units);
 
-        let mut thawed = testing::thaw(open(), &image, units).unwrap();
-        let again = thawed.image();
-        prop_assert_eq!(&testing::write(&again, Some(&image), units), &image);
-        check_hashes(&thawed, &known, units);
-        prop_assert_eq!(ranked(&thawed, metric, &query), then);
-        rest.into_iter().for_each(|step| take(&mut thawed, &mut known, step));
-        for index in [&mut live, &mut thawed] {
+        let mut loaded = testing::load(open(), &snapshot, units).unwrap();
+        let again = loaded.snapshot();
+        prop_assert_eq!(&testing::write(&again, Some(&snapshot), units), &snapshot);
+        check_hashes(&loaded, &known, units);
+        prop_assert_eq!(ranked(&loaded, metric, &query), then);
+        rest.into_iter().for_each(|step| take(&mut loaded, &mut known, step));
+        for index in [&mut live, &mut loaded] {
             check_hashes(index, &rows, units);
         }
-        prop_assert_eq!(ranked(&thawed, metric, &query), ranked(&live, metric, &query));
+        prop_assert_eq!(ranked(&loaded, metric, &query), ranked(&live, metric, &query));
         for id in rows.keys().copied().collect::<Vec<_>>() {
-            take(&mut thawed, &mut rows, Step::Delete(id));
+            take(&mut loaded, &mut rows, Step::Delete(id));
         }
-        prop_assert_eq!(thawed.pages.count(), 0);
+        prop_assert_eq!(loaded.pages.count(), 0);
     }
 
     #[test]
-    fn damaged_images_are_refused(steps in prop::collection::vec(step(), 0..40)) {
+    fn damaged_snapshots_are_refused(steps in prop::collection::vec(step(), 0..40)) {
         let open = || Vectors::new(1, Metric::L2, DIMENSIONS, 64, testing::pages());
         let (mut index, mut rows) = (open(), Rows::new());
         steps.into_iter().for_each(|step| take(&mut index, &mut rows, step));
-        let image = testing::write(&index.image(), None, 10_000);
-        testing::refuses_damage(open, &image);
+        let snapshot = testing::write(&index.snapshot(), None, 10_000);
+        testing::refuses_damage(open, &snapshot);
     }
 }
 
@@ -298,9 +298,9 @@ fn a_row_changes_two_pages() {
             Step::Put(id, Some(vec![1.0, 2.0, id as f32])),
         );
     }
-    let first = testing::write(&index.image(), None, 100);
+    let first = testing::write(&index.snapshot(), None, 100);
     take(&mut index, &mut rows, Step::Put(5, Some(vec![0.0; 3])));
-    let second = testing::write(&index.image(), Some(&first), 100);
+    let second = testing::write(&index.snapshot(), Some(&first), 100);
     assert_eq!(testing::new_pages(&second, &first), 2);
     assert_eq!(second.parts, first.parts);
 }
@@ -379,7 +379,7 @@ fn wide_vectors_fit_the_turn() {
     }
     let vectors = rows as usize * WIDE * 4;
     // A code is a fourth of its vector.
-    assert!((vectors..vectors * 4 / 3).contains(&index.pages.residency().bytes()));
+    assert!((vectors..vectors * 4 / 3).contains(&index.pages.buffer_pool().bytes()));
     let allowed: RowSet = (1..=rows).collect();
     let mut ranking = index.ranking(&rank(Metric::Cosine, &vector(77))).unwrap();
     let budget = Budget::new(UNITS_PER_TURN);
@@ -482,7 +482,7 @@ fn a_dropped_index_goes_in_pieces() {
     }
     assert!(turns >= 1_000 / 5, "{turns} turns for thousands of pages");
     assert_eq!(
-        (index.pages.count(), index.pages.residency().bytes()),
+        (index.pages.count(), index.pages.buffer_pool().bytes()),
         (0, 0)
     );
 }

@@ -29,7 +29,7 @@ use super::block::BlockSet;
 use super::columns::{Columns, ROWS_MAX, by_value};
 use super::context::Context;
 use super::part::Part;
-use super::send::Held;
+use super::send::MemoryCharge;
 use crate::pace::{EXPRESSION_CALL, ROWS_PER_UNIT};
 
 /// What the groups of a statement may take on one core before they are sent, bytes.
@@ -55,9 +55,9 @@ enum Value {
 
 /// What is read of each row, each once.
 #[derive(Default)]
-struct Wanted(Vec<Input>);
+struct GroupInputs(Vec<Input>);
 
-impl Wanted {
+impl GroupInputs {
     fn place(&mut self, input: Input) -> usize {
         let known = self.0.iter().position(|known| *known == input);
         known.unwrap_or_else(|| {
@@ -115,7 +115,7 @@ pub(super) struct Groups<'a> {
     /// Keys of the groups in their order, as arrays of some of them each.
     shown: Vec<Vec<ArrayRef>>,
     shown_bytes: usize,
-    held: Held<'a>,
+    held: MemoryCharge<'a>,
     /// Whether rows were added since groups were sent.
     is_begun: bool,
     /// Rows that were added to groups.
@@ -133,7 +133,7 @@ impl<'a> Groups<'a> {
         part: &Part,
     ) -> Result<Groups<'a>> {
         let collection = &part.collection;
-        let mut wanted = Wanted::default();
+        let mut wanted = GroupInputs::default();
         let mut conditions = Vec::new();
         for at in tested {
             let expression = part.leaf(*at)?.expression();
@@ -222,7 +222,7 @@ impl<'a> Groups<'a> {
             table: Table::new(),
             shown: Vec::new(),
             shown_bytes: 0,
-            held: Held::new(cx),
+            held: MemoryCharge::new(cx),
             is_begun: false,
             rows: 0,
             fetched: 0,
@@ -234,7 +234,7 @@ impl<'a> Groups<'a> {
         let rows = rows.to_surrogates(block);
         let mut left = &rows[..];
         while !left.is_empty() {
-            let outside = part.count_outside(self.cx, left, &self.bounds).await?;
+            let outside = part.count_pruned(self.cx, left, &self.bounds).await?;
             if outside > 0 {
                 left = &left[outside..];
                 continue;

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::task::Poll;
 
-use nodedb_bridge::op::{EngineOp, EngineRank};
+use nodedb_bridge::op::{IndexOp, IndexRank};
 use nodedb_types::row::{RowView, ValueRef};
 use nodedb_types::vector::{Metric, Probe};
 use nodedb_types::{DataType, Failure, Index, Result, Surrogate};
 
 use crate::index::pages::Pages;
 use crate::index::testing;
-use crate::index::{Engine, Estimate, Hashes, Ranked, SharedIndex, Truth, erased};
+use crate::index::{Estimate, Hashes, IndexMethod, Ranked, SharedIndex, Truth, erased};
 use crate::pace::Turn;
 use crate::set::{BlockSet, RowSet};
 
@@ -36,8 +36,8 @@ pub(super) fn open(index: &Index) -> SharedIndex {
 }
 
 /// Nearest to the query by the Euclidean distance.
-pub(super) fn rank(query: [f32; 2]) -> EngineRank {
-    EngineRank::Vector(nodedb_bridge::op::vector::Rank {
+pub(super) fn rank(query: [f32; 2]) -> IndexRank {
+    IndexRank::Vector(nodedb_bridge::op::vector::Rank {
         column: 3,
         metric: Metric::L2,
         query: query.as_slice().into(),
@@ -53,10 +53,10 @@ impl Flat {
     }
 }
 
-impl Engine for Flat {
+impl IndexMethod for Flat {
     type Source = ();
     type Ranking = Run;
-    type Survey = ();
+    type HashScan = ();
 
     fn pages(&self) -> &Pages {
         &self.pages
@@ -79,7 +79,7 @@ impl Engine for Flat {
         Ok(())
     }
 
-    fn source(&self, _: &EngineOp) -> Result<()> {
+    fn source(&self, _: &IndexOp) -> Result<()> {
         Err(Failure::internal("no predicates here"))
     }
 
@@ -105,8 +105,8 @@ impl Engine for Flat {
         Ok(None)
     }
 
-    fn ranking(&self, rank: &EngineRank) -> Result<Run> {
-        let EngineRank::Vector(rank) = rank else {
+    fn ranking(&self, rank: &IndexRank) -> Result<Run> {
+        let IndexRank::Vector(rank) = rank else {
             return Err(Failure::internal("another engine's rank"));
         };
         Ok(Run {

@@ -8,7 +8,7 @@ use std::ops::Bound;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::op::{EngineOp, EngineRank, ordered, text};
+use nodedb_bridge::op::{IndexOp, IndexRank, ordered, text};
 use nodedb_bridge::plan::{
     Direction, Order, Output, OutputColumn, RankSpec, SetExpr, SetQuery, Source, TextStatistics,
 };
@@ -239,7 +239,7 @@ impl Predicate {
     fn source(&self) -> Source {
         let index = |index, op: &ordered::Op| Source::Index {
             index,
-            op: EngineOp::Ordered(op.clone()),
+            op: IndexOp::Ordered(op.clone()),
         };
         match self {
             Predicate::N(op) => index(BY_N, op),
@@ -248,7 +248,7 @@ impl Predicate {
             Predicate::Leading(op) => index(BY_BOTH, &ordered::Op::Leading(vec![op.clone()])),
             Predicate::Words(query) => Source::Index {
                 index: WORDS,
-                op: EngineOp::Text(text::Op {
+                op: IndexOp::Text(text::Op {
                     query: Arc::new(query.clone()),
                 }),
             },
@@ -412,7 +412,7 @@ impl By {
                 direction: *direction,
                 within: within
                     .clone()
-                    .map(|op| EngineOp::Ordered(ordered::Op::Leading(vec![op]))),
+                    .map(|op| IndexOp::Ordered(ordered::Op::Leading(vec![op]))),
             },
             By::Nearest { indexed, .. } => Order::Rank(RankSpec {
                 index: indexed.then_some(NEAREST),
@@ -425,10 +425,10 @@ impl By {
         }
     }
 
-    fn rank(&self) -> EngineRank {
+    fn rank(&self) -> IndexRank {
         match self {
             By::Nearest { to: [x, y], .. } => flat::rank([f32::from(*x), f32::from(*y)]),
-            By::Relevant(word) => EngineRank::Text(text::Rank {
+            By::Relevant(word) => IndexRank::Text(text::Rank {
                 query: Arc::new(text::Query::Word((*word).to_owned())),
                 statistics: Some(Arc::new(statistics())),
                 of: None,

@@ -18,7 +18,7 @@ use super::flat;
 use crate::index::{self, SharedIndex};
 use crate::pace::Turn;
 use crate::set::{BlockSet, Changes, KeyCursor, Mark, RowSet, Rows, Version};
-use crate::store::buffer_pool::Reading;
+use crate::store::buffer_pool::PendingRead;
 
 pub(super) const TYPES: [DataType; 4] = [
     DataType::Int8,
@@ -199,9 +199,9 @@ impl Shard {
         life.versions.push((ts, new));
         let before = before.as_ref().map(|row| RowView::new(row).unwrap());
         let after = after.as_ref().map(|row| RowView::new(row).unwrap());
-        for engine in self.indexes.values() {
-            let mut engine = engine.borrow_mut();
-            engine
+        for method in self.indexes.values() {
+            let mut method = method.borrow_mut();
+            method
                 .apply(named, before.as_ref(), after.as_ref())
                 .unwrap();
         }
@@ -275,7 +275,7 @@ impl Rows for Shard {
         &self,
         surrogate: Surrogate,
         snapshot: CommitTs,
-        _reading: &mut Reading,
+        _reading: &mut PendingRead,
         turn: &Turn<'_>,
         see: &mut dyn FnMut(Version<'_>) -> Result<()>,
     ) -> Poll<Result<bool>> {

@@ -6,20 +6,20 @@ use nodedb_types::{Collection, DataType, Result};
 use smallvec::SmallVec;
 
 use super::column::{ColumnBuilder, PUSHED_MAX};
-use super::{BIRTH, COMMIT, DIRECTORY_BYTES, ENTRY_BYTES, KEY, OWN, Part, key_of, keys};
+use super::{BIRTH, COMMIT, ColumnPage, DIRECTORY_BYTES, ENTRY_BYTES, KEY, OWN, key_of, keys};
 use crate::shard::fields::malformed;
+use crate::store::extent::EXTENT_BYTES_MAX;
 use crate::store::row_log::Version;
-use crate::store::extent::PIECE_BYTES_MAX;
 
 /// Rows of a block at the most.
 const ROWS_MAX: usize = 1 << 16;
 /// Bytes of a column's texts at the most. Numbers of all places take less.
-const COLUMN_BYTES_MAX: usize = PIECE_BYTES_MAX - (64 << 10);
+const COLUMN_BYTES_MAX: usize = EXTENT_BYTES_MAX - (64 << 10);
 /// Bytes that are gathered for a block.
 const GATHERED_BYTES_MAX: usize = 8 << 20;
 /// Bytes of a block at the most, unless it has very few rows: to read a row, all of its block is in
 /// memory at once.
-pub const BLOCK_BYTES_MAX: usize = 2 << 20;
+pub const ROW_GROUP_BYTES_MAX: usize = 2 << 20;
 /// Columns up to this length are in the first leaf, as far as there is room.
 const SHORT_BYTES: usize = 6 << 10;
 const FIRST_BYTES_MAX: usize = 256 << 10;
@@ -27,11 +27,11 @@ const FIRST_BYTES_MAX: usize = 256 << 10;
 const _: () = assert!(COLUMN_BYTES_MAX > ROW_BYTES_MAX + 7 && COLUMN_BYTES_MAX > ROWS_MAX * 9);
 
 /// A block that is being made.
-pub struct BlockBuilder {
+pub struct RowGroupBuilder {
     columns: Vec<ColumnBuilder>,
     has_key: bool,
     /// The places of the rows, counted from the extent's first, ascending.
-    places: Vec<u32>,
+    ordinals: Vec<u32>,
     /// The least and the largest hidden key.
     hidden_keys: Option<(i64, i64)>,
     rows_max: usize,
@@ -40,9 +40,9 @@ pub struct BlockBuilder {
     gathered: usize,
 }
 
-impl BlockBuilder {
+impl RowGroupBuilder {
     /// For at most `rows_max` rows of this collection, of which about `rows` will come.
-    pub fn new(collection: &Collection, rows: usize, rows_max: usize) -> BlockBuilder {
+    pub fn new(collection: &Collection, rows: usize, rows_max: usize) -> RowGroupBuilder {
         let own = [DataType::Int8; OWN];
         let types = own
             .iter()
@@ -50,10 +50,10 @@ impl BlockBuilder {
         let rows_max = rows_max.min(ROWS_MAX);
         let fitting = GATHERED_BYTES_MAX / size_of::<i64>() / (OWN + collection.columns.len());
         let rows = rows.min(rows_max).min(fitting);
-        BlockBuilder {
+        RowGroupBuilder {
             columns: types.map(|t| ColumnBuilder::new(t, rows)).collect(),
             has_key: collection.has_key(),
-            places: Vec::with_capacity(rows),
+            ordinals: Vec::with_capacity(rows),
             hidden_keys: None,
             rows_max,
             largest: 0,
@@ -62,7 +62,7 @@ impl BlockBuilder {
     }
 
     pub fn rows(&self) -> usize {
-        self.places.len()
+        self.ordinals.len()
     }
 
     /// Whether there is room for so many more rows, with so many bytes together.
@@ -84,14 +84,14 @@ impl BlockBuilder {
     ) -> Result<()> {
         let added = added.map(RowView::new).transpose()?;
         let mut views: SmallVec<[RowView<'_>; PUSHED_MAX]> = SmallVec::new();
-        for (place, version) in rows {
+        for (ordinal, version) in rows {
             let view = RowView::new(version.row)?;
             if OWN + view.columns() > self.columns.len() {
                 return Err(malformed("a row with more columns than its table"));
             }
             views.push(view);
             self.push_key(version, collection)?;
-            self.places.push(*place);
+            self.ordinals.push(*ordinal);
             self.gathered += version.row.len();
         }
         let versions = || rows.iter().map(|(_, version)| version);
@@ -130,38 +130,41 @@ impl BlockBuilder {
     /// The columns are to be encoded. There is a row at least.
     pub fn finish(self) -> Encoder {
         let columns = self.columns.len();
-        let (base, last) = (self.places[0], self.places[self.places.len() - 1]);
-        let places = last - base + 1;
+        let (base, last) = (self.ordinals[0], self.ordinals[self.ordinals.len() - 1]);
+        let ordinals = last - base + 1;
         let mut first = vec![0; DIRECTORY_BYTES + columns * ENTRY_BYTES];
         first[..4].copy_from_slice(&(columns as u32).to_le_bytes());
-        if places as usize != self.places.len() {
-            let words = put_places(&self.places, &mut first);
+        if ordinals as usize != self.ordinals.len() {
+            let words = put_ordinals(&self.ordinals, &mut first);
             first[4..8].copy_from_slice(&words.to_le_bytes());
         }
         Encoder {
             first: base,
-            places,
-            rows: self.places.len() as u32,
+            ordinals,
+            rows: self.ordinals.len() as u32,
             hidden_keys: self.hidden_keys,
             columns: self.columns.into_iter().enumerate(),
             has_key: self.has_key,
-            leaves: vec![first],
+            pages: vec![first],
         }
     }
 }
 
 /// Appends which places have rows, and for each word how many there are before it. Gives the number of
 /// words.
-fn put_places(places: &[u32], out: &mut Vec<u8>) -> u32 {
+fn put_ordinals(ordinals: &[u32], out: &mut Vec<u8>) -> u32 {
     let mut words = 0;
-    let (mut left, mut before) = (places, 0u32);
+    let (mut left, mut before) = (ordinals, 0u32);
     while !left.is_empty() {
-        let base = places[0] + words * 64;
-        let len = left.iter().take_while(|place| **place - base < 64).count();
+        let base = ordinals[0] + words * 64;
+        let len = left
+            .iter()
+            .take_while(|ordinal| **ordinal - base < 64)
+            .count();
         let (inside, behind) = left.split_at(len);
         let bits = inside
             .iter()
-            .fold(0u64, |bits, place| bits | 1 << (place - base));
+            .fold(0u64, |bits, ordinal| bits | 1 << (ordinal - base));
         out.extend_from_slice(&before.to_le_bytes());
         out.extend_from_slice(&bits.to_le_bytes());
         (left, before, words) = (behind, before + len as u32, words + 1);
@@ -173,12 +176,12 @@ fn put_places(places: &[u32], out: &mut Vec<u8>) -> u32 {
 pub struct Encoder {
     /// The first place, counted from the extent's first, and the number of places.
     pub(super) first: u32,
-    pub(super) places: u32,
+    pub(super) ordinals: u32,
     pub(super) rows: u32,
     pub(super) hidden_keys: Option<(i64, i64)>,
     columns: std::iter::Enumerate<std::vec::IntoIter<ColumnBuilder>>,
     has_key: bool,
-    leaves: Vec<Vec<u8>>,
+    pages: Vec<Vec<u8>>,
 }
 
 impl Encoder {
@@ -192,30 +195,30 @@ impl Encoder {
         }
         let mut bytes = Vec::new();
         column.finish(&mut bytes);
-        let first = &mut self.leaves[0];
-        let (leaf, at) =
+        let first = &mut self.pages[0];
+        let (page, at) =
             if bytes.len() <= SHORT_BYTES && first.len() + bytes.len() <= FIRST_BYTES_MAX {
                 let at = first.len();
                 first.extend_from_slice(&bytes);
                 (0, at)
             } else {
                 bytes.shrink_to_fit();
-                self.leaves.push(bytes);
-                (self.leaves.len() - 1, 0)
+                self.pages.push(bytes);
+                (self.pages.len() - 1, 0)
             };
-        let entry = &mut self.leaves[0][DIRECTORY_BYTES + number * ENTRY_BYTES..][..ENTRY_BYTES];
-        entry[..4].copy_from_slice(&(leaf as u32).to_le_bytes());
+        let entry = &mut self.pages[0][DIRECTORY_BYTES + number * ENTRY_BYTES..][..ENTRY_BYTES];
+        entry[..4].copy_from_slice(&(page as u32).to_le_bytes());
         entry[4..].copy_from_slice(&(at as u32).to_le_bytes());
         true
     }
 
     /// Bytes so far.
     pub fn bytes(&self) -> usize {
-        self.leaves.iter().map(Vec::len).sum()
+        self.pages.iter().map(Vec::len).sum()
     }
 
     /// The leaves of the block.
-    pub(super) fn into_leaves(self) -> impl ExactSizeIterator<Item = Part> {
-        self.leaves.into_iter().map(Part)
+    pub(super) fn into_pages(self) -> impl ExactSizeIterator<Item = ColumnPage> {
+        self.pages.into_iter().map(ColumnPage)
     }
 }

@@ -31,8 +31,8 @@ use std::ops::Range;
 
 use nodedb_types::{DataType, Result};
 
+use super::dictionary::{self, Dictionary, DictionaryBuilder};
 use super::integers::{self, Integers, VECTOR};
-use super::dictionary::{self, Words, WordsBuilder};
 use crate::shard::fields::malformed;
 
 const HEADER_BYTES: usize = 16;
@@ -56,7 +56,7 @@ const WHOLE_MAX: f64 = (1u64 << 53) as f64;
 pub enum Form {
     Numbers = 1,
     Decimals = 2,
-    Words = 3,
+    Dictionary = 3,
     Texts = 4,
 }
 
@@ -101,7 +101,7 @@ pub struct ColumnBuilder {
     /// Numbers, the bits of floating-point numbers, or numbers of words. A NULL has that of the value
     /// before it.
     integers: Vec<i64>,
-    words: WordsBuilder,
+    words: DictionaryBuilder,
     /// Of the texts that the integers stand for, and of the last one.
     text_bytes: usize,
     last_text_bytes: usize,
@@ -114,7 +114,7 @@ impl ColumnBuilder {
             kind: Kind::of(data_type),
             nulls: Vec::new(),
             integers: Vec::with_capacity(rows),
-            words: WordsBuilder::default(),
+            words: DictionaryBuilder::default(),
             text_bytes: 0,
             last_text_bytes: 0,
         }
@@ -222,7 +222,7 @@ impl ColumnBuilder {
                 (width, digits, count) = (usize::from(words.are_short()), 0, words.count());
                 let codes = self.rows() * count.max(1).ilog2() as usize / 8;
                 if words.encoded_bytes() + codes <= self.text_bytes {
-                    form = Form::Words;
+                    form = Form::Dictionary;
                     integers::encode(&self.integers, out);
                     ends_at = out.len();
                     words.encode(out);
@@ -361,7 +361,7 @@ impl<'a> Column<'a> {
             form: match header[0] {
                 1 => Form::Numbers,
                 2 => Form::Decimals,
-                3 => Form::Words,
+                3 => Form::Dictionary,
                 _ => Form::Texts,
             },
             width: usize::from(header[1]),
@@ -411,7 +411,7 @@ impl<'a> Column<'a> {
                     bits.unwrap_or_else(|| bits_of(self.integers.get(at), self.digits, self.width));
                 out.extend_from_slice(&bits.to_le_bytes()[..self.width]);
             }
-            Form::Words => out.extend_from_slice(self.word(self.integers.get(at) as usize)),
+            Form::Dictionary => out.extend_from_slice(self.word(self.integers.get(at) as usize)),
             Form::Texts => out.extend_from_slice(self.text(at)),
         }
         true
@@ -460,8 +460,8 @@ impl<'a> Column<'a> {
 
     /// Of a column of words.
     #[inline]
-    pub fn all_words(&self) -> Words<'a> {
-        Words::new(self.rest, self.count, self.width == 1)
+    pub fn all_words(&self) -> Dictionary<'a> {
+        Dictionary::new(self.rest, self.count, self.width == 1)
     }
 
     /// Of a column of texts: shows those of neighbours, as long as `see` wants more.

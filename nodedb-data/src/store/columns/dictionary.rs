@@ -17,7 +17,7 @@ const NUMBER: u32 = (1 << 17) - 1;
 
 /// Different byte strings, numbered in the order in which they came.
 #[derive(Default)]
-pub struct WordsBuilder {
+pub struct DictionaryBuilder {
     bytes: Vec<u8>,
     ends: Vec<u32>,
     hashes: Vec<u32>,
@@ -49,7 +49,7 @@ fn is_same(a: &[u8], b: &[u8]) -> bool {
     }
 }
 
-impl WordsBuilder {
+impl DictionaryBuilder {
     pub fn count(&self) -> usize {
         self.ends.len()
     }
@@ -148,7 +148,7 @@ impl WordsBuilder {
 
 /// Encoded words.
 #[derive(Clone, Copy)]
-pub struct Words<'a> {
+pub struct Dictionary<'a> {
     /// The starts of groups, or the ends of words.
     offsets: &'a [[u8; 4]],
     /// Of short words.
@@ -156,16 +156,16 @@ pub struct Words<'a> {
     bytes: &'a [u8],
 }
 
-impl<'a> Words<'a> {
+impl<'a> Dictionary<'a> {
     /// So many words, which these bytes begin with.
-    pub fn new(bytes: &'a [u8], count: usize, are_short: bool) -> Words<'a> {
+    pub fn new(bytes: &'a [u8], count: usize, are_short: bool) -> Dictionary<'a> {
         let (offsets, lengths) = match are_short {
             true => (count.div_ceil(GROUP), count.next_multiple_of(GROUP)),
             false => (count, 0),
         };
         let (offsets, rest) = bytes.split_at(offsets * 4);
         let (lengths, bytes) = rest.split_at(lengths);
-        Words {
+        Dictionary {
             offsets: offsets.as_chunks().0,
             lengths: are_short.then_some(lengths.as_chunks().0),
             bytes,
@@ -216,7 +216,7 @@ mod tests {
             collides: bool,
         ) {
             let all: Vec<Vec<u8>> = seeds.iter().map(|(byte, n)| vec![*byte; n % longest]).collect();
-            let (mut builder, mut model) = (WordsBuilder::default(), Vec::new());
+            let (mut builder, mut model) = (DictionaryBuilder::default(), Vec::new());
             for word in &all {
                 let number = builder.number_of(word, if collides { hash(word) % 3 } else { hash(word) });
                 if !model.contains(&word) {
@@ -227,7 +227,7 @@ mod tests {
             let mut bytes = Vec::new();
             builder.encode(&mut bytes);
             prop_assert_eq!(bytes.len(), builder.encoded_bytes());
-            let words = Words::new(&bytes, model.len(), builder.are_short());
+            let words = Dictionary::new(&bytes, model.len(), builder.are_short());
             for (number, word) in model.into_iter().enumerate() {
                 prop_assert_eq!(words.get(number), &word[..]);
             }

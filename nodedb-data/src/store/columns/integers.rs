@@ -409,7 +409,7 @@ impl<'a> Integers<'a> {
     }
 
     /// The least and the largest number of a vector.
-    pub fn bounds(&self, number: usize) -> (i64, i64) {
+    pub fn zone_map(&self, number: usize) -> (i64, i64) {
         let header = self.header(number);
         (u64_at(header, 0) as i64, u64_at(header, 8) as i64)
     }
@@ -429,7 +429,7 @@ mod tests {
         for (n, vector) in numbers.chunks(VECTOR).enumerate() {
             found.read(n, &mut all);
             let bounds = (*vector.iter().min().unwrap(), *vector.iter().max().unwrap());
-            assert_eq!(found.bounds(n), bounds);
+            assert_eq!(found.zone_map(n), bounds);
         }
         assert_eq!(all, numbers);
         let each: Vec<i64> = (0..numbers.len()).map(|at| found.get(at)).collect();

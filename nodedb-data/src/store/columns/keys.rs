@@ -13,8 +13,8 @@ use nodedb_types::Surrogate;
 
 use super::column::Column;
 use super::integers::VECTOR;
-use super::{Block, Columns, Directory, KEY, Part};
-use crate::store::buffer_pool::Missing;
+use super::{ColumnPage, Columns, Directory, KEY, RowGroup};
+use crate::store::buffer_pool::PageMiss;
 
 /// The number that a hidden key is; `None` for one that is not packed.
 pub fn number(key: &[u8]) -> Option<i64> {
@@ -43,45 +43,50 @@ pub fn bounds(from: Bound<&[u8]>, ascending: bool) -> (i64, i64) {
 }
 
 /// Keys of a block that was found.
-struct Keys<'a> {
-    root: Ref<'a, Part>,
+struct KeyColumn<'a> {
+    root: Ref<'a, ColumnPage>,
     /// The leaf of the keys, unless they are in the first one.
-    own: Option<Ref<'a, Part>>,
+    own: Option<Ref<'a, ColumnPage>>,
 }
 
-impl Keys<'_> {
+impl KeyColumn<'_> {
     fn directory(&self) -> Directory<'_> {
         Directory(&self.root.0)
     }
 
     fn column(&self) -> Column<'_> {
         let (_, at) = self.directory().entry(KEY);
-        let leaf = self.own.as_ref().unwrap_or(&self.root);
-        Column::new(&leaf.0[at..])
+        let page = self.own.as_ref().unwrap_or(&self.root);
+        Column::new(&page.0[at..])
     }
 }
 
 impl Columns {
-    fn keys_of(&self, block: &Block) -> Result<Keys<'_>, Missing> {
-        let root = self.state.parts.read(block.leaf)?;
-        let (leaf, _) = Directory(&root.0).entry(KEY);
-        let own = match leaf {
+    fn keys_of(&self, row_group: &RowGroup) -> Result<KeyColumn<'_>, PageMiss> {
+        let root = self.state.parts.read(row_group.page)?;
+        let (page, _) = Directory(&root.0).entry(KEY);
+        let own = match page {
             0 => None,
-            _ => Some(self.state.parts.read(block.leaf + leaf as u32)?),
+            _ => Some(self.state.parts.read(row_group.page + page as u32)?),
         };
-        Ok(Keys { root, own })
+        Ok(KeyColumn { root, own })
     }
 
     /// Gathers the keys of a block that are wanted, with their rows, as far as these may be read here.
-    fn gather(&self, extent: u32, block: &Block, wanted: &mut Wanted<'_>) -> Result<(), Missing> {
-        let keys = self.keys_of(block)?;
+    fn gather(
+        &self,
+        id_range: u32,
+        row_group: &RowGroup,
+        wanted: &mut KeySearch<'_>,
+    ) -> Result<(), PageMiss> {
+        let keys = self.keys_of(row_group)?;
         let (column, directory) = (keys.column(), keys.directory());
-        let first = u64::from(extent) * self.share.extent_ids();
+        let first = u64::from(id_range) * self.share.ids_per_range();
         let vectors = column.rows().div_ceil(VECTOR);
         let mut numbers = Vec::with_capacity(VECTOR);
         for n in 0..vectors {
             let vector = if wanted.ascending { n } else { vectors - 1 - n };
-            let (least, largest) = column.integers().bounds(vector);
+            let (least, largest) = column.integers().zone_map(vector);
             if !wanted.meets(least, largest) {
                 continue;
             }
@@ -91,10 +96,10 @@ impl Columns {
                 if !wanted.meets(number, number) {
                     continue;
                 }
-                let place = block.first + directory.place(vector * VECTOR + at) as u32;
-                let row = self.share.id(first + u64::from(place));
+                let ordinal = row_group.first + directory.ordinal(vector * VECTOR + at) as u32;
+                let row = self.share.id(first + u64::from(ordinal));
                 wanted.found.extend(
-                    row.filter(|_| block.contains(place))
+                    row.filter(|_| row_group.contains(ordinal))
                         .map(|row| (number, row)),
                 );
             }
@@ -104,7 +109,7 @@ impl Columns {
     }
 
     /// The rows here that have this key. Only one whose newest version is here has it still.
-    pub fn find_key(&self, key: &[u8]) -> Result<Vec<(i64, Surrogate)>, Missing> {
+    pub fn find_key(&self, key: &[u8]) -> Result<Vec<(i64, Surrogate)>, PageMiss> {
         let Some(key) = number(key) else {
             return Ok(Vec::new());
         };
@@ -119,8 +124,8 @@ impl Columns {
         ascending: bool,
         max: usize,
         is_newest: &dyn Fn(Surrogate) -> bool,
-    ) -> Result<Vec<(i64, Surrogate)>, Missing> {
-        let mut wanted = Wanted {
+    ) -> Result<Vec<(i64, Surrogate)>, PageMiss> {
+        let mut wanted = KeySearch {
             low,
             high,
             ascending,
@@ -129,20 +134,20 @@ impl Columns {
             found: Vec::new(),
         };
         let heads: Vec<_> = self.state.heads.iter_from(0).collect();
-        let blocks = heads.iter().flat_map(|(extent, head)| {
-            let blocks = head.0.iter();
-            blocks.map(move |block| (*extent, block))
+        let row_groups = heads.iter().flat_map(|(id_range, head)| {
+            let row_groups = head.0.iter();
+            row_groups.map(move |row_group| (*id_range, row_group))
         });
-        let blocks =
-            blocks.filter(|(_, b)| b.has_keys() && wanted.meets(b.least_key, b.largest_key));
-        let mut blocks: Vec<_> = blocks.collect();
+        let row_groups =
+            row_groups.filter(|(_, b)| b.has_keys() && wanted.meets(b.least_key, b.largest_key));
+        let mut row_groups: Vec<_> = row_groups.collect();
         match ascending {
-            true => blocks.sort_by_key(|(_, block)| block.least_key),
-            false => blocks.sort_by_key(|(_, block)| Reverse(block.largest_key)),
+            true => row_groups.sort_by_key(|(_, row_group)| row_group.least_key),
+            false => row_groups.sort_by_key(|(_, row_group)| Reverse(row_group.largest_key)),
         }
-        for (extent, block) in blocks {
-            if wanted.meets(block.least_key, block.largest_key) {
-                self.gather(extent, block, &mut wanted)?;
+        for (id_range, row_group) in row_groups {
+            if wanted.meets(row_group.least_key, row_group.largest_key) {
+                self.gather(id_range, row_group, &mut wanted)?;
             }
         }
         wanted.sort();
@@ -151,7 +156,7 @@ impl Columns {
 }
 
 /// Which keys are looked for, and those found so far.
-struct Wanted<'a> {
+struct KeySearch<'a> {
     low: i64,
     high: i64,
     ascending: bool,
@@ -160,7 +165,7 @@ struct Wanted<'a> {
     found: Vec<(i64, Surrogate)>,
 }
 
-impl Wanted<'_> {
+impl KeySearch<'_> {
     fn meets(&self, least: i64, largest: i64) -> bool {
         least <= self.high && largest >= self.low
     }

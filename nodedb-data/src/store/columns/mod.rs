@@ -37,10 +37,10 @@
 
 pub mod build;
 pub mod column;
+mod dictionary;
 pub mod integers;
 pub mod keys;
 pub mod scan;
-mod dictionary;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -49,9 +49,9 @@ use std::rc::Rc;
 use nodedb_types::row::{self, RowView};
 use nodedb_types::{Collection, CommitTs, Surrogate, Value, key};
 
-use super::ids::Share;
-use super::page_table::{Leaf, Leaves};
-use super::buffer_pool::{Missing, Owner, Residency};
+use super::buffer_pool::{BufferPool, PageKind, PageMiss};
+use super::ids::ShardIds;
+use super::page_table::{PageTable, Pageable};
 use build::Encoder;
 use column::Column;
 
@@ -69,15 +69,15 @@ const WORD_BYTES: usize = 12;
 
 /// Bytes of encoded columns.
 #[derive(Clone)]
-pub struct Part(Vec<u8>);
+pub struct ColumnPage(Vec<u8>);
 
-impl Leaf for Part {
+impl Pageable for ColumnPage {
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.0);
     }
 
-    fn of_bytes(bytes: &[u8]) -> Option<Part> {
-        Some(Part(bytes.to_vec()))
+    fn of_bytes(bytes: &[u8]) -> Option<ColumnPage> {
+        Some(ColumnPage(bytes.to_vec()))
     }
 
     fn memory(&self) -> usize {
@@ -87,13 +87,13 @@ impl Leaf for Part {
 
 /// The rows of a run of places.
 #[derive(Clone, Debug)]
-struct Block {
+struct RowGroup {
     first: u32,
-    places: u32,
+    ordinals: u32,
     /// Rows that were packed.
-    packed: u32,
-    leaf: u32,
-    leaves: u32,
+    row_count: u32,
+    page: u32,
+    pages: u32,
     /// Of hidden keys; the other way round where there are none.
     least_key: i64,
     largest_key: i64,
@@ -103,29 +103,29 @@ struct Block {
     used: u32,
 }
 
-impl Block {
-    fn split(&self, place: u32) -> Option<(usize, u64)> {
-        let at = place
+impl RowGroup {
+    fn split(&self, ordinal: u32) -> Option<(usize, u64)> {
+        let at = ordinal
             .checked_sub(self.first)
-            .filter(|at| *at < self.places)?;
+            .filter(|at| *at < self.ordinals)?;
         Some((at as usize / 64, 1 << (at % 64)))
     }
 
-    fn contains(&self, place: u32) -> bool {
-        self.split(place)
+    fn contains(&self, ordinal: u32) -> bool {
+        self.split(ordinal)
             .is_some_and(|(word, bit)| self.rows[word] & bit != 0)
     }
 
     /// Whether all of these places are the block's and their rows may be read.
-    fn contains_all(&self, places: Range<u32>) -> bool {
+    fn contains_all(&self, ordinals: Range<u32>) -> bool {
         let (Some((first, _)), Some((last, _))) =
-            (self.split(places.start), self.split(places.end - 1))
+            (self.split(ordinals.start), self.split(ordinals.end - 1))
         else {
             return false;
         };
         let (from, to) = (
-            (places.start - self.first) % 64,
-            (places.end - 1 - self.first) % 64,
+            (ordinals.start - self.first) % 64,
+            (ordinals.end - 1 - self.first) % 64,
         );
         (first..=last).all(|word| {
             let above = if word == first {
@@ -148,16 +148,16 @@ impl Block {
         self.least_key <= self.largest_key
     }
 
-    fn insert(&mut self, place: u32) {
-        let (word, bit) = self.split(place).expect("a place of the block");
+    fn insert(&mut self, ordinal: u32) {
+        let (word, bit) = self.split(ordinal).expect("a place of the block");
         debug_assert!(self.rows[word] & bit == 0, "a row is packed once");
         self.rows[word] |= bit;
         self.used += 1;
     }
 
     /// Takes a row out that is there; true when it was the last one.
-    fn remove(&mut self, place: u32) -> bool {
-        let (word, bit) = self.split(place).expect("a place of the block");
+    fn remove(&mut self, ordinal: u32) -> bool {
+        let (word, bit) = self.split(ordinal).expect("a place of the block");
         self.rows[word] &= !bit;
         self.used -= 1;
         self.used == 0
@@ -169,61 +169,61 @@ const NO_KEYS: (i64, i64) = (0, -1);
 
 /// The blocks of an extent.
 #[derive(Clone, Default)]
-pub struct Head(Vec<Block>);
+pub struct RangeHead(Vec<RowGroup>);
 
-const BLOCK_HEADER_BYTES: usize = 20;
-const BLOCK_KEYS_BYTES: usize = 16;
+const ROW_GROUP_HEADER_BYTES: usize = 20;
+const ROW_GROUP_KEYS_BYTES: usize = 16;
 /// Set in the number of packed rows of a block with hidden keys.
 const HAS_KEYS: u32 = 1 << 31;
 
-impl Leaf for Head {
+impl Pageable for RangeHead {
     fn encode(&self, out: &mut Vec<u8>) {
-        for block in &self.0 {
-            let has_keys = if block.has_keys() { HAS_KEYS } else { 0 };
+        for row_group in &self.0 {
+            let has_keys = if row_group.has_keys() { HAS_KEYS } else { 0 };
             for field in [
-                block.first,
-                block.places,
-                block.packed | has_keys,
-                block.leaf,
-                block.leaves,
+                row_group.first,
+                row_group.ordinals,
+                row_group.row_count | has_keys,
+                row_group.page,
+                row_group.pages,
             ] {
                 out.extend_from_slice(&field.to_le_bytes());
             }
-            if block.has_keys() {
-                out.extend_from_slice(&block.least_key.to_le_bytes());
-                out.extend_from_slice(&block.largest_key.to_le_bytes());
+            if row_group.has_keys() {
+                out.extend_from_slice(&row_group.least_key.to_le_bytes());
+                out.extend_from_slice(&row_group.largest_key.to_le_bytes());
             }
-            block
+            row_group
                 .rows
                 .iter()
                 .for_each(|word| out.extend_from_slice(&word.to_le_bytes()));
         }
     }
 
-    fn of_bytes(mut bytes: &[u8]) -> Option<Head> {
-        let mut blocks = Vec::new();
+    fn of_bytes(mut bytes: &[u8]) -> Option<RangeHead> {
+        let mut row_groups = Vec::new();
         while !bytes.is_empty() {
-            let (header, mut rest) = bytes.split_first_chunk::<BLOCK_HEADER_BYTES>()?;
+            let (header, mut rest) = bytes.split_first_chunk::<ROW_GROUP_HEADER_BYTES>()?;
             let (fields, _) = header.as_chunks::<4>();
-            let [first, places, packed, leaf, leaves] =
+            let [first, ordinals, row_count, page, pages] =
                 std::array::from_fn(|n| u32::from_le_bytes(fields[n]));
             let (mut least_key, mut largest_key) = NO_KEYS;
-            if packed & HAS_KEYS != 0 {
-                let (keys, behind) = rest.split_first_chunk::<BLOCK_KEYS_BYTES>()?;
+            if row_count & HAS_KEYS != 0 {
+                let (keys, behind) = rest.split_first_chunk::<ROW_GROUP_KEYS_BYTES>()?;
                 let (keys, _) = keys.as_chunks::<8>();
                 [least_key, largest_key] = std::array::from_fn(|n| i64::from_le_bytes(keys[n]));
                 rest = behind;
             }
-            let (rows, rest) = rest.split_at_checked(places.div_ceil(64) as usize * 8)?;
+            let (rows, rest) = rest.split_at_checked(ordinals.div_ceil(64) as usize * 8)?;
             let (words, _) = rows.as_chunks();
             let rows: Vec<u64> = words.iter().map(|word| u64::from_le_bytes(*word)).collect();
             let used = rows.iter().map(|word| word.count_ones()).sum();
-            blocks.push(Block {
+            row_groups.push(RowGroup {
                 first,
-                places,
-                packed: packed & !HAS_KEYS,
-                leaf,
-                leaves,
+                ordinals,
+                row_count: row_count & !HAS_KEYS,
+                page,
+                pages,
                 least_key,
                 largest_key,
                 rows,
@@ -231,29 +231,29 @@ impl Leaf for Head {
             });
             bytes = rest;
         }
-        Some(Head(blocks))
+        Some(RangeHead(row_groups))
     }
 
     fn memory(&self) -> usize {
-        let blocks = self
+        let row_groups = self
             .0
             .iter()
-            .map(|b| size_of::<Block>() + b.rows.capacity() * 8);
-        blocks.sum()
+            .map(|b| size_of::<RowGroup>() + b.rows.capacity() * 8);
+        row_groups.sum()
     }
 }
 
 /// The columns as they were at one moment.
 #[derive(Clone)]
-pub struct Frozen {
-    pub heads: Leaves<Head>,
-    pub parts: Leaves<Part>,
+pub struct ColumnsSnapshot {
+    pub heads: PageTable<RangeHead>,
+    pub parts: PageTable<ColumnPage>,
     /// The number of the next leaf.
     pub next: u32,
 }
 
 /// A row that was put together.
-pub struct Found {
+pub struct DecodedRow {
     pub commit_ts: CommitTs,
     pub birth: CommitTs,
     pub key: Vec<u8>,
@@ -271,18 +271,18 @@ impl<'a> Directory<'a> {
     }
 
     /// Which of the packed rows stands at a place, counted from the block's first.
-    fn row(&self, place: usize) -> usize {
+    fn row(&self, ordinal: usize) -> usize {
         if u32_at(self.0, 4) == 0 {
-            return place;
+            return ordinal;
         }
-        let word = DIRECTORY_BYTES + self.len() * ENTRY_BYTES + place / 64 * WORD_BYTES;
+        let word = DIRECTORY_BYTES + self.len() * ENTRY_BYTES + ordinal / 64 * WORD_BYTES;
         let bits = self.0[word + 4..].first_chunk().expect("8 bytes");
-        let below = u64::from_le_bytes(*bits) & ((1 << (place % 64)) - 1);
+        let below = u64::from_le_bytes(*bits) & ((1 << (ordinal % 64)) - 1);
         u32_at(self.0, word) + below.count_ones() as usize
     }
 
     /// The place of a packed row, counted from the block's first: the inverse of [`Directory::row`].
-    fn place(&self, row: usize) -> usize {
+    fn ordinal(&self, row: usize) -> usize {
         let words = u32_at(self.0, 4);
         if words == 0 {
             return row;
@@ -304,9 +304,9 @@ impl<'a> Directory<'a> {
     }
 
     /// A column of a block with these leaves; `None` for keys that are not stored.
-    fn column(&self, column: usize, leaves: &[&'a [u8]]) -> Option<Column<'a>> {
-        let (leaf, at) = self.entry(column);
-        (at != 0 || leaf != 0).then(|| Column::new(&leaves[leaf][at..]))
+    fn column(&self, column: usize, pages: &[&'a [u8]]) -> Option<Column<'a>> {
+        let (page, at) = self.entry(column);
+        (at != 0 || page != 0).then(|| Column::new(&pages[page][at..]))
     }
 }
 
@@ -316,8 +316,8 @@ fn u32_at(bytes: &[u8], at: usize) -> usize {
 
 /// The blocks of one table on one shard.
 pub struct Columns {
-    share: Share,
-    state: Frozen,
+    share: ShardIds,
+    state: ColumnsSnapshot,
     /// Rows whose newest version is here.
     newest: u64,
     /// Extents whose rows have changed since they were last packed or found to be at rest.
@@ -327,18 +327,18 @@ pub struct Columns {
 }
 
 impl Columns {
-    pub fn new(residency: &Rc<Residency>, share: Share) -> Columns {
-        let state = Frozen {
-            heads: Leaves::new(residency, Owner::Locations),
-            parts: Leaves::new(residency, Owner::Rows),
+    pub fn new(buffer_pool: &Rc<BufferPool>, share: ShardIds) -> Columns {
+        let state = ColumnsSnapshot {
+            heads: PageTable::new(buffer_pool, PageKind::Locations),
+            parts: PageTable::new(buffer_pool, PageKind::Rows),
             next: 0,
         };
-        Columns::thaw(state, share)
+        Columns::from_snapshot(state, share)
     }
 
     /// The blocks as a checkpoint has them. Rows that have locations are to be
     /// [noted](Columns::note_location) before any is read.
-    pub fn thaw(state: Frozen, share: Share) -> Columns {
+    pub fn from_snapshot(state: ColumnsSnapshot, share: ShardIds) -> Columns {
         let mut columns = Columns {
             share,
             state,
@@ -346,15 +346,15 @@ impl Columns {
             touched: BTreeSet::new(),
             changes: 0,
         };
-        let extents: Vec<u32> = columns.state.heads.numbers().collect();
-        for extent in extents {
-            columns.drop_empty(extent);
-            columns.newest += columns.fill(extent).rows;
+        let id_ranges: Vec<u32> = columns.state.heads.numbers().collect();
+        for id_range in id_ranges {
+            columns.drop_empty(id_range);
+            columns.newest += columns.fill(id_range).rows;
         }
         columns
     }
 
-    pub fn freeze(&self) -> Frozen {
+    pub fn snapshot(&self) -> ColumnsSnapshot {
         self.state.clone()
     }
 
@@ -363,21 +363,22 @@ impl Columns {
         self.newest
     }
 
-    fn place(&self, surrogate: Surrogate) -> Option<(u32, u32)> {
-        let (place, ids) = (self.share.place(surrogate)?, self.share.extent_ids());
-        Some(((place / ids) as u32, (place % ids) as u32))
+    fn ordinal(&self, surrogate: Surrogate) -> Option<(u32, u32)> {
+        let (ordinal, ids) = (self.share.ordinal(surrogate)?, self.share.ids_per_range());
+        Some(((ordinal / ids) as u32, (ordinal % ids) as u32))
     }
 
     /// The place, of a row that belongs to the shard.
-    fn own_place(&self, surrogate: Surrogate) -> (u32, u32) {
-        self.place(surrogate).expect("rows have ids of their shard")
+    fn own_ordinal(&self, surrogate: Surrogate) -> (u32, u32) {
+        self.ordinal(surrogate)
+            .expect("rows have ids of their shard")
     }
 
     /// A row changes.
     pub fn touch(&mut self, surrogate: Surrogate) {
-        let (extent, _) = self.own_place(surrogate);
+        let (id_range, _) = self.own_ordinal(surrogate);
         self.changes += 1;
-        self.touched.insert(extent);
+        self.touched.insert(id_range);
     }
 
     /// Changes so far.
@@ -391,106 +392,114 @@ impl Columns {
     }
 
     /// The extent need not be looked at before a row of it changes; or it must be again.
-    pub fn set_touched(&mut self, extent: u32, is_touched: bool) {
+    pub fn set_touched(&mut self, id_range: u32, is_touched: bool) {
         match is_touched {
-            true => self.touched.insert(extent),
-            false => self.touched.remove(&extent),
+            true => self.touched.insert(id_range),
+            false => self.touched.remove(&id_range),
         };
     }
 
     /// Whether a version of the row is here that may be read.
     pub fn contains(&self, surrogate: Surrogate) -> bool {
-        let Some((extent, place)) = self.place(surrogate) else {
+        let Some((id_range, ordinal)) = self.ordinal(surrogate) else {
             return false;
         };
-        let head = self.state.heads.peek(extent);
-        head.is_some_and(|head| head.0.iter().any(|block| block.contains(place)))
+        let head = self.state.heads.peek(id_range);
+        head.is_some_and(|head| head.0.iter().any(|row_group| row_group.contains(ordinal)))
     }
 
     /// Whether the key of a row whose newest version is here is here as well, and not in the key index.
     pub fn has_key_of(&self, surrogate: Surrogate) -> bool {
-        let (extent, place) = self.own_place(surrogate);
-        let head = self.state.heads.peek(extent);
-        let mut blocks = head.iter().flat_map(|head| &head.0);
-        blocks.any(|block| block.has_keys() && block.contains(place))
+        let (id_range, ordinal) = self.own_ordinal(surrogate);
+        let head = self.state.heads.peek(id_range);
+        let mut row_groups = head.iter().flat_map(|head| &head.0);
+        row_groups.any(|row_group| row_group.has_keys() && row_group.contains(ordinal))
     }
 
     /// Whether blocks of a row's extent have places behind the row's.
     pub fn reach_beyond(&self, surrogate: Surrogate) -> bool {
-        let (extent, place) = self.own_place(surrogate);
-        self.fill(extent).end > place + 1
+        let (id_range, ordinal) = self.own_ordinal(surrogate);
+        self.fill(id_range).end > ordinal + 1
     }
 
     /// Whether a block is there.
-    pub fn holds_block(&self, extent: u32, leaf: u32) -> bool {
-        let head = self.state.heads.peek(extent);
-        let mut blocks = head.iter().flat_map(|head| &head.0);
-        blocks.any(|block| block.leaf == leaf)
+    pub fn holds_row_group(&self, id_range: u32, page: u32) -> bool {
+        let head = self.state.heads.peek(id_range);
+        let mut row_groups = head.iter().flat_map(|head| &head.0);
+        row_groups.any(|row_group| row_group.page == page)
     }
 
     /// How the blocks of an extent are used.
-    pub fn fill(&self, extent: u32) -> Fill {
-        let head = self.state.heads.peek(extent);
-        let blocks = head.iter().flat_map(|head| &head.0);
-        blocks.fold(Fill::default(), |fill, block| Fill {
-            rows: fill.rows + u64::from(block.used),
-            packed: fill.packed + u64::from(block.packed),
-            end: fill.end.max(block.first + block.places),
+    pub fn fill(&self, id_range: u32) -> RangeUsage {
+        let head = self.state.heads.peek(id_range);
+        let row_groups = head.iter().flat_map(|head| &head.0);
+        row_groups.fold(RangeUsage::default(), |fill, row_group| RangeUsage {
+            rows: fill.rows + u64::from(row_group.used),
+            row_count: fill.row_count + u64::from(row_group.row_count),
+            end: fill.end.max(row_group.first + row_group.ordinals),
         })
     }
 
     /// The end of the places that blocks have.
     pub fn end(&self) -> u64 {
-        let Some(extent) = self.state.heads.numbers().last() else {
+        let Some(id_range) = self.state.heads.numbers().last() else {
             return 0;
         };
-        u64::from(extent) * self.share.extent_ids() + u64::from(self.fill(extent).end)
+        u64::from(id_range) * self.share.ids_per_range() + u64::from(self.fill(id_range).end)
     }
 
     /// The first extent at or above `from` that has blocks.
-    pub fn next_extent(&self, from: u32) -> Option<u32> {
-        let (extent, _) = self.state.heads.iter_from(from).next()?;
-        Some(extent)
+    pub fn next_id_range(&self, from: u32) -> Option<u32> {
+        let (id_range, _) = self.state.heads.iter_from(from).next()?;
+        Some(id_range)
     }
 
     /// Shows `visit` the rows of an extent that may be read here.
-    pub fn walk(&self, extent: u32, mut visit: impl FnMut(Surrogate)) {
-        let head = self.state.heads.peek(extent);
-        let first = u64::from(extent) * self.share.extent_ids();
-        for block in head.iter().flat_map(|head| &head.0) {
-            for (word, bits) in block.rows.iter().enumerate() {
+    pub fn walk(&self, id_range: u32, mut visit: impl FnMut(Surrogate)) {
+        let head = self.state.heads.peek(id_range);
+        let first = u64::from(id_range) * self.share.ids_per_range();
+        for row_group in head.iter().flat_map(|head| &head.0) {
+            for (word, bits) in row_group.rows.iter().enumerate() {
                 let mut left = *bits;
                 while left != 0 {
                     let at = word as u64 * 64 + u64::from(left.trailing_zeros());
                     left &= left - 1;
-                    let place = first + u64::from(block.first) + at;
-                    self.share.id(place).into_iter().for_each(&mut visit);
+                    let ordinal = first + u64::from(row_group.first) + at;
+                    self.share.id(ordinal).into_iter().for_each(&mut visit);
                 }
             }
         }
     }
 
     /// The version of a row that is here.
-    pub fn read(&self, surrogate: Surrogate, collection: &Collection) -> Result<Found, Missing> {
-        let (extent, place) = self.own_place(surrogate);
-        let head = self.state.heads.peek(extent);
-        let mut blocks = head.iter().flat_map(|head| &head.0);
-        let block = blocks.find(|block| block.contains(place));
-        let block = block.expect("a row without a location is in a block");
-        let (mut leaves, mut missing) = (Vec::new(), None);
-        for number in block.leaf..block.leaf + block.leaves {
+    pub fn read(
+        &self,
+        surrogate: Surrogate,
+        collection: &Collection,
+    ) -> Result<DecodedRow, PageMiss> {
+        let (id_range, ordinal) = self.own_ordinal(surrogate);
+        let head = self.state.heads.peek(id_range);
+        let mut row_groups = head.iter().flat_map(|head| &head.0);
+        let row_group = row_groups.find(|row_group| row_group.contains(ordinal));
+        let row_group = row_group.expect("a row without a location is in a block");
+        let (mut pages, mut miss) = (Vec::new(), None);
+        for number in row_group.page..row_group.page + row_group.pages {
             match self.state.parts.read(number) {
-                Ok(leaf) => leaves.push(leaf),
-                Err(first) if missing.is_none() => missing = Some(first),
+                Ok(page) => pages.push(page),
+                Err(first) if miss.is_none() => miss = Some(first),
                 // It is read at the same time.
                 Err(other) => drop(other.fetch()),
             }
         }
-        if let Some(missing) = missing {
-            return Err(missing);
+        if let Some(miss) = miss {
+            return Err(miss);
         }
-        let leaves: Vec<&[u8]> = leaves.iter().map(|leaf| &leaf.0[..]).collect();
-        Ok(found(&leaves, (place - block.first) as usize, collection))
+        let pages: Vec<&[u8]> = pages.iter().map(|page| &page.0[..]).collect();
+        Ok(found(
+            &pages,
+            (ordinal - row_group.first) as usize,
+            collection,
+        ))
     }
 
     /// A row that is here gets a location.
@@ -500,8 +509,8 @@ impl Columns {
 
     /// A start finds a row with a location: a version of it that is here is over.
     pub fn note_location(&mut self, surrogate: Surrogate) {
-        let (extent, _) = self.own_place(surrogate);
-        self.touched.insert(extent);
+        let (id_range, _) = self.own_ordinal(surrogate);
+        self.touched.insert(id_range);
         if self.contains(surrogate) {
             self.supersede();
             self.release(surrogate);
@@ -510,114 +519,114 @@ impl Columns {
 
     /// Nobody reads the version any more that is here of a row with a location.
     pub fn release(&mut self, surrogate: Surrogate) {
-        let (extent, place) = self.own_place(surrogate);
-        let mut head = self.state.heads.change(extent);
-        let mut blocks = head.0.iter_mut();
-        let block = blocks.find(|block| block.contains(place));
-        let block = block.expect("a version is released once");
-        let is_last = block.remove(place);
-        let leaf = block.leaf;
+        let (id_range, ordinal) = self.own_ordinal(surrogate);
+        let mut head = self.state.heads.change(id_range);
+        let mut row_groups = head.0.iter_mut();
+        let row_group = row_groups.find(|row_group| row_group.contains(ordinal));
+        let row_group = row_group.expect("a version is released once");
+        let is_last = row_group.remove(ordinal);
+        let page = row_group.page;
         drop(head);
         if is_last {
-            self.drop_block(extent, leaf);
+            self.drop_row_group(id_range, page);
         }
     }
 
     /// Puts a block of an extent. Its rows are to be [admitted](Columns::admit). Gives its number.
-    pub fn put(&mut self, extent: u32, encoded: Encoder) -> u32 {
-        let leaf = self.state.next;
-        let (first, places, packed) = (encoded.first, encoded.places, encoded.rows);
+    pub fn put(&mut self, id_range: u32, encoded: Encoder) -> u32 {
+        let page = self.state.next;
+        let (first, ordinals, row_count) = (encoded.first, encoded.ordinals, encoded.rows);
         let (least_key, largest_key) = encoded.hidden_keys.unwrap_or(NO_KEYS);
-        let leaves = encoded.into_leaves();
-        let block = Block {
+        let pages = encoded.into_pages();
+        let row_group = RowGroup {
             first,
-            places,
-            packed,
-            leaf,
-            leaves: leaves.len() as u32,
+            ordinals,
+            row_count,
+            page,
+            pages: pages.len() as u32,
             least_key,
             largest_key,
-            rows: vec![0; places.div_ceil(64) as usize],
+            rows: vec![0; ordinals.div_ceil(64) as usize],
             used: 0,
         };
-        for part in leaves {
+        for part in pages {
             self.state.parts.put(self.state.next, part, 0);
             let next = self.state.next.checked_add(1);
             self.state.next = next.expect("leaves have 32-bit numbers");
         }
         let heads = &mut self.state.heads;
-        if !heads.contains(extent) {
-            heads.put(extent, Head::default(), 0);
+        if !heads.contains(id_range) {
+            heads.put(id_range, RangeHead::default(), 0);
         }
-        heads.change(extent).0.push(block);
-        heads.recharge(extent);
-        leaf
+        heads.change(id_range).0.push(row_group);
+        heads.recharge(id_range);
+        page
     }
 
     /// The row's newest version is from now on that of a block that is there, and in no other one.
-    pub fn admit(&mut self, surrogate: Surrogate, leaf: u32) {
-        let (extent, place) = self.own_place(surrogate);
-        let mut head = self.state.heads.change(extent);
+    pub fn admit(&mut self, surrogate: Surrogate, page: u32) {
+        let (id_range, ordinal) = self.own_ordinal(surrogate);
+        let mut head = self.state.heads.change(id_range);
         let mut before = None;
-        for block in &mut head.0 {
-            if block.leaf == leaf {
-                block.insert(place);
-            } else if block.contains(place) {
-                before = Some(block.leaf);
+        for row_group in &mut head.0 {
+            if row_group.page == page {
+                row_group.insert(ordinal);
+            } else if row_group.contains(ordinal) {
+                before = Some(row_group.page);
             }
         }
         let Some(before) = before else {
             self.newest += 1;
             return;
         };
-        let mut blocks = head.0.iter_mut();
-        let old = blocks.find(|block| block.leaf == before);
-        let is_last = old.is_some_and(|old| old.remove(place));
+        let mut row_groups = head.0.iter_mut();
+        let old = row_groups.find(|row_group| row_group.page == before);
+        let is_last = old.is_some_and(|old| old.remove(ordinal));
         drop(head);
         if is_last {
-            self.drop_block(extent, before);
+            self.drop_row_group(id_range, before);
         }
     }
 
     /// The same for rows of one extent that are in no block yet.
-    pub fn admit_new(&mut self, extent: u32, leaf: u32, rows: impl Iterator<Item = Surrogate>) {
-        let mut head = self.state.heads.change(extent);
-        let block = head.0.iter_mut().find(|block| block.leaf == leaf);
-        let block = block.expect("the block is there");
-        let last_place = self.share.extent_ids() as u32 - 1;
+    pub fn admit_new(&mut self, id_range: u32, page: u32, rows: impl Iterator<Item = Surrogate>) {
+        let mut head = self.state.heads.change(id_range);
+        let row_group = head.0.iter_mut().find(|row_group| row_group.page == page);
+        let row_group = row_group.expect("the block is there");
+        let last_ordinal = self.share.ids_per_range() as u32 - 1;
         for surrogate in rows {
-            block.insert(surrogate.get() & last_place);
+            row_group.insert(surrogate.get() & last_ordinal);
             self.newest += 1;
         }
     }
 
     /// Drops a block and its leaves.
-    fn drop_block(&mut self, extent: u32, leaf: u32) {
-        let mut head = self.state.heads.change(extent);
-        let at = head.0.iter().position(|block| block.leaf == leaf);
-        let block = head.0.remove(at.expect("the block is there"));
+    fn drop_row_group(&mut self, id_range: u32, page: u32) {
+        let mut head = self.state.heads.change(id_range);
+        let at = head.0.iter().position(|row_group| row_group.page == page);
+        let row_group = head.0.remove(at.expect("the block is there"));
         let is_empty = head.0.is_empty();
         drop(head);
         match is_empty {
-            true => self.state.heads.remove(extent),
-            false => self.state.heads.recharge(extent),
+            true => self.state.heads.remove(id_range),
+            false => self.state.heads.recharge(id_range),
         }
-        for number in block.leaf..block.leaf + block.leaves {
+        for number in row_group.page..row_group.page + row_group.pages {
             self.state.parts.remove(number);
         }
     }
 
     /// Drops the blocks of an extent that have no rows.
-    pub fn drop_empty(&mut self, extent: u32) {
-        let head = self.state.heads.peek(extent);
-        let blocks = head.iter().flat_map(|head| &head.0);
-        let empty = blocks
-            .filter(|block| block.used == 0)
-            .map(|block| block.leaf);
+    pub fn drop_empty(&mut self, id_range: u32) {
+        let head = self.state.heads.peek(id_range);
+        let row_groups = head.iter().flat_map(|head| &head.0);
+        let empty = row_groups
+            .filter(|row_group| row_group.used == 0)
+            .map(|row_group| row_group.page);
         let empty: Vec<u32> = empty.collect();
         drop(head);
-        for leaf in empty {
-            self.drop_block(extent, leaf);
+        for page in empty {
+            self.drop_row_group(id_range, page);
         }
     }
 
@@ -633,20 +642,20 @@ impl Columns {
 
 /// How blocks are used.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
-pub struct Fill {
+pub struct RangeUsage {
     /// Rows that may be read.
     pub rows: u64,
     /// Rows that were packed.
-    pub packed: u64,
+    pub row_count: u64,
     /// The end of their places, counted from the extent's first.
     pub end: u32,
 }
 
 /// Puts the row at a place of a block together.
-fn found(leaves: &[&[u8]], place: usize, collection: &Collection) -> Found {
-    let directory = Directory(leaves[0]);
-    let at = directory.row(place);
-    let column = |n: usize| directory.column(n, leaves);
+fn found(pages: &[&[u8]], ordinal: usize, collection: &Collection) -> DecodedRow {
+    let directory = Directory(pages[0]);
+    let at = directory.row(ordinal);
+    let column = |n: usize| directory.column(n, pages);
     let time = |n: usize| {
         let times = column(n).expect("a block has timestamps");
         CommitTs(times.integer(at) as u64)
@@ -674,7 +683,7 @@ fn found(leaves: &[&[u8]], place: usize, collection: &Collection) -> Found {
         }
         None => key_of(&row, collection).expect("it was checked when the row was packed"),
     };
-    Found {
+    DecodedRow {
         commit_ts: time(COMMIT),
         birth: time(BIRTH),
         key,

@@ -21,10 +21,10 @@ use nodedb_types::{DataType, Failure, Result, ShardId, Surrogate};
 
 use super::column::{Column, Form, float_of};
 use super::integers::{Integers, VECTOR};
-use super::{Block, Columns, Directory, OWN, Part};
+use super::{ColumnPage, Columns, Directory, OWN, RowGroup};
 use crate::shard::fields::malformed;
+use crate::store::buffer_pool::PageMiss;
 use crate::store::location::{Finder, LocationTable};
-use crate::store::buffer_pool::Missing;
 
 /// Vectors of numbers that are read at once.
 const VECTORS_MAX: usize = 4;
@@ -38,31 +38,31 @@ const WORDS_MAX: usize = 1 << 15;
 
 /// Rows of a block by their numbers, ascending.
 #[derive(Clone, Debug)]
-pub enum Picked {
+pub enum RowSelection {
     /// Neighbours.
     Run(Range<usize>),
     Each(Vec<u32>),
 }
 
-impl Picked {
+impl RowSelection {
     pub fn count(&self) -> usize {
         match self {
-            Picked::Run(run) => run.len(),
-            Picked::Each(rows) => rows.len(),
+            RowSelection::Run(run) => run.len(),
+            RowSelection::Each(rows) => rows.len(),
         }
     }
 
     fn truncate(&mut self, len: usize) {
         match self {
-            Picked::Run(run) => run.end = run.end.min(run.start + len),
-            Picked::Each(rows) => rows.truncate(len),
+            RowSelection::Run(run) => run.end = run.end.min(run.start + len),
+            RowSelection::Each(rows) => rows.truncate(len),
         }
     }
 }
 
 /// Columns of rows that are stored together column by column.
 #[derive(Debug)]
-pub struct Stretch {
+pub struct ColumnBatch {
     /// How many of the rows that were asked for this is about, from the first one on.
     pub rows: usize,
     /// Those among them that are to be read alone, by their places in the list, ascending.
@@ -72,11 +72,11 @@ pub struct Stretch {
 }
 
 /// Rows that may be in one block.
-struct Neighbours<'a> {
+struct GroupRows<'a> {
     ids: &'a [u32],
     /// The place in the list of the first one that is.
     begun: usize,
-    block: Ref<'a, Block>,
+    row_group: Ref<'a, RowGroup>,
     /// The first id of the extent.
     base: u32,
     /// Places of the shard before the extent.
@@ -84,20 +84,20 @@ struct Neighbours<'a> {
     locations: &'a LocationTable,
 }
 
-impl Neighbours<'_> {
+impl GroupRows<'_> {
     /// The place in the extent.
-    fn place(&self, at: usize) -> u32 {
+    fn ordinal(&self, at: usize) -> u32 {
         self.ids[at] - self.base
     }
 
     /// The number in the block.
     fn row(&self, at: usize, directory: &Directory<'_>) -> usize {
-        directory.row((self.place(at) - self.block.first) as usize)
+        directory.row((self.ordinal(at) - self.row_group.first) as usize)
     }
 
     /// The end of the rows from the first one on whose number is below this.
     fn end_below(&self, row: usize, directory: &Directory<'_>) -> usize {
-        let first = self.block.first;
+        let first = self.row_group.first;
         let is_below = |id: &u32| directory.row((id - self.base - first) as usize) < row;
         self.begun + self.ids[self.begun..].partition_point(is_below)
     }
@@ -105,19 +105,19 @@ impl Neighbours<'_> {
     /// Whether the newest version of a row is in the block.
     fn is_here(&self, at: usize, finder: &mut Finder<'_>) -> bool {
         let id = Surrogate::new(self.ids[at]);
-        self.block.contains(self.place(at)) && id.is_some_and(|id| finder.get(id).is_none())
+        self.row_group.contains(self.ordinal(at)) && id.is_some_and(|id| finder.get(id).is_none())
     }
 
     /// Whether the rows up to an end and those between them are all in the block, as is nearly always so.
     fn are_all_here(&self, end: usize) -> bool {
-        let places = self.place(self.begun)..self.place(end - 1) + 1;
-        let logged = self.before + u64::from(places.start)..self.before + u64::from(places.end);
-        self.block.contains_all(places) && self.locations.used_in(logged) == 0
+        let ordinals = self.ordinal(self.begun)..self.ordinal(end - 1) + 1;
+        let logged = self.before + u64::from(ordinals.start)..self.before + u64::from(ordinals.end);
+        self.row_group.contains_all(ordinals) && self.locations.used_in(logged) == 0
     }
 }
 
 /// A column that is wanted.
-pub struct Wanted {
+pub struct ScanColumn {
     /// Position in the collection.
     pub column: usize,
     pub data_type: DataType,
@@ -127,9 +127,9 @@ pub struct Wanted {
     words: Option<((ShardId, u32, usize), ArrayRef)>,
 }
 
-impl Wanted {
-    pub fn new(column: usize, data_type: DataType) -> Wanted {
-        Wanted {
+impl ScanColumn {
+    pub fn new(column: usize, data_type: DataType) -> ScanColumn {
+        ScanColumn {
             column,
             data_type,
             is_by_word: false,
@@ -157,14 +157,14 @@ impl Columns {
     pub fn read_many(
         &self,
         ids: &[u32],
-        wanted: &mut [Wanted],
+        wanted: &mut [ScanColumn],
         locations: &LocationTable,
         added: Option<&[u8]>,
-    ) -> Result<Result<Option<Stretch>>, Missing> {
+    ) -> Result<Result<Option<ColumnBatch>>, PageMiss> {
         let Some(neighbours) = self.neighbours(ids, locations) else {
             return Ok(Ok(None));
         };
-        let root = self.state.parts.read(neighbours.block.leaf)?;
+        let root = self.state.parts.read(neighbours.row_group.page)?;
         let directory = Directory(&root.0);
         // Vectors of numbers are decoded as a whole, so a stretch ends where one does.
         let first_row = neighbours.row(neighbours.begun, &directory);
@@ -179,8 +179,8 @@ impl Columns {
             let run = first_row..neighbours.row(end - 1, &directory) + 1;
             let ids = &ids[neighbours.begun..end];
             match run.len() == ids.len() {
-                true => Picked::Run(run),
-                false => Picked::Each(
+                true => RowSelection::Run(run),
+                false => RowSelection::Each(
                     ids.iter()
                         .map(|id| id - ids[0] + first_row as u32)
                         .collect(),
@@ -195,25 +195,25 @@ impl Columns {
                     false => others.push(at),
                 }
             }
-            Picked::Each(rows)
+            RowSelection::Each(rows)
         };
         let columns = wanted.iter().map(|wanted| wanted.column);
-        let leaves = self.leaves_of(&neighbours.block, &directory, columns)?;
+        let pages = self.pages_of(&neighbours.row_group, &directory, columns)?;
         let mut arrays = Vec::with_capacity(wanted.len());
         let texts = wanted
             .iter()
             .filter(|wanted| !arrow_type(&wanted.data_type).is_primitive());
         let bytes_max = TEXT_BYTES_MAX / texts.count().max(1);
-        for (wanted, leaf) in wanted.iter_mut().zip(&leaves) {
+        for (wanted, page) in wanted.iter_mut().zip(&pages) {
             let data_type = wanted.data_type;
             let array = if OWN + wanted.column >= directory.len() {
                 constant(added, wanted.column, &data_type, picked.count())
             } else {
                 let (number, at) = directory.entry(OWN + wanted.column);
-                let column = Column::new(&leaf.as_ref().unwrap_or(&root).0[at..]);
+                let column = Column::new(&page.as_ref().unwrap_or(&root).0[at..]);
                 if wanted.is_by_word && column.has_dictionary(&data_type) {
-                    let leaf = neighbours.block.leaf + number as u32;
-                    let words = wanted.words_of((self.share.shard, leaf, at), &column);
+                    let page = neighbours.row_group.page + number as u32;
+                    let words = wanted.words_of((self.share.shard, page, at), &column);
                     words.and_then(|words| column.by_word(&picked, words))
                 } else {
                     column.array(&mut picked, &data_type, bytes_max)
@@ -238,7 +238,7 @@ impl Columns {
         let arrays = arrays
             .into_iter()
             .map(|array: ArrayRef| array.slice(0, len));
-        Ok(Ok(Some(Stretch {
+        Ok(Ok(Some(ColumnBatch {
             rows,
             others,
             arrays: arrays.collect(),
@@ -247,36 +247,36 @@ impl Columns {
 
     /// How many of the first rows are here and have values outside of some of these bounds, as far as that is
     /// known without a look at the values.
-    pub fn count_outside(
+    pub fn count_pruned(
         &self,
         ids: &[u32],
         bounds: &[Bounds],
         locations: &LocationTable,
-    ) -> Result<usize, Missing> {
+    ) -> Result<usize, PageMiss> {
         let neighbours = self.neighbours(ids, locations);
         let Some(neighbours) = neighbours.filter(|neighbours| neighbours.begun == 0) else {
             return Ok(0);
         };
-        let root = self.state.parts.read(neighbours.block.leaf)?;
+        let root = self.state.parts.read(neighbours.row_group.page)?;
         let directory = Directory(&root.0);
         let has_column = |bounds: &&Bounds| OWN + bounds.column < directory.len();
         let bounds: Vec<&Bounds> = bounds.iter().filter(has_column).collect();
         let columns = bounds.iter().map(|bounds| bounds.column);
-        let leaves = self.leaves_of(&neighbours.block, &directory, columns)?;
-        let columns = bounds.iter().zip(&leaves).map(|(bounds, leaf)| {
+        let pages = self.pages_of(&neighbours.row_group, &directory, columns)?;
+        let columns = bounds.iter().zip(&pages).map(|(bounds, page)| {
             let (_, at) = directory.entry(OWN + bounds.column);
-            Column::new(&leaf.as_ref().unwrap_or(&root).0[at..]).integers()
+            Column::new(&page.as_ref().unwrap_or(&root).0[at..]).integers()
         });
         let columns: Vec<Integers<'_>> = columns.collect();
         let is_outside = |vector: &usize| {
             let mut columns = columns.iter().zip(&bounds);
             columns.any(|(column, bounds)| {
-                let (least, largest) = column.bounds(*vector);
+                let (least, largest) = column.zone_map(*vector);
                 largest < bounds.least || least > bounds.largest
             })
         };
         let first = neighbours.row(0, &directory) / VECTOR;
-        let vectors = (neighbours.block.packed as usize).div_ceil(VECTOR);
+        let vectors = (neighbours.row_group.row_count as usize).div_ceil(VECTOR);
         let outside = (first..vectors).take_while(is_outside).count();
         if outside == 0 {
             return Ok(0);
@@ -295,58 +295,59 @@ impl Columns {
         &'a self,
         ids: &'a [u32],
         locations: &'a LocationTable,
-    ) -> Option<Neighbours<'a>> {
-        let extent_ids = self.share.extent_ids() as u32;
-        let (extent, _) = self.place(Surrogate::new(*ids.first()?)?)?;
-        let head = self.state.heads.peek(extent)?;
-        let end = ids.partition_point(|id| id / extent_ids == ids[0] / extent_ids);
+    ) -> Option<GroupRows<'a>> {
+        let ids_per_range = self.share.ids_per_range() as u32;
+        let (id_range, _) = self.ordinal(Surrogate::new(*ids.first()?)?)?;
+        let head = self.state.heads.peek(id_range)?;
+        let end = ids.partition_point(|id| id / ids_per_range == ids[0] / ids_per_range);
         let mut finder = locations.finder();
         let (begun, number) = ids[..end].iter().enumerate().find_map(|(at, id)| {
-            let mut blocks = head.0.iter();
-            let block = blocks.position(|block| block.contains(id % extent_ids))?;
+            let mut row_groups = head.0.iter();
+            let row_group =
+                row_groups.position(|row_group| row_group.contains(id % ids_per_range))?;
             let is_newest = finder.get(Surrogate::new(*id)?).is_none();
-            is_newest.then_some((at, block))
+            is_newest.then_some((at, row_group))
         })?;
-        let block = Ref::map(head, |head| &head.0[number]);
-        let places_end = block.first + block.places;
-        let inside = ids[begun..end].partition_point(|id| id % extent_ids < places_end);
-        Some(Neighbours {
+        let row_group = Ref::map(head, |head| &head.0[number]);
+        let ordinals_end = row_group.first + row_group.ordinals;
+        let inside = ids[begun..end].partition_point(|id| id % ids_per_range < ordinals_end);
+        Some(GroupRows {
             ids: &ids[..begun + inside],
             begun,
-            block,
-            base: ids[0] - ids[0] % extent_ids,
-            before: u64::from(extent) * self.share.extent_ids(),
+            row_group,
+            base: ids[0] - ids[0] % ids_per_range,
+            before: u64::from(id_range) * self.share.ids_per_range(),
             locations,
         })
     }
 
     /// The leaves of the wanted columns that are not in the block's first one.
-    fn leaves_of(
+    fn pages_of(
         &self,
-        block: &Block,
+        row_group: &RowGroup,
         directory: &Directory<'_>,
         wanted: impl Iterator<Item = usize>,
-    ) -> Result<Vec<Option<Ref<'_, Part>>>, Missing> {
-        let (mut leaves, mut missing) = (Vec::new(), None);
+    ) -> Result<Vec<Option<Ref<'_, ColumnPage>>>, PageMiss> {
+        let (mut pages, mut miss) = (Vec::new(), None);
         for column in wanted {
-            let leaf = match OWN + column < directory.len() {
+            let page = match OWN + column < directory.len() {
                 true => directory.entry(OWN + column).0,
                 false => 0,
             };
-            if leaf == 0 {
-                leaves.push(None);
+            if page == 0 {
+                pages.push(None);
                 continue;
             }
-            match self.state.parts.read(block.leaf + leaf as u32) {
-                Ok(leaf) => leaves.push(Some(leaf)),
-                Err(first) if missing.is_none() => missing = Some(first),
+            match self.state.parts.read(row_group.page + page as u32) {
+                Ok(page) => pages.push(Some(page)),
+                Err(first) if miss.is_none() => miss = Some(first),
                 // It is read at the same time.
                 Err(other) => drop(other.fetch()),
             }
         }
-        match missing {
-            None => Ok(leaves),
-            Some(missing) => Err(missing),
+        match miss {
+            None => Ok(pages),
+            Some(miss) => Err(miss),
         }
     }
 }
@@ -402,17 +403,17 @@ impl Column<'_> {
     /// rows, at least of one, and `rows` is cut to these.
     pub fn array(
         &self,
-        rows: &mut Picked,
+        rows: &mut RowSelection,
         data_type: &DataType,
         bytes_max: usize,
     ) -> Result<ArrayRef> {
         let nulls = self.validity(rows);
         match self.form() {
             Form::Numbers | Form::Decimals => self.numbers(rows, data_type, nulls),
-            Form::Words if self.words() == 0 => {
+            Form::Dictionary if self.words() == 0 => {
                 Ok(new_null_array(&arrow_type(data_type), rows.count()))
             }
-            Form::Words | Form::Texts => match data_type {
+            Form::Dictionary | Form::Texts => match data_type {
                 DataType::Text(_) | DataType::Char(_) | DataType::Jsonb => {
                     self.strings(rows, nulls, bytes_max)
                 }
@@ -432,7 +433,7 @@ impl Column<'_> {
     /// Whether [`Column::dictionary`] is of use.
     fn has_dictionary(&self, data_type: &DataType) -> bool {
         let is_text = matches!(data_type, DataType::Text(_) | DataType::Char(_));
-        is_text && self.form() == Form::Words && (1..=WORDS_MAX).contains(&self.words())
+        is_text && self.form() == Form::Dictionary && (1..=WORDS_MAX).contains(&self.words())
     }
 
     /// The words of a column of texts, in the order of their numbers.
@@ -450,7 +451,7 @@ impl Column<'_> {
         })?))
     }
 
-    fn by_word(&self, rows: &Picked, words: ArrayRef) -> Result<ArrayRef> {
+    fn by_word(&self, rows: &RowSelection, words: ArrayRef) -> Result<ArrayRef> {
         let numbers = self.integers_of(rows).into_iter();
         let numbers = primitive::<Int32Type>(numbers.map(|n| n as i32), self.validity(rows));
         let texts = DictionaryArray::try_new(numbers, words);
@@ -459,14 +460,14 @@ impl Column<'_> {
         })?))
     }
 
-    fn validity(&self, rows: &Picked) -> Option<NullBuffer> {
+    fn validity(&self, rows: &RowSelection) -> Option<NullBuffer> {
         let nulls = self.nulls()?;
         let nulls = match rows {
-            Picked::Run(run) => {
+            RowSelection::Run(run) => {
                 let bytes = &nulls[run.start / 8..run.end.div_ceil(8)];
                 !&BooleanBuffer::new(Buffer::from(bytes), run.start % 8, run.len())
             }
-            Picked::Each(rows) => {
+            RowSelection::Each(rows) => {
                 let is_there = |row: &u32| !self.is_null(*row as usize);
                 rows.iter().map(is_there).collect()
             }
@@ -474,31 +475,31 @@ impl Column<'_> {
         Some(NullBuffer::new(nulls)).filter(|nulls| nulls.null_count() > 0)
     }
 
-    fn integers_of(&self, rows: &Picked) -> Vec<i64> {
+    fn integers_of(&self, rows: &RowSelection) -> Vec<i64> {
         let mut integers = Vec::with_capacity(rows.count() + VECTOR);
         match rows {
-            Picked::Run(run) => self.integers().read_run(run.clone(), &mut integers),
-            Picked::Each(rows) => self.integers().read_each(rows, &mut integers),
+            RowSelection::Run(run) => self.integers().read_run(run.clone(), &mut integers),
+            RowSelection::Each(rows) => self.integers().read_each(rows, &mut integers),
         }
         integers
     }
 
     /// Shows the words or texts of rows, with their places among them, as long as `see` wants more. What
     /// it is shown for NULLs means nothing.
-    fn each_value<'s>(&'s self, rows: &Picked, mut see: impl FnMut(usize, &'s [u8]) -> bool) {
+    fn each_value<'s>(&'s self, rows: &RowSelection, mut see: impl FnMut(usize, &'s [u8]) -> bool) {
         match rows {
-            _ if self.form() == Form::Words => {
+            _ if self.form() == Form::Dictionary => {
                 let words = self.all_words();
                 let mut numbers = self.integers_of(rows).into_iter().enumerate();
                 numbers.all(|(at, number)| see(at, words.get(number as usize)));
             }
-            Picked::Run(run) => {
+            RowSelection::Run(run) => {
                 let mut places = 0..;
                 self.each_text(run.clone(), |text| {
                     places.next().is_some_and(|at| see(at, text))
                 });
             }
-            Picked::Each(rows) => {
+            RowSelection::Each(rows) => {
                 let mut places = 0..;
                 self.texts_at(rows, |text| places.next().is_some_and(|at| see(at, text)));
             }
@@ -507,7 +508,7 @@ impl Column<'_> {
 
     fn numbers(
         &self,
-        rows: &Picked,
+        rows: &RowSelection,
         data_type: &DataType,
         nulls: Option<NullBuffer>,
     ) -> Result<ArrayRef> {
@@ -543,7 +544,7 @@ impl Column<'_> {
 
     fn decimals(
         &self,
-        rows: &Picked,
+        rows: &RowSelection,
         numbers: &[i64],
         data_type: &DataType,
         nulls: Option<NullBuffer>,
@@ -551,8 +552,8 @@ impl Column<'_> {
         let power = self.power();
         let mut floats: Vec<f64> = numbers.iter().map(|n| *n as f64 / power).collect();
         let (first, end) = match rows {
-            Picked::Run(run) => (run.start, run.end),
-            Picked::Each(rows) => match (rows.first(), rows.last()) {
+            RowSelection::Run(run) => (run.start, run.end),
+            RowSelection::Each(rows) => match (rows.first(), rows.last()) {
                 (Some(first), Some(last)) => (*first as usize, *last as usize + 1),
                 _ => (0, 0),
             },
@@ -562,8 +563,8 @@ impl Column<'_> {
             .take_while(|(row, _)| *row < end)
         {
             let at = match rows {
-                Picked::Run(run) => Ok(row - run.start),
-                Picked::Each(rows) => rows.binary_search(&(row as u32)),
+                RowSelection::Run(run) => Ok(row - run.start),
+                RowSelection::Each(rows) => rows.binary_search(&(row as u32)),
             };
             if let Ok(at) = at {
                 floats[at] = one_nan_f64(float_of(bits, self.width()));
@@ -586,8 +587,8 @@ impl Column<'_> {
     }
 
     /// The digits of numerics; `None` when one has another scale or more than 64 bits.
-    fn unscaled(&self, rows: &Picked, scale: u8) -> Option<Vec<i64>> {
-        if self.form() == Form::Words && self.words() <= rows.count() {
+    fn unscaled(&self, rows: &RowSelection, scale: u8) -> Option<Vec<i64>> {
+        if self.form() == Form::Dictionary && self.words() <= rows.count() {
             let words = (0..self.words()).map(|word| unscaled(self.word(word), scale));
             let words = words.collect::<Option<Vec<i64>>>()?;
             let mut numbers = self.integers_of(rows);
@@ -603,7 +604,7 @@ impl Column<'_> {
 
     fn strings(
         &self,
-        rows: &mut Picked,
+        rows: &mut RowSelection,
         nulls: Option<NullBuffer>,
         bytes_max: usize,
     ) -> Result<ArrayRef> {
@@ -634,12 +635,12 @@ impl Column<'_> {
     /// Values of types without a form of their own.
     fn others(
         &self,
-        rows: &mut Picked,
+        rows: &mut RowSelection,
         data_type: &DataType,
         nulls: Option<NullBuffer>,
         bytes_max: usize,
     ) -> Result<ArrayRef> {
-        if self.form() == Form::Words && self.words() <= rows.count() / 4 {
+        if self.form() == Form::Dictionary && self.words() <= rows.count() / 4 {
             let words = gathered(
                 data_type,
                 (0..self.words()).map(|word| Some(self.word(word))),

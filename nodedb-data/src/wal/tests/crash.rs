@@ -13,7 +13,7 @@ const STATEMENTS: u64 = 60;
 struct Machine {
     disk: SimDisk,
     /// Read back by an earlier recovery: there for ever.
-    settled: Vec<u64>,
+    recovered: Vec<u64>,
     /// Appended in this run, in order.
     appended: Rc<RefCell<Vec<u64>>>,
     outcome: Rc<RefCell<Outcome>>,
@@ -24,7 +24,7 @@ impl Machine {
     fn new(seed: u64) -> Machine {
         Machine {
             disk: SimDisk::new(seed),
-            settled: Vec::new(),
+            recovered: Vec::new(),
             appended: Rc::default(),
             outcome: Rc::default(),
             next_number: 0,
@@ -71,8 +71,8 @@ impl Machine {
     /// abandoned, with everything acknowledged.
     fn check(&mut self, found: &[u64]) {
         let outcome = self.outcome.borrow();
-        let (old, new) = found.split_at(self.settled.len().min(found.len()));
-        assert_eq!(old, self.settled, "what was read once is always there");
+        let (old, new) = found.split_at(self.recovered.len().min(found.len()));
+        assert_eq!(old, self.recovered, "what was read once is always there");
         let appended = self.appended.borrow();
         let kept: Vec<u64> = appended
             .iter()
@@ -85,7 +85,7 @@ impl Machine {
             "lost acknowledged statements: {new:?} of {:?}",
             outcome.acknowledged
         );
-        self.settled = found.to_vec();
+        self.recovered = found.to_vec();
     }
 
     /// Restarts after a crash and checks, without writing.
@@ -103,10 +103,10 @@ impl Machine {
                 WalError::Io(_) => Default::default(),
                 error => panic!("{error}"),
             });
-        let settled = self.settled.clone();
+        let recovered = self.recovered.clone();
         self.check(&found);
         // Reading alone settles nothing that a crash could still take.
-        self.settled = settled;
+        self.recovered = recovered;
     }
 }
 
@@ -138,7 +138,7 @@ fn every_crash_point_in_every_variant() {
                 let again = machine.disk.operations() + 1 + (crash_at * 7) % 40;
                 machine.disk.crash_at(again);
                 assert!(machine.run(seed + 100).is_none());
-                torn_in_flight += usize::from(machine.settled.len() > acknowledged);
+                torn_in_flight += usize::from(machine.recovered.len() > acknowledged);
                 machine.restart(variant);
                 machine.run(seed + 200).unwrap();
                 machine.disk.crash_now();
@@ -180,22 +180,22 @@ fn full_disk_at_every_point_then_a_crash() {
 }
 
 #[test]
-fn any_other_failure_latches_and_loses_nothing() {
+fn any_other_failure_stops_the_log_and_loses_nothing() {
     let seed = 5;
-    let mut latched = 0;
+    let mut failure = 0;
     for fault_at in 8..=operations(seed) {
         for variant in TearVariant::ALL {
             let mut machine = Machine::new(seed);
             machine.disk.fail_at(fault_at, Fault::Eio);
             machine.run(seed).unwrap();
-            latched += usize::from(!machine.outcome.borrow().unknown.is_empty());
+            failure += usize::from(!machine.outcome.borrow().unknown.is_empty());
             assert!(machine.outcome.borrow().abandoned.is_empty());
             machine.disk.crash_now();
             machine.restart(variant);
             machine.run(seed + 100).unwrap();
         }
     }
-    assert!(latched > 50, "only {latched} runs latched");
+    assert!(failure > 50, "only {failure} runs latched");
 }
 
 #[test]

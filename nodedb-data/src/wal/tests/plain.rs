@@ -343,7 +343,7 @@ fn frames_of_an_abandoned_group_do_not_come_back_behind_later_ones() {
 }
 
 #[test]
-fn failed_sync_latches() {
+fn failed_sync_stops_the_log() {
     let disk = SimDisk::new(6);
     let io = handle(disk.io());
     drive::run(&io, async {
@@ -353,14 +353,14 @@ fn failed_sync_latches() {
         disk.fail_at(disk.operations() + 2, Fault::Eio);
         append(&wal, 2).unwrap();
         let failed = wal.flush().await.unwrap_err();
-        assert!(matches!(failed.error, WalError::Latched(_)) && failed.abandoned == [2]);
-        assert!(matches!(append(&wal, 3), Err(WalError::Latched(_))));
+        assert!(matches!(failed.error, WalError::Failed(_)) && failed.abandoned == [2]);
+        assert!(matches!(append(&wal, 3), Err(WalError::Failed(_))));
         assert!(matches!(
             wal.flush().await.unwrap_err().error,
-            WalError::Latched(_)
+            WalError::Failed(_)
         ));
         wal.ready().await;
-        assert!(wal.latched().is_some() && !wal.needs_seal());
+        assert!(wal.failure().is_some() && !wal.needs_seal());
     })
     .unwrap();
 }

@@ -21,19 +21,21 @@ mod tests;
 
 use std::task::{Poll, ready};
 
-use nodedb_bridge::op::EngineOp;
+use nodedb_bridge::op::IndexOp;
 use nodedb_bridge::plan::Direction;
 use nodedb_types::row::RowView;
 use nodedb_types::schema::ColumnOrder;
 use nodedb_types::{Collection, DataType, Index, Result, Surrogate, Value, key};
 
-pub use self::source::SeveralSource;
+pub use self::source::CompositeSource;
 use super::values::LEAF_BYTES;
-use super::{After, Content, See, VERSION, add_hashes, entry_hash, next_entries};
-use crate::index::snapshot::read_header;
+use super::{Content, VERSION, Visitor, WalkStart, add_hashes, entry_hash, next_entries};
 use crate::index::pages::Pages;
+use crate::index::snapshot::read_header;
 use crate::index::step::{self, Step};
-use crate::index::{Engine, Estimate, Frozen, Hashes, Place, ThawPart, Truth, mix};
+use crate::index::{
+    Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, OrderPosition, Truth, mix,
+};
 use crate::pace::{Budget, INDEX_STEP, Turn};
 use crate::set::BlockSet;
 
@@ -45,7 +47,7 @@ const NULL_BEHIND: u8 = 2;
 const ABOVE: u8 = u8::MAX;
 
 /// Columns of one collection on one shard.
-pub struct Several {
+pub struct Composite {
     columns: Vec<Column>,
     content: Content,
 }
@@ -87,9 +89,9 @@ fn begins_with_null(entry: &[u8]) -> bool {
     entry.first() != Some(&VALUE)
 }
 
-impl Several {
-    pub fn open(index: &Index, collection: &Collection, pages: Pages) -> Several {
-        Several::with_leaves(index, collection, LEAF_BYTES, pages)
+impl Composite {
+    pub fn open(index: &Index, collection: &Collection, pages: Pages) -> Composite {
+        Composite::with_leaves(index, collection, LEAF_BYTES, pages)
     }
 
     fn with_leaves(
@@ -97,13 +99,13 @@ impl Several {
         collection: &Collection,
         leaf_bytes: usize,
         pages: Pages,
-    ) -> Several {
+    ) -> Composite {
         let column = |(at, position): (usize, &usize)| Column {
             position: *position,
             data_type: collection.columns[*position].data_type,
             order: index.walk_order(at),
         };
-        Several {
+        Composite {
             columns: index.columns.iter().enumerate().map(column).collect(),
             content: Content::new(leaf_bytes, pages),
         }
@@ -126,16 +128,16 @@ impl Several {
 
 /// Where a survey stands: in the entries, then in the rows with NULL in the first column.
 #[derive(Default)]
-pub struct SeveralSurvey {
-    after: Option<Place>,
+pub struct CompositeHashScan {
+    after: Option<OrderPosition>,
     nulls: bool,
     null: Option<u32>,
 }
 
-impl Engine for Several {
-    type Source = SeveralSource;
+impl IndexMethod for Composite {
+    type Source = CompositeSource;
     type Ranking = ();
-    type Survey = SeveralSurvey;
+    type HashScan = CompositeHashScan;
 
     fn pages(&self) -> &Pages {
         &self.content.values.pages
@@ -181,21 +183,21 @@ impl Engine for Several {
         key::check_length(&self.entry(row)?)
     }
 
-    fn source(&self, op: &EngineOp) -> Result<SeveralSource> {
-        SeveralSource::new(self, op)
+    fn source(&self, op: &IndexOp) -> Result<CompositeSource> {
+        CompositeSource::new(self, op)
     }
 
-    fn estimate(&self, source: &SeveralSource) -> Estimate {
+    fn estimate(&self, source: &CompositeSource) -> Estimate {
         source.estimate()
     }
 
-    fn count(&self, source: &SeveralSource) -> Step<Option<u64>> {
+    fn count(&self, source: &CompositeSource) -> Step<Option<u64>> {
         source.count(self)
     }
 
     fn poll_next_block(
         &self,
-        source: &mut SeveralSource,
+        source: &mut CompositeSource,
         from: u16,
         turn: &Turn<'_>,
     ) -> Poll<Result<Option<u16>>> {
@@ -206,7 +208,7 @@ impl Engine for Several {
 
     fn poll_block(
         &self,
-        source: &mut SeveralSource,
+        source: &mut CompositeSource,
         block: u16,
         _: Option<&BlockSet>,
         turn: &Turn<'_>,
@@ -214,30 +216,32 @@ impl Engine for Several {
         step::poll(turn, || source.block(self, block, turn.budget))
     }
 
-    fn matches(&self, source: &SeveralSource, row: &RowView<'_>) -> Result<Option<bool>> {
+    fn matches(&self, source: &CompositeSource, row: &RowView<'_>) -> Result<Option<bool>> {
         Ok(source.matches(&self.entry(row)?))
     }
 
     fn poll_walk(
         &self,
         direction: Direction,
-        after: Option<&Place>,
+        after: Option<&OrderPosition>,
         max: usize,
         turn: &Turn<'_>,
-    ) -> Poll<Result<Vec<Place>>> {
-        let walk = |after: After<'_>, see: See<'_>| self.content.values.walk(direction, after, see);
+    ) -> Poll<Result<Vec<OrderPosition>>> {
+        let walk = |after: WalkStart<'_>, see: Visitor<'_>| {
+            self.content.values.walk(direction, after, see)
+        };
         step::poll(turn, || next_entries(after, max, turn.budget, walk))
     }
 
-    fn walk_from(&self, source: &SeveralSource, direction: Direction) -> Option<Place> {
+    fn walk_from(&self, source: &CompositeSource, direction: Direction) -> Option<OrderPosition> {
         source.walk_from(direction)
     }
 
-    fn is_over(&self, source: &SeveralSource, order: &[u8], direction: Direction) -> bool {
+    fn is_over(&self, source: &CompositeSource, order: &[u8], direction: Direction) -> bool {
         source.is_over(order, direction)
     }
 
-    fn holds(&self, source: &SeveralSource, order: &[u8]) -> Option<bool> {
+    fn holds(&self, source: &CompositeSource, order: &[u8]) -> Option<bool> {
         Some(source.matches(order) == Some(true))
     }
 
@@ -256,21 +260,21 @@ impl Engine for Several {
 
     fn poll_hashes(
         &self,
-        survey: &mut SeveralSurvey,
+        hash_scan: &mut CompositeHashScan,
         hashes: &mut Hashes,
         turn: &Turn<'_>,
     ) -> Poll<Result<()>> {
-        if !survey.nulls {
-            let walk = |after: After<'_>, see: See<'_>| {
+        if !hash_scan.nulls {
+            let walk = |after: WalkStart<'_>, see: Visitor<'_>| {
                 self.content.values.walk(Direction::Ascending, after, see)
             };
-            let add = || add_hashes(&mut survey.after, hashes, turn.budget, walk);
+            let add = || add_hashes(&mut hash_scan.after, hashes, turn.budget, walk);
             ready!(step::poll(turn, add))?;
-            survey.nulls = true;
+            hash_scan.nulls = true;
         }
-        while let Some(row) = self.content.nulls.next_after(survey.null) {
+        while let Some(row) = self.content.nulls.next_after(hash_scan.null) {
             mix(hashes, row, entry_hash(row, &[]));
-            survey.null = Some(row);
+            hash_scan.null = Some(row);
             if !turn.spend(INDEX_STEP) {
                 return Poll::Pending;
             }
@@ -278,20 +282,20 @@ impl Engine for Several {
         Poll::Ready(Ok(()))
     }
 
-    fn image_version(&self) -> u16 {
+    fn snapshot_version(&self) -> u16 {
         VERSION
     }
 
-    fn freeze(&mut self) -> Result<Option<Frozen>> {
-        Ok(Some(self.content.frozen()))
+    fn save(&mut self) -> Result<Option<IndexSnapshot>> {
+        Ok(Some(self.content.saved()))
     }
 
-    fn thaw(&mut self, header: &[u8], parts: usize) -> Result<()> {
+    fn load(&mut self, header: &[u8], parts: usize) -> Result<()> {
         read_header(header, VERSION, parts).map(|[]| ())
     }
 
-    fn thaw_part(&mut self, part: &mut ThawPart<'_>, budget: &Budget) -> Step<()> {
-        self.content.thaw_part(part, budget)
+    fn load_part(&mut self, part: &mut LoadedPart<'_>, budget: &Budget) -> Step<()> {
+        self.content.load_part(part, budget)
     }
 
     fn bytes(&self) -> usize {

@@ -4,22 +4,22 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use nodedb_bridge::op::{EngineOp, ordered::Op};
+use nodedb_bridge::op::{IndexOp, ordered::Op};
 use nodedb_bridge::plan::Direction;
 use nodedb_types::{Failure, Result, Value};
 
-use super::{ABOVE, Column, NULL_BEHIND, Several, VALUE, begins_with_null};
+use super::{ABOVE, Column, Composite, NULL_BEHIND, VALUE, begins_with_null};
 use crate::index::ordered::gather::{Gathered, LOOKUP};
 use crate::index::ordered::source::SAMPLE;
 use crate::index::step::Step;
-use crate::index::{Estimate, Place, Truth};
+use crate::index::{Estimate, OrderPosition, Truth};
 use crate::pace::{BLOCK_OPERATION, Budget, INDEX_STEP};
 use crate::set::{BlockSet, RowSet};
 
 type Bytes = Box<[u8]>;
 
 /// A predicate made ready.
-pub struct SeveralSource {
+pub struct CompositeSource {
     predicate: Predicate,
     /// Whether it is unknown for rows with NULL in the first column.
     has_unknown: bool,
@@ -166,9 +166,9 @@ fn leading(columns: &[Column], ops: &[Op]) -> Result<Ranges> {
     ranges_of(&columns[fixed.len()], last, &pieces)
 }
 
-impl SeveralSource {
-    pub(super) fn new(index: &Several, op: &EngineOp) -> Result<SeveralSource> {
-        let EngineOp::Ordered(op) = op else {
+impl CompositeSource {
+    pub(super) fn new(index: &Composite, op: &IndexOp) -> Result<CompositeSource> {
+        let IndexOp::Ordered(op) = op else {
             return Err(Failure::internal(
                 "an ordered index was asked for another op",
             ));
@@ -188,7 +188,7 @@ impl SeveralSource {
                 found * ranges.len().max(1) as u64 / ranges.len().clamp(1, SAMPLE) as u64
             }
         };
-        Ok(SeveralSource {
+        Ok(CompositeSource {
             predicate,
             has_unknown: !matches!(op, Op::IsNull | Op::Leading(_)),
             rows,
@@ -197,7 +197,7 @@ impl SeveralSource {
     }
 
     /// Rows of the index for which it is true; `None` for a list that is long or whose leaves are not in memory.
-    pub(super) fn count(&self, index: &Several) -> Step<Option<u64>> {
+    pub(super) fn count(&self, index: &Composite) -> Step<Option<u64>> {
         let Predicate::TransactionRef(ranges) = &self.predicate else {
             return Ok(Some(index.content.nulls.len()));
         };
@@ -229,7 +229,7 @@ impl SeveralSource {
         }
     }
 
-    pub(super) fn block(&mut self, index: &Several, block: u16, budget: &Budget) -> Step<Truth> {
+    pub(super) fn block(&mut self, index: &Composite, block: u16, budget: &Budget) -> Step<Truth> {
         let of_block = |rows: &RowSet| rows.block(block).cloned().unwrap_or_default();
         let yes = of_block(self.gather(index, budget)?);
         let mut unknown = match self.has_unknown {
@@ -246,7 +246,7 @@ impl SeveralSource {
     /// All rows for which it is true.
     pub(super) fn gather<'a>(
         &'a mut self,
-        index: &'a Several,
+        index: &'a Composite,
         budget: &Budget,
     ) -> Step<&'a RowSet> {
         let gathered = &mut self.gathered;
@@ -277,7 +277,7 @@ impl SeveralSource {
         }
     }
 
-    pub(super) fn walk_from(&self, direction: Direction) -> Option<Place> {
+    pub(super) fn walk_from(&self, direction: Direction) -> Option<OrderPosition> {
         let Predicate::TransactionRef(ranges) = &self.predicate else {
             return None;
         };

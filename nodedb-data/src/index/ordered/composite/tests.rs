@@ -41,14 +41,14 @@ fn orders() -> BoxedStrategy<Vec<ColumnOrder>> {
 }
 
 /// Over both columns, with small leaves.
-fn open(columns: &[usize], orders: &[ColumnOrder]) -> Several {
+fn open(columns: &[usize], orders: &[ColumnOrder]) -> Composite {
     let mut index = one_column();
     index.columns = columns.to_vec();
     index.orders = orders.to_vec();
-    Several::with_leaves(&index, &collection(), 64, testing::pages())
+    Composite::with_leaves(&index, &collection(), 64, testing::pages())
 }
 
-fn write(index: &mut Several, model: &mut Model, id: u32, new: Option<Fields>) {
+fn write(index: &mut Composite, model: &mut Model, id: u32, new: Option<Fields>) {
     let before = model.get(&id).map(|fields| encode(*fields));
     let after = new.map(encode);
     let before = before.as_ref().map(|row| RowView::new(row).unwrap());
@@ -73,7 +73,7 @@ fn writes(max: usize) -> BoxedStrategy<Vec<(u32, Option<Fields>)>> {
     prop::collection::vec((ids(), prop::option::weighted(0.8, fields())), 0..max).boxed()
 }
 
-fn filled(index: &mut Several, writes: &[(u32, Option<Fields>)]) -> Model {
+fn filled(index: &mut Composite, writes: &[(u32, Option<Fields>)]) -> Model {
     let mut model = Model::new();
     for (id, new) in writes {
         write(index, &mut model, *id, *new);
@@ -242,7 +242,7 @@ proptest! {
         let model = filled(&mut index, &writes);
         for asked in &asked {
             let op = asked.op(&columns);
-            let mut source = index.source(&EngineOp::Ordered(op.clone())).unwrap();
+            let mut source = index.source(&IndexOp::Ordered(op.clone())).unwrap();
             let truth = |id: &u32| expected(&op, &columns, model[id]);
             for block in 0..3u16 {
                 let next = finish(units, |turn| index.poll_next_block(&mut source, block, turn));
@@ -280,7 +280,7 @@ proptest! {
         let mut model = filled(&mut index, &writes);
         let direction = if descending { Direction::Descending } else { Direction::Ascending };
         let within = within.map(|asked| asked.op(&columns));
-        let source = within.clone().map(|op| index.source(&EngineOp::Ordered(op)).unwrap());
+        let source = within.clone().map(|op| index.source(&IndexOp::Ordered(op)).unwrap());
         let mut steady = model.clone();
         let mut after = source.as_ref().and_then(|source| index.walk_from(source, direction));
         let (mut walked, mut churn) = (Vec::new(), churn.into_iter());
@@ -319,7 +319,7 @@ proptest! {
     }
 
     #[test]
-    fn a_frozen_index_comes_back(
+    fn a_saved_index_comes_back(
         (columns, orders) in (columns(), orders()),
         load in writes(120),
         more in writes(40),
@@ -327,30 +327,30 @@ proptest! {
     ) {
         let mut live = open(&columns, &orders);
         let mut model = filled(&mut live, &load);
-        let written = testing::write(&live.image(), None, units);
-        let mut thawed = testing::thaw(open(&columns, &orders), &written, units).unwrap();
+        let written = testing::write(&live.snapshot(), None, units);
+        let mut loaded = testing::load(open(&columns, &orders), &written, units).unwrap();
         let mut other = model.clone();
         for (id, new) in more {
             write(&mut live, &mut model, id, new);
-            write(&mut thawed, &mut other, id, new);
+            write(&mut loaded, &mut other, id, new);
         }
-        for index in [&live, &thawed] {
+        for index in [&live, &loaded] {
             prop_assert_eq!(hashes_of_entries(index, units), hashes_of_rows(index, &model));
         }
         for id in model.keys().copied().collect::<Vec<_>>() {
-            write(&mut thawed, &mut model, id, None);
+            write(&mut loaded, &mut model, id, None);
         }
-        let values = &thawed.content.values;
+        let values = &loaded.content.values;
         prop_assert_eq!((values.rows(), values.heap_bytes()), (0, 0));
-        prop_assert!(thawed.content.nulls.is_empty());
+        prop_assert!(loaded.content.nulls.is_empty());
     }
 
     #[test]
-    fn damaged_images_are_refused(load in writes(100)) {
+    fn damaged_snapshots_are_refused(load in writes(100)) {
         let new = || open(&[0, 1], &[]);
         let mut index = new();
         filled(&mut index, &load);
-        let written = testing::write(&index.image(), None, 10_000);
+        let written = testing::write(&index.snapshot(), None, 10_000);
         testing::refuses_damage(new, &written);
     }
 
@@ -359,7 +359,7 @@ proptest! {
         let mut index = open(&[0, 1], &[]);
         let model = filled(&mut index, &writes);
         let op = Op::In(vec![Value::Int4(n)]);
-        let source = index.source(&EngineOp::Ordered(op)).unwrap();
+        let source = index.source(&IndexOp::Ordered(op)).unwrap();
         let rows = model.values().filter(|fields| fields.0 == Some(n)).count() as u64;
         let estimate = index.estimate(&source).rows;
         // The leaves at its ends may be missing.
@@ -367,7 +367,7 @@ proptest! {
     }
 }
 
-fn hashes_of_rows(index: &Several, model: &Model) -> Hashes {
+fn hashes_of_rows(index: &Composite, model: &Model) -> Hashes {
     let mut hashes = Hashes::new();
     for (id, fields) in model {
         let stored = encode(*fields);
@@ -378,10 +378,10 @@ fn hashes_of_rows(index: &Several, model: &Model) -> Hashes {
     hashes
 }
 
-fn hashes_of_entries(index: &Several, units: u32) -> Hashes {
-    let (mut survey, mut hashes) = (SeveralSurvey::default(), Hashes::new());
+fn hashes_of_entries(index: &Composite, units: u32) -> Hashes {
+    let (mut hash_scan, mut hashes) = (CompositeHashScan::default(), Hashes::new());
     finish(units, |turn| {
-        index.poll_hashes(&mut survey, &mut hashes, turn)
+        index.poll_hashes(&mut hash_scan, &mut hashes, turn)
     });
     hashes
 }
