@@ -1,4 +1,4 @@
-//! Measures checkpoints and starts: `cargo run --release -p nodedb-data --example checkpoint
+//! Measures checkpoints and starts: `cargo bench -p nodedb-data --bench checkpoint --
 //! [DIRECTORY] [ROWS] [BYTES]`.
 //!
 //! One core writes rows (20,000 of 2,048 bytes unless told otherwise), starts again from the log
@@ -219,7 +219,7 @@ fn reopen(dir: &Path, epoch: u32, from: &str) -> Node {
 }
 
 fn main() -> std::io::Result<()> {
-    let mut arguments = std::env::args().skip(1);
+    let mut arguments = std::env::args().skip(1).filter(|word| word != "--bench");
     let parent = arguments
         .next()
         .map_or_else(std::env::temp_dir, PathBuf::from);

@@ -1,5 +1,5 @@
-//! Measures a durable commit through the log: `cargo run --release -p nodedb-data --example
-//! wal_commit [DIRECTORY] [COMMITS]`.
+//! Measures a durable commit through the log: `cargo bench -p nodedb-data --bench
+//! wal_commit -- [DIRECTORY] [COMMITS]`.
 //!
 //! For each backend that the host allows it commits one row of 200 bytes at a time, then a hundred
 //! rows at a time, each commit waiting for the one before, and prints the median, the 99th
@@ -20,7 +20,7 @@ use nodedb_types::{ActorId, CollectionId, CommitTs, CoreId, Lsn, SchemaVersion, 
 const ROW_BYTES: usize = 200;
 
 fn main() -> std::io::Result<()> {
-    let mut arguments = std::env::args().skip(1);
+    let mut arguments = std::env::args().skip(1).filter(|word| word != "--bench");
     let parent = arguments
         .next()
         .map_or_else(std::env::temp_dir, PathBuf::from);

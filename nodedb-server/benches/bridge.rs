@@ -1,4 +1,4 @@
-//! Measures the bridge: `cargo run --release -p nodedb-server --example bridge [SECONDS]
+//! Measures the bridge: `cargo bench -p nodedb-server --bench bridge -- [SECONDS]
 //! [OUTSTANDING]`.
 //!
 //! A node's real parts, one core and one control worker, and the allocator of `ndb`: each task of
@@ -47,7 +47,7 @@ struct Measured {
 }
 
 fn main() -> std::result::Result<(), Box<dyn std::error::Error>> {
-    let mut arguments = std::env::args().skip(1);
+    let mut arguments = std::env::args().skip(1).filter(|word| word != "--bench");
     let mut number = |default: u64| match arguments.next() {
         None => Ok(default),
         Some(text) => text.parse(),

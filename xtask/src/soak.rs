@@ -1,7 +1,7 @@
 //! The long forms of the loops that CI runs short: kills, crash points, full disks, crowds, combinations.
 //!
-//! Each is the same test with its number raised through the environment; what is set already is
-//! left as it is, so that a single figure can be changed.
+//! Each is the same test with its number raised through the environment; a variable that is already
+//! set keeps its value.
 
 use std::path::Path;
 use std::process::Command;
@@ -30,6 +30,7 @@ pub fn run(workspace: &Path) -> anyhow::Result<bool> {
         println!("== {test}: {name}={number}");
         let status = Command::new(env!("CARGO"))
             .args(["test", "--workspace", "--test", test, "--", "--nocapture"])
+            .env("NODEDB_TEST_LEVEL", "full")
             .env(name, number)
             .current_dir(workspace)
             .status()
@@ -40,7 +41,7 @@ pub fn run(workspace: &Path) -> anyhow::Result<bool> {
         let number = std::env::var(name).unwrap_or_else(|_| (*number).to_owned());
         println!("== {step}: {name}={number}");
         let status = Command::new(workspace.join(".ci/run"))
-            .args(["build", step])
+            .arg(step)
             .env(name, number)
             .status()
             .context("cannot run .ci/run")?;

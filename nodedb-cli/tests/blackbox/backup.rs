@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use nodedb_testing::by_level;
 use serde_json::json;
 use tokio_postgres::Client;
 
@@ -265,7 +266,7 @@ async fn backups_under_load_are_restored_to_any_moment() {
         between.len()
     );
     let mut random = Random::new(seed);
-    for number in 0..setting("NODEDB_TEST_RESTORES", 10) {
+    for number in 0..setting("NODEDB_TEST_RESTORES", by_level(3, 10)) {
         let moment = match number {
             0 => first,
             1 => last,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{SinkExt, pin_mut};
+use nodedb_testing::by_level;
 use tokio_postgres::Client;
 
 use crate::server::{Folder, Server};
@@ -92,7 +93,7 @@ async fn a_copy_is_whole_whenever_the_server_is_killed() {
         Kill::After(ROWS - 1),
     ];
     let mut expected = Vec::new();
-    for (round, kill) in kills.into_iter().enumerate() {
+    for (round, kill) in kills.into_iter().take(by_level(2, kills.len())).enumerate() {
         let server = start(&folder, [2, 1, 4][round % 3]);
         let client = server.connect().await;
         check(&client, &expected).await;

@@ -24,12 +24,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use nodedb_testing::{by_level, skip};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
-use crate::guides::skip;
 use crate::http::request;
 use crate::server::{Folder, Server};
 use crate::workload::random::{Random, setting};
@@ -315,7 +315,7 @@ async fn a_full_disk_refuses_writes_and_loses_nothing() {
         Ok(disk) => disk,
         Err(reason) => return skip("full_disk", &reason),
     };
-    let rounds = setting("NODEDB_TEST_FULL_DISKS", 3);
+    let rounds = setting("NODEDB_TEST_FULL_DISKS", by_level(1, 3));
     let seed = setting("NODEDB_TEST_SEED", 1);
     let outside = Folder::new("disk-said");
     let said = outside.path().join("stderr");

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
+use nodedb_testing::by_level;
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
@@ -171,7 +172,7 @@ async fn ids_return_where_columns_are_stored() {
 /// `with`: the options of the table.
 async fn ids_return(name: &str, with: &str) {
     let seed = setting("NODEDB_TEST_SEED", 1);
-    let kills = setting("NODEDB_TEST_KILLS", 6);
+    let kills = setting("NODEDB_TEST_KILLS", by_level(1, 6));
     let folder = Folder::new(name);
     std::fs::write(folder.path().join("manifest"), MANIFEST).expect("a new data directory");
     let mut server = start(folder.path(), 0);

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nodedb_testing::by_level;
 use tokio_postgres::Client;
 
 use crate::load::{Acknowledgements, Writer, read_sums, rows};
@@ -56,7 +57,7 @@ async fn nothing_is_lost_by_kills_while_rows_are_packed() {
 
 async fn kill_repeatedly(folder: Folder) {
     let long = std::env::var_os("NODEDB_TEST_KILLS").is_some();
-    let kills = setting("NODEDB_TEST_KILLS", 10);
+    let kills = setting("NODEDB_TEST_KILLS", by_level(2, 10));
     let seed = setting("NODEDB_TEST_SEED", 1);
     let mut random = Random::new(seed);
     let mut writers: Vec<Writer> = (0..WRITERS).map(|n| Writer::new(n, seed)).collect();
@@ -89,7 +90,11 @@ async fn kill_repeatedly(folder: Folder) {
         check_collections(&client).await;
     }
     eprintln!("{kills} kills, {hit} with writes in flight, {reads} sums, opened in {slowest:?}");
-    assert!(2 * hit >= kills, "{hit} of {kills} kills hit a write");
+    // A few kills can all miss by chance.
+    assert!(
+        kills < 10 || 2 * hit >= kills,
+        "{hit} of {kills} kills hit a write"
+    );
     let limit = if long { OPEN_MAX } else { OPEN_MAX_SHARED };
     assert!(slowest < limit, "opened in {slowest:?}");
 }

@@ -9,9 +9,15 @@
 //! The guides run here too, as a reader would type them.
 //! What can be shown inside one process is in the server's own tests.
 //!
-//! `NODEDB_TEST_KILLS` sets the number of kills (10 unless told otherwise),
-//! `NODEDB_TEST_FULL_DISKS` how often a disk fills up (3), `NODEDB_TEST_EVENTS` that of events at a
-//! reader that stalls (20,000), `NODEDB_TEST_RESTORES` the number of moments that a backup is restored to (10), `NODEDB_TEST_SEED` the seed of what the writers do.
+//! These variables override the numbers of the test level (`nodedb_testing`):
+//!
+//! | variable | sets | quick | full |
+//! |---|---|---|---|
+//! | `NODEDB_TEST_KILLS` | the number of kills | 2 | 10 |
+//! | `NODEDB_TEST_FULL_DISKS` | how often a disk fills up | 1 | 3 |
+//! | `NODEDB_TEST_EVENTS` | events written beside a stalled reader | 2,000 | 20,000 |
+//! | `NODEDB_TEST_RESTORES` | points in time that a backup is restored to | 3 | 10 |
+//! | `NODEDB_TEST_SEED` | the seed of the writers | 1 | 1 |
 
 mod backup;
 mod builds;

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use nodedb_testing::by_level;
 use nodedb_types::Value as Cell;
 use nodedb_types::limits::STREAM_LOG_READERS_MAX;
 use serde_json::Value;
@@ -361,7 +362,7 @@ impl Counted {
 
 #[tokio::test]
 async fn a_reader_that_stalls_or_goes_costs_no_memory_and_misses_nothing() {
-    let events = setting("NODEDB_TEST_EVENTS", 20_000) as i64;
+    let events = setting("NODEDB_TEST_EVENTS", by_level(2_000, 20_000)) as i64;
     let folder = Folder::new("stalled");
     let server = Server::start(
         folder.path(),

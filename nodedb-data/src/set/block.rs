@@ -597,7 +597,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(128))]
+        #![proptest_config(ProptestConfig::with_cases(nodedb_testing::cases(128)))]
 
         #[test]
         fn algebra_equals_the_model(a in ids(), b in ids(), at in any::<u16>()) {

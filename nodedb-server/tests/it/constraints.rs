@@ -99,7 +99,7 @@ fn keys_hold_under_many_sessions() {
         (2, "SET NULL", "CASCADE"),
         (4, "CASCADE", "NO ACTION"),
     ];
-    for (cores, on_delete, on_update) in cases {
+    for (cores, on_delete, on_update) in cases.into_iter().skip(nodedb_testing::by_level(2, 0)) {
         let folder = Folder::new();
         let node = open(&folder, cores);
         let actions = format!("ON DELETE {on_delete} ON UPDATE {on_update}");
@@ -131,14 +131,15 @@ fn constraints_are_made_beside_writers() {
         let client = connect(&node).await;
         let table = "CREATE TABLE t (id INT PRIMARY KEY, k INT)";
         client.batch_execute(table).await.expect("creates");
+        let rows = nodedb_testing::by_level(40, 150);
         let writer = |session: i32| {
             let node = &node;
             async move {
                 let client = connect(node).await;
-                for n in 0..=150 {
+                for n in 0..=rows {
                     let insert = format!("INSERT INTO t VALUES ({}, {})", n * 4 + session, n);
                     // The last row goes, too: the index could never be made over the writers' equal ones.
-                    if n < 150
+                    if n < rows
                         && let Err(error) = client.batch_execute(&insert).await
                     {
                         assert_eq!(error.code().map(|c| c.code()), Some("23505"));

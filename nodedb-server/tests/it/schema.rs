@@ -44,7 +44,7 @@ async fn write(node: &Node, session: i32) {
 
 #[test]
 fn tables_change_beside_writers() {
-    for cores in [1, 2, 4] {
+    for cores in nodedb_testing::core_counts() {
         let folder = Folder::new();
         let node = open(&folder, cores);
         let before = block_on(async {

@@ -50,7 +50,7 @@ async fn insert(node: &Node) -> Vec<i64> {
 
 #[test]
 fn sessions_never_share_a_value() {
-    for cores in [1, 2, 4] {
+    for cores in nodedb_testing::core_counts() {
         let folder = Folder::new();
         let node = open(&folder, cores);
         block_on(async {

@@ -22,7 +22,7 @@ async fn number(client: &Client, sql: &str) -> i64 {
 
 #[test]
 fn temporary_tables_end_with_their_session() {
-    for cores in [1, 2, 4] {
+    for cores in nodedb_testing::core_counts() {
         let folder = Folder::new();
         let node = open(&folder, cores);
         block_on(async {

@@ -29,7 +29,7 @@ async fn run(client: &Client, sql: &str) -> u64 {
 
 #[test]
 fn rows_that_move_are_neither_lost_nor_doubled() {
-    for cores in [1, 4] {
+    for cores in nodedb_testing::by_level(vec![4], vec![1, 4]) {
         let folder = Folder::new();
         let node = open(&folder, cores);
         block_on(async {
@@ -68,7 +68,7 @@ fn rows_that_move_are_neither_lost_nor_doubled() {
 
 #[test]
 fn merges_count_each_other_in() {
-    for cores in [1, 4] {
+    for cores in nodedb_testing::by_level(vec![4], vec![1, 4]) {
         let folder = Folder::new();
         let node = open(&folder, cores);
         block_on(async {

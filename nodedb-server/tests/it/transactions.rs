@@ -163,7 +163,7 @@ fn a_transaction_sees_its_own_rows_and_others_do_not() {
         }
         let random = &mut Random(7);
         let mut committed = Model(BTreeMap::new());
-        for _ in 0..60 {
+        for _ in 0..nodedb_testing::cases(60) {
             let mut now = Model(committed.0.clone());
             let mut saved: Vec<Model> = Vec::new();
             run(&client, "BEGIN").await;
@@ -240,7 +240,7 @@ async fn increment(node: &Node) {
 
 #[test]
 fn every_increment_counts_and_no_error_reaches_anybody() {
-    for cores in [1, 2, 4] {
+    for cores in nodedb_testing::core_counts() {
         let folder = Folder::new();
         let node = open(&folder, cores);
         block_on(increment(&node));
@@ -251,19 +251,19 @@ fn every_increment_counts_and_no_error_reaches_anybody() {
 /// Eight clients change the same twenty rows. `statement`: of a client, by its number.
 async fn change_together(node: &Node, statement: impl Fn(usize) -> String) {
     const CLIENTS: usize = 8;
-    const TIMES: usize = 10;
+    let times = nodedb_testing::by_level(3, 10);
     let client = counters(node).await;
     let work = (0..CLIENTS).map(|at| {
         let sql = statement(at);
         async move {
             let client = connect(node).await;
-            for _ in 0..TIMES {
+            for _ in 0..times {
                 run(&client, &sql).await;
             }
         }
     });
     join_all(work).await;
-    let total = (CLIENTS * TIMES).to_string();
+    let total = (CLIENTS * times).to_string();
     assert_eq!(rows(&client, "SELECT DISTINCT n FROM c").await, [total]);
     run(&client, "DROP TABLE c").await;
 }
@@ -277,7 +277,7 @@ fn statements_over_several_cores_do_not_deadlock() {
         format!("INSERT INTO c VALUES {rows} ON CONFLICT (id) DO UPDATE SET n = c.n + 1")
     };
     let ids = || (1..=20).collect::<Vec<usize>>();
-    for cores in [1, 2, 4] {
+    for cores in nodedb_testing::core_counts() {
         let folder = Folder::new();
         let node = open(&folder, cores);
         block_on(async {

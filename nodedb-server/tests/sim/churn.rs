@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use nodedb_data::io::sim::TearVariant;
 use nodedb_data::store::ids::IdSpace;
+use nodedb_testing::by_level;
 use nodedb_types::SqlState;
 
 use crate::machine::{Machine, Server};
@@ -135,7 +136,7 @@ fn churn(seed: u64) {
 #[test]
 fn ids_return_and_every_index_stays_right() {
     let seed = setting("NODEDB_TEST_SEED", 1);
-    for round in 0..setting("NODEDB_TEST_CHURNS", 3) {
+    for round in 0..setting("NODEDB_TEST_CHURNS", by_level(1, 3)) {
         churn(seed + round);
     }
 }

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use nodedb_data::io::sim::TearVariant;
+use nodedb_testing::by_level;
 use nodedb_types::SqlState;
 
 use crate::machine::{Client, Down, Machine, Server};
@@ -188,7 +189,7 @@ fn found(server: &mut Server, writer: i64) -> Result<Model, Down> {
 
 #[test]
 fn a_crowd_loses_nothing_when_the_power_fails() {
-    let rounds = setting("NODEDB_TEST_ROUNDS", 12);
+    let rounds = setting("NODEDB_TEST_ROUNDS", by_level(3, 12));
     let (_, acknowledged) = crowd(setting("NODEDB_TEST_SEED", 1), rounds);
     assert!(
         acknowledged >= rounds,

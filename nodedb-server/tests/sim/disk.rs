@@ -9,6 +9,7 @@
 //!   53100 and takes them once there is space.
 
 use nodedb_data::io::sim::{Fault, TearVariant};
+use nodedb_testing::by_level;
 use nodedb_types::{Failure, SqlState};
 
 use crate::machine::{Machine, Rows, Server};
@@ -18,7 +19,7 @@ use crate::workload::random::setting;
 /// Runs `check` with operations spread evenly over the script.
 fn at_points(check: impl Fn(u64, u64, &[Rows]) -> Result<(), String>) {
     let seed = setting("NODEDB_TEST_SEED", 1);
-    let points = setting("NODEDB_TEST_DISK_FAULTS", 30);
+    let points = setting("NODEDB_TEST_DISK_FAULTS", by_level(6, 30));
     let (states, _) = states(STATEMENTS, seed);
     let total = operations(STATEMENTS, seed, 2);
     let chosen = std::env::var("NODEDB_TEST_FAULT_AT").map(|p| p.parse().expect("a number"));

@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use nodedb_data::io::sim::TearVariant;
 use nodedb_data::store::ids::IdSpace;
+use nodedb_testing::by_level;
 use nodedb_types::SqlState;
 
 use crate::machine::{Client, Down, Machine, Rows, Server};
@@ -135,7 +136,7 @@ fn run(machine: &mut Machine, random: &mut Random) -> Result<(), Down> {
         ))?;
     }
     let mut models: [Numbers; 3] = Default::default();
-    for round in 0..setting("NODEDB_TEST_ROUNDS", 18) {
+    for round in 0..setting("NODEDB_TEST_ROUNDS", by_level(4, 18)) {
         let at = (round / 3 + round) as usize % TABLES.len();
         let (table, model) = (TABLES[at].0, &mut models[at]);
         let all = format!("SELECT n, word FROM {table}");

@@ -17,7 +17,7 @@
 //! | `faults` | faults that are built in and must be noticed |
 //!
 //! `NODEDB_TEST_SEED` takes another seed, `NODEDB_TEST_CRASHES` and `NODEDB_TEST_ROUNDS` lengthen
-//! the runs. A failure prints the command that replays it.
+//! the runs. The quick level runs a fifth of the crash points. A failure prints the command that replays it.
 
 mod churn;
 mod crowd;

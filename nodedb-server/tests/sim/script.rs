@@ -6,6 +6,7 @@
 //! those, or after those and the one that was under way.
 
 use nodedb_data::io::sim::TearVariant;
+use nodedb_testing::by_level;
 use nodedb_types::SqlState;
 
 use crate::machine::{Down, Machine, Rows, Server};
@@ -205,7 +206,7 @@ fn difference(allowed: &[Rows], found: &Rows) -> String {
 /// Cuts a script at so many points, evenly over it and at another place in it with every seed.
 pub fn crash_everywhere(script: Script, points: u64, test: &str) {
     let seed = setting("NODEDB_TEST_SEED", 1);
-    let points = setting("NODEDB_TEST_CRASHES", points);
+    let points = setting("NODEDB_TEST_CRASHES", by_level(points / 5, points));
     let (states, _) = states(script, seed);
     if let Ok(point) = std::env::var("NODEDB_TEST_CRASH_AT") {
         let point = point.parse().expect("a number");

@@ -7,6 +7,9 @@
 //! PostgreSQL does and risinglight does not (`risinglight.known`); a listed statement that gives
 //! the expected answer fails the test, so that the list can only shrink.
 //!
+//! The quick level runs every file through pgwire at two cores, and a sample of the files in the other
+//! ways. `NODEDB_TEST_FILE` selects files by a part of their name, and runs them in all ways.
+//!
 //! `script` reads the files, `channel` runs one statement, `run` compares, `node` starts a node.
 
 mod channel;
@@ -15,6 +18,8 @@ mod run;
 mod script;
 
 use std::path::{Path, PathBuf};
+
+use nodedb_testing::{is_full, skip};
 
 use channel::Road;
 use run::{Known, Report};
@@ -32,16 +37,14 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// Runs files on one node by the given roads, each file from an empty database.
-fn run_files(files: &[PathBuf], cores: u16, roads: &[Road], known: &Known) -> Report {
+/// Runs files on one node over one protocol, each file from an empty database.
+fn run_files(files: &[PathBuf], cores: u16, road: Road, known: &Known) -> Report {
     let node = node::Served::start(cores);
     let mut report = Report::default();
-    for road in roads {
-        for file in files {
-            let mut channel = channel::open(*road, node.pg, node.http);
-            channel.drop_all();
-            run::file(file, &mut channel, cores, known, &mut report);
-        }
+    for file in files {
+        let mut channel = channel::open(road, node.pg, node.http);
+        channel.drop_all();
+        run::file(file, &mut channel, cores, known, &mut report);
     }
     report
 }
@@ -68,8 +71,22 @@ fn own_files(cores: u16) {
     ] {
         let own = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/slt");
         let files = files(&own.join(folder));
-        run_files(&files, cores, roads, &Known::none()).assert_clean();
+        for (at, road) in roads.iter().enumerate() {
+            let files = match (cores, road) {
+                (2, Road::Pgwire) => files.clone(),
+                _ => sample(&files, usize::from(cores) + 4 * at),
+            };
+            run_files(&files, cores, *road, &Known::none()).assert_clean();
+        }
     }
+}
+
+/// At the quick level every sixteenth file from `first` on, otherwise all files.
+fn sample(files: &[PathBuf], first: usize) -> Vec<PathBuf> {
+    if is_full() || std::env::var_os("NODEDB_TEST_FILE").is_some() {
+        return files.to_vec();
+    }
+    files.iter().skip(first).step_by(16).cloned().collect()
 }
 
 #[test]
@@ -80,10 +97,10 @@ fn risinglight_files() {
     let known =
         Known::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/slt/risinglight.known"));
     let files = files(&folder);
-    let mut report = run_files(&files, 2, &[Road::Pgwire], &known);
+    let mut report = run_files(&files, 2, Road::Pgwire, &known);
     report.unused(&known, &files);
     report.assert_clean();
-    run_files(&files, 4, &[Road::Http], &known).assert_clean();
+    run_files(&sample(&files, 0), 4, Road::Http, &known).assert_clean();
 }
 
 /// The folder of a public suite, or a noted skip where it is not at hand.
@@ -95,18 +112,4 @@ fn suite(name: &str) -> Option<PathBuf> {
         skip("slt-risinglight", "the public suites are not at hand");
     }
     folder
-}
-
-/// Notes that a test did not run, where the caller wants to know.
-fn skip(name: &str, reason: &str) {
-    use std::io::Write;
-    eprintln!("skipped: {name}: {reason}");
-    if let Some(path) = std::env::var_os("NODEDB_TEST_SKIPS") {
-        let mut file = std::fs::File::options()
-            .append(true)
-            .create(true)
-            .open(path)
-            .expect("the list of skips");
-        writeln!(file, "{name}\t{reason}").expect("the list of skips");
-    }
 }

@@ -13,7 +13,8 @@
 //! * other languages are not run. `<!-- sql … -->` and `<!-- console … -->` run, but are not shown.
 //!
 //! `…` in an expected output stands for what varies. `NODEDB_TEST_UPDATE=1` writes the real output
-//! into pages where it differs, `NODEDB_TEST_FILE` chooses pages by a part of their name.
+//! into pages where it differs, `NODEDB_TEST_FILE` chooses pages by a part of their name. Otherwise the
+//! quick level runs [`QUICK_PAGES`], and the full level all pages.
 
 mod page;
 #[path = "../../../../nodedb-client/examples/guide/steps.rs"]
@@ -23,6 +24,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use nodedb_client::Client;
+use nodedb_testing::{is_full, skip};
 
 use crate::server::{Folder, Server};
 use page::{Action, Step, matches, steps, trimmed};
@@ -35,6 +37,9 @@ const PROGRAMS: [(&str, &[&str]); 5] = [
     ("python", &["-c", "import asyncpg, psycopg, sqlalchemy"]),
     ("node", &["-e", "require('pg')"]),
 ];
+
+/// The pages that run at the quick level.
+const QUICK_PAGES: [&str; 3] = ["README.md", "getting-started.md", "question.md"];
 
 /// A command that takes longer is ended.
 const COMMAND_SECONDS_MAX: &str = "60";
@@ -50,8 +55,11 @@ fn pages() -> Vec<PathBuf> {
         .collect();
     pages.sort();
     pages.push(project().join("README.md"));
-    let only = std::env::var("NODEDB_TEST_FILE").unwrap_or_default();
-    pages.retain(|path| path.to_string_lossy().contains(&only));
+    match std::env::var("NODEDB_TEST_FILE") {
+        Ok(only) => pages.retain(|path| path.to_string_lossy().contains(&only)),
+        Err(_) if is_full() => {}
+        Err(_) => pages.retain(|path| QUICK_PAGES.iter().any(|page| path.ends_with(page))),
+    }
     pages
 }
 
@@ -125,20 +133,6 @@ fn lacks(steps: &[Step], (program, test): (&str, &[&str])) -> bool {
         status.is_ok_and(|status| status.success())
     };
     used && !found()
-}
-
-/// Notes that a page or another test did not run, where the caller wants to know.
-pub fn skip(name: &str, reason: &str) {
-    use std::io::Write;
-    eprintln!("skipped: {name}: {reason}");
-    if let Some(path) = std::env::var_os("NODEDB_TEST_SKIPS") {
-        let mut file = std::fs::File::options()
-            .append(true)
-            .create(true)
-            .open(path)
-            .expect("the list of skips");
-        writeln!(file, "{name}\t{reason}").expect("the list of skips");
-    }
 }
 
 /// Where a page runs: a folder, and a node from the first step that needs one.

@@ -7,7 +7,7 @@
 //!
 //! A time counts as the lesser of the wall time and the server's CPU time, so a busy machine fails nothing.
 //!
-//! By default a fixed sample runs for at most [`SHORT_RUN`], with wider bounds on time and memory.
+//! By default a fixed sample runs for at most [`SHORT_RUN`] (a tenth of it at the quick level), with wider bounds on time and memory.
 //! `NODEDB_TEST_HOSTILE=n` runs everything with a new seed, each function with n choices of arguments. `NODEDB_TEST_SEED` repeats a run, and `NODEDB_TEST_ONLY` selects the
 //! cases whose names contain one of its words.
 
@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::process::Stdio;
 use std::time::{Duration, Instant, SystemTime};
 
+use nodedb_testing::by_level;
 use tokio_postgres::Client;
 
 use crate::server::{Folder, Server, serving};
@@ -213,7 +214,7 @@ async fn hostile_sizes_harm_nobody() {
     let (mut faults, mut codes) = (Vec::new(), BTreeMap::<String, u32>::new());
     let (mut longest, mut longest_read, mut peak_mb) = (Duration::ZERO, Duration::ZERO, 0);
     for case in &cases {
-        if full.is_none() && begun.elapsed() > SHORT_RUN {
+        if full.is_none() && begun.elapsed() > by_level(SHORT_RUN / 10, SHORT_RUN) {
             break;
         }
         let (mut fault, mut leaves_state) = (None, false);

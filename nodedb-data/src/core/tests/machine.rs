@@ -718,7 +718,9 @@ pub fn collection() -> Arc<Collection> {
 /// How many seeds a test of random histories runs: a few, or as many as `NODEDB_TEST_SEEDS` says.
 pub fn seeds(usual: u64) -> std::ops::Range<u64> {
     let wanted = std::env::var("NODEDB_TEST_SEEDS").ok();
-    0..wanted.and_then(|n| n.parse().ok()).unwrap_or(usual)
+    0..wanted
+        .and_then(|n| n.parse().ok())
+        .unwrap_or(nodedb_testing::by_level(usual / 3, usual))
 }
 
 /// How collections store their rows, unless a test says it: as `NODEDB_TEST_ENGINE` does.

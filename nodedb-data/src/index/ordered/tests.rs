@@ -194,7 +194,7 @@ fn expected(op: &Op, value: Option<i32>) -> Option<bool> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+    #![proptest_config(ProptestConfig::with_cases(nodedb_testing::cases(200)))]
 
     #[test]
     fn sources_equal_a_scan(
@@ -294,7 +294,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+    #![proptest_config(ProptestConfig::with_cases(nodedb_testing::cases(200)))]
 
     #[test]
     fn a_saved_index_comes_back(

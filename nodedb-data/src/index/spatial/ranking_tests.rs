@@ -159,7 +159,7 @@ fn ranking_equals_measuring_all(case: Case) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(400))]
+    #![proptest_config(ProptestConfig::with_cases(nodedb_testing::cases(400)))]
 
     /// Tails of four entries and many small runs; turns of any size; changes between turns.
     #[test]

@@ -88,7 +88,7 @@ fn filled(case: &Case) -> (SpatialIndex, Rows) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(80))]
+    #![proptest_config(ProptestConfig::with_cases(nodedb_testing::cases(80)))]
 
     #[test]
     fn a_saved_index_comes_back(case in case()) {

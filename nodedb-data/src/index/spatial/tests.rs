@@ -457,7 +457,7 @@ fn answers_equal_brute_force(case: Case) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(192))]
+    #![proptest_config(ProptestConfig::with_cases(nodedb_testing::cases(192)))]
 
     /// Tails of four entries and many small runs; turns of any size; changes between turns.
     #[test]

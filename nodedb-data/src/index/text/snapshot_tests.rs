@@ -53,7 +53,7 @@ fn answers_equal_a_scan(index: &mut FullText, model: &Model, queries: &[Query]) 
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(120))]
+    #![proptest_config(ProptestConfig::with_cases(nodedb_testing::cases(120)))]
 
     #[test]
     fn a_saved_index_comes_back(

@@ -423,7 +423,7 @@ pub(super) fn of_rows(index: &FullText, model: &Model) -> Hashes {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(150))]
+    #![proptest_config(ProptestConfig::with_cases(nodedb_testing::cases(150)))]
 
     #[test]
     fn sources_equal_a_scan(

@@ -177,7 +177,7 @@ fn check_hashes(index: &Vectors, rows: &Rows, units: u32) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig::with_cases(nodedb_testing::cases(96)))]
 
     /// Pages of four vectors; a ranking between any two steps, in turns of any size, while rows
     /// that are not allowed change .
@@ -240,7 +240,7 @@ fn ranked(index: &Vectors, metric: Metric, query: &[f32]) -> Vec<(u64, u32)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig::with_cases(nodedb_testing::cases(96)))]
 
     #[test]
     fn a_saved_index_comes_back(
@@ -430,7 +430,7 @@ fn hard_vectors() -> impl Strategy<Value = Vec<Vec<f32>>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(nodedb_testing::cases(64)))]
 
     /// Several batches of codes, and turns that end within them.
     #[test]

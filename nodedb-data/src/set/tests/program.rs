@@ -650,7 +650,7 @@ fn check(program: &Program) -> Result<(), TestCaseError> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+    #![proptest_config(ProptestConfig::with_cases(nodedb_testing::cases(200)))]
 
     #[test]
     fn answers_equal_brute_force(program in program()) {

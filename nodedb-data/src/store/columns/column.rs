@@ -568,6 +568,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(nodedb_testing::cases(256)))]
+
         #[test]
         fn values_come_back(
             texts in prop::collection::vec(prop::option::of(".{0,9}"), 0..1500),

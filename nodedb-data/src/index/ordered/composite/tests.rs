@@ -229,7 +229,7 @@ fn columns() -> impl Strategy<Value = Vec<usize>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(300))]
+    #![proptest_config(ProptestConfig::with_cases(nodedb_testing::cases(300)))]
 
     #[test]
     fn sources_equal_a_scan(

@@ -131,7 +131,7 @@ fn expected(rows: &[Wanted], keys: &[usize]) -> Merged {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+    #![proptest_config(ProptestConfig::with_cases(nodedb_testing::cases(200)))]
 
     /// With little memory the groups are sent after each batch.
     #[test]

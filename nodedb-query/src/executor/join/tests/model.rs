@@ -353,7 +353,7 @@ fn got(rows: Result<Vec<Row>>) -> Vec<String> {
 
 #[test]
 fn joins_are_what_they_are_row_by_row() {
-    for seed in 0..1000 {
+    for seed in 0..nodedb_testing::by_level(125, 1000) {
         let case = Numbers(seed).case(&[4, 20, 60]);
         let rows = case.run(&Means::memory(64 << 20));
         assert_eq!(got(rows), wanted(&case), "seed {seed}: {:?}", case.spec);
@@ -365,7 +365,7 @@ fn joins_are_what_they_are_row_by_row() {
 fn joins_in_files_give_the_same_rows() {
     let mut failed = 0;
     let mut spilled = MODES.map(|mode| (mode, 0));
-    for seed in 0..500 {
+    for seed in 0..nodedb_testing::by_level(100, 500) {
         let mut case = Numbers(seed).case(&[60, 150]);
         case.sizes.rows = case.sizes.rows.clamp(2, 20);
         let mut wanted = wanted(&case);
@@ -391,8 +391,9 @@ fn joins_in_files_give_the_same_rows() {
             }
         }
     }
+    let least = nodedb_testing::by_level(0, 10);
     assert!(
-        spilled.iter().all(|(_, count)| *count > 10),
+        spilled.iter().all(|(_, count)| *count > least),
         "{spilled:?} used files, {failed} failed"
     );
 }

@@ -347,7 +347,7 @@ fn random_calls_give_what_their_definitions_say() {
     ];
     let mut random = Random(0x1234_5678_9abc_def1);
     let means = means(64 << 20);
-    for case in 0..3000 {
+    for case in 0..nodedb_testing::cases(3000) {
         let order = orders[random.below(orders.len())];
         let types = types(order);
         let rows = random_rows(&mut random, order);

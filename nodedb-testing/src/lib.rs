@@ -1,0 +1,48 @@
+//! The test level and the record of skipped tests. Only a dev-dependency.
+//!
+//! `cargo test --workspace` runs the quick level: every kind of test, with fewer random cases,
+//! crash points and kills. `NODEDB_TEST_LEVEL=full` runs everything, and `.ci/run` sets it.
+
+use std::io::Write;
+
+/// Whether `NODEDB_TEST_LEVEL` selects the full level. Panics on an unknown level.
+pub fn is_full() -> bool {
+    match std::env::var("NODEDB_TEST_LEVEL").as_deref() {
+        Ok("full") => true,
+        Ok("quick") | Err(_) => false,
+        Ok(other) => panic!("NODEDB_TEST_LEVEL must be quick or full, not \"{other}\""),
+    }
+}
+
+/// The value for the current level.
+pub fn by_level<T>(quick: T, full: T) -> T {
+    if is_full() { full } else { quick }
+}
+
+/// The number of random cases to run: `full`, or an eighth of it at the quick level.
+pub fn cases(full: u32) -> u32 {
+    by_level(full.div_ceil(8), full)
+}
+
+/// The numbers of cores that a slow test repeats its work on.
+pub fn core_counts() -> Vec<u16> {
+    by_level(vec![2], vec![1, 2, 4])
+}
+
+/// Reports that a test did not run because something is missing on this machine.
+///
+/// `.ci/run` collects the names in the file `NODEDB_TEST_SKIPS`, and fails for a name that is not
+/// in `.ci/skips`.
+pub fn skip(name: &str, reason: &str) {
+    // The test harness would capture `eprintln!` and discard it.
+    let _ = writeln!(std::io::stderr(), "skipped: {name}: {reason}");
+    if let Some(path) = std::env::var_os("NODEDB_TEST_SKIPS") {
+        let file = std::fs::File::options()
+            .append(true)
+            .create(true)
+            .open(path);
+        let line = format!("{name}\t{reason}\n");
+        file.and_then(|mut file| file.write_all(line.as_bytes()))
+            .expect("NODEDB_TEST_SKIPS can be written");
+    }
+}
