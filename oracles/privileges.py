@@ -266,6 +266,7 @@ def main():
     parser.add_argument("--dut", required=True)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--rounds", type=int, default=40)
+    parser.add_argument("--seconds", type=float, default=float("inf"), help="start no round after this time")
     parser.add_argument("--statements", type=int, default=80, help="in a round, with the grants")
     parser.add_argument("--each", type=int, default=1, help="differences of one kind that are printed")
     parser.add_argument("--refused", action="store_true", help="also count what was refused by its message")
@@ -273,6 +274,8 @@ def main():
     pair, started = Pair(options.ref, options.dut), time.monotonic()
     count, shown = collections.Counter(), collections.Counter()
     for n in range(options.rounds):
+        if time.monotonic() - started > options.seconds:
+            break
         run_round(pair, Gen(random.Random(options.seed * 1_000_003 + n)), options, count, shown)
     pair.clean()
     failed = count.pop("failed", 0)

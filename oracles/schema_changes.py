@@ -9,7 +9,7 @@ rollbacks. Both servers must accept and refuse the same statements, with the sam
 columns and rows afterwards. What NodeDB refuses with 0A000 is counted and taken back on both. Exit status 1
 when anything differed. Needs psycopg.
 """
-import argparse, collections, random, sys
+import argparse, collections, random, sys, time
 import psycopg
 
 ap = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -17,6 +17,7 @@ ap.add_argument("--ref", required=True)
 ap.add_argument("--dut", required=True)
 ap.add_argument("--seed", type=int, default=1)
 ap.add_argument("--transactions", type=int, default=300)
+ap.add_argument("--seconds", type=float, default=float("inf"), help="start no transaction after this time")
 ap.add_argument("--show", type=int, default=10, help="differences that are printed")
 ap.add_argument("--log", action="store_true", help="print every statement")
 a = ap.parse_args()
@@ -192,7 +193,11 @@ def main():
     for connection in (ref, dut):
         clear(connection)
     history = []
+    end, transactions = time.monotonic() + a.seconds, 0
     for number in range(a.transactions):
+        if time.monotonic() > end:
+            break
+        transactions += 1
         is_open = gen.r.random() < 0.6
         try:
             if is_open:
@@ -235,7 +240,7 @@ def main():
                 print(f"\n#{number} seed {a.seed}: {difference}\n  after:\n    " + "\n    ".join(history[-25:]), flush=True)
             clear(ref), clear(dut)
             history = []
-    print(f"{a.transactions} transactions, {done['done']} statements done, {done['failed']} failed on both, "
+    print(f"{transactions} transactions, {done['done']} statements done, {done['failed']} failed on both, "
           f"{sum(refused.values())} refused, {differences} differences")
     for message, count in refused.most_common(12):
         print(f"  {count} × {message}")

@@ -29,6 +29,7 @@ def parse_arguments():
     parser.add_argument("--seed", type=int, default=int(time.time()), help="default: a new one")
     parser.add_argument("--first", type=int, default=0, help="the number of the first round")
     parser.add_argument("--rounds", type=int, default=100)
+    parser.add_argument("--seconds", type=float, default=float("inf"), help="start no round after this time")
     parser.add_argument("--statements", type=int, default=40, help="random statements in a round")
     parser.add_argument("--failures", type=int, default=5, help="stop after this many failed rounds")
     parser.add_argument("--verbose", action="store_true", help="also count each kind of statement and each refusal")
@@ -85,7 +86,7 @@ def main():
                 servers.close()
                 node = None
             done, failed, refusals = done + round_.done, failed + round_.failed, refusals + round_.refusals
-            if failures == arguments.failures:
+            if failures == arguments.failures or time.monotonic() - started > arguments.seconds:
                 break
     if arguments.verbose:
         for kind in sorted(done + failed):
