@@ -1,4 +1,4 @@
-//! Developer commands that never ship: `cargo xtask tidy` proves the rules of the house,
+//! Developer commands that never ship: `cargo xtask tidy` checks the project's rules,
 //! `cargo xtask soak` runs the loops in their long form.
 //!
 //! A command is one module and one line in [`COMMANDS`]. Nothing here is linked into `ndb`, so

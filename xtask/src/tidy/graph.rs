@@ -61,8 +61,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "nodedb-cli",
         &["nodedb-types", "nodedb-client", "nodedb-server"],
     ),
+    (TESTING, &[]),
     ("xtask", &[]),
 ];
+
+/// Every crate may have this one as a dev-dependency.
+const TESTING: &str = "nodedb-testing";
 
 /// Foreign crates (by prefix of the name) that only the listed crates may name.
 const NAMED_ONLY_BY: &[(&str, &[&str])] = &[
@@ -84,18 +88,26 @@ const NOT_REACHED: &[(&str, &[&str])] = &[
 /// Foreign crates of which the lock file must hold one version at most.
 const ONE_VERSION: &[&str] = &["arrow", "sqlparser", "datafusion"];
 
-/// Runs `cargo metadata` in `root`.
-pub(crate) fn metadata(root: &Path) -> Result<Value> {
+/// Runs cargo in `root` and returns its output.
+pub(crate) fn cargo(root: &Path, arguments: &[&str]) -> Result<String> {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".into());
     let out = Command::new(cargo)
-        .args(["metadata", "--format-version=1", "--locked"])
+        .args(arguments)
+        .env("CARGO_TERM_COLOR", "never")
         .current_dir(root)
         .output()
-        .context("cannot run cargo metadata")?;
+        .context("cannot run cargo")?;
     if !out.status.success() {
-        bail!("cargo metadata: {}", String::from_utf8_lossy(&out.stderr));
+        let error = String::from_utf8_lossy(&out.stderr);
+        bail!("cargo {}: {error}", arguments.join(" "));
     }
-    Ok(serde_json::from_slice(&out.stdout)?)
+    Ok(String::from_utf8(out.stdout)?)
+}
+
+/// Runs `cargo metadata` in `root`.
+pub(crate) fn metadata(root: &Path) -> Result<Value> {
+    let json = cargo(root, &["metadata", "--format-version=1", "--locked"])?;
+    Ok(serde_json::from_str(&json)?)
 }
 
 /// The root file of every target in the workspace, as a path from the workspace's folder.
@@ -142,7 +154,8 @@ fn named(metadata: &Value) -> Result<Vec<Problem>> {
         };
         for dependency in array(package, "dependencies")? {
             let other = text(dependency, "name")?;
-            if own.contains(other) && !allowed.contains(&other) {
+            let is_for_tests = other == TESTING && dependency["kind"] == "dev";
+            if own.contains(other) && !allowed.contains(&other) && !is_for_tests {
                 problems.push(Problem::new(
                     &manifest,
                     0,

@@ -188,9 +188,9 @@ fn mark_tests(lines: &mut [Line]) {
     }
 }
 
-/// The last line of the item whose attribute stands on line `start`: where its braces are closed,
+/// The last line of the item that begins on line `start`: where its braces are closed,
 /// or its `;` when it has none.
-fn item_end(lines: &[Line], start: usize) -> usize {
+pub(crate) fn item_end(lines: &[Line], start: usize) -> usize {
     let (mut braces, mut brackets) = (0usize, 0usize);
     for (at, line) in lines.iter().enumerate().skip(start) {
         for c in line.code.chars() {

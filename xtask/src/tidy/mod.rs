@@ -9,10 +9,12 @@
 
 mod calls;
 mod docs;
+mod features;
 mod graph;
 mod layers;
 mod lexer;
 mod modules;
+mod ratchets;
 mod tree;
 mod unsafety;
 mod words;
@@ -43,18 +45,20 @@ impl Problem {
     }
 }
 
-/// A rule that reads nothing but the tree.
 /// The one crate outside the workspace; its manifest says why.
 const LOOM_ROOT: &str = "nodedb-bridge/loom/flag_tests.rs";
 
+/// A rule that reads nothing but the tree.
 type Rule = fn(&Tree) -> Vec<Problem>;
 
 const RULES: &[(&str, Rule)] = &[
     ("headers", modules::headers),
+    ("doc examples", modules::doc_examples),
     ("file names and sizes", modules::names_and_sizes),
     ("layers of control", layers::check),
     ("banned calls", calls::check),
     ("unsafe code", unsafety::check),
+    ("ratchets", ratchets::check),
     ("words", words::check),
     ("links", docs::check),
 ];
@@ -64,6 +68,7 @@ pub(crate) fn run(root: &Path) -> Result<bool> {
     let tree = Tree::read(root)?;
     let metadata = graph::metadata(root)?;
     let mut problems = graph::check(&metadata, &tree)?;
+    problems.extend(features::check(root)?);
     let mut roots = graph::crate_roots(&metadata)?;
     roots.push(LOOM_ROOT.to_owned());
     problems.extend(modules::orphans(&tree, &roots));
@@ -75,7 +80,7 @@ pub(crate) fn run(root: &Path) -> Result<bool> {
     for p in &problems {
         println!("{}:{}: {}\n    fix: {}", p.path, p.line, p.what, p.fix);
     }
-    let rules = RULES.len() + 2;
+    let rules = RULES.len() + 3;
     println!(
         "tidy: {} files, {rules} rules, {} problems",
         tree.len(),

@@ -27,6 +27,38 @@ pub(crate) fn headers(tree: &Tree) -> Vec<Problem> {
     tree.rust().filter(missing).map(problem).collect()
 }
 
+/// A crate with `doctest = false` has no example in its doc comments, because nothing would run it.
+pub(crate) fn doc_examples(tree: &Tree) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (path, file) in tree.rust() {
+        let manifest = path
+            .split_once("/src/")
+            .map(|(name, _)| format!("{name}/Cargo.toml"));
+        let manifest = manifest.and_then(|manifest| tree.get(&manifest));
+        if !manifest.is_some_and(|manifest| manifest.text.contains("doctest = false")) {
+            continue;
+        }
+        let fences = (1..).zip(&file.lines).filter_map(|(number, line)| {
+            let text = line.comment.trim_start_matches(['/', '!', ' ']);
+            Some((number, text.strip_prefix("```")?))
+        });
+        for (number, _) in fences
+            .step_by(2)
+            .filter(|(_, language)| ["", "rust", "no_run"].contains(language))
+        {
+            let fix =
+                "remove `doctest = false` from the crate's manifest, or mark the block as `text`";
+            problems.push(Problem::new(
+                path,
+                number,
+                "this example is never compiled",
+                fix,
+            ));
+        }
+    }
+    problems
+}
+
 /// Long files and drawers.
 pub(crate) fn names_and_sizes(tree: &Tree) -> Vec<Problem> {
     let mut problems = Vec::new();
@@ -181,6 +213,18 @@ mod tests {
             ("a/src/b.rs", "fn x() {}\n"),
         ]);
         assert_eq!(paths(&headers(&tree)), ["a/src/b.rs"]);
+    }
+
+    #[test]
+    fn an_example_needs_doc_tests() {
+        let example = "//! ```text\n//! ```\n/// ```\n/// f();\n/// ```\n";
+        let tree = Tree::of(&[
+            ("a/Cargo.toml", "doctest = false"),
+            ("a/src/lib.rs", example),
+            ("b/Cargo.toml", ""),
+            ("b/src/lib.rs", example),
+        ]);
+        assert_eq!(paths(&doc_examples(&tree)), ["a/src/lib.rs"]);
     }
 
     #[test]

@@ -15,6 +15,11 @@ const TEXT: &[&str] = &[
     "rs", "toml", "md", "py", "sh", "sql", "slt", "txt", "json", "yml", "yaml", "lock", "html",
 ];
 
+/// Whether a Rust file holds only tests or benchmarks.
+pub(crate) fn is_test_file(path: &str) -> bool {
+    path.contains("/tests/") || path.contains("/benches/") || path.ends_with("tests.rs")
+}
+
 /// One text file.
 #[derive(Debug)]
 pub(crate) struct File {

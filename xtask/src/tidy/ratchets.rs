@@ -1,0 +1,221 @@
+//! Limits that only fall: lines per function, fields per struct, and token rewrites.
+//!
+//! Each number is what the product code measures today. The rule fails when the code exceeds a
+//! number. It also fails when the code is below it, so that an improvement is recorded here and
+//! cannot be lost later. Never raise a number.
+
+use super::Problem;
+use super::lexer::{Line, find_word, is_word, item_end};
+use super::tree::{Tree, is_test_file};
+
+const OWN_PATH: &str = "xtask/src/tidy/ratchets.rs";
+
+/// Limits on the size of one kind of item.
+struct Ratchet {
+    /// The keyword that starts an item.
+    keyword: &'static str,
+    unit: &'static str,
+    /// The size of an item, given its lines.
+    measure: fn(&[Line]) -> usize,
+    /// The size of the largest item.
+    size_max: usize,
+    /// An item above this size counts as large.
+    large: usize,
+    /// The number of large items.
+    large_count_max: usize,
+    fix: &'static str,
+}
+
+const RATCHETS: &[Ratchet] = &[
+    Ratchet {
+        keyword: "fn",
+        unit: "lines",
+        measure: <[Line]>::len,
+        size_max: 212,
+        large: 100,
+        large_count_max: 30,
+        fix: "split the function into steps with names",
+    },
+    Ratchet {
+        keyword: "struct",
+        unit: "fields",
+        measure: fields,
+        size_max: 45,
+        large: 20,
+        large_count_max: 5,
+        fix: "move fields that change together into a struct of their own",
+    },
+];
+
+/// The file with the table of token rewrites, which has one entry per line.
+const REWRITES_PATH: &str = "nodedb-sql/src/rewrite/mod.rs";
+const REWRITES_MAX: usize = 20;
+
+/// One function or struct.
+struct Item<'a> {
+    path: &'a str,
+    line: usize,
+    name: &'a str,
+    size: usize,
+}
+
+/// Compares the product code with every limit.
+pub(crate) fn check(tree: &Tree) -> Vec<Problem> {
+    let sizes = RATCHETS.iter().flat_map(|ratchet| ratchet.check(tree));
+    sizes.chain(rewrites(tree, REWRITES_MAX)).collect()
+}
+
+impl Ratchet {
+    fn check(&self, tree: &Tree) -> Vec<Problem> {
+        let (keyword, unit) = (self.keyword, self.unit);
+        let items = self.items(tree);
+        let mut problems = Vec::new();
+        for item in items.iter().filter(|item| item.size > self.size_max) {
+            let what = format!(
+                "`{keyword} {}` has {} {unit}, at most {} are allowed",
+                item.name, item.size, self.size_max
+            );
+            problems.push(Problem::new(item.path, item.line, what, self.fix));
+        }
+        let largest = items.iter().map(|item| item.size).max().unwrap_or(0);
+        let what = format!("{unit} of the largest `{keyword}`");
+        problems.extend(slack(&what, largest, self.size_max));
+
+        let large = items.iter().filter(|item| item.size > self.large);
+        let large: Vec<String> = large
+            .map(|item| {
+                format!(
+                    "\n      {}:{}: {} ({})",
+                    item.path, item.line, item.name, item.size
+                )
+            })
+            .collect();
+        let what = format!("`{keyword}` items with more than {} {unit}", self.large);
+        problems.extend(slack(&what, large.len(), self.large_count_max));
+        if large.len() > self.large_count_max {
+            let (count, max, list) = (large.len(), self.large_count_max, large.concat());
+            let what = format!("{count} {what}, at most {max} are allowed:{list}");
+            problems.push(Problem::new(OWN_PATH, 0, what, self.fix));
+        }
+        problems
+    }
+
+    fn items<'a>(&self, tree: &'a Tree) -> Vec<Item<'a>> {
+        let mut items = Vec::new();
+        let is_product = |path: &str| path.contains("/src/") && !is_test_file(path);
+        for (path, file) in tree.rust().filter(|(path, _)| is_product(path)) {
+            for (at, line) in file.lines.iter().enumerate().filter(|(_, line)| !line.test) {
+                if let Some(name) = declared(&line.code, self.keyword) {
+                    items.push(Item {
+                        path,
+                        line: at + 1,
+                        name,
+                        size: (self.measure)(&file.lines[at..=item_end(&file.lines, at)]),
+                    });
+                }
+            }
+        }
+        items
+    }
+}
+
+/// The name after `keyword`. The type `fn(u8)` has none.
+fn declared<'a>(code: &'a str, keyword: &'a str) -> Option<&'a str> {
+    let rest = code[find_word(code, keyword).next()? + keyword.len()..].trim_start();
+    rest.split(|c| !is_word(c))
+        .next()
+        .filter(|name| !name.is_empty())
+}
+
+/// Counts the lines `name: Type` of a formatted struct.
+fn fields(lines: &[Line]) -> usize {
+    let body = lines
+        .iter()
+        .skip_while(|line| !line.code.contains('{'))
+        .skip(1);
+    body.filter(|line| {
+        line.code
+            .split_whitespace()
+            .take(2)
+            .any(|word| word.ends_with(':'))
+    })
+    .count()
+}
+
+fn rewrites(tree: &Tree, max: usize) -> Option<Problem> {
+    let lines = &tree.get(REWRITES_PATH)?.lines;
+    let start = lines
+        .iter()
+        .position(|line| line.code.contains("const REWRITES"))?;
+    let entries = lines[start + 1..=item_end(lines, start)].iter();
+    let count = entries
+        .filter(|line| line.code.trim_end().ends_with(','))
+        .count();
+    if count > max {
+        let what = format!("{count} token rewrites, at most {max} are allowed");
+        let fix = "parse the construct in nodedb-sql/src/statement or in the dialect";
+        return Some(Problem::new(REWRITES_PATH, start + 1, what, fix));
+    }
+    slack("token rewrites", count, max)
+}
+
+/// A limit that the code no longer reaches.
+fn slack(what: &str, measured: usize, limit: usize) -> Option<Problem> {
+    let what = format!("{what}: {measured}, but the limit is still {limit}");
+    (measured < limit).then(|| Problem::new(OWN_PATH, 0, what, "lower the limit"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SOURCE: &str = "struct A<T>\nwhere\n    T: Copy,\n{\n    pub(crate) a: fn(u8),\n    // b: u8\n    c: x::Y<\n        x::Z,\n    >,\n}\n\
+                          fn f() {\n    g();\n}\nfn g();\n#[test]\nfn t() {\n\n\n\n}\n";
+
+    #[test]
+    fn items_of_the_product_are_measured() {
+        let tree = Tree::of(&[("a/src/a.rs", SOURCE), ("a/src/tests.rs", SOURCE)]);
+        let sizes = |ratchet: &Ratchet| -> Vec<(&str, usize)> {
+            let items = ratchet.items(&tree);
+            items.iter().map(|item| (item.name, item.size)).collect()
+        };
+        assert_eq!(sizes(&RATCHETS[0]), [("f", 3), ("g", 1)]);
+        assert_eq!(sizes(&RATCHETS[1]), [("A", 2)]);
+    }
+
+    #[test]
+    fn a_limit_is_neither_exceeded_nor_left_above_the_code() {
+        let tree = Tree::of(&[("a/src/a.rs", SOURCE)]);
+        let problems = |size_max, large_count_max| {
+            let ratchet = Ratchet {
+                size_max,
+                large: 2,
+                large_count_max,
+                ..RATCHETS[0]
+            };
+            ratchet.check(&tree).len()
+        };
+        assert_eq!(problems(3, 1), 0);
+        assert_eq!(
+            [
+                problems(2, 1),
+                problems(4, 1),
+                problems(3, 0),
+                problems(3, 2)
+            ],
+            [1; 4]
+        );
+    }
+
+    #[test]
+    fn rewrites_are_counted() {
+        let tree = Tree::of(&[(
+            REWRITES_PATH,
+            "const REWRITES: &[Rewrite] = &[\n    a,\n    // b,\n    c,\n];\n",
+        )]);
+        assert_eq!(
+            [1, 2, 3].map(|max| rewrites(&tree, max).is_some()),
+            [true, false, true]
+        );
+    }
+}
