@@ -15,6 +15,7 @@ mod load;
 mod node;
 mod ordered;
 mod protocol;
+mod reference;
 mod schema;
 mod sequences;
 mod session;
