@@ -18,7 +18,7 @@ use nodedb_types::{
 };
 
 use super::audit;
-use super::constraints::NewRows;
+use super::foreign_key::NewRows;
 use crate::node::locks::advisory::WithinTxn;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;

@@ -12,10 +12,11 @@
 
 pub mod audit;
 pub mod batch;
-pub mod constraints;
 pub mod core_parts;
+pub mod foreign_key;
 pub mod key_operation;
 pub mod load;
+pub mod new_rows;
 pub mod row_locks;
 pub mod staged;
 pub mod writable_cte;
@@ -43,9 +44,9 @@ use crate::node::activity::now_us;
 use crate::transaction::locks::table;
 use crate::transaction::{StatementContext, two_phase};
 
-pub(crate) use constraints::not_present;
-pub(crate) use constraints::put as put_hidden;
 pub(crate) use core_parts::IN_TURN_ROWS_MAX;
+pub(crate) use foreign_key::not_present;
+pub(crate) use foreign_key::put as put_hidden;
 pub use staged::write_system;
 
 /// Rows of one turn's write: they fit one frame of the log, with their before images beside them.

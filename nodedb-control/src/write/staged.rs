@@ -15,7 +15,7 @@ use nodedb_types::limits::STAGE_CHUNK_BYTES_MAX;
 use nodedb_types::{CollectionId, CoreId, Failure, Result, ShardId, SqlState};
 
 use super::core_parts::{self, IN_TURN_ROWS_MAX, in_order};
-use super::{Done, Drained, Target, audit, check_size, constraints, drain, pause, write_bytes};
+use super::{Done, Drained, Target, audit, check_size, drain, foreign_key, pause, write_bytes};
 use crate::node::Counters;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
@@ -132,7 +132,7 @@ pub async fn autocommit(
 async fn attempt(caller: &StatementContext, command: &Command, plan: WritePlan) -> Result<Done> {
     caller.settle_sequences().await?;
     if !plan.watched.is_empty() {
-        return Box::pin(constraints::write(caller, command, plan)).await;
+        return Box::pin(foreign_key::write(caller, command, plan)).await;
     }
     let audited = plan.collection.is_audited.then(|| plan.collection.clone());
     let target = Target {

@@ -14,7 +14,7 @@ use nodedb_query::plan::Plan;
 use nodedb_types::{CollectionId, Failure, Result, SqlState};
 
 use super::staged::{CONFLICT_TRIES, is_unseen_duplicate, try_again};
-use super::{Done, constraints, pause};
+use super::{Done, foreign_key, pause};
 use crate::execute::read;
 use crate::node::Counters;
 use crate::transaction::locks::table;
@@ -127,7 +127,7 @@ async fn attempt(
             Plan::Write(plan) => {
                 arbiters.extend(plan.takes_conflicts_of());
                 caller.settle_sequences().await?;
-                let (done, step) = Box::pin(constraints::rows(caller, command, *plan)).await?;
+                let (done, step) = Box::pin(foreign_key::rows(caller, command, *plan)).await?;
                 steps.push_back(step);
                 done
             }
@@ -150,6 +150,6 @@ async fn attempt(
             last = done;
         }
     }
-    constraints::settle(caller, command, steps).await?;
+    foreign_key::settle(caller, command, steps).await?;
     Ok(last)
 }

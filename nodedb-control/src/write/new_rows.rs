@@ -10,7 +10,7 @@ use std::sync::Arc;
 use nodedb_types::schema::Reference;
 use nodedb_types::{Collection, CollectionId, DataType, Failure, Index, Result, Value, key, row};
 
-use super::{Check, check, not_present, referred, target};
+use super::foreign_key::{Check, check, not_present, referred, target};
 use crate::catalog::Snapshot;
 use crate::transaction::Command;
 use crate::transaction::StatementContext;
@@ -156,7 +156,7 @@ impl NewRows {
                 reference: referring.reference.clone(),
                 keys,
             };
-            if let Some(now) = super::deferred::defer(command, present)? {
+            if let Some(now) = super::foreign_key::deferred::defer(command, present)? {
                 Box::pin(check(caller, command, now)).await?;
             }
         }

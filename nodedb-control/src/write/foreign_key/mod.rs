@@ -12,7 +12,6 @@
 //!   transaction commits ([`deferred`]).
 
 mod deferred;
-mod new;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -42,7 +41,7 @@ use crate::transaction::locks::table;
 use crate::transaction::two_phase::cut;
 use crate::transaction::{self, Command, StatementContext};
 
-pub(super) use new::NewRows;
+pub(super) use super::new_rows::NewRows;
 
 /// Keys that one statement about the rows of a foreign key names.
 const KEYS_AT_A_TIME: usize = 256;
