@@ -169,10 +169,7 @@ async fn collect(
         let mut rows = expired(worker, catalog, collection, column, limit).await?;
         let is_last = rows.len() < limit;
         rows.retain(|(_, key)| !locked.contains(key));
-        for core in worker.dispatcher.all_cores() {
-            let own = rows.iter();
-            let own = own.filter(|(shard, _)| worker.dispatcher.core_of(*shard) == core);
-            let own: Vec<_> = own.cloned().collect();
+        for (core, own) in worker.dispatcher.scatter(rows) {
             // A part with a locked row is halved until that row is alone.
             let mut parts: Vec<_> = own.chunks(ROWS_MAX).collect();
             while let Some(part) = parts.pop() {

@@ -18,6 +18,7 @@
 //! what cores ask for.
 
 pub mod collect;
+pub mod route;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::future::poll_fn;
@@ -30,7 +31,7 @@ use nodedb_bridge::request::{Op, Request, Statement};
 use nodedb_bridge::schedule;
 use nodedb_bridge::wake::Wake;
 use nodedb_bridge::wiring::WorkerEnds;
-use nodedb_types::{CoreId, ShardId, limits};
+use nodedb_types::{CoreId, limits};
 
 use self::collect::Gathered;
 use crate::runtime::{self, Runtime};
@@ -177,11 +178,6 @@ impl Dispatcher {
         (0..self.cores()).map(CoreId)
     }
 
-    /// The core that owns `shard` in this run.
-    pub fn core_of(&self, shard: ShardId) -> CoreId {
-        shard.core(self.cores())
-    }
-
     pub fn runtime(&self) -> &Rc<dyn Runtime> {
         &self.0.runtime
     }
@@ -210,7 +206,7 @@ impl Dispatcher {
     /// Sends a request if there is room for it and its stream; else gives the op back.
     // The op is handed back on a path that is rare, so its size does not matter.
     #[allow(clippy::result_large_err)]
-    pub fn try_send(
+    fn try_send(
         &self,
         core: CoreId,
         statement: &Arc<Statement>,

@@ -22,8 +22,8 @@ use super::read;
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::node::plans::{Kind, Prepared};
+use crate::transaction::StatementContext;
 use crate::transaction::sequence_calls::Calls;
-use crate::transaction::{Command, StatementContext};
 
 /// Most statements that may be nested in one another (B1). A chain of referential actions counts as one level,
 /// because the write pipeline runs them from a queue.
@@ -32,8 +32,8 @@ const DEPTH_MAX: u8 = 32;
 /// Runs the plan of a nested write. This is the only way from here into the write pipeline, which is a higher layer.
 pub(crate) trait Writer {
     /// `again` plans the statement again after a conflict.
-    async fn write(
-        self,
+    async fn run(
+        &mut self,
         caller: &StatementContext,
         first: WritePlan,
         again: impl AsyncFn() -> Result<WritePlan>,
@@ -136,7 +136,7 @@ impl RunAs {
         caller: &StatementContext,
         statement: &Sql,
         parameters: Vec<Value>,
-        writer: impl Writer,
+        writer: &mut impl Writer,
     ) -> Result<()> {
         let plan = || {
             let mut caller = caller.clone();
@@ -147,7 +147,7 @@ impl RunAs {
         };
         let (nested, first) = plan()?;
         let again = async || plan().map(|(_, again)| again);
-        writer.write(&nested, first, again).await
+        writer.run(&nested, first, again).await
     }
 
     /// Plans a statement, and turns `caller` into the context in which it runs.
@@ -157,7 +157,7 @@ impl RunAs {
         statement: &(impl Nestable + ?Sized),
         parameters: Vec<Value>,
     ) -> Result<Plan> {
-        let transaction = &command_of(caller)?.open;
+        let transaction = &caller.require_command()?.open;
         let (catalog, is_published) = (transaction.catalog(), transaction.schema.is_empty());
         let parsed = statement.parsed()?;
         let info = self.session_info(&catalog, caller);
@@ -253,7 +253,7 @@ impl RunAs {
         let mut environment = caller
             .worker
             .environment(&self.session_info(&catalog, caller));
-        environment.now_us = command_of(caller)?.open.now_us;
+        environment.now_us = caller.require_command()?.open.now_us;
         if calls_sequences {
             // The session has not made these calls itself, so `currval` does not remember them.
             let (session, locks) = (Arc::default(), caller.locks.clone());
@@ -280,11 +280,6 @@ impl RunAs {
         }
         info
     }
-}
-
-fn command_of(caller: &StatementContext) -> Result<&Command> {
-    let command = caller.command.as_ref();
-    command.ok_or_else(|| Failure::internal("an internal statement without a transaction"))
 }
 
 fn hints(parameters: &[Value]) -> Vec<Option<DataType>> {

@@ -59,10 +59,10 @@ pub async fn row(caller: &StatementContext, get: GetRow) -> Result<Option<Box<[u
         reads.note_keys(get.collection, [(get.shard, &*get.key)]);
     }
     let dispatcher = &caller.worker.dispatcher;
-    let core = dispatcher.core_of(get.shard);
-    let reader = match dispatcher.try_send(core, &statement, Op::GetRow(get)) {
+    let shard = get.shard;
+    let reader = match dispatcher.try_send_to(shard, &statement, Op::GetRow(get)) {
         Ok(reader) => reader,
-        Err(op) => Box::pin(dispatcher.send(core, &statement, op)).await,
+        Err(op) => Box::pin(dispatcher.send_to(shard, &statement, op)).await,
     };
     dispatcher.row(reader).await
 }
@@ -106,23 +106,11 @@ pub async fn ask_keys(
         let keys = get.keys.iter().map(|(shard, key)| (*shard, &**key));
         reads.note_keys(get.collection, keys);
     }
-    let first = dispatcher.core_of(get.keys[0].0);
-    if get
-        .keys
-        .iter()
-        .all(|(s, _)| dispatcher.core_of(*s) == first)
-    {
-        return vec![dispatcher.send(first, statement, Op::Get(get)).await];
-    }
-    let mut by_core = vec![Vec::new(); dispatcher.cores() as usize];
-    for (shard, key) in get.keys {
-        by_core[dispatcher.core_of(shard).0 as usize].push((shard, key));
+    if let Some(core) = dispatcher.single_core(&get.keys) {
+        return vec![dispatcher.send(core, statement, Op::Get(get)).await];
     }
     let mut readers = Vec::new();
-    for (core, keys) in dispatcher.all_cores().zip(by_core) {
-        if keys.is_empty() {
-            continue;
-        }
+    for (core, keys) in dispatcher.scatter(get.keys) {
         let part = Get {
             collection: get.collection,
             keys,
@@ -185,9 +173,8 @@ pub async fn ask(
     let dispatcher = &caller.worker.dispatcher;
     match query.shard {
         Some(shard) => {
-            let core = dispatcher.core_of(shard);
             let op = Op::Query(query.clone());
-            vec![dispatcher.send(core, statement, op).await]
+            vec![dispatcher.send_to(shard, statement, op).await]
         }
         None => {
             dispatcher

@@ -72,9 +72,11 @@ async fn read(
         output: Output::Rows(columns.chain([OutputColumn::Version]).collect()),
         explain: false,
     };
-    let core = worker.dispatcher.core_of(ShardId::CATALOG);
     let op = Op::Query(Arc::new(query));
-    let mut reader = worker.dispatcher.send(core, &statement, op).await;
+    let mut reader = worker
+        .dispatcher
+        .send_to(ShardId::CATALOG, &statement, op)
+        .await;
     loop {
         let batch = match reader.next().await {
             Some(Frame::Batch(batch)) => batch,

@@ -130,8 +130,10 @@ pub async fn write(worker: &Worker, collection: CollectionId, rows: Vec<RowWrite
         rows,
         returning: None,
     });
-    let core = worker.dispatcher.core_of(ShardId::CATALOG);
-    let reader = worker.dispatcher.send(core, &statement, op).await;
+    let reader = worker
+        .dispatcher
+        .send_to(ShardId::CATALOG, &statement, op)
+        .await;
     worker.dispatcher.written(reader).await?;
     Ok(())
 }
@@ -202,9 +204,11 @@ async fn read_columns(
         output: Output::Rows(columns.iter().map(|(column, _)| column.clone()).collect()),
         explain: false,
     };
-    let core = worker.dispatcher.core_of(ShardId::CATALOG);
     let op = Op::Query(Arc::new(query));
-    let reader = worker.dispatcher.send(core, &statement, op).await;
+    let reader = worker
+        .dispatcher
+        .send_to(ShardId::CATALOG, &statement, op)
+        .await;
     let mut rows = Vec::new();
     for batch in worker.dispatcher.batches(reader).await? {
         if batch.num_columns() != columns.len() {

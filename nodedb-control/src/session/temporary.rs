@@ -129,7 +129,7 @@ impl Session {
             let delete = sql!("DELETE FROM {}", Sql::relation(name));
             RunAs::role_of(&caller)
                 .with_table(name)
-                .write(&caller, &delete, Vec::new(), WholeStatement)
+                .write(&caller, &delete, Vec::new(), &mut WholeStatement)
                 .await?;
         }
         if !together && dropped.is_empty() {

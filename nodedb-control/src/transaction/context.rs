@@ -8,7 +8,7 @@ use std::sync::Arc;
 use nodedb_bridge::request::Statement;
 use nodedb_query::catalog::{SessionInfo, Setting};
 use nodedb_sql::statement::transaction::Isolation;
-use nodedb_types::{CollectionId, Result, SchemaVersion};
+use nodedb_types::{CollectionId, Failure, Result, SchemaVersion};
 
 use super::locks::advisory::SessionLocks;
 use super::read_set::Reads;
@@ -52,6 +52,12 @@ pub struct StatementContext {
 }
 
 impl StatementContext {
+    /// The command of a statement that must be in a transaction.
+    pub(crate) fn require_command(&self) -> Result<&Command> {
+        let command = self.command.as_ref();
+        command.ok_or_else(|| Failure::internal("a nested statement has no transaction"))
+    }
+
     /// What its transaction has read, where that matters.
     pub(crate) fn reads(&self) -> Option<&Reads> {
         self.command.as_ref()?.reads()

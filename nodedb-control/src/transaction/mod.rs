@@ -351,10 +351,9 @@ impl Transaction {
         !self.savepoints.borrow().is_empty()
     }
 
-    fn cores(&self) -> BTreeSet<CoreId> {
+    fn cores(&self) -> Vec<CoreId> {
         let shards = self.shards.borrow();
-        let dispatcher = &self.worker.dispatcher;
-        shards.iter().map(|s| dispatcher.core_of(*s)).collect()
+        self.worker.dispatcher.owners(shards.iter().copied())
     }
 
     /// Takes back what statements from this number on have done. `keeps_locks`: of the rows that they
@@ -512,7 +511,7 @@ async fn sweep(worker: &Rc<Worker>, leftovers: Vec<Leftover>) {
     }
 }
 
-async fn abort(worker: Rc<Worker>, txn: TxnId, cores: BTreeSet<CoreId>, steps: Vec<Leftover>) {
+async fn abort(worker: Rc<Worker>, txn: TxnId, cores: Vec<CoreId>, steps: Vec<Leftover>) {
     let statement = worker.system_statement(worker.node.clock.now());
     let mut readers = Vec::new();
     for core in cores {

@@ -11,19 +11,19 @@
 //! disk was full or the node read-only, so it is not in the log. A decision whose fate is unknown
 //! must not be outlived (`Node::fatal`): after a restart the log tells.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{
     CommitDecision, Expected, Finish, Outcome, Prepare, StageRows, StagedRow, Validate,
 };
 use nodedb_bridge::request::{Op, Statement};
-use nodedb_types::limits::{LOAD_CHUNKS_MAX, STAGE_CHUNK_BYTES_MAX};
+use nodedb_types::limits::LOAD_CHUNKS_MAX;
 use nodedb_types::{CollectionId, CommitTs, CoreId, Failure, Result, ShardId, SqlState, TxnId};
 
 use super::StatementContext;
 use crate::dispatch::Dispatcher;
 use crate::dispatch::collect::Vote;
+use crate::dispatch::route::into_requests;
 
 /// What a staged row takes of a chunk.
 pub(crate) fn staged_bytes(row: &StagedRow) -> usize {
@@ -83,9 +83,7 @@ impl TwoPhaseCommit {
     /// `shards`: ascending, each once.
     fn new(caller: &StatementContext, txn: TxnId, shards: Vec<ShardId>) -> TwoPhaseCommit {
         let dispatcher = caller.worker.dispatcher.clone();
-        let mut cores: Vec<CoreId> = shards.iter().map(|s| dispatcher.core_of(*s)).collect();
-        cores.sort_unstable();
-        cores.dedup();
+        let cores = dispatcher.owners(shards.iter().copied());
         TwoPhaseCommit {
             dispatcher,
             statement: caller.write_statement(),
@@ -97,6 +95,11 @@ impl TwoPhaseCommit {
             cores,
             last_decides: false,
         }
+    }
+
+    /// The owner of the lowest shard, which logs the decision.
+    fn coordinator(&self) -> Option<CoreId> {
+        self.dispatcher.single_core(&self.shards[..1])
     }
 
     /// Prepares, decides and tells.
@@ -111,8 +114,8 @@ impl TwoPhaseCommit {
         }
         let pieces = match self.prepare(check.is_none()).await {
             Ok(Vote::Committed(commit_ts)) => {
-                let committed = self.dispatcher.core_of(self.shards[0]);
-                self.cores.retain(|core| *core != committed);
+                let committed = self.coordinator();
+                self.cores.retain(|core| Some(*core) != committed);
                 if !self.cores.is_empty() {
                     self.conclude_later(caller, Outcome::Committed(commit_ts));
                 }
@@ -149,13 +152,10 @@ impl TwoPhaseCommit {
 
     /// Brings every row to its core; one chunk a core is under way at a time.
     async fn stage(&self, collection: CollectionId, rows: Vec<StagedRow>) -> Result<()> {
-        let mut by_core: BTreeMap<CoreId, Vec<StagedRow>> = BTreeMap::new();
-        for row in rows {
-            let core = self.dispatcher.core_of(row.shard);
-            by_core.entry(core).or_default().push(row);
-        }
-        let lanes = by_core.into_iter().map(|(core, rows)| async move {
-            for rows in cut(rows, staged_bytes) {
+        // Not `Scattered::run`: after a failure, the other requests must end before the abort is sent.
+        let parts = self.dispatcher.scatter(rows).into_iter();
+        let parts = parts.map(|(core, rows)| async move {
+            for rows in into_requests(rows, staged_bytes) {
                 let op = Op::Stage(StageRows {
                     txn: self.txn,
                     collection,
@@ -166,24 +166,28 @@ impl TwoPhaseCommit {
             }
             Ok(())
         });
-        futures::future::join_all(lanes).await.into_iter().collect()
+        futures::future::join_all(parts).await.into_iter().collect()
     }
 
     /// Asks for every vote. `may_commit`: what was read need not be looked at again.
     async fn prepare(&self, may_commit: bool) -> Result<Vote> {
-        let last = self.dispatcher.core_of(self.shards[0]);
+        let last = self.coordinator();
         if !self.last_decides || self.cores.len() == 1 {
             let may_commit = may_commit && self.cores.len() == 1;
             return self.votes(self.cores.iter().copied(), may_commit).await;
         }
-        let others = self.cores.iter().copied().filter(|core| *core != last);
+        let others = self
+            .cores
+            .iter()
+            .copied()
+            .filter(|core| Some(*core) != last);
         let Vote::Ready(mut pieces) = self.votes(others, false).await? else {
             return Err(Failure::internal(
                 "a core has committed before others have voted",
             ));
         };
         let may_commit = pieces.is_empty();
-        let vote = self.votes([last].into_iter(), may_commit).await;
+        let vote = self.votes(last.into_iter(), may_commit).await;
         let mut vote = vote.map_err(|failure| match failure.code() {
             // The core may have broken after it had logged the commit.
             SqlState::Internal if may_commit => {
@@ -245,14 +249,16 @@ impl TwoPhaseCommit {
     }
 
     async fn decide(&self, commit_ts: CommitTs, pieces: Vec<TxnId>) -> Result<()> {
-        let core = self.dispatcher.core_of(self.shards[0]);
         let op = Op::CommitDecision(CommitDecision {
             txn: self.txn,
             commit_ts,
             participants: self.shards.clone(),
             chunks: pieces.into(),
         });
-        let reader = self.dispatcher.send(core, &self.outcome, op).await;
+        let reader = self
+            .dispatcher
+            .send_to(self.shards[0], &self.outcome, op)
+            .await;
         self.dispatcher.done(reader).await
     }
 
@@ -287,23 +293,6 @@ impl TwoPhaseCommit {
         }
         let _ = self.dispatcher.all_done(readers).await;
     }
-}
-
-/// Cuts rows, of which each takes so many bytes, into chunks that a core takes in one request.
-pub(crate) fn cut<T>(rows: Vec<T>, bytes_of: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
-    let mut chunks = Vec::new();
-    let (mut chunk, mut bytes) = (Vec::new(), 0);
-    for row in rows {
-        let size = bytes_of(&row);
-        if bytes + size > STAGE_CHUNK_BYTES_MAX && !chunk.is_empty() {
-            chunks.push(std::mem::take(&mut chunk));
-            bytes = 0;
-        }
-        bytes += size;
-        chunk.push(row);
-    }
-    chunks.push(chunk);
-    chunks
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use futures::channel::oneshot;
 use nodedb_bridge::key_operation::{PlacedOperation, Run};
 use nodedb_bridge::request::Op;
-use nodedb_types::{CoreId, Failure, Result, SqlState};
+use nodedb_types::{Failure, Result, SqlState};
 use tokio::sync::Notify;
 
 use crate::node::batches::{Batch, Batches, On};
@@ -163,33 +163,26 @@ impl Batch {
                 (statement, Some(guard))
             }
         };
-        let core_of = |program: &PlacedOperation| usize::from(dispatcher.core_of(program.shard).0);
-        let cores: Vec<usize> = programs.iter().map(core_of).collect();
-        let mut by_core = vec![Vec::new(); usize::from(dispatcher.cores())];
-        for (program, core) in programs.into_iter().zip(&cores) {
-            by_core[*core].push(program);
-        }
-        let mut answers = vec![Ok(Vec::new().into_iter()); by_core.len()];
+        let (parts, positions) = dispatcher.scatter_with_positions(programs);
         let mut readers = Vec::new();
-        for (core, programs) in by_core.into_iter().enumerate() {
-            if !programs.is_empty() {
-                let sent = dispatcher.send(CoreId(core as u16), &statement, self.op(programs));
-                readers.push((core, sent.await));
-            }
+        for (core, part) in parts {
+            let count = part.len();
+            readers.push((
+                count,
+                dispatcher.send(core, &statement, self.op(part)).await,
+            ));
         }
-        for (core, reader) in readers {
-            answers[core] = dispatcher.answers(reader).await.map(Vec::into_iter);
+        let mut outcomes = Vec::new();
+        for (count, reader) in readers {
+            outcomes.push(match dispatcher.answers(reader).await {
+                Ok(answers) => answers.into_iter().map(|answer| Some(Ok(answer))).collect(),
+                Err(failure) if self.writes && may_have_written(&failure) => {
+                    vec![Some(Err(failure)); count]
+                }
+                Err(_) => vec![None; count],
+            });
         }
-        let outcome = |core: usize| match &mut answers[core] {
-            Ok(answers) => Some(
-                answers
-                    .next()
-                    .ok_or_else(|| Failure::internal("a program without an answer")),
-            ),
-            Err(failure) if self.writes && may_have_written(failure) => Some(Err(failure.clone())),
-            Err(_) => None,
-        };
-        Ok(cores.into_iter().map(outcome).collect())
+        Ok(positions.gather(outcomes))
     }
 
     fn op(&self, programs: Vec<PlacedOperation>) -> Op {

@@ -11,14 +11,14 @@ use std::sync::Arc;
 use nodedb_bridge::plan::{LoadRow, LoadRows, RowList};
 use nodedb_bridge::reply::ReplyReader;
 use nodedb_bridge::request::{Op, Statement};
-use nodedb_query::{NewRow, plan};
+use nodedb_query::NewRow;
 use nodedb_types::row::RowView;
 use nodedb_types::{
     Collection, CollectionId, CoreId, DataType, Failure, Result, ShardId, SqlState, key,
 };
 
-use super::audit;
-use super::foreign_key::NewRows;
+use super::new_rows::NewRows;
+use super::pipeline::Pipeline;
 use crate::node::locks::advisory::WithinTxn;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
@@ -37,8 +37,9 @@ struct Target {
 }
 
 /// Rows on their way to one core.
-#[derive(Default)]
 struct CoreLoad {
+    core: CoreId,
+    shards: Vec<ShardId>,
     /// Of rows that are not sent yet.
     bytes: usize,
     /// Each with its target's place.
@@ -57,7 +58,9 @@ pub struct Load {
     dependents: NewRows,
     statement: Arc<Statement>,
     targets: Vec<Target>,
-    lanes: Vec<CoreLoad>,
+    parts: Vec<CoreLoad>,
+    /// By shard: its position in `parts`.
+    part_of_shard: Vec<usize>,
     rows: u64,
 }
 
@@ -86,6 +89,23 @@ impl Load {
             collection,
             shards: vec![RowList::default(); usize::from(facts.shards)],
         };
+        let mut parts = Vec::new();
+        let mut part_of_shard = vec![0; usize::from(facts.shards)];
+        for (core, shards) in caller
+            .worker
+            .dispatcher
+            .scatter((0..facts.shards).map(ShardId))
+        {
+            for shard in &shards {
+                part_of_shard[usize::from(shard.0)] = parts.len();
+            }
+            parts.push(CoreLoad {
+                core,
+                shards,
+                bytes: 0,
+                under_way: VecDeque::new(),
+            });
+        }
         Ok(Some(Load {
             statement: caller.within_statement(),
             command,
@@ -95,14 +115,11 @@ impl Load {
             types: table.columns.iter().map(|c| c.data_type).collect(),
             targets: [table.id].into_iter().chain(entries).map(target).collect(),
             dependents,
-            lanes: (0..facts.cores).map(|_| CoreLoad::default()).collect(),
+            parts,
+            part_of_shard,
             rows: 0,
             caller,
         }))
-    }
-
-    fn core_of(&self, shard: ShardId) -> CoreId {
-        self.caller.worker.dispatcher.core_of(shard)
     }
 
     /// Adds a row; [`Load::send_full`] follows before very many.
@@ -142,8 +159,8 @@ impl Load {
     }
 
     fn put(&mut self, target: usize, shard: ShardId, row: LoadRow<'_>) {
-        let core = self.core_of(shard);
-        self.lanes[usize::from(core.0)].bytes += row.key.len() + row.row.len() + ROW_BYTES;
+        let part = self.part_of_shard[usize::from(shard.0)];
+        self.parts[part].bytes += row.key.len() + row.row.len() + ROW_BYTES;
         self.targets[target].shards[usize::from(shard.0)].push(row);
     }
 
@@ -151,28 +168,31 @@ impl Load {
     pub async fn send_full(&mut self) -> Result<()> {
         let request_bytes = self.caller.worker.node.facts.load_bytes_min / 2;
         let mut is_sent = false;
-        for core in 0..self.lanes.len() {
-            if self.lanes[core].bytes > request_bytes {
-                self.send(CoreId(core as u16)).await?;
+        for part in 0..self.parts.len() {
+            if self.parts[part].bytes > request_bytes {
+                self.send(part).await?;
                 is_sent = true;
             }
         }
         match is_sent {
-            true => self.dependents.settle(&self.caller, &self.command).await,
+            true => {
+                self.dependents
+                    .check_references(&self.caller, &self.command)
+                    .await
+            }
             false => Ok(()),
         }
     }
 
-    async fn send(&mut self, core: CoreId) -> Result<()> {
+    async fn send(&mut self, part: usize) -> Result<()> {
         // A start must not give a value of a sequence again that a row has.
         self.caller.settle_sequences().await?;
-        self.lanes[usize::from(core.0)].bytes = 0;
+        self.parts[part].bytes = 0;
         for target in 0..self.targets.len() {
             let mut shards = Vec::new();
-            for shard in 0..self.targets[target].shards.len() {
-                let id = ShardId(shard as u16);
-                let rows = &mut self.targets[target].shards[shard];
-                if rows.is_empty() || self.caller.worker.dispatcher.core_of(id) != core {
+            for &id in &self.parts[part].shards {
+                let rows = &mut self.targets[target].shards[usize::from(id.0)];
+                if rows.is_empty() {
                     continue;
                 }
                 // The next request will have about as many.
@@ -183,8 +203,8 @@ impl Load {
             if shards.is_empty() {
                 continue;
             }
-            while self.lanes[usize::from(core.0)].under_way.len() >= UNDER_WAY_MAX {
-                self.await_first(core).await?;
+            while self.parts[part].under_way.len() >= UNDER_WAY_MAX {
+                self.await_first(part).await?;
             }
             let op = Op::Load(LoadRows {
                 collection: self.targets[target].collection,
@@ -192,17 +212,17 @@ impl Load {
                 shards,
             });
             let dispatcher = &self.caller.worker.dispatcher;
-            let reader = dispatcher.send(core, &self.statement, op).await;
-            let lane = &mut self.lanes[usize::from(core.0)];
-            lane.under_way.push_back((target, reader));
+            let reader = dispatcher
+                .send(self.parts[part].core, &self.statement, op)
+                .await;
+            self.parts[part].under_way.push_back((target, reader));
         }
         Ok(())
     }
 
     /// Waits until a core has done with its oldest request.
-    async fn await_first(&mut self, core: CoreId) -> Result<()> {
-        let lane = &mut self.lanes[usize::from(core.0)];
-        let Some((target, reader)) = lane.under_way.pop_front() else {
+    async fn await_first(&mut self, part: usize) -> Result<()> {
+        let Some((target, reader)) = self.parts[part].under_way.pop_front() else {
             return Ok(());
         };
         let done = self.caller.worker.dispatcher.done(reader);
@@ -225,21 +245,19 @@ impl Load {
     }
 
     async fn end(&mut self) -> Result<()> {
-        let cores = (0..self.lanes.len()).map(|core| CoreId(core as u16));
-        for core in cores.clone() {
-            self.send(core).await?;
+        for part in 0..self.parts.len() {
+            self.send(part).await?;
         }
-        for core in cores {
-            while !self.lanes[usize::from(core.0)].under_way.is_empty() {
-                self.await_first(core).await?;
+        for part in 0..self.parts.len() {
+            while !self.parts[part].under_way.is_empty() {
+                self.await_first(part).await?;
             }
         }
-        self.dependents.settle(&self.caller, &self.command).await?;
-        if self.table.is_audited && self.rows > 0 {
-            let (within, table) = (&self.command, &self.table);
-            let command = plan::Command::Copy;
-            audit::written(&self.caller, within, table, command, self.rows).await?;
-        }
+        self.dependents
+            .check_references(&self.caller, &self.command)
+            .await?;
+        let pipeline = Pipeline::after_load(&self.table, self.rows);
+        Box::pin(pipeline.finish(&self.caller, &self.command)).await?;
         match self.alone {
             Some(_) => self.command.open.commit(&self.caller).await,
             None => Ok(()),

@@ -11,14 +11,17 @@
 //! [`Op::Write`]: nodedb_bridge::request::Op::Write
 
 pub mod audit;
+mod autocommit;
 pub mod batch;
-pub mod core_parts;
-pub mod foreign_key;
+mod foreign_key;
 pub mod key_operation;
 pub mod load;
-pub mod new_rows;
+mod new_rows;
+mod pipeline;
 pub mod row_locks;
 pub mod staged;
+mod tracked;
+mod unique;
 pub mod writable_cte;
 
 use std::rc::Rc;
@@ -35,7 +38,7 @@ use nodedb_query::plan::{
 };
 use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::limits::{STATEMENT_RETRIES_MAX, WAL_FRAME_BYTES_MAX};
-use nodedb_types::{Failure, Result, ShardId, SqlState};
+use nodedb_types::{CoreId, Failure, Result, ShardId, SqlState};
 
 use crate::execute::nested::Writer;
 use crate::execute::read;
@@ -44,10 +47,9 @@ use crate::node::activity::now_us;
 use crate::transaction::locks::table;
 use crate::transaction::{StatementContext, two_phase};
 
-pub(crate) use core_parts::IN_TURN_ROWS_MAX;
 pub(crate) use foreign_key::not_present;
-pub(crate) use foreign_key::put as put_hidden;
 pub use staged::write_system;
+pub(crate) use unique::put as put_hidden;
 
 /// Rows of one turn's write: they fit one frame of the log, with their before images beside them.
 const ONE_TURN_BYTES_MAX: usize = WAL_FRAME_BYTES_MAX / 2 - 4096;
@@ -84,16 +86,15 @@ pub async fn write(
     }
     // Only transactions write several collections, count how long they wait for a lock, and remember what
     // they read. The audit log is another collection.
-    let is_watched = !first.watched.is_empty();
+    let needs_pipeline = pipeline::is_needed(&first);
     // Only the core that owns a row can wait for its lock, and one plain row goes straight to that core.
     let is_one_row = matches!(&first.source, WriteSource::Keyed(rows) if rows.len() == 1);
     let needs_locks = first.is_conditional_upsert && !(is_one_row && first.returning.is_none());
     // A transaction waits for locks, where this path would plan again and repeat the call.
     let has_set = caller.sequences.as_ref().is_some_and(|s| s.has_set());
-    if is_watched
+    if needs_pipeline
         || has_set
         || needs_locks
-        || first.collection.is_audited
         || caller.patience.lock_timeout_ns.is_some()
         || caller.isolation == Isolation::Serializable
     {
@@ -139,8 +140,8 @@ pub async fn write(
 pub(crate) struct WholeStatement;
 
 impl Writer for WholeStatement {
-    async fn write(
-        self,
+    async fn run(
+        &mut self,
         caller: &StatementContext,
         first: WritePlan,
         again: impl AsyncFn() -> Result<WritePlan>,
@@ -296,15 +297,13 @@ async fn keyed(caller: &StatementContext, target: Target, rows: Vec<RowWrite>) -
     }
     let bytes: usize = rows.iter().map(write_bytes).sum();
     check_size(caller, bytes)?;
-    let dispatcher = &caller.worker.dispatcher;
-    let core = dispatcher.core_of(rows[0].shard);
-    let one_core = rows.iter().all(|r| dispatcher.core_of(r.shard) == core);
+    let core = caller.worker.dispatcher.single_core(&rows);
     // What RETURNING computes may fail, and then nothing is written.
     let returning = target.returning.as_ref();
     let is_plain =
         returning.is_none_or(|r| r.projection.is_plain() && !r.projection.repeats_columns());
-    if one_core && is_plain && bytes <= ONE_TURN_BYTES_MAX {
-        return one_turn(caller, target, rows).await;
+    if let Some(core) = core.filter(|_| is_plain && bytes <= ONE_TURN_BYTES_MAX) {
+        return one_turn(caller, core, target, rows).await;
     }
     Box::pin(over_cores(caller, target, rows)).await
 }
@@ -357,9 +356,13 @@ async fn stage(
         .await
 }
 
-async fn one_turn(caller: &StatementContext, target: Target, rows: Vec<RowWrite>) -> Result<Done> {
+async fn one_turn(
+    caller: &StatementContext,
+    core: CoreId,
+    target: Target,
+    rows: Vec<RowWrite>,
+) -> Result<Done> {
     let dispatcher = &caller.worker.dispatcher;
-    let core = dispatcher.core_of(rows[0].shard);
     let statement = caller.write_statement();
     let op = Op::Write(WriteBatch {
         collection: target.collection.id,

@@ -10,10 +10,9 @@ use std::sync::Arc;
 use nodedb_types::schema::Reference;
 use nodedb_types::{Collection, CollectionId, DataType, Failure, Index, Result, Value, key, row};
 
-use super::foreign_key::{Check, check, not_present, referred, target};
+use super::foreign_key::{Check, check_or_defer, not_present, referred, target};
 use crate::catalog::Snapshot;
-use crate::transaction::Command;
-use crate::transaction::StatementContext;
+use crate::transaction::{Command, StatementContext};
 
 /// Keys that are remembered, so that each is looked for once. When there are more it begins again.
 const KNOWN_MAX: usize = 1 << 16;
@@ -141,7 +140,11 @@ impl NewRows {
     }
 
     /// Locks what was noted, unless its foreign key is deferred; 23503 when it is not there.
-    pub async fn settle(&mut self, caller: &StatementContext, command: &Command) -> Result<()> {
+    pub async fn check_references(
+        &mut self,
+        caller: &StatementContext,
+        command: &Command,
+    ) -> Result<()> {
         for referring in &mut self.references {
             if referring.new.is_empty() {
                 continue;
@@ -156,9 +159,7 @@ impl NewRows {
                 reference: referring.reference.clone(),
                 keys,
             };
-            if let Some(now) = super::foreign_key::deferred::defer(command, present)? {
-                Box::pin(check(caller, command, now)).await?;
-            }
+            check_or_defer(caller, command, present).await?;
         }
         Ok(())
     }

@@ -4,26 +4,23 @@
 //! write does ([`crate::transaction`]). With a limit as many rows are read as are wanted, and more only when
 //! some of them were skipped.
 
-use std::collections::BTreeMap;
-
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
 use futures::StreamExt;
 use nodedb_bridge::account::Charge;
-use nodedb_bridge::plan::{LockRow, LockRows, LockWaiting, Locked};
+use nodedb_bridge::plan::{LockRows, LockWaiting, Locked};
 use nodedb_bridge::request::Op;
 use nodedb_query::plan::LockPlan;
-use nodedb_types::{CoreId, Failure, Result};
+use nodedb_sql::statement::transaction::Isolation;
+use nodedb_types::{Failure, Result};
 
 use super::Done;
-use super::core_parts::{self, IN_TURN_ROWS_MAX};
+use crate::dispatch::route::Pace;
 use crate::execute::read;
 use crate::node::Counters;
-use crate::transaction::StatementContext;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
-use crate::transaction::{Command, Transaction};
-use nodedb_sql::statement::transaction::Isolation;
+use crate::transaction::{Command, StatementContext, Transaction};
 
 /// Rows that are locked at a time where all are wanted.
 const CHUNK: u64 = 1024;
@@ -148,18 +145,14 @@ pub(super) async fn lock_rows(
     } = all;
     let dispatcher = &caller.worker.dispatcher;
     let statement = caller.within_statement();
-    let mut outcomes = vec![Locked::Skipped; rows.len()];
-    let mut by_core: BTreeMap<CoreId, (Vec<usize>, Vec<LockRow>)> = BTreeMap::new();
-    for (at, row) in rows.into_iter().enumerate() {
-        command.open.enter(row.shard);
-        let part = by_core.entry(dispatcher.core_of(row.shard)).or_default();
-        part.0.push(at);
-        part.1.push(row);
-    }
-    let cores: Vec<CoreId> = by_core.keys().copied().collect();
-    let (places, rows): (Vec<_>, Vec<_>) = by_core.into_values().unzip();
+    rows.iter().for_each(|row| command.open.enter(row.shard));
+    let pace = match waiting == LockWaiting::Wait {
+        true => Pace::for_locking(rows.len()),
+        false => Pace::Parallel,
+    };
+    let (parts, positions) = dispatcher.scatter_with_positions(rows);
     let statement = &statement;
-    let lanes = cores.into_iter().zip(rows).map(|(core, rows)| async move {
+    let all = parts.run(pace, async |core, rows| {
         let op = Op::Lock(LockRows {
             collection,
             rows,
@@ -169,16 +162,7 @@ pub(super) async fn lock_rows(
         let reader = dispatcher.send(core, statement, op).await;
         dispatcher.locked(reader).await
     });
-    let in_turn = waiting == LockWaiting::Wait && outcomes.len() <= IN_TURN_ROWS_MAX;
-    let locked = unless_deadlocked(caller, command, core_parts::run(lanes, in_turn)).await?;
-    for (at, found) in places
-        .into_iter()
-        .flatten()
-        .zip(locked.into_iter().flatten())
-    {
-        outcomes[at] = found;
-    }
-    Ok(outcomes)
+    Ok(positions.gather(unless_deadlocked(caller, command, all).await?))
 }
 
 /// Without the first rows.

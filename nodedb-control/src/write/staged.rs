@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
+use arrow::array::{AsArray, RecordBatch, UInt32Array};
+use arrow::compute::{concat_batches, take_record_batch};
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{
     Expected, OutputColumn, RowWrite, StageRows, StagedRow, TransactionRef, WriteBatch,
@@ -12,15 +13,15 @@ use nodedb_bridge::plan::{
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_query::plan::{WritePlan, WriteSource};
 use nodedb_types::limits::STAGE_CHUNK_BYTES_MAX;
-use nodedb_types::{CollectionId, CoreId, Failure, Result, ShardId, SqlState};
+use nodedb_types::{CollectionId, Failure, Result, ShardId, SqlState};
 
-use super::core_parts::{self, IN_TURN_ROWS_MAX, in_order};
-use super::{Done, Drained, Target, audit, check_size, drain, foreign_key, pause, write_bytes};
+use super::{Done, Drained, Target, autocommit, check_size, drain, pause, pipeline, write_bytes};
+use crate::dispatch::route::{Pace, into_requests};
 use crate::node::Counters;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
-use crate::transaction::two_phase::{cut, staged_bytes};
-use crate::transaction::{Command, StatementContext, Transaction};
+use crate::transaction::two_phase::staged_bytes;
+use crate::transaction::{Command, StatementContext};
 
 /// Runs of a statement without a pause between them.
 const QUICK_TRIES: u32 = 3;
@@ -56,7 +57,7 @@ pub async fn write(
     };
     loop {
         caller.limits.check()?;
-        let failure = match attempt(&caller, &command, plan).await {
+        let failure = match pipeline::run(&caller, &command, plan).await {
             Err(failure) if is_unseen_duplicate(&failure) => {
                 return Err(command.unseen_duplicate(failure, &arbiters));
             }
@@ -91,69 +92,55 @@ pub(crate) async fn try_again(
     Ok(())
 }
 
-/// Runs one write as a transaction of its own, which waits for locks instead of failing at them. In a
-/// deadlock it is rolled back and retried, since no client has seen any of its results.
+/// Runs one write as a transaction of its own.
 pub async fn autocommit(
     caller: &StatementContext,
     first: WritePlan,
     again: impl AsyncFn() -> Result<WritePlan>,
 ) -> Result<Done> {
-    let mut plan = first;
-    let mut tries = 0;
-    loop {
-        let open = Transaction::new(&caller.worker, caller.isolation);
-        open.sorts_locks.set(tries > 0);
-        let command = open.command(caller.patience);
-        let _within = caller.locks.owner.within(open.id);
-        let mut caller = caller.clone();
-        caller.command = Some(command.clone());
-        let done = match table::enter_planned(&caller, plan.collection.id).await {
-            Ok(_) => write(&caller, &command, plan, &again).await,
-            Err(failure) => Err(failure),
+    let mut first = Some(first);
+    autocommit::run(caller, caller.isolation, async |caller, command, tries| {
+        let plan = match first.take() {
+            Some(plan) => plan,
+            None => Box::pin(again()).await?,
         };
-        let failure = match done {
-            Ok(done) => {
-                open.commit(&caller).await?;
-                return Ok(done);
-            }
-            Err(failure) => failure,
-        };
-        open.roll_back().await;
-        if failure.code() != SqlState::DeadlockDetected {
-            return Err(failure);
-        }
-        tries += 1;
-        Counters::add(&caller.worker.node.counters.retries, 1);
-        Box::pin(pause(&caller, tries)).await?;
-        plan = Box::pin(again()).await?;
-    }
+        command.open.sorts_locks.set(tries > 0);
+        table::enter_planned(caller, plan.collection.id).await?;
+        write(caller, command, plan, &again).await
+    })
+    .await
 }
 
-async fn attempt(caller: &StatementContext, command: &Command, plan: WritePlan) -> Result<Done> {
-    caller.settle_sequences().await?;
-    if !plan.watched.is_empty() {
-        return Box::pin(foreign_key::write(caller, command, plan)).await;
-    }
-    let audited = plan.collection.is_audited.then(|| plan.collection.clone());
+/// The write stage for statements whose changes no later stage needs.
+pub(super) async fn write_in_place(
+    caller: &StatementContext,
+    command: &Command,
+    plan: WritePlan,
+) -> Result<Done> {
     let target = Target {
         collection: plan.collection,
         returning: plan.returning,
     };
-    let done = match plan.source {
-        WriteSource::Keyed(rows) => keyed(caller, command, target, rows).await?,
+    let rows = match plan.source {
+        WriteSource::Keyed(rows) => rows,
         WriteSource::Read { read, sink } => match Box::pin(drain(caller, *read, &sink)).await? {
-            Drained::Writes(rows) => keyed(caller, command, target, rows).await?,
+            Drained::Writes(rows) => rows,
             Drained::Staged { rows, done, .. } => {
                 Box::pin(stage(caller, command, &target, rows)).await?;
-                done
+                return Ok(done);
             }
         },
     };
-    if let Some(table) = audited.filter(|_| done.affected > 0) {
-        let written = audit::written(caller, command, &table, plan.command, done.affected);
-        Box::pin(written).await?;
+    keyed(caller, command, target, rows).await
+}
+
+/// The pace of a write of so many rows. `may_wait`: some of them exist, so another transaction may have locked them.
+fn pace(command: &Command, rows: usize, may_wait: bool) -> Pace {
+    match (command.open.sorts_locks.get(), may_wait) {
+        (true, _) => Pace::CoreByCore,
+        (false, true) => Pace::for_locking(rows),
+        (false, false) => Pace::Parallel,
     }
-    Ok(done)
 }
 
 /// Writes by full key: each core decides on its rows.
@@ -177,13 +164,12 @@ async fn keyed(
         reads.note_keys(target.collection.id, read);
     }
     rows.iter().for_each(|row| command.open.write(row.shard));
-    let core = dispatcher.core_of(rows[0].shard);
-    let is_one = rows.iter().all(|row| dispatcher.core_of(row.shard) == core);
     let is_plain = target.returning.is_none() && !command.open.sorts_locks.get();
-    if !is_one || bytes > STAGE_CHUNK_BYTES_MAX || !is_plain {
+    let core = dispatcher.single_core(&rows);
+    let Some(core) = core.filter(|_| is_plain && bytes <= STAGE_CHUNK_BYTES_MAX) else {
         // Boxed, so that the future of the usual write stays small.
-        return Box::pin(in_lanes(caller, command, &statement, target, rows)).await;
-    }
+        return Box::pin(in_parts(caller, command, &statement, target, rows)).await;
+    };
     let written = pin!(async {
         let op = Op::Write(WriteBatch {
             collection: target.collection.id,
@@ -201,7 +187,7 @@ async fn keyed(
 }
 
 /// The same for rows that take several requests, or are returned.
-async fn in_lanes(
+async fn in_parts(
     caller: &StatementContext,
     command: &Command,
     statement: &Arc<Statement>,
@@ -209,24 +195,17 @@ async fn in_lanes(
     rows: Vec<RowWrite>,
 ) -> Result<Done> {
     let dispatcher = &caller.worker.dispatcher;
-    let mut by_core: BTreeMap<CoreId, Vec<RowWrite>> = BTreeMap::new();
-    let mut order = Vec::new();
-    let is_returning = target.returning.is_some();
     let is_sorted = command.open.sorts_locks.get();
-    let in_turn = is_sorted || rows.len() <= IN_TURN_ROWS_MAX && rows.iter().any(RowWrite::reads);
-    for row in rows {
-        if is_returning {
-            order.push(row.key.clone());
-        }
-        by_core
-            .entry(dispatcher.core_of(row.shard))
-            .or_default()
-            .push(row);
+    let pace = pace(command, rows.len(), rows.iter().any(RowWrite::reads));
+    let order: Vec<_> = match target.returning {
+        Some(_) => rows.iter().map(|row| row.key.clone()).collect(),
+        None => Vec::new(),
+    };
+    let mut parts = dispatcher.scatter(rows);
+    if is_sorted {
+        parts.sort_by(|a, b| a.key.cmp(&b.key));
     }
-    for rows in by_core.values_mut().filter(|_| is_sorted) {
-        rows.sort_by(|a, b| a.key.cmp(&b.key));
-    }
-    let keeps_order = by_core.len() == 1 && !is_sorted;
+    let keeps_order = parts.cores() == 1 && !is_sorted;
     // Rows come back in the order in which they were given, which their keys tell.
     let returning = target.returning.as_ref().map(|returning| {
         let mut columns = returning.output.to_vec();
@@ -236,9 +215,9 @@ async fn in_lanes(
         columns.into()
     });
     let (returning, collection) = (&returning, target.collection.id);
-    let lanes = by_core.into_iter().map(|(core, rows)| async move {
+    let all = parts.run(pace, async |core, rows| {
         let (mut batches, mut written) = (Vec::new(), 0);
-        for rows in cut(rows, write_bytes) {
+        for rows in into_requests(rows, write_bytes) {
             let op = Op::Write(WriteBatch {
                 collection,
                 rows,
@@ -251,8 +230,7 @@ async fn in_lanes(
         }
         Ok((batches, written))
     });
-    let lanes = core_parts::run(lanes, in_turn);
-    let parts: Vec<(Vec<RecordBatch>, u64)> = unless_deadlocked(caller, command, lanes).await?;
+    let parts: Vec<(Vec<RecordBatch>, u64)> = unless_deadlocked(caller, command, all).await?;
     let affected = parts.iter().map(|(_, rows)| rows).sum();
     let mut batches: Vec<RecordBatch> = parts.into_iter().flat_map(|(b, _)| b).collect();
     let mut memory = Charge::new(caller.worker.node.account());
@@ -299,8 +277,7 @@ pub async fn write_system(
         rows,
         returning: None,
     });
-    let core = dispatcher.core_of(ShardId::CATALOG);
-    let reader = dispatcher.send(core, &statement, op).await;
+    let reader = dispatcher.send_to(ShardId::CATALOG, &statement, op).await;
     let written = unless_deadlocked(caller, command, dispatcher.written(reader));
     Ok(written.await?.1)
 }
@@ -314,26 +291,19 @@ pub(crate) async fn stage(
 ) -> Result<()> {
     let dispatcher = &caller.worker.dispatcher;
     let statement = caller.within_statement();
-    let is_sorted = command.open.sorts_locks.get();
     let changes = |row: &StagedRow| row.expected != Expected::Absent;
-    let in_turn = is_sorted || rows.len() <= IN_TURN_ROWS_MAX && rows.iter().any(changes);
+    let pace = pace(command, rows.len(), rows.iter().any(changes));
+    rows.iter().for_each(|row| command.open.write(row.shard));
     // Deletions go first: a statement may give a key to another row than the one that had it.
     let (deleted, written): (Vec<_>, Vec<_>) = rows.into_iter().partition(|r| r.row.is_none());
-    let mut by_core: BTreeMap<CoreId, Vec<StagedRow>> = BTreeMap::new();
-    for row in deleted.into_iter().chain(written) {
-        command.open.write(row.shard);
-        by_core
-            .entry(dispatcher.core_of(row.shard))
-            .or_default()
-            .push(row);
-    }
-    // The sort is stable, so the deletion of a key stays before its write.
-    for rows in by_core.values_mut().filter(|_| is_sorted) {
-        rows.sort_by(|a, b| a.key.cmp(&b.key));
+    let mut parts = dispatcher.scatter(deleted.into_iter().chain(written));
+    if command.open.sorts_locks.get() {
+        // The sort is stable, so the deletion of a key stays before its write.
+        parts.sort_by(|a, b| a.key.cmp(&b.key));
     }
     let statement = &statement;
-    let lanes = by_core.into_iter().map(|(core, rows)| async move {
-        for rows in cut(rows, staged_bytes) {
+    let all = parts.run(pace, async |core, rows| {
+        for rows in into_requests(rows, staged_bytes) {
             let op = Op::Stage(StageRows {
                 txn: command.within.txn,
                 collection: target.collection.id,
@@ -344,6 +314,21 @@ pub(crate) async fn stage(
         }
         Ok(())
     });
-    unless_deadlocked(caller, command, core_parts::run(lanes, in_turn)).await?;
+    unless_deadlocked(caller, command, all).await?;
     Ok(())
+}
+
+/// Puts rows whose last column is their key into the order of `keys`.
+fn in_order(batches: &[RecordBatch], keys: &[Box<[u8]>]) -> Result<Vec<RecordBatch>> {
+    let Some(first) = batches.first() else {
+        return Ok(Vec::new());
+    };
+    let internal = |error: arrow::error::ArrowError| Failure::internal(error.to_string());
+    let all = concat_batches(&first.schema(), batches).map_err(internal)?;
+    let place: BTreeMap<&[u8], usize> = keys.iter().enumerate().map(|(n, k)| (&**k, n)).collect();
+    let found = all.column(all.num_columns() - 1).as_binary::<i32>();
+    let mut rows: Vec<u32> = (0..all.num_rows() as u32).collect();
+    rows.sort_by_key(|row| place.get(found.value(*row as usize)));
+    let sorted = take_record_batch(&all, &UInt32Array::from(rows)).map_err(internal)?;
+    Ok(vec![sorted])
 }

@@ -4,7 +4,6 @@
 //! that depend on their rows are looked after when all have run. A conflict with another transaction takes the
 //! whole statement back, and it runs again.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -13,12 +12,12 @@ use nodedb_query::catalog::VirtualTable;
 use nodedb_query::plan::Plan;
 use nodedb_types::{CollectionId, Failure, Result, SqlState};
 
+use super::pipeline::{Form, Pipeline};
 use super::staged::{CONFLICT_TRIES, is_unseen_duplicate, try_again};
-use super::{Done, foreign_key, pause};
+use super::{Done, autocommit};
 use crate::execute::read;
-use crate::node::Counters;
 use crate::transaction::locks::table;
-use crate::transaction::{Command, StatementContext, Transaction};
+use crate::transaction::{Command, StatementContext};
 
 /// What the parts of a statement are planned from.
 pub trait Parts {
@@ -47,29 +46,13 @@ pub async fn run(caller: &StatementContext, parts: &impl Parts) -> Result<Done> 
     if let Some(command) = &caller.command {
         return within(caller, command, parts).await;
     }
-    let mut tries = 0;
-    loop {
-        let open = Transaction::new(&caller.worker, caller.isolation);
-        let command = open.command(caller.patience);
-        let _within = caller.locks.owner.within(open.id);
-        let mut caller = caller.clone();
-        caller.command = Some(command.clone());
-        let failure = match within(&caller, &command, parts).await {
-            Ok(done) => {
-                open.commit(&caller).await?;
-                return Ok(done);
-            }
-            Err(failure) => failure,
-        };
-        open.roll_back().await;
-        if failure.code() != SqlState::DeadlockDetected {
-            return Err(failure);
+    autocommit::run(caller, caller.isolation, async |caller, command, tries| {
+        if tries > 0 {
+            parts.again();
         }
-        tries += 1;
-        Counters::add(&caller.worker.node.counters.retries, 1);
-        Box::pin(pause(&caller, tries)).await?;
-        parts.again();
-    }
+        within(caller, command, parts).await
+    })
+    .await
 }
 
 async fn within(caller: &StatementContext, command: &Command, parts: &impl Parts) -> Result<Done> {
@@ -117,7 +100,7 @@ async fn attempt(
     let caller = &caller;
     // What follows from the writes has higher numbers, and leaves what the parts see.
     let _cursor = command.cursor();
-    let (mut written, mut steps) = (Vec::new(), VecDeque::new());
+    let (mut written, mut pipeline) = (Vec::new(), Pipeline::default());
     // Rows that parts hold for those behind them.
     let mut memory = Vec::new();
     let mut last = Done::default();
@@ -127,9 +110,7 @@ async fn attempt(
             Plan::Write(plan) => {
                 arbiters.extend(plan.takes_conflicts_of());
                 caller.settle_sequences().await?;
-                let (done, step) = Box::pin(foreign_key::rows(caller, command, *plan)).await?;
-                steps.push_back(step);
-                done
+                Box::pin(pipeline.write(caller, command, *plan, Form::Tracked)).await?
             }
             Plan::Lock(_) => return Err(Failure::internal("a part that locks rows")),
             plan => {
@@ -150,6 +131,6 @@ async fn attempt(
             last = done;
         }
     }
-    foreign_key::settle(caller, command, steps).await?;
+    pipeline.finish(caller, command).await?;
     Ok(last)
 }

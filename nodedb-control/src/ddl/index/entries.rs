@@ -1,6 +1,5 @@
 //! Filling the entries of a unique index from the rows that are there.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::{AsArray, RecordBatch};
@@ -10,12 +9,11 @@ use nodedb_bridge::plan::{
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Op;
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::{
-    Collection, CollectionId, CoreId, Failure, Index, Result, SqlState, Value, key, row,
-};
+use nodedb_types::{Collection, CollectionId, Failure, Index, Result, SqlState, Value, key, row};
 
 use crate::ddl::change::DdlContext;
 use crate::dispatch::collect::{broken_off, unexpected};
+use crate::dispatch::route::Pace;
 use crate::execute::read;
 use crate::node::Worker;
 use crate::write::{cut_writes, put_hidden};
@@ -115,22 +113,19 @@ pub async fn autocommit(
 ) -> Result<()> {
     let dispatcher = &worker.dispatcher;
     let statement = &worker.system_statement(worker.node.clock.now());
-    let mut by_core: BTreeMap<CoreId, Vec<RowWrite>> = BTreeMap::new();
-    for write in writes {
-        let core = dispatcher.core_of(write.shard);
-        by_core.entry(core).or_default().push(write);
-    }
-    let lanes = by_core.into_iter().map(|(core, rows)| async move {
-        for rows in cut_writes(rows) {
-            let op = Op::Write(WriteBatch {
-                collection,
-                rows,
-                returning: None,
-            });
-            let reader = dispatcher.send(core, statement, op).await;
-            dispatcher.written(reader).await?;
-        }
-        Ok(())
-    });
-    futures::future::try_join_all(lanes).await.map(drop)
+    let all = dispatcher
+        .scatter(writes)
+        .run(Pace::Parallel, async |core, rows| {
+            for rows in cut_writes(rows) {
+                let op = Op::Write(WriteBatch {
+                    collection,
+                    rows,
+                    returning: None,
+                });
+                let reader = dispatcher.send(core, statement, op).await;
+                dispatcher.written(reader).await?;
+            }
+            Ok(())
+        });
+    all.await.map(drop)
 }

@@ -23,8 +23,8 @@ use nodedb_types::{Collection, Failure, Result, Value, key};
 use sqlparser::ast::{self, Ident, ObjectName};
 
 use super::{CopyIn, Held, bind_insert, is_of_row};
+use crate::dispatch::route::Pace;
 use crate::session::Session;
-use crate::write::IN_TURN_ROWS_MAX;
 
 /// What a [`CopyIn`] needs in addition to merge its rows. It must be part of a transaction.
 pub struct Merging {
@@ -223,10 +223,10 @@ impl Merging {
     pub async fn flush(&mut self, copy: &mut CopyIn) -> Result<()> {
         let worker = copy.caller.worker.clone();
         let pending = std::mem::take(&mut self.pending).into_values();
-        let mut rows: Vec<RowWrite> = pending.map(|(_, write)| write).collect();
-        rows.sort_by_key(|row| worker.dispatcher.core_of(row.shard));
+        let parts = worker.dispatcher.scatter(pending.map(|(_, write)| write));
+        let rows: Vec<RowWrite> = parts.into_iter().flat_map(|(_, rows)| rows).collect();
         // So many rows are locked core after core.
-        for rows in rows.chunks(IN_TURN_ROWS_MAX) {
+        for rows in rows.chunks(Pace::CORE_BY_CORE_ROWS_MAX) {
             // A statement of its own sees what earlier ones have written.
             copy.caller.command = copy.caller.command.as_ref().map(|command| command.again());
             let written = copy.write_keyed(rows.to_vec()).await;

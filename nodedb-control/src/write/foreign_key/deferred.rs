@@ -1,7 +1,6 @@
-//! Foreign keys that are checked when their transaction commits, or when it says `SET CONSTRAINTS … IMMEDIATE`.
+//! Deferred checks of foreign keys. [`crate::transaction::deferred`] keeps the queue.
 //!
-//! A later statement may repair what an earlier one has broken, so the rows decide: a key is looked up only if a row
-//! still refers to it. A check that has passed is kept while a `ROLLBACK TO` can undo the reason why it passed.
+//! A later statement may repair what an earlier one has broken. So a key is looked up only if a row still refers to it.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -9,7 +8,8 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use futures::future::LocalBoxFuture;
-use nodedb_query::catalog::qualified;
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::schema::Reference;
 use nodedb_types::{Collection, CollectionId, Result, SqlState, Value, key};
@@ -142,20 +142,16 @@ async fn still(
     let to = target(&catalog, reference)?;
     let (_, order) = referred(&catalog, &to, reference)?;
     for keys in keys.chunks(KEYS_AT_A_TIME) {
-        let mut rows = Referring {
-            of,
-            reference,
-            parameters: Vec::new(),
-        };
-        let columns = (0..reference.columns.len()).map(|at| rows.column(at));
-        let columns = columns.collect::<Vec<_>>().join(", ");
-        let condition = rows.is_one_of(keys.iter());
-        let text = format!(
-            "SELECT DISTINCT {columns} FROM {} WHERE {condition}",
-            qualified(&of.name)
+        let mut rows = Referring::new(of, reference);
+        let (table, condition) = (Sql::relation(&of.name), rows.is_one_of(keys.iter()));
+        let query = sql!(
+            "SELECT DISTINCT {} FROM {} WHERE {}",
+            rows.columns(),
+            table,
+            condition
         );
         for batch in RunAs::owner_of(of)
-            .query(&caller, &text, rows.parameters)
+            .query(&caller, &query, rows.parameters)
             .await?
         {
             for row in 0..batch.num_rows() {

@@ -1,60 +1,40 @@
-//! Keys that depend on rows: the entries of unique indexes, and foreign keys.
+//! The foreign key stage of the write pipeline.
 //!
-//! A write that changes them is staged in a transaction. When its rows are locked and written, the entries
-//! of its unique indexes follow, then its foreign keys are looked after:
-//!
-//! * The row that a new foreign key refers to is locked in the weakest way ([`Lock::KeyShare`]), so it
-//!   stays. In a unique index it is the entry that is locked.
-//! * When a key goes that others refer to, their rows are looked for at the newest snapshot. Whoever
-//!   adds one meanwhile needs the lock that the statement has. These rows are changed or deleted as their
-//!   foreign key says, by statements whose own changes are looked after in turn.
-//! * What may not be at the end of the statement is looked at last; what a foreign key defers, when the
-//!   transaction commits ([`deferred`]).
+//! * A new reference locks the referenced row in the weakest mode ([`Lock::KeyShare`]), so that it cannot be deleted. If
+//!   the reference is to a unique index, the index entry is locked.
+//! * When a referenced key is removed, the referencing rows are searched at the newest snapshot. A transaction that adds
+//!   such a row in the meantime needs the lock that this statement holds.
+//! * Referential actions are nested statements. Their changes pass through the pipeline too.
+//! * `NO ACTION` is checked at the end of the statement, and a deferred constraint at the commit ([`deferred`]).
 
 mod deferred;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use arrow::array::{AsArray, RecordBatch};
-use nodedb_bridge::plan::{
-    Get, Lock, LockRow, LockRows, LockWaiting, Locked, OnConflict, OutputColumn, RowAction,
-    RowWrite, WriteBatch,
-};
+use nodedb_bridge::plan::{Lock, LockRow, LockRows, LockWaiting, Locked};
 use nodedb_bridge::request::Op;
-use nodedb_query::catalog::{qualified, quoted};
-use nodedb_query::plan::{Arbiters, Change, Plan, Staged, Taken, Watched, WritePlan, WriteSource};
+use nodedb_query::plan::Watched;
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
 use nodedb_types::failure::Object;
 use nodedb_types::schema::{Reference, ReferenceAction};
-use nodedb_types::{
-    Collection, CollectionId, CoreId, Failure, Index, Result, ShardId, SqlState, Value, key, row,
-};
+use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState, Value, key};
 
-use super::row_locks::lock_rows;
-use super::{Done, Drained, Target, audit, check_size, done_of, drain, existing, write_bytes};
+use super::tracked::Written;
+use super::unique::shard_of;
 use crate::catalog::Snapshot;
-use crate::execute::nested::RunAs;
-use crate::execute::read;
-use crate::persist::store;
+use crate::dispatch::route::{Pace, into_requests};
+use crate::execute::nested::{RunAs, Writer};
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
-use crate::transaction::two_phase::cut;
-use crate::transaction::{self, Command, StatementContext};
-
-pub(super) use super::new_rows::NewRows;
+use crate::transaction::{Command, StatementContext};
 
 /// Keys that one statement about the rows of a foreign key names.
 const KEYS_AT_A_TIME: usize = 256;
 
-/// What a statement has changed of a collection, as far as keys depend on it.
-pub(super) struct Step {
-    collection: Arc<Collection>,
-    watched: Arc<[usize]>,
-    changes: Vec<Change>,
-}
-
 /// What must be so at the end of the statement.
-enum Check {
+pub(super) enum Check {
     /// Keys of a collection are there. They stand in a foreign key of `of`.
     Present {
         of: Arc<Collection>,
@@ -70,216 +50,74 @@ enum Check {
     },
 }
 
-/// Runs a write on whose rows other keys depend.
-pub(super) async fn write(
+/// The foreign key stage for one write. Referential actions run through `writer`. Checks that must wait for the end of
+/// the statement are added to `checks`.
+pub(super) async fn enforce(
     caller: &StatementContext,
     command: &Command,
-    plan: WritePlan,
-) -> Result<Done> {
-    let (done, step) = rows(caller, command, plan).await?;
-    settle(caller, command, [step].into()).await?;
-    Ok(done)
-}
-
-/// Writes the rows alone.
-pub(super) async fn rows(
-    caller: &StatementContext,
-    command: &Command,
-    plan: WritePlan,
-) -> Result<(Done, Step)> {
-    let target = Target {
-        collection: plan.collection,
-        returning: plan.returning,
-    };
-    let watched = plan.watched;
-    let step = |changes| Step {
-        collection: target.collection.clone(),
-        watched: watched.clone(),
-        changes,
-    };
-    let drained = match plan.source {
-        WriteSource::Keyed(writes) => Drained::Writes(writes),
-        WriteSource::Read { read, sink } => drain(caller, *read, &sink).await?,
-    };
-    let (staged, done, changes) = match drained {
-        Drained::Writes(writes) => {
-            let staged = decided(caller, &target, &watched, plan.arbiters, writes).await?;
-            lock_unchanged(caller, command, &target, staged.unchanged).await?;
-            let done = done_of(caller, staged.affected, staged.returning)?;
-            (staged.rows, done, staged.changes)
-        }
-        Drained::Staged {
-            rows,
-            done,
-            changes,
-        } => (rows, done, changes),
-    };
-    command.check_seen(&staged)?;
-    super::staged::stage(caller, command, &target, staged).await?;
-    let table = &target.collection;
-    if table.is_audited && done.affected > 0 {
-        let written = audit::written(caller, command, table, plan.command, done.affected);
-        Box::pin(written).await?;
-    }
-    Ok((done, step(changes)))
-}
-
-/// Locks the rows that an upsert has left unchanged. If one has a newer version, the statement runs again and tests
-/// its condition on that version.
-async fn lock_unchanged(
-    caller: &StatementContext,
-    command: &Command,
-    target: &Target,
-    rows: Vec<LockRow>,
+    step: &Written,
+    checks: &mut Vec<Check>,
+    writer: &mut impl Writer,
 ) -> Result<()> {
-    if rows.is_empty() {
-        return Ok(());
+    let catalog = command.open.catalog();
+    for reference in &step.collection.references {
+        let keys = new_references(&catalog, step, reference)?;
+        if !keys.is_empty() {
+            checks.push(Check::Present {
+                of: step.collection.clone(),
+                reference: reference.clone(),
+                keys,
+            });
+        }
     }
-    let all = LockRows {
-        collection: target.collection.id,
-        rows,
-        lock: Lock::NoKeyUpdate,
-        waiting: LockWaiting::Wait,
-    };
-    let locked = Box::pin(lock_rows(caller, command, all)).await?;
-    match locked.contains(&Locked::Changed) {
-        true => Err(transaction::changed_meanwhile().retryable()),
-        false => Ok(()),
-    }
-}
-
-/// Decides on writes by key from the rows that are there.
-async fn decided(
-    caller: &StatementContext,
-    target: &Target,
-    watched: &[usize],
-    arbiters: Option<Arbiters>,
-    writes: Vec<RowWrite>,
-) -> Result<Staged> {
-    check_size(caller, writes.iter().map(write_bytes).sum())?;
-    let (statement, _guard) = caller.snapshot();
-    let mut others = Vec::new();
-    let taken = match &arbiters {
-        None => None,
-        Some(arbiters) => {
-            let entries = arbiters.entries(&target.collection, &writes)?;
-            let mut all: Vec<Taken> = Vec::new();
-            for (index, entries) in arbiters.indexes.iter().zip(entries) {
-                let taken = taken(caller, &statement, &target.collection, index, entries).await?;
-                others.extend(taken.values().cloned());
-                all.push(taken);
-            }
-            Some((arbiters, all))
-        }
-    };
-    let facts = &caller.worker.node.facts;
-    let place = |key: &[u8]| {
-        let collection = &target.collection;
-        collection.shard_of(key, facts.key_seed, facts.shards)
-    };
-    let others = others.into_iter().map(|key| (place(&key), key));
-    let existing = existing(caller, &statement, target, &writes, others.collect()).await?;
-    let arbiters = taken.map(|(arbiters, taken)| (arbiters.clone(), taken));
-    super::stage(caller, target, watched, arbiters, writes, existing).await
-}
-
-fn shard_of(caller: &StatementContext, key: &[u8]) -> ShardId {
-    let facts = &caller.worker.node.facts;
-    key::shard_of(key, facts.key_seed, facts.shards)
-}
-
-/// The keys of the rows that have these entries in a unique index.
-async fn taken(
-    caller: &StatementContext,
-    statement: &Arc<nodedb_bridge::request::Statement>,
-    collection: &Collection,
-    index: &Index,
-    entries: Vec<Box<[u8]>>,
-) -> Result<Taken> {
-    let Some(unique) = index.entries(collection) else {
-        return Err(Failure::internal("an arbiter that is not unique"));
-    };
-    let keys = entries.into_iter().map(|key| (shard_of(caller, &key), key));
-    let get = Get {
-        collection: unique.id,
-        keys: keys.collect(),
-        filter: None,
-        output: [
-            OutputColumn::Key,
-            OutputColumn::Column(unique.columns.len() - 1),
-        ]
-        .into(),
-    };
-    let batches = read::fetch(caller, statement, get).await?;
-    let bytes = |batch: &RecordBatch, column: usize, row: usize| -> Box<[u8]> {
-        batch.column(column).as_binary::<i32>().value(row).into()
-    };
-    let of_batch = |batch| {
-        let rows = 0..RecordBatch::num_rows(batch);
-        rows.map(move |row| (bytes(batch, 0, row), bytes(batch, 1, row)))
-    };
-    Ok(batches.iter().flat_map(of_batch).collect())
-}
-
-/// Brings every key that depends on a change up to date, and checks what must be.
-pub(super) async fn settle(
-    caller: &StatementContext,
-    command: &Command,
-    mut steps: VecDeque<Step>,
-) -> Result<()> {
-    let mut checks = Vec::new();
-    while let Some(step) = steps.pop_front() {
-        if step.changes.is_empty() {
-            continue;
-        }
-        let catalog = command.open.catalog();
-        for index in catalog.indexes_of(step.collection.id) {
-            enter(caller, command, &step, index).await?;
-        }
-        for reference in &step.collection.references {
-            let keys = new_references(&catalog, &step, reference)?;
-            if !keys.is_empty() {
-                checks.push(Check::Present {
-                    of: step.collection.clone(),
-                    reference: reference.clone(),
-                    keys,
-                });
-            }
-        }
-        for (of, reference, gone) in &referring(caller, command, &step).await? {
-            for (action, gone) in by_action(reference, gone) {
-                let unused = |keys| Check::Unused {
-                    to: step.collection.clone(),
-                    of: of.clone(),
-                    reference: reference.clone(),
-                    keys,
-                };
-                match action {
-                    ReferenceAction::NoAction => {
-                        let keys = gone.into_iter().filter(|gone| !gone.is_there);
-                        checks.push(unused(keys.map(|gone| gone.before).collect()));
+    for (of, reference, gone) in &referring(caller, command, step).await? {
+        for (action, gone) in by_action(reference, gone) {
+            let unused = |keys| Check::Unused {
+                to: step.collection.clone(),
+                of: of.clone(),
+                reference: reference.clone(),
+                keys,
+            };
+            match action {
+                ReferenceAction::NoAction => {
+                    let keys = gone.into_iter().filter(|gone| !gone.is_there);
+                    checks.push(unused(keys.map(|gone| gone.before).collect()));
+                }
+                ReferenceAction::Restrict => {
+                    let keys = gone.into_iter().map(|gone| gone.before).collect();
+                    check(caller, command, unused(keys)).await?;
+                }
+                _ => {
+                    // The default may be the removed key itself.
+                    if action == ReferenceAction::SetDefault {
+                        checks.push(unused(gone.iter().map(|g| g.before.clone()).collect()));
                     }
-                    ReferenceAction::Restrict => {
-                        let keys = gone.into_iter().map(|gone| gone.before).collect();
-                        check(caller, command, unused(keys)).await?;
-                    }
-                    _ => {
-                        // The default may be the very key that goes.
-                        if action == ReferenceAction::SetDefault {
-                            checks.push(unused(gone.iter().map(|g| g.before.clone()).collect()));
-                        }
-                        steps.extend(follow(caller, command, of, reference, action, gone).await?);
+                    // One command number for all chunks, so that none sees the changes of another.
+                    let (caller, _) = newest(caller, command);
+                    for keys in gone.chunks(KEYS_AT_A_TIME) {
+                        let mut rows = Referring::new(of, reference);
+                        let statement = rows.action(action, keys)?;
+                        RunAs::owner_of(of)
+                            .write(&caller, &statement, rows.parameters, writer)
+                            .await?;
                     }
                 }
             }
         }
     }
-    for one in checks {
-        if let Some(now) = deferred::defer(command, one)? {
-            check(caller, command, now).await?;
-        }
-    }
     Ok(())
+}
+
+/// Runs a check, or queues it for the commit if its constraint is deferred.
+pub(super) async fn check_or_defer(
+    caller: &StatementContext,
+    command: &Command,
+    due: Check,
+) -> Result<()> {
+    match deferred::defer(command, due)? {
+        Some(now) => Box::pin(check(caller, command, now)).await,
+        None => Ok(()),
+    }
 }
 
 /// A foreign key with its collection, and keys that it may refer to and that have gone.
@@ -289,7 +127,7 @@ type Referred = (Arc<Collection>, Reference, Vec<Gone>);
 async fn referring(
     caller: &StatementContext,
     command: &Command,
-    step: &Step,
+    step: &Written,
 ) -> Result<Vec<Referred>> {
     loop {
         let catalog = command.open.catalog();
@@ -308,101 +146,9 @@ async fn referring(
     }
 }
 
-/// Writes the entries of a unique index: those that go before those that come, so that rows can
-/// exchange their values.
-async fn enter(
-    caller: &StatementContext,
-    command: &Command,
-    step: &Step,
-    index: &Index,
-) -> Result<()> {
-    let Some(entries) = index.entries(&step.collection) else {
-        return Ok(());
-    };
-    let columns = index.entry_columns();
-    let types: Vec<_> = entries.columns.iter().map(|c| c.data_type).collect();
-    let (mut old, mut new) = (Vec::new(), Vec::new());
-    let entry = |row: &Option<Watched>| match row {
-        Some(row) => row.key_of(&step.watched, &columns),
-        None => Ok(None),
-    };
-    for change in &step.changes {
-        let (before, after) = (entry(&change.before)?, entry(&change.after)?);
-        let key = |row: &Option<Watched>| row.as_ref().map(|row| row.key.clone());
-        if before == after && key(&change.before) == key(&change.after) {
-            continue;
-        }
-        if let Some(before) = before {
-            old.push(store::deletion(shard_of(caller, &before), before));
-        }
-        if let (Some(after), Some(row)) = (after, &change.after) {
-            key::check_length(&after)?;
-            let values = row.known(&step.watched, &columns).unwrap_or_default();
-            let values = values.into_iter().cloned();
-            let values: Vec<Value> = values.chain([Value::Bytea(row.key.to_vec())]).collect();
-            new.push(RowWrite {
-                shard: shard_of(caller, &after),
-                key: after,
-                action: RowAction::Insert {
-                    row: row::encode(&values, &types)?.into(),
-                    on_conflict: OnConflict::Fail,
-                },
-            });
-        }
-    }
-    for writes in [old, new] {
-        let written = put(caller, command, entries.id, writes).await;
-        written.map_err(|failure| match failure.code() {
-            SqlState::UniqueViolation => {
-                let mut duplicate = step.collection.duplicate(index.name.to_string());
-                if failure.retry() {
-                    duplicate = duplicate.retryable();
-                }
-                match failure.detail() {
-                    Some(detail) => duplicate.with_detail(detail),
-                    None => duplicate,
-                }
-            }
-            _ => failure,
-        })?;
-    }
-    Ok(())
-}
-
-/// Writes rows of a hidden collection by their keys.
-pub(crate) async fn put(
-    caller: &StatementContext,
-    command: &Command,
-    collection: CollectionId,
-    writes: Vec<RowWrite>,
-) -> Result<()> {
-    let dispatcher = &caller.worker.dispatcher;
-    let statement = &caller.within_statement();
-    let mut by_core: BTreeMap<CoreId, Vec<RowWrite>> = BTreeMap::new();
-    for write in writes {
-        command.open.write(write.shard);
-        let core = dispatcher.core_of(write.shard);
-        by_core.entry(core).or_default().push(write);
-    }
-    let lanes = by_core.into_iter().map(|(core, rows)| async move {
-        for rows in cut(rows, write_bytes) {
-            let op = Op::Write(WriteBatch {
-                collection,
-                rows,
-                returning: None,
-            });
-            let reader = dispatcher.send(core, statement, op).await;
-            dispatcher.written(reader).await?;
-        }
-        Ok(())
-    });
-    let all = futures::future::try_join_all(lanes);
-    unless_deadlocked(caller, command, all).await.map(drop)
-}
-
 /// The collection whose keys a foreign key refers to, and the order of its columns in these keys: the
 /// collection itself, or the entries of a unique index.
-fn referred(
+pub(super) fn referred(
     catalog: &Snapshot,
     to: &Collection,
     reference: &Reference,
@@ -426,7 +172,7 @@ fn referred(
 /// Keys that a statement's rows refer to by now, as bytes of the collection that has them.
 fn new_references(
     catalog: &Snapshot,
-    step: &Step,
+    step: &Written,
     reference: &Reference,
 ) -> Result<BTreeSet<Box<[u8]>>> {
     let to = target(catalog, reference)?;
@@ -457,7 +203,7 @@ fn new_references(
     Ok(keys)
 }
 
-fn target(catalog: &Snapshot, reference: &Reference) -> Result<Arc<Collection>> {
+pub(super) fn target(catalog: &Snapshot, reference: &Reference) -> Result<Arc<Collection>> {
     let to = catalog.collection_by_id(reference.to).cloned();
     to.ok_or_else(|| Failure::internal("a foreign key refers to no collection"))
 }
@@ -473,7 +219,7 @@ struct Gone {
 }
 
 /// Keys that foreign keys refer to and that their rows have no more.
-fn gone(step: &Step, reference: &Reference) -> Result<Vec<Gone>> {
+fn gone(step: &Written, reference: &Reference) -> Result<Vec<Gone>> {
     let values = |row: &Option<Watched>| {
         let values = row.as_ref()?.known(&step.watched, &reference.to_columns)?;
         Some(values.into_iter().cloned().collect::<Vec<_>>())
@@ -526,102 +272,94 @@ fn by_action(reference: &Reference, gone: &[Gone]) -> Vec<(ReferenceAction, Vec<
     .collect()
 }
 
-/// Names and parameters of the condition that a row refers to one of some keys.
+/// Builds a statement about the rows that refer to some keys. The keys become its parameters.
 struct Referring<'a> {
     of: &'a Collection,
     reference: &'a Reference,
     parameters: Vec<Value>,
 }
 
-impl Referring<'_> {
-    fn parameter(&mut self, value: Value) -> String {
-        self.parameters.push(value);
-        format!("${}", self.parameters.len())
-    }
-
-    fn column(&self, at: usize) -> String {
-        quoted(&self.of.columns[self.reference.columns[at]].name)
-    }
-
-    fn is(&mut self, key: &[Value]) -> String {
-        let values = key.iter().enumerate();
-        let terms = values.map(|(at, value)| {
-            let column = self.column(at);
-            format!("{column} = {}", self.parameter(value.clone()))
-        });
-        terms.collect::<Vec<_>>().join(" AND ")
-    }
-
-    fn is_one_of<'k>(&mut self, keys: impl Iterator<Item = &'k Vec<Value>>) -> String {
-        if self.reference.columns.len() == 1 {
-            let values = keys.map(|key| self.parameter(key[0].clone()));
-            let values: Vec<String> = values.collect();
-            return format!("{} IN ({})", self.column(0), values.join(", "));
-        }
-        let terms: Vec<String> = keys.map(|key| format!("({})", self.is(key))).collect();
-        terms.join(" OR ")
-    }
-}
-
-/// Changes or deletes the rows that refer to keys which have gone; gives what that has changed.
-async fn follow(
-    caller: &StatementContext,
-    command: &Command,
-    of: &Arc<Collection>,
-    reference: &Reference,
-    action: ReferenceAction,
-    gone: Vec<Gone>,
-) -> Result<Vec<Step>> {
-    // None of the statements sees what another has changed.
-    let (caller, command) = newest(caller, command);
-    let mut steps = Vec::new();
-    for keys in gone.chunks(KEYS_AT_A_TIME) {
-        let mut rows = Referring {
+impl<'a> Referring<'a> {
+    fn new(of: &'a Collection, reference: &'a Reference) -> Referring<'a> {
+        Referring {
             of,
             reference,
             parameters: Vec::new(),
-        };
-        let is_cascade = action == ReferenceAction::Cascade;
-        let is_deleted = is_cascade && keys[0].after.is_none();
-        let table = qualified(&of.name);
-        let mut text = match is_deleted {
-            true => format!("DELETE FROM {table}"),
-            false => format!("UPDATE {table} SET "),
-        };
-        if !is_deleted {
-            let mut assigned = Vec::new();
-            for at in 0..reference.columns.len() {
-                let value = match action {
-                    ReferenceAction::SetNull => "NULL".to_owned(),
-                    ReferenceAction::SetDefault => "DEFAULT".to_owned(),
-                    _ => {
-                        let mut cases = String::from("CASE");
-                        for key in keys {
-                            let new = key.after.as_ref().and_then(|after| after.get(at));
-                            let new = new.cloned().unwrap_or(Value::Null);
-                            let data_type = of.columns[reference.columns[at]].data_type;
-                            let condition = rows.is(&key.before);
-                            let new = rows.parameter(new.coerce(&data_type)?);
-                            cases.push_str(&format!(" WHEN {condition} THEN {new}"));
-                        }
-                        cases + " END"
-                    }
-                };
-                assigned.push(format!("{} = {value}", rows.column(at)));
-            }
-            text.push_str(&assigned.join(", "));
         }
-        let condition = rows.is_one_of(keys.iter().map(|key| &key.before));
-        text.push_str(&format!(" WHERE {condition}"));
-        let mut caller = caller.clone();
-        let Plan::Write(plan) = RunAs::owner_of(of).plan(&mut caller, &text, rows.parameters)?
-        else {
-            return Err(Failure::internal("a write became a read"));
-        };
-        let (_, step) = Box::pin(self::rows(&caller, &command, *plan)).await?;
-        steps.push(step);
     }
-    Ok(steps)
+
+    fn parameter(&mut self, value: Value) -> Sql {
+        self.parameters.push(value);
+        Sql::parameter(self.parameters.len())
+    }
+
+    fn column(&self, at: usize) -> Sql {
+        Sql::name(&self.of.columns[self.reference.columns[at]].name)
+    }
+
+    fn columns(&self) -> Sql {
+        Sql::list((0..self.reference.columns.len()).map(|at| self.column(at)))
+    }
+
+    fn is(&mut self, key: &[Value]) -> Sql {
+        let values = key.iter().enumerate();
+        let terms = values
+            .map(|(at, value)| sql!("{} = {}", self.column(at), self.parameter(value.clone())));
+        Sql::join(" AND ", terms)
+    }
+
+    fn is_one_of<'k>(&mut self, keys: impl Iterator<Item = &'k Vec<Value>>) -> Sql {
+        if self.reference.columns.len() == 1 {
+            let values = Sql::list(keys.map(|key| self.parameter(key[0].clone())));
+            return sql!("{} IN ({})", self.column(0), values);
+        }
+        Sql::join(" OR ", keys.map(|key| sql!("({})", self.is(key))))
+    }
+
+    /// The statement that applies `CASCADE`, `SET NULL` or `SET DEFAULT`. The keys were all deleted, or all changed.
+    fn action(&mut self, action: ReferenceAction, keys: &[Gone]) -> Result<Sql> {
+        let table = Sql::relation(&self.of.name);
+        let before = keys.iter().map(|key| &key.before);
+        if action == ReferenceAction::Cascade && keys[0].after.is_none() {
+            return Ok(sql!(
+                "DELETE FROM {} WHERE {}",
+                table,
+                self.is_one_of(before)
+            ));
+        }
+        let mut assignments = Vec::new();
+        for at in 0..self.reference.columns.len() {
+            let value = match action {
+                ReferenceAction::SetNull => sql!("NULL"),
+                ReferenceAction::SetDefault => sql!("DEFAULT"),
+                _ => self.new_value(at, keys)?,
+            };
+            assignments.push(sql!("{} = {}", self.column(at), value));
+        }
+        let (assignments, condition) = (Sql::list(assignments), self.is_one_of(before));
+        Ok(sql!(
+            "UPDATE {} SET {} WHERE {}",
+            table,
+            assignments,
+            condition
+        ))
+    }
+
+    /// The value that `ON UPDATE CASCADE` gives a column of the foreign key.
+    fn new_value(&mut self, at: usize, keys: &[Gone]) -> Result<Sql> {
+        let data_type = self.of.columns[self.reference.columns[at]].data_type;
+        let mut cases = Sql::default();
+        for key in keys {
+            let new = key.after.as_ref().and_then(|after| after.get(at));
+            let new = new.cloned().unwrap_or(Value::Null).coerce(&data_type)?;
+            cases.push(sql!(
+                " WHEN {} THEN {}",
+                self.is(&key.before),
+                self.parameter(new)
+            ));
+        }
+        Ok(sql!("CASE{} END", cases))
+    }
 }
 
 /// The next statement of the transaction, which reads what is committed by now.
@@ -661,38 +399,36 @@ async fn present(
     let (collection, order) = referred(&catalog, &to, reference)?;
     let dispatcher = &caller.worker.dispatcher;
     let statement = &caller.within_statement();
-    let mut by_core: BTreeMap<CoreId, Vec<LockRow>> = BTreeMap::new();
     let facts = &caller.worker.node.facts;
-    for key in keys {
+    let rows = keys.into_iter().map(|key| {
         let shard = match collection == to.id {
             true => to.shard_of(&key, facts.key_seed, facts.shards),
             false => shard_of(caller, &key),
         };
         command.open.enter(shard);
         let read = None;
-        let row = LockRow { shard, key, read };
-        let core = dispatcher.core_of(shard);
-        by_core.entry(core).or_default().push(row);
-    }
-    let lanes = by_core.into_iter().map(|(core, rows)| async move {
-        for rows in cut(rows, |row| row.key.len() + 32) {
-            let keys: Vec<_> = rows.iter().map(|row| row.key.clone()).collect();
-            let op = Op::Lock(LockRows {
-                collection,
-                rows,
-                lock: Lock::KeyShare,
-                waiting: LockWaiting::Wait,
-            });
-            let reader = dispatcher.send(core, statement, op).await;
-            let locked = dispatcher.locked(reader).await?;
-            let mut each = keys.into_iter().zip(locked);
-            if let Some((key, _)) = each.find(|(_, locked)| *locked != Locked::Held) {
-                return Ok(Some(key));
-            }
-        }
-        Ok(None)
+        LockRow { shard, key, read }
     });
-    let all = futures::future::try_join_all(lanes);
+    let all = dispatcher
+        .scatter(rows)
+        .run(Pace::Parallel, async |core, rows| {
+            for rows in into_requests(rows, |row| row.key.len() + 32) {
+                let keys: Vec<_> = rows.iter().map(|row| row.key.clone()).collect();
+                let op = Op::Lock(LockRows {
+                    collection,
+                    rows,
+                    lock: Lock::KeyShare,
+                    waiting: LockWaiting::Wait,
+                });
+                let reader = dispatcher.send(core, statement, op).await;
+                let locked = dispatcher.locked(reader).await?;
+                let mut each = keys.into_iter().zip(locked);
+                if let Some((key, _)) = each.find(|(_, locked)| *locked != Locked::Held) {
+                    return Ok(Some(key));
+                }
+            }
+            Ok(None)
+        });
     let missing = unless_deadlocked(caller, command, all).await?;
     let Some(missing) = missing.into_iter().flatten().next() else {
         return Ok(());
@@ -754,22 +490,16 @@ async fn unused(
 ) -> Result<()> {
     let (caller, _) = newest(caller, command);
     for keys in keys.chunks(KEYS_AT_A_TIME) {
-        let mut rows = Referring {
-            of,
-            reference,
-            parameters: Vec::new(),
-        };
-        let columns: Vec<String> = (0..reference.columns.len())
-            .map(|at| rows.column(at))
-            .collect();
-        let condition = rows.is_one_of(keys.iter());
-        let text = format!(
-            "SELECT {} FROM {} WHERE {condition} LIMIT 1",
-            columns.join(", "),
-            qualified(&of.name)
+        let mut rows = Referring::new(of, reference);
+        let (table, condition) = (Sql::relation(&of.name), rows.is_one_of(keys.iter()));
+        let query = sql!(
+            "SELECT {} FROM {} WHERE {} LIMIT 1",
+            rows.columns(),
+            table,
+            condition
         );
         let found = RunAs::owner_of(of)
-            .query(&caller, &text, rows.parameters)
+            .query(&caller, &query, rows.parameters)
             .await?;
         let Some(batch) = found.iter().find(|batch| batch.num_rows() > 0) else {
             continue;

@@ -1,0 +1,229 @@
+//! Routing: which core gets a request. No other module maps a shard to a core.
+//!
+//! [`Dispatcher::send_to`] reaches the owner of one shard. [`Dispatcher::scatter`] groups rows, keys or operations by their
+//! owners, and [`Scattered::run`] sends the groups.
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use nodedb_bridge::key_operation::PlacedOperation;
+use nodedb_bridge::plan::{LockRow, RowWrite, StagedRow};
+use nodedb_bridge::reply::ReplyReader;
+use nodedb_bridge::request::{Op, Statement};
+use nodedb_types::limits::STAGE_CHUNK_BYTES_MAX;
+use nodedb_types::{CoreId, Result, ShardId};
+
+use super::Dispatcher;
+
+/// Something that belongs to one shard.
+pub trait Routed {
+    fn shard(&self) -> ShardId;
+}
+
+macro_rules! routed_by_field {
+    ($($name:ty),*) => {$(
+        impl Routed for $name {
+            fn shard(&self) -> ShardId {
+                self.shard
+            }
+        }
+    )*};
+}
+
+routed_by_field!(RowWrite, StagedRow, LockRow, PlacedOperation);
+
+impl Routed for ShardId {
+    fn shard(&self) -> ShardId {
+        *self
+    }
+}
+
+impl<T> Routed for (ShardId, T) {
+    fn shard(&self) -> ShardId {
+        self.0
+    }
+}
+
+/// How the parts of a statement run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Pace {
+    /// All at once. Two statements that lock rows in this way can each get one core's rows, and deadlock.
+    Parallel,
+    /// One after the other, in the order of their cores. Two such statements cannot deadlock across cores.
+    CoreByCore,
+}
+
+impl Pace {
+    /// Most existing rows that a statement changes or locks core by core. More are worth doing in parallel.
+    pub const CORE_BY_CORE_ROWS_MAX: usize = 1000;
+
+    /// The pace of a statement that may wait for the locks of so many rows.
+    pub fn for_locking(rows: usize) -> Pace {
+        match rows <= Pace::CORE_BY_CORE_ROWS_MAX {
+            true => Pace::CoreByCore,
+            false => Pace::Parallel,
+        }
+    }
+}
+
+/// Items grouped by core. The parts ascend by core, none is empty, and each keeps the order of its items.
+pub struct Scattered<T>(Vec<(CoreId, Vec<T>)>);
+
+/// For each part, the positions that its items had before they were scattered.
+pub struct Positions(Vec<Vec<usize>>);
+
+impl Dispatcher {
+    /// The core that owns `shard` in this run.
+    fn core_of(&self, shard: ShardId) -> CoreId {
+        shard.core(self.cores())
+    }
+
+    /// Sends a request to the owner of a shard. Waits while its ring is full.
+    pub fn send_to<'a>(
+        &'a self,
+        shard: ShardId,
+        statement: &'a Arc<Statement>,
+        op: Op,
+    ) -> impl Future<Output = ReplyReader> + 'a {
+        self.send(self.core_of(shard), statement, op)
+    }
+
+    /// Like [`Dispatcher::send_to`], but returns the operation instead of waiting.
+    // The operation is returned on a rare path, so its size does not matter.
+    #[allow(clippy::result_large_err)]
+    pub fn try_send_to(
+        &self,
+        shard: ShardId,
+        statement: &Arc<Statement>,
+        op: Op,
+    ) -> Result<ReplyReader, Op> {
+        self.try_send(self.core_of(shard), statement, op)
+    }
+
+    /// The core that owns all items; `None` if there are no items or several owners. It does not allocate.
+    pub fn single_core(&self, items: &[impl Routed]) -> Option<CoreId> {
+        let mut cores = items.iter().map(|item| self.core_of(item.shard()));
+        let first = cores.next()?;
+        cores.all(|core| core == first).then_some(first)
+    }
+
+    /// The owners of some shards, ascending, each once.
+    pub fn owners(&self, shards: impl IntoIterator<Item = ShardId>) -> Vec<CoreId> {
+        let mut cores: Vec<CoreId> = shards.into_iter().map(|s| self.core_of(s)).collect();
+        cores.sort_unstable();
+        cores.dedup();
+        cores
+    }
+
+    /// Groups items by the cores that own them.
+    pub fn scatter<T: Routed>(&self, items: impl IntoIterator<Item = T>) -> Scattered<T> {
+        Scattered::new(self.cores(), items, |item| self.core_of(item.shard()))
+    }
+
+    /// Like [`Dispatcher::scatter`], for results that are needed in the order of the items.
+    pub fn scatter_with_positions<T: Routed>(&self, items: Vec<T>) -> (Scattered<T>, Positions) {
+        let positions = self.scatter(items.iter().map(Routed::shard).zip(0..));
+        (self.scatter(items), Positions::of(positions))
+    }
+}
+
+impl<T> Scattered<T> {
+    fn new(cores: u16, items: impl IntoIterator<Item = T>, core_of: impl Fn(&T) -> CoreId) -> Self {
+        let mut parts: Vec<_> = (0..cores).map(|core| (CoreId(core), Vec::new())).collect();
+        for item in items {
+            let core = core_of(&item);
+            parts[usize::from(core.0)].1.push(item);
+        }
+        parts.retain(|(_, items)| !items.is_empty());
+        Scattered(parts)
+    }
+
+    /// The number of cores that have items.
+    pub fn cores(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Sorts each part. The sort is stable.
+    pub fn sort_by(&mut self, compare: impl Fn(&T, &T) -> Ordering) {
+        for (_, items) in &mut self.0 {
+            items.sort_by(&compare);
+        }
+    }
+
+    /// Runs `work` for each part, and returns the results in the order of the parts. The first failure drops the rest.
+    pub async fn run<R>(
+        self,
+        pace: Pace,
+        work: impl AsyncFn(CoreId, Vec<T>) -> Result<R>,
+    ) -> Result<Vec<R>> {
+        let parts = self.into_iter().map(|(core, items)| work(core, items));
+        if pace == Pace::Parallel {
+            return futures::future::try_join_all(parts).await;
+        }
+        let mut results = Vec::new();
+        for part in parts {
+            results.push(part.await?);
+        }
+        Ok(results)
+    }
+}
+
+impl<T> IntoIterator for Scattered<T> {
+    type Item = (CoreId, Vec<T>);
+    type IntoIter = std::vec::IntoIter<Self::Item>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.0.into_iter()
+    }
+}
+
+impl Positions {
+    fn of(parts: Scattered<(ShardId, usize)>) -> Positions {
+        let positions = |(_, part): (_, Vec<(_, usize)>)| part.iter().map(|(_, at)| *at).collect();
+        Positions(parts.into_iter().map(positions).collect())
+    }
+
+    /// Puts the results of the parts, one for each item, into the order of the items.
+    pub fn gather<R>(self, parts: Vec<Vec<R>>) -> Vec<R> {
+        let mut all = Vec::new();
+        for (positions, results) in self.0.into_iter().zip(parts) {
+            assert_eq!(positions.len(), results.len(), "one result for each item");
+            all.extend(positions.into_iter().zip(results));
+        }
+        all.sort_unstable_by_key(|(at, _)| *at);
+        all.into_iter().map(|(_, result)| result).collect()
+    }
+}
+
+/// Splits the items for one core into chunks that each fit one request.
+pub fn into_requests<T>(rows: Vec<T>, bytes_of: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
+    let mut chunks = Vec::new();
+    let (mut chunk, mut bytes) = (Vec::new(), 0);
+    for row in rows {
+        let size = bytes_of(&row);
+        if bytes + size > STAGE_CHUNK_BYTES_MAX && !chunk.is_empty() {
+            chunks.push(std::mem::take(&mut chunk));
+            bytes = 0;
+        }
+        bytes += size;
+        chunk.push(row);
+    }
+    chunks.push(chunk);
+    chunks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn results_come_back_in_the_order_of_the_items() {
+        let shards = [5, 0, 2, 3, 8].map(ShardId);
+        let scatter = || Scattered::new(3, shards.into_iter().zip(0..), |item| item.0.core(3));
+        let cores: Vec<u16> = scatter().into_iter().map(|(core, _)| core.0).collect();
+        assert_eq!(cores, [0, 2]);
+        let parts = scatter().into_iter();
+        let results = parts.map(|(_, part)| part.iter().map(Routed::shard).collect());
+        assert_eq!(Positions::of(scatter()).gather(results.collect()), shards);
+    }
+}

@@ -1,0 +1,155 @@
+//! The write stage for statements whose changes later stages need.
+//!
+//! Control reads the existing rows, computes the new ones and stages them on their cores. So it knows each row's values
+//! before and after the write, in the columns that the plan tracks.
+
+use std::sync::Arc;
+
+use arrow::array::{AsArray, RecordBatch};
+use nodedb_bridge::plan::{
+    Get, Lock, LockRow, LockRows, LockWaiting, Locked, OutputColumn, RowWrite,
+};
+use nodedb_query::plan::{self, Arbiters, Change, Staged, Taken, WritePlan, WriteSource};
+use nodedb_types::{Collection, Failure, Index, Result};
+
+use super::row_locks::lock_rows;
+use super::unique::shard_of;
+use super::{Done, Drained, Target, check_size, done_of, drain, existing, write_bytes};
+use crate::execute::read;
+use crate::transaction::{self, Command, StatementContext};
+
+/// What one write has changed in one table. It is the input of the stages after the write.
+pub(super) struct Written {
+    pub collection: Arc<Collection>,
+    pub command: plan::Command,
+    pub affected: u64,
+    /// The tracked columns.
+    pub watched: Arc<[usize]>,
+    /// Empty if no column is tracked.
+    pub changes: Vec<Change>,
+}
+
+/// Writes the rows of a plan, and returns their changes in its tracked columns.
+pub(super) async fn write(
+    caller: &StatementContext,
+    command: &Command,
+    plan: WritePlan,
+) -> Result<(Done, Vec<Change>)> {
+    let target = Target {
+        collection: plan.collection,
+        returning: plan.returning,
+    };
+    let watched = plan.watched;
+    let drained = match plan.source {
+        WriteSource::Keyed(writes) => Drained::Writes(writes),
+        WriteSource::Read { read, sink } => drain(caller, *read, &sink).await?,
+    };
+    let (staged, done, changes) = match drained {
+        Drained::Writes(writes) => {
+            let staged = decided(caller, &target, &watched, plan.arbiters, writes).await?;
+            lock_unchanged(caller, command, &target, staged.unchanged).await?;
+            let done = done_of(caller, staged.affected, staged.returning)?;
+            (staged.rows, done, staged.changes)
+        }
+        Drained::Staged {
+            rows,
+            done,
+            changes,
+        } => (rows, done, changes),
+    };
+    command.check_seen(&staged)?;
+    super::staged::stage(caller, command, &target, staged).await?;
+    Ok((done, changes))
+}
+
+/// Locks the rows that an upsert has left unchanged. If one has a newer version, the statement runs again and tests
+/// its condition on that version.
+async fn lock_unchanged(
+    caller: &StatementContext,
+    command: &Command,
+    target: &Target,
+    rows: Vec<LockRow>,
+) -> Result<()> {
+    if rows.is_empty() {
+        return Ok(());
+    }
+    let all = LockRows {
+        collection: target.collection.id,
+        rows,
+        lock: Lock::NoKeyUpdate,
+        waiting: LockWaiting::Wait,
+    };
+    let locked = Box::pin(lock_rows(caller, command, all)).await?;
+    match locked.contains(&Locked::Changed) {
+        true => Err(transaction::changed_meanwhile().retryable()),
+        false => Ok(()),
+    }
+}
+
+/// Decides on writes by key from the rows that are there.
+async fn decided(
+    caller: &StatementContext,
+    target: &Target,
+    watched: &[usize],
+    arbiters: Option<Arbiters>,
+    writes: Vec<RowWrite>,
+) -> Result<Staged> {
+    check_size(caller, writes.iter().map(write_bytes).sum())?;
+    let (statement, _guard) = caller.snapshot();
+    let mut others = Vec::new();
+    let taken = match &arbiters {
+        None => None,
+        Some(arbiters) => {
+            let entries = arbiters.entries(&target.collection, &writes)?;
+            let mut all: Vec<Taken> = Vec::new();
+            for (index, entries) in arbiters.indexes.iter().zip(entries) {
+                let taken = taken(caller, &statement, &target.collection, index, entries).await?;
+                others.extend(taken.values().cloned());
+                all.push(taken);
+            }
+            Some((arbiters, all))
+        }
+    };
+    let facts = &caller.worker.node.facts;
+    let place = |key: &[u8]| {
+        let collection = &target.collection;
+        collection.shard_of(key, facts.key_seed, facts.shards)
+    };
+    let others = others.into_iter().map(|key| (place(&key), key));
+    let existing = existing(caller, &statement, target, &writes, others.collect()).await?;
+    let arbiters = taken.map(|(arbiters, taken)| (arbiters.clone(), taken));
+    super::stage(caller, target, watched, arbiters, writes, existing).await
+}
+
+/// The keys of the rows that have these entries in a unique index.
+async fn taken(
+    caller: &StatementContext,
+    statement: &Arc<nodedb_bridge::request::Statement>,
+    collection: &Collection,
+    index: &Index,
+    entries: Vec<Box<[u8]>>,
+) -> Result<Taken> {
+    let Some(unique) = index.entries(collection) else {
+        return Err(Failure::internal("an arbiter that is not unique"));
+    };
+    let keys = entries.into_iter().map(|key| (shard_of(caller, &key), key));
+    let get = Get {
+        collection: unique.id,
+        keys: keys.collect(),
+        filter: None,
+        output: [
+            OutputColumn::Key,
+            OutputColumn::Column(unique.columns.len() - 1),
+        ]
+        .into(),
+    };
+    let batches = read::fetch(caller, statement, get).await?;
+    let bytes = |batch: &RecordBatch, column: usize, row: usize| -> Box<[u8]> {
+        batch.column(column).as_binary::<i32>().value(row).into()
+    };
+    let of_batch = |batch| {
+        let rows = 0..RecordBatch::num_rows(batch);
+        rows.map(move |row| (bytes(batch, 0, row), bytes(batch, 1, row)))
+    };
+    Ok(batches.iter().flat_map(of_batch).collect())
+}

@@ -1,0 +1,110 @@
+//! The unique stage: keeps the entries of unique indexes in step with their table.
+//!
+//! A unique index has a hidden collection that maps the indexed values to the key of the row. A duplicate value fails as a
+//! duplicate key of that collection.
+
+use nodedb_bridge::plan::{OnConflict, RowAction, RowWrite, WriteBatch};
+use nodedb_bridge::request::Op;
+use nodedb_query::plan::Watched;
+use nodedb_types::{CollectionId, Index, Result, ShardId, SqlState, Value, key, row};
+
+use super::tracked::Written;
+use super::write_bytes;
+use crate::dispatch::route::{Pace, into_requests};
+use crate::persist::store;
+use crate::transaction::deadlock::unless_deadlocked;
+use crate::transaction::{Command, StatementContext};
+
+pub(super) fn shard_of(caller: &StatementContext, key: &[u8]) -> ShardId {
+    let facts = &caller.worker.node.facts;
+    key::shard_of(key, facts.key_seed, facts.shards)
+}
+
+/// Writes the entries of a unique index: those that go before those that come, so that rows can
+/// exchange their values.
+pub(super) async fn update(
+    caller: &StatementContext,
+    command: &Command,
+    step: &Written,
+    index: &Index,
+) -> Result<()> {
+    let Some(entries) = index.entries(&step.collection) else {
+        return Ok(());
+    };
+    let columns = index.entry_columns();
+    let types: Vec<_> = entries.columns.iter().map(|c| c.data_type).collect();
+    let (mut old, mut new) = (Vec::new(), Vec::new());
+    let entry = |row: &Option<Watched>| match row {
+        Some(row) => row.key_of(&step.watched, &columns),
+        None => Ok(None),
+    };
+    for change in &step.changes {
+        let (before, after) = (entry(&change.before)?, entry(&change.after)?);
+        let key = |row: &Option<Watched>| row.as_ref().map(|row| row.key.clone());
+        if before == after && key(&change.before) == key(&change.after) {
+            continue;
+        }
+        if let Some(before) = before {
+            old.push(store::deletion(shard_of(caller, &before), before));
+        }
+        if let (Some(after), Some(row)) = (after, &change.after) {
+            key::check_length(&after)?;
+            let values = row.known(&step.watched, &columns).unwrap_or_default();
+            let values = values.into_iter().cloned();
+            let values: Vec<Value> = values.chain([Value::Bytea(row.key.to_vec())]).collect();
+            new.push(RowWrite {
+                shard: shard_of(caller, &after),
+                key: after,
+                action: RowAction::Insert {
+                    row: row::encode(&values, &types)?.into(),
+                    on_conflict: OnConflict::Fail,
+                },
+            });
+        }
+    }
+    for writes in [old, new] {
+        let written = put(caller, command, entries.id, writes).await;
+        written.map_err(|failure| match failure.code() {
+            SqlState::UniqueViolation => {
+                let mut duplicate = step.collection.duplicate(index.name.to_string());
+                if failure.retry() {
+                    duplicate = duplicate.retryable();
+                }
+                match failure.detail() {
+                    Some(detail) => duplicate.with_detail(detail),
+                    None => duplicate,
+                }
+            }
+            _ => failure,
+        })?;
+    }
+    Ok(())
+}
+
+/// Writes rows of a hidden collection by their keys.
+pub(crate) async fn put(
+    caller: &StatementContext,
+    command: &Command,
+    collection: CollectionId,
+    writes: Vec<RowWrite>,
+) -> Result<()> {
+    let dispatcher = &caller.worker.dispatcher;
+    let statement = &caller.within_statement();
+    writes
+        .iter()
+        .for_each(|write| command.open.write(write.shard));
+    let parts = dispatcher.scatter(writes);
+    let all = parts.run(Pace::Parallel, async |core, rows| {
+        for rows in into_requests(rows, write_bytes) {
+            let op = Op::Write(WriteBatch {
+                collection,
+                rows,
+                returning: None,
+            });
+            let reader = dispatcher.send(core, statement, op).await;
+            dispatcher.written(reader).await?;
+        }
+        Ok(())
+    });
+    unless_deadlocked(caller, command, all).await.map(drop)
+}
