@@ -1,8 +1,7 @@
-//! What session logic needs of whatever runs it, so that it needs no Tokio.
+//! Tasks and timers for sessions, so that they do not depend on Tokio.
 //!
-//! In the server a worker's current-thread Tokio runtime stands behind [`Runtime`]
-//! (`worker::TokioRuntime`); the simulation has an executor of its own on one thread and virtual
-//! time. Everything a session awaits is a future of this crate, a reply stream, or a sleep.
+//! In the server, a worker's Tokio runtime implements [`Runtime`] (`worker::TokioRuntime`). The simulation has its own
+//! executor with virtual time. A session awaits only futures of this crate, reply streams and timers.
 
 use std::future::Future;
 use std::pin::Pin;

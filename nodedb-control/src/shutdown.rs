@@ -1,9 +1,9 @@
-//! The end of a node, in stages, as listeners and workers see it.
+//! The stages of a shutdown, as listeners and workers see them.
 //!
-//! When a node is told to stop, nobody is let in any more, idle connections are told and closed,
-//! and statements that run have [`GRACE`] to come to their end ([`Stage::Stopping`]). Then what
-//! still runs is cut off and told ([`Stage::Over`]), and the workers leave when all has been said,
-//! [`FAREWELL`] later at the latest.
+//! 1. [`Stage::Stopping`]: no new connections are accepted, idle ones are closed, and running statements have [`GRACE`]
+//!    to finish.
+//! 2. [`Stage::Over`]: the remaining statements are canceled. The workers exit when their clients have the error, or
+//!    after [`FAREWELL`].
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,7 +1,7 @@
-//! Owners, grants and row policies as the catalog's rows have them.
+//! Owners, grants and row policies as the rows of the catalog store them.
 //!
-//! A definition has the member `access` where something else than the superuser's ownership is to say, and
-//! a collection's `policies` where there are any.
+//! A definition has the member `access` unless the superuser owns it without grants. A table has `policies` if there
+//! are any.
 
 use nodedb_types::access::{
     Access, Condition, Grant, ObjectKind, Part, Policies, Policy, PolicyCommand, Privileges,

@@ -1,10 +1,10 @@
-//! The audit log: who has changed what.
+//! The audit log: a record of changes and of the roles that made them.
 //!
 //! 1. A statement that changes the schema, a role, or rows of a table that asks for it adds its row in its own
 //!    transaction (`write::audit`). So the row is there exactly if the change is. It has a negative number.
 //! 2. Rows are *sealed* in the order of their commits (`persist::audit`): each gets the number after the last one, and a
 //!    hash over its content and the hash before ([`nodedb_types::audit`]). This happens soon after the commit,
-//!    before somebody reads the log, and when the node stops.
+//!    before the log is read, and when the node stops.
 //! 3. A sealed row never changes. No statement can write the collection. Superusers read the sealed rows as
 //!    `pg_catalog.ndb_audit`, and `CHECK AUDIT` computes the hashes again.
 //!

@@ -1,6 +1,7 @@
-//! What `WITH (engine = 'kv', …)` says of a table.
+//! The options of a table with `engine = 'kv'`.
 //!
-//! Rows expire by the column `expires_at`. The option `ttl` is its default: a moment so long after the insertion.
+//! Rows expire by the column `expires_at`. The option `ttl` sets that column's default to the time of insertion plus an
+//! interval.
 
 use nodedb_types::datetime::Interval;
 use nodedb_types::schema::EXPIRES_AT;

@@ -1,7 +1,7 @@
-//! Schema changes of a transaction that has not ended.
+//! The uncommitted schema changes of a transaction.
 //!
-//! What it has made exists on the cores already, under ids that nobody else knows. Its session sees the
-//! published catalog with these changes; everybody else does once it has committed.
+//! New objects already exist on the cores, under ids that no other session knows. The transaction's session sees the
+//! published catalog with these changes. Other sessions see them after the commit.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;

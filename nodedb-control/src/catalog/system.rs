@@ -661,7 +661,7 @@ pub(crate) fn jsonb(json: Json) -> Result<Value> {
 pub(crate) fn corrupt(table: &str) -> Failure {
     Failure::new(
         SqlState::DataCorrupted,
-        format!("a row of {table} is not as it was written"),
+        format!("a row of {table} is corrupt"),
     )
 }
 

@@ -1,5 +1,4 @@
-//! Reading an answer whole: the small replies, of which there is one of a kind, and those of several
-//! cores that make one answer.
+//! Reads complete replies: the single reply of one core, or the replies of several cores as one.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -25,7 +24,7 @@ pub fn unexpected(frame: &Frame) -> Failure {
         Frame::Row(_) => "a row",
         Frame::Count(_) => "a count",
         Frame::Written(_) => "a number of written rows",
-        Frame::Answers(_) => "answers of programs",
+        Frame::Answers(_) => "answers of key operations",
         Frame::Statistics(_) => "statistics",
         Frame::Vote { .. } => "a vote",
         Frame::Committed(_) => "a commit",
@@ -36,15 +35,13 @@ pub fn unexpected(frame: &Frame) -> Failure {
         Frame::End(_) => "the end",
         Frame::Failed(_) => "a failure",
     };
-    Failure::internal(format!(
-        "a core answered with {kind} where that makes no sense"
-    ))
+    Failure::internal(format!("unexpected reply from a core: {kind}"))
 }
 
 /// What a core says to a Prepare.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Vote {
-    /// It waits for the decision, which is for these pieces of the transaction, too.
+    /// It waits for the decision, which is for these chunks of the transaction, too.
     Ready(Vec<TxnId>),
     /// It was the last to be asked, and has committed.
     Committed(CommitTs),
@@ -67,9 +64,9 @@ impl Gathered {
         self.readers.len()
     }
 
-    /// Feeds each frame before the ends to `take`, with the position of its stream. A failure ends
-    /// it, and the work on the other cores with it; one that the rows are the reason of only when
-    /// the cores before have ended, so that which of several counts is no matter of time.
+    /// Passes each data frame to `take`, with the position of its stream. A failure stops the work on all cores. An
+    /// error in the data is returned only after the lower cores have ended, so timing does not decide which error is
+    /// reported.
     pub async fn drain(mut self, mut take: impl FnMut(usize, Frame) -> Result<()>) -> Result<()> {
         let mut failed = None;
         poll_fn(|cx| {
@@ -213,7 +210,7 @@ impl Dispatcher {
         Ok((batches, rows))
     }
 
-    /// What programs answer.
+    /// The answers of key operations.
     pub async fn answers(&self, reader: ReplyReader) -> Result<Vec<Box<[u8]>>> {
         self.one(reader, |frame| match frame {
             Frame::Answers(answers) => Ok(answers),

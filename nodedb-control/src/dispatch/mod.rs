@@ -1,21 +1,16 @@
-//! How a worker talks to the cores: requests out, reply streams back.
+//! Sends a worker's requests to the cores and opens their reply streams.
 //!
-//! A [`Dispatcher`] belongs to one worker thread and owns that worker's ends of the request rings.
-//! A full ring or too many open streams makes the sender wait until the worker's pump has seen
-//! news or a short time has passed (a core that takes requests without answering rings no bell).
-//! The number of open streams is kept exactly: the dispatcher holds every stream's header, and one
-//! that nobody else holds any more is closed, so the doorbell rings can never overflow (B1).
+//! A [`Dispatcher`] belongs to one worker thread and owns that worker's ends of the request rings. A full ring, or too
+//! many open streams, causes backpressure: the sender waits until a reply arrives or a short time has passed. The
+//! dispatcher counts open streams exactly, so the doorbell rings cannot overflow (B1).
 //!
-//! Cores are woken in batches: a send notes that its core is owed a wake, and a task of the worker
-//! wakes those cores when the tasks that were ready before it have run. Statements that arrived
-//! together thus reach a sleeping core together, at the price of one wake.
+//! Cores are woken in batches. A send marks its core, and a task wakes the marked cores after the other ready tasks
+//! have run. So statements that arrive together cost one wake-up.
 //!
-//! Cores that are asked one question together are woken on processors of their own where each core
-//! has one ([`Dispatcher::spread_over`]), and the one that is to run where the worker runs last, as it
-//! may run at once. Whoever is woken alone runs where the system sees fit, mostly beside the worker.
+//! If each core has a processor of its own ([`Dispatcher::spread_over`]), the cores of a broadcast are woken on these.
+//! The core on the worker's processor is woken last, because it may preempt the worker.
 //!
-//! [`collect`] reads answers whole, [`leaf`] serves threads that own no ring, [`upcall`] answers
-//! what cores ask for.
+//! [`route`] maps shards to cores, and [`collect`] reads complete replies.
 
 pub mod collect;
 pub mod route;
@@ -46,16 +41,16 @@ pub struct Dispatcher(Rc<Inner>);
 
 struct Inner {
     worker: u16,
-    lanes: Vec<CoreChannel>,
+    channels: Vec<CoreChannel>,
     /// Streams that may be open towards one core.
     streams_max: usize,
-    /// Those who wait for room.
+    /// Senders that wait for room.
     waiting: RefCell<Vec<Waker>>,
     /// The task that wakes cores, while no core is owed a wake.
     ringer: Cell<Option<Waker>>,
-    /// Counts the pump's runs that woke somebody.
+    /// Counts the runs of the pump that woke a reader.
     news: Cell<u64>,
-    /// Those on which cores that are asked together are woken, by core.
+    /// By core: the processor on which a broadcast wakes it.
     processors: OnceCell<Vec<usize>>,
     runtime: Rc<dyn Runtime>,
 }
@@ -79,7 +74,7 @@ struct Streams {
 }
 
 impl Streams {
-    /// Forgets streams that nobody but this list holds, when it has grown enough to be worth it.
+    /// Removes the closed streams, which only this list still holds, once the list has grown enough.
     fn sweep(&mut self, max: usize) {
         if self.headers.len() >= self.sweep_at.max(64) || self.headers.len() >= max {
             self.headers.retain(|h| Arc::strong_count(h) > 1);
@@ -98,7 +93,7 @@ impl Dispatcher {
         runtime: Rc<dyn Runtime>,
     ) -> Dispatcher {
         assert_eq!(requests.len(), core_wakes.len(), "one wake per core");
-        let lanes = requests
+        let channels = requests
             .into_iter()
             .zip(core_wakes)
             .map(|(requests, wake)| CoreChannel {
@@ -111,7 +106,7 @@ impl Dispatcher {
             .collect();
         let inner = Rc::new(Inner {
             worker,
-            lanes,
+            channels,
             streams_max,
             waiting: RefCell::default(),
             ringer: Cell::default(),
@@ -123,12 +118,11 @@ impl Dispatcher {
         Dispatcher(inner)
     }
 
-    /// Tells once on which processors cores are kept that are asked together. Unless there is one
-    /// for each core and no more, they go where the system sends them: a share of many processors
-    /// is not for us to choose from.
+    /// Sets the processors on which the cores of a broadcast are woken. It has no effect unless there is exactly one
+    /// per core.
     pub fn spread_over(&self, processors: Vec<usize>) {
-        if processors.len() == self.0.lanes.len() {
-            // Whoever says it first is right.
+        if processors.len() == self.0.channels.len() {
+            // The first call counts.
             let _ = self.0.processors.set(processors);
         }
     }
@@ -141,17 +135,20 @@ impl Dispatcher {
             return;
         };
         let here = schedule::here();
-        for (lane, own) in self.0.lanes.iter().zip(processors) {
+        for (channel, own) in self.0.channels.iter().zip(processors) {
             if Some(*own) != here {
-                lane.wake.notify_ahead(*own);
+                channel.wake.notify_ahead(*own);
             }
         }
     }
 
     /// What is sent next is for several cores.
     fn keep_apart(&self) {
-        if self.0.lanes.len() > 1 {
-            self.0.lanes.iter().for_each(|lane| lane.is_apart.set(true));
+        if self.0.channels.len() > 1 {
+            self.0
+                .channels
+                .iter()
+                .for_each(|channel| channel.is_apart.set(true));
         }
     }
 
@@ -171,7 +168,7 @@ impl Dispatcher {
     }
 
     pub fn cores(&self) -> u16 {
-        self.0.lanes.len() as u16
+        self.0.channels.len() as u16
     }
 
     pub fn all_cores(&self) -> impl Iterator<Item = CoreId> + use<> {
@@ -224,17 +221,17 @@ impl Dispatcher {
         op: Op,
         gathering: Option<&Arc<Gathering>>,
     ) -> Result<ReplyReader, Op> {
-        let lane = &self.0.lanes[core.0 as usize];
-        let mut streams = lane.streams.borrow_mut();
+        let channel = &self.0.channels[core.0 as usize];
+        let mut streams = channel.streams.borrow_mut();
         streams.sweep(self.0.streams_max);
-        let mut requests = lane.requests.borrow_mut();
+        let mut requests = channel.requests.borrow_mut();
         if streams.headers.len() >= self.0.streams_max || requests.is_full() {
             return Err(op);
         }
         let (writer, reader) = reply::open(
             limits::REPLY_CREDITS,
             self.0.worker,
-            lane.wake.clone(),
+            channel.wake.clone(),
             gathering.cloned(),
         );
         streams.headers.push(writer.header().clone());
@@ -244,8 +241,8 @@ impl Dispatcher {
             reply: writer,
         });
         assert!(pushed.is_ok(), "the ring had a slot and has one producer");
-        // Whoever is owed one already has the ringer on its way.
-        if !lane.owes_wake.replace(true)
+        // If the core was marked already, the waking task is scheduled.
+        if !channel.owes_wake.replace(true)
             && let Some(ringer) = self.0.ringer.take()
         {
             ringer.wake();
@@ -259,7 +256,7 @@ impl Dispatcher {
         statement: &Arc<Statement>,
         mut op: impl FnMut(CoreId) -> Op,
     ) -> Vec<ReplyReader> {
-        let mut readers = Vec::with_capacity(self.0.lanes.len());
+        let mut readers = Vec::with_capacity(self.0.channels.len());
         self.keep_apart();
         for core in self.all_cores() {
             readers.push(self.send(core, statement, op(core)).await);
@@ -267,16 +264,15 @@ impl Dispatcher {
         readers
     }
 
-    /// Sends one request to each core, for answers that are of use together: whoever reads them is
-    /// woken once.
+    /// Sends one request to each core. The reader is woken once for all replies.
     pub async fn gather(
         &self,
         statement: &Arc<Statement>,
         mut op: impl FnMut(CoreId) -> Op,
     ) -> Gathered {
-        let gathering = Gathering::new(self.0.lanes.len());
+        let gathering = Gathering::new(self.0.channels.len());
         self.keep_apart();
-        let mut readers = Vec::with_capacity(self.0.lanes.len());
+        let mut readers = Vec::with_capacity(self.0.channels.len());
         for core in self.all_cores() {
             let sent = self.send_within(core, statement, op(core), Some(&gathering));
             readers.push(sent.await);
@@ -284,7 +280,7 @@ impl Dispatcher {
         Gathered::new(readers)
     }
 
-    /// Called by the worker's pump when it has woken readers: whoever waits for room looks again.
+    /// Wakes the senders that wait for room. The pump calls it after it has woken readers.
     pub fn on_news(&self) {
         self.0.news.set(self.0.news.get() + 1);
         for waker in self.0.waiting.take() {
@@ -311,19 +307,19 @@ impl Inner {
     /// Wakes the cores that are owed a wake.
     fn wake_cores(&self) {
         let Some(processors) = self.processors.get() else {
-            for lane in &self.lanes {
-                if lane.owes_wake.replace(false) {
-                    lane.wake.notify();
+            for channel in &self.channels {
+                if channel.owes_wake.replace(false) {
+                    channel.wake.notify();
                 }
             }
             return;
         };
         let here = schedule::here();
         for is_here in [false, true] {
-            for (lane, own) in self.lanes.iter().zip(processors) {
-                if (Some(*own) == here) == is_here && lane.owes_wake.replace(false) {
-                    let apart = lane.is_apart.replace(false).then_some(*own);
-                    lane.wake.notify_on(apart, processors);
+            for (channel, own) in self.channels.iter().zip(processors) {
+                if (Some(*own) == here) == is_here && channel.owes_wake.replace(false) {
+                    let apart = channel.is_apart.replace(false).then_some(*own);
+                    channel.wake.notify_on(apart, processors);
                 }
             }
         }

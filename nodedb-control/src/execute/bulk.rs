@@ -1,9 +1,8 @@
-//! What would keep a worker from its other sessions for too long.
+//! Moves bulk work off the worker.
 //!
-//! Decoding, placing and encoding the rows of a large statement takes milliseconds, and all that
-//! time nobody else on that worker is answered. Such work goes to threads of the relational executor,
-//! which have a low priority; the session awaits it. Without those threads (in a simulation) it is
-//! done where it stands.
+//! Decoding, routing and encoding the rows of a large statement takes milliseconds, during which the worker's other
+//! sessions would wait. Such work runs on the low-priority threads of the relational executor. The simulation has no
+//! such threads and runs it in place.
 
 use nodedb_types::{Result, Value};
 

@@ -1,4 +1,4 @@
-//! Runs the reading part of a statement: requests to the cores, the relational executor and nested statements.
+//! Reads: requests to the cores, the relational executor, and statements that are nested in others.
 
 pub mod bulk;
 pub mod compute;

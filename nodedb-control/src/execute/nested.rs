@@ -1,9 +1,10 @@
-//! Statements that the server runs on behalf of another statement: referential actions, validation of
-//! constraints, previews and rewrites.
+//! Runs a statement inside the current one: referential actions, validation of constraints, previews and rewrites.
 //!
-//! They evaluate expressions that users wrote (checks, defaults, `USING`), so each runs as a role and never with the
-//! node's own authority (S2). [`RunAs`] is the only way to plan one. It lifts privileges and row policies for the
-//! tables that the statement is about, and for nothing else.
+//! Such statements evaluate expressions that users wrote (checks, defaults, `USING`), so each runs as a role and never
+//! with the node's own authority (S2). [`RunAs`] is the only way to plan one. It lifts privileges and row policies for
+//! the tables that it names, and for nothing else.
+//!
+//! Plans are cached per worker, and the depth of nesting is limited. Writes go through [`Writer`].
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! The cores' ordered rows as one stream, merged as they come: however many there are, memory holds
-//! one batch of each core and what is on its way.
+//! A streaming merge of the cores' sorted rows. It holds one batch per core.
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::reply::{Frame, ReplyReader};

@@ -1,9 +1,7 @@
-//! Leaves for the relational executor: its threads own no request ring, so a worker asks for them.
+//! Scans for the relational executor. Its threads own no request ring, so a worker sends their requests.
 //!
-//! Each relational statement has a task on its worker that opens leaves for it and keeps its
-//! snapshot. The executor's threads reach it over a bounded channel and get the reply streams
-//! back, which they read themselves. When the query ends or is dropped, its channel closes and the
-//! task with it.
+//! Each relational statement has a task on its worker that opens its scans and holds its snapshot. The executor reaches
+//! the task over a bounded channel and reads the reply streams itself. The task ends when the query ends or is dropped.
 
 use arrow::array::RecordBatch;
 use futures::channel::{mpsc, oneshot};
@@ -19,7 +17,7 @@ use super::read::{self, Rows};
 use crate::dispatch::collect::{broken_off, unexpected};
 use crate::transaction::StatementContext;
 
-/// Leaves of one query that wait for the worker.
+/// Most scan requests of one query that wait for the worker.
 const ASKS: usize = 8;
 
 enum Ask {
@@ -42,8 +40,8 @@ impl Port {
             let (tx, rx) = oneshot::channel();
             asks.send((ask, tx)).await.map_err(|_| gone())?;
             let readers = rx.await.map_err(|_| gone())??;
-            let leaf = |reader| leaf(reader, asks.clone());
-            Ok(readers.into_iter().map(leaf).collect())
+            let scan_stream = |reader| scan_stream(reader, asks.clone());
+            Ok(readers.into_iter().map(scan_stream).collect())
         }
         .boxed()
     }
@@ -59,9 +57,9 @@ impl Scans for Port {
     }
 }
 
-/// A core's reply as the executor reads it. It keeps the way to the worker open, and the snapshot
-/// with it: an executor forgets its plan when the last leaf has been opened.
-fn leaf(reader: ReplyReader, asks: mpsc::Sender<(Ask, Answer)>) -> ScanStream {
+/// A core's reply as the executor reads it. It keeps the channel to the worker open, and so the snapshot: the executor
+/// drops its plan once the last scan is open.
+fn scan_stream(reader: ReplyReader, asks: mpsc::Sender<(Ask, Answer)>) -> ScanStream {
     let items = futures::stream::unfold(Some((reader, asks)), |state| async move {
         let (mut reader, asks) = state?;
         let item = match reader.next().await {
@@ -95,7 +93,7 @@ pub async fn relational(
     let worker = caller.worker.clone();
     let runtime = worker.runtime.clone();
     runtime.spawn(Box::pin(async move {
-        // The snapshot's versions stay readable for as long as leaves may be opened or read.
+        // The snapshot stays readable while scans can be opened or read.
         let _guard = guard;
         while let Some((ask, answer)) = waiting.next().await {
             let opened = match ask {

@@ -1,7 +1,6 @@
-//! What a session is doing: for the log and for `pg_stat_activity`.
+//! The current activity of a session, for the server log and `pg_stat_activity`.
 //!
-//! The session's worker writes it, any thread may read it. [`Running`] lasts as long as a statement
-//! does, up to its last row.
+//! The session's worker writes it, and any thread may read it. [`Running`] lasts until a statement's last row.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;

@@ -1,8 +1,7 @@
-//! `pg_stat_activity` and `pg_stat_ssl`: a row for each session.
+//! `pg_stat_activity` and `pg_stat_ssl`: one row per session.
 //!
-//! HTTP requests have sessions of their own, so they are here too while they run. What PostgreSQL
-//! tells of transactions is NULL but for the start of the statement, which is one. Clients show no
-//! certificates, so what `pg_stat_ssl` tells of them is NULL.
+//! An HTTP request has a session of its own, so it is listed while it runs. `xact_start` is the start of the statement.
+//! The other columns about transactions, and those about client certificates, are NULL.
 
 use std::sync::Arc;
 

@@ -9,19 +9,19 @@ use nodedb_bridge::key_operation::PlacedOperation;
 use nodedb_types::{CollectionId, Result};
 use tokio::sync::Notify;
 
-/// The tables that programs work on.
+/// The tables that operations work on.
 #[derive(Clone, Debug)]
-pub struct On {
+pub struct OperationTables {
     pub collections: Arc<[CollectionId]>,
     /// They answer before what they have written is durable, unless several cores take part.
     pub is_lazy: bool,
 }
 
-/// What has come of a program. `None`: it had no effect, and is to be sent again by itself.
+/// The result of an operation. `None`: it had no effect, and must be sent again separately.
 pub type Outcome = Option<Result<Box<[u8]>>>;
 
-/// A batch takes no more clients from so many programs on, or from so many bytes of their requests.
-const PROGRAMS_MAX: usize = 512;
+/// A batch takes no more clients from so many operations on, or from so many bytes of their requests.
+const OPERATIONS_MAX: usize = 512;
 
 const BYTES_MAX: usize = 128 << 10;
 
@@ -35,7 +35,7 @@ pub struct Batches {
 
 pub(crate) struct Batch {
     pub(crate) catalog_version: u64,
-    pub(crate) on: On,
+    pub(crate) on: OperationTables,
     pub(crate) writes: bool,
     pub(crate) content: RefCell<Content>,
     /// It is full, or a batch that it waits for has ended.
@@ -44,14 +44,14 @@ pub(crate) struct Batch {
 
 #[derive(Default)]
 pub(crate) struct Content {
-    pub(crate) programs: Vec<PlacedOperation>,
+    pub(crate) operations: Vec<PlacedOperation>,
     pub(crate) bytes: usize,
-    /// In the order of their programs, each with the number of these.
+    /// In the order of their operations, each with the number of these.
     pub(crate) clients: Vec<(usize, oneshot::Sender<Vec<Outcome>>)>,
 }
 
 impl Content {
     pub(crate) fn is_full(&self) -> bool {
-        self.programs.len() >= PROGRAMS_MAX || self.bytes >= BYTES_MAX
+        self.operations.len() >= OPERATIONS_MAX || self.bytes >= BYTES_MAX
     }
 }

@@ -1,10 +1,9 @@
-//! Stopping a statement: by its client, by its deadline.
+//! Stops a statement on a cancel request or at its deadline.
 //!
-//! A [`Cancel`] belongs to a session; any thread may raise it, or end the whole session with it.
-//! What a statement awaits is awaited through [`Deadline::guard`], which ends it with 57014; dropping
-//! the statement's reply readers then stops the work on every core. A write that has been sent is
-//! not abandoned like that: its outcome would be unknown, so its waiters look at
-//! [`Cancel::is_raised`] before they send.
+//! A [`Cancel`] belongs to a session. Any thread may raise it, or terminate the session with it. A statement waits
+//! through [`Deadline::guard`], which fails with 57014; dropping the reply readers then stops the work on the cores. A
+//! write that has been sent is never abandoned, because its outcome would be unknown. So writes check the deadline
+//! before they send.
 
 use std::future::{Future, poll_fn};
 use std::rc::Rc;
@@ -20,7 +19,7 @@ use super::Node;
 use crate::runtime::Runtime;
 use crate::shutdown;
 
-/// A session's stop sign.
+/// A session's cancel flag.
 #[derive(Default)]
 pub struct Cancel {
     raised: AtomicBool,
@@ -92,14 +91,14 @@ impl Cancel {
     }
 }
 
-/// What ends a statement before its time.
+/// The cancel flag, the timeout and the memory pool of a statement.
 #[derive(Clone)]
 pub struct Deadline {
     pub cancel: Arc<Cancel>,
     /// Nanoseconds of the monotone clock.
     pub deadline_ns: Option<u64>,
     pub runtime: Rc<dyn Runtime>,
-    /// Where its memory comes from, if not from that of all statements: a query that its client can pause has less.
+    /// A smaller pool than that of all statements, for a query that its client can pause.
     pub pool: Option<Arc<MemoryPool>>,
 }
 

@@ -42,7 +42,7 @@ use batches::Batches;
 use cancel::Deadline;
 use job::Jobs;
 use locks::advisory::Advisory;
-use locks::table::Relations;
+use locks::table::TableLocks;
 use locks::victims::Victims;
 use plans::PlanCache;
 use polls::Polls;
@@ -69,7 +69,7 @@ pub struct NodeConfig {
 /// Shared by all workers.
 pub struct Node {
     pub facts: NodeConfig,
-    /// Of which statements hold theirs.
+    /// The memory pool of all statements.
     pub memory: Arc<MemoryPool>,
     /// The part of it that sessions may keep between their statements.
     pub kept: Arc<MemoryPool>,
@@ -86,7 +86,7 @@ pub struct Node {
     pub listeners: OnceLock<Box<dyn Any + Send + Sync>>,
     pub victims: Victims,
     pub advisory: Advisory,
-    pub relations: Relations,
+    pub relations: TableLocks,
     pub counters: Counters,
     pub polls: Arc<Polls>,
     pub shutdown: Shutdown,
@@ -95,12 +95,12 @@ pub struct Node {
     /// Threads for long steps of statements; without them a worker does everything itself.
     pub offload: OnceLock<Arc<Offload>>,
     pub row_ids: RowIds,
-    /// Serves change streams; plugged in by whoever runs the event plane.
+    /// Serves change streams. The server sets it at startup.
     pub streams: OnceLock<Arc<dyn StreamReader>>,
     pub stream_commits: stream_history::Commits,
-    /// Makes backups; plugged in by whoever has the node's files.
+    /// Makes backups. The server sets it at startup.
     pub backups: OnceLock<Box<dyn Backups>>,
-    /// Reads files as tables; plugged in by whoever knows their formats.
+    /// Reads files as tables. The program that embeds the server sets it.
     pub files: OnceLock<Arc<dyn Files>>,
     /// Called when a decision may or may not be durable: the process must not go on.
     pub fatal: Box<dyn Fn(&Failure) + Send + Sync>,
@@ -161,7 +161,7 @@ impl Node {
             listeners: OnceLock::new(),
             victims: Victims::default(),
             advisory: Advisory::default(),
-            relations: Relations::default(),
+            relations: TableLocks::default(),
             counters: Counters::default(),
             polls: Arc::default(),
             shutdown: Shutdown::default(),
@@ -188,7 +188,7 @@ impl Sessions for Node {
 }
 
 impl Node {
-    /// For one more statement.
+    /// A new memory account for a statement.
     pub fn account(&self) -> Arc<MemoryAccount> {
         let most = self.facts.statement_memory_max;
         Arc::new(MemoryAccount::of(self.memory.clone(), most))
@@ -233,7 +233,7 @@ impl Worker {
         TraceId(self.traces.get())
     }
 
-    /// A request on the server's own account, which reads as of `snapshot`.
+    /// A request of the server itself, which reads at `snapshot`.
     pub fn system_statement(&self, snapshot: CommitTs) -> Arc<Statement> {
         Arc::new(Statement {
             session: SessionId(0),

@@ -1,12 +1,9 @@
-//! Prepared statements and the cache of them.
+//! Prepared statements and the plan cache.
 //!
-//! A statement is cached by its text, the types that the client declared, and the session's role, time zone
-//! and search path.
-//! What is found was made for one version of the catalog and is made again when that has moved on.
-//! The cache belongs to a worker and is bounded in entries and in what they weigh, which no
-//! statement is charged for; the entry used longest ago goes first. A statement is kept from its second
-//! use on, so statements that are used once take no memory and drive out no others (the doorkeeper of TinyLFU: Einziger,
-//! Friedman and Manes, 2017).
+//! The key is the text, the declared parameter types, and the session's role, time zone and search path. An entry is
+//! valid for one version of the catalog. Each worker has its own cache, which is bounded in entries and bytes and
+//! evicts the least recently used entry. A statement is cached from its second use on, so statements that run once
+//! evict nothing (the doorkeeper of TinyLFU: Einziger, Friedman and Manes, 2017).
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
@@ -22,7 +19,7 @@ use nodedb_types::limits::{
     PLAN_CACHE_BYTES, PLAN_CACHE_ENTRIES, PLAN_CACHE_ENTRY_BYTES_MAX, PLAN_CACHE_SEEN_MAX,
 };
 use nodedb_types::name::SearchPath;
-use nodedb_types::{DataType, Failure, Result, RoleId};
+use nodedb_types::{DataType, Failure, Result, RoleId, SqlState};
 
 use nodedb_sql::parse::{Parsed, Statement};
 
@@ -96,9 +93,9 @@ impl Prepared {
         columns: Option<&[ResultColumn]>,
     ) -> Result<()> {
         if self.columns.as_deref() != columns || self.parameters != parameters {
-            return Err(Failure::unsupported(
-                "a prepared statement whose result changed with its collections: preparing it again is needed; running it as it is",
-            ));
+            let message = "cached plan must not change result type";
+            return Err(Failure::new(SqlState::FeatureNotSupported, message)
+                .with_hint("Prepare the statement again."));
         }
         Ok(())
     }

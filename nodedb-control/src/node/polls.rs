@@ -1,4 +1,4 @@
-//! How long a worker is with one task at a stretch, and its other sessions wait.
+//! A histogram of how long a worker polls one task. Its other sessions wait during that time.
 
 use std::future::Future;
 use std::pin::Pin;

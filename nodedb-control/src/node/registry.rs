@@ -1,4 +1,4 @@
-//! The sessions of this node: how a cancel request finds the statement it means.
+//! The open sessions of this node. A cancel request finds its session here.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};

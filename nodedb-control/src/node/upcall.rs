@@ -1,4 +1,4 @@
-//! Messages from cores to control: the state of the disk, and news for the log.
+//! Handles messages from the cores: the state of the disk, and finished checkpoints.
 
 use std::sync::atomic::Ordering;
 
@@ -33,7 +33,7 @@ pub fn answer(worker: &Worker, upcall: Upcall) {
                     tracing::warn!(
                         core,
                         duration_ms,
-                        "the checkpoint is tried again later: {why}"
+                        "checkpoint failed and will be retried: {why}"
                     );
                 }
             }
@@ -49,6 +49,6 @@ fn note_space(worker: &Worker, is_full: bool) {
             tracing::error!("the disk is full: writes fail until there is space, reads go on");
         }
     } else if cores.fetch_sub(1, Ordering::Relaxed) == 1 {
-        tracing::info!("there is space on the disk again: writes go on");
+        tracing::info!("disk space is available again: writes are accepted");
     }
 }

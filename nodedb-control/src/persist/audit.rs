@@ -193,7 +193,7 @@ pub fn seal_soon(worker: &Rc<Worker>) {
         loop {
             let at = worker.runtime.now_ns() + pause_ns;
             worker.runtime.sleep_until(at).await;
-            // Whoever commits from here on needs another task.
+            // A later commit needs another task.
             worker.node.audit.is_due.store(false, Ordering::SeqCst);
             let Err(failure) = seal_all(&worker).await else {
                 return;

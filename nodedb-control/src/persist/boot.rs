@@ -1,9 +1,9 @@
-//! The catalog at start, before sessions are let in.
+//! Loads the catalog at startup, before sessions are accepted.
 //!
-//! The system collections are made on a core that does not know them yet (a first start that was
-//! cut short leaves some of them). Then the catalog's rows say what exists; what cores hold beyond
-//! that is left from a schema change without its commit point and is dropped. On a full disk that
-//! waits until there is space; sessions are let in before, since nobody can name what is left.
+//! 1. Missing system collections are created. An interrupted first startup may have left only some.
+//! 2. The catalog is read from its rows.
+//! 3. Objects on the cores without a row are left from uncommitted schema changes, and are dropped. On a full disk this
+//!    continues in the background, since no statement can name them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -26,8 +26,8 @@ pub async fn boot(worker: &Rc<Worker>) -> Result<()> {
     make_system_collections(worker, &reports).await?;
     let catalog = read(worker).await?;
     drop_orphans(worker, &reports, &catalog).await?;
-    settle_streams(worker, &reports, &catalog).await?;
-    settle_names(worker, &catalog).await?;
+    reconcile_streams(worker, &reports, &catalog).await?;
+    reconcile_names(worker, &catalog).await?;
     worker.node.catalog.change(|_| catalog);
     // What a crash has left.
     audit::seal_soon(worker);
@@ -179,8 +179,8 @@ async fn drop_orphans(
             // An `ALTER TABLE` that was cut short has told it otherwise.
             let wanted = collection.of_cores();
             if known.of_cores() != wanted {
-                let settle = SchemaStep::CreateCollection(Arc::new(wanted));
-                undo(worker, core, settle).await?;
+                let step = SchemaStep::CreateCollection(Arc::new(wanted));
+                undo(worker, core, step).await?;
             }
         }
     }
@@ -189,7 +189,7 @@ async fn drop_orphans(
 
 /// Streams are told to the cores before they have their row, and their row goes before the cores
 /// are told, so a start may find a core that emits for no stream, or for one that is gone.
-async fn settle_streams(
+async fn reconcile_streams(
     worker: &Rc<Worker>,
     reports: &[CoreReport],
     catalog: &Snapshot,
@@ -202,10 +202,10 @@ async fn settle_streams(
                 .emitting
                 .iter()
                 .filter(|(id, _)| *id == collection.id);
-            let is_settled = emitting.all(|(_, bytes)| bytes.map(NonZeroU64::get) == wanted);
-            if !is_settled {
-                let settle = emit_step(collection.id, wanted);
-                undo(worker, CoreId(core as u16), settle).await?;
+            let is_current = emitting.all(|(_, bytes)| bytes.map(NonZeroU64::get) == wanted);
+            if !is_current {
+                let step = emit_step(collection.id, wanted);
+                undo(worker, CoreId(core as u16), step).await?;
             }
         }
     }
@@ -213,7 +213,7 @@ async fn settle_streams(
 }
 
 /// Names are written with their relations. A release before there were any has left none.
-async fn settle_names(worker: &Worker, catalog: &Snapshot) -> Result<()> {
+async fn reconcile_names(worker: &Worker, catalog: &Snapshot) -> Result<()> {
     let mut wanted = BTreeMap::new();
     for collection in catalog.all_collections() {
         for name in collection.relation_names() {

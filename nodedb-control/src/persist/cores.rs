@@ -24,13 +24,12 @@ pub(crate) async fn everywhere(worker: &Worker, step: &SchemaStep) -> Result<()>
 /// Pause before a sweep that found the disk full tries again, nanoseconds.
 const SWEEP_AGAIN_NS: u64 = 1_000_000_000;
 
-/// Takes from the cores what no row of the catalog names any more. The change itself is over
-/// already, so nobody hears of a failure: a full disk is waited for, all else is left to the next
-/// start.
+/// Removes an object that the catalog no longer names from the cores. The schema change has ended, so failures are not
+/// reported. On a full disk it retries; after other failures the next startup removes the object.
 pub async fn sweep(worker: &Rc<Worker>, step: SchemaStep) {
     let full = |swept: Result<()>| swept.is_err_and(|f| f.code() == SqlState::DiskFull);
-    // A definition that is taken back must not come behind a newer one. Cores can live with a column that
-    // nobody names; the next start tells them.
+    // An old definition must not be applied after a newer one. An unused column does no harm, and the next startup
+    // corrects it.
     let can_wait = !matches!(step, SchemaStep::CreateCollection(_));
     if !full(everywhere(worker, &step).await) || !can_wait {
         return;

@@ -127,6 +127,8 @@ pub async fn close(worker: &Worker) {
     }
     if let Err(failure) = store::put_all(worker, system::SEQUENCE_VALUES, &rows).await {
         // The next start goes on behind the reservations.
-        tracing::warn!("sequences leave values out: {failure}");
+        tracing::warn!(
+            "could not save the positions of sequences, so values will be skipped: {failure}"
+        );
     }
 }

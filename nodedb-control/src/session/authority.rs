@@ -1,7 +1,6 @@
-//! Whose rights a session's statements have, and what only some may do.
+//! The role of a session: `SET ROLE`, and the privileges for statements that concern the whole node.
 //!
-//! Queries and writes are checked where they are bound, schema changes where they find what they change. Here is
-//! `SET ROLE`, and what is left: statements that concern the whole node.
+//! Queries and writes are checked when they are bound, and schema changes when they look up their object.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! `BACKUP TO 'directory'`.
 //!
-//! The session leads: cores make their checkpoints and settle the commits up to the backup's
-//! timestamp, a thread of its own copies the files (`port::Backups`).
+//! The session asks the cores for checkpoints and waits until they have logged all commits up to the backup's
+//! timestamp. A separate thread copies the files (`port::Backups`).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -105,12 +105,12 @@ async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> 
     let (tx, rx) = oneshot::channel();
     let run = move || {
         schedule::low_priority();
-        // Whoever wanted it may have gone.
+        // The caller may have been dropped.
         let _ = tx.send(work());
     };
     let thread = std::thread::Builder::new().name("ndb-backup".to_owned());
     thread.spawn(run).map_err(|error| {
-        let message = format!("there is no thread for the backup: {error}");
+        let message = format!("could not start a thread for the backup: {error}");
         Failure::new(SqlState::InsufficientResources, message)
     })?;
     rx.await

@@ -60,7 +60,7 @@ pub(super) fn only_one(mut all: Vec<Parsed>) -> Result<Option<Arc<Parsed>>> {
     if all.len() > 1 {
         let message = "cannot insert multiple commands into a prepared statement";
         return Err(Failure::new(SqlState::SyntaxError, message)
-            .with_hint("send the statements one by one"));
+            .with_hint("Send the statements one by one."));
     }
     Ok(all.pop().map(Arc::new))
 }

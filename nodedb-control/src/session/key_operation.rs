@@ -1,4 +1,4 @@
-//! Rows by their keys for protocols that have commands of their own, instead of SQL.
+//! Runs key operations for protocols without SQL, with the rights of the session.
 
 use std::sync::Arc;
 
@@ -10,16 +10,16 @@ use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState
 use super::Session;
 use crate::catalog::key_value;
 use crate::node::Counters;
-use crate::node::batches::On;
+use crate::node::batches::OperationTables;
 use crate::transaction::SchemaVersions;
 use crate::write::batch::{Kind, Outcome};
 use crate::write::key_operation;
 
-/// Tables that programs work on, with what the session's role may do there.
+/// Tables that operations work on, with what the session's role may do there.
 #[derive(Clone)]
 pub struct Tables {
     catalog_version: u64,
-    on: On,
+    on: OperationTables,
     schema_versions: SchemaVersions,
     /// The first of them, whose key places the rows of all.
     first: Arc<Collection>,
@@ -27,7 +27,7 @@ pub struct Tables {
     denied: [Option<Failure>; 2],
 }
 
-/// A table as programs expect it.
+/// A table as operations expect it.
 pub struct Shape {
     pub name: RelationName,
     pub columns: &'static [(&'static str, DataType)],
@@ -85,7 +85,7 @@ impl Session {
         }
         Ok(Some(Tables {
             catalog_version,
-            on: On {
+            on: OperationTables {
                 collections: all.iter().map(|table| table.id).collect(),
                 is_lazy: key_value::is_lazy(&first),
             },
@@ -95,26 +95,26 @@ impl Session {
         }))
     }
 
-    /// A program on the rows of one key. `key`: bytes of the key of its row in the first table.
+    /// An operation on the rows of one key. `key`: bytes of the key of its row in the first table.
     pub fn placed(
         &self,
         tables: &Tables,
         key: &[u8],
-        program: Arc<dyn KeyOperation>,
+        operation: Arc<dyn KeyOperation>,
     ) -> PlacedOperation {
         let facts = &self.worker.node.facts;
         PlacedOperation {
             shard: tables.first.shard_of(key, facts.key_seed, facts.shards),
-            operation: program,
+            operation,
         }
     }
 
-    /// Runs programs in a batch with those of other sessions. Those that write count one by one. `None`: they have
-    /// to run by themselves. `bytes`: of their requests.
+    /// Runs operations in a batch with those of other sessions; writes are not atomic together. Returns `None` if they
+    /// must run separately. `bytes`: the size of their requests.
     pub async fn run_in_batch(
         &self,
         tables: &Tables,
-        programs: impl Iterator<Item = PlacedOperation>,
+        operations: impl Iterator<Item = PlacedOperation>,
         bytes: usize,
         command: &Arc<str>,
         writes: bool,
@@ -133,7 +133,11 @@ impl Session {
             writes,
         };
         let caller = || self.caller(tables.schema_versions.clone(), &self.limits());
-        let outcomes = self.worker.batches.add(kind, programs, bytes, caller).await;
+        let outcomes = self
+            .worker
+            .batches
+            .add(kind, operations, bytes, caller)
+            .await;
         let counters = &self.worker.node.counters;
         Counters::add(
             &counters.statements,
@@ -146,25 +150,25 @@ impl Session {
         Some(outcomes)
     }
 
-    /// Runs programs that write, of which each may count without the others. Gives what has come of each.
+    /// Runs writing operations that need not be atomic together. Returns the result of each.
     pub async fn run_programs_apart(
         &self,
         tables: &Tables,
-        programs: &[PlacedOperation],
+        operations: &[PlacedOperation],
         command: &Arc<str>,
     ) -> Vec<Result<Box<[u8]>>> {
         let counters = &self.worker.node.counters;
-        Counters::add(&counters.statements, programs.len() as u64);
+        Counters::add(&counters.statements, operations.len() as u64);
         let running = self.activity().run(command, &Arc::default());
         let refused = tables.denied.iter().flatten().next().cloned();
         let refused = refused.or_else(|| self.check_writable(command).err());
         let found = match refused {
-            Some(failure) => programs.iter().map(|_| Err(failure.clone())).collect(),
+            Some(failure) => operations.iter().map(|_| Err(failure.clone())).collect(),
             None => {
                 let limits = self.limits();
                 let mut caller = self.caller(tables.schema_versions.clone(), &limits);
                 caller.catalog_version = tables.catalog_version;
-                key_operation::run_apart(&caller, &tables.on, programs).await
+                key_operation::run_apart(&caller, &tables.on, operations).await
             }
         };
         if let Some(failure) = found.iter().find_map(|found| found.as_ref().err()) {
@@ -174,16 +178,16 @@ impl Session {
         found
     }
 
-    /// Runs programs as one statement. `command`: what the log and `pg_stat_activity` show.
+    /// Runs operations as one statement. `command`: what the log and `pg_stat_activity` show.
     pub async fn run_programs(
         &self,
         tables: &Tables,
-        programs: &[PlacedOperation],
+        operations: &[PlacedOperation],
         command: &Arc<str>,
         writes: bool,
     ) -> Result<Vec<Box<[u8]>>> {
         let counters = &self.worker.node.counters;
-        Counters::add(&counters.statements, programs.len() as u64);
+        Counters::add(&counters.statements, operations.len() as u64);
         let running = self.activity().run(command, &Arc::default());
         let run = async {
             let [reading, writing] = &tables.denied;
@@ -198,10 +202,10 @@ impl Session {
             let mut caller = self.caller(tables.schema_versions.clone(), &limits);
             caller.catalog_version = tables.catalog_version;
             if !writes {
-                return key_operation::look(&caller, &tables.on, programs).await;
+                return key_operation::look(&caller, &tables.on, operations).await;
             }
             self.check_writable(command)?;
-            key_operation::run(&caller, &tables.on, programs).await
+            key_operation::run(&caller, &tables.on, operations).await
         };
         let run = run.await;
         if let Err(failure) = &run {

@@ -1,4 +1,4 @@
-//! Sessions, whatever protocol they came by.
+//! Sessions, for all protocols.
 //!
 //! A listener makes a [`Session`], has texts prepared and runs them; what comes back is an
 //! [`execution::Execution`] that it drains at its own pace. A session needs futures and reply
@@ -7,24 +7,20 @@
 //! | file | holds |
 //! |---|---|
 //! | [`settings`] | `SET` and `SHOW` |
-//! | [`plans`] | prepared statements and their cache |
-//! | [`read`] | queries: keys, sets, the relational executor |
 //! | [`schema`] | schema changes |
 //! | [`utility`] | settings, jobs, descriptions |
 //! | [`copy`] | `COPY … FROM STDIN` |
 //! | [`explain`] | `EXPLAIN [ANALYZE]` |
 //! | [`stream`] | `SELECT … FROM STREAM` |
-//! | [`cancel`], [`registry`] | stopping statements |
-//! | [`activity`] | what runs, for the log and `pg_stat_activity` |
-//! | [`program`] | commands of protocols without SQL |
+//! | [`key_operation`] | commands of protocols without SQL |
 //! | [`access_token`] | `CREATE TOKEN`, `DROP TOKEN`, `SHOW TOKENS` |
 //! | [`transaction`] | transactions that clients begin and end |
 //! | [`cursor`], [`prepared`] | cursors, and statements that SQL prepares |
-//! | [`several`] | statements whose WITH clause writes |
+//! | [`writable_cte`] | statements whose WITH clause writes |
 //! | [`retention`] | old rows of time series |
-//! | [`bulk`], [`compute`] | what is too long for a worker |
+//! | [`compute`] | parsing, binding and planning |
 //! | [`kept`] | memory that stays between statements |
-//! | [`authority`] | whose rights count, `SET ROLE` |
+//! | [`authority`] | the current role, `SET ROLE` |
 
 pub mod access_token;
 mod authority;
@@ -216,7 +212,7 @@ impl Session {
         self.place.id.0 as u32
     }
 
-    /// The session's stop sign, for a listener that notices that its client is gone.
+    /// The session's cancel flag, for a listener that notices that its client is gone.
     pub fn cancel(&self) -> &Arc<cancel::Cancel> {
         &self.place.cancel
     }
@@ -555,7 +551,7 @@ impl Session {
         }
         let writes = bound.writes_before();
         if !writes.is_empty() {
-            let run = self.run_several(bound, &writes, columns, parameters, limits, sequences);
+            let run = self.run_writable_cte(bound, &writes, columns, parameters, limits, sequences);
             return Box::pin(run).await;
         }
         let mut environment = self.environment();
@@ -584,7 +580,7 @@ impl Session {
                 self.check_writable("SELECT FOR UPDATE")?;
                 let columns = columns.unwrap_or_else(|| Vec::new().into());
                 let done = Box::pin(write::row_locks::select(&caller, &lock)).await?;
-                caller.settle_sequences().await?;
+                caller.wait_for_sequences().await?;
                 let execution = Execution::ready(columns, Tag::Rows("SELECT"), done.returning);
                 Ok(execution.with_memory(done.memory))
             }
@@ -648,12 +644,12 @@ impl Session {
             plan = again().await?;
         };
         // Locks stay, also when the statement has failed behind them.
-        let of_transaction = calls.locks.settle();
+        let of_transaction = calls.locks.finish();
         if let Some(open) = self.transaction() {
             open.keep_advisory(of_transaction);
         }
         let execution = run?;
-        caller.settle_sequences().await?;
+        caller.wait_for_sequences().await?;
         Ok(execution)
     }
 

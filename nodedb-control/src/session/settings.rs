@@ -205,7 +205,7 @@ impl Settings {
         check_settings_bytes((self.bytes() + name.len() + value.len()).saturating_sub(replaced))?;
         if let Some(name) = own_name(name) {
             if self.own.len() >= OWN_MAX && !self.own.contains_key(&name) {
-                let message = format!("a session has at most {OWN_MAX} settings of its own");
+                let message = format!("a session has at most {OWN_MAX} custom settings");
                 return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
             }
             Arc::make_mut(&mut self.own).insert(name, value.to_owned());
@@ -237,7 +237,7 @@ impl Settings {
     /// `SET name TO DEFAULT` and `RESET name`.
     pub fn reset(&mut self, name: &str) -> Result<()> {
         if let Some(name) = own_name(name) {
-            // Whoever has heard of one finds it empty, as in PostgreSQL.
+            // A custom setting that was set once stays defined and empty, as in PostgreSQL.
             if let Some(value) = Arc::make_mut(&mut self.own).get_mut(&name) {
                 value.clear();
             }

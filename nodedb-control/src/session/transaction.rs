@@ -132,7 +132,7 @@ impl Session {
             self.roll_back().await;
             return Err(Failure::new(
                 SqlState::InFailedTransaction,
-                "the transaction was rolled back, since one of its statements had failed",
+                "the transaction was rolled back because one of its statements failed",
             ));
         }
         let limits = self.limits();

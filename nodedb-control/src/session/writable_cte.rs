@@ -48,7 +48,7 @@ impl Parts for Planned<'_> {
 
 impl Session {
     /// `writes`: those of the WITH clause.
-    pub(super) async fn run_several(
+    pub(super) async fn run_writable_cte(
         &self,
         bound: &Arc<Bound>,
         writes: &[Command],
@@ -74,7 +74,7 @@ impl Session {
         let done = writable_cte::run(&caller, &parts).await?;
         match bound.command() {
             Command::Select => {
-                caller.settle_sequences().await?;
+                caller.wait_for_sequences().await?;
                 let columns = columns.unwrap_or_else(|| [].into());
                 let execution = Execution::ready(columns, Tag::Rows("SELECT"), done.returning);
                 Ok(execution.with_memory(done.memory))

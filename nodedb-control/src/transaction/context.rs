@@ -32,16 +32,16 @@ pub struct StatementContext {
     pub session: nodedb_types::SessionId,
     pub limits: Deadline,
     pub schema_versions: SchemaVersions,
-    /// For which the statement was planned.
+    /// The version of the catalog that the statement was planned for.
     pub catalog_version: u64,
-    /// Set where it asks all cores one question.
+    /// Set when the statement broadcasts a query.
     pub asked_all: Rc<Cell<bool>>,
-    /// Its place in the transaction that the client has begun.
+    /// Set inside a transaction.
     pub command: Option<Command>,
     pub patience: LockTimeouts,
-    /// Of a transaction that the statement needs for itself.
+    /// The isolation level for autocommit.
     pub isolation: Isolation,
-    /// The collections ([`crate::transaction::locks::table::Held`]) that a write on its own shares, for as long as any part of it runs.
+    /// The table locks of a write outside of a transaction. They are held while any part of it runs.
     pub shared: Option<Rc<dyn Any>>,
     /// Set for a statement that calls sequences.
     pub(crate) sequences: Option<Arc<Calls>>,
@@ -58,7 +58,7 @@ impl StatementContext {
         command.ok_or_else(|| Failure::internal("a nested statement has no transaction"))
     }
 
-    /// What its transaction has read, where that matters.
+    /// The read set of its transaction, if that is serializable.
     pub(crate) fn reads(&self) -> Option<&Reads> {
         self.command.as_ref()?.reads()
     }
@@ -112,13 +112,13 @@ impl StatementContext {
         )
     }
 
-    /// Waits until no start can give a value of a sequence again that the statement has taken.
-    pub(crate) async fn settle_sequences(&self) -> Result<()> {
+    /// Waits until the sequence values that the statement has taken are reserved on disk.
+    pub(crate) async fn wait_for_sequences(&self) -> Result<()> {
         let Some(calls) = &self.sequences else {
             return Ok(());
         };
-        let settled = Box::pin(calls.settled(&self.worker));
-        self.limits.guard(settled).await?
+        let reserved = Box::pin(calls.wait_reserved(&self.worker));
+        self.limits.guard(reserved).await?
     }
 
     /// Whether one of the collections has another schema version by now.

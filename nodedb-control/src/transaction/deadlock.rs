@@ -1,7 +1,7 @@
-//! Finds transactions that wait for locks of one another, and has one of them give up.
+//! Deadlock detection.
 //!
-//! Whoever has waited for a while asks the cores, and the locks that control keeps, who waits for whom. When
-//! it is part of a circle, it fails with 40P01.
+//! A transaction that has waited for a while collects the wait-for graph from the cores and from the lock tables of
+//! control. If it is part of a cycle, it becomes the victim and fails with 40P01.
 
 use std::collections::BTreeSet;
 
@@ -12,28 +12,28 @@ use nodedb_types::{Failure, Result, SqlState, TxnId};
 
 use super::{Command, LockTimeouts, StatementContext};
 
-/// How much longer than the first time a transaction waits before it looks for a deadlock again.
-/// Whoever closes a circle finds it; this is for circles that two close at a time.
+/// Later checks are this many times further apart than the first. The transaction that closes a cycle finds it, so they
+/// matter only when two close it at the same time.
 const LATER_CHECKS: u64 = 10;
 
-/// Awaits work that may wait for locks, within the statement's limits. Fails with 40P01 when its
-/// transaction is in a circle of such waits that nobody else has given way in.
+/// Awaits work that may wait for locks, until the deadline. Fails with 40P01 if the transaction is chosen as the victim
+/// of a wait-for cycle.
 pub(crate) async fn unless_deadlocked<T>(
     caller: &StatementContext,
     command: &Command,
     work: impl Future<Output = Result<T>>,
 ) -> Result<T> {
-    unless_in_circle(caller, command.within.txn, command.patience, work).await
+    unless_in_cycle(caller, command.within.txn, command.patience, work).await
 }
 
 /// The same for `who`, which may be a session without a transaction.
-pub(super) async fn unless_in_circle<T>(
+pub(super) async fn unless_in_cycle<T>(
     caller: &StatementContext,
     who: TxnId,
     patience: LockTimeouts,
     work: impl Future<Output = Result<T>>,
 ) -> Result<T> {
-    let watched = async {
+    let checked = async {
         let mut work = std::pin::pin!(work);
         let first = patience.deadlock_after_ns.unwrap_or(u64::MAX);
         let mut pause = first;
@@ -44,14 +44,14 @@ pub(super) async fn unless_in_circle<T>(
                 return done;
             }
             // Rarely needed, so on the heap: many futures hold this one.
-            if let Some(circle) = Box::pin(circle(caller, who)).await?
-                && caller.worker.node.victims.enter(who, &circle)
+            if let Some(cycle) = Box::pin(cycle(caller, who)).await?
+                && caller.worker.node.victims.enter(who, &cycle)
             {
                 return Err(
                     Failure::new(SqlState::DeadlockDetected, "deadlock detected")
                         .with_detail(format!(
-                            "{} transactions wait for locks of one another.",
-                            circle.len()
+                            "{} transactions wait for each other's locks.",
+                            cycle.len()
                         ))
                         .with_hint("Run the transaction again."),
                 );
@@ -59,19 +59,19 @@ pub(super) async fn unless_in_circle<T>(
             pause = first.saturating_mul(LATER_CHECKS);
         }
     };
-    caller.limits.guard(watched).await?
+    caller.limits.guard(checked).await?
 }
 
-/// The transactions of a circle of waits through `txn`. All its waits are in two reports that follow
-/// one another, so they were there at one time.
-async fn circle(caller: &StatementContext, txn: TxnId) -> Result<Option<BTreeSet<TxnId>>> {
+/// The transactions of a wait-for cycle through `txn`. Each edge is in two consecutive reports, so all existed at the
+/// same time.
+async fn cycle(caller: &StatementContext, txn: TxnId) -> Result<Option<BTreeSet<TxnId>>> {
     let first = lock_waits(caller).await?;
-    if find_circle(&first, txn).is_none() {
+    if find_cycle(&first, txn).is_none() {
         return Ok(None);
     }
     let mut second = lock_waits(caller).await?;
     second.retain(|wait| first.contains(wait));
-    Ok(find_circle(&second, txn))
+    Ok(find_cycle(&second, txn))
 }
 
 async fn lock_waits(caller: &StatementContext) -> Result<Vec<(usize, LockWait)>> {
@@ -96,7 +96,7 @@ async fn lock_waits(caller: &StatementContext) -> Result<Vec<(usize, LockWait)>>
     Ok(all)
 }
 
-fn find_circle(waits: &[(usize, LockWait)], txn: TxnId) -> Option<BTreeSet<TxnId>> {
+fn find_cycle(waits: &[(usize, LockWait)], txn: TxnId) -> Option<BTreeSet<TxnId>> {
     // Those from which `txn` can be reached, and those that can be reached from it.
     let closure = |next: &dyn Fn(&LockWait) -> (TxnId, TxnId)| {
         let mut found = BTreeSet::new();
@@ -113,8 +113,8 @@ fn find_circle(waits: &[(usize, LockWait)], txn: TxnId) -> Option<BTreeSet<TxnId
     };
     let ahead = closure(&|wait| (wait.waiter, wait.holder));
     let behind = closure(&|wait| (wait.holder, wait.waiter));
-    let circle: BTreeSet<_> = ahead.intersection(&behind).copied().collect();
-    circle.contains(&txn).then_some(circle)
+    let cycle: BTreeSet<_> = ahead.intersection(&behind).copied().collect();
+    cycle.contains(&txn).then_some(cycle)
 }
 
 #[cfg(test)]
@@ -123,7 +123,7 @@ mod tests {
     use crate::node::locks::victims::Victims;
 
     #[test]
-    fn circles_are_found_from_their_members_only() {
+    fn cycles_are_found_from_their_members_only() {
         let wait = |id: u64, waiter: u64, holder: u64| {
             let (waiter, holder) = (TxnId(waiter), TxnId(holder));
             (0, LockWait { id, waiter, holder })
@@ -135,16 +135,16 @@ mod tests {
             wait(3, 4, 1),
             wait(4, 3, 5),
         ];
-        let circle: BTreeSet<_> = [1, 2, 3].map(TxnId).into();
+        let cycle: BTreeSet<_> = [1, 2, 3].map(TxnId).into();
         for member in 1..=3 {
-            assert_eq!(find_circle(&waits, TxnId(member)), Some(circle.clone()));
+            assert_eq!(find_cycle(&waits, TxnId(member)), Some(cycle.clone()));
         }
-        assert_eq!(find_circle(&waits, TxnId(4)), None);
-        assert_eq!(find_circle(&waits, TxnId(5)), None);
+        assert_eq!(find_cycle(&waits, TxnId(4)), None);
+        assert_eq!(find_cycle(&waits, TxnId(5)), None);
         let victims = Victims::default();
-        assert!(victims.enter(TxnId(2), &circle));
-        assert!(!victims.enter(TxnId(3), &circle));
+        assert!(victims.enter(TxnId(2), &cycle));
+        assert!(!victims.enter(TxnId(3), &cycle));
         victims.remove(TxnId(2));
-        assert!(victims.enter(TxnId(3), &circle));
+        assert!(victims.enter(TxnId(3), &cycle));
     }
 }

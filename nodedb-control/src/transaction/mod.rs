@@ -1,12 +1,10 @@
-//! Transactions that clients begin and end.
+//! Transactions, and the commands that run in them.
 //!
-//! A statement of such a transaction writes at once: the cores lock its rows and keep what becomes of
-//! them ([`TransactionRef`]). The commit prepares and decides as that of a statement over several cores does
-//! ([`two_phase`]); where one core has all rows, that core commits in one step.
+//! A statement writes at once: the cores keep a write intent for each of its rows ([`TransactionRef`]). If one core has
+//! all rows, it commits in one step. Otherwise the commit has two phases ([`two_phase`]).
 //!
-//! At READ COMMITTED a write by key is decided on the newest version in place. Any other write has
-//! read first; when one of its rows was changed meanwhile, what it has written is taken back, its
-//! locks stay, and it runs again at a new snapshot, of which the client sees nothing.
+//! At READ COMMITTED, a write by key is computed from the newest version. Any other write reads first. If one of its
+//! rows has changed since, the write is undone, keeps its locks, and runs again at a new snapshot.
 
 mod context;
 pub mod deadlock;
@@ -43,8 +41,8 @@ use read_set::Reads;
 
 pub use context::{SchemaVersions, ShownSettings, StatementContext};
 
-/// Rows that a transaction writes at most for its cores to log them one after the other, which saves a flush
-/// and two messages. Larger ones are logged by all at once.
+/// Up to this many rows, the last core logs its rows together with the decision, which saves a flush and two messages.
+/// Larger transactions are logged by all cores in parallel.
 const SMALL_ROWS_MAX: u64 = 256;
 
 /// How long a statement waits for a lock before it looks for a deadlock, unless the session says it.
@@ -53,9 +51,9 @@ const DEADLOCK_AFTER_NS: u64 = 100_000_000;
 /// How long statements wait for locks.
 #[derive(Clone, Copy, Debug)]
 pub struct LockTimeouts {
-    /// Then they fail.
+    /// After this time, a wait fails with 55P03.
     pub lock_timeout_ns: Option<u64>,
-    /// Then they look for a deadlock; `None`: never.
+    /// After this time, a wait checks for a deadlock. `None`: never.
     pub deadlock_after_ns: Option<u64>,
 }
 
@@ -81,7 +79,7 @@ pub struct Transaction {
     isolation: Cell<Isolation>,
     /// Rows are locked by core and key. Set for a statement that runs again after a deadlock.
     pub(crate) sorts_locks: Cell<bool>,
-    /// What all statements read at, from the first on, unless they read what is committed by then.
+    /// The snapshot of all statements, from the first one on. READ COMMITTED has none.
     snapshot: RefCell<Option<SnapshotGuard>>,
     /// The last statement's number.
     last: Cell<CommandNumber>,
@@ -90,7 +88,7 @@ pub struct Transaction {
     savepoints: RefCell<Vec<Savepoint>>,
     /// Statements that were taken back, from one number to another.
     lost: Rc<RefCell<Vec<(CommandNumber, CommandNumber)>>>,
-    /// Those with rows that it has locked.
+    /// The shards with rows that it has locked.
     shards: RefCell<BTreeSet<ShardId>>,
     /// Rows that were written, some more than once.
     written: Cell<u64>,
@@ -135,7 +133,7 @@ impl Cursor {
             false => Ok(()),
             true => Err(Failure::new(
                 SqlState::InvalidCursorName,
-                "the portal belongs to a transaction that is over",
+                "the portal belongs to a transaction that has ended",
             )),
         }
     }
@@ -184,7 +182,7 @@ impl Transaction {
         self.schema.catalog(&node.catalog, &node.clock)
     }
 
-    /// The version of that.
+    /// The version of [`Transaction::catalog`].
     pub fn catalog_version(&self) -> u64 {
         match self.schema.is_empty() {
             true => self.worker.node.catalog.version(),
@@ -192,14 +190,14 @@ impl Transaction {
         }
     }
 
-    pub(crate) fn has_relation(&self, collection: CollectionId, is_alone: bool) -> bool {
+    pub(crate) fn has_table_lock(&self, collection: CollectionId, is_exclusive: bool) -> bool {
         let relations = self.relations.borrow();
         relations
             .iter()
-            .any(|(_, held)| held.is_for(collection, is_alone))
+            .any(|(_, held)| held.is_for(collection, is_exclusive))
     }
 
-    pub(super) fn keep_relation(&self, command: CommandNumber, held: Held) {
+    pub(super) fn keep_table_lock(&self, command: CommandNumber, held: Held) {
         self.relations.borrow_mut().push((command, held));
     }
 
@@ -287,7 +285,7 @@ impl Transaction {
         };
         let name = catalog.collection_by_id(*id).map_or("", |c| &c.name);
         let message = format!(
-            "could not serialize access: table \"{name}\" was written anew by a schema change"
+            "could not serialize access: table \"{name}\" was rewritten by a schema change"
         );
         Err(Failure::new(SqlState::SerializationFailure, message)
             .with_hint("The transaction might succeed if retried.")
@@ -332,7 +330,7 @@ impl Transaction {
         Ok(())
     }
 
-    /// Takes back what was done since the savepoint, which stays. Returns the number of the first statement after it.
+    /// Undoes everything since the savepoint, which stays. Returns the number of the first statement after it.
     pub async fn roll_back_to(&self, name: &str) -> Result<CommandNumber> {
         let at = self.find(name)?;
         let from = {
@@ -342,7 +340,7 @@ impl Transaction {
         };
         self.lost.borrow_mut().push((from, self.last.get()));
         self.undo(from, false).await?;
-        // It may have given way in a deadlock, and holds other locks still.
+        // It may have been a deadlock victim, and it still holds other locks.
         self.worker.node.victims.remove(self.id);
         Ok(from)
     }
@@ -356,8 +354,7 @@ impl Transaction {
         self.worker.dispatcher.owners(shards.iter().copied())
     }
 
-    /// Takes back what statements from this number on have done. `keeps_locks`: of the rows that they
-    /// have written.
+    /// Undoes the statements from this number on. With `keeps_locks`, their rows stay locked.
     pub async fn undo(&self, from: CommandNumber, keeps_locks: bool) -> Result<()> {
         let dispatcher = &self.worker.dispatcher;
         let statement = self.worker.system_statement(self.worker.node.clock.now());
@@ -424,7 +421,7 @@ impl Transaction {
             drop(announced);
             sweep(&open.worker, steps).await;
             open.worker.node.victims.remove(open.id);
-            // Whoever waits for one of them finds the catalog changed.
+            // Released after publishing, so that a waiter sees the new catalog.
             open.relations.take();
             if committed.is_ok() && open.is_audited.get() {
                 audit::seal_soon(&open.worker);
@@ -451,7 +448,7 @@ impl Transaction {
         self.lost.borrow_mut().push((0, CommandNumber::MAX));
     }
 
-    /// What must still be so at the commit.
+    /// The read set to validate at the commit.
     fn validate(&self) -> Option<Validate> {
         let snapshot = self.snapshot.borrow();
         let since = snapshot.as_ref()?.snapshot();
@@ -608,7 +605,7 @@ impl Command {
     }
 }
 
-/// Of a row that a transaction which reads at one snapshot does not see as it is now.
+/// The 40001 for a row that has changed since the snapshot of the transaction.
 pub(super) fn changed_meanwhile() -> Failure {
     Failure::new(
         SqlState::SerializationFailure,

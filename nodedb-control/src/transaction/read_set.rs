@@ -1,4 +1,4 @@
-//! What a serializable transaction has read, for the check before its commit.
+//! The read set of a serializable transaction, which is validated before its commit.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,5 @@
-//! The calls of sequences that one statement makes, and what its session remembers of them. Functions of
-//! advisory locks are called in the same way.
+//! The sequence and advisory lock functions that one statement calls, and the session's state for `currval` and
+//! `lastval`.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -17,7 +17,7 @@ use nodedb_types::access::{Authority, ObjectKind, Part, Privilege, Privileges};
 use nodedb_types::sequence::{Position, Sequence};
 use nodedb_types::{Failure, Result, SequenceId, SqlState, budget};
 
-use super::locks::advisory::{SessionLocks, Taking};
+use super::locks::advisory::{SessionLocks, StatementLocks};
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::NodeSequence;
 use crate::node::Worker;
@@ -68,10 +68,10 @@ pub struct Calls {
     /// `None`: it may call every one.
     who: Option<Arc<Authority>>,
     is_read_only: bool,
-    /// The statement is only explained: nobody is to notice what it does.
+    /// The statement is only explained, so its calls have no effect.
     is_trial: bool,
     uses: Mutex<Vec<Use>>,
-    pub locks: Taking,
+    pub locks: StatementLocks,
 }
 
 fn not_yet(what: &str) -> Failure {
@@ -97,7 +97,7 @@ impl Calls {
             is_read_only,
             is_trial,
             uses: Mutex::default(),
-            locks: Taking::new(locks, is_trial),
+            locks: StatementLocks::new(locks, is_trial),
         })
     }
 
@@ -202,8 +202,7 @@ impl Calls {
         self.lock().iter().any(|used| used.is_set)
     }
 
-    /// The statement runs again, and nobody has seen anything of it: gives back the values that it has
-    /// taken where no other has taken more.
+    /// Returns the values that the statement has taken, unless another has taken more since. Called before a retry.
     pub fn give_back(&self) {
         self.locks.begin_again();
         for used in self.lock().drain(..) {
@@ -219,18 +218,17 @@ impl Calls {
         }
     }
 
-    /// The rows of a read, each batch once its values are settled.
+    /// Delays each batch of a read until its values are reserved.
     pub fn before(self: Arc<Self>, rows: Rows, worker: Rc<Worker>) -> Rows {
-        let settled = move |batch| {
+        let wait_reserved = move |batch| {
             let (calls, worker) = (self.clone(), worker.clone());
-            async move { calls.settled(&worker).await.map(|()| batch) }
+            async move { calls.wait_reserved(&worker).await.map(|()| batch) }
         };
-        rows.and_then(settled).boxed_local()
+        rows.and_then(wait_reserved).boxed_local()
     }
 
-    /// Waits until no start can give a value again that the statement has. Before that nobody may see
-    /// one.
-    pub async fn settled(&self, worker: &Rc<Worker>) -> Result<()> {
+    /// Waits until the values that the statement has taken are reserved on disk. No client may see them earlier.
+    pub async fn wait_reserved(&self, worker: &Rc<Worker>) -> Result<()> {
         if self.is_trial {
             return Ok(());
         }

@@ -1,15 +1,14 @@
-//! Two phases over several cores.
+//! Two-phase commit over several cores.
 //!
-//! Rows are staged by core in chunks; then every participant prepares: it checks, locks, logs and
-//! votes. With all votes in, the commit timestamp is drawn and the decision made durable on the
-//! lowest participating shard; that is the commit. In a small transaction the core with that shard
-//! is asked last, and logs its rows and the decision in one frame. The statement is acknowledged then; the
-//! participants hear the outcome from a task of its own, and until a participant has applied it
-//! its readers wait for it.
+//! 1. The rows are staged on their cores.
+//! 2. Every participant prepares: it checks, locks and logs its rows, and votes.
+//! 3. Control takes the commit timestamp, and the lowest participating shard logs the decision. This is the commit
+//!    point. In a small transaction that shard's core is asked last, and logs its rows and the decision in one frame.
+//! 4. A background task sends the outcome. A participant's readers wait until it has applied it.
 //!
-//! Before the decision anything that fails aborts, and so does a decision that was refused: the
-//! disk was full or the node read-only, so it is not in the log. A decision whose fate is unknown
-//! must not be outlived (`Node::fatal`): after a restart the log tells.
+//! Any failure before the decision aborts. So does a decision that was refused because the disk is full or the node is
+//! read-only. If the fate of a decision is unknown, the process stops (`Node::fatal`), and recovery reads it from the
+//! log.
 
 use std::sync::Arc;
 
@@ -34,7 +33,7 @@ pub(crate) fn staged_bytes(row: &StagedRow) -> usize {
     row.key.len() + row.row.as_ref().map_or(0, |r| r.len()) + expected + 64
 }
 
-/// Who takes part: the cores that own the rows' shards.
+/// One commit. Its participants are the cores that own the shards of its rows.
 struct TwoPhaseCommit {
     dispatcher: Dispatcher,
     statement: Arc<Statement>,
@@ -102,7 +101,7 @@ impl TwoPhaseCommit {
         self.dispatcher.single_core(&self.shards[..1])
     }
 
-    /// Prepares, decides and tells.
+    /// Prepares, logs the decision and sends the outcome.
     async fn finish(
         mut self,
         caller: &StatementContext,
@@ -112,12 +111,12 @@ impl TwoPhaseCommit {
         if let Err(failure) = caller.limits.check() {
             return self.abort(caller, failure).await;
         }
-        let pieces = match self.prepare(check.is_none()).await {
+        let chunks = match self.prepare(check.is_none()).await {
             Ok(Vote::Committed(commit_ts)) => {
                 let committed = self.coordinator();
                 self.cores.retain(|core| Some(*core) != committed);
                 if !self.cores.is_empty() {
-                    self.conclude_later(caller, Outcome::Committed(commit_ts));
+                    self.send_outcome_later(caller, Outcome::Committed(commit_ts));
                 }
                 return Ok(commit_ts);
             }
@@ -125,12 +124,12 @@ impl TwoPhaseCommit {
                 (caller.worker.node.fatal)(&failure);
                 return Err(failure);
             }
-            Ok(Vote::Ready(pieces)) if pieces.len() > LOAD_CHUNKS_MAX => {
-                let message = "the transaction has loaded more rows than one decision can be for";
+            Ok(Vote::Ready(chunks)) if chunks.len() > LOAD_CHUNKS_MAX => {
+                let message = "transaction has loaded too many rows";
                 let failure = Failure::new(SqlState::ProgramLimitExceeded, message);
                 return self.abort(caller, failure).await;
             }
-            Ok(Vote::Ready(pieces)) => pieces,
+            Ok(Vote::Ready(chunks)) => chunks,
             Err(failure) => return self.abort(caller, failure).await,
         };
         let commit_ts = caller.worker.node.clock.next();
@@ -139,14 +138,14 @@ impl TwoPhaseCommit {
         {
             return self.abort(caller, failure).await;
         }
-        if let Err(failure) = self.decide(commit_ts, pieces).await {
+        if let Err(failure) = self.decide(commit_ts, chunks).await {
             if [SqlState::DiskFull, SqlState::ReadOnly].contains(&failure.code()) {
                 return self.abort(caller, failure).await;
             }
             (caller.worker.node.fatal)(&failure);
             return Err(failure);
         }
-        self.conclude_later(caller, Outcome::Committed(commit_ts));
+        self.send_outcome_later(caller, Outcome::Committed(commit_ts));
         Ok(commit_ts)
     }
 
@@ -181,12 +180,12 @@ impl TwoPhaseCommit {
             .iter()
             .copied()
             .filter(|core| Some(*core) != last);
-        let Vote::Ready(mut pieces) = self.votes(others, false).await? else {
+        let Vote::Ready(mut chunks) = self.votes(others, false).await? else {
             return Err(Failure::internal(
                 "a core has committed before others have voted",
             ));
         };
-        let may_commit = pieces.is_empty();
+        let may_commit = chunks.is_empty();
         let vote = self.votes(last.into_iter(), may_commit).await;
         let mut vote = vote.map_err(|failure| match failure.code() {
             // The core may have broken after it had logged the commit.
@@ -196,13 +195,13 @@ impl TwoPhaseCommit {
             _ => failure,
         })?;
         if let Vote::Ready(more) = &mut vote {
-            more.append(&mut pieces);
+            more.append(&mut chunks);
         }
         Ok(vote)
     }
 
-    /// Asks cores for their votes and waits for all of them, so that none is under way when the outcome
-    /// is told. Gives the failure that says most: one that another try may cure comes last.
+    /// Collects the votes of some cores. It waits for all, so that none is in flight when the outcome is sent. Of
+    /// several failures it prefers one that a retry cannot cure.
     async fn votes(&self, cores: impl Iterator<Item = CoreId>, may_commit: bool) -> Result<Vote> {
         let mut readers = Vec::new();
         for core in cores {
@@ -213,12 +212,12 @@ impl TwoPhaseCommit {
             });
             readers.push(self.dispatcher.send(core, &self.statement, op).await);
         }
-        let mut pieces = Vec::new();
+        let mut chunks = Vec::new();
         let mut committed = None;
         let mut failures = Vec::new();
         for reader in readers {
             match self.dispatcher.vote(reader).await {
-                Ok(Vote::Ready(more)) => pieces.extend(more),
+                Ok(Vote::Ready(more)) => chunks.extend(more),
                 Ok(Vote::Committed(commit_ts)) => committed = Some(commit_ts),
                 Err(failure) => failures.push(failure),
             }
@@ -226,7 +225,7 @@ impl TwoPhaseCommit {
         match (failures.into_iter().min_by_key(Failure::retry), committed) {
             (Some(failure), _) => Err(failure),
             (None, Some(commit_ts)) => Ok(Vote::Committed(commit_ts)),
-            (None, None) => Ok(Vote::Ready(pieces)),
+            (None, None) => Ok(Vote::Ready(chunks)),
         }
     }
 
@@ -248,12 +247,12 @@ impl TwoPhaseCommit {
         self.dispatcher.all_done(readers).await
     }
 
-    async fn decide(&self, commit_ts: CommitTs, pieces: Vec<TxnId>) -> Result<()> {
+    async fn decide(&self, commit_ts: CommitTs, chunks: Vec<TxnId>) -> Result<()> {
         let op = Op::CommitDecision(CommitDecision {
             txn: self.txn,
             commit_ts,
             participants: self.shards.clone(),
-            chunks: pieces.into(),
+            chunks: chunks.into(),
         });
         let reader = self
             .dispatcher
@@ -266,23 +265,23 @@ impl TwoPhaseCommit {
     /// has voted cannot log the outcome; the statement's end does not wait for that.
     async fn abort<T>(self, caller: &StatementContext, why: Failure) -> Result<T> {
         match why.code() {
-            SqlState::DiskFull => self.conclude_later(caller, Outcome::Aborted),
-            _ => Box::pin(self.conclude(Outcome::Aborted)).await,
+            SqlState::DiskFull => self.send_outcome_later(caller, Outcome::Aborted),
+            _ => Box::pin(self.send_outcome(Outcome::Aborted)).await,
         }
         Err(why)
     }
 
     /// Tells every participant in a task of its own.
-    fn conclude_later(self, caller: &StatementContext, outcome: Outcome) {
+    fn send_outcome_later(self, caller: &StatementContext, outcome: Outcome) {
         let runtime = caller.worker.runtime.clone();
         runtime.spawn(Box::pin(async move {
-            self.conclude(outcome).await;
+            self.send_outcome(outcome).await;
         }));
     }
 
     /// Tells every participant. One that cannot log the outcome is read-only from then on and
     /// learns it from the log at its next start.
-    async fn conclude(&self, outcome: Outcome) {
+    async fn send_outcome(&self, outcome: Outcome) {
         let mut readers = Vec::new();
         for core in &self.cores {
             let op = Op::Finish(Finish {
@@ -292,34 +291,6 @@ impl TwoPhaseCommit {
             readers.push(self.dispatcher.send(*core, &self.outcome, op).await);
         }
         let _ = self.dispatcher.all_done(readers).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn chunks_keep_order_and_size() {
-        let row = |n: u8, size: usize| StagedRow {
-            shard: ShardId(0),
-            key: vec![n].into(),
-            expected: Expected::Absent,
-            row: Some(vec![n; size].into()),
-        };
-        let rows: Vec<_> = (0..10).map(|n| row(n, 300 << 10)).collect();
-        let chunks = cut(rows, staged_bytes);
-        assert_eq!(
-            chunks.iter().map(Vec::len).collect::<Vec<_>>(),
-            [3, 3, 3, 1]
-        );
-        for chunk in &chunks {
-            assert!(chunk.iter().map(staged_bytes).sum::<usize>() <= STAGE_CHUNK_BYTES_MAX);
-        }
-        let order: Vec<u8> = chunks.iter().flatten().map(|r| r.key[0]).collect();
-        assert_eq!(order, (0..10).collect::<Vec<_>>());
-        // A row above the chunk's size still goes, alone.
-        assert_eq!(cut(vec![row(0, 2 << 20), row(1, 1)], staged_bytes).len(), 2);
     }
 }
 
@@ -337,4 +308,37 @@ pub(crate) async fn unhindered(
                 "terminating connection due to administrator command",
             ))
         })
+}
+
+#[cfg(test)]
+mod tests {
+    use nodedb_types::limits::STAGE_CHUNK_BYTES_MAX;
+
+    use super::*;
+
+    #[test]
+    fn chunks_keep_order_and_size() {
+        let row = |n: u8, size: usize| StagedRow {
+            shard: ShardId(0),
+            key: vec![n].into(),
+            expected: Expected::Absent,
+            row: Some(vec![n; size].into()),
+        };
+        let rows: Vec<_> = (0..10).map(|n| row(n, 300 << 10)).collect();
+        let chunks = into_requests(rows, staged_bytes);
+        assert_eq!(
+            chunks.iter().map(Vec::len).collect::<Vec<_>>(),
+            [3, 3, 3, 1]
+        );
+        for chunk in &chunks {
+            assert!(chunk.iter().map(staged_bytes).sum::<usize>() <= STAGE_CHUNK_BYTES_MAX);
+        }
+        let order: Vec<u8> = chunks.iter().flatten().map(|r| r.key[0]).collect();
+        assert_eq!(order, (0..10).collect::<Vec<_>>());
+        // A row above the chunk's size still goes, alone.
+        assert_eq!(
+            into_requests(vec![row(0, 2 << 20), row(1, 1)], staged_bytes).len(),
+            2
+        );
+    }
 }

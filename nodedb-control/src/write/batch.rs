@@ -1,15 +1,13 @@
-//! Batches: the programs of all clients of a worker that arrive together, in one request for each core.
+//! Batches the key operations of a worker's clients into one request per core.
 //!
-//! A request and a commit cost several times as much as a short program. So clients share them:
+//! A request and a commit cost several times as much as a short operation, so clients share them:
 //!
-//! 1. The first client opens a batch and starts its task. The task runs after those that are ready already.
-//! 2. These add their programs, if they use the same tables in the same way. While another such batch is on the cores,
-//!    the task waits for up to [`GATHER_NS`], and more clients join. So batches grow with the load, and a single client
-//!    never waits.
-//! 3. The task closes the batch and sends it. Programs that read see one snapshot, which is taken now. Programs that
-//!    write are one commit on each core.
-//! 4. If a request fails without an effect, each client sends its programs again by itself. So the error of one client
-//!    fails no other, and its wait for a lock delays others by [`WAIT_NS`] at most (P5).
+//! 1. The first client opens a batch and starts its task, which runs after the tasks that are ready.
+//! 2. These add their operations, if they use the same tables in the same way. While another such batch is on the
+//!    cores, the task waits for up to [`GATHER_NS`]. So batches grow with the load, and a single client never waits.
+//! 3. The task closes the batch and sends it. Reads share one snapshot. Writes are one commit on each core.
+//! 4. If a request fails without an effect, each client sends its operations again separately. So one client's error
+//!    fails no other, and its lock wait delays others by at most [`WAIT_NS`] (P5).
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -21,22 +19,22 @@ use nodedb_bridge::request::Op;
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::sync::Notify;
 
-use crate::node::batches::{Batch, Batches, On};
+use crate::node::batches::{Batch, Batches, OperationTables};
 use crate::runtime::until;
 use crate::transaction::StatementContext;
 use crate::transaction::locks::table;
 
 pub use crate::node::batches::Outcome;
 
-/// How long a batch waits for another one, nanoseconds. That one may have programs that take long (P5).
+/// How long a batch waits for another one, nanoseconds. That one may have operations that take long (P5).
 const GATHER_NS: u64 = 1_000_000;
 /// How long a batch waits for locks, nanoseconds.
 const WAIT_NS: u64 = 20_000_000;
 
-/// What the programs of a batch have in common.
+/// What the operations of a batch have in common.
 #[derive(Clone, Copy)]
 pub struct Kind<'a> {
-    pub on: &'a On,
+    pub on: &'a OperationTables,
     pub catalog_version: u64,
     pub writes: bool,
 }
@@ -55,12 +53,12 @@ impl Drop for Sent<'_> {
 }
 
 impl Batches {
-    /// Adds programs of a client that has the rights for them and is in no transaction. Those that write count one by
+    /// Adds operations of a client that has the rights for them and is in no transaction. Those that write count one by
     /// one. `bytes`: of their requests.
     pub fn add(
         &self,
         kind: Kind<'_>,
-        programs: impl Iterator<Item = PlacedOperation>,
+        operations: impl Iterator<Item = PlacedOperation>,
         bytes: usize,
         caller: impl FnOnce() -> StatementContext,
     ) -> impl Future<Output = Vec<Outcome>> {
@@ -71,11 +69,11 @@ impl Batches {
             open.len() - 1
         });
         let content = &mut *open[at].content.borrow_mut();
-        let before = content.programs.len();
-        content.programs.extend(programs);
+        let before = content.operations.len();
+        content.operations.extend(operations);
         content.bytes += bytes;
         let (sender, outcomes) = oneshot::channel();
-        let count = content.programs.len() - before;
+        let count = content.operations.len() - before;
         content.clients.push((count, sender));
         if content.is_full() {
             open[at].may_go.notify_one();
@@ -101,7 +99,7 @@ impl Batch {
         batch
     }
 
-    fn is_like(&self, on: &On, writes: bool) -> bool {
+    fn is_like(&self, on: &OperationTables, writes: bool) -> bool {
         self.writes == writes && self.on.collections == on.collections
     }
 
@@ -131,8 +129,8 @@ impl Batch {
         sent.borrow_mut().push(self.clone());
         let on_cores = Sent(&caller.worker.batches, self.clone());
         let content = self.content.take();
-        let count = content.programs.len();
-        let outcomes = self.send(caller.clone(), content.programs).await;
+        let count = content.operations.len();
+        let outcomes = self.send(caller.clone(), content.operations).await;
         // The next batch goes before the clients of this one write their replies.
         drop(on_cores);
         let mut outcomes = outcomes.unwrap_or_else(|_| vec![None; count]).into_iter();
@@ -146,7 +144,7 @@ impl Batch {
     async fn send(
         &self,
         mut caller: StatementContext,
-        programs: Vec<PlacedOperation>,
+        operations: Vec<PlacedOperation>,
     ) -> Result<Vec<Outcome>> {
         caller.limits.deadline_ns = Some(caller.worker.runtime.now_ns() + WAIT_NS);
         let (caller, dispatcher) = (&caller, &caller.worker.dispatcher);
@@ -163,7 +161,7 @@ impl Batch {
                 (statement, Some(guard))
             }
         };
-        let (parts, positions) = dispatcher.scatter_with_positions(programs);
+        let (parts, positions) = dispatcher.scatter_with_positions(operations);
         let mut readers = Vec::new();
         for (core, part) in parts {
             let count = part.len();
@@ -185,10 +183,10 @@ impl Batch {
         Ok(positions.gather(outcomes))
     }
 
-    fn op(&self, programs: Vec<PlacedOperation>) -> Op {
+    fn op(&self, operations: Vec<PlacedOperation>) -> Op {
         let run = Run {
             collections: self.on.collections.clone(),
-            operations: programs,
+            operations,
             is_lazy: self.on.is_lazy,
             is_batch: true,
         };

@@ -1,5 +1,5 @@
-//! Programs (`nodedb_bridge::key_operation`): on one core in one step where all their rows are there, else within a
-//! transaction.
+//! Runs key operations ([`nodedb_bridge::key_operation`]): in one request if one core owns all their rows, and
+//! otherwise in a transaction.
 
 use std::rc::Rc;
 
@@ -12,29 +12,29 @@ use super::staged::try_again;
 use super::{UNLOCKED_TRIES, autocommit, pause};
 use crate::dispatch::route::Pace;
 use crate::node::Counters;
-use crate::node::batches::On;
+use crate::node::batches::OperationTables;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext};
 
-/// Runs programs until what they have written is durable, or nothing of it is. Gives their answers. Fails with
-/// 40001 (retry) when the schema has changed since `caller` was made.
+/// Runs operations atomically and returns their answers. Fails with 40001 (retry) if the schema has changed since
+/// `caller` was made.
 pub async fn run(
     caller: &StatementContext,
-    on: &On,
-    programs: &[PlacedOperation],
+    on: &OperationTables,
+    operations: &[PlacedOperation],
 ) -> Result<Vec<Box<[u8]>>> {
-    if programs.is_empty() {
+    if operations.is_empty() {
         return Ok(Vec::new());
     }
     if let Some(command) = &caller.command {
-        return Box::pin(within(caller.clone(), command.clone(), on, programs)).await;
+        return Box::pin(within(caller.clone(), command.clone(), on, operations)).await;
     }
-    let Some(core) = caller.worker.dispatcher.single_core(programs) else {
-        return Box::pin(alone(caller, on, programs)).await;
+    let Some(core) = caller.worker.dispatcher.single_core(operations) else {
+        return Box::pin(in_own_transaction(caller, on, operations)).await;
     };
     for tries in 1.. {
-        match at_once(caller, core, on, programs).await {
+        match at_once(caller, core, on, operations).await {
             Err(failure) if failure.retry() && !caller.stale() => {}
             other => return other,
         }
@@ -44,18 +44,17 @@ pub async fn run(
         }
         Box::pin(pause(caller, tries)).await?;
     }
-    Box::pin(alone(caller, on, programs)).await
+    Box::pin(in_own_transaction(caller, on, operations)).await
 }
 
-/// Runs programs of which each may count without the others: those of one core do together. Gives what has come of
-/// each.
+/// Runs operations that need not be atomic together, with one commit per core. Returns the result of each.
 pub async fn run_apart(
     caller: &StatementContext,
-    on: &On,
-    programs: &[PlacedOperation],
+    on: &OperationTables,
+    operations: &[PlacedOperation],
 ) -> Vec<Result<Box<[u8]>>> {
     let dispatcher = &caller.worker.dispatcher;
-    let (parts, positions) = dispatcher.scatter_with_positions(programs.to_vec());
+    let (parts, positions) = dispatcher.scatter_with_positions(operations.to_vec());
     let parts = parts.into_iter().map(|(_, part)| async move {
         match run(caller, on, &part).await {
             Ok(answers) => answers.into_iter().map(Ok).collect(),
@@ -65,31 +64,31 @@ pub async fn run_apart(
     positions.gather(futures::future::join_all(parts).await)
 }
 
-/// Runs programs that only read. Outside of a transaction they lock nothing and read at one snapshot.
+/// Runs operations that only read. Outside of a transaction they lock nothing and read at one snapshot.
 pub async fn look(
     caller: &StatementContext,
-    on: &On,
-    programs: &[PlacedOperation],
+    on: &OperationTables,
+    operations: &[PlacedOperation],
 ) -> Result<Vec<Box<[u8]>>> {
     if caller.command.is_some() {
-        return run(caller, on, programs).await;
+        return run(caller, on, operations).await;
     }
     let (statement, _guard) = caller.snapshot();
     let dispatcher = &caller.worker.dispatcher;
-    let look = |programs| {
+    let look = |operations| {
         Op::Look(Run {
             collections: on.collections.clone(),
-            operations: programs,
+            operations,
             is_lazy: on.is_lazy,
             is_batch: false,
         })
     };
-    if let Some(core) = dispatcher.single_core(programs) {
-        let op = look(programs.to_vec());
+    if let Some(core) = dispatcher.single_core(operations) {
+        let op = look(operations.to_vec());
         let reader = dispatcher.send(core, &statement, op).await;
         return caller.limits.guard(dispatcher.answers(reader)).await?;
     }
-    let (parts, positions) = dispatcher.scatter_with_positions(programs.to_vec());
+    let (parts, positions) = dispatcher.scatter_with_positions(operations.to_vec());
     let all = parts.run(Pace::Parallel, async |core, part| {
         let reader = dispatcher.send(core, &statement, look(part)).await;
         dispatcher.answers(reader).await
@@ -100,8 +99,8 @@ pub async fn look(
 async fn at_once(
     caller: &StatementContext,
     core: CoreId,
-    on: &On,
-    programs: &[PlacedOperation],
+    on: &OperationTables,
+    operations: &[PlacedOperation],
 ) -> Result<Vec<Box<[u8]>>> {
     let mut caller = caller.clone();
     let mut shared = Vec::with_capacity(on.collections.len());
@@ -113,7 +112,7 @@ async fn at_once(
     let statement = caller.write_statement();
     let op = Op::Run(Run {
         collections: on.collections.clone(),
-        operations: programs.to_vec(),
+        operations: operations.to_vec(),
         is_lazy: on.is_lazy,
         is_batch: false,
     });
@@ -125,56 +124,56 @@ async fn at_once(
     answers
 }
 
-/// Runs programs as a transaction of their own. In a deadlock it gives way and begins again.
-async fn alone(
+/// Runs operations as a transaction of their own.
+async fn in_own_transaction(
     caller: &StatementContext,
-    on: &On,
-    programs: &[PlacedOperation],
+    on: &OperationTables,
+    operations: &[PlacedOperation],
 ) -> Result<Vec<Box<[u8]>>> {
     autocommit::run(
         caller,
         Isolation::ReadCommitted,
-        async |caller, command, _| within(caller.clone(), command.clone(), on, programs).await,
+        async |caller, command, _| within(caller.clone(), command.clone(), on, operations).await,
     )
     .await
 }
 
-/// Runs programs as a statement of a transaction, which keeps the locks of all their rows.
+/// Runs operations as a statement of a transaction, which keeps the locks of all their rows.
 async fn within(
     mut caller: StatementContext,
     mut command: Command,
-    on: &On,
-    programs: &[PlacedOperation],
+    on: &OperationTables,
+    operations: &[PlacedOperation],
 ) -> Result<Vec<Box<[u8]>>> {
     for collection in &*on.collections {
         table::enter_planned(&caller, *collection).await?;
     }
     for tries in 1.. {
         caller.limits.check()?;
-        match attempt(&caller, &command, on, programs).await {
+        match attempt(&caller, &command, on, operations).await {
             Err(failure) if failure.retry() => {
                 try_again(&mut caller, &mut command, tries, failure).await?;
             }
             other => return other,
         }
     }
-    Err(Failure::internal("programs were tried without end"))
+    Err(Failure::internal("operations were tried without end"))
 }
 
 async fn attempt(
     caller: &StatementContext,
     command: &Command,
-    on: &On,
-    programs: &[PlacedOperation],
+    on: &OperationTables,
+    operations: &[PlacedOperation],
 ) -> Result<Vec<Box<[u8]>>> {
     let dispatcher = &caller.worker.dispatcher;
     let statement = &caller.within_statement();
     // The operations on one key are on one core, where they keep their order.
-    programs
+    operations
         .iter()
-        .for_each(|program| command.open.write(program.shard));
-    let pace = Pace::for_locking(programs.len());
-    let (parts, positions) = dispatcher.scatter_with_positions(programs.to_vec());
+        .for_each(|operation| command.open.write(operation.shard));
+    let pace = Pace::for_locking(operations.len());
+    let (parts, positions) = dispatcher.scatter_with_positions(operations.to_vec());
     let all = parts.run(pace, async |core, part| {
         let op = Op::Run(Run {
             collections: on.collections.clone(),

@@ -1,9 +1,8 @@
-//! Loads: new rows of one table in any number, written while they come.
+//! Loads: any number of new rows for one table, written while they arrive.
 //!
-//! The rows go to their cores in requests of some hundred kilobytes, and a core has a few of them at a time.
-//! So the client sends, the worker reads and the cores write at once, and control holds next to nothing. The
-//! entries of unique indexes go the same way. A load is part of the client's transaction, or has one of its own.
-//! What the cores do with it: `nodedb_data::core::transaction::load`.
+//! Rows and their unique entries go to the cores in requests of some hundred kilobytes, a few in flight per core. So
+//! the client, the worker and the cores work in parallel, and control holds little. A load is part of the client's
+//! transaction or has one of its own.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -51,11 +50,11 @@ pub struct Load {
     caller: StatementContext,
     command: Command,
     /// Until the end of a load with a transaction of its own.
-    alone: Option<WithinTxn>,
+    own_transaction: Option<WithinTxn>,
     table: Arc<Collection>,
     types: Vec<DataType>,
     relation: Arc<str>,
-    dependents: NewRows,
+    constraints: NewRows,
     statement: Arc<Statement>,
     targets: Vec<Target>,
     parts: Vec<CoreLoad>,
@@ -69,22 +68,22 @@ impl Load {
     /// when the catalog is another one than `caller` says.
     pub async fn begin(caller: &StatementContext, table: &Arc<Collection>) -> Result<Option<Load>> {
         let mut caller = caller.clone();
-        let mut alone = None;
+        let mut own_transaction = None;
         let command = match &caller.command {
             Some(command) => command.clone(),
             None => {
                 let open = Transaction::new(&caller.worker, caller.isolation);
-                alone = Some(caller.locks.owner.within(open.id));
+                own_transaction = Some(caller.locks.owner.within(open.id));
                 open.command(caller.patience)
             }
         };
         caller.command = Some(command.clone());
         table::enter_planned(&caller, table.id).await?;
-        let Some(dependents) = NewRows::new(&command.open.catalog(), table)? else {
+        let Some(constraints) = NewRows::new(&command.open.catalog(), table)? else {
             return Ok(None);
         };
         let facts = &caller.worker.node.facts;
-        let entries = dependents.entries.iter().map(|entries| entries.collection);
+        let entries = constraints.entries.iter().map(|entries| entries.collection);
         let target = |collection| Target {
             collection,
             shards: vec![RowList::default(); usize::from(facts.shards)],
@@ -109,12 +108,12 @@ impl Load {
         Ok(Some(Load {
             statement: caller.within_statement(),
             command,
-            alone,
+            own_transaction,
             relation: (&*table.name).into(),
             table: table.clone(),
             types: table.columns.iter().map(|c| c.data_type).collect(),
             targets: [table.id].into_iter().chain(entries).map(target).collect(),
-            dependents,
+            constraints,
             parts,
             part_of_shard,
             rows: 0,
@@ -124,8 +123,8 @@ impl Load {
 
     /// Adds a row; [`Load::send_full`] follows before very many.
     pub fn push(&mut self, row: NewRow<'_>, line: u64) -> Result<()> {
-        if !self.dependents.is_empty() {
-            self.push_dependents(row, line)?;
+        if !self.constraints.is_empty() {
+            self.push_constraints(row, line)?;
         }
         let NewRow {
             shard, key, row, ..
@@ -136,7 +135,7 @@ impl Load {
     }
 
     /// Notes what a row refers to, and adds its entries of unique indexes.
-    fn push_dependents(&mut self, row: NewRow<'_>, line: u64) -> Result<()> {
+    fn push_constraints(&mut self, row: NewRow<'_>, line: u64) -> Result<()> {
         let decoded;
         let values = match row.values {
             Some(values) => values,
@@ -145,9 +144,9 @@ impl Load {
                 &decoded
             }
         };
-        self.dependents.note(values)?;
-        for at in 0..self.dependents.entries.len() {
-            let Some((key, entry)) = self.dependents.entries[at].of(values, row.key)? else {
+        self.constraints.note(values)?;
+        for at in 0..self.constraints.entries.len() {
+            let Some((key, entry)) = self.constraints.entries[at].of(values, row.key)? else {
                 continue;
             };
             let facts = &self.caller.worker.node.facts;
@@ -176,7 +175,7 @@ impl Load {
         }
         match is_sent {
             true => {
-                self.dependents
+                self.constraints
                     .check_references(&self.caller, &self.command)
                     .await
             }
@@ -186,7 +185,7 @@ impl Load {
 
     async fn send(&mut self, part: usize) -> Result<()> {
         // A start must not give a value of a sequence again that a row has.
-        self.caller.settle_sequences().await?;
+        self.caller.wait_for_sequences().await?;
         self.parts[part].bytes = 0;
         for target in 0..self.targets.len() {
             let mut shards = Vec::new();
@@ -229,7 +228,7 @@ impl Load {
         let done = unless_deadlocked(&self.caller, &self.command, done).await;
         done.map_err(|failure| match failure.code() {
             SqlState::UniqueViolation if target > 0 => {
-                self.dependents.entries[target - 1].failure(&self.table, failure)
+                self.constraints.entries[target - 1].failure(&self.table, failure)
             }
             _ => failure,
         })
@@ -253,12 +252,12 @@ impl Load {
                 self.await_first(part).await?;
             }
         }
-        self.dependents
+        self.constraints
             .check_references(&self.caller, &self.command)
             .await?;
         let pipeline = Pipeline::after_load(&self.table, self.rows);
         Box::pin(pipeline.finish(&self.caller, &self.command)).await?;
-        match self.alone {
+        match self.own_transaction {
             Some(_) => self.command.open.commit(&self.caller).await,
             None => Ok(()),
         }
@@ -266,7 +265,7 @@ impl Load {
 
     /// Leaves nothing of a load that has failed; gives the failure back.
     pub async fn give_up(self, failure: Failure) -> Failure {
-        if self.alone.is_some() {
+        if self.own_transaction.is_some() {
             self.command.open.roll_back().await;
         }
         failure

@@ -1,14 +1,12 @@
-//! Writes: in one turn of one core where that is possible, else by two phases over several.
+//! Writes. [`write()`] chooses one of three paths, and each is atomic.
 //!
-//! A write whose rows all lie on one core and fit one frame of its log is one [`Op::Write`]. Any
-//! other write is staged by core in chunks, prepared everywhere, decided on the lowest shard's
-//! core, acknowledged, and concluded everywhere ([`transaction`]). Both forms are atomic over the
-//! statement. A participant that votes no because another statement was in the way makes the
-//! whole statement run again at a new snapshot. When that happens again it runs as a transaction of
-//! its own, which waits for others' locks ([`open`]), as do the statements of clients' transactions.
-//! A write whose expressions are too slow for a turn of its core takes the same way.
+//! 1. Rows on one core that fit one frame of its log are one [`Op::Write`].
+//! 2. Other rows are staged on their cores and committed in two phases. After a conflict the statement runs again at a
+//!    new snapshot.
+//! 3. In a transaction, the write passes the stages of `pipeline` and waits for locks. A statement gets a transaction
+//!    of its own (`autocommit`) if it needs these stages or has had repeated conflicts.
 //!
-//! [`Op::Write`]: nodedb_bridge::request::Op::Write
+//! [`key_operation`] and [`batch`] serve protocols without SQL, and [`load`] serves a large COPY.
 
 pub mod audit;
 mod autocommit;
@@ -70,7 +68,7 @@ pub struct Done {
     pub affected: u64,
     /// The rows of `RETURNING`, projected.
     pub returning: Vec<RecordBatch>,
-    /// Theirs.
+    /// The memory of these rows.
     pub memory: Option<Charge>,
 }
 
@@ -84,8 +82,7 @@ pub async fn write(
         table::enter_planned(caller, first.collection.id).await?;
         return Box::pin(staged::write(caller, command, first, again)).await;
     }
-    // Only transactions write several collections, count how long they wait for a lock, and remember what
-    // they read. The audit log is another collection.
+    // Only a transaction can write several collections, time its lock waits and keep a read set.
     let needs_pipeline = pipeline::is_needed(&first);
     // Only the core that owns a row can wait for its lock, and one plain row goes straight to that core.
     let is_one_row = matches!(&first.source, WriteSource::Keyed(rows) if rows.len() == 1);
@@ -150,7 +147,7 @@ impl Writer for WholeStatement {
     }
 }
 
-/// Waits longer with each try; the session's number sets colliding statements apart.
+/// Exponential backoff. The session id adds jitter.
 async fn pause(caller: &StatementContext, tries: u32) -> Result<()> {
     let spread = caller.session.0 % 7 + 1;
     let ns = (BACKOFF_NS << tries.min(8)) * (8 + spread) / 16;
@@ -160,7 +157,7 @@ async fn pause(caller: &StatementContext, tries: u32) -> Result<()> {
 }
 
 async fn attempt(caller: &StatementContext, plan: WritePlan) -> Result<Done> {
-    caller.settle_sequences().await?;
+    caller.wait_for_sequences().await?;
     match plan.source {
         WriteSource::Keyed(rows) => {
             keyed(
@@ -257,7 +254,7 @@ async fn drain(
         check_size(caller, bytes)?;
         held.add(more)?;
     }
-    caller.settle_sequences().await?;
+    caller.wait_for_sequences().await?;
     if !writes.is_empty() {
         return sink.check_distinct(writes).map(Drained::Writes);
     }
@@ -471,10 +468,10 @@ fn check_size(caller: &StatementContext, bytes: usize) -> Result<()> {
         SqlState::ProgramLimitExceeded,
         format!("the statement writes more than {max} bytes"),
     )
-    .with_hint("split the statement; each part is atomic"))
+    .with_hint("Split the statement. Each part is atomic."))
 }
 
-/// The word of a command's tag.
+/// The command's word in its tag.
 pub fn word(command: Command) -> &'static str {
     match command {
         Command::Select => "SELECT",

@@ -1,8 +1,7 @@
-//! What depends on the rows of a load: entries of unique indexes, and the rows that foreign keys refer to.
+//! The unique entries and foreign key checks of a load.
 //!
-//! The rows are new, so each has its entries and none takes any away. Foreign keys are looked after while more
-//! rows come. A table whose foreign key refers to itself cannot be loaded like this: its rows may refer to
-//! later ones.
+//! All rows are new, so entries are only added, and references are checked while more rows arrive. A table whose
+//! foreign key refers to itself cannot be loaded like this, because a row may refer to a later one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

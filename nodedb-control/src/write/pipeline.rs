@@ -36,7 +36,7 @@ pub(super) async fn run(
     command: &Command,
     plan: WritePlan,
 ) -> Result<Done> {
-    caller.settle_sequences().await?;
+    caller.wait_for_sequences().await?;
     if !is_needed(&plan) {
         return staged::write_in_place(caller, command, plan).await;
     }

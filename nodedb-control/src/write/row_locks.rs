@@ -1,8 +1,7 @@
-//! `SELECT … FOR UPDATE` and its like: rows are read, locked in their order, and shown when they are held.
+//! `SELECT … FOR UPDATE` and its variants: reads rows, locks them in order, and returns those that are locked.
 //!
-//! A row that was changed since it was read is locked, and the query runs again at a new snapshot, as a
-//! write does ([`crate::transaction`]). With a limit as many rows are read as are wanted, and more only when
-//! some of them were skipped.
+//! If a row has changed since it was read, it stays locked and the query runs again at a new snapshot. With a limit,
+//! only the wanted rows are read, and more if some were skipped.
 
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;

@@ -1,4 +1,4 @@
-//! The writes of a transaction: sending rows to their cores, and running a statement again after a conflict.
+//! Writes inside a transaction: sends rows to their cores, and retries a statement after a conflict.
 
 use std::collections::BTreeMap;
 use std::pin::pin;

@@ -1,8 +1,8 @@
-//! A statement of several parts: the writes of its WITH clause, then itself.
+//! Runs a statement whose WITH clause writes.
 //!
-//! All parts have one number and one snapshot, so each sees the tables as they were before the statement. Keys
-//! that depend on their rows are looked after when all have run. A conflict with another transaction takes the
-//! whole statement back, and it runs again.
+//! All parts have one command number and one snapshot, so each sees the tables as they were before the statement. They
+//! share one pipeline, whose later stages run after the last part. A conflict undoes the whole statement, and it runs
+//! again.
 
 use std::sync::Arc;
 
@@ -109,7 +109,7 @@ async fn attempt(
         let done = match plan {
             Plan::Write(plan) => {
                 arbiters.extend(plan.takes_conflicts_of());
-                caller.settle_sequences().await?;
+                caller.wait_for_sequences().await?;
                 Box::pin(pipeline.write(caller, command, *plan, Form::Tracked)).await?
             }
             Plan::Lock(_) => return Err(Failure::internal("a part that locks rows")),

@@ -108,7 +108,7 @@ pub async fn add(
     let of_rows = ddl.bind(|context| nodedb_query::is_default_volatile(&changed, at, context));
     let is_volatile = has_sequence || of_rows?;
     // Rows that the transaction has written itself do not get what the definition says.
-    let is_written = ddl.command.open.has_relation(collection.id, false);
+    let is_written = ddl.command.open.has_table_lock(collection.id, false);
     if changed.key != collection.key {
         change_key(ddl, collection, changed, stop).await?;
     } else if is_volatile

@@ -179,7 +179,7 @@ async fn copy(
             return Err(Failure::internal("a copy that changes rows"));
         };
         done += rows.len() as u64;
-        caller.settle_sequences().await?;
+        caller.wait_for_sequences().await?;
         let written = autocommit(&caller.worker, new.id, rows).await;
         written.map_err(|failure| not_unique(&new.key_name(), failure))?;
         report(done);

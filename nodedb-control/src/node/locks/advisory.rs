@@ -38,7 +38,7 @@ impl Owner {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// Its name where transactions wait for one another. Those count up from 0 with the clock.
+    /// Its node in the wait-for graph. Transaction ids count up from 0, so these count down.
     pub(crate) fn name(&self) -> TxnId {
         TxnId(u64::MAX - self.session.0)
     }
@@ -78,7 +78,7 @@ struct Holder {
 struct Waiter {
     owner: Arc<Owner>,
     is_shared: bool,
-    /// Who was in the way when it looked last.
+    /// The sessions that blocked its last attempt.
     blockers: Vec<Arc<Owner>>,
     wake: Option<oneshot::Sender<()>>,
 }
@@ -91,7 +91,7 @@ struct Lock {
 }
 
 impl Lock {
-    /// Takes the lock, or says who is in the way. `turn`: of a waiter.
+    /// Takes the lock, or returns the sessions that block it. `turn`: the position of a waiter in the queue.
     fn take(
         &mut self,
         owner: &Arc<Owner>,
@@ -105,7 +105,7 @@ impl Lock {
             .iter()
             .filter(|h| excludes(&h.owner, h.is_shared));
         let mut blockers: Vec<_> = holders.map(|h| h.owner.clone()).collect();
-        // Who has it already need not queue for it again.
+        // A holder does not queue again.
         if !self.holders.iter().any(|h| is_own(&h.owner)) {
             let ahead = self.queue.range(..turn.unwrap_or(u64::MAX));
             let ahead = ahead.filter(|(_, w)| excludes(&w.owner, w.is_shared));
@@ -135,7 +135,7 @@ impl Lock {
         self.wake();
     }
 
-    /// All look again whether it is their turn.
+    /// Wakes all waiters for another attempt.
     fn wake(&mut self) {
         for waiter in self.queue.values_mut() {
             if let Some(wake) = waiter.wake.take() {
@@ -156,7 +156,7 @@ struct All {
     turns: u64,
 }
 
-/// The advisory locks of a node that somebody has or waits for.
+/// The advisory locks that are held or awaited.
 #[derive(Default)]
 pub struct Advisory(Mutex<All>);
 
@@ -166,7 +166,7 @@ impl Advisory {
         all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Does something with a lock, which is forgotten when nobody has it or waits for it any more.
+    /// Runs `act` on a lock, and removes the lock if it has no holder or waiter afterwards.
     fn with<T>(&self, key: AdvisoryKey, act: impl FnOnce(&mut Lock) -> T) -> T {
         let mut all = self.lock();
         let lock = all.by_key.entry(key).or_default();
@@ -177,7 +177,7 @@ impl Advisory {
         done
     }
 
-    /// Who waits for whom.
+    /// The edges of the wait-for graph.
     pub fn waits(&self) -> Vec<LockWait> {
         let all = self.lock();
         let mut waits = Vec::new();

@@ -8,47 +8,47 @@ use nodedb_bridge::plan::LockWait;
 use nodedb_types::{CollectionId, Result, TxnId};
 
 /// Stands for all statements that are no part of a transaction.
-pub(crate) const NOBODY: TxnId = TxnId(0);
+pub(crate) const NO_TRANSACTION: TxnId = TxnId(0);
 
 #[derive(Default)]
-struct Relation {
-    /// Who writes it, and how often each has entered.
+struct TableLock {
+    /// The holders of the shared lock, and how often each holds it.
     writers: BTreeMap<TxnId, u32>,
-    /// Who has it alone, or waits until it does.
+    /// The transaction that holds or awaits the exclusive lock.
     taken: Option<TxnId>,
 }
 
 #[derive(Default)]
 struct All {
-    by_id: HashMap<CollectionId, Relation>,
-    /// To be woken when somebody leaves.
+    by_id: HashMap<CollectionId, TableLock>,
+    /// Waiters, which are woken when any lock is released.
     waiting: Vec<oneshot::Sender<()>>,
     waits: BTreeMap<u64, (TxnId, TxnId)>,
     next: u64,
 }
 
-/// The collections of a node that somebody writes or changes.
+/// The table locks that are held or awaited.
 #[derive(Default)]
-pub struct Relations(Mutex<All>);
+pub struct TableLocks(Mutex<All>);
 
-/// A wait for others to leave.
+/// A wait for the release of a lock.
 pub(crate) struct Waiting<'a> {
-    relations: &'a Relations,
+    relations: &'a TableLocks,
     /// Of the waits for single transactions.
     ids: Vec<u64>,
     pub(crate) left: oneshot::Receiver<()>,
 }
 
-impl Relation {
-    /// Enters, or says who is in the way.
-    fn enter(&mut self, who: TxnId, is_alone: bool) -> Result<(), Vec<TxnId>> {
-        let is_inside = who != NOBODY && self.writers.contains_key(&who);
+impl TableLock {
+    /// Takes the lock, or returns the transactions that block it.
+    fn enter(&mut self, who: TxnId, is_exclusive: bool) -> Result<(), Vec<TxnId>> {
+        let is_inside = who != NO_TRANSACTION && self.writers.contains_key(&who);
         if let Some(taken) = self.taken.filter(|taken| *taken != who)
-            && (is_alone || !is_inside)
+            && (is_exclusive || !is_inside)
         {
             return Err(vec![taken]);
         }
-        if !is_alone {
+        if !is_exclusive {
             *self.writers.entry(who).or_default() += 1;
             return Ok(());
         }
@@ -61,8 +61,8 @@ impl Relation {
         }
     }
 
-    fn leave(&mut self, who: TxnId, is_alone: bool) {
-        if is_alone {
+    fn leave(&mut self, who: TxnId, is_exclusive: bool) {
+        if is_exclusive {
             self.taken = self.taken.filter(|taken| *taken != who);
         } else if let Some(count) = self.writers.get_mut(&who) {
             *count -= 1;
@@ -73,28 +73,31 @@ impl Relation {
     }
 }
 
-impl Relations {
+impl TableLocks {
     fn lock(&self) -> MutexGuard<'_, All> {
-        let Relations(all) = self;
+        let TableLocks(all) = self;
         all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Enters, or gives a wait for the next that leaves.
+    /// Takes a lock, or returns a wait for the next release.
     pub(crate) fn enter(
         &self,
         collection: CollectionId,
         who: TxnId,
-        is_alone: bool,
+        is_exclusive: bool,
     ) -> Result<(), Waiting<'_>> {
         let mut all = self.lock();
         let relation = all.by_id.entry(collection).or_default();
-        let Err(holders) = relation.enter(who, is_alone) else {
+        let Err(holders) = relation.enter(who, is_exclusive) else {
             return Ok(());
         };
         let (sender, left) = oneshot::channel();
         all.waiting.push(sender);
         let mut ids = Vec::new();
-        for holder in holders.into_iter().filter(|holder| *holder != NOBODY) {
+        for holder in holders
+            .into_iter()
+            .filter(|holder| *holder != NO_TRANSACTION)
+        {
             let id = all.next;
             all.next += 1;
             all.waits.insert(id, (who, holder));
@@ -107,10 +110,10 @@ impl Relations {
         })
     }
 
-    pub(crate) fn leave(&self, collection: CollectionId, who: TxnId, is_alone: bool) {
+    pub(crate) fn leave(&self, collection: CollectionId, who: TxnId, is_exclusive: bool) {
         let mut all = self.lock();
         if let Some(relation) = all.by_id.get_mut(&collection) {
-            relation.leave(who, is_alone);
+            relation.leave(who, is_exclusive);
             if relation.writers.is_empty() && relation.taken.is_none() {
                 all.by_id.remove(&collection);
             }
@@ -121,7 +124,7 @@ impl Relations {
         }
     }
 
-    /// Transactions that wait for each other here.
+    /// The edges of the wait-for graph.
     pub fn waits(&self) -> Vec<LockWait> {
         let all = self.lock();
         let wait = |(&id, &(waiter, holder))| LockWait { id, waiter, holder };
@@ -143,18 +146,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writers_share_and_a_change_is_alone() {
-        let mut relation = Relation::default();
+    fn an_exclusive_lock_waits_for_writers_and_blocks_new_ones() {
+        let mut relation = TableLock::default();
         let (a, b, c) = (TxnId(1), TxnId(2), TxnId(3));
-        assert_eq!(relation.enter(NOBODY, false), Ok(()));
+        assert_eq!(relation.enter(NO_TRANSACTION, false), Ok(()));
         assert_eq!(relation.enter(a, false), Ok(()));
         // It waits for those that are inside, and keeps others out.
-        assert_eq!(relation.enter(b, true), Err(vec![NOBODY, a]));
-        assert_eq!(relation.enter(NOBODY, false), Err(vec![b]));
+        assert_eq!(relation.enter(b, true), Err(vec![NO_TRANSACTION, a]));
+        assert_eq!(relation.enter(NO_TRANSACTION, false), Err(vec![b]));
         assert_eq!(relation.enter(c, true), Err(vec![b]));
         assert_eq!(relation.enter(a, false), Ok(()));
         relation.leave(c, true);
-        relation.leave(NOBODY, false);
+        relation.leave(NO_TRANSACTION, false);
         relation.leave(a, false);
         assert_eq!(relation.enter(b, true), Err(vec![a]));
         relation.leave(a, false);

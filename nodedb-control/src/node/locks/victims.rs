@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use nodedb_types::TxnId;
 
-/// Transactions that have given way in a deadlock and hold their locks for a moment longer.
+/// Deadlock victims that have not released their locks yet.
 #[derive(Default)]
 pub struct Victims(std::sync::Mutex<BTreeSet<TxnId>>);
 
@@ -15,10 +15,10 @@ impl Victims {
             .unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// False when another of the circle gives way already.
-    pub(crate) fn enter(&self, txn: TxnId, circle: &BTreeSet<TxnId>) -> bool {
+    /// Makes `txn` the victim of a cycle. Returns false if the cycle has one already.
+    pub(crate) fn enter(&self, txn: TxnId, cycle: &BTreeSet<TxnId>) -> bool {
         let mut all = self.lock();
-        all.is_disjoint(circle) && all.insert(txn)
+        all.is_disjoint(cycle) && all.insert(txn)
     }
 
     pub(crate) fn remove(&self, txn: TxnId) {

@@ -1,14 +1,8 @@
-//! Advisory locks: numbers that clients agree on, which stand for nothing in the database.
+//! Advisory locks, as sessions and statements take them.
 //!
-//! A lock is a session's until it gives it back or ends, or its transaction's ([`Transaction::keep_advisory`]).
-//! Expressions do not wait. A statement that finds another session in the way ends there, waits for the lock,
-//! and runs again with all locks that it has by then ([`Taking`]). Who waits comes before those that ask
-//! later.
-//!
-//! For deadlocks a session is one more name beside its transaction: who waits for a session waits for the
-//! transaction that it is in.
-//!
-//! [`Transaction::keep_advisory`]: crate::transaction::Open::keep_advisory
+//! A session holds a lock until it unlocks it or ends; a transaction holds it until it ends. Expressions never wait. A
+//! statement that cannot get a lock stops, waits for it, and runs again with the locks that it holds by then
+//! ([`StatementLocks`]).
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -16,11 +10,11 @@ use nodedb_query::catalog::{AdvisoryKey, AdvisoryLock, AdvisoryLocks};
 use nodedb_types::limits::ADVISORY_LOCKS_PER_SESSION_MAX;
 use nodedb_types::{Failure, Result, SessionId, SqlState};
 
-use super::table::patient;
+use super::table::with_lock_timeout;
 use crate::node::Node;
 use crate::node::locks::advisory::{Held, Owner, try_lock, wait};
 use crate::transaction::StatementContext;
-use crate::transaction::deadlock::unless_in_circle;
+use crate::transaction::deadlock::unless_in_cycle;
 
 /// The advisory locks of a session.
 pub struct SessionLocks {
@@ -61,14 +55,14 @@ struct Done {
     returned: Vec<(AdvisoryKey, bool)>,
     /// The same by this one.
     returning: Vec<(AdvisoryKey, bool)>,
-    /// What the run has ended at.
+    /// The lock that has stopped the run.
     missing: Option<AdvisoryLock>,
 }
 
 /// The advisory locks of a session, as one statement takes them.
-pub struct Taking {
+pub struct StatementLocks {
     mine: Arc<SessionLocks>,
-    /// The statement is only explained: nobody is to notice what it does.
+    /// The statement is only explained, so its calls have no effect.
     is_trial: bool,
     done: Mutex<Done>,
 }
@@ -79,9 +73,9 @@ fn take_first<T>(all: &mut Vec<T>, is_it: impl Fn(&T) -> bool) -> Option<T> {
     Some(all.swap_remove(at))
 }
 
-impl Taking {
-    pub fn new(mine: Arc<SessionLocks>, is_trial: bool) -> Taking {
-        Taking {
+impl StatementLocks {
+    pub fn new(mine: Arc<SessionLocks>, is_trial: bool) -> StatementLocks {
+        StatementLocks {
             mine,
             is_trial,
             done: Mutex::default(),
@@ -100,8 +94,8 @@ impl Taking {
         done.returned.append(&mut done.returning);
     }
 
-    /// After a run that has failed: waits for the lock that it has ended at. False if it was not for a
-    /// lock; else the statement is to run again.
+    /// Waits for the lock that has stopped the last run. Returns true if the statement must run again, and false if it
+    /// failed for another reason.
     pub async fn wait(&self, caller: &StatementContext) -> Result<bool> {
         let Some(missing) = self.done().missing.take() else {
             return Ok(false);
@@ -110,8 +104,8 @@ impl Taking {
         let name = owner.txn().unwrap_or(owner.name());
         let (node, key) = (self.mine.node.clone(), missing.key);
         let work = wait(node, owner.clone(), key, missing.is_shared);
-        let work = patient(caller, async { Ok(work.await) });
-        let held = unless_in_circle(caller, name, caller.patience, work).await;
+        let work = with_lock_timeout(caller, async { Ok(work.await) });
+        let held = unless_in_cycle(caller, name, caller.patience, work).await;
         if name == owner.name() {
             // It waits no longer, and there is no transaction that would end.
             self.mine.node.victims.remove(name);
@@ -121,7 +115,7 @@ impl Taking {
     }
 
     /// The statement has ended: the session has its locks now. Gives those of the transaction.
-    pub fn settle(&self) -> Vec<Held> {
+    pub fn finish(&self) -> Vec<Held> {
         let Done { taken, kept, .. } = std::mem::take(&mut *self.done());
         // The last run has not asked for these.
         drop(kept);
@@ -134,7 +128,7 @@ impl Taking {
     }
 }
 
-impl AdvisoryLocks for Taking {
+impl AdvisoryLocks for StatementLocks {
     fn lock(&self, lock: AdvisoryLock, waits: bool) -> Result<bool> {
         if self.is_trial {
             return Ok(true);

@@ -1,4 +1,4 @@
-//! Locks that the control plane keeps. Row locks are on the cores.
+//! Acquires table locks and advisory locks for statements. Their state is in [`crate::node::locks`].
 
 pub mod advisory;
 pub mod table;

@@ -1,9 +1,8 @@
-//! Locks of whole collections: statements that write one share it, and whoever changes what holds for
-//! its rows has it alone, until its transaction has ended or is rolled back to an earlier savepoint.
+//! Table locks. Writes take a shared lock, and schema changes an exclusive one. A transaction holds them until it ends
+//! or rolls back to an earlier savepoint.
 //!
-//! A statement is planned before it shares a collection. It looks then whether the catalog is still the one
-//! that it was planned for, so no write goes by rules that have changed. Who waits to have a collection
-//! alone keeps new writers out.
+//! A statement is planned before it takes its lock. It then checks that the catalog has not changed, so no write
+//! follows outdated constraints. A waiting exclusive request blocks new writers.
 
 use std::any::Any;
 use std::rc::Rc;
@@ -14,37 +13,36 @@ use nodedb_bridge::request::Statement;
 use nodedb_types::{CollectionId, Failure, Result, SqlState, TxnId};
 
 use crate::node::Node;
-use crate::node::locks::table::NOBODY;
+use crate::node::locks::table::NO_TRANSACTION;
 use crate::runtime::Runtime;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::{Command, StatementContext};
 
-/// A collection that is shared, or had alone, until this is dropped.
+/// A table lock, which is released when this is dropped.
 pub struct Held {
     node: Arc<Node>,
     collection: CollectionId,
     who: TxnId,
-    is_alone: bool,
+    is_exclusive: bool,
 }
 
 impl Held {
-    pub fn is_for(&self, collection: CollectionId, is_alone: bool) -> bool {
-        self.collection == collection && self.is_alone == is_alone
+    pub fn is_for(&self, collection: CollectionId, is_exclusive: bool) -> bool {
+        self.collection == collection && self.is_exclusive == is_exclusive
     }
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
         let relations = &self.node.relations;
-        relations.leave(self.collection, self.who, self.is_alone);
+        relations.leave(self.collection, self.who, self.is_exclusive);
     }
 }
 
 /// Pause between two looks whether a core has done with a write, nanoseconds.
 const LOOK_AGAIN_NS: u64 = 1_000_000;
 
-/// A write that a core has been sent. When its client goes away meanwhile, the collection stays shared until
-/// the core has done with it.
+/// A write in flight. If its client disconnects, the table lock is held until the core has finished.
 pub(crate) struct UnderWay(Option<Sent>);
 
 type Sent = (Rc<dyn Any>, Arc<Statement>, Rc<dyn Runtime>);
@@ -81,25 +79,25 @@ async fn enter(
     node: Arc<Node>,
     collection: CollectionId,
     who: TxnId,
-    is_alone: bool,
+    is_exclusive: bool,
 ) -> Result<Held> {
     let held = || Held {
         node: node.clone(),
         collection,
         who,
-        is_alone,
+        is_exclusive,
     };
-    // Who waits to have it alone keeps others out meanwhile, and lets them in when it gives up.
-    let claim = is_alone.then(held);
-    while let Err(mut waiting) = node.relations.enter(collection, who, is_alone) {
+    // An exclusive request blocks others while it waits. If the wait is dropped, this releases them.
+    let request = is_exclusive.then(held);
+    while let Err(mut waiting) = node.relations.enter(collection, who, is_exclusive) {
         // Nobody else drops the other end.
         let _ = (&mut waiting.left).await;
     }
-    Ok(claim.unwrap_or_else(held))
+    Ok(request.unwrap_or_else(held))
 }
 
-/// Ends a wait for a lock when the session's patience does (55P03).
-pub(super) async fn patient<T>(
+/// Fails with 55P03 if the wait exceeds `lock_timeout`.
+pub(super) async fn with_lock_timeout<T>(
     caller: &StatementContext,
     work: impl Future<Output = Result<T>>,
 ) -> Result<T> {
@@ -117,27 +115,27 @@ pub(super) async fn patient<T>(
     }
 }
 
-/// Shares a collection for a write: until its transaction ends, or what this gives is dropped.
+/// Takes the shared lock of a table. A transaction keeps it; without one, the lock is returned.
 pub async fn share(caller: &StatementContext, collection: CollectionId) -> Result<Option<Held>> {
     let command = caller.command.as_ref();
-    if command.is_some_and(|command| command.open.has_relation(collection, false)) {
+    if command.is_some_and(|command| command.open.has_table_lock(collection, false)) {
         return Ok(None);
     }
     let node = &caller.worker.node;
-    let who = command.map_or(NOBODY, |command| command.within.txn);
+    let who = command.map_or(NO_TRANSACTION, |command| command.within.txn);
     let is_free = node.relations.enter(collection, who, false).is_ok();
     let held = match is_free {
         true => Held {
             node: node.clone(),
             collection,
             who,
-            is_alone: false,
+            is_exclusive: false,
         },
         false => Box::pin(wait_to_share(caller, collection, who)).await?,
     };
     match command {
         Some(command) => {
-            command.open.keep_relation(command.within.command, held);
+            command.open.keep_table_lock(command.within.command, held);
             Ok(None)
         }
         None => Ok(Some(held)),
@@ -150,15 +148,15 @@ async fn wait_to_share(
     who: TxnId,
 ) -> Result<Held> {
     let entered = enter(caller.worker.node.clone(), collection, who, false);
-    let entered = patient(caller, entered);
+    let entered = with_lock_timeout(caller, entered);
     match &caller.command {
         Some(command) => unless_deadlocked(caller, command, entered).await,
         None => caller.limits.guard(entered).await?,
     }
 }
 
-/// Shares the collection that a plan writes, or whose rows it locks. Fails with 40001 (retry) when the
-/// catalog is another one by then than the plan was made for.
+/// Takes the shared lock of the table that a plan writes or locks rows of. Fails with 40001 (retry) if the catalog has
+/// changed since planning.
 pub(crate) async fn enter_planned(
     caller: &StatementContext,
     collection: CollectionId,
@@ -177,21 +175,21 @@ pub(crate) async fn enter_planned(
     }
 }
 
-/// Has a collection alone until the transaction ends.
+/// Takes the exclusive lock of a table until the transaction ends.
 pub async fn take(
     caller: &StatementContext,
     command: &Command,
     collection: CollectionId,
 ) -> Result<()> {
-    if !command.open.has_relation(collection, true) {
+    if !command.open.has_table_lock(collection, true) {
         let entered = enter(
             caller.worker.node.clone(),
             collection,
             command.within.txn,
             true,
         );
-        let held = unless_deadlocked(caller, command, patient(caller, entered)).await?;
-        command.open.keep_relation(command.within.command, held);
+        let held = unless_deadlocked(caller, command, with_lock_timeout(caller, entered)).await?;
+        command.open.keep_table_lock(command.within.command, held);
     }
     Ok(())
 }

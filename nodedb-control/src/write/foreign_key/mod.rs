@@ -33,7 +33,7 @@ use crate::transaction::{Command, StatementContext};
 /// Keys that one statement about the rows of a foreign key names.
 const KEYS_AT_A_TIME: usize = 256;
 
-/// What must be so at the end of the statement.
+/// A check for the end of the statement.
 pub(super) enum Check {
     /// Keys of a collection are there. They stand in a foreign key of `of`.
     Present {
@@ -55,46 +55,46 @@ pub(super) enum Check {
 pub(super) async fn enforce(
     caller: &StatementContext,
     command: &Command,
-    step: &Written,
+    written: &Written,
     checks: &mut Vec<Check>,
     writer: &mut impl Writer,
 ) -> Result<()> {
     let catalog = command.open.catalog();
-    for reference in &step.collection.references {
-        let keys = new_references(&catalog, step, reference)?;
+    for reference in &written.collection.references {
+        let keys = new_references(&catalog, written, reference)?;
         if !keys.is_empty() {
             checks.push(Check::Present {
-                of: step.collection.clone(),
+                of: written.collection.clone(),
                 reference: reference.clone(),
                 keys,
             });
         }
     }
-    for (of, reference, gone) in &referring(caller, command, step).await? {
-        for (action, gone) in by_action(reference, gone) {
+    for (of, reference, removed) in &referring(caller, command, written).await? {
+        for (action, removed) in by_action(reference, removed) {
             let unused = |keys| Check::Unused {
-                to: step.collection.clone(),
+                to: written.collection.clone(),
                 of: of.clone(),
                 reference: reference.clone(),
                 keys,
             };
             match action {
                 ReferenceAction::NoAction => {
-                    let keys = gone.into_iter().filter(|gone| !gone.is_there);
-                    checks.push(unused(keys.map(|gone| gone.before).collect()));
+                    let keys = removed.into_iter().filter(|removed| !removed.is_there);
+                    checks.push(unused(keys.map(|removed| removed.before).collect()));
                 }
                 ReferenceAction::Restrict => {
-                    let keys = gone.into_iter().map(|gone| gone.before).collect();
+                    let keys = removed.into_iter().map(|removed| removed.before).collect();
                     check(caller, command, unused(keys)).await?;
                 }
                 _ => {
                     // The default may be the removed key itself.
                     if action == ReferenceAction::SetDefault {
-                        checks.push(unused(gone.iter().map(|g| g.before.clone()).collect()));
+                        checks.push(unused(removed.iter().map(|g| g.before.clone()).collect()));
                     }
                     // One command number for all chunks, so that none sees the changes of another.
                     let (caller, _) = newest(caller, command);
-                    for keys in gone.chunks(KEYS_AT_A_TIME) {
+                    for keys in removed.chunks(KEYS_AT_A_TIME) {
                         let mut rows = Referring::new(of, reference);
                         let statement = rows.action(action, keys)?;
                         RunAs::owner_of(of)
@@ -121,25 +121,25 @@ pub(super) async fn check_or_defer(
 }
 
 /// A foreign key with its collection, and keys that it may refer to and that have gone.
-type Referred = (Arc<Collection>, Reference, Vec<Gone>);
+type Referred = (Arc<Collection>, Reference, Vec<RemovedKey>);
 
-/// The foreign keys that a step concerns. Nobody changes their collections from now on.
+/// The foreign keys that refer to keys which a write has removed. Takes the shared locks of their tables.
 async fn referring(
     caller: &StatementContext,
     command: &Command,
-    step: &Written,
+    written: &Written,
 ) -> Result<Vec<Referred>> {
     loop {
         let catalog = command.open.catalog();
         let mut all = Vec::new();
-        for (of, reference) in catalog.references_to(step.collection.id) {
-            let gone = gone(step, reference)?;
-            if !gone.is_empty() {
+        for (of, reference) in catalog.references_to(written.collection.id) {
+            let removed = removed(written, reference)?;
+            if !removed.is_empty() {
                 table::share(caller, of.id).await?;
-                all.push((of.clone(), reference.clone(), gone));
+                all.push((of.clone(), reference.clone(), removed));
             }
         }
-        // Who had one of them before may have put another in its place.
+        // A schema change may have replaced a table during a lock wait.
         if command.open.catalog_version() == catalog.version() {
             return Ok(all);
         }
@@ -172,15 +172,15 @@ pub(super) fn referred(
 /// Keys that a statement's rows refer to by now, as bytes of the collection that has them.
 fn new_references(
     catalog: &Snapshot,
-    step: &Written,
+    written: &Written,
     reference: &Reference,
 ) -> Result<BTreeSet<Box<[u8]>>> {
     let to = target(catalog, reference)?;
     let (_, order) = referred(catalog, &to, reference)?;
     let mut keys = BTreeSet::new();
-    for change in &step.changes {
+    for change in &written.changes {
         let values = |row: &Option<Watched>| {
-            let values = row.as_ref()?.known(&step.watched, &reference.columns)?;
+            let values = row.as_ref()?.known(&written.watched, &reference.columns)?;
             Some(values.into_iter().cloned().collect::<Vec<_>>())
         };
         let Some(after) = values(&change.after) else {
@@ -194,7 +194,7 @@ fn new_references(
             let column = &to.columns[reference.to_columns[*at]];
             let value = after[*at].clone();
             let Ok(value) = value.coerce(&column.data_type) else {
-                return Err(not_present(&step.collection, reference, &to, &after));
+                return Err(not_present(&written.collection, reference, &to, &after));
             };
             key::encode(&value, &mut bytes)?;
         }
@@ -210,7 +210,7 @@ pub(super) fn target(catalog: &Snapshot, reference: &Reference) -> Result<Arc<Co
 
 /// A key that a row had and has no more.
 #[derive(Clone)]
-struct Gone {
+struct RemovedKey {
     before: Vec<Value>,
     /// What the row has now; `None` when it was deleted.
     after: Option<Vec<Value>>,
@@ -219,15 +219,17 @@ struct Gone {
 }
 
 /// Keys that foreign keys refer to and that their rows have no more.
-fn gone(step: &Written, reference: &Reference) -> Result<Vec<Gone>> {
+fn removed(written: &Written, reference: &Reference) -> Result<Vec<RemovedKey>> {
     let values = |row: &Option<Watched>| {
-        let values = row.as_ref()?.known(&step.watched, &reference.to_columns)?;
+        let values = row
+            .as_ref()?
+            .known(&written.watched, &reference.to_columns)?;
         Some(values.into_iter().cloned().collect::<Vec<_>>())
     };
     let key = |values: &Vec<Value>| key::of_all(values);
-    let mut gone: HashMap<Vec<u8>, Gone> = HashMap::new();
+    let mut removed: HashMap<Vec<u8>, RemovedKey> = HashMap::new();
     let mut there = BTreeSet::new();
-    for change in &step.changes {
+    for change in &written.changes {
         let (before, after) = (values(&change.before), values(&change.after));
         if let Some(after) = &after {
             there.insert(key(after)?);
@@ -242,9 +244,9 @@ fn gone(step: &Written, reference: &Reference) -> Result<Vec<Gone>> {
             let nulls = || reference.to_columns.iter().map(|_| Value::Null).collect();
             let after = change.after.as_ref().map(|_| after.unwrap_or_else(nulls));
             let is_there = false;
-            gone.insert(
+            removed.insert(
                 bytes,
-                Gone {
+                RemovedKey {
                     before,
                     after,
                     is_there,
@@ -252,17 +254,22 @@ fn gone(step: &Written, reference: &Reference) -> Result<Vec<Gone>> {
             );
         }
     }
-    let gone = gone.into_iter().map(|(bytes, mut gone)| {
-        gone.is_there = there.contains(&bytes);
-        gone
+    let removed = removed.into_iter().map(|(bytes, mut removed)| {
+        removed.is_there = there.contains(&bytes);
+        removed
     });
-    Ok(gone.collect())
+    Ok(removed.collect())
 }
 
 /// Keys by what becomes of the rows that refer to them.
-fn by_action(reference: &Reference, gone: &[Gone]) -> Vec<(ReferenceAction, Vec<Gone>)> {
-    let (changed, deleted): (Vec<_>, Vec<_>) =
-        gone.iter().cloned().partition(|gone| gone.after.is_some());
+fn by_action(
+    reference: &Reference,
+    removed: &[RemovedKey],
+) -> Vec<(ReferenceAction, Vec<RemovedKey>)> {
+    let (changed, deleted): (Vec<_>, Vec<_>) = removed
+        .iter()
+        .cloned()
+        .partition(|removed| removed.after.is_some());
     [
         (reference.on_delete, deleted),
         (reference.on_update, changed),
@@ -317,7 +324,7 @@ impl<'a> Referring<'a> {
     }
 
     /// The statement that applies `CASCADE`, `SET NULL` or `SET DEFAULT`. The keys were all deleted, or all changed.
-    fn action(&mut self, action: ReferenceAction, keys: &[Gone]) -> Result<Sql> {
+    fn action(&mut self, action: ReferenceAction, keys: &[RemovedKey]) -> Result<Sql> {
         let table = Sql::relation(&self.of.name);
         let before = keys.iter().map(|key| &key.before);
         if action == ReferenceAction::Cascade && keys[0].after.is_none() {
@@ -346,7 +353,7 @@ impl<'a> Referring<'a> {
     }
 
     /// The value that `ON UPDATE CASCADE` gives a column of the foreign key.
-    fn new_value(&mut self, at: usize, keys: &[Gone]) -> Result<Sql> {
+    fn new_value(&mut self, at: usize, keys: &[RemovedKey]) -> Result<Sql> {
         let data_type = self.of.columns[self.reference.columns[at]].data_type;
         let mut cases = Sql::default();
         for key in keys {
