@@ -203,7 +203,7 @@ impl Dispatcher {
     /// Sends a request if there is room for it and its stream; else gives the op back.
     // The op is handed back on a path that is rare, so its size does not matter.
     #[allow(clippy::result_large_err)]
-    fn try_send(
+    pub fn try_send(
         &self,
         core: CoreId,
         statement: &Arc<Statement>,
