@@ -17,6 +17,7 @@
 //! | vector(n), vector | FixedSizeList(Float32, n), List(Float32) | yes |
 //! | geometry, geography | Binary, EWKB | yes |
 //! | array | Binary, the bytes of [`Array`](crate::value::Array) | yes |
+//! | logical types | that of the physical type | yes |
 //!
 //! Where Arrow cannot tell a type from another, the field's metadata carries its spelling under
 //! [`TYPE_KEY`]. The microseconds of an interval beyond 292 years do not survive the journey (22008).
@@ -35,6 +36,7 @@ use std::sync::Arc;
 use arrow::array::{Array, Decimal256Array, FixedSizeBinaryArray};
 use arrow::datatypes::{DataType as Arrow, Field, IntervalUnit, TimeUnit, i256};
 
+use crate::datatype::Physical;
 use crate::failure::{Failure, Result};
 use crate::numeric::{DIGITS_MAX, NUMERIC_BYTES, Numeric, OPEN_SCALE};
 use crate::value::DataType;
@@ -55,26 +57,26 @@ const NANOS_PER_MICRO: i64 = 1000;
 
 /// The Arrow type of a value of `data_type`.
 pub fn arrow_type(data_type: &DataType) -> Arrow {
-    match data_type {
-        DataType::Bool => Arrow::Boolean,
-        DataType::Int2 => Arrow::Int16,
-        DataType::Int4 => Arrow::Int32,
-        DataType::Int8 => Arrow::Int64,
-        DataType::Float4 => Arrow::Float32,
-        DataType::Float8 => Arrow::Float64,
-        DataType::Numeric(Some((precision, scale))) => Arrow::Decimal128(*precision, *scale as i8),
-        DataType::Numeric(None) => OPEN_NUMERIC,
-        DataType::Text(_) | DataType::Char(_) | DataType::Jsonb => Arrow::Utf8,
-        DataType::Bytea | DataType::Geometry(_) | DataType::Geography(_) | DataType::Array(_) => {
+    match data_type.physical() {
+        Physical::Bool => Arrow::Boolean,
+        Physical::Int2 => Arrow::Int16,
+        Physical::Int4 => Arrow::Int32,
+        Physical::Int8 => Arrow::Int64,
+        Physical::Float4 => Arrow::Float32,
+        Physical::Float8 => Arrow::Float64,
+        Physical::Numeric(Some((precision, scale))) => Arrow::Decimal128(precision, scale as i8),
+        Physical::Numeric(None) => OPEN_NUMERIC,
+        Physical::Text | Physical::Jsonb => Arrow::Utf8,
+        Physical::Bytea | Physical::Geometry | Physical::Geography | Physical::Array(_) => {
             Arrow::Binary
         }
-        DataType::Uuid => Arrow::FixedSizeBinary(16),
-        DataType::Date => Arrow::Date32,
-        DataType::Timestamp => Arrow::Timestamp(TimeUnit::Microsecond, None),
-        DataType::TimestampTz => Arrow::Timestamp(TimeUnit::Microsecond, Some("UTC".into())),
-        DataType::Interval => Arrow::Interval(IntervalUnit::MonthDayNano),
-        DataType::Vector(Some(n)) => Arrow::FixedSizeList(item(), i32::from(*n)),
-        DataType::Vector(None) => Arrow::List(item()),
+        Physical::Uuid => Arrow::FixedSizeBinary(16),
+        Physical::Date => Arrow::Date32,
+        Physical::Timestamp => Arrow::Timestamp(TimeUnit::Microsecond, None),
+        Physical::TimestampTz => Arrow::Timestamp(TimeUnit::Microsecond, Some("UTC".into())),
+        Physical::Interval => Arrow::Interval(IntervalUnit::MonthDayNano),
+        Physical::Vector(Some(n)) => Arrow::FixedSizeList(item(), i32::from(n)),
+        Physical::Vector(None) => Arrow::List(item()),
     }
 }
 
@@ -110,6 +112,7 @@ pub fn field(name: &str, data_type: &DataType, nullable: bool) -> Field {
             | DataType::Geometry(_)
             | DataType::Geography(_)
             | DataType::Array(_)
+            | DataType::Logical(_)
     );
     if !needs_metadata {
         return field;

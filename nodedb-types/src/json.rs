@@ -157,7 +157,14 @@ pub fn write_value(value: &Value, out: &mut String) {
         }
         Value::Timestamp(us) => quote(&iso_8601(*us, ""), out),
         Value::TimestampTz(us) => quote(&iso_8601(*us, "+00:00"), out),
-        Value::Float4(_)
+        Value::Logical(v) if v.data_type().is_json() => {
+            let mut document = String::new();
+            v.output(&mut document);
+            // The input function has validated the text.
+            out.push_str(&canonical(&document).unwrap_or(document));
+        }
+        Value::Logical(_)
+        | Value::Float4(_)
         | Value::Float8(_)
         | Value::Text(_)
         | Value::Bytea(_)

@@ -10,7 +10,7 @@
 //! | `01` … | a value, in its type's form below |
 //! | `02` | NULL |
 //!
-//! | type | form |
+//! | physical type | form |
 //! |---|---|
 //! | bool | one byte, 0 or 1 |
 //! | int2, int4, int8, date, timestamp(tz) | big-endian with the sign bit flipped |
@@ -22,12 +22,13 @@
 //! | array | the keys of its elements, ended by `00` |
 //! | jsonb | see [`crate::json::order`] |
 //!
-//! Vectors and places have no key form: 0A000.
+//! Vectors and spatial types have no key form: 0A000.
 
 mod decimal;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::datatype::{Comparison, Datum, Physical};
 use crate::datetime::{Interval, check_timestamp};
 use crate::failure::{Failure, Result};
 use crate::id::ShardId;
@@ -41,12 +42,10 @@ const TAG_NULL: u8 = 0x02;
 /// Ends an array. Below the tags, so that a shorter one comes before those that it begins.
 const END: u8 = 0x00;
 
-/// True for types that have a key form.
+/// True for types that a primary key or a B-tree index can have.
 pub fn is_key_type(data_type: &DataType) -> bool {
-    !matches!(
-        data_type,
-        DataType::Vector(_) | DataType::Geometry(_) | DataType::Geography(_)
-    )
+    data_type.definition().comparison == Comparison::Order
+        && !matches!(data_type, DataType::Vector(_))
 }
 
 /// Appends the key bytes of a value. 0A000 for a type without a key form, when nothing is
@@ -89,6 +88,10 @@ pub fn encode(value: &Value, out: &mut Vec<u8>) -> Result<()> {
             out.push(END);
         }
         Value::Jsonb(v) => order::encode(v, out)?,
+        Value::Logical(v) => match v.datum() {
+            Datum::Int8(number) => out.extend((number ^ i64::MIN).to_be_bytes()),
+            Datum::Text(text) => escape(text.as_bytes(), out),
+        },
         Value::Vector(_) | Value::Geometry(_) | Value::Geography(_) => {
             unreachable!("refused above")
         }
@@ -172,60 +175,60 @@ impl Rest<'_> {
     }
 
     fn value(&mut self, data_type: &DataType) -> Result<Value> {
-        Ok(match data_type {
-            DataType::Bool => match self.array()? {
+        Ok(match data_type.physical() {
+            Physical::Bool => match self.array()? {
                 [bit @ 0..=1] => Value::Bool(bit == 1),
                 _ => return Err(malformed()),
             },
-            DataType::Int2 => Value::Int2(i16::from_be_bytes(self.array()?) ^ i16::MIN),
-            DataType::Int4 => Value::Int4(i32::from_be_bytes(self.array()?) ^ i32::MIN),
-            DataType::Int8 => Value::Int8(self.int8()?),
-            DataType::Float4 => {
+            Physical::Int2 => Value::Int2(i16::from_be_bytes(self.array()?) ^ i16::MIN),
+            Physical::Int4 => Value::Int4(i32::from_be_bytes(self.array()?) ^ i32::MIN),
+            Physical::Int8 => Value::Int8(self.int8()?).with_type(data_type),
+            Physical::Float4 => {
                 let bits = u32::from_be_bytes(self.array()?);
                 let flip = if bits >> 31 == 1 { 1 << 31 } else { u32::MAX };
                 Value::Float4(f32::from_bits(bits ^ flip))
             }
-            DataType::Float8 => {
+            Physical::Float8 => {
                 let bits = u64::from_be_bytes(self.array()?);
                 let flip = if bits >> 63 == 1 { 1 << 63 } else { u64::MAX };
                 Value::Float8(f64::from_bits(bits ^ flip))
             }
-            DataType::Numeric(_) => {
+            Physical::Numeric(_) => {
                 let (value, used) = decimal::decode(self.bytes).ok_or_else(malformed)?;
                 self.bytes = &self.bytes[used..];
                 Value::Numeric(value)
             }
-            DataType::Text(_) | DataType::Char(_) => {
+            Physical::Text => {
                 let text = String::from_utf8(self.unescape()?).map_err(|_| malformed())?;
-                Value::Text(text)
+                Value::Text(text).with_type(data_type)
             }
-            DataType::Bytea => Value::Bytea(self.unescape()?),
-            DataType::Uuid => Value::Uuid(self.array()?),
-            DataType::Date => Value::Date(i32::from_be_bytes(self.array()?) ^ i32::MIN),
-            DataType::Timestamp => Value::Timestamp(self.timestamp()?),
-            DataType::TimestampTz => Value::TimestampTz(self.timestamp()?),
-            DataType::Interval => {
+            Physical::Bytea => Value::Bytea(self.unescape()?),
+            Physical::Uuid => Value::Uuid(self.array()?),
+            Physical::Date => Value::Date(i32::from_be_bytes(self.array()?) ^ i32::MIN),
+            Physical::Timestamp => Value::Timestamp(self.timestamp()?),
+            Physical::TimestampTz => Value::TimestampTz(self.timestamp()?),
+            Physical::Interval => {
                 let span = i128::from_be_bytes(self.array()?) ^ i128::MIN;
                 Value::Interval(Interval::of_span(span).ok_or_else(malformed)?)
             }
-            DataType::Array(element) => {
-                let (item_type, mut items) = (DataType::from(*element), Vec::new());
+            Physical::Array(element) => {
+                let (item_type, mut items) = (DataType::from(element), Vec::new());
                 while self.bytes.first() != Some(&END) {
                     let (item, used) = decode(self.bytes, &item_type)?;
                     self.bytes = &self.bytes[used..];
                     items.push(item);
                 }
                 self.bytes = &self.bytes[1..];
-                Value::Array(Array::new(*element, &items)?)
+                Value::Array(Array::new(element, &items)?)
             }
-            DataType::Jsonb => {
+            Physical::Jsonb => {
                 let (document, used) = order::decode(self.bytes).ok_or_else(malformed)?;
                 self.bytes = &self.bytes[used..];
                 let mut text = String::new();
                 document.write(&mut text);
                 Value::Jsonb(text)
             }
-            DataType::Vector(_) | DataType::Geometry(_) | DataType::Geography(_) => {
+            Physical::Vector(_) | Physical::Geometry | Physical::Geography => {
                 let name = data_type.plain_name();
                 return Err(Failure::unsupported(format_args!("a key of type {name}")));
             }

@@ -11,6 +11,7 @@ pub mod arrow_map;
 pub mod audit;
 pub mod budget;
 pub mod comment;
+pub mod datatype;
 pub mod datetime;
 pub mod delimited;
 pub mod failure;

@@ -15,7 +15,7 @@
 //! | … | n × width | end of each column's bytes, counted from the start of the data |
 //! | … | … | the columns' bytes, one behind another; none for NULL |
 //!
-//! | type | bytes |
+//! | physical type | bytes |
 //! |---|---|
 //! | bool | 1: 0 or 1 |
 //! | int2, int4, int8, float4, float8 | 2, 4 or 8; a NaN is the positive quiet one, rows written before that was so may hold others |
@@ -32,6 +32,7 @@ mod value_ref;
 
 use std::borrow::Cow;
 
+use crate::datatype::Datum;
 use crate::failure::{Failure, Result};
 use crate::limits::{COLUMNS_MAX, ROW_BYTES_MAX};
 use crate::simd::distance::bytes_of;
@@ -226,6 +227,7 @@ fn length_bound(value: &Value) -> usize {
         Value::Bytea(bytes) | Value::Geometry(bytes) | Value::Geography(bytes) => bytes.len(),
         Value::Vector(elements) => elements.len() * 4,
         Value::Array(array) => array.bytes().len(),
+        Value::Logical(value) => value.byte_length(),
     }
 }
 
@@ -264,6 +266,10 @@ pub(crate) fn append(value: &Value, data_type: &DataType, row: &mut Vec<u8>) -> 
         (Value::Array(v), DataType::Array(element)) if v.element() == *element => {
             row.extend(v.bytes());
         }
+        (Value::Logical(v), _) if v.data_type() == *data_type => match v.datum() {
+            Datum::Int8(number) => row.extend(number.to_le_bytes()),
+            Datum::Text(text) => row.extend(text.as_bytes()),
+        },
         (other, _) => {
             let found = other.data_type_hint().map_or("unknown", |t| t.plain_name());
             let message = format!(
@@ -434,6 +440,12 @@ pub(crate) mod tests {
             DataType::Array(element) => proptest::collection::vec(any_value(element.into()), 0..4)
                 .prop_map(move |items| Value::Array(Array::new(element, &items).unwrap()))
                 .boxed(),
+            DataType::Logical(_) => match data_type.physical() {
+                crate::datatype::Physical::Int8 => any_value(DataType::Int8),
+                _ => any_value(DataType::Text(None)),
+            }
+            .prop_map(move |value| value.with_type(&data_type))
+            .boxed(),
         };
         prop_oneof![1 => Just(Value::Null), 4 => full].boxed()
     }

@@ -54,6 +54,7 @@ pub fn parse(text: &str, data_type: &DataType) -> Result<Value> {
         DataType::Geometry(kind) => geo::parse_text(text, false, *kind).map(Value::Geometry),
         DataType::Geography(kind) => geo::parse_text(text, true, *kind).map(Value::Geography),
         DataType::Array(element) => array::parse(text, *element, parse),
+        DataType::Logical(logical) => logical.input(text),
     }
 }
 
@@ -99,6 +100,7 @@ pub fn format(value: &Value, out: &mut String) {
         Value::Vector(v) => vector::format(v, out),
         Value::Geometry(v) | Value::Geography(v) => geo::push_hex(v, out),
         Value::Array(v) => array::format(v, out, format),
+        Value::Logical(v) => v.output(out),
     }
 }
 

@@ -1,53 +1,20 @@
-//! Types and values of the SQL surface.
+//! Values of SQL types.
 //!
-//! A [`DataType`] is what a column declares; a [`Value`] is one cell. How values become text is
-//! in [`crate::text`], sortable bytes in [`crate::key`], stored bytes in [`crate::row`], Arrow
-//! arrays in [`crate::arrow_map`]. Names, OIDs and modifiers of types are in `value/describe.rs`,
-//! assignment casts in `value/coerce.rs`.
+//! A [`Value`] is one cell, and a [`DataType`] is what its column declares. The text form of values is
+//! in [`crate::text`], sortable bytes in [`crate::key`], stored bytes in [`crate::row`], Arrow arrays
+//! in [`crate::arrow_map`], and assignment casts in `value/coerce.rs`.
 
 mod array;
 mod coerce;
-mod describe;
 
-pub use array::{Array, ArrayView, Element};
-pub use describe::oid;
 #[cfg(test)]
-pub(crate) use describe::tests::ALL as ALL_TYPES;
+pub(crate) use crate::datatype::ALL_TYPES;
+pub use crate::datatype::{DataType, oid};
+pub use array::{Array, ArrayView, Element};
 
+use crate::datatype::LogicalValue;
 use crate::datetime::Interval;
 use crate::numeric::Numeric;
-
-/// The type of a column or an expression.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum DataType {
-    Bool,
-    Int2,
-    Int4,
-    Int8,
-    Float4,
-    Float8,
-    /// `NUMERIC` or `NUMERIC(precision, scale)`, to 38 digits.
-    Numeric(Option<(u8, u8)>),
-    /// `TEXT`, or `VARCHAR(n)` with its limit in characters.
-    Text(Option<u32>),
-    /// `CHAR(n)`: text whose blanks at the end mean nothing. Values are without them; an answer shows n
-    /// characters.
-    Char(u32),
-    Bytea,
-    Uuid,
-    Date,
-    Timestamp,
-    TimestampTz,
-    Interval,
-    Jsonb,
-    /// `VECTOR(n)`; `None` where only an expression's dimension is open.
-    Vector(Option<u16>),
-    /// Planar geometry, with the subtype that the column demands.
-    Geometry(Option<crate::geo::Kind>),
-    /// Geometry on the WGS 84 ellipsoid.
-    Geography(Option<crate::geo::Kind>),
-    Array(Element),
-}
 
 /// One cell. Dates count days and timestamps microseconds since 1970-01-01.
 #[derive(Clone, PartialEq, Debug)]
@@ -78,6 +45,7 @@ pub enum Value {
     /// EWKB bytes of a geometry on the ellipsoid, SRID 4326.
     Geography(Vec<u8>),
     Array(Array),
+    Logical(LogicalValue),
 }
 
 impl Value {
@@ -108,6 +76,7 @@ impl Value {
             Value::Geometry(_) => DataType::Geometry(None),
             Value::Geography(_) => DataType::Geography(None),
             Value::Array(array) => DataType::Array(array.element()),
+            Value::Logical(value) => value.data_type(),
         })
     }
 }

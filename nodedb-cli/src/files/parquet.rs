@@ -201,9 +201,8 @@ pub(super) struct Writer {
 fn is_native(data_type: &DataType) -> bool {
     use DataType::*;
     match data_type {
-        Numeric(None) | Interval | Uuid | Array(_) | Geometry(_) | Geography(_) | Vector(None) => {
-            false
-        }
+        Numeric(None) | Interval | Uuid | Array(_) | Geometry(_) | Geography(_) | Vector(None)
+        | Logical(_) => false,
         Bool | Int2 | Int4 | Int8 | Float4 | Float8 | Numeric(Some(_)) | Text(_) | Char(_)
         | Jsonb | Bytea | Date | Timestamp | TimestampTz | Vector(Some(_)) => true,
     }

@@ -325,6 +325,7 @@ fn is_of_a_row(failure: &Failure) -> bool {
 fn weight(value: &Value) -> usize {
     match value {
         Value::Text(v) | Value::Jsonb(v) => v.len(),
+        Value::Logical(v) => v.byte_length(),
         Value::Bytea(v) | Value::Geometry(v) | Value::Geography(v) => v.len(),
         Value::Vector(v) => v.len() * 4,
         Value::Array(v) => v.bytes().len(),

@@ -128,7 +128,7 @@ fn split_at(text: &str, separator: u8) -> Option<(&str, Option<&str>)> {
 pub fn value_of(written: &str, data_type: &DataType) -> Result<Value, Failure> {
     match (written, data_type) {
         ("null", _) => return Ok(Value::Null),
-        (_, DataType::Jsonb) => return text::parse(written, data_type),
+        _ if data_type.is_json() => return text::parse(written, data_type),
         _ => {}
     }
     match (Json::parse(written)?, data_type) {

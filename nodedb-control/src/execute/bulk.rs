@@ -18,6 +18,7 @@ pub fn is_large(parameters: &[Value]) -> bool {
     parameters.iter().any(|value| {
         bytes += match value {
             Value::Text(v) | Value::Jsonb(v) => v.len(),
+            Value::Logical(v) => v.byte_length(),
             Value::Bytea(v) | Value::Geometry(v) | Value::Geography(v) => v.len(),
             Value::Vector(v) => v.len() * 4,
             _ => 0,

@@ -7,6 +7,7 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
+use nodedb_types::datatype::LogicalType;
 use nodedb_types::geo::Kind;
 use nodedb_types::limits::COLUMNS_MAX;
 use nodedb_types::schema::{ColumnOrder, IndexState};
@@ -324,6 +325,7 @@ fn tag_and_modifier(data_type: DataType) -> (u8, u32) {
         DataType::Geometry(kind) => (17, shape(kind)),
         DataType::Geography(kind) => (18, shape(kind)),
         DataType::Char(length) => (19, length),
+        DataType::Logical(logical) => (20, logical.oid()),
         DataType::Array(element) => {
             let (tag, modifier) = tag_and_modifier(element.into());
             (tag | OF_ARRAY, modifier)
@@ -379,6 +381,9 @@ fn plain_type(tag: u8, modifier: u32) -> Result<DataType> {
         17 => DataType::Geometry(shape()?),
         18 => DataType::Geography(shape()?),
         19 => DataType::Char(modifier),
+        20 => DataType::Logical(
+            LogicalType::from_oid(modifier).ok_or_else(|| malformed("an unknown type"))?,
+        ),
         _ => return Err(malformed("an unknown type")),
     })
 }

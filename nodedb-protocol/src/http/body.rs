@@ -274,6 +274,7 @@ fn cell_json(array: &dyn Array, row: usize, data_type: &DataType, out: &mut Stri
         return Ok(());
     }
     let integer = match array.data_type() {
+        _ if matches!(data_type, DataType::Logical(_)) => None,
         Arrow::Int16 => Some(i64::from(array.as_primitive::<Int16Type>().value(row))),
         Arrow::Int32 => Some(i64::from(array.as_primitive::<Int32Type>().value(row))),
         Arrow::Int64 => Some(array.as_primitive::<Int64Type>().value(row)),
@@ -296,6 +297,12 @@ fn value_json(value: &Value, out: &mut String) {
         Value::Float4(v) if v.is_finite() => text::format(value, out),
         Value::Float8(v) if v.is_finite() => text::format(value, out),
         Value::Jsonb(json) => out.push_str(json),
+        Value::Logical(v) if v.data_type().is_json() => {
+            let mut document = String::new();
+            v.output(&mut document);
+            // A streamed row is one line. JSON has line breaks only between tokens.
+            out.push_str(&document.replace(['\n', '\r'], " "));
+        }
         // Elements are finite, and their text form is that of a JSON array.
         Value::Vector(_) => text::format(value, out),
         Value::Array(array) => {

@@ -307,7 +307,7 @@ fn json(body: &[u8]) -> Result<Query> {
 fn parameter(json: &Json, data_type: &DataType) -> Result<Value> {
     let written = match json {
         Json::Null => return Ok(Value::Null),
-        json if *data_type == DataType::Jsonb => match json {
+        json if data_type.is_json() => match json {
             // A string is JSON text, as it would be in SQL.
             Json::String(text) => text.clone(),
             json => json.to_string(),

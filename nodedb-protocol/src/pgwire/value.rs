@@ -12,6 +12,7 @@
 //! | jsonb | byte 1, then text |
 //! | vector | u16 dimensions, u16 zero, float4 each |
 //! | geometry, geography | EWKB |
+//! | logical types | defined by their `Methods` |
 //! | array | i32 dimensions, i32 whether there are NULLs, u32 OID of the elements' type; i32 length and i32 first place of each dimension; each element as i32 length (-1 for NULL) and its bytes |
 
 use arrow::array::{Array, AsArray, RecordBatch};
@@ -146,6 +147,7 @@ pub fn decode_binary(bytes: &[u8], data_type: &DataType) -> Result<Value> {
             Some((1, json)) => return text::parse(utf8(json)?, data_type),
             _ => return Err(bad_binary(data_type)),
         },
+        DataType::Logical(logical) => return logical.receive(bytes),
         DataType::Vector(_) => Value::Vector(decode_vector(bytes, data_type)?),
         DataType::Geometry(_) | DataType::Geography(_) => {
             let mut hex = String::new();
@@ -601,6 +603,7 @@ fn encode_value(out: &mut BytesMut, value: &Value) {
         Value::Text(v) => out.put_slice(v.as_bytes()),
         Value::Bytea(v) | Value::Geometry(v) | Value::Geography(v) => out.put_slice(v),
         Value::Uuid(v) => out.put_slice(v),
+        Value::Logical(v) => out.put_slice(&v.send()),
         Value::Date(v) => out.put_i32(v.wrapping_sub(EPOCH_DAYS)),
         Value::Timestamp(v) | Value::TimestampTz(v) => out.put_i64(v.wrapping_sub(EPOCH_US)),
         Value::Interval(v) => {

@@ -20,7 +20,8 @@ use super::select::sort_key;
 use super::{Binder, Clause, type_of};
 use crate::catalog::CatalogType;
 use crate::expr::Expr;
-use crate::expr::types::{is_integer, is_number, plain};
+use crate::expr::types::{casts_implicitly, is_integer, is_number, plain};
+use crate::function::compare::{has_equality, is_ordered, require_equality};
 use crate::function::resolve::{ambiguous, undefined};
 use crate::rel::{AggregateCall, AggregateKind, ColumnId, Rel, Scan, SetCall};
 
@@ -400,6 +401,9 @@ impl Binder<'_> {
             true => self.values_at_times(name, kind, arguments)?,
             false => self.aggregate_types(name, kind, arguments)?,
         };
+        if distinct {
+            require_equality(arguments.iter().map(Expr::data_type))?;
+        }
         // An argument may have been cast to the type that the aggregate takes.
         let is_argument = |e: &Expr| {
             arguments.iter().any(|argument| match argument {
@@ -489,7 +493,7 @@ impl Binder<'_> {
                 DataType::Float4 => (DataType::Float8, DataType::Float4),
                 DataType::Float8 => (DataType::Float8, DataType::Float8),
                 vector @ DataType::Vector(_) => (vector, vector),
-                DataType::Interval => {
+                t if casts_implicitly(t, DataType::Interval) => {
                     return Err(Failure::unsupported("the sum of intervals"));
                 }
                 _ => return Err(none()),
@@ -499,7 +503,7 @@ impl Binder<'_> {
                 t @ DataType::Numeric(_) => (t, DataType::Numeric(None)),
                 DataType::Float4 | DataType::Float8 => (DataType::Float8, DataType::Float8),
                 vector @ DataType::Vector(_) => (vector, vector),
-                DataType::Interval => {
+                t if casts_implicitly(t, DataType::Interval) => {
                     return Err(Failure::unsupported("the average of intervals"));
                 }
                 _ => return Err(none()),
@@ -526,9 +530,8 @@ impl Binder<'_> {
                     | DataType::Uuid
                     | DataType::Bytea
                     | DataType::Jsonb
-                    | DataType::Vector(_)
-                    | DataType::Geometry(_)
-                    | DataType::Geography(_) => return Err(none()),
+                    | DataType::Vector(_) => return Err(none()),
+                    t if !is_ordered(t) => return Err(none()),
                     DataType::Array(_) => {
                         return Err(Failure::unsupported("min and max of arrays"));
                     }
@@ -549,6 +552,7 @@ impl Binder<'_> {
                 };
                 match given.unwrap_or(DataType::Text(None)) {
                     DataType::Vector(_) => return Err(none()),
+                    t if !has_equality(t) => return Err(none()),
                     t => (t, returns),
                 }
             }
@@ -588,7 +592,7 @@ impl Binder<'_> {
                     return Err(none());
                 };
                 let value = value.unwrap_or(DataType::Text(None));
-                if key.is_some_and(|t| plain(t) == DataType::Jsonb) {
+                if key.is_some_and(|t| t.is_json()) {
                     return Err(Failure::new(
                         SqlState::InvalidParameterValue,
                         "key value must be scalar, not array, composite, or json",

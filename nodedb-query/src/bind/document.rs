@@ -235,6 +235,9 @@ impl Binder<'_> {
         if to == DataType::Jsonb {
             return Ok(e);
         }
+        if to.is_json() {
+            return self.field_into(e, to, false);
+        }
         Ok(Expr::Call {
             function: function(READ)?,
             arguments: vec![e],
@@ -246,6 +249,14 @@ impl Binder<'_> {
     pub(super) fn field_into(&mut self, e: Expr, to: DataType, explicit: bool) -> Result<Expr> {
         let returns = match to {
             DataType::Jsonb => return Ok(e),
+            _ if to.is_json() => {
+                let operand = Box::new(e);
+                return Ok(Expr::Cast {
+                    operand,
+                    to,
+                    explicit,
+                });
+            }
             DataType::Array(_) => to,
             // Moments depend on the session.
             _ => TEXT,

@@ -9,6 +9,7 @@ use super::start::Start;
 use super::{Binder, Clause, common_type_of, type_of};
 use crate::expr::types::{is_number, plain};
 use crate::expr::{CompareOp, Expr, Unknown};
+use crate::function::compare::has_equality;
 use crate::function::resolve::undefined;
 use crate::rel::SubqueryKind;
 
@@ -369,7 +370,7 @@ impl Binder<'_> {
         }
         // One common type makes one list; else each item is compared by itself.
         match common_type_of("IN", std::iter::once(&operand).chain(&items)) {
-            Ok(data_type) => {
+            Ok(data_type) if has_equality(data_type) => {
                 let data_type = match data_type {
                     DataType::Char(_) if operand.is_unknown() => DataType::Char(CHARACTERS_MAX),
                     number if is_number(number) => number,
@@ -382,7 +383,7 @@ impl Binder<'_> {
                     .collect::<Result<Vec<_>>>()?;
                 Ok(Expr::InList(Box::new(operand), items))
             }
-            Err(_) => {
+            _ => {
                 let mut terms = Vec::new();
                 for item in items {
                     let operand = self.copy(&operand)?;

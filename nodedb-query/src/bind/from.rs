@@ -527,6 +527,9 @@ impl Binder<'_> {
             check_references(&step.rel, &cte.name, &working)?;
         }
         check_step_types(&step, &types)?;
+        if !matches!(set_quantifier, ast::SetQuantifier::All) {
+            crate::function::compare::require_equality(types.iter().copied())?;
+        }
         self.cast_output(&mut step, &types)?;
         let columns: Vec<(ColumnId, DataType)> = start
             .columns

@@ -12,7 +12,7 @@ use super::{Binder, type_of};
 use crate::expr::types::{comparison_type, plain};
 use crate::expr::{CompareOp, Expr, Unknown};
 use crate::function::Volatility;
-use crate::function::compare::is_ordered;
+use crate::function::compare::{has_equality, is_ordered};
 use crate::function::resolve::{resolve, undefined};
 use crate::rel::SubqueryKind;
 
@@ -115,7 +115,11 @@ impl Binder<'_> {
                 comparison_type(a, b).ok_or_else(|| undefined(op.symbol(), &[Some(a), Some(b)]))?
             }
         };
-        if !is_ordered(data_type) && !matches!(op, CompareOp::Eq | CompareOp::NotEq) {
+        let exists = match op {
+            CompareOp::Eq | CompareOp::NotEq => has_equality(data_type),
+            _ => is_ordered(data_type),
+        };
+        if !exists {
             return Err(undefined(op.symbol(), &[type_of(&l), type_of(&r)]));
         }
         if let (DataType::Numeric(None), true) = (data_type, l.is_unknown() || r.is_unknown()) {

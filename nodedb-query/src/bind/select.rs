@@ -181,6 +181,9 @@ impl Binder<'_> {
                 }
             }
         }
+        if !(all && matches!(kind, SetKind::Union)) {
+            crate::function::compare::require_equality(types.iter().copied())?;
+        }
         self.cast_output(&mut left, &types)?;
         self.cast_output(&mut right, &types)?;
         let columns: Vec<(ColumnId, DataType)> =
@@ -460,6 +463,7 @@ impl Binder<'_> {
         let has_sets = !sets.is_empty();
         if let Some(list) = &on {
             output::check_distinct_on(list, &keys)?;
+            crate::function::compare::require_equality(list.iter().map(Expr::data_type))?;
         }
         // As in PostgreSQL, rows are chosen before they are expanded if the order does not need the sets.
         let is_set = |e: &Expr| e.columns().iter().any(|c| sets.iter().any(|s| s.0 == c.0));
@@ -763,6 +767,7 @@ pub(super) fn sort_key(expr: Expr, item: &ast::OrderByExpr) -> Result<SortKey> {
     if item.with_fill.is_some() {
         return Err(Failure::unsupported("WITH FILL"));
     }
+    crate::function::compare::require_comparison(expr.data_type(), "an ordering operator")?;
     let descending = item.options.asc == Some(false);
     Ok(SortKey {
         expr,

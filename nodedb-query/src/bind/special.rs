@@ -2,6 +2,7 @@
 //! table because they look at more than their arguments' values.
 
 use nodedb_bridge::op::text::{self, TextFunction};
+use nodedb_types::datatype::TYPES;
 use nodedb_types::geo::Kind;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, limits};
 use sqlparser::ast::{self, Spanned};
@@ -13,6 +14,7 @@ use super::{Binder, type_of};
 use crate::catalog::CatalogType;
 use crate::expr::types::{casts_explicitly, common_type};
 use crate::expr::{CompareOp, Expr};
+use crate::function::compare::require_comparison;
 use crate::function::extreme::{GREATEST, LEAST};
 use crate::function::resolve::undefined;
 use crate::function::set::is_set_function;
@@ -53,10 +55,6 @@ pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
         T::Timestamp(..) => DataType::TimestampTz,
         T::Interval { fields: None, .. } => DataType::Interval,
         T::JSONB => DataType::Jsonb,
-        T::JSON => {
-            return Err(Failure::unsupported("the type json").with_hint("use jsonb"));
-        }
-        T::Time(..) => return Err(Failure::unsupported("the type time")),
         T::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {
             if let T::Timestamp(Some(..6), _)
             | T::Interval {
@@ -69,8 +67,24 @@ pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
             super::array::of(data_type(element)?)?
         }
         T::Custom(name, modifiers) => return custom(name, modifiers),
-        other => return Err(Failure::unsupported(format!("the type {other}"))),
+        other => {
+            logical_type(other).ok_or_else(|| Failure::unsupported(format!("the type {other}")))?
+        }
     })
+}
+
+/// The logical type that a declaration names with keywords. Its full precision may be written out.
+fn logical_type(declared: &ast::DataType) -> Option<DataType> {
+    let written = declared.to_string().to_lowercase();
+    let mut logical = TYPES.iter().filter(|known| known.methods.is_some());
+    let found = logical.find(|known| {
+        let name = match known.datetime_precision {
+            Some(digits) => written.replacen(&format!("({digits})"), "", 1),
+            None => written.clone(),
+        };
+        known.names().any(|known| known == name)
+    });
+    found.map(|known| known.data_type)
 }
 
 /// Precision and scale of `NUMERIC(p, s)`; `None` where it is unbounded. 22023 for what PostgreSQL
@@ -496,6 +510,7 @@ impl Binder<'_> {
     fn extreme(&mut self, name: &str, arguments: &[&ast::Expr]) -> Result<Expr> {
         let items = self.exprs(arguments)?;
         let (arguments, returns) = self.unified(&name.to_uppercase(), items)?;
+        require_comparison(returns, "a comparison function")?;
         Ok(Expr::Call {
             function: if name == "greatest" {
                 &GREATEST

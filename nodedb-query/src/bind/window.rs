@@ -8,6 +8,7 @@ use super::name::fold_case;
 use super::select::sort_key;
 use super::{Binder, Clause, common_type_of, type_of};
 use crate::expr::Expr;
+use crate::function::compare::require_equality;
 use crate::function::resolve::undefined;
 use crate::rel::{WindowCall, WindowKind};
 
@@ -184,6 +185,7 @@ impl Binder<'_> {
             .iter()
             .map(|e| self.typed(e))
             .collect::<Result<Vec<_>>>()?;
+        require_equality(partition.iter().map(Expr::data_type))?;
         let mut order = Vec::new();
         for item in &spec.order_by {
             let e = self.typed(&item.expr)?;

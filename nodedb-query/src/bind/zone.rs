@@ -53,7 +53,7 @@ impl Binder<'_> {
             (DataType::TimestampTz, DataType::Timestamp) => {
                 self.call_session("session_local", vec![e])?
             }
-            (DataType::TimestampTz, DataType::Date) => {
+            (DataType::TimestampTz, DataType::Date | DataType::Logical(_)) => {
                 raw_cast(self.call_session("session_local", vec![e])?, to)
             }
             (DataType::TimestampTz, TEXT) => {
@@ -81,9 +81,10 @@ impl Binder<'_> {
                 self.convert(texts, to, explicit)?
             }
             // Arrays of dates and timestamps go through their text, which has the local time.
-            (MOMENTS, DataType::Array(Element::Date | Element::Timestamp)) => {
-                raw_cast(self.call_session("session_text", vec![e])?, to)
-            }
+            (
+                MOMENTS,
+                DataType::Array(Element::Date | Element::Timestamp | Element::Logical(_)),
+            ) => raw_cast(self.call_session("session_text", vec![e])?, to),
             (DataType::Array(Element::Date | Element::Timestamp | Element::Text(_)), MOMENTS) => {
                 self.call_session("session_elements", vec![raw_cast(e, TEXT)])?
             }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use nodedb_types::datatype::TYPES;
 use nodedb_types::name::PUBLIC;
 use nodedb_types::schema::{Namespace, Reference, ReferenceAction, ReferenceTiming, View};
 use nodedb_types::value::Element;
@@ -387,57 +388,27 @@ pub(super) fn namespace_of(catalog: &Arc<dyn Catalog>, name: &RelationName) -> i
     found.map_or(0, |known| namespace_oid(&known))
 }
 
-/// Types that columns have.
-pub(crate) const TYPES: &[DataType] = &[
-    DataType::Bool,
-    DataType::Bytea,
-    DataType::Int8,
-    DataType::Int2,
-    DataType::Int4,
-    DataType::Text(None),
-    DataType::Float4,
-    DataType::Float8,
-    DataType::Date,
-    DataType::Timestamp,
-    DataType::TimestampTz,
-    DataType::Interval,
-    DataType::Numeric(None),
-    DataType::Uuid,
-    DataType::Jsonb,
-    DataType::Vector(None),
-    DataType::Geometry(None),
-    DataType::Geography(None),
-];
+/// Types of the catalog's own columns, with their OIDs.
+const CATALOG_TYPES: &[(&str, i64)] = &[("name", 19), ("oid", 26), ("oid[]", 1028)];
 
-/// Names of types besides those of [`TYPES`], with the OID of the type.
-const TYPE_ALIASES: &[(&str, i64)] = &[
-    ("int", 23),
-    ("int[]", 1007),
-    ("float", 701),
-    ("float[]", 1022),
-    ("decimal", 1700),
-    ("decimal[]", 1231),
-    ("varchar", 1043),
-    ("varchar[]", 1015),
-    ("character varying", 1043),
-    ("character varying[]", 1015),
-    ("_varchar", 1015),
-    ("bpchar", 1042),
-    ("char", 1042),
-    ("character", 1042),
-    ("name", 19),
-    ("oid", 26),
-    ("oid[]", 1028),
-];
-
-/// Every name that a type has, with its OID.
+/// Every name of every type, with the type's OID.
 pub(crate) fn type_names() -> Vec<(i64, String)> {
-    let aliases = TYPE_ALIASES.iter();
-    let mut names: Vec<(i64, String)> = aliases.map(|(n, oid)| (*oid, (*n).to_owned())).collect();
-    let arrays = TYPES.iter().filter_map(|t| Element::of(*t));
-    for t in TYPES.iter().copied().chain(arrays.map(DataType::Array)) {
-        let spellings = [t.catalog_name().to_owned(), t.name(), t.spelling()];
-        names.extend(spellings.map(|name| (i64::from(t.oid()), name)));
+    let own = CATALOG_TYPES.iter();
+    let mut names: Vec<(i64, String)> = own.map(|(n, oid)| (*oid, (*n).to_owned())).collect();
+    for known in TYPES {
+        names.extend(
+            known
+                .names()
+                .map(|name| (known.oid.into(), name.to_owned())),
+        );
+        if let Some(array) = known.array {
+            names.push((array.oid.into(), array.catalog_name.to_owned()));
+            names.extend(
+                known
+                    .names()
+                    .map(|name| (array.oid.into(), format!("{name}[]"))),
+            );
+        }
     }
     names
 }

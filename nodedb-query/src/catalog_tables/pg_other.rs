@@ -4,19 +4,16 @@
 use std::sync::Arc;
 
 use nodedb_bridge::op::CONTRACTS;
+use nodedb_types::Value;
 use nodedb_types::access::Part;
+use nodedb_types::datatype::TYPES;
 use nodedb_types::role::{Right, Role};
 use nodedb_types::schema::{Stream, View};
-use nodedb_types::value::Element;
-use nodedb_types::{DataType, Value};
 
 use super::access::{Roles, owner_oid};
 use super::description;
-use super::lookup::{
-    OWNER_OID, PG_CATALOG_OID, PUBLIC_OID, TYPES, collection_oid, namespace_names,
-};
+use super::lookup::{OWNER_OID, PG_CATALOG_OID, PUBLIC_OID, collection_oid, namespace_names};
 use super::{NO, NULL, Row, Snapshot, Table, YES, empty, int, oid, table_of, text};
-use crate::expr::types::category;
 
 const PG: &str = "pg_catalog";
 
@@ -275,54 +272,42 @@ fn type_row(
     ]
 }
 
-/// The type of a type's arrays, 0 for none.
-fn array_oid(of: DataType) -> i64 {
-    let array = Element::of(of).map(DataType::Array);
-    array.map_or(0, |array| i64::from(array.oid()))
-}
-
 fn types(_: &Snapshot) -> Vec<Row> {
-    let mut rows: Vec<Row> = TYPES
-        .iter()
-        .map(|t| {
-            let id = i64::from(t.oid());
-            let namespace = if id < 16_384 {
-                PG_CATALOG_OID
-            } else {
-                PUBLIC_OID
-            };
-            let related = (0, array_oid(*t));
-            type_row(
-                id,
-                t.catalog_name(),
-                namespace,
-                t.typlen(),
-                category(*t),
-                related,
-            )
-        })
-        .collect();
-    for element in TYPES {
-        let Some(array) = Element::of(*element).map(DataType::Array) else {
-            continue;
+    let mut rows = Vec::new();
+    for known in TYPES {
+        let id = i64::from(known.oid);
+        let namespace = match id < 16_384 {
+            true => PG_CATALOG_OID,
+            false => PUBLIC_OID,
         };
-        let (id, related) = (i64::from(array.oid()), (i64::from(element.oid()), 0));
-        let name = array.catalog_name();
-        rows.push(type_row(id, name, PG_CATALOG_OID, -1, "A", related));
+        let related = (0, known.array.map_or(0, |array| array.oid.into()));
+        let (name, length) = (known.catalog_name, known.length);
+        rows.push(type_row(
+            id,
+            name,
+            namespace,
+            length,
+            known.category,
+            related,
+        ));
+    }
+    for known in TYPES {
+        if let Some(array) = known.array {
+            let (id, related) = (array.oid.into(), (known.oid.into(), 0));
+            rows.push(type_row(
+                id,
+                array.catalog_name,
+                PG_CATALOG_OID,
+                -1,
+                "A",
+                related,
+            ));
+        }
     }
     rows.push(type_row(18, "char", PG_CATALOG_OID, 1, "S", (0, 0)));
     rows.push(type_row(19, "name", PG_CATALOG_OID, 64, "S", (0, 0)));
     rows.push(type_row(26, "oid", PG_CATALOG_OID, 4, "N", (0, 1028)));
     rows.push(type_row(1028, "_oid", PG_CATALOG_OID, -1, "A", (26, 0)));
-    rows.push(type_row(1042, "bpchar", PG_CATALOG_OID, -1, "S", (0, 0)));
-    rows.push(type_row(
-        1043,
-        "varchar",
-        PG_CATALOG_OID,
-        -1,
-        "S",
-        (0, 1015),
-    ));
     rows
 }
 

@@ -148,11 +148,17 @@ fn sizes(data_type: DataType) -> [Value; 5] {
         DataType::Float4 => [NULL, int(24), int(2), NULL, NULL],
         DataType::Float8 => [NULL, int(53), int(2), NULL, NULL],
         DataType::Numeric(Some((p, s))) => number(i32::from(p), 10, i32::from(s)),
-        DataType::Date => [NULL, NULL, NULL, NULL, int(0)],
-        DataType::Timestamp | DataType::TimestampTz | DataType::Interval => {
-            [NULL, NULL, NULL, NULL, int(6)]
+        DataType::Array(_) => [NULL; 5],
+        other => {
+            let digits = other.definition().datetime_precision;
+            [
+                NULL,
+                NULL,
+                NULL,
+                NULL,
+                digits.map_or(NULL, |n| int(n.into())),
+            ]
         }
-        _ => [NULL, NULL, NULL, NULL, NULL],
     }
 }
 

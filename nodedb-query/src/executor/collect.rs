@@ -138,14 +138,7 @@ pub(super) struct Collected {
 }
 
 fn bytes_of(value: &Value) -> usize {
-    let own = match value {
-        Value::Text(text) | Value::Jsonb(text) => text.len(),
-        Value::Bytea(bytes) | Value::Geometry(bytes) | Value::Geography(bytes) => bytes.len(),
-        Value::Vector(elements) => elements.len() * 4,
-        Value::Array(array) => array.bytes().len(),
-        _ => 0,
-    };
-    own + size_of::<Value>()
+    crate::expr::fold::bytes(value) + size_of::<Value>()
 }
 
 /// The order of two values, NULL being greatest before the direction is looked at.

@@ -24,6 +24,7 @@ use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::buffer::{Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow::datatypes::i256;
 use nodedb_types::arrow_map::{arrow_type, value_at};
+use nodedb_types::datatype::Physical;
 use nodedb_types::value::one_nan_f64;
 use nodedb_types::{DataType, Result, Value};
 use xxhash_rust::xxh3::xxh3_64;
@@ -42,8 +43,8 @@ pub(super) enum Column {
 impl Column {
     pub(super) fn new(array: &ArrayRef, data_type: DataType) -> Result<Column> {
         let array = &natural(array, data_type)?;
-        Ok(match data_type {
-            DataType::Bool => Column::Word(
+        Ok(match data_type.physical() {
+            Physical::Bool => Column::Word(
                 array
                     .as_boolean()
                     .values()
@@ -52,39 +53,39 @@ impl Column {
                     .collect::<Vec<_>>()
                     .into(),
             ),
-            DataType::Int2 => widened::<Int16Type>(array, i64::from),
-            DataType::Int4 => widened::<Int32Type>(array, i64::from),
-            DataType::Date => widened::<Date32Type>(array, i64::from),
-            DataType::Int8 => Column::Word(array.as_primitive::<Int64Type>().values().clone()),
-            DataType::Timestamp | DataType::TimestampTz => {
+            Physical::Int2 => widened::<Int16Type>(array, i64::from),
+            Physical::Int4 => widened::<Int32Type>(array, i64::from),
+            Physical::Date => widened::<Date32Type>(array, i64::from),
+            Physical::Int8 => Column::Word(array.as_primitive::<Int64Type>().values().clone()),
+            Physical::Timestamp | Physical::TimestampTz => {
                 let values = array.as_primitive::<TimestampMicrosecondType>().values();
                 Column::Word(values.clone())
             }
-            DataType::Float4 => widened::<Float32Type>(array, |v| rank(f64::from(v))),
-            DataType::Float8 => widened::<Float64Type>(array, rank),
-            DataType::Numeric(Some(_)) => {
+            Physical::Float4 => widened::<Float32Type>(array, |v| rank(f64::from(v))),
+            Physical::Float8 => widened::<Float64Type>(array, rank),
+            Physical::Numeric(Some(_)) => {
                 Column::Wide(array.as_primitive::<Decimal128Type>().values().clone())
             }
-            DataType::Numeric(None) => {
+            Physical::Numeric(None) => {
                 let decimals = sortable(array);
                 Column::Huge(decimals.as_primitive::<Decimal256Type>().values().clone())
             }
-            DataType::Interval => {
+            Physical::Interval => {
                 let spans = sortable(array);
                 Column::Wide(spans.as_primitive::<Decimal128Type>().values().clone())
             }
-            DataType::Uuid => Column::Wide(uuids(array)),
-            DataType::Text(_) | DataType::Char(_) => {
+            Physical::Uuid => Column::Wide(uuids(array)),
+            Physical::Text => {
                 let (offsets, values, _) = array.as_string::<i32>().clone().into_parts();
                 Column::Bytes(offsets, values)
             }
-            DataType::Bytea | DataType::Geometry(_) | DataType::Geography(_) => {
+            Physical::Bytea | Physical::Geometry | Physical::Geography => {
                 let (offsets, values, _) = array.as_binary::<i32>().clone().into_parts();
                 Column::Bytes(offsets, values)
             }
-            DataType::Vector(_) => vectors(array, data_type)?,
-            DataType::Jsonb => documents(array),
-            DataType::Array(_) => Column::new(&super::key::of(array, &data_type), DataType::Bytea)?,
+            Physical::Vector(_) => vectors(array, data_type)?,
+            Physical::Jsonb => documents(array),
+            Physical::Array(_) => Column::new(&super::key::of(array, &data_type), DataType::Bytea)?,
         })
     }
 

@@ -58,7 +58,10 @@ pub(crate) fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value>
             Ok(Value::Geography(shape.to_ewkb()))
         }
         (Value::Jsonb(text), to)
-            if !matches!(to, DataType::Text(_) | DataType::Char(_) | DataType::Jsonb) =>
+            if !matches!(
+                to,
+                DataType::Text(_) | DataType::Char(_) | DataType::Jsonb | DataType::Logical(_)
+            ) =>
         {
             json_scalar(&text, to)
         }

@@ -196,6 +196,7 @@ fn bounds(term: &Expr, inputs: &[Input]) -> Option<Bounds> {
         Value::Int2(n) => i64::from(*n),
         Value::Int4(n) | Value::Date(n) => i64::from(*n),
         Value::Int8(n) | Value::Timestamp(n) | Value::TimestampTz(n) => *n,
+        Value::Logical(value) => value.number()?,
         _ => return None,
     };
     let (least, largest) = match op {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use nodedb_types::budget;
+use nodedb_types::datatype::Physical;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::builder::{rows_only, single};
@@ -194,12 +195,8 @@ impl Preparation {
 /// Whether a value of the type may be much longer than what it is computed from.
 pub(super) fn may_be_long(data_type: &DataType) -> bool {
     matches!(
-        data_type,
-        DataType::Text(_)
-            | DataType::Char(_)
-            | DataType::Jsonb
-            | DataType::Bytea
-            | DataType::Array(_)
+        data_type.physical(),
+        Physical::Text | Physical::Jsonb | Physical::Bytea | Physical::Array(_)
     )
 }
 
@@ -212,6 +209,7 @@ fn operand_bytes(e: &Expr) -> Option<usize> {
 pub(crate) fn bytes(value: &Value) -> usize {
     match value {
         Value::Text(text) | Value::Jsonb(text) => text.len(),
+        Value::Logical(value) => value.byte_length(),
         Value::Bytea(bytes) | Value::Geometry(bytes) | Value::Geography(bytes) => bytes.len(),
         Value::Vector(elements) => elements.len() * size_of::<f32>(),
         Value::Array(array) => array.bytes().len(),

@@ -57,6 +57,7 @@ fn number(value: &Value) -> Option<i64> {
         Value::Int2(n) => i64::from(*n),
         Value::Int4(n) | Value::Date(n) => i64::from(*n),
         Value::Int8(n) | Value::Timestamp(n) | Value::TimestampTz(n) => *n,
+        Value::Logical(value) => value.number()?,
         Value::Float4(x) => bits(f64::from(*x)),
         Value::Float8(x) => bits(*x),
         _ => return None,

@@ -32,7 +32,8 @@ pub(crate) fn is_same_in_arrow(data_type: &DataType) -> bool {
         | DataType::Vector(_)
         | DataType::Geometry(_)
         | DataType::Geography(_)
-        | DataType::Array(_) => true,
+        | DataType::Array(_)
+        | DataType::Logical(_) => true,
     }
 }
 

@@ -4,6 +4,7 @@
 //! Numbers of known scale keep it (`numeric(p, s)` inside the engine), so that sums and products
 //! print the digits that PostgreSQL prints.
 
+use nodedb_types::datatype::Cast;
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
@@ -70,6 +71,7 @@ pub(crate) fn casts_implicitly(from: DataType, to: DataType) -> bool {
         return casts_implicitly(from.into(), to.into());
     }
     matches!((from, to), (DataType::Geometry(_), DataType::Geography(_)))
+        || Cast::find(from, to).is_some_and(|cast| cast.is_implicit)
 }
 
 /// Whether a cast of integers, numerics or texts keeps every value. It is cheap and cannot fail.
@@ -84,22 +86,14 @@ pub(crate) fn is_lossless(from: DataType, to: DataType) -> bool {
 /// PostgreSQL's category of a type.
 pub(crate) fn category(data_type: DataType) -> &'static str {
     match data_type {
-        DataType::Bool => "B",
-        t if is_number(t) => "N",
-        DataType::Text(_) | DataType::Char(_) => "S",
-        DataType::Date | DataType::Timestamp | DataType::TimestampTz => "D",
-        DataType::Interval => "T",
         DataType::Array(_) => "A",
-        _ => "U",
+        other => other.definition().category,
     }
 }
 
-/// Types that a function is preferred for when several would do.
+/// Whether an overload for this type wins over others of its category.
 pub(crate) fn is_preferred(data_type: DataType) -> bool {
-    matches!(
-        data_type,
-        DataType::Float8 | DataType::Text(_) | DataType::TimestampTz | DataType::Bool
-    )
+    !matches!(data_type, DataType::Array(_)) && data_type.definition().is_preferred
 }
 
 /// The type in which values of two types are compared, if they can be.
@@ -157,14 +151,15 @@ pub(crate) fn common_type(
     what: &str,
     types: impl IntoIterator<Item = Option<DataType>>,
 ) -> Result<DataType> {
+    let unifies = |from, to| category(from) == category(to) && casts_implicitly(from, to);
     let mut common: Option<DataType> = None;
     for data_type in types.into_iter().flatten() {
         common = Some(match common {
             None => data_type,
             Some(have) if have == data_type => have,
             Some(have) if plain(have) == plain(data_type) => plain(have),
-            Some(have) if casts_implicitly(data_type, have) => plain(have),
-            Some(have) if casts_implicitly(have, data_type) => plain(data_type),
+            Some(have) if unifies(data_type, have) => plain(have),
+            Some(have) if unifies(have, data_type) => plain(data_type),
             Some(have) => {
                 return Err(Failure::new(
                     SqlState::DatatypeMismatch,
@@ -184,20 +179,11 @@ pub(crate) fn common_type(
 pub(crate) fn casts_explicitly(from: DataType, to: DataType) -> bool {
     let (from, to) = (plain(from), plain(to));
     let text = DataType::Text(None);
-    if from == to || from == text || to == text || casts_implicitly(from, to) {
-        return true;
-    }
-    if is_number(from) && is_number(to) {
-        return true;
-    }
-    if time_rank(from).is_some() && time_rank(to).is_some() {
+    if from == to || from == text || casts_on_assignment(from, to) {
         return true;
     }
     if let (DataType::Array(from), DataType::Array(to)) = (from, to) {
         return casts_explicitly(from.into(), to.into());
-    }
-    if let (DataType::Array(_), DataType::Vector(_)) = (from, to) {
-        return casts_on_assignment(from, to);
     }
     matches!(
         (from, to),
@@ -228,4 +214,5 @@ pub fn casts_on_assignment(from: DataType, to: DataType) -> bool {
         || (is_number(from) && is_number(to))
         || (time_rank(from).is_some() && time_rank(to).is_some())
         || to == DataType::Text(None)
+        || Cast::find(from, to).is_some()
 }

@@ -17,9 +17,10 @@ use arrow::compute::kernels::cmp;
 use arrow::datatypes::{DataType as Arrow, IntervalUnit};
 use nodedb_types::arrow_map::{COMPARABLE_NUMERIC, OPEN_NUMERIC, comparable, value_at};
 use nodedb_types::budget;
+use nodedb_types::datatype::Comparison;
 use nodedb_types::datetime::Interval;
 use nodedb_types::value::{one_nan_f32, one_nan_f64};
-use nodedb_types::{DataType, Failure, Result, Value, json};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, json};
 
 use crate::expr::CompareOp;
 use crate::expr::eval::{Evaluated, arrow_failure};
@@ -227,6 +228,9 @@ pub(crate) fn order(a: &Value, b: &Value) -> Result<Ordering> {
         (Value::Interval(a), Value::Interval(b)) => a.span().cmp(&b.span()),
         (Value::Vector(a), Value::Vector(b)) => nodedb_types::vector::compare(a, b),
         (Value::Array(a), Value::Array(b)) => super::array::compared(a, b)?,
+        (Value::Logical(a), Value::Logical(b)) if a.data_type() == b.data_type() => {
+            a.datum().cmp(&b.datum())
+        }
         _ => {
             return Err(Failure::internal(
                 "values of different types were compared".to_owned(),
@@ -242,5 +246,26 @@ fn floats(a: f64, b: f64) -> Ordering {
 
 /// Whether rows may be sorted by the type.
 pub(crate) fn is_ordered(data_type: DataType) -> bool {
-    !matches!(data_type, DataType::Geometry(_) | DataType::Geography(_))
+    data_type.definition().comparison == Comparison::Order
+}
+
+/// Whether the type has the operator `=`.
+pub(crate) fn has_equality(data_type: DataType) -> bool {
+    data_type.definition().comparison != Comparison::None
+}
+
+/// Fails with 42883 if one of the types cannot be grouped or deduplicated.
+pub(crate) fn require_equality(types: impl IntoIterator<Item = DataType>) -> Result<()> {
+    let mut types = types.into_iter();
+    types.try_for_each(|of| require_comparison(of, "an equality operator"))
+}
+
+/// Fails with 42883 if the type has no comparison operators. `what` names the one that is needed.
+pub(crate) fn require_comparison(data_type: DataType, what: &str) -> Result<()> {
+    if has_equality(data_type) {
+        return Ok(());
+    }
+    let name = data_type.plain_name();
+    let message = format!("could not identify {what} for type {name}");
+    Err(Failure::new(SqlState::UndefinedFunction, message))
 }

@@ -144,6 +144,15 @@ fn best(
     keep_most(&mut fits, |f| {
         count(f, &|given, wanted| given == wanted || is_preferred(wanted))
     });
+    // An unknown argument is read as a logical type only if no candidate takes another type.
+    for i in (0..types.len()).filter(|i| types[*i].is_none()) {
+        keep_most(&mut fits, |f| {
+            usize::from(!matches!(
+                declared(f, i),
+                Some(Argument::Is(DataType::Logical(_)))
+            ))
+        });
+    }
     // Unknown arguments: text if some candidate takes text, else a preferred type.
     // Where candidates take types of several categories, nothing tells which is meant.
     let category_at = |f: &Function, i| match declared(f, i) {
@@ -176,12 +185,18 @@ fn best(
         _ => {
             let mut known = types.iter().flatten().map(|t| plain(*t));
             let first = known.next().filter(|t| known.all(|k| k == *t));
-            let alike = first.and_then(|t| {
+            let found = first.and_then(|t| {
                 let wanted = Argument::Is(t);
-                fits.iter()
-                    .find(|f| f.arguments.iter().all(|a| *a == wanted))
+                let exact = fits
+                    .iter()
+                    .find(|f| f.arguments.iter().all(|a| *a == wanted));
+                exact.copied().or_else(|| {
+                    let assumed = vec![Some(t); types.len()];
+                    fits.retain(|f| self::fits(f, &assumed));
+                    (fits.len() == 1).then(|| fits[0])
+                })
             });
-            alike.copied().ok_or_else(|| ambiguous(name, types))
+            found.ok_or_else(|| ambiguous(name, types))
         }
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use nodedb_bridge::plan::{
     Grouping, Measure, Operand, Order, Output, PartialAggregate, SetExpr, SetQuery,
 };
+use nodedb_types::datatype::Physical;
 use nodedb_types::{DataType, Result};
 
 use super::expression_index::Held;
@@ -124,19 +125,18 @@ fn is_partial(call: &AggregateCall) -> bool {
             !matches!(argument, None | Some(DataType::Vector(_)))
         }
         AggregateKind::Min | AggregateKind::Max => matches!(
-            argument,
+            argument.map(|of| of.physical()),
             Some(
-                DataType::Int2
-                    | DataType::Int4
-                    | DataType::Int8
-                    | DataType::Float4
-                    | DataType::Float8
-                    | DataType::Numeric(_)
-                    | DataType::Text(_)
-                    | DataType::Char(_)
-                    | DataType::Date
-                    | DataType::Timestamp
-                    | DataType::TimestampTz
+                Physical::Int2
+                    | Physical::Int4
+                    | Physical::Int8
+                    | Physical::Float4
+                    | Physical::Float8
+                    | Physical::Numeric(_)
+                    | Physical::Text
+                    | Physical::Date
+                    | Physical::Timestamp
+                    | Physical::TimestampTz
             )
         ),
         _ => false,

@@ -14,6 +14,7 @@ use arrow::array::{
 use arrow::datatypes::{Field, Schema, SchemaRef};
 
 use super::{NANOS_PER_MICRO, arrow_type, field, item};
+use crate::datatype::Physical;
 use crate::datetime::Interval;
 use crate::failure::{Failure, Result};
 use crate::numeric::NUMERIC_BYTES;
@@ -136,41 +137,40 @@ enum ColumnBuilder {
 impl ColumnBuilder {
     fn new(data_type: &DataType) -> ColumnBuilder {
         let arrow = arrow_type(data_type);
-        match data_type {
-            DataType::Bool => ColumnBuilder::Bool(BooleanBuilder::with_capacity(ROWS)),
-            DataType::Int2 => ColumnBuilder::Int2(PrimitiveBuilder::with_capacity(ROWS)),
-            DataType::Int4 => ColumnBuilder::Int4(PrimitiveBuilder::with_capacity(ROWS)),
-            DataType::Int8 => ColumnBuilder::Int8(PrimitiveBuilder::with_capacity(ROWS)),
-            DataType::Float4 => ColumnBuilder::Float4(PrimitiveBuilder::with_capacity(ROWS)),
-            DataType::Float8 => ColumnBuilder::Float8(PrimitiveBuilder::with_capacity(ROWS)),
-            DataType::Numeric(Some((precision, scale))) => ColumnBuilder::Decimal(
+        match data_type.physical() {
+            Physical::Bool => ColumnBuilder::Bool(BooleanBuilder::with_capacity(ROWS)),
+            Physical::Int2 => ColumnBuilder::Int2(PrimitiveBuilder::with_capacity(ROWS)),
+            Physical::Int4 => ColumnBuilder::Int4(PrimitiveBuilder::with_capacity(ROWS)),
+            Physical::Int8 => ColumnBuilder::Int8(PrimitiveBuilder::with_capacity(ROWS)),
+            Physical::Float4 => ColumnBuilder::Float4(PrimitiveBuilder::with_capacity(ROWS)),
+            Physical::Float8 => ColumnBuilder::Float8(PrimitiveBuilder::with_capacity(ROWS)),
+            Physical::Numeric(Some((precision, scale))) => ColumnBuilder::Decimal(
                 PrimitiveBuilder::with_capacity(ROWS).with_data_type(arrow),
-                *precision,
-                *scale,
+                precision,
+                scale,
             ),
-            DataType::Numeric(None) => ColumnBuilder::OpenDecimal(
+            Physical::Numeric(None) => ColumnBuilder::OpenDecimal(
                 FixedSizeBinaryBuilder::with_capacity(ROWS, NUMERIC_BYTES as i32),
             ),
-            DataType::Text(_) | DataType::Char(_) | DataType::Jsonb => {
+            Physical::Text | Physical::Jsonb => {
                 ColumnBuilder::Text(BinaryBuilder::with_capacity(ROWS, BYTES))
             }
-            DataType::Bytea
-            | DataType::Geometry(_)
-            | DataType::Geography(_)
-            | DataType::Array(_) => ColumnBuilder::Bytes(BinaryBuilder::with_capacity(ROWS, BYTES)),
-            DataType::Uuid => ColumnBuilder::Uuid(FixedSizeBinaryBuilder::with_capacity(ROWS, 16)),
-            DataType::Date => ColumnBuilder::Date(PrimitiveBuilder::with_capacity(ROWS)),
-            DataType::Timestamp | DataType::TimestampTz => ColumnBuilder::Timestamp(
+            Physical::Bytea | Physical::Geometry | Physical::Geography | Physical::Array(_) => {
+                ColumnBuilder::Bytes(BinaryBuilder::with_capacity(ROWS, BYTES))
+            }
+            Physical::Uuid => ColumnBuilder::Uuid(FixedSizeBinaryBuilder::with_capacity(ROWS, 16)),
+            Physical::Date => ColumnBuilder::Date(PrimitiveBuilder::with_capacity(ROWS)),
+            Physical::Timestamp | Physical::TimestampTz => ColumnBuilder::Timestamp(
                 PrimitiveBuilder::with_capacity(ROWS).with_data_type(arrow),
             ),
-            DataType::Interval => ColumnBuilder::Interval(PrimitiveBuilder::with_capacity(ROWS)),
-            DataType::Vector(Some(n)) => {
-                let elements = Float32Builder::with_capacity(usize::from(*n));
-                let lists = FixedSizeListBuilder::with_capacity(elements, i32::from(*n), ROWS);
+            Physical::Interval => ColumnBuilder::Interval(PrimitiveBuilder::with_capacity(ROWS)),
+            Physical::Vector(Some(n)) => {
+                let elements = Float32Builder::with_capacity(usize::from(n));
+                let lists = FixedSizeListBuilder::with_capacity(elements, i32::from(n), ROWS);
                 let lists = lists.with_field(item());
-                ColumnBuilder::Vector(lists, usize::from(*n))
+                ColumnBuilder::Vector(lists, usize::from(n))
             }
-            DataType::Vector(None) => {
+            Physical::Vector(None) => {
                 let lists = ListBuilder::with_capacity(Float32Builder::with_capacity(0), ROWS);
                 let lists = lists.with_field(item());
                 ColumnBuilder::OpenVector(lists)
@@ -237,6 +237,7 @@ impl ColumnBuilder {
     fn push(&mut self, value: ValueRef<'_>) -> Result<usize> {
         Ok(match (self, value) {
             (column, ValueRef::Null) => column.push_null(),
+            (column, ValueRef::Logical(v)) => column.push(v.physical())?,
             (ColumnBuilder::Bool(b), ValueRef::Bool(v)) => {
                 b.append_value(v);
                 1

@@ -11,6 +11,7 @@ use arrow::array::{Array, AsArray};
 use arrow::datatypes::{DataType as Arrow, IntervalUnit, TimeUnit, i256};
 
 use super::NANOS_PER_MICRO;
+use crate::datatype::Physical;
 use crate::datetime::{DAY_US, Interval};
 use crate::failure::{Failure, Result};
 use crate::numeric::Numeric;
@@ -29,34 +30,35 @@ pub fn value_at(array: &dyn Array, row: usize, data_type: &DataType) -> Result<V
         let key = key.map_err(|_| mismatch(array, "a key into its values"))?;
         return value_at(dictionary.values().as_ref(), key, data_type);
     }
-    Ok(match data_type {
-        DataType::Bool => match array.as_boolean_opt() {
+    Ok(match data_type.physical() {
+        Physical::Bool => match array.as_boolean_opt() {
             Some(booleans) => Value::Bool(booleans.value(row)),
             None => return Err(mismatch(array, "boolean")),
         },
-        DataType::Int2 | DataType::Int4 | DataType::Int8 => {
+        Physical::Int8 => Value::Int8(integer(array, row)?).with_type(data_type),
+        Physical::Int2 | Physical::Int4 => {
             return Value::Int8(integer(array, row)?).coerce(data_type);
         }
-        DataType::Float4 => Value::Float4(primitive::<Float32Type>(array, row)?),
-        DataType::Float8 => Value::Float8(primitive::<Float64Type>(array, row)?),
-        DataType::Numeric(size) => Value::Numeric(numeric(array, row, size.is_some())?),
-        DataType::Text(_) | DataType::Char(_) => Value::Text(text(array, row)?.to_owned()),
-        DataType::Jsonb => Value::Jsonb(text(array, row)?.to_owned()),
-        DataType::Bytea => Value::Bytea(bytes(array, row)?.to_vec()),
-        DataType::Geometry(_) => Value::Geometry(bytes(array, row)?.to_vec()),
-        DataType::Geography(_) => Value::Geography(bytes(array, row)?.to_vec()),
-        DataType::Array(element) => {
-            Value::Array(ArrayView::new(*element, bytes(array, row)?)?.to_owned())
+        Physical::Float4 => Value::Float4(primitive::<Float32Type>(array, row)?),
+        Physical::Float8 => Value::Float8(primitive::<Float64Type>(array, row)?),
+        Physical::Numeric(size) => Value::Numeric(numeric(array, row, size.is_some())?),
+        Physical::Text => Value::Text(text(array, row)?.to_owned()).with_type(data_type),
+        Physical::Jsonb => Value::Jsonb(text(array, row)?.to_owned()),
+        Physical::Bytea => Value::Bytea(bytes(array, row)?.to_vec()),
+        Physical::Geometry => Value::Geometry(bytes(array, row)?.to_vec()),
+        Physical::Geography => Value::Geography(bytes(array, row)?.to_vec()),
+        Physical::Array(element) => {
+            Value::Array(ArrayView::new(element, bytes(array, row)?)?.to_owned())
         }
-        DataType::Uuid => {
+        Physical::Uuid => {
             let uuid = bytes(array, row)?.try_into();
             Value::Uuid(uuid.map_err(|_| mismatch(array, "uuid"))?)
         }
-        DataType::Date => Value::Date(primitive::<Date32Type>(array, row)?),
-        DataType::Timestamp => Value::Timestamp(timestamp(array, row)?),
-        DataType::TimestampTz => Value::TimestampTz(timestamp(array, row)?),
-        DataType::Interval => Value::Interval(interval(array, row)?),
-        DataType::Vector(_) => {
+        Physical::Date => Value::Date(primitive::<Date32Type>(array, row)?),
+        Physical::Timestamp => Value::Timestamp(timestamp(array, row)?),
+        Physical::TimestampTz => Value::TimestampTz(timestamp(array, row)?),
+        Physical::Interval => Value::Interval(interval(array, row)?),
+        Physical::Vector(_) => {
             let elements = match array.data_type() {
                 Arrow::FixedSizeList(..) => array.as_fixed_size_list().value(row),
                 Arrow::List(_) => array.as_list::<i32>().value(row),

@@ -1,5 +1,6 @@
 //! A value that borrows its bytes from where it is stored.
 
+use crate::datatype::{LogicalValue, Physical};
 use crate::datetime::Interval;
 use crate::failure::Result;
 use crate::numeric::Numeric;
@@ -33,6 +34,7 @@ pub enum ValueRef<'a> {
     /// EWKB.
     Geography(&'a [u8]),
     Array(ArrayView<'a>),
+    Logical(LogicalValue<&'a str>),
 }
 
 /// The elements of a vector as little-endian bytes without alignment. Compared bit by bit.
@@ -113,6 +115,7 @@ impl<'a> From<&'a Value> for ValueRef<'a> {
             Value::Geometry(v) => ValueRef::Geometry(v),
             Value::Geography(v) => ValueRef::Geography(v),
             Value::Array(v) => ValueRef::Array(v.view()),
+            Value::Logical(v) => ValueRef::Logical(v.borrowed()),
         }
     }
 }
@@ -145,29 +148,32 @@ impl<'a> ValueRef<'a> {
             ValueRef::Geometry(v) => Value::Geometry(v.to_vec()),
             ValueRef::Geography(v) => Value::Geography(v.to_vec()),
             ValueRef::Array(v) => Value::Array(v.to_owned()),
+            ValueRef::Logical(v) => v.to_value(),
         }
     }
 
     /// From the bytes of one stored column that is not NULL.
     pub(crate) fn read(bytes: &'a [u8], data_type: &DataType) -> Result<ValueRef<'a>> {
-        Ok(match data_type {
-            DataType::Bool => match bytes {
+        Ok(match data_type.physical() {
+            Physical::Bool => match bytes {
                 [bit @ 0..=1] => ValueRef::Bool(*bit == 1),
                 _ => return Err(malformed("not a boolean")),
             },
-            DataType::Int2 => ValueRef::Int2(i16::from_le_bytes(exactly(bytes)?)),
-            DataType::Int4 => ValueRef::Int4(i32::from_le_bytes(exactly(bytes)?)),
-            DataType::Int8 => ValueRef::Int8(i64::from_le_bytes(exactly(bytes)?)),
-            DataType::Float4 => ValueRef::Float4(f32::from_le_bytes(exactly(bytes)?)),
-            DataType::Float8 => ValueRef::Float8(f64::from_le_bytes(exactly(bytes)?)),
-            DataType::Numeric(_) => ValueRef::Numeric(numeric(bytes)?),
-            DataType::Text(_) | DataType::Char(_) => ValueRef::Text(utf8(bytes)?),
-            DataType::Bytea => ValueRef::Bytea(bytes),
-            DataType::Uuid => ValueRef::Uuid(exactly(bytes)?),
-            DataType::Date => ValueRef::Date(i32::from_le_bytes(exactly(bytes)?)),
-            DataType::Timestamp => ValueRef::Timestamp(i64::from_le_bytes(exactly(bytes)?)),
-            DataType::TimestampTz => ValueRef::TimestampTz(i64::from_le_bytes(exactly(bytes)?)),
-            DataType::Interval => {
+            Physical::Int2 => ValueRef::Int2(i16::from_le_bytes(exactly(bytes)?)),
+            Physical::Int4 => ValueRef::Int4(i32::from_le_bytes(exactly(bytes)?)),
+            Physical::Int8 => {
+                ValueRef::Int8(i64::from_le_bytes(exactly(bytes)?)).with_type(data_type)
+            }
+            Physical::Float4 => ValueRef::Float4(f32::from_le_bytes(exactly(bytes)?)),
+            Physical::Float8 => ValueRef::Float8(f64::from_le_bytes(exactly(bytes)?)),
+            Physical::Numeric(_) => ValueRef::Numeric(numeric(bytes)?),
+            Physical::Text => ValueRef::Text(utf8(bytes)?).with_type(data_type),
+            Physical::Bytea => ValueRef::Bytea(bytes),
+            Physical::Uuid => ValueRef::Uuid(exactly(bytes)?),
+            Physical::Date => ValueRef::Date(i32::from_le_bytes(exactly(bytes)?)),
+            Physical::Timestamp => ValueRef::Timestamp(i64::from_le_bytes(exactly(bytes)?)),
+            Physical::TimestampTz => ValueRef::TimestampTz(i64::from_le_bytes(exactly(bytes)?)),
+            Physical::Interval => {
                 let bytes: [u8; 16] = exactly(bytes)?;
                 ValueRef::Interval(Interval {
                     months: i32::from_le_bytes(exactly(&bytes[..4])?),
@@ -175,14 +181,14 @@ impl<'a> ValueRef<'a> {
                     micros: i64::from_le_bytes(exactly(&bytes[8..])?),
                 })
             }
-            DataType::Jsonb => ValueRef::Jsonb(utf8(bytes)?),
-            DataType::Vector(_) => {
+            Physical::Jsonb => ValueRef::Jsonb(utf8(bytes)?),
+            Physical::Vector(_) => {
                 let elements = VectorRef::new(bytes);
                 ValueRef::Vector(elements.ok_or_else(|| malformed("not whole floats"))?)
             }
-            DataType::Geometry(_) => ValueRef::Geometry(bytes),
-            DataType::Geography(_) => ValueRef::Geography(bytes),
-            DataType::Array(element) => ValueRef::Array(ArrayView::new(*element, bytes)?),
+            Physical::Geometry => ValueRef::Geometry(bytes),
+            Physical::Geography => ValueRef::Geography(bytes),
+            Physical::Array(element) => ValueRef::Array(ArrayView::new(element, bytes)?),
         })
     }
 }

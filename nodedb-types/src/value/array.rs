@@ -9,12 +9,13 @@
 //! | … | … | the elements' bytes, each as a row has it ([`crate::row`]), one behind another |
 
 use crate::budget;
+use crate::datatype::LogicalType;
 use crate::failure::{Failure, Result};
 use crate::row::{self, ValueRef};
 use crate::sqlstate::SqlState;
 use crate::value::{DataType, Value};
 
-/// What an array can be of: every type with a key form but `CHAR(n)`.
+/// The element type of an array: a type whose definition has an array type.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Element {
     Bool,
@@ -31,6 +32,7 @@ pub enum Element {
     Timestamp,
     TimestampTz,
     Interval,
+    Logical(LogicalType),
 }
 
 macro_rules! elements {
@@ -38,7 +40,8 @@ macro_rules! elements {
         impl From<Element> for DataType {
             fn from(element: Element) -> DataType {
                 match element {
-                    $(Element::$name $(($size))? => DataType::$name $(($size))?),*
+                    $(Element::$name $(($size))? => DataType::$name $(($size))?,)*
+                    Element::Logical(logical) => DataType::Logical(logical),
                 }
             }
         }
@@ -48,7 +51,11 @@ macro_rules! elements {
             pub fn of(data_type: DataType) -> Option<Element> {
                 Some(match data_type {
                     $(DataType::$name $(($size))? => Element::$name $(($size))?,)*
-                    DataType::Char(_)
+                    DataType::Logical(logical) if data_type.definition().array.is_some() => {
+                        Element::Logical(logical)
+                    }
+                    DataType::Logical(_)
+                    | DataType::Char(_)
                     | DataType::Jsonb
                     | DataType::Vector(_)
                     | DataType::Geometry(_)

@@ -6,6 +6,7 @@
 //! cast, text to a number among them; a literal of unknown type is not text and goes through
 //! [`crate::text::parse`] instead.
 
+use crate::datatype::Cast;
 use crate::datetime::{date_of_timestamp, timestamp_of_date};
 use crate::failure::{Failure, Result};
 use crate::geo::{Geometry, Kind};
@@ -33,6 +34,17 @@ impl Value {
                 blank_padded(string, *length)
             }
             (value, DataType::Text(limit)) => limited(as_text(&value), *limit),
+
+            (Value::Logical(value), to) if value.data_type() == *to => Ok(Value::Logical(value)),
+            (value @ Value::Logical(_), _) | (value, DataType::Logical(_)) => {
+                match value
+                    .data_type_hint()
+                    .and_then(|from| Cast::find(from, *to))
+                {
+                    Some(cast) => (cast.convert)(&value),
+                    None => Err(mismatch(&value, to)),
+                }
+            }
 
             (value @ Value::Bool(_), DataType::Bool)
             | (value @ Value::Bytea(_), DataType::Bytea)

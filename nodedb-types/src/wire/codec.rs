@@ -3,6 +3,7 @@
 //! A reader never allocates by a declared length: it takes what is there, or fails with 08P01.
 
 use super::violation;
+use crate::datatype::LogicalType;
 use crate::datetime::Interval;
 use crate::failure::Object;
 use crate::numeric::Numeric;
@@ -112,6 +113,10 @@ impl Writer {
                 self.u8(19);
                 self.text(&DataType::from(v.element()).spelling());
                 self.bytes(v.bytes());
+            }
+            Value::Logical(v) => {
+                self.tagged(20, &v.logical_type().oid().to_le_bytes());
+                self.bytes(&v.send());
             }
         }
     }
@@ -276,6 +281,10 @@ impl<'a> Reader<'a> {
             17 => Value::Geometry(self.ewkb()?),
             18 => Value::Geography(self.ewkb()?),
             19 => Value::Array(self.elements()?),
+            20 => match LogicalType::from_oid(self.u32()?) {
+                Some(logical) => logical.receive(self.bytes()?)?,
+                None => return Err(violation("a value of unknown type")),
+            },
             _ => return Err(violation("a value of unknown type")),
         })
     }
@@ -287,8 +296,10 @@ impl<'a> Reader<'a> {
         let items = ArrayView::new(element, self.bytes()?).and_then(|array| array.items());
         let items = items.map_err(|_| violation("an array that is none"))?;
         for item in &items {
-            if let Value::Text(text) = item {
-                crate::text::check_text(text)?;
+            match item {
+                Value::Text(text) => crate::text::check_text(text)?,
+                Value::Logical(v) => drop(v.logical_type().receive(&v.send())?),
+                _ => {}
             }
         }
         Array::new(element, &items)

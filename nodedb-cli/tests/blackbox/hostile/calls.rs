@@ -151,6 +151,8 @@ fn value(data_type: DataType, random: &mut Random) -> String {
         DataType::Date | DataType::Timestamp | DataType::TimestampTz => MOMENTS,
         DataType::Interval => INTERVALS,
         DataType::Jsonb => DOCUMENTS,
+        DataType::Logical(_) if data_type.is_json() => DOCUMENTS,
+        DataType::Logical(_) => &["left('24:00:00', #)", "left('00:00:00.000001', #)"],
         DataType::Vector(_) => &["('[' || repeat('1,', least(#, 15999)) || '1]')"],
         DataType::Geometry(_) | DataType::Geography(_) => SHAPES,
         DataType::Array(Element::Text(_)) => ARRAYS,

@@ -29,6 +29,7 @@
 
 use std::ops::Range;
 
+use nodedb_types::datatype::Physical;
 use nodedb_types::{DataType, Result};
 
 use super::dictionary::{self, Dictionary, DictionaryBuilder};
@@ -71,13 +72,13 @@ enum Kind {
 
 impl Kind {
     fn of(data_type: &DataType) -> Kind {
-        match data_type {
-            DataType::Bool => Kind::Number(1),
-            DataType::Int2 => Kind::Number(2),
-            DataType::Int4 | DataType::Date => Kind::Number(4),
-            DataType::Int8 | DataType::Timestamp | DataType::TimestampTz => Kind::Number(8),
-            DataType::Float4 => Kind::Float(4),
-            DataType::Float8 => Kind::Float(8),
+        match data_type.physical() {
+            Physical::Bool => Kind::Number(1),
+            Physical::Int2 => Kind::Number(2),
+            Physical::Int4 | Physical::Date => Kind::Number(4),
+            Physical::Int8 | Physical::Timestamp | Physical::TimestampTz => Kind::Number(8),
+            Physical::Float4 => Kind::Float(4),
+            Physical::Float8 => Kind::Float(8),
             _ => Kind::Text,
         }
     }

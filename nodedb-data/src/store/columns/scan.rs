@@ -15,6 +15,7 @@ use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer, ScalarBuffe
 use arrow::compute::take;
 use nodedb_bridge::expression::Bounds;
 use nodedb_types::arrow_map::{BatchBuilder, arrow_type};
+use nodedb_types::datatype::Physical;
 use nodedb_types::row::RowView;
 use nodedb_types::value::{one_nan_f32, one_nan_f64};
 use nodedb_types::{DataType, Failure, Result, ShardId, Surrogate};
@@ -413,11 +414,9 @@ impl Column<'_> {
             Form::Dictionary if self.words() == 0 => {
                 Ok(new_null_array(&arrow_type(data_type), rows.count()))
             }
-            Form::Dictionary | Form::Texts => match data_type {
-                DataType::Text(_) | DataType::Char(_) | DataType::Jsonb => {
-                    self.strings(rows, nulls, bytes_max)
-                }
-                DataType::Numeric(Some((_, scale))) => match self.unscaled(rows, *scale) {
+            Form::Dictionary | Form::Texts => match data_type.physical() {
+                Physical::Text | Physical::Jsonb => self.strings(rows, nulls, bytes_max),
+                Physical::Numeric(Some((_, scale))) => match self.unscaled(rows, scale) {
                     Some(numbers) => {
                         let numbers = numbers.into_iter().map(i128::from);
                         let numbers = primitive::<Decimal128Type>(numbers, nulls);
@@ -517,26 +516,26 @@ impl Column<'_> {
             return self.decimals(rows, &numbers, data_type, nulls);
         }
         let numbers = numbers.into_iter();
-        Ok(match data_type {
-            DataType::Int8 => Arc::new(primitive::<Int64Type>(numbers, nulls)),
-            DataType::Int4 => Arc::new(primitive::<Int32Type>(numbers.map(|n| n as i32), nulls)),
-            DataType::Int2 => Arc::new(primitive::<Int16Type>(numbers.map(|n| n as i16), nulls)),
-            DataType::Date => Arc::new(primitive::<Date32Type>(numbers.map(|n| n as i32), nulls)),
-            DataType::Timestamp | DataType::TimestampTz => {
+        Ok(match data_type.physical() {
+            Physical::Int8 => Arc::new(primitive::<Int64Type>(numbers, nulls)),
+            Physical::Int4 => Arc::new(primitive::<Int32Type>(numbers.map(|n| n as i32), nulls)),
+            Physical::Int2 => Arc::new(primitive::<Int16Type>(numbers.map(|n| n as i16), nulls)),
+            Physical::Date => Arc::new(primitive::<Date32Type>(numbers.map(|n| n as i32), nulls)),
+            Physical::Timestamp | Physical::TimestampTz => {
                 let times = primitive::<TimestampMicrosecondType>(numbers, nulls);
                 Arc::new(times.with_data_type(arrow_type(data_type)))
             }
-            DataType::Bool => Arc::new(BooleanArray::new(numbers.map(|n| n != 0).collect(), nulls)),
-            DataType::Float4 => {
+            Physical::Bool => Arc::new(BooleanArray::new(numbers.map(|n| n != 0).collect(), nulls)),
+            Physical::Float4 => {
                 let floats = numbers.map(|bits| one_nan_f32(f32::from_bits(bits as u32)));
                 Arc::new(primitive::<Float32Type>(floats, nulls))
             }
-            DataType::Float8 => {
+            Physical::Float8 => {
                 let floats = numbers.map(|bits| one_nan_f64(f64::from_bits(bits as u64)));
                 Arc::new(primitive::<Float64Type>(floats, nulls))
             }
-            other => {
-                let message = format!("numbers in a column of {}", other.name());
+            _ => {
+                let message = format!("numbers in a column of {}", data_type.name());
                 return Err(malformed(&message));
             }
         })

@@ -6,6 +6,7 @@
 use super::*;
 use crate::bind::name::fold_case;
 use crate::bind::select::{ordinal, refuse_text_constant};
+use crate::function::compare::require_equality;
 
 impl Binder<'_> {
     /// Adds a key unless it is there; returns its position.
@@ -25,6 +26,7 @@ impl Binder<'_> {
             }
         };
         self.check_key(&key, set_calls)
+            .and_then(|()| require_equality([key.data_type()]))
             .map_err(|f| self.at(f, e.span()))?;
         let mut known = keys.keys.iter().zip(&keys.items);
         let found = known.position(|(known, of)| *of == item && *known == key);

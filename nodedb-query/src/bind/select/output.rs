@@ -1,6 +1,7 @@
 //! The end of a SELECT: its select list, DISTINCT and ORDER BY as operators.
 
 use super::*;
+use crate::function::compare::require_equality;
 
 /// Fails with 42P10 unless the order begins with the expressions of `DISTINCT ON`.
 pub(super) fn check_distinct_on(on: &[Expr], keys: &[SortKey]) -> Result<()> {
@@ -72,6 +73,9 @@ impl Binder<'_> {
                 SqlState::InvalidColumnReference,
                 "for SELECT DISTINCT, ORDER BY expressions must appear in select list",
             ));
+        }
+        if is_distinct && on.is_none() {
+            require_equality(columns.iter().map(|(_, column)| column.data_type))?;
         }
         rel = Rel::Project {
             input: Box::new(rel),

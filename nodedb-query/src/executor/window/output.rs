@@ -86,9 +86,7 @@ impl Output {
         }
         match (&mut self.form, &self.last) {
             (Form::Built(builder), Outcome::Value(value)) => {
-                if let Value::Text(text) | Value::Jsonb(text) = value
-                    && builder.bytes() + text.len() > BYTES_MAX
-                {
+                if builder.bytes() + crate::expr::fold::bytes(value) > BYTES_MAX {
                     return Err(too_long());
                 }
                 builder.push_value(0, value).map_err(wrap)?;

@@ -1,8 +1,9 @@
-//! What types are called: PostgreSQL's names, OIDs, lengths and modifiers, and a short stable
-//! spelling of our own for the catalog and for Arrow metadata.
+//! Names, OIDs and modifiers of types as PostgreSQL has them, and a short stable spelling for the
+//! catalog and for Arrow metadata.
 
+use super::table::{ArrayDefinition, TYPES};
 use crate::geo::{Kind, SRID_WGS84};
-use crate::limits::{CHARACTERS_MAX, VECTOR_DIMENSIONS_MAX};
+use crate::limits::VECTOR_DIMENSIONS_MAX;
 use crate::numeric::DIGITS_MAX;
 use crate::value::{DataType, Element};
 
@@ -32,45 +33,6 @@ pub mod oid {
     pub const VARCHAR_ARRAY: u32 = 1015;
 }
 
-/// Of the arrays of each type: the name, the name in `pg_type`, and the OID.
-fn array_names(element: Element) -> (&'static str, &'static str, u32) {
-    match element {
-        Element::Bool => ("boolean[]", "_bool", 1000),
-        Element::Bytea => ("bytea[]", "_bytea", 1001),
-        Element::Int2 => ("smallint[]", "_int2", 1005),
-        Element::Int4 => ("integer[]", "_int4", 1007),
-        Element::Text(None) => ("text[]", "_text", 1009),
-        Element::Text(Some(_)) => ("character varying[]", "_varchar", 1015),
-        Element::Int8 => ("bigint[]", "_int8", 1016),
-        Element::Float4 => ("real[]", "_float4", 1021),
-        Element::Float8 => ("double precision[]", "_float8", 1022),
-        Element::Timestamp => ("timestamp without time zone[]", "_timestamp", 1115),
-        Element::Date => ("date[]", "_date", 1182),
-        Element::TimestampTz => ("timestamp with time zone[]", "_timestamptz", 1185),
-        Element::Interval => ("interval[]", "_interval", 1187),
-        Element::Numeric(_) => ("numeric[]", "_numeric", 1231),
-        Element::Uuid => ("uuid[]", "_uuid", 2951),
-    }
-}
-
-/// Elements without their sizes, one for each OID of an array.
-const ELEMENTS: [Element; 14] = [
-    Element::Bool,
-    Element::Bytea,
-    Element::Int2,
-    Element::Int4,
-    Element::Text(None),
-    Element::Int8,
-    Element::Float4,
-    Element::Float8,
-    Element::Timestamp,
-    Element::Date,
-    Element::TimestampTz,
-    Element::Interval,
-    Element::Numeric(None),
-    Element::Uuid,
-];
-
 /// PostgreSQL adds the size of a length word to the modifiers of varchar and numeric.
 const MODIFIER_OFFSET: i32 = 4;
 
@@ -89,132 +51,63 @@ impl DataType {
         }
     }
 
-    /// The name without length, precision or subtype; what error messages about input name.
-    pub fn plain_name(&self) -> &'static str {
+    /// The definition of an array type; `None` for other types.
+    fn array_definition(&self) -> Option<ArrayDefinition> {
         match self {
-            DataType::Bool => "boolean",
-            DataType::Int2 => "smallint",
-            DataType::Int4 => "integer",
-            DataType::Int8 => "bigint",
-            DataType::Float4 => "real",
-            DataType::Float8 => "double precision",
-            DataType::Numeric(_) => "numeric",
-            DataType::Text(None) => "text",
-            DataType::Text(Some(_)) => "character varying",
-            DataType::Char(_) => "character",
-            DataType::Bytea => "bytea",
-            DataType::Uuid => "uuid",
-            DataType::Date => "date",
-            DataType::Timestamp => "timestamp without time zone",
-            DataType::TimestampTz => "timestamp with time zone",
-            DataType::Interval => "interval",
-            DataType::Jsonb => "jsonb",
-            DataType::Vector(_) => "vector",
-            DataType::Geometry(_) => "geometry",
-            DataType::Geography(_) => "geography",
-            DataType::Array(element) => array_names(*element).0,
+            DataType::Array(_) => self.definition().array,
+            _ => None,
         }
+    }
+
+    /// The name without length, precision or subtype, as error messages show it.
+    pub fn plain_name(&self) -> &'static str {
+        let array = self.array_definition();
+        array.map_or(self.definition().name, |array| array.name)
     }
 
     /// The name in `pg_type`, such as `int4`.
     pub fn catalog_name(&self) -> &'static str {
-        match self {
-            DataType::Bool => "bool",
-            DataType::Int2 => "int2",
-            DataType::Int4 => "int4",
-            DataType::Int8 => "int8",
-            DataType::Float4 => "float4",
-            DataType::Float8 => "float8",
-            DataType::Text(Some(_)) => "varchar",
-            DataType::Char(_) => "bpchar",
-            DataType::Timestamp => "timestamp",
-            DataType::TimestampTz => "timestamptz",
-            DataType::Array(element) => array_names(*element).1,
-            other => other.plain_name(),
-        }
+        let array = self.array_definition();
+        array.map_or(self.definition().catalog_name, |array| array.catalog_name)
     }
 
     /// OID of the type; see [`oid`].
     pub fn oid(&self) -> u32 {
-        match self {
-            DataType::Bool => oid::BOOL,
-            DataType::Int2 => oid::INT2,
-            DataType::Int4 => oid::INT4,
-            DataType::Int8 => oid::INT8,
-            DataType::Float4 => oid::FLOAT4,
-            DataType::Float8 => oid::FLOAT8,
-            DataType::Numeric(_) => oid::NUMERIC,
-            DataType::Text(None) => oid::TEXT,
-            DataType::Text(Some(_)) => oid::VARCHAR,
-            DataType::Char(_) => oid::BPCHAR,
-            DataType::Bytea => oid::BYTEA,
-            DataType::Uuid => oid::UUID,
-            DataType::Date => oid::DATE,
-            DataType::Timestamp => oid::TIMESTAMP,
-            DataType::TimestampTz => oid::TIMESTAMPTZ,
-            DataType::Interval => oid::INTERVAL,
-            DataType::Jsonb => oid::JSONB,
-            DataType::Vector(_) => oid::VECTOR,
-            DataType::Geometry(_) => oid::GEOMETRY,
-            DataType::Geography(_) => oid::GEOGRAPHY,
-            DataType::Array(element) => array_names(*element).2,
-        }
+        let array = self.array_definition();
+        array.map_or(self.definition().oid, |array| array.oid)
     }
 
     /// The type of an OID, without modifiers; varchar without a limit is text, also in arrays.
     pub fn from_oid(oid: u32) -> Option<DataType> {
-        Some(match oid {
-            oid::BOOL => DataType::Bool,
-            oid::INT2 => DataType::Int2,
-            oid::INT4 => DataType::Int4,
-            oid::INT8 => DataType::Int8,
-            oid::FLOAT4 => DataType::Float4,
-            oid::FLOAT8 => DataType::Float8,
-            oid::NUMERIC => DataType::Numeric(None),
-            oid::TEXT | oid::VARCHAR => DataType::Text(None),
-            oid::BPCHAR => DataType::Char(CHARACTERS_MAX),
-            oid::BYTEA => DataType::Bytea,
-            oid::UUID => DataType::Uuid,
-            oid::DATE => DataType::Date,
-            oid::TIMESTAMP => DataType::Timestamp,
-            oid::TIMESTAMPTZ => DataType::TimestampTz,
-            oid::INTERVAL => DataType::Interval,
-            oid::JSONB => DataType::Jsonb,
-            oid::VECTOR => DataType::Vector(None),
-            oid::GEOMETRY => DataType::Geometry(None),
-            oid::GEOGRAPHY => DataType::Geography(None),
-            oid::VARCHAR_ARRAY => DataType::Array(Element::Text(None)),
-            _ => {
-                let mut elements = ELEMENTS.into_iter();
-                DataType::Array(elements.find(|element| array_names(*element).2 == oid)?)
-            }
-        })
+        match oid {
+            oid::VARCHAR => Some(DataType::Text(None)),
+            oid::VARCHAR_ARRAY => Some(DataType::Array(Element::Text(None))),
+            _ => TYPES.iter().find_map(|known| match known.array {
+                Some(array) if array.oid == oid => {
+                    Element::of(known.data_type).map(DataType::Array)
+                }
+                _ => (known.oid == oid).then_some(known.data_type),
+            }),
+        }
     }
 
     /// `pg_type.typlen`: bytes in PostgreSQL's memory, -1 for values of varying length.
     pub fn typlen(&self) -> i16 {
         match self {
-            DataType::Bool => 1,
-            DataType::Int2 => 2,
-            DataType::Int4 | DataType::Float4 | DataType::Date => 4,
-            DataType::Int8 | DataType::Float8 | DataType::Timestamp | DataType::TimestampTz => 8,
-            DataType::Uuid | DataType::Interval => 16,
-            DataType::Numeric(_)
-            | DataType::Text(_)
-            | DataType::Char(_)
-            | DataType::Bytea
-            | DataType::Jsonb
-            | DataType::Vector(_)
-            | DataType::Geometry(_)
-            | DataType::Geography(_)
-            | DataType::Array(_) => -1,
+            DataType::Array(_) => -1,
+            other => other.definition().length,
         }
+    }
+
+    /// Whether the text form of a value is a JSON document.
+    pub fn is_json(&self) -> bool {
+        !matches!(self, DataType::Array(_)) && self.definition().is_json
     }
 
     /// `atttypmod`: length, precision and scale, dimensions or subtype as PostgreSQL, pgvector
     /// and PostGIS pack them; -1 for none.
     pub fn type_modifier(&self) -> i32 {
-        let place = |srid: i32, kind: Kind| srid << 8 | (kind.code() as i32) << 2;
+        let spatial = |srid: i32, kind: Kind| srid << 8 | (kind.code() as i32) << 2;
         match self {
             DataType::Numeric(Some((precision, scale))) => {
                 (i32::from(*precision) << 16 | i32::from(*scale)) + MODIFIER_OFFSET
@@ -223,8 +116,8 @@ impl DataType {
                 .unwrap_or(i32::MAX)
                 .saturating_add(MODIFIER_OFFSET),
             DataType::Vector(Some(dimensions)) => i32::from(*dimensions),
-            DataType::Geometry(Some(kind)) => place(0, *kind),
-            DataType::Geography(Some(kind)) => place(SRID_WGS84, *kind),
+            DataType::Geometry(Some(kind)) => spatial(0, *kind),
+            DataType::Geography(Some(kind)) => spatial(SRID_WGS84, *kind),
             DataType::Array(element) => DataType::from(*element).type_modifier(),
             _ => -1,
         }
@@ -261,38 +154,28 @@ impl DataType {
             None => (text, None),
         };
         Some(match (name, argument) {
-            ("bool", None) => DataType::Bool,
-            ("int2", None) => DataType::Int2,
-            ("int4", None) => DataType::Int4,
-            ("int8", None) => DataType::Int8,
-            ("float4", None) => DataType::Float4,
-            ("float8", None) => DataType::Float8,
-            ("numeric", None) => DataType::Numeric(None),
+            // Their spellings always have a length.
+            ("varchar" | "bpchar", None) => return None,
+            (name, None) => {
+                TYPES
+                    .iter()
+                    .find(|known| known.catalog_name == name)?
+                    .data_type
+            }
             ("numeric", Some(argument)) => {
                 let (precision, scale) = argument.split_once(',')?;
                 let (precision, scale) = (precision.parse().ok()?, scale.parse().ok()?);
                 let valid = (1..=DIGITS_MAX).contains(&precision) && scale <= precision;
                 DataType::Numeric(Some(valid.then_some((precision, scale))?))
             }
-            ("text", None) => DataType::Text(None),
             ("varchar", Some(limit)) => DataType::Text(Some(limit.parse().ok()?)),
             ("char", Some(length)) => DataType::Char(length.parse().ok()?),
-            ("bytea", None) => DataType::Bytea,
-            ("uuid", None) => DataType::Uuid,
-            ("date", None) => DataType::Date,
-            ("timestamp", None) => DataType::Timestamp,
-            ("timestamptz", None) => DataType::TimestampTz,
-            ("interval", None) => DataType::Interval,
-            ("jsonb", None) => DataType::Jsonb,
-            ("vector", None) => DataType::Vector(None),
             ("vector", Some(dimensions)) => {
                 let dimensions: u16 = dimensions.parse().ok()?;
                 let valid = (1..=VECTOR_DIMENSIONS_MAX).contains(&usize::from(dimensions));
                 DataType::Vector(Some(valid.then_some(dimensions)?))
             }
-            ("geometry", None) => DataType::Geometry(None),
             ("geometry", Some(kind)) => DataType::Geometry(Some(Kind::from_name(kind)?)),
-            ("geography", None) => DataType::Geography(None),
             ("geography", Some(kind)) => DataType::Geography(Some(Kind::from_name(kind)?)),
             _ => return None,
         })

@@ -1,0 +1,56 @@
+//! SQL data types.
+//!
+//! A [`DataType`] is the declared type of a column or an expression. [`TYPES`] has the definition of
+//! each type: names, OIDs, category and comparison operators.
+//!
+//! Every type has a [`Physical`] type, which decides how its values are encoded in rows, keys, Arrow
+//! arrays and column segments. A [`LogicalType`] reuses the encoding of a physical type and takes its
+//! text form, binary form and casts from its definition. So it needs no change to any codec.
+
+mod describe;
+mod logical;
+mod physical;
+pub mod table;
+
+pub use describe::oid;
+#[cfg(test)]
+pub(crate) use describe::tests::ALL as ALL_TYPES;
+pub use logical::{Cast, Datum, LogicalType, LogicalValue, Methods, Storage};
+pub use physical::Physical;
+pub use table::{Comparison, TYPES, TypeDefinition};
+
+use crate::value::Element;
+
+/// The type of a column or an expression.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum DataType {
+    Bool,
+    Int2,
+    Int4,
+    Int8,
+    Float4,
+    Float8,
+    /// `NUMERIC` or `NUMERIC(precision, scale)`, to 38 digits.
+    Numeric(Option<(u8, u8)>),
+    /// `TEXT`, or `VARCHAR(n)` with its limit in characters.
+    Text(Option<u32>),
+    /// `CHAR(n)`: text whose trailing blanks are not significant. Values are stored without them, and
+    /// results are padded to n characters.
+    Char(u32),
+    Bytea,
+    Uuid,
+    Date,
+    Timestamp,
+    TimestampTz,
+    Interval,
+    Jsonb,
+    /// `VECTOR(n)`; `None` for an expression whose dimension is not known.
+    Vector(Option<u16>),
+    /// Planar geometry, with the subtype that the column requires.
+    Geometry(Option<crate::geo::Kind>),
+    /// Geometry on the WGS 84 ellipsoid.
+    Geography(Option<crate::geo::Kind>),
+    Array(Element),
+    /// A type that the table of types defines on top of a physical type.
+    Logical(LogicalType),
+}

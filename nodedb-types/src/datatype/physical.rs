@@ -1,0 +1,62 @@
+//! Physical types: the encodings that rows, keys, Arrow arrays and column segments know.
+
+use super::{DataType, Storage};
+use crate::value::Element;
+
+/// How the values of a type are encoded. It keeps only the modifiers that change the encoding.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Physical {
+    Bool,
+    Int2,
+    Int4,
+    Int8,
+    Float4,
+    Float8,
+    /// With precision and scale, if they are declared.
+    Numeric(Option<(u8, u8)>),
+    Text,
+    Bytea,
+    Uuid,
+    Date,
+    Timestamp,
+    TimestampTz,
+    Interval,
+    Jsonb,
+    /// With the number of dimensions, if it is declared.
+    Vector(Option<u16>),
+    Geometry,
+    Geography,
+    Array(Element),
+}
+
+impl DataType {
+    /// The encoding of the type's values. It needs no lookup, so a core can call it for every type.
+    #[inline(always)]
+    pub fn physical(&self) -> Physical {
+        match *self {
+            DataType::Bool => Physical::Bool,
+            DataType::Int2 => Physical::Int2,
+            DataType::Int4 => Physical::Int4,
+            DataType::Int8 => Physical::Int8,
+            DataType::Float4 => Physical::Float4,
+            DataType::Float8 => Physical::Float8,
+            DataType::Numeric(size) => Physical::Numeric(size),
+            DataType::Text(_) | DataType::Char(_) => Physical::Text,
+            DataType::Bytea => Physical::Bytea,
+            DataType::Uuid => Physical::Uuid,
+            DataType::Date => Physical::Date,
+            DataType::Timestamp => Physical::Timestamp,
+            DataType::TimestampTz => Physical::TimestampTz,
+            DataType::Interval => Physical::Interval,
+            DataType::Jsonb => Physical::Jsonb,
+            DataType::Vector(dimensions) => Physical::Vector(dimensions),
+            DataType::Geometry(_) => Physical::Geometry,
+            DataType::Geography(_) => Physical::Geography,
+            DataType::Array(element) => Physical::Array(element),
+            DataType::Logical(logical) => match logical.storage {
+                Storage::Int8 => Physical::Int8,
+                Storage::Text => Physical::Text,
+            },
+        }
+    }
+}

@@ -1,0 +1,360 @@
+//! The table of types: one definition for each SQL type.
+//!
+//! Type names in SQL, `pg_type`, `information_schema`, the resolution of overloads and the reference
+//! documentation all read [`TYPES`].
+//!
+//! To add a type, write a module under `table/` with a [`LogicalType`](super::LogicalType), its
+//! [`Methods`] and its definition, and list the definition in [`TYPES`]. Its functions and operators
+//! are entries of the function table in `nodedb-query`.
+
+use super::{DataType, Methods, oid};
+use crate::limits::CHARACTERS_MAX;
+
+/// Every type. Array types are part of the definition of their element type.
+pub static TYPES: &[&TypeDefinition] = &[
+    &BOOL,
+    &BYTEA,
+    &INT8,
+    &INT2,
+    &INT4,
+    &TEXT,
+    &FLOAT4,
+    &FLOAT8,
+    &DATE,
+    &TIMESTAMP,
+    &TIMESTAMPTZ,
+    &INTERVAL,
+    &NUMERIC,
+    &UUID,
+    &JSONB,
+    &VECTOR,
+    &GEOMETRY,
+    &GEOGRAPHY,
+    &BPCHAR,
+    &VARCHAR,
+];
+
+/// The comparison operators of a type.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Comparison {
+    /// None: values cannot be compared, grouped, sorted or indexed.
+    None,
+    /// `=` and `<>`.
+    Equality,
+    /// All six.
+    Order,
+}
+
+/// The array type of an element type.
+#[derive(Clone, Copy, Debug)]
+pub struct ArrayDefinition {
+    pub oid: u32,
+    pub name: &'static str,
+    pub catalog_name: &'static str,
+}
+
+/// The definition of a type, independent of modifiers such as a length.
+pub struct TypeDefinition {
+    /// The type without modifiers, or with the largest length where it must have one.
+    pub data_type: DataType,
+    pub oid: u32,
+    /// The name that PostgreSQL prints, such as `integer`.
+    pub name: &'static str,
+    /// The name in `pg_type`, such as `int4`.
+    pub catalog_name: &'static str,
+    /// Other names, such as `int`.
+    pub aliases: &'static [&'static str],
+    /// One line for the reference documentation.
+    pub summary: &'static str,
+    /// `None` if there are no arrays of the type.
+    pub array: Option<ArrayDefinition>,
+    /// `pg_type.typlen`: the size in PostgreSQL's memory, -1 if it varies.
+    pub length: i16,
+    /// `pg_type.typcategory`.
+    pub category: &'static str,
+    /// Whether an overload for this type wins over others of its category.
+    pub is_preferred: bool,
+    pub comparison: Comparison,
+    /// The number of fractional digits of a second, for date and time types.
+    pub datetime_precision: Option<u8>,
+    /// Whether the text form is a JSON document, which JSON output nests without quotes.
+    pub is_json: bool,
+    /// Set for logical types. The other types have their forms in `text` and in the protocols.
+    pub methods: Option<&'static Methods>,
+}
+
+impl TypeDefinition {
+    /// An ordered type of varying length without arrays.
+    const fn new(data_type: DataType, oid: u32, name: &'static str) -> TypeDefinition {
+        TypeDefinition {
+            data_type,
+            oid,
+            name,
+            catalog_name: name,
+            aliases: &[],
+            summary: "",
+            array: None,
+            length: -1,
+            category: "U",
+            is_preferred: false,
+            comparison: Comparison::Order,
+            datetime_precision: None,
+            is_json: false,
+            methods: None,
+        }
+    }
+
+    /// All names of the type, in lower case.
+    pub fn names(&self) -> impl Iterator<Item = &'static str> + use<> {
+        let aliases = self.aliases.iter().copied();
+        [self.name, self.catalog_name].into_iter().chain(aliases)
+    }
+}
+
+const fn array(oid: u32, name: &'static str, catalog: &'static str) -> Option<ArrayDefinition> {
+    Some(ArrayDefinition {
+        oid,
+        name,
+        catalog_name: catalog,
+    })
+}
+
+impl DataType {
+    /// The definition of the type; for an array, that of its elements.
+    pub fn definition(&self) -> &'static TypeDefinition {
+        match self {
+            DataType::Bool => &BOOL,
+            DataType::Bytea => &BYTEA,
+            DataType::Int8 => &INT8,
+            DataType::Int2 => &INT2,
+            DataType::Int4 => &INT4,
+            DataType::Text(None) => &TEXT,
+            DataType::Float4 => &FLOAT4,
+            DataType::Float8 => &FLOAT8,
+            DataType::Date => &DATE,
+            DataType::Timestamp => &TIMESTAMP,
+            DataType::TimestampTz => &TIMESTAMPTZ,
+            DataType::Interval => &INTERVAL,
+            DataType::Numeric(_) => &NUMERIC,
+            DataType::Uuid => &UUID,
+            DataType::Jsonb => &JSONB,
+            DataType::Vector(_) => &VECTOR,
+            DataType::Geometry(_) => &GEOMETRY,
+            DataType::Geography(_) => &GEOGRAPHY,
+            DataType::Char(_) => &BPCHAR,
+            DataType::Text(Some(_)) => &VARCHAR,
+            DataType::Array(element) => DataType::from(*element).definition(),
+            DataType::Logical(logical) => logical.definition(),
+        }
+    }
+}
+
+static BOOL: TypeDefinition = TypeDefinition {
+    catalog_name: "bool",
+    summary: "true or false",
+    array: array(1000, "boolean[]", "_bool"),
+    length: 1,
+    category: "B",
+    is_preferred: true,
+    ..TypeDefinition::new(DataType::Bool, oid::BOOL, "boolean")
+};
+
+static BYTEA: TypeDefinition = TypeDefinition {
+    summary: "a string of bytes",
+    array: array(1001, "bytea[]", "_bytea"),
+    ..TypeDefinition::new(DataType::Bytea, oid::BYTEA, "bytea")
+};
+
+static INT8: TypeDefinition = TypeDefinition {
+    catalog_name: "int8",
+    summary: "a 64-bit integer",
+    array: array(1016, "bigint[]", "_int8"),
+    length: 8,
+    category: "N",
+    ..TypeDefinition::new(DataType::Int8, oid::INT8, "bigint")
+};
+
+static INT2: TypeDefinition = TypeDefinition {
+    catalog_name: "int2",
+    summary: "a 16-bit integer",
+    array: array(1005, "smallint[]", "_int2"),
+    length: 2,
+    category: "N",
+    ..TypeDefinition::new(DataType::Int2, oid::INT2, "smallint")
+};
+
+static INT4: TypeDefinition = TypeDefinition {
+    catalog_name: "int4",
+    aliases: &["int"],
+    summary: "a 32-bit integer",
+    array: array(1007, "integer[]", "_int4"),
+    length: 4,
+    category: "N",
+    ..TypeDefinition::new(DataType::Int4, oid::INT4, "integer")
+};
+
+static TEXT: TypeDefinition = TypeDefinition {
+    summary: "UTF-8 text, sorted by code point",
+    array: array(1009, "text[]", "_text"),
+    category: "S",
+    is_preferred: true,
+    ..TypeDefinition::new(DataType::Text(None), oid::TEXT, "text")
+};
+
+static FLOAT4: TypeDefinition = TypeDefinition {
+    catalog_name: "float4",
+    summary: "a 32-bit floating-point number",
+    array: array(1021, "real[]", "_float4"),
+    length: 4,
+    category: "N",
+    ..TypeDefinition::new(DataType::Float4, oid::FLOAT4, "real")
+};
+
+static FLOAT8: TypeDefinition = TypeDefinition {
+    catalog_name: "float8",
+    aliases: &["float"],
+    summary: "a 64-bit floating-point number",
+    array: array(1022, "double precision[]", "_float8"),
+    length: 8,
+    category: "N",
+    is_preferred: true,
+    ..TypeDefinition::new(DataType::Float8, oid::FLOAT8, "double precision")
+};
+
+static DATE: TypeDefinition = TypeDefinition {
+    summary: "a calendar date",
+    array: array(1182, "date[]", "_date"),
+    length: 4,
+    category: "D",
+    datetime_precision: Some(0),
+    ..TypeDefinition::new(DataType::Date, oid::DATE, "date")
+};
+
+static TIMESTAMP: TypeDefinition = TypeDefinition {
+    catalog_name: "timestamp",
+    summary: "a date and a time of day",
+    array: array(1115, "timestamp without time zone[]", "_timestamp"),
+    length: 8,
+    category: "D",
+    datetime_precision: Some(6),
+    ..TypeDefinition::new(
+        DataType::Timestamp,
+        oid::TIMESTAMP,
+        "timestamp without time zone",
+    )
+};
+
+static TIMESTAMPTZ: TypeDefinition = TypeDefinition {
+    catalog_name: "timestamptz",
+    summary: "a point in time, shown in the session's time zone",
+    array: array(1185, "timestamp with time zone[]", "_timestamptz"),
+    length: 8,
+    category: "D",
+    is_preferred: true,
+    datetime_precision: Some(6),
+    ..TypeDefinition::new(
+        DataType::TimestampTz,
+        oid::TIMESTAMPTZ,
+        "timestamp with time zone",
+    )
+};
+
+static INTERVAL: TypeDefinition = TypeDefinition {
+    summary: "a duration in months, days and microseconds",
+    array: array(1187, "interval[]", "_interval"),
+    length: 16,
+    category: "T",
+    datetime_precision: Some(6),
+    ..TypeDefinition::new(DataType::Interval, oid::INTERVAL, "interval")
+};
+
+static NUMERIC: TypeDefinition = TypeDefinition {
+    aliases: &["decimal"],
+    summary: "an exact decimal of up to 38 digits",
+    array: array(1231, "numeric[]", "_numeric"),
+    category: "N",
+    ..TypeDefinition::new(DataType::Numeric(None), oid::NUMERIC, "numeric")
+};
+
+static UUID: TypeDefinition = TypeDefinition {
+    summary: "a universally unique identifier",
+    array: array(2951, "uuid[]", "_uuid"),
+    length: 16,
+    ..TypeDefinition::new(DataType::Uuid, oid::UUID, "uuid")
+};
+
+static JSONB: TypeDefinition = TypeDefinition {
+    summary: "a JSON document with sorted, unique keys",
+    is_json: true,
+    ..TypeDefinition::new(DataType::Jsonb, oid::JSONB, "jsonb")
+};
+
+static VECTOR: TypeDefinition = TypeDefinition {
+    summary: "a vector of 32-bit floating-point numbers",
+    ..TypeDefinition::new(DataType::Vector(None), oid::VECTOR, "vector")
+};
+
+static GEOMETRY: TypeDefinition = TypeDefinition {
+    summary: "a shape in the plane",
+    comparison: Comparison::Equality,
+    ..TypeDefinition::new(DataType::Geometry(None), oid::GEOMETRY, "geometry")
+};
+
+static GEOGRAPHY: TypeDefinition = TypeDefinition {
+    summary: "a shape on the WGS 84 ellipsoid",
+    comparison: Comparison::Equality,
+    ..TypeDefinition::new(DataType::Geography(None), oid::GEOGRAPHY, "geography")
+};
+
+static BPCHAR: TypeDefinition = TypeDefinition {
+    catalog_name: "bpchar",
+    aliases: &["char"],
+    summary: "text that is padded with blanks to a fixed length",
+    category: "S",
+    ..TypeDefinition::new(DataType::Char(CHARACTERS_MAX), oid::BPCHAR, "character")
+};
+
+static VARCHAR: TypeDefinition = TypeDefinition {
+    catalog_name: "varchar",
+    summary: "text with a maximum length",
+    array: array(oid::VARCHAR_ARRAY, "character varying[]", "_varchar"),
+    category: "S",
+    is_preferred: true,
+    ..TypeDefinition::new(
+        DataType::Text(Some(CHARACTERS_MAX)),
+        oid::VARCHAR,
+        "character varying",
+    )
+};
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::value::Element;
+
+    #[test]
+    fn definitions_are_consistent() {
+        for (at, definition) in TYPES.iter().enumerate() {
+            let data_type = definition.data_type;
+            assert!(std::ptr::eq(data_type.definition(), *definition));
+            assert!(!definition.summary.is_empty());
+            assert_eq!(Element::of(data_type).is_some(), definition.array.is_some());
+            assert_eq!(
+                matches!(data_type, DataType::Logical(_)),
+                definition.methods.is_some()
+            );
+            assert_eq!(
+                DataType::from_spelling(&data_type.spelling()),
+                Some(data_type)
+            );
+            for other in &TYPES[..at] {
+                assert_ne!(definition.oid, other.oid);
+                assert!(
+                    definition
+                        .names()
+                        .all(|name| other.names().all(|n| n != name))
+                );
+            }
+        }
+    }
+}
