@@ -6,6 +6,7 @@ use std::sync::Arc;
 use arrow::array::types::TimestampMicrosecondType;
 use arrow::array::{Array, ArrayRef, AsArray, PrimitiveArray};
 use nodedb_types::arrow_map::arrow_type;
+use nodedb_types::datatype::table::time;
 use nodedb_types::datetime::{
     Interval, TimeZone, check_timestamp, civil_from_days, date_of_timestamp, days_from_civil,
     days_in_month, timestamp_of_date,
@@ -15,8 +16,8 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::arithmetic::divide_numeric;
 use super::{
-    DATE, FLOAT8, Function, INT4, INTERVAL, NUMERIC_TYPE, TEXT, TIMESTAMP, TIMESTAMPTZ, arguments,
-    array, row, stable,
+    Argument, DATE, FLOAT8, Function, INT4, INTERVAL, NUMERIC_TYPE, TEXT, TIMESTAMP, TIMESTAMPTZ,
+    arguments, array, row, stable,
 };
 use crate::expr::eval::Evaluated;
 
@@ -240,6 +241,31 @@ fn extract_interval(unit: &str, i: Interval) -> Result<Value> {
     }
 }
 
+/// A time has only the fields below a day.
+fn extract_time(unit: &str, value: &Value) -> Result<Value> {
+    let (micros, of) = (time::micros(value)?, time::TIME.plain_name());
+    match unit.strip_suffix('s').unwrap_or(unit) {
+        "hour" | "minute" | "second" | "millisecond" | "microsecond" | "epoch" => {
+            extract_interval(unit, time::interval(micros))
+        }
+        _ if extract_timestamp(unit, 0, WITH).is_ok() => Err(Failure::new(
+            SqlState::FeatureNotSupported,
+            format!("unit \"{unit}\" not supported for type {of}"),
+        )),
+        _ => Err(unknown_unit(unit, of)),
+    }
+}
+
+/// A time that is later (`sign` is 1) or earlier (-1). It wraps around at midnight.
+fn shift_time(value: &Value, by: &Interval, sign: i64) -> Result<Value> {
+    let shifted = time::micros(value)? + sign * (by.micros % DAY_US);
+    Ok(time::after_midnight(shifted))
+}
+
+fn date_at_time(date: i32, value: &Value) -> Result<Value> {
+    timestamp_at(date.into(), time::micros(value)?).map(Value::Timestamp)
+}
+
 pub(super) fn truncate(unit: &str, micros: i64) -> Result<i64> {
     let days = micros.div_euclid(DAY_US);
     let time = |step: i64| micros - micros.rem_euclid(step);
@@ -406,6 +432,7 @@ const TS: DataType = DataType::Timestamp;
 const TZ: DataType = DataType::TimestampTz;
 const IV: DataType = DataType::Interval;
 const D: DataType = DataType::Date;
+const TIME: Argument = Argument::Is(time::TIME);
 const WITHOUT: &str = "timestamp without time zone";
 const WITH: &str = "timestamp with time zone";
 
@@ -735,5 +762,73 @@ pub(super) static FUNCTIONS: &[Function] = &[
             )))
         },
         "the day when the statement began",
+    ),
+    stable(
+        "localtime",
+        &[],
+        time::TIME,
+        |_, e| {
+            e.session
+                .time_zone
+                .local(e.now_us)
+                .map(time::after_midnight)
+        },
+        "the time of day when the statement began",
+    ),
+    row(
+        "+",
+        &[TIME, INTERVAL],
+        time::TIME,
+        |v| arguments!(v, t, Value::Interval(i) => shift_time(t, i, 1)),
+        "later",
+    ),
+    row(
+        "+",
+        &[INTERVAL, TIME],
+        time::TIME,
+        |v| arguments!(v, Value::Interval(i), t => shift_time(t, i, 1)),
+        "later",
+    ),
+    row(
+        "-",
+        &[TIME, INTERVAL],
+        time::TIME,
+        |v| arguments!(v, t, Value::Interval(i) => shift_time(t, i, -1)),
+        "earlier",
+    ),
+    row(
+        "-",
+        &[TIME, TIME],
+        IV,
+        |v| arguments!(v, a, b => Ok(Value::Interval(time::interval(time::micros(a)? - time::micros(b)?)))),
+        "time between",
+    ),
+    row(
+        "+",
+        &[DATE, TIME],
+        TS,
+        |v| arguments!(v, Value::Date(d), t => date_at_time(*d, t)),
+        "the time on that day",
+    ),
+    row(
+        "+",
+        &[TIME, DATE],
+        TS,
+        |v| arguments!(v, t, Value::Date(d) => date_at_time(*d, t)),
+        "the time on that day",
+    ),
+    row(
+        "extract",
+        &[TEXT, TIME],
+        NUMERIC_TYPE,
+        |v| arguments!(v, Value::Text(u), t => extract_time(u, t)),
+        "a field of a time",
+    ),
+    row(
+        "date_part",
+        &[TEXT, TIME],
+        DataType::Float8,
+        |v| arguments!(v, Value::Text(u), t => extract_time(&u.to_lowercase(), t)?.coerce(&DataType::Float8)),
+        "a field of a time",
     ),
 ];

@@ -7,6 +7,8 @@
 //! [`Methods`] and its definition, and list the definition in [`TYPES`]. Its functions and operators
 //! are entries of the function table in `nodedb-query`.
 
+pub mod time;
+
 use super::{DataType, Methods, oid};
 use crate::limits::CHARACTERS_MAX;
 
@@ -32,6 +34,7 @@ pub static TYPES: &[&TypeDefinition] = &[
     &GEOGRAPHY,
     &BPCHAR,
     &VARCHAR,
+    &time::DEFINITION,
 ];
 
 /// The comparison operators of a type.
