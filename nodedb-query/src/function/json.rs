@@ -1,6 +1,7 @@
-//! jsonb: members, elements, containment.
+//! Functions of `jsonb` and `json`: members, elements, containment.
 
 use nodedb_types::budget;
+use nodedb_types::datatype::table::json::{self as json_type, Fragment};
 use nodedb_types::json::Json;
 use nodedb_types::value::Array;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -268,6 +269,32 @@ fn build_array(values: &[Value]) -> Result<Value> {
     nodedb_types::json::canonical(&out).map(Value::Jsonb)
 }
 
+/// The part of a `json` document that the other arguments select: an index, keys, or a path.
+fn fragment(values: &[Value]) -> Result<Option<Fragment<'_>>> {
+    let Some((document, selectors)) = values.split_first() else {
+        return Err(super::wrong_arguments(values));
+    };
+    let document = Fragment::of(document)?;
+    let steps = match selectors {
+        [Value::Int4(index)] => return Ok(document.element(*index)),
+        [Value::Array(path)] => path.items()?,
+        steps => steps.to_vec(),
+    };
+    Ok(steps.iter().try_fold(document, |at, step| match step {
+        Value::Text(step) => at.step(step),
+        _ => None,
+    }))
+}
+
+fn part_as_json(values: &[Value]) -> Result<Value> {
+    Ok(fragment(values)?.map_or(Value::Null, Fragment::to_json))
+}
+
+fn part_as_text(values: &[Value]) -> Result<Value> {
+    Ok(fragment(values)?.map_or(Value::Null, Fragment::to_text))
+}
+
+const JSON: Argument = Argument::Is(json_type::JSON);
 const J: DataType = DataType::Jsonb;
 const T: DataType = TEXT_TYPE;
 const B: DataType = DataType::Bool;
@@ -389,7 +416,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     )
     .variadic()
     .sees_null(),
-    // There is no type json: its functions give jsonb.
+    // Unlike in PostgreSQL, the result is jsonb.
     row(
         "json_build_object",
         &[Argument::Any],
@@ -415,4 +442,56 @@ pub(super) static FUNCTIONS: &[Function] = &[
     )
     .variadic()
     .sees_null(),
+    row(
+        "->",
+        &[JSON, TEXT],
+        json_type::JSON,
+        |v| arguments!(v, j, Value::Text(k) => Ok(Fragment::of(j)?.member(k).map_or(Value::Null, Fragment::to_json))),
+        "member",
+    ),
+    row(
+        "->>",
+        &[JSON, TEXT],
+        T,
+        |v| arguments!(v, j, Value::Text(k) => Ok(Fragment::of(j)?.member(k).map_or(Value::Null, Fragment::to_text))),
+        "member as text",
+    ),
+    row(
+        "->",
+        &[JSON, INT4],
+        json_type::JSON,
+        part_as_json,
+        "element",
+    ),
+    row("->>", &[JSON, INT4], T, part_as_text, "element as text"),
+    row(
+        "#>",
+        &[JSON, TEXTS],
+        json_type::JSON,
+        part_as_json,
+        "the value at a path",
+    ),
+    row(
+        "#>>",
+        &[JSON, TEXTS],
+        T,
+        part_as_text,
+        "the value at a path, as text",
+    ),
+    row(
+        "json_extract_path",
+        &[JSON, TEXT],
+        json_type::JSON,
+        part_as_json,
+        "the value at a path",
+    )
+    .variadic(),
+    row(
+        "json_extract_path_text",
+        &[JSON, TEXT],
+        T,
+        part_as_text,
+        "the value at a path, as text",
+    )
+    .variadic(),
 ];

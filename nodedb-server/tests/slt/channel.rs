@@ -173,7 +173,7 @@ fn over_http(address: SocketAddr, sql: &str) -> Result<Rows, Refused> {
 fn value_text(value: &Json, type_name: &str) -> Option<String> {
     match value {
         Json::Null => None,
-        value if type_name == "jsonb" => Some(json_text(value)),
+        value if matches!(type_name, "json" | "jsonb") => Some(json_text(value)),
         Json::Bool(v) => Some(if *v { "t" } else { "f" }.to_owned()),
         Json::String(v) => Some(v.clone()),
         Json::Array(values) if let Some(element) = type_name.strip_suffix("[]") => {

@@ -7,6 +7,7 @@
 //! [`Methods`] and its definition, and list the definition in [`TYPES`]. Its functions and operators
 //! are entries of the function table in `nodedb-query`.
 
+pub mod json;
 pub mod time;
 
 use super::{DataType, Methods, oid};
@@ -35,6 +36,7 @@ pub static TYPES: &[&TypeDefinition] = &[
     &BPCHAR,
     &VARCHAR,
     &time::DEFINITION,
+    &json::DEFINITION,
 ];
 
 /// The comparison operators of a type.

@@ -1,0 +1,162 @@
+//! `json`: validated JSON text that keeps its whitespace, key order and duplicate keys.
+//!
+//! It accepts the documents that `jsonb` accepts, so the cast to `jsonb` cannot fail. A [`Fragment`]
+//! finds members and elements as slices of the text.
+
+use super::{Comparison, TypeDefinition};
+use crate::budget;
+use crate::datatype::{Cast, DataType, Datum, LogicalType, Methods, Storage};
+use crate::failure::{Failure, Result};
+use crate::json::{Json, canonical};
+use crate::sqlstate::SqlState;
+use crate::value::Value;
+
+const LOGICAL: LogicalType = LogicalType {
+    oid: 114,
+    storage: Storage::Text,
+};
+
+pub const JSON: DataType = DataType::Logical(LOGICAL);
+
+pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
+    summary: "a JSON document that keeps its text",
+    comparison: Comparison::None,
+    is_json: true,
+    methods: Some(&Methods {
+        input,
+        output: |datum, out| out.push_str(text_of(datum)),
+        receive,
+        send: |datum| text_of(datum).as_bytes().to_vec(),
+        casts: &[
+            Cast {
+                from: JSON,
+                to: DataType::Jsonb,
+                is_implicit: false,
+                convert: |value| canonical(Fragment::of(value)?.0).map(Value::Jsonb),
+            },
+            Cast {
+                from: DataType::Jsonb,
+                to: JSON,
+                is_implicit: false,
+                convert: |value| match value {
+                    Value::Jsonb(text) => Ok(Fragment(text).to_json()),
+                    other => Err(Cast::wrong_value(other)),
+                },
+            },
+        ],
+    }),
+    ..TypeDefinition::new(JSON, LOGICAL.oid, "json")
+};
+
+fn text_of(datum: Datum<&str>) -> &str {
+    match datum {
+        Datum::Text(text) => text,
+        Datum::Int8(_) => unreachable!("json is stored as text"),
+    }
+}
+
+fn input(text: &str) -> Result<Datum> {
+    Json::parse(text).map_err(|failure| match failure.code() {
+        SqlState::UntranslatableCharacter => Failure::unsupported("\\u0000 in a json value"),
+        SqlState::NumericOutOfRange => Failure::unsupported("an exponent of this size in json"),
+        _ => failure,
+    })?;
+    Ok(Datum::Text(text.to_owned()))
+}
+
+fn receive(bytes: &[u8]) -> Result<Datum> {
+    input(std::str::from_utf8(bytes).map_err(|_| {
+        let message = "invalid byte sequence for encoding \"UTF8\"";
+        Failure::new(SqlState::CharacterNotInRepertoire, message)
+    })?)
+}
+
+/// The text of one valid JSON value, without surrounding whitespace.
+#[derive(Clone, Copy)]
+pub struct Fragment<'a>(&'a str);
+
+impl<'a> Fragment<'a> {
+    /// The whole document. XX000 for a value that is not of type `json`.
+    pub fn of(value: &'a Value) -> Result<Fragment<'a>> {
+        match value {
+            Value::Logical(json) if json.data_type() == JSON => {
+                Ok(Fragment(text_of(json.datum()).trim_ascii()))
+            }
+            other => Err(Cast::wrong_value(other)),
+        }
+    }
+
+    pub fn to_json(self) -> Value {
+        LOGICAL.value(Datum::Text(self.0.to_owned()))
+    }
+
+    /// A string without its quotes and escapes, NULL for `null`, and any other value as it is written.
+    pub fn to_text(self) -> Value {
+        match self.string() {
+            Some(string) => Value::Text(string),
+            None if self.0 == "null" => Value::Null,
+            None => self.0.into(),
+        }
+    }
+
+    /// The member of an object. Of duplicate keys the last one counts.
+    pub fn member(self, key: &str) -> Option<Fragment<'a>> {
+        let children = self.children('{');
+        let mut members = children.as_chunks().0.iter();
+        let found = members.rfind(|[name, _]| name.string().as_deref() == Some(key));
+        found.map(|[_, value]| *value)
+    }
+
+    /// The element of an array. A negative index counts from the end.
+    pub fn element(self, index: i32) -> Option<Fragment<'a>> {
+        let elements = self.children('[');
+        let from_end = || elements.len().checked_sub(index.unsigned_abs() as usize);
+        let at = usize::try_from(index).ok().or_else(from_end)?;
+        elements.get(at).copied()
+    }
+
+    /// One step of a path: a key in an object, an index in an array.
+    pub fn step(self, step: &str) -> Option<Fragment<'a>> {
+        match self.0.starts_with('[') {
+            true => self.element(step.parse().ok()?),
+            false => self.member(step),
+        }
+    }
+
+    fn string(self) -> Option<String> {
+        match self.0.starts_with('"').then(|| Json::parse(self.0))? {
+            Ok(Json::String(string)) => Some(string),
+            _ => None,
+        }
+    }
+
+    /// The elements of an array, or the keys and values of an object in turn. Empty unless the
+    /// fragment begins with `open`.
+    fn children(self, open: char) -> Vec<Fragment<'a>> {
+        let mut children = Vec::new();
+        let Some(inner) = self.0.strip_prefix(open) else {
+            return children;
+        };
+        budget::scan(inner.len());
+        let (mut start, mut depth) = (0, 0usize);
+        let (mut in_string, mut is_escaped) = (false, false);
+        for (at, byte) in inner.bytes().enumerate() {
+            match byte {
+                _ if is_escaped => is_escaped = false,
+                b'\\' => is_escaped = true,
+                b'"' => in_string = !in_string,
+                _ if in_string => {}
+                b'[' | b'{' => depth += 1,
+                b']' | b'}' if depth > 0 => depth -= 1,
+                b',' | b':' | b']' | b'}' if depth == 0 => {
+                    budget::tick();
+                    let child = inner[start..at].trim_ascii();
+                    children.extend((!child.is_empty()).then_some(Fragment(child)));
+                    start = at + 1;
+                }
+                _ => {}
+            }
+        }
+        children
+    }
+}
