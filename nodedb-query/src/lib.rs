@@ -14,6 +14,7 @@ pub mod catalog;
 pub mod equivalence;
 pub mod plan;
 
+mod aggregate;
 mod bind;
 mod catalog_tables;
 mod executor;
@@ -42,9 +43,9 @@ pub use explain::{Analyzed, explain};
 pub use expr::types::casts_on_assignment;
 pub use function::{Argument, Function, Returns, Volatility, add_in, reference};
 
-/// What can be called, for tests that go through all of it.
+/// What can be called, for the reference documentation and for tests.
 pub mod functions {
-    pub use crate::bind::aggregates;
+    pub use crate::aggregate::{AGGREGATES, Aggregate, aggregates};
     pub use crate::function::set::set_functions;
     pub use crate::function::{Argument, reference};
 }

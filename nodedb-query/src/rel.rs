@@ -20,6 +20,7 @@ use crate::catalog::VirtualTable;
 use crate::expr::{CompareOp, Expr};
 use crate::function::set::SetFunction;
 
+pub(crate) use crate::aggregate::AggregateKind;
 pub(crate) use crate::expr::ColumnId;
 
 /// A relational operator.
@@ -255,75 +256,6 @@ pub(crate) struct SortKey {
     pub expr: Expr,
     pub descending: bool,
     pub nulls_first: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum AggregateKind {
-    CountStar,
-    Count,
-    Sum,
-    Avg,
-    Min,
-    Max,
-    BoolAnd,
-    BoolOr,
-    /// Of text, or of bytes.
-    StringAgg,
-    /// Gives the text of an array.
-    ArrayAgg,
-    JsonbAgg,
-    JsonbObjectAgg,
-    StddevSample,
-    StddevPopulation,
-    VarianceSample,
-    VariancePopulation,
-    BitAnd,
-    BitOr,
-    BitXor,
-    /// The value at the first time.
-    First,
-    Last,
-    /// Of a counter that may begin again at 0.
-    Increase,
-    /// Per second.
-    Rate,
-    PercentileAgg,
-    Hyperloglog,
-    ApproxCountDistinct,
-    /// Of summaries.
-    Rollup,
-}
-
-impl AggregateKind {
-    /// Whether it is 0 where there are no rows, and not NULL.
-    pub(crate) fn is_count(self) -> bool {
-        matches!(
-            self,
-            AggregateKind::Count | AggregateKind::CountStar | AggregateKind::ApproxCountDistinct
-        )
-    }
-
-    /// Of values and their times.
-    pub(crate) fn is_at_time(self) -> bool {
-        matches!(
-            self,
-            AggregateKind::First
-                | AggregateKind::Last
-                | AggregateKind::Increase
-                | AggregateKind::Rate
-        )
-    }
-
-    /// Makes or merges summaries.
-    pub(crate) fn is_summary(self) -> bool {
-        matches!(
-            self,
-            AggregateKind::PercentileAgg
-                | AggregateKind::Hyperloglog
-                | AggregateKind::ApproxCountDistinct
-                | AggregateKind::Rollup
-        )
-    }
 }
 
 #[derive(Clone, Debug)]

@@ -18,11 +18,11 @@ use sqlparser::tokenizer::Span;
 use super::name::{Scope, schema_and_name};
 use super::select::sort_key;
 use super::{Binder, Clause, type_of};
+use crate::aggregate::{Aggregate, Distinct, Given};
 use crate::catalog::CatalogType;
 use crate::expr::Expr;
-use crate::expr::types::{casts_implicitly, is_integer, is_number, plain};
-use crate::function::compare::{has_equality, is_ordered, require_equality};
-use crate::function::resolve::{ambiguous, undefined};
+use crate::function::compare::require_equality;
+use crate::function::resolve::undefined;
 use crate::rel::{AggregateCall, AggregateKind, ColumnId, Rel, Scan, SetCall};
 
 /// Aggregate calls met so far, each a column.
@@ -50,49 +50,6 @@ pub(super) struct Keys {
     marks: Vec<(usize, ColumnId)>,
     /// For each key, the item of the select list that it is.
     items: Vec<Option<usize>>,
-}
-
-const AGGREGATES: &[(&str, AggregateKind)] = &[
-    ("count", AggregateKind::Count),
-    ("sum", AggregateKind::Sum),
-    ("avg", AggregateKind::Avg),
-    ("min", AggregateKind::Min),
-    ("max", AggregateKind::Max),
-    ("bool_and", AggregateKind::BoolAnd),
-    ("every", AggregateKind::BoolAnd),
-    ("bool_or", AggregateKind::BoolOr),
-    ("string_agg", AggregateKind::StringAgg),
-    ("array_agg", AggregateKind::ArrayAgg),
-    ("jsonb_agg", AggregateKind::JsonbAgg),
-    ("jsonb_object_agg", AggregateKind::JsonbObjectAgg),
-    ("stddev", AggregateKind::StddevSample),
-    ("stddev_samp", AggregateKind::StddevSample),
-    ("stddev_pop", AggregateKind::StddevPopulation),
-    ("variance", AggregateKind::VarianceSample),
-    ("var_samp", AggregateKind::VarianceSample),
-    ("var_pop", AggregateKind::VariancePopulation),
-    ("bit_and", AggregateKind::BitAnd),
-    ("bit_or", AggregateKind::BitOr),
-    ("bit_xor", AggregateKind::BitXor),
-    ("first", AggregateKind::First),
-    ("last", AggregateKind::Last),
-    ("increase", AggregateKind::Increase),
-    ("rate", AggregateKind::Rate),
-    ("percentile_agg", AggregateKind::PercentileAgg),
-    ("hyperloglog", AggregateKind::Hyperloglog),
-    ("approx_count_distinct", AggregateKind::ApproxCountDistinct),
-    ("rollup", AggregateKind::Rollup),
-];
-
-/// The names of all aggregates.
-pub fn aggregates() -> impl Iterator<Item = &'static str> {
-    AGGREGATES.iter().map(|(name, _)| *name)
-}
-
-/// The aggregate of a name.
-pub(super) fn kind(name: &str) -> Option<AggregateKind> {
-    let found = AGGREGATES.iter().find(|(known, _)| *known == name);
-    found.map(|(_, kind)| *kind)
 }
 
 /// Most arguments of `GROUPING()`: its bits fit an integer.
@@ -347,7 +304,9 @@ impl Binder<'_> {
         name: &str,
         call: &ast::Function,
     ) -> Result<AggregateCall> {
-        let mut kind = kind(name).ok_or_else(|| undefined(name, &[]))?;
+        let mut kind = Aggregate::named(name)
+            .ok_or_else(|| undefined(name, &[]))?
+            .kind;
         if !call.within_group.is_empty() || call.null_treatment.is_some() {
             return Err(Failure::unsupported("WITHIN GROUP and NULL treatment"));
         }
@@ -392,15 +351,12 @@ impl Binder<'_> {
                 "DISTINCT specified for count(*)",
             ));
         }
-        if distinct && (kind.is_at_time() || kind == AggregateKind::PercentileAgg) {
+        let aggregate = kind.definition();
+        if distinct && aggregate.distinct == Distinct::Refused {
             return Err(Failure::unsupported(format!("DISTINCT in {name}()")));
         }
-        // Summaries of distinct values are what they are with or without it.
-        let distinct = distinct && !kind.is_summary();
-        let (arguments, returns) = match kind.is_at_time() {
-            true => self.values_at_times(name, kind, arguments)?,
-            false => self.aggregate_types(name, kind, arguments)?,
-        };
+        let distinct = distinct && aggregate.distinct == Distinct::Applied;
+        let (arguments, returns) = self.aggregate_types(name, aggregate, arguments)?;
         if distinct {
             require_equality(arguments.iter().map(Expr::data_type))?;
         }
@@ -449,9 +405,10 @@ impl Binder<'_> {
     fn aggregate_types(
         &mut self,
         name: &str,
-        kind: AggregateKind,
+        aggregate: &Aggregate,
         mut arguments: Vec<Expr>,
     ) -> Result<(Vec<Expr>, DataType)> {
+        let kind = aggregate.kind;
         if matches!(
             kind,
             AggregateKind::JsonbAgg | AggregateKind::JsonbObjectAgg
@@ -459,162 +416,17 @@ impl Binder<'_> {
         {
             arguments.push(self.json_moment(value)?);
         }
-        let arguments = self.aggregated_fields(kind, arguments)?;
+        let arguments = self.aggregated_fields(aggregate.fields, arguments)?;
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
-        let none = || undefined(name, &types);
-        // Several types of numbers would do.
-        let unclear = || ambiguous(name, &types);
-        if kind == AggregateKind::CountStar {
-            return match types[..] {
-                [] => Ok((Vec::new(), DataType::Int8)),
-                _ => Err(none()),
-            };
-        }
-        let expected = match kind {
-            AggregateKind::StringAgg | AggregateKind::JsonbObjectAgg => 2,
-            _ => 1,
-        };
-        if arguments.len() != expected {
-            return Err(none());
-        }
-        let given = types[0];
-        let (argument, returns) = match kind {
-            AggregateKind::CountStar | AggregateKind::Count => {
-                (given.unwrap_or(DataType::Text(None)), DataType::Int8)
-            }
-            AggregateKind::Sum => match given.ok_or_else(unclear)? {
-                DataType::Int2 | DataType::Int4 => (DataType::Int8, DataType::Int8),
-                DataType::Int8 => (DataType::Int8, DataType::Numeric(Some((38, 0)))),
-                DataType::Numeric(Some((_, scale))) => {
-                    let sized = DataType::Numeric(Some((38, scale)));
-                    (sized, sized)
-                }
-                other @ DataType::Numeric(None) => (other, other),
-                DataType::Float4 => (DataType::Float8, DataType::Float4),
-                DataType::Float8 => (DataType::Float8, DataType::Float8),
-                vector @ DataType::Vector(_) => (vector, vector),
-                t if casts_implicitly(t, DataType::Interval) => {
-                    return Err(Failure::unsupported("the sum of intervals"));
-                }
-                _ => return Err(none()),
-            },
-            AggregateKind::Avg => match given.ok_or_else(unclear)? {
-                t if is_integer(t) => (DataType::Int8, DataType::Numeric(None)),
-                t @ DataType::Numeric(_) => (t, DataType::Numeric(None)),
-                DataType::Float4 | DataType::Float8 => (DataType::Float8, DataType::Float8),
-                vector @ DataType::Vector(_) => (vector, vector),
-                t if casts_implicitly(t, DataType::Interval) => {
-                    return Err(Failure::unsupported("the average of intervals"));
-                }
-                _ => return Err(none()),
-            },
-            AggregateKind::StddevSample
-            | AggregateKind::StddevPopulation
-            | AggregateKind::VarianceSample
-            | AggregateKind::VariancePopulation => match given.ok_or_else(unclear)? {
-                t if is_integer(t) => (DataType::Int8, DataType::Numeric(None)),
-                t @ DataType::Numeric(_) => (t, DataType::Numeric(None)),
-                DataType::Float4 | DataType::Float8 => (DataType::Float8, DataType::Float8),
-                _ => return Err(none()),
-            },
-            AggregateKind::BitAnd | AggregateKind::BitOr | AggregateKind::BitXor => {
-                match given.ok_or_else(unclear)? {
-                    t if is_integer(t) => (t, t),
-                    _ => return Err(none()),
-                }
-            }
-            AggregateKind::Min | AggregateKind::Max => {
-                let t = given.unwrap_or(DataType::Text(None));
-                match t {
-                    DataType::Bool
-                    | DataType::Uuid
-                    | DataType::Bytea
-                    | DataType::Jsonb
-                    | DataType::Vector(_) => return Err(none()),
-                    t if !is_ordered(t) => return Err(none()),
-                    DataType::Array(_) => {
-                        return Err(Failure::unsupported("min and max of arrays"));
-                    }
-                    DataType::Interval => {
-                        return Err(Failure::unsupported("min and max of intervals"));
-                    }
-                    t => (t, t),
-                }
-            }
-            AggregateKind::PercentileAgg => match given.ok_or_else(unclear)? {
-                t if is_number(t) => (DataType::Float8, DataType::Bytea),
-                _ => return Err(none()),
-            },
-            AggregateKind::Hyperloglog | AggregateKind::ApproxCountDistinct => {
-                let returns = match kind {
-                    AggregateKind::Hyperloglog => DataType::Bytea,
-                    _ => DataType::Int8,
-                };
-                match given.unwrap_or(DataType::Text(None)) {
-                    DataType::Vector(_) => return Err(none()),
-                    t if !has_equality(t) => return Err(none()),
-                    t => (t, returns),
-                }
-            }
-            AggregateKind::Rollup => match given.ok_or_else(unclear)? {
-                DataType::Bytea => (DataType::Bytea, DataType::Bytea),
-                _ => return Err(none()),
-            },
-            AggregateKind::First
-            | AggregateKind::Last
-            | AggregateKind::Increase
-            | AggregateKind::Rate => {
-                return Err(Failure::internal("values at times have types of their own"));
-            }
-            AggregateKind::BoolAnd | AggregateKind::BoolOr => match given {
-                None | Some(DataType::Bool) => (DataType::Bool, DataType::Bool),
-                _ => return Err(none()),
-            },
-            AggregateKind::StringAgg => {
-                let all =
-                    |wanted: DataType| types.iter().all(|t| t.is_none_or(|t| plain(t) == wanted));
-                match (all(DataType::Text(None)), all(DataType::Bytea)) {
-                    (true, _) => (DataType::Text(None), DataType::Text(None)),
-                    (false, true) => (DataType::Bytea, DataType::Bytea),
-                    (false, false) => return Err(none()),
-                }
-            }
-            AggregateKind::ArrayAgg => {
-                let own = plain(given.unwrap_or(DataType::Text(None)));
-                (own, super::array::of(own)?)
-            }
-            AggregateKind::JsonbAgg => {
-                let own = given.unwrap_or(DataType::Text(None));
-                (own, DataType::Jsonb)
-            }
-            AggregateKind::JsonbObjectAgg => {
-                let [key, value] = &types[..] else {
-                    return Err(none());
-                };
-                let value = value.unwrap_or(DataType::Text(None));
-                if key.is_some_and(|t| t.is_json()) {
-                    return Err(Failure::new(
-                        SqlState::InvalidParameterValue,
-                        "key value must be scalar, not array, composite, or json",
-                    ));
-                }
-                let mut arguments = arguments.into_iter();
-                let (Some(key), Some(e)) = (arguments.next(), arguments.next()) else {
-                    return Err(none());
-                };
-                let key = self.convert(key, DataType::Text(None), true)?;
-                return Ok((vec![key, self.coerce(e, value)?], DataType::Jsonb));
-            }
-        };
-        let convert = |e| match kind {
+        let (wanted, returns) = (aggregate.signature)(&Given {
+            name,
+            types: &types,
+        })?;
+        let arguments = arguments.into_iter().zip(wanted).map(|(e, to)| match kind {
             AggregateKind::Count => self.of_any_type(e),
-            _ => self.coerce(e, argument),
-        };
-        let arguments = arguments
-            .into_iter()
-            .map(convert)
-            .collect::<Result<Vec<_>>>()?;
-        Ok((arguments, returns))
+            _ => self.coerce(e, to),
+        });
+        Ok((arguments.collect::<Result<_>>()?, returns))
     }
 
     /// Puts the grouping above `input` and rewrites the expressions above it.

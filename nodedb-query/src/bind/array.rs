@@ -14,7 +14,7 @@ use crate::expr::types::{common_type, plain};
 use crate::function::{array::MADE, overloads};
 
 /// The type of arrays of a type. 0A000 where there are none.
-pub(super) fn of(element: DataType) -> Result<DataType> {
+pub(crate) fn of(element: DataType) -> Result<DataType> {
     match (Element::of(element), element) {
         (Some(element), _) => Ok(DataType::Array(element)),
         (None, DataType::Array(_)) => Err(Failure::unsupported("an array of several dimensions")),

@@ -1,15 +1,11 @@
-//! Calls of functions of time series: arguments by name, and aggregates of values at times.
+//! Named arguments in calls of `time_bucket`.
 
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast::{self, Spanned};
 
 use super::name::fold_case;
 use super::{Binder, type_of};
-use crate::expr::types::is_number;
 use crate::expr::{Expr, Unknown};
-use crate::function::compare::is_ordered;
-use crate::function::resolve::{ambiguous, undefined};
-use crate::rel::AggregateKind;
 
 /// The arguments of `time_bucket`, in the order of its longest form.
 const NAMES: [&str; 5] = ["bucket_width", "ts", "timezone", "origin", "offset"];
@@ -92,41 +88,5 @@ impl Binder<'_> {
             ],
         };
         self.call(name, arguments, span).map(Some)
-    }
-
-    /// Arguments and result of `first`, `last`, `increase` and `rate`.
-    pub(super) fn values_at_times(
-        &mut self,
-        name: &str,
-        kind: AggregateKind,
-        arguments: Vec<Expr>,
-    ) -> Result<(Vec<Expr>, DataType)> {
-        let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
-        let Ok([value, time]) = <[Expr; 2]>::try_from(arguments) else {
-            return Err(undefined(name, &types));
-        };
-        let unclear = || ambiguous(name, &types);
-        let of_time = types[1].ok_or_else(unclear)?;
-        if matches!(kind, AggregateKind::First | AggregateKind::Last) {
-            if !is_ordered(of_time) {
-                return Err(undefined(name, &types));
-            }
-            let value = self.settled(value)?;
-            let returns = value.data_type();
-            return Ok((vec![value, time], returns));
-        }
-        let is_time = matches!(
-            of_time,
-            DataType::Timestamp | DataType::TimestampTz | DataType::Date
-        );
-        if !is_time || !is_number(types[0].ok_or_else(unclear)?) {
-            return Err(undefined(name, &types));
-        }
-        let value = self.coerce(value, DataType::Float8)?;
-        let time = match of_time {
-            DataType::Date => self.coerce(time, DataType::Timestamp)?,
-            _ => time,
-        };
-        Ok((vec![value, time], DataType::Float8))
     }
 }

@@ -19,12 +19,12 @@ use sqlparser::tokenizer::Span;
 
 use super::name::{NamedRelation, Scope, fold_case};
 use super::{Binder, type_of};
+use crate::aggregate::Fields;
 use crate::expr::types::{is_number, plain};
 use crate::expr::{ColumnId, CompareOp, Expr, Unknown};
 use crate::function::document::{FIELD, INTO, NUMBER, READ, READ_OWN, SCALAR};
 use crate::function::resolve::resolve;
 use crate::function::{Function, overloads};
-use crate::rel::AggregateKind;
 
 const TEXT: DataType = DataType::Text(None);
 
@@ -463,37 +463,17 @@ impl Binder<'_> {
     /// The arguments of an aggregate in the same way.
     pub(super) fn aggregated_fields(
         &mut self,
-        kind: AggregateKind,
+        fields: Fields,
         arguments: Vec<Expr>,
     ) -> Result<Vec<Expr>> {
-        use AggregateKind as A;
-        let to = match kind {
-            A::Sum
-            | A::Avg
-            | A::StddevSample
-            | A::StddevPopulation
-            | A::VarianceSample
-            | A::VariancePopulation => DataType::Numeric(None),
-            A::BitAnd | A::BitOr | A::BitXor => DataType::Int8,
-            A::BoolAnd | A::BoolOr => DataType::Bool,
-            A::StringAgg | A::ArrayAgg => TEXT,
-            A::Min | A::Max if arguments.iter().any(|e| self.is_field(e)) => {
+        let to = match fields {
+            Fields::As(to) => to,
+            Fields::Refused if arguments.iter().any(|e| self.is_field(e)) => {
                 let message = "min and max of a field that may have values of several kinds";
                 return Err(Failure::unsupported(message)
                     .with_hint("Say of which type it is, such as min(price::numeric)."));
             }
-            A::Min | A::Max | A::CountStar | A::Count | A::JsonbAgg | A::JsonbObjectAgg => {
-                return Ok(arguments);
-            }
-            // Which type is meant has to be said.
-            A::First
-            | A::Last
-            | A::Increase
-            | A::Rate
-            | A::PercentileAgg
-            | A::Hyperloglog
-            | A::ApproxCountDistinct
-            | A::Rollup => return Ok(arguments),
+            Fields::Refused | Fields::AsJsonb => return Ok(arguments),
         };
         let read = |e| match self.is_field(&e) {
             true => self.field_as(e, to),

@@ -69,7 +69,7 @@ use crate::rel::{ColumnId, Extra, Rel, SubqueryKind};
 use crate::rules;
 
 use aggregate::Grouping;
-pub use aggregate::aggregates;
+pub(crate) use array::of as array_type;
 pub use define::{
     Reads, check_definitions, check_policy, check_transform, is_default_volatile, literal_types,
     policy_condition, reads_of, type_over,

@@ -11,6 +11,7 @@ use sqlparser::tokenizer::Span;
 use super::name::{fold_case, name_parts, schema_and_name};
 use super::start::Start;
 use super::{Binder, type_of};
+use crate::aggregate::Aggregate;
 use crate::catalog::CatalogType;
 use crate::expr::types::{casts_explicitly, common_type};
 use crate::expr::{CompareOp, Expr};
@@ -373,7 +374,7 @@ impl Binder<'_> {
         if name == "grouping" {
             return self.grouping_call(function);
         }
-        if super::aggregate::kind(&name).is_some() {
+        if Aggregate::named(&name).is_some() {
             return self.without_sets(|binder| binder.aggregate_call(&name, function));
         }
         if let Some(call) = self.gap_call(&name, function)? {

@@ -7,6 +7,7 @@ use super::frame::{exclusion, without_base};
 use super::name::fold_case;
 use super::select::sort_key;
 use super::{Binder, Clause, common_type_of, type_of};
+use crate::aggregate::Aggregate;
 use crate::expr::Expr;
 use crate::function::compare::require_equality;
 use crate::function::resolve::undefined;
@@ -150,12 +151,12 @@ impl Binder<'_> {
         if call.null_treatment.is_some() {
             return Err(Failure::unsupported("IGNORE NULLS"));
         }
-        let (kind, arguments, filter, returns) = if super::aggregate::kind(name).is_some() {
+        let (kind, arguments, filter, returns) = if Aggregate::named(name).is_some() {
             let parts = self.aggregate_parts(name, call)?;
             if parts.distinct {
                 return Err(Failure::unsupported("DISTINCT for window functions"));
             }
-            if parts.kind.is_at_time() || parts.kind.is_summary() {
+            if !parts.kind.definition().has_window_form {
                 let failure = Failure::unsupported(format!("{name}() as a window function"));
                 return Err(failure);
             }

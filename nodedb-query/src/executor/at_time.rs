@@ -43,12 +43,7 @@ pub(super) fn of(call: &AggregateCall) -> Arc<AggregateUDF> {
 
 impl AggregateUDFImpl for AtTime {
     fn name(&self) -> &str {
-        match self.kind {
-            AggregateKind::First => "first",
-            AggregateKind::Last => "last",
-            AggregateKind::Increase => "increase",
-            _ => "rate",
-        }
+        self.kind.definition().name
     }
 
     fn signature(&self) -> &Signature {

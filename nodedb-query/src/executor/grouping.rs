@@ -23,6 +23,7 @@ use super::at_time;
 use super::cell::{Cell, Computed, Form, compute, schema_of_cells};
 use super::centroid;
 use super::collect;
+use super::fold;
 use super::key;
 use super::operator::{Input, operator};
 use super::sketch;
@@ -251,7 +252,7 @@ pub(super) fn results(
 fn or_totals(grouped: Input, rows: usize, keys: usize, calls: &[AggregateCall]) -> Input {
     let schema = grouped.schema();
     let counts: Vec<usize> = (0..calls.len())
-        .filter(|i| is_count(calls[*i].kind))
+        .filter(|i| calls[*i].kind.is_count())
         .map(|i| keys + i)
         .collect();
     let given = schema.clone();
@@ -280,10 +281,6 @@ fn or_totals(grouped: Input, rows: usize, keys: usize, calls: &[AggregateCall]) 
         });
         Ok(rows.boxed())
     })
-}
-
-fn is_count(kind: AggregateKind) -> bool {
-    kind.is_count()
 }
 
 /// A call's result as its own type.
@@ -386,5 +383,6 @@ fn function(call: &AggregateCall) -> Arc<AggregateUDF> {
         | AggregateKind::Hyperloglog
         | AggregateKind::ApproxCountDistinct
         | AggregateKind::Rollup => sketch::of(call.kind),
+        AggregateKind::Fold(definition) => fold::of(definition, call),
     }
 }

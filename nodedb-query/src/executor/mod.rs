@@ -19,6 +19,7 @@ mod distinct;
 mod emitter;
 mod error;
 mod expand;
+mod fold;
 mod grouping;
 mod join;
 mod key;

@@ -34,12 +34,7 @@ pub(super) fn of(kind: AggregateKind) -> Arc<AggregateUDF> {
 
 impl AggregateUDFImpl for Summary {
     fn name(&self) -> &str {
-        match self.kind {
-            AggregateKind::PercentileAgg => "percentile_agg",
-            AggregateKind::Hyperloglog => "hyperloglog",
-            AggregateKind::ApproxCountDistinct => "approx_count_distinct",
-            _ => "rollup",
-        }
+        self.kind.definition().name
     }
 
     fn signature(&self) -> &Signature {

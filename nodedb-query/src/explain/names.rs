@@ -143,7 +143,7 @@ impl Names {
             AggregateKind::CountStar => "*".to_owned(),
             _ => self.show_all(&call.arguments),
         };
-        format!("{}({distinct}{arguments})", aggregate_name(call.kind))
+        format!("{}({distinct}{arguments})", call.kind.definition().name)
     }
 
     fn window(&self, call: &WindowCall) -> String {
@@ -159,39 +159,8 @@ impl Names {
             WindowKind::FirstValue => "first_value",
             WindowKind::LastValue => "last_value",
             WindowKind::NthValue => "nth_value",
-            WindowKind::Aggregate(kind) => aggregate_name(kind),
+            WindowKind::Aggregate(kind) => kind.definition().name,
         };
         format!("{name}({}) OVER (…)", self.show_all(&call.arguments))
-    }
-}
-
-fn aggregate_name(kind: AggregateKind) -> &'static str {
-    match kind {
-        AggregateKind::CountStar | AggregateKind::Count => "count",
-        AggregateKind::Sum => "sum",
-        AggregateKind::Avg => "avg",
-        AggregateKind::Min => "min",
-        AggregateKind::Max => "max",
-        AggregateKind::BoolAnd => "bool_and",
-        AggregateKind::BoolOr => "bool_or",
-        AggregateKind::StringAgg => "string_agg",
-        AggregateKind::ArrayAgg => "array_agg",
-        AggregateKind::JsonbAgg => "jsonb_agg",
-        AggregateKind::JsonbObjectAgg => "jsonb_object_agg",
-        AggregateKind::StddevSample => "stddev",
-        AggregateKind::StddevPopulation => "stddev_pop",
-        AggregateKind::VarianceSample => "variance",
-        AggregateKind::VariancePopulation => "var_pop",
-        AggregateKind::BitAnd => "bit_and",
-        AggregateKind::BitOr => "bit_or",
-        AggregateKind::BitXor => "bit_xor",
-        AggregateKind::First => "first",
-        AggregateKind::Last => "last",
-        AggregateKind::Increase => "increase",
-        AggregateKind::Rate => "rate",
-        AggregateKind::PercentileAgg => "percentile_agg",
-        AggregateKind::Hyperloglog => "hyperloglog",
-        AggregateKind::ApproxCountDistinct => "approx_count_distinct",
-        AggregateKind::Rollup => "rollup",
     }
 }

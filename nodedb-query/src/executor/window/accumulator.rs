@@ -10,7 +10,7 @@ use super::numbers::{Count, Exact, ExactSpread, FloatSpread, Floats, Integers, V
 use super::output::Outcome;
 use super::program::{Argument, Call};
 use super::store::{Block, Partition, Place};
-use super::values::{Bits, Collecting, Extreme, Truths};
+use super::values::{Bits, Collecting, Extreme, Folding, Truths};
 use crate::executor::error::wrap;
 use crate::executor::variance::Statistic;
 use crate::rel::{AggregateCall, AggregateKind};
@@ -171,6 +171,7 @@ pub(super) fn of(call: &Call, aggregate: &AggregateCall) -> Result<Box<dyn Funct
         | AggregateKind::ArrayAgg
         | AggregateKind::JsonbAgg
         | AggregateKind::JsonbObjectAgg => framed(call, Collecting::new(columns, aggregate)),
+        AggregateKind::Fold(fold) => framed(call, Folding::new(fold, columns, aggregate)),
         kind => {
             let what = format!("{kind:?} as a window function");
             return Err(wrap(Failure::internal(what)));

@@ -1,4 +1,4 @@
-//! `min`, `max`, Boolean and bitwise aggregates, `string_agg` and the JSON aggregates.
+//! `min`, `max`, Boolean and bitwise aggregates, `string_agg`, the JSON aggregates and folds.
 
 use std::cmp::Ordering;
 
@@ -11,6 +11,7 @@ use nodedb_types::{DataType, Failure, Value};
 use super::accumulator::{Accumulator, array};
 use super::output::Outcome;
 use super::store::{Block, Partition, Place};
+use crate::aggregate::Fold;
 use crate::executor::collect::Collected;
 use crate::executor::error::wrap;
 use crate::rel::AggregateCall;
@@ -261,5 +262,50 @@ impl Accumulator for Collecting {
 
     fn held(&self, state: &Collected) -> usize {
         state.bytes()
+    }
+}
+
+/// An aggregate that is defined by a [`Fold`].
+pub(super) struct Folding {
+    fold: &'static Fold,
+    /// The position and the type of each argument.
+    arguments: Vec<(usize, DataType)>,
+}
+
+impl Folding {
+    pub(super) fn new(fold: &'static Fold, columns: Vec<usize>, call: &AggregateCall) -> Folding {
+        let types = call.arguments.iter().map(|e| e.data_type());
+        Folding {
+            fold,
+            arguments: columns.into_iter().zip(types).collect(),
+        }
+    }
+}
+
+impl Accumulator for Folding {
+    type State = Vec<Value>;
+
+    const WORK: usize = 20;
+
+    fn empty(&self) -> Vec<Value> {
+        self.fold.initial.to_vec()
+    }
+
+    fn add(&self, state: &mut Vec<Value>, partition: &Partition, place: Place) -> Result<()> {
+        let arguments = self.arguments.iter();
+        let columns = arguments.map(|(column, of)| (array(partition, place, *column), of));
+        self.fold.add(state, columns, place.at).map_err(wrap)
+    }
+
+    fn merge(&self, state: &mut Vec<Value>, later: &Vec<Value>, _: &Partition) -> Result<()> {
+        (self.fold.combine)(state, later).map_err(wrap)
+    }
+
+    fn result(&self, state: &Vec<Value>) -> Result<Outcome> {
+        (self.fold.finish)(state).map(Outcome::Value).map_err(wrap)
+    }
+
+    fn held(&self, state: &Vec<Value>) -> usize {
+        size_of_val(&state[..])
     }
 }
