@@ -5,6 +5,7 @@
 //! variant of [`AggregateKind`] instead, with an arm in `executor/grouping.rs` and one in
 //! `executor/window/accumulator.rs`.
 
+mod correlation;
 mod fold;
 mod signature;
 
@@ -84,6 +85,13 @@ pub static AGGREGATES: &[Aggregate] = &[
     )
     .fields(NUMBERS)
     .summary("the population variance"),
+    Aggregate::new(
+        "corr",
+        AggregateKind::Fold(&correlation::CORRELATION),
+        correlation::signature,
+    )
+    .fields(NUMBERS)
+    .summary("the correlation coefficient of two numbers"),
     Aggregate::new("bit_and", AggregateKind::BitAnd, signature::bitwise)
         .fields(INTEGERS)
         .summary("the bitwise AND of integers"),

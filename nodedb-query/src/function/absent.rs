@@ -12,7 +12,6 @@ static ABSENT: &[&str] = &[
     "convert",
     "convert_from",
     "convert_to",
-    "corr",
     "covar_pop",
     "covar_samp",
     "daterange",
