@@ -47,7 +47,6 @@ static ABSENT: &[&str] = &[
     "jsonb_set_lax",
     "jsonb_to_record",
     "jsonb_to_recordset",
-    "make_time",
     "mode",
     "multirange",
     "netmask",

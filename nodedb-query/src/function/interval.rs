@@ -1,5 +1,6 @@
 //! Intervals and timestamps made of their parts, and intervals brought into the usual ranges.
 
+use nodedb_types::datatype::table::time;
 use nodedb_types::datetime::{Interval, TimeZone, days_from_civil, days_in_month};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
@@ -159,6 +160,11 @@ fn make_timestamp(date: [i32; 3], hour: i32, minute: i32, second: f64) -> Result
     timestamp_at(days_from_civil(civil, m, d), micros)
 }
 
+fn make_time(hour: i32, minute: i32, second: f64) -> Result<Value> {
+    // On the first day of the epoch a timestamp is the time of day.
+    make_timestamp([1970, 1, 1], hour, minute, second).and_then(time::from_micros)
+}
+
 /// Years, months, weeks, days, hours, minutes and seconds; those left out are zero.
 fn make_interval(values: &[Value]) -> Result<Value> {
     let part = |i: usize| match values.get(i) {
@@ -221,6 +227,13 @@ pub(super) static FUNCTIONS: &[Function] = &[
         IV,
         |v| arguments!(v, Value::Interval(i) => justify_interval(*i).map(Value::Interval)),
         "thirty days as a month, 24 hours as a day, all parts of one sign",
+    ),
+    row(
+        "make_time",
+        &[INT4, INT4, FLOAT8],
+        time::TIME,
+        |v| arguments!(v, Value::Int4(h), Value::Int4(m), Value::Float8(s) => make_time(*h, *m, *s)),
+        "a time from its parts",
     ),
     row(
         "make_timestamp",
