@@ -1,23 +1,22 @@
 //! The executor's own threads.
 //!
-//! Each query has a thread to itself, at a lower priority than those that answer clients. So an
-//! operator that computes for long delays nobody else's query. There are at most so many threads;
-//! further queries wait in line, each as long as its reader does. A thread that has had nothing to do
-//! for a while ends.
+//! Each query runs on a thread of its own, at a lower priority than the threads that answer clients,
+//! so a long computation does not delay other queries. The number of threads is limited. Further
+//! queries wait in a crossbeam channel, and a thread that has been idle for a while exits.
 //!
-//! Results go back through a small channel; dropping its reading end ends the query, and with it the
-//! leaves' streams. What a session would compute for too long at a stretch runs beside them, on
-//! threads of a lower priority still ([`Executor::compute`]).
+//! Results return through a small channel. Dropping its receiver cancels the query and its scans.
+//! Computations that are too long for a session's worker run on separate threads with a still lower
+//! priority ([`Executor::compute`]).
 
-use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering, Ordering::SeqCst};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
+use crossbeam_channel::{Receiver, Select, Sender};
 use futures::channel::{mpsc as bounded, oneshot};
 use futures::{SinkExt, Stream, StreamExt};
 use nodedb_bridge::schedule;
@@ -38,7 +37,7 @@ const WAITING_MAX: usize = 10_000;
 const IDLE: Duration = Duration::from_secs(10);
 /// How long a query waits for its reader before it counts as paused.
 const PAUSED_AFTER: Duration = Duration::from_millis(20);
-/// Computations that wait for one thread; those who have more wait for room.
+/// Computations that are queued for one thread. Further callers wait for room.
 const COMPUTATIONS_PER_THREAD_MAX: usize = 64;
 
 #[derive(Clone, Debug)]
@@ -53,8 +52,8 @@ pub struct ExecutorConfig {
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// What a query sends to its reader. The end is said: a sender that is dropped without it has
-/// panicked, and its rows are not all there.
+/// What a query sends to its reader. The end is explicit: a sender that is dropped without it has
+/// panicked, and its rows are incomplete.
 enum Message {
     Rows(Result<RecordBatch>),
     End,
@@ -67,117 +66,111 @@ struct Job {
     stop: Stop,
 }
 
-/// Queries that wait, and the threads that run them.
-struct Line {
+/// The threads that run queries, and the receiving end of their queue.
+///
+/// No query is left without a thread: [`Executor::run`] lowers `spare` before it reads `threads`, and an exiting
+/// thread lowers `threads` before it reads `spare`, so at least one of them sees the other's change.
+/// The same holds for `paused`.
+struct Pool {
     queries_max: usize,
     files: Option<TemporaryFiles>,
-    state: Mutex<LineState>,
-    changed: Condvar,
-}
-
-#[derive(Default)]
-struct LineState {
-    waiting: VecDeque<Job>,
-    threads: usize,
-    idle: usize,
+    queue: Receiver<Box<Job>>,
+    /// Idle threads minus queued queries.
+    spare: AtomicIsize,
+    threads: AtomicUsize,
     /// Threads that wait for the readers of their queries.
-    paused: usize,
-    /// The executor is gone: threads end when nothing waits.
-    closed: bool,
+    paused: AtomicUsize,
 }
 
-impl Line {
-    fn lock(&self) -> MutexGuard<'_, LineState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+impl Pool {
+    /// Counts one more thread if a query needs it and the limit allows it.
+    fn reserve_thread(&self) -> bool {
+        let has_room = |threads: usize| {
+            let paused = self.paused.load(SeqCst).min(PAUSED_QUERIES_MAX);
+            threads.saturating_sub(paused) < self.queries_max
+        };
+        let one_more = |threads| has_room(threads).then_some(threads + 1);
+        self.spare.load(SeqCst) < 0 && self.threads.fetch_update(SeqCst, SeqCst, one_more).is_ok()
     }
 
-    /// Wakes or starts a thread for a query that waits, if one more may run.
-    fn serve(self: &Arc<Self>, mut state: MutexGuard<'_, LineState>, priority: fn()) -> Result<()> {
-        let running = state.threads - state.paused.min(PAUSED_QUERIES_MAX);
-        if state.idle >= state.waiting.len() {
-            self.changed.notify_one();
-        } else if running < self.queries_max {
-            state.threads += 1;
-            drop(state);
-            self.start_thread(priority)?;
+    /// Starts a thread if a queued query has none.
+    fn grow(self: &Arc<Self>, priority: fn()) -> Result<()> {
+        match self.reserve_thread() {
+            true => self.start_thread(priority),
+            false => Ok(()),
         }
-        Ok(())
     }
 
     fn start_thread(self: &Arc<Self>, priority: fn()) -> Result<()> {
-        let line = self.clone();
+        let pool = self.clone();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .build();
         let started = runtime.and_then(|runtime| {
             start("query".to_owned(), priority, move || {
-                while let Some(job) = line.next() {
-                    // A panic was reported where it happened; the reader sees that no end was said.
+                while let Some(job) = pool.next() {
+                    // A panic was reported where it happened; the reader sees that the end is missing.
                     let _ = catch_unwind(AssertUnwindSafe(|| {
-                        runtime.block_on(run(job, &line));
+                        runtime.block_on(run(*job, &pool));
                     }));
                 }
             })
         });
         started.map_err(|error| {
-            let mut state = self.lock();
-            state.threads -= 1;
-            // Another thread takes what waits, if there is one.
-            if state.threads == 0 {
-                state.waiting.clear();
+            // Without any thread the queued queries would wait forever.
+            if self.threads.fetch_sub(1, SeqCst) == 1 {
+                let dropped = self.queue.try_iter().count();
+                self.spare.fetch_add(dropped as isize, SeqCst);
             }
             Failure::new(SqlState::InsufficientResources, "no thread for a query")
                 .with_detail(error.to_string())
         })
     }
 
-    /// Awaits `send`. A query whose reader takes its time, such as a cursor, leaves its place to another one.
+    /// Awaits `send`. A query with a slow reader, such as a cursor, does not count against the limit.
     async fn hand_over<T>(self: &Arc<Self>, send: impl Future<Output = T>) -> T {
         let mut send = std::pin::pin!(send);
         // reason: only time tells a reader that is paused from one that is busy.
         if let Ok(sent) = tokio::time::timeout(PAUSED_AFTER, &mut send).await {
             return sent;
         }
-        {
-            let mut state = self.lock();
-            state.paused += 1;
-            // The new thread inherits the priority. Without it the queries go on waiting.
-            let _ = self.serve(state, || ());
-        }
+        self.paused.fetch_add(1, SeqCst);
+        // The new thread inherits the priority. If it cannot start, the queries keep waiting.
+        let _ = self.grow(|| ());
         let sent = send.await;
-        self.lock().paused -= 1;
+        self.paused.fetch_sub(1, SeqCst);
         sent
     }
 
-    /// The next query that somebody still wants; `None` when the thread is to end.
-    fn next(&self) -> Option<Job> {
-        let mut state = self.lock();
+    /// The next query that still has a reader. `None` tells the thread to exit.
+    fn next(&self) -> Option<Box<Job>> {
+        self.spare.fetch_add(1, SeqCst);
         loop {
-            while let Some(job) = state.waiting.pop_front() {
+            // Unlike `recv_timeout`, a select parks at once instead of yielding the processor first.
+            let mut select = Select::new();
+            select.recv(&self.queue);
+            if let Ok(ready) = select.select_timeout(IDLE) {
+                // An error means that the executor was dropped and the queue is empty.
+                let job = ready.recv(&self.queue).ok()?;
                 if !job.results.is_closed() {
                     return Some(job);
                 }
+            } else {
+                let one_less = |spare| (spare > 0).then_some(spare - 1);
+                if self.spare.fetch_update(SeqCst, SeqCst, one_less).is_err() {
+                    continue;
+                }
+                self.threads.fetch_sub(1, SeqCst);
+                if !self.reserve_thread() {
+                    return None;
+                }
             }
-            if state.closed {
-                state.threads -= 1;
-                return None;
-            }
-            state.idle += 1;
-            let (woken, waited) = self
-                .changed
-                .wait_timeout(state, IDLE)
-                .unwrap_or_else(PoisonError::into_inner);
-            state = woken;
-            state.idle -= 1;
-            if waited.timed_out() && state.waiting.is_empty() {
-                state.threads -= 1;
-                return None;
-            }
+            self.spare.fetch_add(1, SeqCst);
         }
     }
 }
 
-/// Counts what a thread has to do while it lives.
+/// Counts one computation of a thread until it is dropped.
 struct Slot(Arc<AtomicUsize>);
 
 impl Slot {
@@ -193,7 +186,7 @@ impl Drop for Slot {
     }
 }
 
-/// A thread, as those see it who have something for it.
+/// The handle of a thread for computations.
 struct Worker<T> {
     jobs: mpsc::Sender<T>,
     running: Arc<AtomicUsize>,
@@ -210,12 +203,13 @@ impl<T> Worker<T> {
 
 /// Runs relational plans. Its threads end when it is dropped and their queries have ended.
 pub struct Executor {
-    line: Arc<Line>,
+    queue: Sender<Box<Job>>,
+    pool: Arc<Pool>,
     computations: Vec<Worker<(Work, Slot)>>,
 }
 
 impl Executor {
-    /// Starts the threads. Fails when the machine gives none.
+    /// Starts the threads. Fails if a thread cannot be created.
     pub fn new(config: ExecutorConfig) -> std::io::Result<Executor> {
         let mut computations = Vec::new();
         for number in 0..config.threads.max(1) {
@@ -225,22 +219,26 @@ impl Executor {
             })?;
             computations.push(Worker::of(jobs));
         }
+        let (queue, receiver) = crossbeam_channel::bounded(WAITING_MAX);
         Ok(Executor {
-            line: Arc::new(Line {
+            queue,
+            pool: Arc::new(Pool {
                 queries_max: config.queries_max.max(1),
                 files: config.temporary_files,
-                state: Mutex::default(),
-                changed: Condvar::new(),
+                queue: receiver,
+                spare: AtomicIsize::new(0),
+                threads: AtomicUsize::new(0),
+                paused: AtomicUsize::new(0),
             }),
             computations,
         })
     }
 
     pub fn temporary_files(&self) -> Option<&TemporaryFiles> {
-        self.line.files.as_ref()
+        self.pool.files.as_ref()
     }
 
-    /// Runs a plan; dropping the stream cancels it. Fails with 53300 when every thread is full.
+    /// Runs a plan; dropping the stream cancels it. Fails with 53300 when the queue is full.
     pub fn run(&self, plan: RelationalPlan, context: RunContext) -> Result<RowStream> {
         if let Some(row) = session::short_constant(&plan, &context) {
             let (mut results, rows) = bounded::channel(RESULT_BATCHES);
@@ -251,20 +249,20 @@ impl Executor {
         }
         let (results, rows) = bounded::channel(RESULT_BATCHES);
         let rows = RowStream::new(rows);
-        let mut state = self.line.lock();
-        if state.waiting.len() >= WAITING_MAX {
-            return Err(Failure::new(
-                SqlState::TooManyConnections,
-                "too many queries are running at a time",
-            ));
-        }
-        state.waiting.push_back(Job {
+        let job = Box::new(Job {
             plan,
             context,
             results,
             stop: rows.stop.clone(),
         });
-        self.line.serve(state, schedule::low_priority)?;
+        if self.queue.try_send(job).is_err() {
+            return Err(Failure::new(
+                SqlState::TooManyConnections,
+                "too many queries are running at a time",
+            ));
+        }
+        self.pool.spare.fetch_sub(1, SeqCst);
+        self.pool.grow(schedule::low_priority)?;
         Ok(rows)
     }
 
@@ -277,7 +275,7 @@ impl Executor {
         let worker = least_busy(&self.computations)?;
         let (done, result) = oneshot::channel();
         let work: Work = Box::new(move || {
-            // Nobody may be left to hear it.
+            // The receiver may have been dropped.
             let _ = done.send(work());
         });
         let slot = Slot::of(&worker.running);
@@ -285,14 +283,7 @@ impl Executor {
         let _ = worker.jobs.send((work, slot)).await;
         result
             .await
-            .map_err(|_| Failure::internal("a computation broke off"))
-    }
-}
-
-impl Drop for Executor {
-    fn drop(&mut self) {
-        self.line.lock().closed = true;
-        self.line.changed.notify_all();
+            .map_err(|_| Failure::internal("a computation stopped unexpectedly"))
     }
 }
 
@@ -324,7 +315,7 @@ fn compute(mut queue: mpsc::Receiver<(Work, Slot)>) {
     }
 }
 
-async fn run(job: Job, line: &Arc<Line>) {
+async fn run(job: Job, pool: &Arc<Pool>) {
     let Job {
         plan,
         context,
@@ -332,10 +323,10 @@ async fn run(job: Job, line: &Arc<Line>) {
         stop,
     } = job;
     let _watched = stop::watch(stop, context.account.clone());
-    let mut rows = session::run(plan, context, line.files.clone());
+    let mut rows = session::run(plan, context, pool.files.clone());
     let mut closed = results.clone();
     loop {
-        // Whoever reads may go away while the next batch is being waited for.
+        // The reader may be dropped while the next batch is computed.
         let gone = std::future::poll_fn(|cx| match closed.poll_ready(cx) {
             Poll::Ready(Err(_)) => Poll::Ready(()),
             _ if closed.is_closed() => Poll::Ready(()),
@@ -349,13 +340,13 @@ async fn run(job: Job, line: &Arc<Line>) {
             Some(batch) => {
                 let failed = batch.is_err();
                 let send = results.send(Message::Rows(batch));
-                if line.hand_over(send).await.is_err() || failed {
+                if pool.hand_over(send).await.is_err() || failed {
                     break;
                 }
             }
             None => {
-                // Nobody may be left to hear it.
-                let _ = line.hand_over(results.send(Message::End)).await;
+                // The receiver may have been dropped.
+                let _ = pool.hand_over(results.send(Message::End)).await;
                 break;
             }
         }
