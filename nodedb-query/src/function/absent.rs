@@ -2,6 +2,9 @@
 //! refused as unsupported (0A000) and not as unknown (42883), so that a user does not look for a
 //! typing mistake.
 
+use nodedb_types::DataType;
+use nodedb_types::datatype::table::time::TIME;
+
 /// Ascending.
 static ABSENT: &[&str] = &[
     "array_to_json",
@@ -14,6 +17,7 @@ static ABSENT: &[&str] = &[
     "convert_to",
     "covar_pop",
     "covar_samp",
+    "current_time",
     "daterange",
     "enum_first",
     "enum_last",
@@ -28,7 +32,6 @@ static ABSENT: &[&str] = &[
     "json_agg",
     "json_array_elements",
     "json_array_elements_text",
-    "json_array_length",
     "json_build_array",
     "json_each",
     "json_each_text",
@@ -40,7 +43,6 @@ static ABSENT: &[&str] = &[
     "json_strip_nulls",
     "json_to_record",
     "json_to_recordset",
-    "json_typeof",
     "jsonb_object",
     "jsonb_populate_record",
     "jsonb_populate_recordset",
@@ -165,6 +167,15 @@ static FAMILIES: &[&str] = &["jsonb_path_", "lo_", "pg_stat_get_", "regr_", "xml
 /// Whether the function exists elsewhere.
 pub(crate) fn is_absent(name: &str) -> bool {
     ABSENT.binary_search(&name).is_ok() || FAMILIES.iter().any(|f| name.starts_with(f))
+}
+
+/// Whether a function that exists here has an overload for these types only elsewhere.
+pub(crate) fn is_absent_overload(name: &str, types: &[Option<DataType>]) -> bool {
+    // `AT TIME ZONE` of a time is a `time with time zone`, and `localtime(p)` is a `time(p)`.
+    matches!(
+        (name, types),
+        ("timezone", [_, Some(TIME)]) | ("localtime", [_])
+    )
 }
 
 #[cfg(test)]

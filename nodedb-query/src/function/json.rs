@@ -294,6 +294,14 @@ fn part_as_text(values: &[Value]) -> Result<Value> {
     Ok(fragment(values)?.map_or(Value::Null, Fragment::to_text))
 }
 
+/// Calls a kernel of `jsonb` for a `json` argument.
+fn as_jsonb(values: &[Value], kernel: fn(&Json) -> Result<Value>) -> Result<Value> {
+    arguments!(values, value => match value.clone().coerce(&J)? {
+        Value::Jsonb(text) => kernel(&Json::parse(&text)?),
+        _ => Err(super::wrong_arguments(values)),
+    })
+}
+
 const JSON: Argument = Argument::Is(json_type::JSON);
 const J: DataType = DataType::Jsonb;
 const T: DataType = TEXT_TYPE;
@@ -494,4 +502,18 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "the value at a path, as text",
     )
     .variadic(),
+    row(
+        "json_typeof",
+        &[JSON],
+        T,
+        |v| as_jsonb(v, |j| Ok(kind(j).into())),
+        "kind of value",
+    ),
+    row(
+        "json_array_length",
+        &[JSON],
+        DataType::Int4,
+        |v| as_jsonb(v, array_length),
+        "number of elements",
+    ),
 ];
