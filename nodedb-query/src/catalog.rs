@@ -37,7 +37,7 @@ pub trait Catalog: Send + Sync {
     /// What a role may do, by itself and by those that it belongs to.
     fn authority(&self, role: RoleId) -> Authority;
 
-    /// Who may use a schema that somebody has made, or `public`; `None` for others.
+    /// Who may use a schema that a user has created, or `public`; `None` for others.
     fn schema_access(&self, name: &str) -> Option<Access>;
 
     /// The owner and the privileges of the database.
@@ -244,7 +244,7 @@ pub trait VirtualTable: Send + Sync {
         None
     }
 
-    /// The write of a WITH clause, by its place, whose rows are to take the place of this table.
+    /// The write of a WITH clause, by its position, whose rows are to replace this table.
     fn written_by(&self) -> Option<usize> {
         None
     }

@@ -1,9 +1,9 @@
 //! Structural equality of expressions and relations.
 //!
-//! Two expressions are alike when they compute the same value from the same columns, as far as their
-//! form tells. Two queries are alike when they differ only in the ids of the columns that they make:
-//! binding the same text twice gives such a pair. While two relations are compared, `Pairs` holds
-//! which column of the first stands for which of the second.
+//! Two expressions are equivalent if their structure shows that they compute the same value from the same
+//! columns. Two queries are equivalent if they differ only in the ids of the columns that they produce,
+//! as when the same text is bound twice. During a comparison, `Pairs` maps the columns of the first
+//! relation to those of the second.
 
 use nodedb_types::Value;
 use nodedb_types::budget;
@@ -20,19 +20,19 @@ struct Pairs(Vec<(ColumnId, ColumnId)>);
 
 impl Expr {
     /// Whether it computes the same as another expression.
-    pub(crate) fn is_alike(&self, other: &Expr) -> bool {
+    pub(crate) fn is_equivalent(&self, other: &Expr) -> bool {
         Pairs::default().expr(self, other)
     }
 }
 
 impl PartialEq for Expr {
     fn eq(&self, other: &Expr) -> bool {
-        self.is_alike(other)
+        self.is_equivalent(other)
     }
 }
 
 impl AggregateCall {
-    pub(crate) fn is_alike(&self, other: &AggregateCall) -> bool {
+    pub(crate) fn is_equivalent(&self, other: &AggregateCall) -> bool {
         Pairs::default().aggregate(self, other)
     }
 }
@@ -141,7 +141,7 @@ impl Pairs {
             (Expr::And(a), Expr::And(b)) | (Expr::Or(a), Expr::Or(b)) => self.exprs(a, b),
             (Expr::Not(a), Expr::Not(b)) | (Expr::IsNull(a), Expr::IsNull(b)) => self.expr(a, b),
             (Expr::InList(a, l), Expr::InList(b, m)) => self.expr(a, b) && self.exprs(l, m),
-            (Expr::InSet(a, l), Expr::InSet(b, m)) => self.expr(a, b) && l.is_alike(m),
+            (Expr::InSet(a, l), Expr::InSet(b, m)) => self.expr(a, b) && l.is_equivalent(m),
             (Expr::InArray(a, c), Expr::InArray(b, d)) => self.expr(a, b) && self.expr(c, d),
             (
                 Expr::Case {

@@ -19,14 +19,14 @@ pub struct Analyzed {
     /// Rows that the statement gave or changed.
     pub rows: u64,
     pub elapsed_ns: u64,
-    /// What each core did for each leaf.
+    /// What each core did for each scan.
     pub runs: Vec<ScanRun>,
 }
 
 /// The lines of `EXPLAIN`, or of `EXPLAIN ANALYZE` when the plan was run. `outline`: of its
 /// relational part, see [`Plan::into_relational`]; `None` where that needs no plan.
 ///
-/// Fails where running the plan would, for a leaf that the cores cannot be asked for.
+/// Fails where running the plan would, for a scan that the cores cannot be asked for.
 pub fn explain(
     plan: &Plan,
     outline: Option<&Outline>,

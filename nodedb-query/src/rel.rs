@@ -171,10 +171,10 @@ impl Extra {
         self.function.is_score
     }
 
-    pub(crate) fn is_alike(&self, other: &Extra) -> bool {
+    pub(crate) fn is_equivalent(&self, other: &Extra) -> bool {
         self.function == other.function
             && self.index.id == other.index.id
-            && self.query.is_alike(&other.query)
+            && self.query.is_equivalent(&other.query)
     }
 }
 

@@ -1,11 +1,11 @@
-//! Engine rules: which bound queries are a get, a set query or a count, and what of a relational
-//! plan its leaves take.
+//! Rules that turn a bound query into a get, a set query or a count, and that plan the scans of a
+//! relational plan.
 //!
-//! The rules see a chain of operators over one collection. Each condition is shown to the
-//! collection's indexes through their contracts; what an engine accepts becomes an index source,
-//! the rest an expression source. An ORDER BY becomes a ranking, the order of the key or of an
-//! ordered index. What does not fit goes to the relational executor, whose leaves are made here too
-//! ([`leaf`]).
+//! The rules match a chain of operators over one collection. Each condition is offered to the
+//! collection's indexes through their contracts. A condition that an index accepts becomes an index
+//! source, any other an expression source. An ORDER BY becomes a ranking, or the order of the key or of
+//! an ordered index. Other queries go to the relational executor, whose scans are planned here too
+//! ([`scan`]).
 
 pub mod composite;
 pub mod expression_index;
@@ -34,7 +34,7 @@ use crate::plan::{
 use crate::rel::{AggregateKind, ColumnId, Extra, Rel, Scan, SortKey};
 
 pub(crate) use key_read::{FixedKey, KeyRead};
-pub(crate) use scan::{Leaf, ScanPlan, plan_leaf};
+pub(crate) use scan::{ScanPlan, ScanRequest, plan_scan};
 pub(crate) use source::Sources;
 
 /// The plan of a query, parameters filled in.
@@ -45,10 +45,10 @@ pub(crate) fn plan_query(mut query: Query, given: &Given<'_>) -> Result<Plan> {
     let mut folded = Ok(());
     query.rel.scans_mut(&mut |scan| {
         scan.shards = shards;
-        let computed = scan.computed.iter_mut().map(|(_, held)| held);
-        for held in computed.chain(&mut scan.allowed) {
-            match given.fold(held.clone()) {
-                Ok(now) => *held = now,
+        let computed = scan.computed.iter_mut().map(|(_, indexed)| indexed);
+        for indexed in computed.chain(&mut scan.allowed) {
+            match given.fold(indexed.clone()) {
+                Ok(now) => *indexed = now,
                 Err(failure) => folded = Err(failure),
             }
         }
@@ -77,7 +77,7 @@ pub(crate) fn plan_query(mut query: Query, given: &Given<'_>) -> Result<Plan> {
 }
 
 /// Gives copies of a scan, which rules make, an id of their own: what the cores report is told apart
-/// by it. Subqueries inside expressions keep theirs, for two that are alike are evaluated once.
+/// by it. Subqueries inside expressions keep theirs, because two equivalent ones are evaluated once.
 fn number_copies(query: &mut Query) {
     fn of_tree(rel: &mut Rel, seen: &mut Vec<u32>, next: &mut u32) {
         if let Rel::Scan(scan) = rel {
@@ -114,8 +114,8 @@ pub(crate) struct Chain {
 impl Chain {
     /// The set query that counts the chain's rows.
     pub(crate) fn count_query(&self) -> Result<SetQuery> {
-        let held = expression_index::Held::of(&self.scan, &self.conjuncts);
-        let terms = self.conjuncts.iter().map(|e| held.term(e.clone()));
+        let indexed = expression_index::IndexedExpressions::of(&self.scan, &self.conjuncts);
+        let terms = self.conjuncts.iter().map(|e| indexed.term(e.clone()));
         let mut sources = Sources::new(&self.scan);
         let set = sources.set_of_all(terms.collect())?;
         Ok(SetQuery::count(self.scan.collection.id, sources.list, set))
@@ -335,14 +335,14 @@ fn short_path(query: &Query, chain: Chain, given: &Given<'_>) -> Result<Option<P
     if let Some(plan) = get_plan(&chain, &shown, &columns, given)? {
         return Ok(Some(plan));
     }
-    let Some(leaf) = plan_leaf(&chain, &shown)? else {
+    let Some(planned) = plan_scan(&chain, &shown)? else {
         return Ok(None);
     };
     let ScanPlan {
         query,
         merge,
         expressions,
-    } = leaf;
+    } = planned;
     Ok(Some(Plan::Set(SetPlan {
         collection: chain.scan.collection.clone(),
         query: Arc::new(query),
@@ -743,7 +743,7 @@ pub(crate) fn call_of(scan: &Scan, e: &Expr) -> Option<Call> {
     (columns == 1).then_some(Call { name, arguments })
 }
 
-/// Merge keys for an order of a leaf whose output is `output`.
+/// Merge keys for an order of a scan whose output is `output`.
 pub(crate) fn merge_keys(
     order: &Order,
     output: &mut Vec<OutputColumn>,

@@ -1,8 +1,8 @@
-//! Who may do what with the objects of the catalog.
+//! Owners, grants and row policies of catalog objects.
 //!
-//! An object has an owner and may have grants, as in PostgreSQL: without any, its owner may do everything,
-//! and everybody what objects of its kind allow from the start. An [`Authority`] is a role with the rights that
-//! it has by itself and through the roles that it belongs to.
+//! As in PostgreSQL, an object without grants gives its owner all privileges and PUBLIC the default
+//! privileges of its kind. An [`Authority`] is a role with its own rights and those of the roles that it
+//! belongs to.
 
 use crate::RelationName;
 use std::fmt;
@@ -264,7 +264,7 @@ impl Access {
         access
     }
 
-    /// The grants for the whole object, with those that nobody has said.
+    /// The grants for the whole object, with the implicit ones.
     pub fn whole(&self, kind: ObjectKind) -> Vec<Grant> {
         if let Some(whole) = &self.whole {
             return whole.clone();
@@ -283,12 +283,12 @@ impl Access {
         all.into_iter().filter(|g| !g.what.is_empty()).collect()
     }
 
-    /// Whether somebody may do everything that only an owner may.
+    /// Whether a role may do everything that only an owner may.
     pub fn is_owned_by(&self, who: &Authority) -> bool {
         who.is_superuser || who.has_role(self.owner)
     }
 
-    /// What somebody may do with the whole object.
+    /// What a role may do with the whole object.
     pub fn allows(&self, kind: ObjectKind, who: &Authority) -> Privileges {
         if who.is_superuser {
             return kind.all();
@@ -300,7 +300,7 @@ impl Access {
         }
     }
 
-    /// What somebody may do with a part, by grants for that alone.
+    /// What a role may do with a part, by grants for that alone.
     pub fn allows_part(&self, part: Part, who: &Authority) -> Privileges {
         let parts = self.parts.iter().filter(|grant| grant.part == part);
         parts.fold(Privileges::NONE, |all, grant| {
@@ -311,7 +311,7 @@ impl Access {
         })
     }
 
-    /// What somebody may grant to others, for the whole and so for each part, or for one part.
+    /// What a role may grant to others, for the whole and so for each part, or for one part.
     pub fn passable(&self, kind: ObjectKind, part: Part, who: &Authority) -> Privileges {
         if self.is_owned_by(who) {
             return kind.all();
@@ -426,7 +426,7 @@ pub struct Policies {
 }
 
 impl Policies {
-    /// Whether they hold for somebody.
+    /// Whether they apply to a role.
     pub fn hold_for(&self, access: &Access, who: &Authority) -> bool {
         self.is_enabled && !who.bypasses_policies && (self.is_forced || !access.is_owned_by(who))
     }
@@ -476,7 +476,7 @@ pub struct Policy {
     pub check: Option<Condition>,
 }
 
-/// A policy's condition, which means the same for whoever reads the table, and whatever columns are added to others.
+/// A policy's condition, which means the same for every reader of the table, and whatever columns are added to others.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Condition {
     /// As SQL. Relations outside `public` have their schema.
@@ -496,7 +496,7 @@ impl Condition {
 }
 
 impl Policy {
-    /// Whether it is for a role that somebody has the rights of.
+    /// Whether it applies to one of the roles of an authority.
     pub fn is_for(&self, who: &Authority) -> bool {
         self.roles.iter().any(|role| who.has_role(*role))
     }

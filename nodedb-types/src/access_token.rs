@@ -2,7 +2,7 @@
 //!
 //! A token is `ndbt_`, the id of its role, `_` and 32 random bytes in hexadecimal digits. So the server compares
 //! it with the tokens of one role only, and programs that look for leaked secrets find tokens. The server keeps
-//! a hash of each. A fast hash is enough, because nobody can try 2^256 tokens. Random bytes come from the caller.
+//! a hash of each. A fast hash is enough, because 2^256 tokens cannot be tried. Random bytes come from the caller.
 
 use std::fmt::Write;
 

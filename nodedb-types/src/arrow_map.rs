@@ -20,7 +20,7 @@
 //! | logical types | that of the physical type | yes |
 //!
 //! Where Arrow cannot tell a type from another, the field's metadata carries its spelling under
-//! [`TYPE_KEY`]. The microseconds of an interval beyond 292 years do not survive the journey (22008).
+//! [`TYPE_KEY`]. The microseconds of an interval beyond 292 years cannot be represented (22008).
 //!
 //! Arrow's decimals have one scale per column, while the scale of an open `numeric` is part of each
 //! value (`1.50` is not shown as `1.5`); [`comparable`] gives them as Arrow compares them.

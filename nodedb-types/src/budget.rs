@@ -103,7 +103,7 @@ pub fn scope<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
 }
 
 /// Runs `work` if it turns out to be short and small; `None` otherwise. The caller then repeats it on a thread
-/// that nobody else waits for, so it must have no effects that cannot be repeated.
+/// that other sessions do not wait for, so it must have no effects that cannot be repeated.
 pub fn attempt<T>(work: impl FnOnce() -> Result<T>) -> Option<Result<T>> {
     run(Mode::Attempt, work)
 }

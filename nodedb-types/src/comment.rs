@@ -1,4 +1,5 @@
-//! What `COMMENT ON` says of schema objects. Each object keeps its own, so they share its fate.
+//! The texts of `COMMENT ON`. Each object stores its own comments, so they are renamed and dropped with
+//! it.
 
 use std::collections::BTreeMap;
 

@@ -3,7 +3,7 @@
 //! [`Rows`] takes the text in pieces, cut anywhere, and gives its rows. It looks at each byte once,
 //! however many pieces a row comes in. [`Dialect::fields`] cuts a row into fields.
 //!
-//! As in PostgreSQL, all lines of a text must end alike.
+//! As in PostgreSQL, all lines of a text must have the same line ending.
 
 use std::borrow::Cow;
 
@@ -403,7 +403,7 @@ impl Rows {
         }
         if self.in_quotes {
             return Err(bad("unterminated CSV quoted field")
-                .with_detail(format!("the row begins on line {}", self.lines.0)));
+                .with_detail(format!("The row begins on line {}.", self.lines.0)));
         }
         Ok(Some((self.buffer.len(), self.buffer.len())))
     }

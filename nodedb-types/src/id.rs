@@ -27,7 +27,7 @@ id!(/// A sequence; unique in the database.
     SequenceId(u32));
 id!(/// A role; unique in the database.
     RoleId(u32));
-id!(/// A schema that somebody has made; unique in the database.
+id!(/// A schema that a user has created; unique in the database.
     NamespaceId(u32));
 id!(/// A shard: the unit of everything durable. Fixed in number for the life of a data directory.
     ShardId(u16));
@@ -59,7 +59,7 @@ impl CollectionId {
 }
 
 impl NamespaceId {
-    /// Those that somebody has made lie below; those of temporary tables behind it.
+    /// Those that a user has created lie below; those of temporary tables behind it.
     pub const MADE_MAX: u32 = 1 << 18;
     /// The schema `public`.
     pub const PUBLIC: NamespaceId = NamespaceId(0);

@@ -152,7 +152,7 @@ pub const HISTORY_BYTES_MAX: usize = 256 << 20;
 /// Rows and key pages that a core has memory for at the least, bytes: what the steps of the
 /// statements under way read must fit several times.
 pub const BUFFER_POOL_BYTES_MIN: usize = 16 << 20;
-/// Memory that nobody is charged with, bytes: the program, stacks, caches, and what the allocator keeps.
+/// Memory that is charged to no account, bytes: the program, stacks, caches, and what the allocator keeps.
 pub const PROCESS_BYTES: usize = 64 << 20;
 /// The same of each core: buffers for the log, checkpoints and reads.
 pub const CORE_BUFFER_BYTES: usize = 16 << 20;

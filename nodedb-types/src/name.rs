@@ -1,4 +1,4 @@
-//! Names of relations and of schemas, and names that were mistyped.
+//! Names of relations and schemas, and suggestions for mistyped names.
 
 use std::fmt;
 use std::ops::Deref;
@@ -118,7 +118,7 @@ pub struct SearchPath {
     /// That of the session's temporary tables, which goes first unless `schemas` has `pg_temp`.
     pub temporary: Option<Arc<str>>,
     pub schemas: Vec<Arc<str>>,
-    /// Names of other sessions' temporary tables are taken as well: nobody has typed them.
+    /// Names of other sessions' temporary tables are taken as well: they do not come from a user.
     is_of_definitions: bool,
 }
 
@@ -158,7 +158,7 @@ impl SearchPath {
         let own = self.temporary.as_deref();
         match schema {
             Some(OWN_TEMPORARY) => RelationName::new(own.unwrap_or(NOWHERE), name),
-            // Nobody reads those of another session.
+            // Those of another session cannot be read.
             Some(schema)
                 if schema.starts_with(TEMPORARY)
                     && own != Some(schema)

@@ -1,4 +1,4 @@
-//! Roles: under which names clients connect, and with what rights.
+//! Roles: login names and their attributes.
 
 use std::sync::Arc;
 

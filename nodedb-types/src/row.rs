@@ -114,7 +114,7 @@ pub fn project(row: &[u8], columns: &[usize]) -> Result<Box<[u8]>> {
 }
 
 /// A row with the columns that `added`, another encoded row, has behind those of its own. One that is
-/// malformed stays as it is, to be refused by whoever reads its columns.
+/// malformed stays as it is, and fails when its columns are read.
 pub fn extended<'a>(row: &'a [u8], added: &[u8]) -> Cow<'a, [u8]> {
     let (Ok(own), Ok(more)) = (RowView::new(row), RowView::new(added)) else {
         return Cow::Borrowed(row);

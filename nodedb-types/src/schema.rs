@@ -20,7 +20,7 @@ pub const EXPIRES_AT: &str = "expires_at";
 pub enum Engine {
     /// Typed rows; `CREATE TABLE` is a collection with this engine.
     DocumentStrict,
-    /// Rows with fields that nobody declared.
+    /// Rows with undeclared fields.
     Document,
     /// Rows that expire.
     Kv,
@@ -87,7 +87,7 @@ pub struct Column {
     pub identity: Option<Identity>,
     /// The default is computed from the row's other columns whenever it is written.
     pub is_generated: bool,
-    /// Rows keep its place, but nobody can name it: it was dropped, or it is generated for an index over an
+    /// Rows keep its position, but SQL cannot name it: it was dropped, or it is generated for an index over an
     /// expression, which is its name then.
     pub is_hidden: bool,
 }

@@ -1,7 +1,7 @@
 //! SCRAM-SHA-256: how a client proves that it knows a password without sending it.
 //!
 //! Messages and keys are those of RFC 5802 and RFC 7677. A server can bind the exchange to its certificate (RFC
-//! 5929, `tls-server-end-point`), so that nobody in the middle can pass it on. What a server keeps of a password is
+//! 5929, `tls-server-end-point`), so that a man in the middle cannot relay it. What a server keeps of a password is
 //! a [`Verifier`], spelled as PostgreSQL stores it. Random bytes come from the caller.
 
 use std::fmt;
@@ -184,7 +184,7 @@ impl Exchange {
                 let message = "the client was told that the server has no channel binding";
                 return Err(
                     Failure::new(SqlState::InvalidAuthorization, message).with_detail(
-                        "Somebody in the middle may have changed what the server offers.",
+                        "An attacker may have changed the mechanisms that the server offers.",
                     ),
                 );
             }

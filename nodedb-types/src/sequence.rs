@@ -1,8 +1,8 @@
 //! Sequences: their definition, and the arithmetic of their values.
 //!
-//! A [`Position`] is what a sequence has come to. Its next value follows from that and the definition
-//! alone, as in PostgreSQL: the position's own value where no call has given it yet, else one increment
-//! further, and from the last value on to the first again if the sequence is a cycle.
+//! A [`Position`] is the current state of a sequence. As in PostgreSQL, the next value follows from it
+//! and the definition: the position's own value if no call has returned it yet, else that value plus the
+//! increment. A sequence with CYCLE wraps around.
 
 use crate::access::Access;
 use crate::comment::Comments;
@@ -44,7 +44,7 @@ pub struct Owner {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Position {
     pub last_value: i64,
-    /// Whether `last_value` was given to somebody; if not, it is the next value.
+    /// Whether `last_value` was returned by a call; if not, it is the next value.
     pub is_called: bool,
 }
 

@@ -28,12 +28,12 @@ macro_rules! states {
 
 states! {
     SuccessfulCompletion = "00000", "no failure: a notice";
-    PrivilegeNotGranted = "01007", "a warning: nobody could grant it";
-    PrivilegeNotRevoked = "01006", "a warning: nobody could take it";
+    PrivilegeNotGranted = "01007", "a warning: no privileges were granted";
+    PrivilegeNotRevoked = "01006", "a warning: no privileges were revoked";
     ProtocolViolation = "08P01", "a message broke the protocol";
     FeatureNotSupported = "0A000", "not supported yet";
-    InvalidGrantor = "0L000", "nobody can grant that";
-    InvalidGrantOperation = "0LP01", "a grant of what there is not, or to whom it cannot be";
+    InvalidGrantor = "0L000", "the role cannot grant that privilege";
+    InvalidGrantOperation = "0LP01", "an invalid privilege or grantee";
     InvalidRole = "0P000", "no role that can be taken";
     CardinalityViolation = "21000", "a subquery or ON CONFLICT met a row more than once";
     DataException = "22000", "a value does not fit, such as a vector of another dimension";
@@ -63,7 +63,7 @@ states! {
     InvalidTextRepresentation = "22P02", "text that is not a value of the type";
     InvalidBinaryRepresentation = "22P03", "bytes that are not a value of the type";
     BadCopyFormat = "22P04", "COPY data that does not follow the format";
-    ArraySubscriptError = "2202E", "a byte or bit by a place that is not there";
+    ArraySubscriptError = "2202E", "a byte or bit position is out of range";
     UntranslatableCharacter = "22P05", "a character that text cannot hold";
     NotNullViolation = "23502", "a NULL in a NOT NULL column";
     ForeignKeyViolation = "23503", "a foreign key refers to no row, or rows refer to the key that goes";
@@ -82,7 +82,7 @@ states! {
     InvalidSchemaName = "3F000", "no such schema";
     InvalidSavepoint = "3B001", "no such savepoint";
     SerializationFailure = "40001", "concurrent statements kept each other from finishing";
-    StatementCompletionUnknown = "40003", "nobody knows whether the statement took effect";
+    StatementCompletionUnknown = "40003", "it is unknown whether the statement took effect";
     DeadlockDetected = "40P01", "transactions wait for each other's locks";
     SyntaxError = "42601", "the statement does not parse";
     InsufficientPrivilege = "42501", "not permitted";
@@ -118,7 +118,7 @@ states! {
     WrongObjectType = "42809", "the object is of another kind";
     InsufficientResources = "53000", "the system gives no thread or file";
     DiskFull = "53100", "the disk is full; reads go on";
-    OutOfMemory = "53200", "the statement's memory is used up";
+    OutOfMemory = "53200", "The statement has used up its memory.";
     TooManyConnections = "53300", "too many connections";
     ConfigurationLimitExceeded = "53400", "temporary files exceed their limit";
     ProgramLimitExceeded = "54000", "the statement exceeds a limit";

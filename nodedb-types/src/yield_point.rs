@@ -1,32 +1,30 @@
-//! How a long computation of little urgency lets others have its processor.
+//! Yield points for long computations of low priority.
 //!
-//! A thread that [has begun to](begin) offers its processor to whoever waits for it once it has had
-//! it for a breath; long computations call [`yield_point`] about every ten microseconds. On all
-//! other threads that does nothing.
+//! After a thread has called [`begin`], [`yield_point`] yields the processor once per time slice. Long
+//! computations call it about every ten microseconds. On all other threads it does nothing.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-/// How long a thread that gives way computes before it offers its processor. Two of them on one
-/// processor would otherwise do little but change places.
-const BREATH: Duration = Duration::from_micros(20);
+/// How long a yielding thread computes between two yields. Two of them on one
+/// processor would otherwise spend most of their time on context switches.
+const SLICE: Duration = Duration::from_micros(20);
 /// Items of a list that are dealt with between two calls of [`yield_point`].
 pub const ITEMS: usize = 16;
 
 thread_local! {
-    /// When it last breathed, if it gives way.
+    /// When the thread last yielded, if it has called `begin`.
     static SINCE: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// From now on the calling thread gives way in [`yield_point`].
+/// From now on the calling thread yields in [`yield_point`].
 pub fn begin() {
     SINCE.set(Some(Instant::now()));
 }
 
-/// Lets whoever waits for this processor have it, if the calling thread gives way and had it for a
-/// breath.
+/// Yields the processor if the calling thread has called [`begin`] and has used up its time slice.
 pub fn yield_point() {
-    if SINCE.get().is_some_and(|since| since.elapsed() >= BREATH) {
+    if SINCE.get().is_some_and(|since| since.elapsed() >= SLICE) {
         std::thread::yield_now();
         SINCE.set(Some(Instant::now()));
     }
@@ -37,12 +35,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_thread_that_gives_way_breathes_and_not_too_often() {
+    fn only_a_thread_that_has_begun_yields_and_not_too_often() {
         yield_point();
         assert_eq!(SINCE.get(), None);
         begin();
         let long_ago = Instant::now()
-            .checked_sub(BREATH)
+            .checked_sub(SLICE)
             .expect("the machine is up");
         SINCE.set(Some(long_ago));
         yield_point();

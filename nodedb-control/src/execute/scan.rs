@@ -86,7 +86,7 @@ pub async fn relational(
     let (statement, guard) = caller.snapshot();
     let (asks, mut waiting) = mpsc::channel(ASKS);
     let context = RunContext {
-        leaves: std::sync::Arc::new(Port { asks }),
+        scans: std::sync::Arc::new(Port { asks }),
         account: statement.account.clone(),
         explain,
     };

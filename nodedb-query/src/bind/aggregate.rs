@@ -281,7 +281,7 @@ impl Binder<'_> {
             return Err(self.at(failure, span));
         };
         let known = grouping.calls.iter().find(|(_, known)| {
-            known.is_alike(&bound) && !bound.expressions().any(Expr::has_effects)
+            known.is_equivalent(&bound) && !bound.expressions().any(Expr::has_effects)
         });
         let id = match known {
             Some((known, _)) => *known,

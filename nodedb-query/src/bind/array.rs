@@ -116,8 +116,8 @@ impl Binder<'_> {
         })
     }
 
-    /// An operand that is to be an array, and the place of its first element. The integers of an
-    /// `int2vector` become one; their places count from 0.
+    /// An operand that is to be an array, and the position of its first element. The integers of an
+    /// `int2vector` become one; their positions count from 0.
     pub(super) fn array_operand(&mut self, e: &ast::Expr) -> Result<(Expr, i32)> {
         let bound = self.expr(e)?;
         let Some(CatalogType::Numbers(element)) = self.shown_as(&bound) else {

@@ -115,7 +115,7 @@ impl Binder<'_> {
             let message = "the condition of an ASOF JOIN needs equalities and one comparison of \
                            times, each of a value of the left side with one of the right side";
             Failure::new(SqlState::FeatureNotSupported, message)
-                .with_hint("ON a.name = b.name AND a.time >= b.time")
+                .with_hint("Write a condition such as ON a.name = b.name AND a.time >= b.time.")
         };
         let (equal, mut others): (Vec<Term>, Vec<Term>) = terms
             .ok_or_else(wrong)?

@@ -43,7 +43,7 @@ impl Binder<'_> {
                 ast::FunctionArg::ExprNamed { .. } => (None, &ast::FunctionArgExpr::Wildcard),
             };
             let (Some(place), ast::FunctionArgExpr::Expr(value)) = (place, value) else {
-                let message = format!("{name} has no argument that is called so");
+                let message = format!("{name} has no argument of that name");
                 let hint = format!("Its arguments are {}.", NAMES.join(", "));
                 return Err(self.at(wrong(message).with_hint(hint), span));
             };

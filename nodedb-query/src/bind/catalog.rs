@@ -251,7 +251,7 @@ impl Binder<'_> {
             let own = [PUBLIC, tables::PG_CATALOG].contains(&wanted.schema());
             if self.defines_view && schema.is_none() && !own {
                 return Err(Failure::unsupported(
-                    "a name without its schema in a string of a view",
+                    "an unqualified name in a string literal of a view",
                 )
                 .with_hint(format!("Write '{}'.", tables::qualified(&wanted))));
             }

@@ -1,5 +1,5 @@
-//! What a table's definition says of its rows: defaults, generated columns and CHECK constraints. They are
-//! kept as text and bound anew with each statement that writes.
+//! Defaults, generated columns and CHECK constraints. They are stored as text and bound again for each
+//! statement that writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -68,13 +68,13 @@ pub fn policy_condition(
     let is_passing = |(name, _): &(RelationName, usize)| name.is_temporary();
     if !collection.name.is_temporary() && binder.reads.iter().any(is_passing) {
         return Err(Failure::unsupported(
-            "a temporary table in a row policy of a table that is none",
+            "a temporary table in a row policy of a permanent table",
         ));
     }
     match binder.parameters.is_empty() {
-        true if bound.sequence_calls() > 0 => Err(Failure::unsupported(
-            "a function of sequences in a row policy",
-        )),
+        true if bound.sequence_calls() > 0 => {
+            Err(Failure::unsupported("a sequence function in a row policy"))
+        }
         true => {
             let parsed = format!("{BEFORE_EXPRESSION}{text}");
             let exact = said_exactly(&parsed, &binder.exact);
@@ -164,7 +164,7 @@ pub fn type_over(
     let mut binder = Binder::new(context, &[]);
     let (_, relation) = binder.scan_of(collection)?;
     let bound = binder.over(collection, &relation, expression)?;
-    Ok(binder.settled(bound)?.data_type())
+    Ok(binder.resolve_unknown(bound)?.data_type())
 }
 
 /// Refuses generated columns that are not a function of the row's own values.
@@ -284,10 +284,10 @@ pub(super) fn check_lasts(text: &str, data_type: DataType) -> Result<()> {
     if read(0) == read(3600) {
         return Ok(());
     }
-    Err(
-        Failure::unsupported("a moment without its time zone in the definition of a table")
-            .with_hint(format!("Write the time zone as well, such as '{text}+00'.")),
+    Err(Failure::unsupported(
+        "a timestamptz literal without a time zone in the definition of a table",
     )
+    .with_hint(format!("Write the time zone as well, such as '{text}+00'.")))
 }
 
 impl Binder<'_> {
@@ -405,7 +405,7 @@ impl Binder<'_> {
             }
             if bound.sequence_calls() > 0 {
                 return Err(Failure::unsupported(
-                    "a function of sequences in a check constraint",
+                    "a sequence function in a check constraint",
                 ));
             }
             debug_assert_eq!(bound.data_type(), DataType::Bool);

@@ -1,11 +1,11 @@
 //! Names that are no column of a collection with the engine `document`: they are fields of its documents.
 //!
 //! A field is a call of [`FIELD`] over the column `document`, or over a column of type jsonb, with the steps of
-//! its path. It is of type jsonb. What it stands beside says as what it is read:
+//! its path. It is of type jsonb. Its context decides the type that it is read as:
 //!
-//! * Beside texts, numbers, truths and other fields it is compared as jsonb, so that an index over the field answers
+//! * Beside texts, numbers, booleans and other fields it is compared as jsonb, so that an index over the field answers
 //!   the comparison. `=` and `<>` compare any two values; `<` and its like are false for a value of another kind.
-//! * A parameter without a type is a text, and the number or truth that it writes as well, since some drivers send
+//! * A parameter without a type is a text, and also the number or boolean that it spells, since some drivers send
 //!   every value so.
 //! * Beside any other type, and as an argument of a function that takes no jsonb, it is a value of the wanted type,
 //!   or NULL where it is none ([`READ`]).
@@ -321,7 +321,7 @@ impl Binder<'_> {
         Ok(among(op, own, value, kind.and_then(bounds_of)))
     }
 
-    /// A parameter that nobody has given a type, as text.
+    /// A parameter without a type, as text.
     fn open_parameter(&mut self, e: &Expr) -> Result<Option<Expr>> {
         match e {
             Expr::Unknown(Unknown::Parameter(at)) if self.parameters[*at].is_none() => {
@@ -471,7 +471,7 @@ impl Binder<'_> {
             Fields::Refused if arguments.iter().any(|e| self.is_field(e)) => {
                 let message = "min and max of a field that may have values of several kinds";
                 return Err(Failure::unsupported(message)
-                    .with_hint("Say of which type it is, such as min(price::numeric)."));
+                    .with_hint("Cast the field, as in min(price::numeric)."));
             }
             Fields::Refused | Fields::AsJsonb => return Ok(arguments),
         };

@@ -1,4 +1,4 @@
-//! Fields and precision of interval literals and casts: which unit bare numbers are of, and what is cut off.
+//! Fields and precision of interval literals and casts: the unit of bare numbers, and truncation.
 
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, DateTimeField, IntervalFields, Spanned};

@@ -1,4 +1,4 @@
-//! Expressions: what each syntax means, typed.
+//! Binds and types scalar expressions.
 
 use nodedb_types::limits::CHARACTERS_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -45,18 +45,18 @@ impl Binder<'_> {
         bound
     }
 
-    /// An expression whose type is settled.
+    /// An expression whose type is resolved.
     pub(super) fn typed(&mut self, e: &ast::Expr) -> Result<Expr> {
         let bound = self.expr(e)?;
-        self.settled(bound)
+        self.resolve_unknown(bound)
     }
 
-    /// An expression whose type is settled; a literal or parameter takes that of its place.
+    /// An expression whose type is resolved; a literal or parameter takes the given one.
     pub(super) fn typed_into(&mut self, e: &ast::Expr, place: Option<&DataType>) -> Result<Expr> {
         let bound = self.expr(e)?;
         match place {
             Some(place) if bound.is_unknown() => self.coerce(bound, *place),
-            _ => self.settled(bound),
+            _ => self.resolve_unknown(bound),
         }
     }
 
@@ -341,7 +341,7 @@ impl Binder<'_> {
         let span = l.start();
         let (l, r) = (self.expr(l)?, self.expr(r)?);
         let (l, r) = self
-            .alike(CompareOp::Eq, l, r)
+            .unify_operands(CompareOp::Eq, l, r)
             .map_err(|f| self.at(f, span))?;
         Ok(Expr::Same(Box::new(l), Box::new(r)))
     }
@@ -388,7 +388,7 @@ impl Binder<'_> {
                 for item in items {
                     let operand = self.copy(&operand)?;
                     let (l, r) = self
-                        .alike(CompareOp::Eq, operand, item)
+                        .unify_operands(CompareOp::Eq, operand, item)
                         .map_err(|f| self.at(f, span))?;
                     terms.push(Expr::Compare(CompareOp::Eq, Box::new(l), Box::new(r)));
                 }
@@ -498,7 +498,7 @@ pub(super) fn string_value(value: &ast::Value) -> Result<String> {
     }
 }
 
-/// A literal with an exponent that has more digits than NUMERIC: whoever writes one means a float.
+/// A literal with an exponent that has more digits than NUMERIC: it is read as a float.
 fn float_literal(text: &str) -> Option<Expr> {
     let value: f64 = text.parse().ok()?;
     let is_float = text.contains(['e', 'E']) && value.is_finite() && value != 0.0;

@@ -1,4 +1,4 @@
-//! FROM: relations, joins, subqueries, common table expressions, functions that give rows.
+//! FROM: relations, joins, subqueries, common table expressions and set-returning functions.
 
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast;
@@ -34,7 +34,7 @@ pub(super) enum CteBody {
     Unfinished,
     /// The recursive reference inside a step.
     Working(String, Vec<(String, DataType)>),
-    /// What a write returns, by its place among those of the WITH clause.
+    /// What a write returns, by its position among those of the WITH clause.
     Written(usize, Vec<ResultColumn>),
 }
 
@@ -439,10 +439,12 @@ impl Binder<'_> {
         };
         if was_named && query.rel.is_volatile() {
             return Err(Failure::unsupported(format!(
-                "WITH query \"{}\", which calls a volatile function, named more than once",
+                "more than one reference to the volatile WITH query \"{}\"",
                 cte.name
             ))
-            .with_hint("it would be computed anew each time; put its rows into a table first"));
+            .with_hint(
+                "It would be computed again for each reference. Store its rows in a table first.",
+            ));
         }
         let columns = query
             .columns

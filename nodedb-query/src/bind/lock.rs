@@ -1,8 +1,8 @@
-//! `SELECT … FOR UPDATE` and its like.
+//! `SELECT … FOR UPDATE` and the other locking clauses.
 //!
-//! The query is bound as without the clause; beside the columns that it shows it carries the identity of
-//! each row that is to be locked. LIMIT counts rows that were locked, so it is taken off and left to
-//! whoever runs the plan ([`LockPlan`]).
+//! The query is bound as without the clause, with extra columns that identify each row to be locked.
+//! LIMIT counts locked rows, so it is removed from the query and applied by the caller that runs the plan
+//! ([`LockPlan`]).
 
 use nodedb_bridge::plan::{Lock, LockWaiting};
 use nodedb_sql::extension::WEAKER_LOCK;

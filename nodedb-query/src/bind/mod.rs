@@ -779,12 +779,12 @@ impl<'a> Binder<'a> {
                 self.untyped.push(index);
                 Ok(Expr::Parameter(index, DataType::Text(None)))
             }
-            e => self.settled(e),
+            e => self.resolve_unknown(e),
         }
     }
 
     /// Literals that nothing gave a type are text.
-    fn settled(&mut self, e: Expr) -> Result<Expr> {
+    fn resolve_unknown(&mut self, e: Expr) -> Result<Expr> {
         if e.is_unknown() {
             self.coerce(e, DataType::Text(None))
         } else {

@@ -1,4 +1,5 @@
-//! Operators: comparisons, which the engine knows itself, and those that are functions.
+//! Binds operators. Comparisons are expression nodes of their own; all other operators are function
+//! calls.
 
 use nodedb_types::limits::CHARACTERS_MAX;
 use nodedb_types::value::Element;
@@ -82,12 +83,17 @@ impl Binder<'_> {
         if self.is_field(&l) != self.is_field(&r) {
             return self.compare_field(op, l, r);
         }
-        let (l, r) = self.alike(op, l, r)?;
+        let (l, r) = self.unify_operands(op, l, r)?;
         Ok(Expr::Compare(op, Box::new(l), Box::new(r)))
     }
 
     /// Casts two operands to the type in which they are compared.
-    pub(super) fn alike(&mut self, op: CompareOp, l: Expr, r: Expr) -> Result<(Expr, Expr)> {
+    pub(super) fn unify_operands(
+        &mut self,
+        op: CompareOp,
+        l: Expr,
+        r: Expr,
+    ) -> Result<(Expr, Expr)> {
         if self.is_field(&l) != self.is_field(&r) {
             return self.beside_field(l, r);
         }
@@ -243,7 +249,7 @@ impl Binder<'_> {
         let name = match (self.registry_of(e), e) {
             (Some(registry), _) => registry.type_name(),
             (None, Expr::Unknown(Unknown::Null | Unknown::Text(..))) => "unknown",
-            (None, e) => self.settled(e.clone())?.data_type().plain_name(),
+            (None, e) => self.resolve_unknown(e.clone())?.data_type().plain_name(),
         };
         Ok(Expr::Constant(name.into(), DataType::Text(None)))
     }
@@ -371,7 +377,7 @@ impl Binder<'_> {
             Some(DataType::Array(element)) if self.is_field(&left) => {
                 self.field_as(left, element.into())?
             }
-            _ => self.settled(left)?,
+            _ => self.resolve_unknown(left)?,
         };
         let own = plain(left.data_type());
         let element = match type_of(&right) {

@@ -1,9 +1,8 @@
-//! Privileges: whether the statement's role may read and write what the statement names.
+//! Privileges: whether the statement's role may read and write the objects that the statement names.
 //!
-//! Reading needs SELECT on each relation, or on all of its columns that the statement names. So it is decided when
-//! all is bound. What a view reads is read with the rights of the view's owner. A [`Bound`](super::Bound)
-//! statement holds a [`Permitted`], which nothing but this check makes: a plan that nobody has checked cannot
-//! be made.
+//! Reading needs SELECT on each relation, or on all of its columns that the statement names, so it is
+//! checked after binding. A view reads with the rights of its owner. Every [`Bound`](super::Bound)
+//! statement holds a [`Permitted`], which only this check can create, so no plan can skip the check.
 
 use std::sync::Arc;
 
@@ -105,7 +104,7 @@ impl Binder<'_> {
         self.named.iter().flatten().any(|id| columns.contains(id))
     }
 
-    /// Binds an expression of a relation's definition, which names its columns on nobody's behalf.
+    /// Binds an expression of a relation's definition, whose columns need no privileges.
     pub(super) fn defining<T>(
         &mut self,
         relation: &NamedRelation,
@@ -116,7 +115,7 @@ impl Binder<'_> {
         let own = |id: &ColumnId| {
             relation.document == Some(*id) || relation.columns.iter().any(|column| column.id == *id)
         };
-        // Their places stay, since readings count them.
+        // Their positions stay, since readings count them.
         for named in &mut self.named[before..] {
             named.take_if(|id| own(id));
         }

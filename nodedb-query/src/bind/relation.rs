@@ -32,7 +32,7 @@ impl Binder<'_> {
         {
             return self.cte(at, alias);
         }
-        // Nobody can put a table before one of the system's.
+        // A user's table cannot shadow a system table.
         if schema.is_none()
             && table.starts_with("pg_")
             && let Some(found) = self.virtual_table(None, &table)?
@@ -79,7 +79,7 @@ impl Binder<'_> {
         if table == "stream" && alias.is_some() {
             // `FROM STREAM s` where only a query can stand.
             let failure = Failure::unsupported("a change stream within another statement")
-                .with_hint("SELECT … FROM STREAM name is a statement of its own");
+                .with_hint("Run SELECT … FROM STREAM name as a statement of its own.");
             return Err(self.at(failure, span));
         }
         Err(self.at(self.no_table(name, &table), span))
@@ -204,7 +204,7 @@ impl Binder<'_> {
             .ok()
             .and_then(|(schema, ..)| schema);
         let relation = self.relation_name(schema.as_deref(), name);
-        // Whoever reads one has found it.
+        // A statement that reads one has resolved its name.
         if catalog.view(&relation).is_some() {
             return Failure::unsupported(format!("writing to view \"{name}\""))
                 .with_hint("Write to the tables that it reads.");
@@ -219,7 +219,7 @@ impl Binder<'_> {
         }
         if catalog.streams().iter().any(|stream| stream.name == name) {
             return failure.with_hint(format!(
-                "the change stream of that name is read by SELECT … FROM STREAM {shown}"
+                "To read the change stream of that name, use SELECT … FROM STREAM {shown}."
             ));
         }
         let collections = catalog.collections();

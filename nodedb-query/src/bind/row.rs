@@ -1,7 +1,7 @@
-//! Rows as values: `(a, b)` and `ROW(a, b)`, compared column by column, and ranges.
+//! Row constructors, `(a, b)` and `ROW(a, b)`, and ranges.
 //!
-//! A row is no value of a type here; it exists where it is compared, tested for NULL or looked for
-//! in a list or a query, and is taken apart there.
+//! There is no composite type. A row can only be compared, tested for NULL or searched in a list or a
+//! subquery, and is split into its columns there.
 
 use nodedb_sql::extension::SYMMETRIC;
 use nodedb_types::budget;
@@ -151,10 +151,10 @@ impl Binder<'_> {
         let mut terms = Vec::new();
         for (operand, (id, column)) in operands.into_iter().zip(&query.columns) {
             let inner = Expr::column(*id, column.data_type);
-            let (operand, inner) = self.alike(CompareOp::Eq, operand, inner)?;
+            let (operand, inner) = self.unify_operands(CompareOp::Eq, operand, inner)?;
             if operand.has_subquery() {
                 return Err(Failure::unsupported(
-                    "a query in a row that is looked for in a query",
+                    "a subquery in a row that is compared with a subquery",
                 ));
             }
             let operand = operand.replace(&|part| match part {

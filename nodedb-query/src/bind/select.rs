@@ -495,7 +495,7 @@ impl Binder<'_> {
         self.finish_select(rel, items, keys, is_distinct, on)
     }
 
-    /// The select list, wildcards expanded; every type is settled.
+    /// The select list, wildcards expanded; every type is resolved.
     pub(super) fn select_list(&mut self, items: &[ast::SelectItem]) -> Result<Vec<(String, Expr)>> {
         let into = self.into.take().unwrap_or_default();
         let mut list = Vec::new();
@@ -663,7 +663,7 @@ impl Binder<'_> {
                 return Err(Failure::unsupported(
                     "ORDER BY an expression above UNION, INTERSECT or EXCEPT",
                 )
-                .with_hint("name or number an output column"));
+                .with_hint("Use the name or the position of an output column."));
             }
             keys.push(sort_key(expr, item)?);
         }

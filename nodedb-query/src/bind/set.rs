@@ -1,4 +1,4 @@
-//! Functions that give rows: in FROM and in a select list.
+//! Set-returning functions in FROM and in a select list.
 
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -59,7 +59,7 @@ impl Binder<'_> {
         let span = call.name.span();
         let Some(calls) = self.sets.take() else {
             let failure = Failure::unsupported("a set-returning function here")
-                .with_hint("call it in FROM or in the select list");
+                .with_hint("Call it in FROM or in the select list.");
             return Err(self.at(failure, span));
         };
         // One inside another is refused.

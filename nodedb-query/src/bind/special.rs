@@ -108,8 +108,8 @@ pub fn digits(size: &ast::ExactNumberInfo) -> Result<Option<(u8, u8)>> {
         )),
         _ => Err(
             Failure::unsupported(format!("NUMERIC({precision}, {scale})")).with_hint(
-                "a precision from 1 to 38 and a scale from 0 to the precision; to round left of \
-                 the point, use round(x, -2)",
+                "Use a precision from 1 to 38 and a scale from 0 to the precision. To round left of \
+                 the point, use round(x, -2).",
             ),
         ),
     }
@@ -198,7 +198,7 @@ fn shape(modifiers: &[String], geography: bool) -> Result<Option<Kind>> {
         let expected = if geography { "4326" } else { "0" };
         if srid != expected {
             return Err(Failure::unsupported(format!("SRID {srid} of a column"))
-                .with_hint("GEOGRAPHY is WGS 84 (4326); GEOMETRY columns have no SRID"));
+                .with_hint("GEOGRAPHY columns use WGS 84 (4326). GEOMETRY columns have no SRID."));
         }
     }
     if kind.eq_ignore_ascii_case("geometry") {
@@ -365,7 +365,7 @@ impl Binder<'_> {
         }
         if crate::function::set::record(&name).is_some() {
             let failure = Failure::unsupported(format!("{name}() in a select list"))
-                .with_hint("call it in FROM");
+                .with_hint("Call it in FROM.");
             return Err(self.at(failure, span));
         }
         if is_set_function(&name) {
@@ -633,7 +633,7 @@ impl Binder<'_> {
             return Err(self.at(
                 Failure::new(
                     SqlState::WrongObjectType,
-                    "the first argument names a relation or one of its columns",
+                    "the first argument must name a relation or one of its columns",
                 ),
                 span,
             ));
@@ -650,7 +650,7 @@ impl Binder<'_> {
             None => Err(self.at(
                 Failure::new(
                     SqlState::WrongObjectType,
-                    "the first argument names a relation or one of its columns",
+                    "the first argument must name a relation or one of its columns",
                 ),
                 span,
             )),

@@ -1,4 +1,4 @@
-//! An expression that is tried on the rows of a collection, to say beforehand how many it fails for.
+//! Evaluates an expression on the rows of a collection, to count the rows for which it would fail.
 
 use std::sync::Arc;
 

@@ -69,7 +69,7 @@ pub fn view_of(
 /// and the schemas of relations.
 pub(super) type Exact = BTreeMap<Location, (Location, String)>;
 
-/// A text that means the same whoever reads it, and whatever columns are added.
+/// A text that means the same for every reader, and whatever columns are added.
 pub(super) fn said_exactly(text: &str, exact: &Exact) -> String {
     let byte = |at: &Location| -> usize {
         let before = text.split_inclusive('\n').take(at.line as usize - 1);
@@ -181,7 +181,7 @@ impl Binder<'_> {
                 .find(|(name, _)| name == relation)
                 .map(|(_, width)| *width)
         };
-        // Nobody can drop or change a table of the system.
+        // System tables cannot be dropped or changed.
         if known(&self.reads).is_none() && relation.schema() != PG_CATALOG {
             self.reads.push((relation.clone(), width));
         }

@@ -174,7 +174,7 @@ impl Binder<'_> {
         } else {
             if call.filter.is_some() {
                 return Err(Failure::unsupported(
-                    "FILTER of a window function that is no aggregate",
+                    "FILTER of a window function that is not an aggregate",
                 ));
             }
             let (kind, arguments, returns) = self.window_function(name, call)?;

@@ -31,7 +31,7 @@ pub(super) struct Part {
 
 /// What a write of a WITH clause has returned.
 struct WrittenRows {
-    /// Its place among them.
+    /// Its position among them.
     at: usize,
     columns: Vec<ResultColumn>,
     /// `None` while the write has not run.

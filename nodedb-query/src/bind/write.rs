@@ -465,7 +465,7 @@ impl Binder<'_> {
         }
         let e = self.coerce(e, column.data_type)?;
         Ok(match e {
-            // A literal's own digits give way to the column's.
+            // A literal's own precision is replaced by the column's.
             Expr::Constant(value, _) => Expr::Constant(value, column.data_type),
             other => other,
         })

@@ -1,8 +1,8 @@
-//! What depends on the session's time zone.
+//! Casts and calls that depend on the session's time zone.
 //!
-//! Below the binder a moment has no zone: casts and functions compute in UTC. Where the session has
-//! another zone, expressions that depend on it are replaced here by calls that name the zone
-//! (`function::zone`). So a bound statement belongs to the time zone that it was bound in.
+//! Below the binder, casts and functions compute in UTC. If the session has another zone, the affected
+//! expressions are replaced by calls that name the zone (`function::zone`). So a bound statement is valid
+//! only for the time zone that it was bound in.
 
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::value::Element;

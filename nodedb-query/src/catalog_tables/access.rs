@@ -143,7 +143,7 @@ fn memberships(snapshot: &Snapshot) -> Vec<Row> {
 
 /// What a role has granted beforehand for one kind of objects, in one schema or everywhere.
 fn defaults_of(role: &Role, kind: ObjectKind, schema: Option<NamespaceId>) -> Vec<Grant> {
-    // What holds everywhere takes the place of what new objects have otherwise.
+    // Global default privileges replace the built-in defaults.
     let mut grants = match schema {
         None => Access::of(role.id).whole(kind),
         Some(_) => Vec::new(),

@@ -1,4 +1,4 @@
-//! `pg_description`, and what the functions that read it look up.
+//! `pg_description` and the lookups of the functions that read comments.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! Roles and privileges in `information_schema`.
 //!
-//! Each shows what has to do with the session's role: what it has granted, was granted, or what everybody was.
+//! Each table shows the rows that concern the session's role: grants by it, to it, or to PUBLIC.
 
 use nodedb_types::access::{Access, Authority, Grant, ObjectKind, Part, Privilege};
 use nodedb_types::{RoleId, Value};

@@ -54,7 +54,7 @@ pub(crate) fn constraint_oid(collection: &Collection) -> i64 {
     CONSTRAINT_OIDS + i64::from(collection.id.0)
 }
 
-/// Of a collection's check constraint, by its place.
+/// Of a collection's check constraint, by its position.
 pub(crate) fn check_oid(collection: &Collection, at: usize) -> i64 {
     CHECK_OIDS + i64::from(collection.id.0) * CHECKS_MAX + at as i64
 }
@@ -64,12 +64,12 @@ pub(crate) fn unique_oid(index: &Index) -> i64 {
     UNIQUE_OIDS + i64::from(index.id.0)
 }
 
-/// Of a collection's foreign key, by its place.
+/// Of a collection's foreign key, by its position.
 pub(crate) fn reference_oid(collection: &Collection, at: usize) -> i64 {
     REFERENCE_OIDS + i64::from(collection.id.0) * CHECKS_MAX + at as i64
 }
 
-/// Of a collection's row policy, by its place.
+/// Of a collection's row policy, by its position.
 pub(crate) fn policy_oid(collection: &Collection, at: usize) -> i64 {
     POLICY_OIDS + i64::from(collection.id.0) * CHECKS_MAX + at as i64
 }

@@ -1,4 +1,4 @@
-//! What the functions of privileges look up: roles, relations and schemas, by name or by OID.
+//! Lookups for the privilege functions: roles, relations and schemas, by name or by OID.
 //!
 //! Such a function may be called with other names for each row, so it gets the whole catalog that its statement
 //! was bound against. Relations are listed when the first call asks for one.
@@ -77,7 +77,7 @@ impl Relation {
         }
     }
 
-    /// A table or a view that somebody has made.
+    /// A table or a view that a user has created.
     pub(super) fn has_rows(&self) -> bool {
         matches!(self.object, Object::Table(_) | Object::View(_))
     }

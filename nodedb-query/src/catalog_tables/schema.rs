@@ -268,7 +268,7 @@ fn identity(snapshot: &Snapshot, collection: &Collection, column: usize) -> [Val
 /// What a foreign key refers to: the constraint's name, the table and its columns.
 type Target = (String, Arc<Collection>, Vec<usize>);
 
-/// Whether a table's constraints are shown: to whoever may do more than read it.
+/// Whether a table's constraints are shown: to roles that may do more than read it.
 fn shows_constraints(snapshot: &Snapshot, collection: &Collection) -> bool {
     let what = TABLE.all().without(Privileges::of(Privilege::Select));
     snapshot.shows(TABLE, &collection.access, what)
@@ -343,7 +343,7 @@ fn key_columns(snapshot: &Snapshot) -> Vec<Row> {
         let access = &collection.access;
         let columns = columns.iter().enumerate();
         for (i, column) in columns.filter(|(_, column)| snapshot.shows_column(access, **column)) {
-            // The place in the key of the column that this one refers to.
+            // The position in the key of the column that this one refers to.
             let reference = collection.references.iter().find(|r| r.name == name);
             let in_target = target.zip(reference).and_then(|((_, _, key), reference)| {
                 let wanted = reference.to_columns[i];

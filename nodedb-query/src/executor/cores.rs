@@ -1,9 +1,8 @@
-//! What the cores send for one leaf, as one stream.
+//! Merges the replies of the cores for one scan into one stream.
 //!
-//! Items come as they are there, no core favoured. A failure ends the stream, and with it the work
-//! on the other cores. One that the rows are the reason of does so only when the cores before have
-//! ended, whose own failure would count instead: which of several failures a statement reports is
-//! then no matter of time.
+//! Items are returned in the order of their arrival. A failure ends the stream and cancels the work on
+//! the other cores. A failure that is caused by the data is reported only after the cores before it have
+//! finished, so the reported failure does not depend on timing.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

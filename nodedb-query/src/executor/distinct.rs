@@ -1,4 +1,4 @@
-//! An aggregate of distinct values: each value goes to the aggregate once.
+//! `DISTINCT` in an aggregate: each value is passed to the aggregate once.
 
 use std::collections::HashSet;
 use std::sync::Arc;

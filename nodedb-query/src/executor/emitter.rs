@@ -1,4 +1,4 @@
-//! An async function as a stream of batches that lets others run.
+//! Turns an async function into a stream of batches that yields regularly.
 //!
 //! The function hands its batches to an [`Emitter`], and reports its work to it after every step.
 //! When enough work was done, the poll ends and asks for the next one. Work is estimated from the

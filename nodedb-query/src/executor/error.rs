@@ -19,10 +19,8 @@ pub(super) fn unwrap(error: DataFusionError) -> Failure {
         },
         DataFusionError::ResourcesExhausted(_) => {
             Failure::new(SqlState::OutOfMemory, "out of memory")
-                .with_detail("the statement's memory is used up")
-                .with_hint(
-                    "fetch or group fewer rows at a time, or raise the memory of a statement",
-                )
+                .with_detail("The statement has used up its memory.")
+                .with_hint("Fetch or group fewer rows at a time, or raise the memory limit.")
         }
         DataFusionError::NotImplemented(what) => {
             Failure::unsupported("this combination of relational operators")

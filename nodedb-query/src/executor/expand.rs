@@ -1,5 +1,5 @@
-//! Functions that give rows, beside other columns: each input row comes once for every value of its
-//! calls, side by side; where one call gives fewer values than another it is NULL.
+//! Set-returning functions in a select list. Each input row is repeated for every value of its calls. A
+//! call that returns fewer values than another is padded with NULL.
 
 use std::sync::Arc;
 

@@ -38,12 +38,12 @@ pub(super) struct Cells(Vec<Cell>);
 impl Cells {
     /// A column, as DataFusion refers to it.
     pub(super) fn add(&mut self, expr: &Expr, form: Form) -> Arc<dyn PhysicalExpr> {
-        let at = self.place(expr, form);
+        let at = self.location(expr, form);
         Arc::new(Column::new(&at.to_string(), at))
     }
 
     /// The position of a column.
-    pub(super) fn place(&mut self, expr: &Expr, form: Form) -> usize {
+    pub(super) fn location(&mut self, expr: &Expr, form: Form) -> usize {
         let known = |cell: &Cell| cell.form == form && cell.expr == *expr;
         let is_volatile = expr.any(|e| matches!(e, Expr::Volatile { .. }));
         match self.0.iter().position(known).filter(|_| !is_volatile) {
@@ -104,7 +104,7 @@ impl Prepared {
         let mut shown = Vec::new();
         for (i, e) in keys.iter().enumerate() {
             let form = key_form(e.data_type());
-            // Two keys may be alike; each is a column of the output.
+            // Two keys may be equal; each is a column of the output.
             let at = cells.len();
             cells.push(Cell::new(e.clone(), form));
             groups.push(named(i, Arc::new(Column::new(&at.to_string(), at))));

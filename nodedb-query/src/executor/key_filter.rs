@@ -1,4 +1,5 @@
-//! A join tells the scans of its left side which keys its right side has, so cores send only rows that may match.
+//! Runtime filters: a join passes the keys of its right side to the scans of its left side, so that cores
+//! send only rows that may match.
 //!
 //! 1. While operators are made, a [`KeyFilter`] for each integer key goes down the left side. It goes as far as
 //!    leaving out a row removes only rows with the same key above ([`below`]).

@@ -3,7 +3,7 @@
 //! The planner's graph ([`crate::planner`]) becomes operators of one partition each ([`physical`]).
 //! Joins, windows, recursion and everything that evaluates expressions are ours; sorts and hash
 //! aggregation are DataFusion's, over columns that are computed before ([`cell`]), so only our
-//! evaluator knows what an expression means. Leaves are set queries ([`leaf`]) that control opens through
+//! evaluator knows what an expression means. Scans are set queries ([`scan`]) that control opens through
 //! [`Scans`]. Subqueries that refer to nothing around them are evaluated first ([`probe`]). Each query
 //! runs on one of the executor's threads; memory is charged to the statement's account ([`memory`]).
 //! [`run_inline`] runs a query wherever it is polled, for the simulation.
@@ -74,7 +74,7 @@ pub trait Scans: Send + Sync {
     fn get(&self, get: Get) -> BoxFuture<'static, Result<Vec<ScanStream>>>;
 }
 
-/// What a core sends for a leaf. It ends after the last item or with a failure.
+/// What a core sends for a scan. It ends after the last item or with a failure.
 pub type ScanStream = BoxStream<'static, Result<ScanItem>>;
 
 #[derive(Debug)]
@@ -103,18 +103,18 @@ impl RelationalPlan {
 /// What a run reads from and charges to.
 #[derive(Clone)]
 pub struct RunContext {
-    pub leaves: Arc<dyn Scans>,
+    pub scans: Arc<dyn Scans>,
     pub account: Arc<MemoryAccount>,
     /// What is to be reported; see [`Reports`].
     pub explain: Option<Reports>,
 }
 
-/// What one core did for one leaf.
+/// What one core did for one scan.
 #[derive(Debug, Clone)]
 pub struct ScanRun {
-    /// The id of the leaf's scan, which no other leaf of the plan has; `None` where the plan is one
+    /// The id of the scan's scan, which no other scan of the plan has; `None` where the plan is one
     /// set query.
-    pub(crate) leaf: Option<u32>,
+    pub(crate) scan_id: Option<u32>,
     /// What the core was asked; `None` for rows by key.
     pub(crate) query: Option<Arc<SetQuery>>,
     pub report: ScanReport,
@@ -124,14 +124,14 @@ impl ScanRun {
     /// For a plan that is one set query.
     pub fn of_plan(report: ScanReport) -> ScanRun {
         ScanRun {
-            leaf: None,
+            scan_id: None,
             query: None,
             report,
         }
     }
 }
 
-/// What `EXPLAIN` learns of a query: how it will run, or with `ANALYZE` what each leaf did.
+/// What `EXPLAIN` learns of a query: how it will run, or with `ANALYZE` what each scan did.
 #[derive(Clone, Default)]
 pub struct Reports {
     runs: Arc<Mutex<Vec<ScanRun>>>,

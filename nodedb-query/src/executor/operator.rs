@@ -1,9 +1,8 @@
-//! Operators of our own, and the pace that all operators keep.
+//! The base of our own operators, and cooperative yielding.
 //!
-//! Every operator here gives one partition. Its stream goes through [`Paced`]: after so many rows it
-//! returns to whoever polls, so that a query can be cancelled and others of its thread go on, also
-//! while an operator above takes its whole input before it gives a row. The pace counts rows, not
-//! time, so that a simulation runs the same way twice.
+//! Every operator here has one partition. Its stream goes through [`Paced`], which yields after a fixed
+//! number of rows. So a query can be cancelled even while an operator above consumes its whole input.
+//! Rows are counted instead of time, so that a simulation is deterministic.
 
 use std::fmt;
 use std::pin::Pin;
@@ -24,7 +23,7 @@ use datafusion_physical_plan::{
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 
-/// Rows that an operator gives before it returns to whoever polls.
+/// Rows that an operator gives before it yields.
 const ROWS_PER_TURN: usize = 16 * 1024;
 /// What a batch counts for besides its rows.
 const ROWS_PER_BATCH: usize = 256;
@@ -115,7 +114,7 @@ impl ExecutionPlan for Operator {
     }
 }
 
-/// A stream that returns to whoever polls from time to time.
+/// A stream that yields regularly.
 struct Paced {
     rows: Rows,
     taken: usize,

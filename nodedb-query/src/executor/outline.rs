@@ -1,5 +1,5 @@
-//! A relational plan as it will run, for `EXPLAIN`: the planner's graph, and what the cores will be
-//! asked for its leaves. Nothing is read for it but the sizes of collections.
+//! A relational plan for `EXPLAIN`: the planner's graph and the set query of each scan. Only the sizes of
+//! collections are read for it.
 
 use std::convert::Infallible;
 
@@ -34,13 +34,13 @@ pub(crate) struct Planned {
 }
 
 /// What the cores are asked for a relation, and what is left to do with it.
-pub(crate) struct Leaf {
+pub(crate) struct ScanOutline {
     pub asked: Asked,
     /// Conditions that are tested on what the cores give.
     pub rest: Vec<Expr>,
     pub offset: u64,
     pub limit: Option<u64>,
-    /// Whether the order is by a value that is not known yet, in whose place another stands.
+    /// Whether the order is by a value that is not known yet, and is replaced by a stand-in.
     pub is_guessed: bool,
 }
 
@@ -98,21 +98,21 @@ impl Outline {
     }
 
     /// A relation that is one set query as a whole, with the scan below it.
-    pub(crate) fn whole<'r>(&self, rel: &'r Rel) -> Result<Option<(&'r Scan, Leaf)>> {
+    pub(crate) fn whole<'r>(&self, rel: &'r Rel) -> Result<Option<(&'r Scan, ScanOutline)>> {
         let Some(scan) = scan_below(rel) else {
             return Ok(None);
         };
         let (known, is_guessed) = self.with_likes(rel);
         let ready = Ready::new(&known)?;
         Ok(ready.map(|(ready, _)| {
-            let leaf = Leaf {
+            let scan_outline = ScanOutline {
                 asked: Asked::Query(Box::new(ready.query)),
                 rest: Vec::new(),
                 offset: ready.offset,
                 limit: ready.limit,
                 is_guessed,
             };
-            (scan, leaf)
+            (scan, scan_outline)
         }))
     }
 
@@ -121,7 +121,7 @@ impl Outline {
         &self,
         rel: &'r Rel,
         wanted: &Wanted,
-    ) -> Result<Option<(&'r Scan, Leaf)>> {
+    ) -> Result<Option<(&'r Scan, ScanOutline)>> {
         let (input, keys, calls) = match rel {
             Rel::Aggregate {
                 input,
@@ -148,22 +148,27 @@ impl Outline {
         };
         let grouped = grouped(input, &keys, &calls, &self.environment)?;
         Ok(grouped.map(|grouped| {
-            let leaf = Leaf {
+            let scan_outline = ScanOutline {
                 asked: Asked::Query(Box::new(grouped.query)),
                 rest: Vec::new(),
                 offset: 0,
                 limit: None,
                 is_guessed: false,
             };
-            (scan, leaf)
+            (scan, scan_outline)
         }))
     }
 
     /// A scan under conditions.
-    pub(crate) fn leaf(&self, scan: &Scan, conditions: Vec<Expr>, wanted: &Wanted) -> Result<Leaf> {
+    pub(crate) fn scan_outline(
+        &self,
+        scan: &Scan,
+        conditions: Vec<Expr>,
+        wanted: &Wanted,
+    ) -> Result<ScanOutline> {
         let (inside, rest, columns) = scan::split(scan, conditions, wanted);
         let read = Read::new(scan, inside, &columns, &self.environment)?;
-        Ok(Leaf {
+        Ok(ScanOutline {
             asked: match read.source {
                 ReadSource::Query(query) => Asked::Query(Box::new(query)),
                 ReadSource::Get(get) => Asked::Keys(get),

@@ -1,4 +1,4 @@
-//! Groups that the cores have made of their rows, merged.
+//! Merges the partial aggregates of the cores.
 //!
 //! The cores' columns become the states of DataFusion's aggregates, as its own first stage would give
 //! them, and its last stage merges them. So equality, NULLs, types and failures are those of a grouping
@@ -57,10 +57,10 @@ pub(super) fn merge(
         keys: keys.clone(),
         calls: calls.iter().map(Merged::new).zip(grouped.states).collect(),
     });
-    let (query, leaf, context) = (grouped.query, grouped.leaf, context.clone());
+    let (query, scan_id, context) = (grouped.query, grouped.scan_id, context.clone());
     let input = source("Partial Groups", schema, move || {
         let layout = layout.clone();
-        scan::groups(query.clone(), filters.clone(), leaf, context.clone())
+        scan::groups(query.clone(), filters.clone(), scan_id, context.clone())
             .map(move |batch| layout.states(&batch?))
             .boxed()
     });

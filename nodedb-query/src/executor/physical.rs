@@ -1,8 +1,8 @@
 //! From the planner's graph to physical operators.
 //!
-//! Each relation becomes an operator and the ids of its columns, in order. Only columns that somebody
-//! above wants are computed. What is one set query as a whole (a ranking with its limit, a count) is
-//! asked of the cores as such; other scans take the conditions that the cores can test.
+//! Each relation becomes an operator and the ids of its columns, in order. Only columns that an operator
+//! above needs are computed. A subtree that is one set query, such as a ranking with its limit or a
+//! count, is sent to the cores as a whole. Other scans take the conditions that the cores can test.
 
 use std::sync::Arc;
 
@@ -293,7 +293,7 @@ impl Physical {
                     .map(|(id, t)| (*id, Expr::column(*id, *t)))
                     .collect();
                 match keys.is_empty() {
-                    // Rows without columns are all alike.
+                    // Rows without columns are all equal.
                     true => Ok(Built {
                         rows: Arc::new(GlobalLimitExec::new(input.rows, 0, Some(1))),
                         columns: input.columns,
@@ -396,7 +396,7 @@ impl Physical {
         wanted: &Wanted,
         filters: &[KeyFilter],
     ) -> Result<Built> {
-        // The right side of an operator is held in memory.
+        // The right side of an operator is kept in memory.
         let swapped =
             kind != JoinKind::Single && self.graph.size(sides[0]) * 2.0 < self.graph.size(sides[1]);
         let mode = match (kind, swapped) {
@@ -487,7 +487,7 @@ impl Physical {
         }))
     }
 
-    /// A leaf under conditions; those that the cores cannot test are tested here.
+    /// A scan under conditions; those that the cores cannot test are tested here.
     fn scan(
         &mut self,
         scan: &Scan,
@@ -663,7 +663,7 @@ fn aggregate(
     wanted: &Wanted,
 ) -> Result<Built> {
     if keys.is_empty() && !calls.iter().any(|(id, _)| wanted.contains(id)) {
-        // One row, of which nobody wants to see anything.
+        // One row, of which no column is needed.
         let rows = sets.map_or(1, <[_]>::len);
         return values(&Columns::new(), &vec![Vec::new(); rows]);
     }

@@ -1,14 +1,10 @@
-//! Scalar subqueries whose value is had first: those that refer to nothing outside.
+//! Uncorrelated scalar subqueries, which are evaluated before the rest of the plan.
 //!
-//! The executor would join such a subquery to the rows around it. That is no value for an index,
-//! which ranks by a vector that it is given (`ORDER BY v <=> (SELECT …) LIMIT 5`) or finds a row by
-//! a key (`WHERE id = (SELECT max(id) …)`), and it fails the statement when the subquery fails,
-//! whether or not a row needs it. So it is evaluated once before the plan around it is lowered, at
-//! the statement's own snapshot, and its value takes its place. If its rows' values make it fail,
-//! what takes its place is an expression that fails likewise for the first row that reaches it, as
-//! in PostgreSQL, which evaluates such a subquery when it is needed. Subqueries that refer to
-//! columns outside, and `IN (SELECT …)`, are joined, and fail the statement whether or not a row
-//! needs them.
+//! As a join, such a subquery could not give an index its argument, as in `ORDER BY v <=> (SELECT …)
+//! LIMIT 5` or `WHERE id = (SELECT max(id) …)`. So it is evaluated once at the statement's snapshot and
+//! replaced by its value. If it fails because of its data, it is replaced by an expression that raises
+//! the same error for the first row that needs it, as in PostgreSQL. Correlated subqueries and `IN
+//! (SELECT …)` are joined, and fail the statement whether or not a row needs them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +28,7 @@ use crate::rel::{Rel, Subquery, SubqueryKind};
 /// What the evaluation of a subquery gave.
 type Outcome = std::result::Result<Value, Failure>;
 
-/// Fails as a subquery did. Nobody can write it: it is in no table of functions.
+/// Fails as a subquery did. SQL cannot call it: it is in no table of functions.
 static FAILED: Function = Function::new(
     "failed subquery",
     &[Argument::Any; 4],
@@ -42,7 +38,7 @@ static FAILED: Function = Function::new(
 )
 .sees_null();
 
-/// Stands for the value of a subquery, in a plan that is only shown. Nobody can write it.
+/// Stands for the value of a subquery, in a plan that is only shown. SQL cannot call it.
 static AHEAD: Function = Function::new(
     "InitPlan",
     &[Argument::Any],
@@ -221,7 +217,7 @@ fn replaced(
 
 /// Evaluates these subqueries of a query and puts their values into it: first those that have none
 /// of them inside, then those around them.
-pub(super) async fn settle(
+pub(super) async fn evaluate_subqueries(
     query: &mut Query,
     environment: &Environment,
     context: &RunContext,

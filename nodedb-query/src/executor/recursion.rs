@@ -84,7 +84,7 @@ impl Seen {
         let arrays = batch.columns().iter().zip(&self.types);
         let arrays: Vec<_> = arrays.map(|(array, t)| key::of(array, t)).collect();
         let rows = match arrays.is_empty() {
-            // Rows without columns are all alike.
+            // Rows without columns are all equal.
             true => vec![Box::default(); batch.num_rows()],
             false => {
                 let rows = self.converter.convert_columns(&arrays)?;
@@ -114,7 +114,7 @@ struct Rounds {
     seen: Option<Seen>,
     /// Charged for what is seen, and for the rows of this round and the one before.
     held: MemoryReservation,
-    held_rows: [MemoryReservation; 2],
+    round_memory: [MemoryReservation; 2],
 }
 
 impl Rounds {
@@ -132,7 +132,7 @@ impl Rounds {
                 if batch.num_rows() == 0 {
                     continue;
                 }
-                self.held_rows[0].try_grow(get_record_batch_memory_size(&batch))?;
+                self.round_memory[0].try_grow(get_record_batch_memory_size(&batch))?;
                 self.next.push(batch.clone());
                 return Ok(Some((batch, self)));
             }
@@ -140,8 +140,8 @@ impl Rounds {
                 return Ok(None);
             }
             self.working.set(std::mem::take(&mut self.next));
-            self.held_rows.swap(0, 1);
-            self.held_rows[0].free();
+            self.round_memory.swap(0, 1);
+            self.round_memory[0].free();
             self.rows = reset_plan_states(self.step.clone())?.execute(0, self.context.clone())?;
         }
     }
@@ -170,7 +170,7 @@ pub(super) fn recursive(
                 next: Vec::new(),
                 seen: distinct.as_deref().map(Seen::new).transpose()?,
                 held: consumer(),
-                held_rows: [consumer(), consumer()],
+                round_memory: [consumer(), consumer()],
                 context: context.clone(),
             };
             let schema = given.clone();

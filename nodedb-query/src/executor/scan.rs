@@ -1,8 +1,8 @@
-//! Leaves: scans of collections as set queries.
+//! Scans of collections as set queries.
 //!
-//! The planner moves conditions down to the scans; what of them the cores can test becomes part of one
-//! set query ([`crate::rules`]). A part of the plan that is a set query as a whole (a ranking with its
-//! limit, a count) is asked as such.
+//! The planner pushes conditions down to the scans. Those that the cores can test become part of one set
+//! query ([`crate::rules`]). A subtree that is a set query, such as a ranking with its limit or a count,
+//! is sent as a whole.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use crate::expr::{ColumnId, Expr, eval};
 use crate::plan::{Environment, Merge};
 use crate::planner::{Columns, Wanted};
 use crate::rel::{Rel, Scan};
-use crate::rules::{self, Leaf, chain_of, plan_leaf};
+use crate::rules::{self, ScanRequest, chain_of, plan_scan};
 
 /// The Arrow schema of columns by id.
 pub(super) fn schema_of(columns: &[(ColumnId, DataType)]) -> SchemaRef {
@@ -75,15 +75,15 @@ pub(super) fn scan(
     environment: &Environment,
 ) -> nodedb_types::Result<Input> {
     let read = Arc::new(Read::new(scan, conditions, shown, environment)?);
-    let (context, leaf) = (context.clone(), scan.id);
-    Ok(source("Leaf", schema_of(shown), move || {
-        read.open(filters.clone(), context.clone(), leaf)
+    let (context, scan_id) = (context.clone(), scan.id);
+    Ok(source("Scan", schema_of(shown), move || {
+        read.open(filters.clone(), context.clone(), scan_id)
     }))
 }
 
 /// The size of a set, over all cores.
 pub(super) async fn count(query: SetQuery, context: &RunContext) -> nodedb_types::Result<u64> {
-    let mut items = Cores::new(context.leaves.query(query).await?);
+    let mut items = Cores::new(context.scans.query(query).await?);
     let mut total = 0;
     while let Some(item) = items.next().await {
         if let (_, ScanItem::Count(count)) = item? {
@@ -141,23 +141,23 @@ impl Read {
                 expressions,
             });
         }
-        let leaf = Leaf {
+        let request = ScanRequest {
             scan,
             conjuncts,
             order: Order::Any,
             ranked: None,
             limit: None,
         };
-        let planned = leaf.plan(expressions)?;
+        let planned = request.plan(expressions)?;
         Ok(Read {
             source: ReadSource::Query(planned.query),
             expressions: planned.expressions,
         })
     }
 
-    fn open(&self, filters: ScanFilters, context: RunContext, leaf: u32) -> Batches {
+    fn open(&self, filters: ScanFilters, context: RunContext, scan_id: u32) -> Batches {
         let expressions = self.expressions.clone();
-        narrowed(self.source.clone(), filters, context, leaf)
+        narrowed(self.source.clone(), filters, context, scan_id)
             .map(move |batch| project(&batch?, &expressions))
             .boxed()
     }
@@ -167,10 +167,10 @@ impl Read {
 pub(super) fn groups(
     query: SetQuery,
     filters: ScanFilters,
-    leaf: u32,
+    scan_id: u32,
     context: RunContext,
 ) -> Batches {
-    narrowed(ReadSource::Query(query), filters, context, leaf)
+    narrowed(ReadSource::Query(query), filters, context, scan_id)
 }
 
 /// Asks when the first batch is wanted, since joins above know their keys only then.
@@ -178,7 +178,7 @@ fn narrowed(
     mut source: ReadSource,
     filters: ScanFilters,
     context: RunContext,
-    leaf: u32,
+    scan_id: u32,
 ) -> Batches {
     let opened = async move {
         if let ReadSource::Query(query) = &mut source {
@@ -188,16 +188,16 @@ fn narrowed(
         let keep = move |_: &_| {
             let _filters = &filters;
         };
-        Ok::<_, Failure>(asked(source, context, leaf).inspect(keep))
+        Ok::<_, Failure>(asked(source, context, scan_id).inspect(keep))
     };
     stream::once(opened).try_flatten().boxed()
 }
 
 /// The batches of all cores.
-fn asked(source: ReadSource, context: RunContext, leaf: u32) -> Batches {
+fn asked(source: ReadSource, context: RunContext, scan_id: u32) -> Batches {
     let mut watched = context.explain.clone().map(|reports| Watched {
         reports,
-        leaf,
+        scan_id,
         query: None,
     });
     let opened = match source {
@@ -206,9 +206,9 @@ fn asked(source: ReadSource, context: RunContext, leaf: u32) -> Batches {
             if let Some(watched) = &mut watched {
                 watched.query = Some(Arc::new(query.clone()));
             }
-            context.leaves.query(query)
+            context.scans.query(query)
         }
-        ReadSource::Get(get) => context.leaves.get(get),
+        ReadSource::Get(get) => context.scans.get(get),
     };
     opened
         .map(move |streams| match streams {
@@ -219,18 +219,18 @@ fn asked(source: ReadSource, context: RunContext, leaf: u32) -> Batches {
         .boxed()
 }
 
-/// A leaf whose work is to be shown.
+/// A scan whose work is to be shown.
 #[derive(Clone)]
 struct Watched {
     reports: Reports,
-    leaf: u32,
+    scan_id: u32,
     query: Option<Arc<SetQuery>>,
 }
 
 impl Watched {
     fn push(&self, report: ScanReport) {
         self.reports.push(ScanRun {
-            leaf: Some(self.leaf),
+            scan_id: Some(self.scan_id),
             query: self.query.clone(),
             report,
         });
@@ -276,7 +276,7 @@ fn project(batch: &RecordBatch, expressions: &[Expr]) -> nodedb_types::Result<Re
         .collect();
     let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
     RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), arrays, &options)
-        .map_err(|e| Failure::internal(format!("a leaf's columns: {e}")))
+        .map_err(|e| Failure::internal(format!("a scan's columns: {e}")))
 }
 
 /// A set query that a part of the plan is as a whole.
@@ -287,7 +287,7 @@ pub(super) struct Ready {
     pub offset: u64,
     pub limit: Option<u64>,
     /// See [`ScanRun`].
-    pub leaf: u32,
+    pub scan_id: u32,
 }
 
 impl Ready {
@@ -299,7 +299,7 @@ impl Ready {
         let Some(chain) = chain_of(rel) else {
             return Ok(None);
         };
-        let leaf = chain.scan.id;
+        let scan_id = chain.scan.id;
         if let Some(counts) = &chain.count {
             let ready = Ready {
                 query: chain.count_query()?,
@@ -307,7 +307,7 @@ impl Ready {
                 expressions: Vec::new(),
                 offset: 0,
                 limit: None,
-                leaf,
+                scan_id,
             };
             let columns = counts.iter().map(|id| (*id, DataType::Int8)).collect();
             return Ok(Some((ready, columns)));
@@ -318,7 +318,7 @@ impl Ready {
         let shown: Vec<Expr> = chain.meaning.iter().map(|(_, e)| e.clone()).collect();
         let columns = chain.meaning.iter().map(|(id, e)| (*id, e.data_type()));
         let columns = columns.collect();
-        let Some(planned) = plan_leaf(&chain, &shown)? else {
+        let Some(planned) = plan_scan(&chain, &shown)? else {
             return Ok(None);
         };
         let ready = Ready {
@@ -327,7 +327,7 @@ impl Ready {
             expressions: planned.expressions,
             offset: chain.offset,
             limit: chain.limit,
-            leaf,
+            scan_id,
         };
         Ok(Some((ready, columns)))
     }
@@ -338,11 +338,11 @@ impl Ready {
         query.explain = context.explain.is_some();
         let watched = context.explain.clone().map(|reports| Watched {
             reports,
-            leaf: self.leaf,
+            scan_id: self.scan_id,
             query: Some(Arc::new(query.clone())),
         });
         let ready = self.clone();
-        let opened = context.leaves.query(query);
+        let opened = context.scans.query(query);
         let mut charge = Charge::new(context.account);
         async move {
             let streams = opened.await?;
@@ -400,10 +400,10 @@ impl Ready {
         query.explain = context.explain.is_some();
         let watched = context.explain.clone().map(|reports| Watched {
             reports,
-            leaf: self.leaf,
+            scan_id: self.scan_id,
             query: Some(Arc::new(query.clone())),
         });
-        let opened = context.leaves.query(query);
+        let opened = context.scans.query(query);
         stream::once(async move {
             let mut items = Cores::new(opened.await?);
             let mut total = 0u64;

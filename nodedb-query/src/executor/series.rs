@@ -117,9 +117,9 @@ impl Series {
             if all.len() == values_max {
                 return Err(Failure::new(
                     SqlState::ProgramLimitExceeded,
-                    format!("generate_series beside other columns gives at most {values_max} rows"),
+                    format!("generate_series in a select list returns at most {values_max} rows"),
                 )
-                .with_hint("call it in FROM, with constants"));
+                .with_hint("Call it in FROM with constant arguments."));
             }
             all.extend(self.next.clone());
             self.advance()?;

@@ -61,13 +61,13 @@ async fn start(
     files: Option<TemporaryFiles>,
 ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
     if let Some(outline) = context.explain.as_ref().and_then(Reports::wanted_outline) {
-        // It may be told once only, and nobody else tells it.
+        // It can be set only once, and only this code sets it.
         let _ = outline.set(Outline::new(plan, &context).await?);
         return Ok(stream::empty().boxed());
     }
     let columns = plan.columns();
     let (query, environment) = (&mut plan.query, &plan.environment);
-    probe::settle(query, environment, &context, files.as_ref()).await?;
+    probe::evaluate_subqueries(query, environment, &context, files.as_ref()).await?;
     let task = task(&context.account, files.as_ref()).map_err(unwrap)?;
     let shown = plan.query.columns.iter();
     let shown = shown.map(|(id, column)| (*id, column.data_type)).collect();
@@ -158,7 +158,7 @@ fn constant_row(plan: &RelationalPlan, expressions: &[(ColumnId, Expr)]) -> Resu
     batch_of(result_schema(&plan.columns()), arrays, 1)
 }
 
-/// The query's rows, computed by whoever polls.
+/// The query's rows, computed on the polling thread.
 pub(super) fn run(
     plan: RelationalPlan,
     context: RunContext,

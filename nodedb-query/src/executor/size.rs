@@ -1,4 +1,4 @@
-//! How many bytes rows take.
+//! The size of rows in bytes.
 
 use arrow::array::{Array, ArrayRef, AsArray, MutableArrayData, make_array};
 use arrow::datatypes::DataType as Arrow;

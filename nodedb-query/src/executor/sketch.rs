@@ -1,5 +1,5 @@
-//! Aggregates that summarize values: `percentile_agg`, `hyperloglog`, `approx_count_distinct` and `rollup`, which merges
-//! summaries. See [`crate::sketch`].
+//! Aggregates that build sketches: `percentile_agg`, `hyperloglog` and `approx_count_distinct`; `rollup`
+//! merges them. See [`crate::sketch`].
 
 use std::sync::Arc;
 

@@ -1,9 +1,8 @@
-//! Ending a query in the midst of a computation.
+//! Cancels a query during a long computation.
 //!
-//! A query ends when nobody reads its rows any more. Mostly it notices between two polls. Some
-//! operators compute for seconds within one, though, and none can be interrupted from outside. Since
-//! each query has a thread of its own, whoever computes for long there may ask here whether it still
-//! should: loops of ours do, and so does every request for memory.
+//! A query ends when its reader is dropped. Usually it notices that between two polls, but some operators
+//! compute for seconds within one poll. Each query has its own thread, so such code checks a flag of the
+//! thread. Our loops do that, and so does every request for memory.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -36,7 +35,7 @@ impl Drop for Watched {
     }
 }
 
-/// Fails with 57014 when nobody waits for the thread's query any more.
+/// Fails with 57014 when the thread's query has no reader any more.
 pub(super) fn check() -> Result<()> {
     CURRENT.with_borrow(|stop| stop.as_ref().map_or(Ok(()), Stop::check))
 }

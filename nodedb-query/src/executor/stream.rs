@@ -1,5 +1,4 @@
-//! Relations whose rows come from a stream that is made when they are read: leaves, catalog tables,
-//! constant rows and series.
+//! Relations whose stream is created when they are read: scans, catalog tables, constant rows and series.
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::SchemaRef;

@@ -267,7 +267,7 @@ impl Executor {
     }
 
     /// Computes something in one go, milliseconds at the most. Waits for room; once it is begun it
-    /// ends, also when nobody waits for it any more.
+    /// ends, even if its caller is gone.
     pub async fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

@@ -1,4 +1,4 @@
-//! What columns are called in the lines of `EXPLAIN`.
+//! The names of columns in the output of `EXPLAIN`.
 
 use std::collections::BTreeMap;
 

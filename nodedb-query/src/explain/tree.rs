@@ -1,12 +1,11 @@
-//! The lines of a relational plan: each operator that the executor runs, and what the cores are asked
-//! for its leaves.
+//! The `EXPLAIN` lines of a relational plan: each operator, and the set query of each scan.
 
 use nodedb_bridge::plan::{Order, Output};
 use nodedb_types::Result;
 
 use super::names::Names;
 use super::{Lines, index_name};
-use crate::executor::outline::{Asked, Leaf, Planned};
+use crate::executor::outline::{Asked, Planned, ScanOutline};
 use crate::executor::probe::ahead;
 use crate::expr::Expr;
 use crate::planner::{Wanted, of_inputs};
@@ -52,30 +51,32 @@ impl Lines<'_> {
 
     fn rel(&mut self, tree: &mut Tree, rel: &Rel, wanted: &Wanted, depth: usize) -> Result<()> {
         if matches!(rel, Rel::Limit { .. } | Rel::Aggregate { .. })
-            && let Some((scan, leaf)) = tree.outline.whole(rel)?
+            && let Some((scan, scan_outline)) = tree.outline.whole(rel)?
         {
             let mut conditions = Vec::new();
             conditions_below(rel, &mut conditions);
-            self.leaf(tree, scan, leaf, &conditions, depth);
+            self.scan_outline(tree, scan, scan_outline, &conditions, depth);
             return Ok(());
         }
         let show = |e: &Expr| tree.names.show(e);
         match rel {
             Rel::Scan(scan) => {
-                let leaf = tree.outline.leaf(scan, Vec::new(), wanted)?;
-                self.leaf(tree, scan, leaf, &[], depth);
+                let scan_outline = tree.outline.scan_outline(scan, Vec::new(), wanted)?;
+                self.scan_outline(tree, scan, scan_outline, &[], depth);
             }
             Rel::Filter { input, predicate } => {
                 if let Rel::Scan(scan) = &**input {
                     let conditions = predicate.clone().conjuncts();
-                    let leaf = tree.outline.leaf(scan, conditions.clone(), wanted)?;
-                    self.leaf(tree, scan, leaf, &conditions, depth);
+                    let scan_outline =
+                        tree.outline
+                            .scan_outline(scan, conditions.clone(), wanted)?;
+                    self.scan_outline(tree, scan, scan_outline, &conditions, depth);
                     return Ok(());
                 }
                 self.node(depth, "Filter".to_owned());
                 self.detail(depth, format!("Condition: {}", show(predicate)));
             }
-            // A projection says little; its input takes its place.
+            // A projection says little; its input is shown instead.
             Rel::Project { input, .. } => {
                 return self.rel(tree, input, &of_inputs(rel, wanted)[0], depth);
             }
@@ -174,10 +175,10 @@ impl Lines<'_> {
                 return self.rel(tree, rel, wanted, depth + 1);
             }
         }
-        if let Some((scan, leaf)) = tree.outline.groups(rel, wanted)? {
+        if let Some((scan, scan_outline)) = tree.outline.groups(rel, wanted)? {
             let mut conditions = Vec::new();
             conditions_below(rel, &mut conditions);
-            self.leaf(tree, scan, leaf, &conditions, depth + 1);
+            self.scan_outline(tree, scan, scan_outline, &conditions, depth + 1);
             return Ok(());
         }
         for (input, wanted) in rel.inputs().into_iter().zip(&of_inputs(rel, wanted)) {
@@ -187,7 +188,14 @@ impl Lines<'_> {
     }
 
     /// What is asked of the cores, and what they did.
-    fn leaf(&mut self, tree: &Tree, scan: &Scan, leaf: Leaf, conditions: &[Expr], depth: usize) {
+    fn scan_outline(
+        &mut self,
+        tree: &Tree,
+        scan: &Scan,
+        scan_outline: ScanOutline,
+        conditions: &[Expr],
+        depth: usize,
+    ) {
         let own = &scan.collection.name;
         let name = match scan.name == **own {
             true => own.to_string(),
@@ -197,27 +205,32 @@ impl Lines<'_> {
             .analyzed
             .iter()
             .flat_map(|run| &run.runs)
-            .filter(|run| run.leaf == Some(scan.id))
+            .filter(|run| run.scan_id == Some(scan.id))
             .collect();
         runs.sort_by_key(|run| run.report.core);
-        let what = match &leaf.asked {
+        let what = match &scan_outline.asked {
             Asked::Query(query) if matches!(query.output, Output::Count) => "Count",
             Asked::Query(query) if matches!(query.output, Output::Groups(_)) => "Partial Aggregate",
             Asked::Query(_) => "Set Query",
             Asked::Keys(_) => "Get",
         };
         self.node(depth, format!("{what} on {name}"));
-        self.limits(leaf.limit, leaf.offset, depth);
-        if !leaf.rest.is_empty() {
-            let rest = Expr::all(leaf.rest.clone());
+        self.limits(scan_outline.limit, scan_outline.offset, depth);
+        if !scan_outline.rest.is_empty() {
+            let rest = Expr::all(scan_outline.rest.clone());
             self.detail(depth, format!("Condition: {}", tree.names.show(&rest)));
         }
         // A value that is not known yet stands in the conditions as such. What was run knows it.
         let has_open = |e: &Expr| e.any(|part| ahead(part).is_some());
         let is_open = conditions.iter().any(has_open);
-        match (runs.first().and_then(|run| run.query.clone()), leaf.asked) {
+        match (
+            runs.first().and_then(|run| run.query.clone()),
+            scan_outline.asked,
+        ) {
             (Some(query), _) => self.query(&scan.collection, &query, Some(&runs), depth),
-            (None, Asked::Query(query)) if !is_open && !leaf.is_guessed && runs.is_empty() => {
+            (None, Asked::Query(query))
+                if !is_open && !scan_outline.is_guessed && runs.is_empty() =>
+            {
                 self.query(&scan.collection, &query, None, depth);
             }
             (None, asked) => {

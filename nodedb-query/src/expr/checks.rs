@@ -1,5 +1,4 @@
-//! What a table's definition says of each new row: generated columns are computed, then CHECK constraints
-//! are asked.
+//! Computes the generated columns of a new row, then evaluates its CHECK constraints.
 
 use std::sync::Arc;
 
@@ -131,7 +130,7 @@ impl Checks {
         RecordBatch::try_new(schema, columns).map_err(eval::arrow_failure)
     }
 
-    /// The 42501 for a row that is there and that policies keep from whoever would change it.
+    /// The 42501 for an existing row that policies do not let the role change.
     pub(crate) fn hidden(&self) -> Failure {
         let table = &self.collection.name;
         let message = format!(

@@ -579,7 +579,7 @@ fn coalesce(items: &[Expr], data_type: &DataType, batch: &RecordBatch) -> Result
     Ok(Evaluated::per_row(parts.finish()?))
 }
 
-/// Puts rows together from several arrays; what nobody filled is NULL.
+/// Puts rows together from several arrays; rows that no array fills are NULL.
 struct Parts {
     arrays: Vec<ArrayRef>,
     choice: Vec<(usize, usize)>,

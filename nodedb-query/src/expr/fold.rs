@@ -1,5 +1,5 @@
-//! Fills in what is known when a plan is instantiated: parameters, `now()`, the session; then
-//! computes what has become constant.
+//! Constant folding. It fills in parameters, `now()` and session values when a plan is instantiated, and
+//! evaluates what has become constant.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -139,7 +139,7 @@ impl<'a> Given<'a> {
 }
 
 /// Most bytes of operands that are computed with while a statement is planned. More is left to its execution, which
-/// keeps nobody else waiting.
+/// delays no other session.
 const FOLDED_BYTES_MAX: usize = 256 << 10;
 /// Most bytes of operands that are computed with while a statement is prepared, and most that a
 /// value kept for its executions takes.

@@ -31,7 +31,7 @@ pub(crate) struct ConstantSet {
     data_type: DataType,
     has_null: bool,
     lookup: Lookup,
-    /// Of all constants, so that two sets that print alike are alike.
+    /// Of all constants, so that two sets with the same debug text are equal.
     digest: u128,
 }
 
@@ -129,7 +129,7 @@ impl ConstantSet {
     }
 
     /// Whether it holds the same constants in the same order.
-    pub(crate) fn is_alike(&self, other: &ConstantSet) -> bool {
+    pub(crate) fn is_equivalent(&self, other: &ConstantSet) -> bool {
         self.data_type == other.data_type
             && self.has_null == other.has_null
             && self.digest == other.digest

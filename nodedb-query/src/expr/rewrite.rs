@@ -1,4 +1,4 @@
-//! Writes by key that depend on the row they find.
+//! Writes by key whose new values depend on the existing row.
 
 use nodedb_bridge::expression::{Rewrite, RowRewrite, RowTest};
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
@@ -17,7 +17,7 @@ use crate::plan::types;
 #[derive(Debug)]
 pub(crate) struct Change {
     types: Vec<DataType>,
-    /// The change fails when this is not true: row policies keep the row from whoever changes it.
+    /// The change fails when this is not true: row policies do not let the role change the row.
     allowed: Option<Expr>,
     /// The row is kept when this is not true.
     condition: Option<Expr>,

@@ -1,6 +1,6 @@
-//! Arrays: made, taken apart, searched and joined.
+//! Functions and operators of arrays.
 //!
-//! Elements are compared as `=` compares them; where a NULL is looked for, it is found.
+//! Elements are compared as by `=`, except that a search for NULL finds NULL.
 
 use std::cmp::Ordering;
 
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::expr::fold::bytes;
 
-/// The constructor's name, which nobody can write.
+/// The constructor's name, which SQL cannot call.
 pub(crate) const MADE: &str = "ARRAY";
 
 const A: Argument = Argument::Array;
@@ -125,7 +125,7 @@ fn is_same(a: &Value, b: &Value) -> Result<bool> {
     }
 }
 
-/// The places, from 1, of an element.
+/// The positions, from 1, of an element.
 fn places(array: &Array, wanted: &Value) -> Result<Vec<i32>> {
     let mut found = Vec::new();
     for (at, item) in array.items()?.iter().enumerate() {
@@ -403,14 +403,14 @@ pub(super) static FUNCTIONS: &[Function] = &[
         &[A, INT4, INT4],
         FIRST,
         slice,
-        "the elements from one place to another",
+        "the elements from one position to another",
     ),
     Function::new(
         "array_element",
         &[A, INT4],
         Returns::Of(|types| element_of(types[0])),
         Kernel::Row(|v| arguments!(v, Value::Array(a), Value::Int4(at) => element(a, *at))),
-        "the element at a place",
+        "the element at a position",
     ),
     row(
         "array_length",
@@ -424,14 +424,14 @@ pub(super) static FUNCTIONS: &[Function] = &[
         &[A, INT4],
         I4,
         |v| arguments!(v, Value::Array(a), Value::Int4(d) => Ok(length(a, *d))),
-        "the last place; NULL without any",
+        "the last position; NULL without any",
     ),
     row(
         "array_lower",
         &[A, INT4],
         I4,
         |v| arguments!(v, Value::Array(a), Value::Int4(d) => Ok(if length(a, *d).is_null() { Value::Null } else { Value::Int4(1) })),
-        "the first place, 1; NULL without any",
+        "the first position, 1; NULL without any",
     ),
     row(
         "array_ndims",
@@ -445,7 +445,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         &[A],
         TEXT_TYPE,
         |v| arguments!(v, Value::Array(a) => Ok(if a.is_empty() { Value::Null } else { Value::Text(format!("[1:{}]", a.len())) })),
-        "the first and the last place; NULL without elements",
+        "the first and the last position; NULL without elements",
     ),
     row(
         "cardinality",
@@ -459,7 +459,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         &[A, E],
         I4,
         |v| arguments!(v, a, e => position(a, e, 1)),
-        "the first place of a value",
+        "the first position of a value",
     )
     .sees_null(),
     row(
@@ -473,7 +473,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
                 "initial position must not be null",
             )),
         },
-        "the first place of a value, from a place on",
+        "the first position of a value, from a position on",
     )
     .sees_null(),
     row(
@@ -481,7 +481,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         &[A, E],
         DataType::Array(Element::Int4),
         positions,
-        "all places of a value",
+        "all positions of a value",
     )
     .sees_null(),
     row(

@@ -114,7 +114,7 @@ fn position(input: &[u8], part: &[u8]) -> i32 {
     found.map_or(0, |at| at as i32 + 1)
 }
 
-/// The place of a byte or bit. 2202E beyond the last.
+/// The position of a byte or bit. 2202E beyond the last.
 fn index(n: i64, length: usize) -> Result<usize> {
     let bad = || {
         Failure::new(
@@ -270,28 +270,28 @@ pub(super) static FUNCTIONS: &[Function] = &[
         &[BYTEA, INT4],
         I4,
         |v| arguments!(v, Value::Bytea(b), Value::Int4(n) => index((*n).into(), b.len()).map(|at| Value::Int4(b[at].into()))),
-        "a byte by its place, from 0",
+        "a byte by its position, from 0",
     ),
     row(
         "set_byte",
         &[BYTEA, INT4, INT4],
         B,
         |v| arguments!(v, Value::Bytea(b), Value::Int4(n), Value::Int4(new) => with_byte(b, *n, *new)),
-        "with another byte at a place",
+        "with another byte at a position",
     ),
     row(
         "get_bit",
         &[BYTEA, INT8],
         I4,
         |v| arguments!(v, Value::Bytea(b), Value::Int8(n) => bit(b, *n)),
-        "a bit by its place, from 0",
+        "a bit by its position, from 0",
     ),
     row(
         "set_bit",
         &[BYTEA, INT8, INT4],
         B,
         |v| arguments!(v, Value::Bytea(b), Value::Int8(n), Value::Int4(new) => with_bit(b, *n, *new)),
-        "with another bit at a place",
+        "with another bit at a position",
     ),
 ];
 

@@ -1,5 +1,5 @@
-//! Dates, timestamps and intervals. Moments are computed with in UTC here; [`super::zone`] has what
-//! depends on the session's time zone.
+//! Dates, times, timestamps and intervals. These functions compute in UTC; [`super::zone`] has those that
+//! depend on the session's time zone.
 
 use std::sync::Arc;
 

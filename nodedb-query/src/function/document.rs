@@ -212,7 +212,7 @@ fn invalid(message: String) -> Failure {
     Failure::new(SqlState::InvalidParameterValue, message)
 }
 
-/// The place of a member in an object, or where it belongs.
+/// The position of a member in an object, or where it belongs.
 fn place(members: &[(String, Json)], key: &str) -> std::result::Result<usize, usize> {
     members.binary_search_by(|(known, _)| json::key_order(known, key))
 }
@@ -243,7 +243,7 @@ fn set_at(at: &mut Json, steps: &[&str], value: Json) -> Result<()> {
             });
             let Some(found) = found else {
                 return Err(invalid(format!(
-                    "\"{step}\" is no place in an array of {length} elements"
+                    "\"{step}\" is not an index into an array of {length} elements"
                 )));
             };
             if found == length {

@@ -1,4 +1,4 @@
-//! Intervals and timestamps made of their parts, and intervals brought into the usual ranges.
+//! Intervals, times and timestamps from their parts, and the `justify` functions.
 
 use nodedb_types::datatype::table::time;
 use nodedb_types::datetime::{Interval, TimeZone, days_from_civil, days_in_month};

@@ -1,5 +1,5 @@
-//! jsonb, changed: members and elements removed, set and inserted, NULLs stripped,
-//! printed with indents; which of several keys are there.
+//! Functions that edit `jsonb` (remove, set, insert, strip nulls), print it with indentation, or test for
+//! several keys.
 
 use std::collections::HashSet;
 
@@ -23,7 +23,7 @@ fn invalid(message: impl Into<String>) -> Failure {
     Failure::new(SqlState::InvalidParameterValue, message.into())
 }
 
-/// The place of an element, counted from the end when negative; it may lie outside.
+/// The position of an element, counted from the end when negative; it may lie outside.
 fn place(index: i64, length: usize) -> i64 {
     if index < 0 {
         length as i64 + index
@@ -156,7 +156,7 @@ fn edit_member(
     Ok(())
 }
 
-/// A place before the first is the first, one behind the last is behind it.
+/// A position before the first is the first, one behind the last is behind it.
 fn edit_element(items: &mut Vec<Json>, at: i64, what: &Edit<'_>) {
     let length = items.len() as i64;
     let inside = (0..length).contains(&at);

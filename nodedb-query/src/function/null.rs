@@ -1,4 +1,4 @@
-//! How many arguments are NULL.
+//! Functions that count NULL arguments.
 
 use nodedb_types::{DataType, Result, Value};
 

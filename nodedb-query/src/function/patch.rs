@@ -56,7 +56,7 @@ fn steps(pointer: &str) -> Result<Vec<String>> {
     steps.split('/').map(step).collect()
 }
 
-/// A place in an array as a pointer writes it: digits without a zero in front.
+/// A position in an array as a pointer writes it: digits without a zero in front.
 fn place(step: &str) -> Option<usize> {
     let is_number = step.bytes().all(|byte| byte.is_ascii_digit()) && !step.is_empty();
     let is_short = step == "0" || !step.starts_with('0');

@@ -63,7 +63,7 @@ fn wanted(list: &str, kind: ObjectKind) -> Result<Wanted> {
             Some(word) => (word, true),
             None => (&*upper, false),
         };
-        // One of older versions, which nobody has any more.
+        // One of older versions, which no role has any more.
         if kind == ObjectKind::Table && word == "RULE" {
             continue;
         }
@@ -80,7 +80,7 @@ fn wanted(list: &str, kind: ObjectKind) -> Result<Wanted> {
 }
 
 impl Wanted {
-    /// Whether somebody has one of them, on the whole object or on one of these parts.
+    /// Whether a role has one of them, on the whole object or on one of these parts.
     fn is_met(self, who: &Authority, access: &Access, kind: ObjectKind, parts: &[Part]) -> Value {
         let Wanted { plain, passable } = self;
         if who.is_superuser {

@@ -1,4 +1,4 @@
-//! Names and values as a statement would spell them.
+//! Quoting of identifiers and literals, and `format`.
 
 use nodedb_types::budget;
 pub use nodedb_types::quote::quoted;
@@ -7,8 +7,8 @@ use nodedb_types::{Failure, Result, SqlState, Value};
 use super::string::{as_text, shown};
 use super::{Argument, Function, TEXT, TEXT_TYPE, arguments, row};
 
-/// A place of `format`'s template: which argument, how it is quoted, how wide.
-struct Place {
+/// A placeholder of `format`'s template: which argument, how it is quoted, how wide.
+struct Placeholder {
     argument: Option<usize>,
     width: i64,
     kind: char,
@@ -55,12 +55,12 @@ fn format(values: &[Value]) -> Result<Value> {
             rest = after;
             continue;
         }
-        let (place, after) = place(rest, arguments, &mut next)?;
+        let (placeholder, after) = placeholder(rest, arguments, &mut next)?;
         rest = after;
-        let index = place.argument.unwrap_or(next);
+        let index = placeholder.argument.unwrap_or(next);
         next = index + 1;
         let value = arguments.get(index).ok_or_else(too_few)?;
-        let shown = match (place.kind, value) {
+        let shown = match (placeholder.kind, value) {
             ('s', Value::Null) => String::new(),
             ('s', value) => shown(value),
             ('I', Value::Null) => {
@@ -80,7 +80,7 @@ fn format(values: &[Value]) -> Result<Value> {
                 .with_hint("For a single \"%\" use \"%%\"."));
             }
         };
-        let width = usize::try_from(place.width.unsigned_abs()).unwrap_or(usize::MAX);
+        let width = usize::try_from(placeholder.width.unsigned_abs()).unwrap_or(usize::MAX);
         if width > FORMAT_WIDTH_MAX {
             return Err(Failure::new(
                 SqlState::ProgramLimitExceeded,
@@ -89,7 +89,7 @@ fn format(values: &[Value]) -> Result<Value> {
         }
         super::check_size(out.len() + shown.len().max(width))?;
         let blanks = " ".repeat(width.saturating_sub(shown.chars().count()));
-        match place.width < 0 {
+        match placeholder.width < 0 {
             true => out.extend([shown, blanks]),
             false => out.extend([blanks, shown]),
         }
@@ -101,9 +101,13 @@ fn format(values: &[Value]) -> Result<Value> {
 /// Widest field that `format` pads to, characters.
 const FORMAT_WIDTH_MAX: usize = 1 << 20;
 
-/// Reads a place behind its `%`; `next` moves on by a width that is an argument.
-fn place<'t>(text: &'t str, arguments: &[Value], next: &mut usize) -> Result<(Place, &'t str)> {
-    let mut place = Place {
+/// Reads a placeholder behind its `%`; `next` moves on by a width that is an argument.
+fn placeholder<'t>(
+    text: &'t str,
+    arguments: &[Value],
+    next: &mut usize,
+) -> Result<(Placeholder, &'t str)> {
+    let mut placeholder = Placeholder {
         argument: None,
         width: 0,
         kind: 's',
@@ -118,7 +122,7 @@ fn place<'t>(text: &'t str, arguments: &[Value], next: &mut usize) -> Result<(Pl
                 "format specifies argument 0, but arguments are numbered from 1",
             ));
         }
-        place.argument = usize::try_from(n - 1).ok();
+        placeholder.argument = usize::try_from(n - 1).ok();
         rest = after;
     }
     let mut is_left = false;
@@ -136,7 +140,7 @@ fn place<'t>(text: &'t str, arguments: &[Value], next: &mut usize) -> Result<(Pl
             None => *next,
         };
         *next = index.saturating_add(1);
-        place.width = match arguments.get(index) {
+        placeholder.width = match arguments.get(index) {
             Some(Value::Null) => 0,
             Some(Value::Int2(n)) => i64::from(*n),
             Some(Value::Int4(n)) => i64::from(*n),
@@ -158,15 +162,15 @@ fn place<'t>(text: &'t str, arguments: &[Value], next: &mut usize) -> Result<(Pl
         };
         rest = behind;
     } else if let (Some(n), after) = leading_number(rest) {
-        place.width = n;
+        placeholder.width = n;
         rest = after;
     }
     if is_left {
-        place.width = -place.width.abs();
+        placeholder.width = -placeholder.width.abs();
     }
     let mut chars = rest.chars();
-    place.kind = chars.next().ok_or_else(unterminated)?;
-    Ok((place, chars.as_str()))
+    placeholder.kind = chars.next().ok_or_else(unterminated)?;
+    Ok((placeholder, chars.as_str()))
 }
 
 /// A backslash makes it an escape string, which reads the same under every setting.
@@ -206,7 +210,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         &[TEXT],
         super::TEXT_TYPE,
         format,
-        "a template without places",
+        "a template without placeholders",
     ),
     row(
         "quote_ident",

@@ -52,7 +52,7 @@ fn byte_at(text: &str, position: usize) -> usize {
 }
 
 /// The bytes of the match that the arguments ask for, or of one of its groups.
-fn find(at: &Place<'_>, group: usize, regex: &Pattern) -> Result<Option<Range<usize>>> {
+fn find(at: &Occurrence<'_>, group: usize, regex: &Pattern) -> Result<Option<Range<usize>>> {
     let mut matches = regex.matches(at.text, byte_at(at.text, at.start))?;
     for _ in 1..at.number {
         if matches.next_match()?.is_none() {
@@ -151,7 +151,7 @@ fn expand(replacement: &str, text: &str, groups: &Groups, out: &mut String) -> R
 }
 
 /// Arguments that may be left out, with what they are then.
-struct Place<'v> {
+struct Occurrence<'v> {
     text: &'v str,
     pattern: &'v str,
     start: usize,
@@ -159,7 +159,7 @@ struct Place<'v> {
     rest: &'v [Value],
 }
 
-fn place(values: &[Value]) -> Result<Place<'_>> {
+fn occurrence(values: &[Value]) -> Result<Occurrence<'_>> {
     let [Value::Text(text), Value::Text(pattern), rest @ ..] = values else {
         return Err(super::wrong_arguments(values));
     };
@@ -168,7 +168,7 @@ fn place(values: &[Value]) -> Result<Place<'_>> {
         None => Ok(1),
         Some(_) => Err(super::wrong_arguments(values)),
     };
-    Ok(Place {
+    Ok(Occurrence {
         text,
         pattern,
         start: number(0, "start")?,
@@ -220,7 +220,7 @@ fn group_of(rest: &[Value], at: usize) -> Result<usize> {
 
 /// `regexp_substr(text, pattern [, start [, n [, flags [, group]]]])`.
 fn substr(values: &[Value]) -> Result<Value> {
-    let at = place(values)?;
+    let at = occurrence(values)?;
     let group = group_of(at.rest, 3)?;
     with(at.pattern, text_at(at.rest, 2), |r| {
         Ok(text_of(at.text, find(&at, group, r)?))
@@ -229,7 +229,7 @@ fn substr(values: &[Value]) -> Result<Value> {
 
 /// `regexp_instr(text, pattern [, start [, n [, end [, flags [, group]]]]])`.
 fn instr(values: &[Value]) -> Result<Value> {
-    let at = place(values)?;
+    let at = occurrence(values)?;
     let past = match at.rest.get(2) {
         None | Some(Value::Int4(0)) => false,
         Some(Value::Int4(1)) => true,

@@ -51,7 +51,7 @@ fn missing(registry: Registry, text: &str) -> Failure {
     Failure::new(state, format!("{what} \"{text}\" does not exist"))
 }
 
-/// The OID that stands at the place of a name. Without such a name the result is NULL unless `must_exist`.
+/// The OID that stands at the position of a name. Without such a name the result is NULL unless `must_exist`.
 pub(crate) fn oid_of(
     registry: Registry,
     text: &str,

@@ -1,8 +1,8 @@
-//! Which overload a call means, as PostgreSQL decides it (documentation, chapter 10).
+//! Overload resolution, as in chapter 10 of PostgreSQL's documentation.
 //!
-//! Candidates are the lines whose arguments the call's can be cast to implicitly. Most exact
-//! matches win, then most preferred types; for literals of unknown type, text is tried first
-//! except where the other operand of an operator tells the type.
+//! Candidates are the entries to whose argument types the call's arguments can be cast implicitly. The
+//! most exact matches win, then the most preferred types. For a literal of unknown type, text is tried
+//! first, unless the other operand of an operator gives the type.
 
 use nodedb_bridge::op::text;
 use nodedb_types::{DataType, Failure, Result, SqlState};

@@ -1,5 +1,5 @@
-//! Functions that give a row per value, in a select list and in FROM. (`generate_series` is a
-//! relation of its own there, see [`crate::rel::Rel::Series`].)
+//! Set-returning functions, in a select list and in FROM. In FROM, `generate_series` is a relation of its
+//! own ([`crate::rel::Rel::Series`]).
 
 use std::fmt;
 
@@ -171,7 +171,7 @@ fn object_keys(values: &[Value]) -> Result<Vec<Value>> {
     })
 }
 
-/// The places of the integers in an `int2vector` or its like, which begin with 0.
+/// The positions of the integers in an `int2vector` or its like, which begin with 0.
 fn subscripts(values: &[Value]) -> Result<Vec<Value>> {
     arguments!(values, Value::Text(numbers), Value::Int4(dimension) => {
         let places = match dimension {

@@ -1,4 +1,5 @@
-//! What summaries of many values tell ([`crate::sketch`]). The aggregates that make them are in `executor/sketch.rs`.
+//! Functions that read sketches ([`crate::sketch`]). The aggregates that build them are in
+//! `executor/sketch.rs`.
 
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
@@ -24,7 +25,7 @@ fn count(bytes: &[u8]) -> Result<Value> {
 }
 
 fn other(wanted: &str, maker: &str) -> Failure {
-    let message = format!("the value is no summary of {wanted}");
+    let message = format!("the value is not a summary of {wanted}");
     Failure::new(SqlState::InvalidParameterValue, message)
         .with_hint(format!("Such summaries are made by {maker}."))
 }

@@ -1,4 +1,4 @@
-//! Places, as PostGIS's functions of the same names.
+//! Spatial functions, with the names and meanings of PostGIS.
 
 use nodedb_types::geo::{Geometry, geography, geojson, planar, wkt};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -25,8 +25,7 @@ fn on_sphere(use_spheroid: bool) -> Result<()> {
     if use_spheroid {
         return Ok(());
     }
-    Err(Failure::unsupported("measuring on a sphere")
-        .with_hint("leave out use_spheroid, or give true"))
+    Err(Failure::unsupported("measuring on a sphere").with_hint("Omit use_spheroid, or pass true."))
 }
 
 fn decimals(n: i32) -> Result<usize> {

@@ -1,4 +1,4 @@
-//! What SQL asks about the server and its session, and helpers of catalog queries.
+//! System information functions, and helpers of catalog queries.
 
 use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
 

@@ -403,7 +403,7 @@ fn field(m: &Moment, keyword: &str, written: &str, is_filled: bool) -> Result<St
 /// Longest template, bytes.
 const TEMPLATE_BYTES_MAX: usize = 64 << 10;
 
-/// Fails with 54000 for a template that nobody has written.
+/// Fails with 54000 for a template that is too long.
 pub(super) fn check_template(template: &str) -> Result<()> {
     match template.len() > TEMPLATE_BYTES_MAX {
         true => Err(Failure::new(

@@ -275,7 +275,7 @@ fn place(value: &Value) -> Result<i64> {
     })
 }
 
-fn at_place(place: i64, like: &Value) -> Result<Value> {
+fn at_position(place: i64, like: &Value) -> Result<Value> {
     let narrow = |_| overflow();
     Ok(match like {
         Value::Timestamp(_) => Value::Timestamp(place),
@@ -311,7 +311,7 @@ fn filled(values: &[Value]) -> Result<Vec<Value>> {
                     format!("more than {FILLED_MAX} buckets are missing between two rows");
                 return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
             }
-            buckets.push(at_place(next, row)?);
+            buckets.push(at_position(next, row)?);
             next = steps.next(next)?;
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! How the cores' ordered streams become one.
+//! Merges the ordered streams of the cores.
 //!
 //! The cores order as SQL does; keys are compared by Arrow in a form that it orders likewise
 //! ([`key_form`]: one NaN above all, -0 is 0, intervals by their length, jsonb and arrays by value).
@@ -133,7 +133,7 @@ impl Merge {
     }
 
     /// Rows of few batches are compared where they stand, which is cheaper than to encode their
-    /// keys; both ways order alike.
+    /// keys; both give the same order.
     fn order(&self, batches: &[Keys]) -> Result<Order> {
         if batches.len() <= COMPARED_MAX
             && let Some(pairs) = self.pairs(batches)
@@ -196,7 +196,7 @@ enum Order {
 }
 
 impl Order {
-    /// Rows by their batch and their place in it; the batches differ.
+    /// Rows by their batch and their position in it; the batches differ.
     fn compare(&self, (batch, row): (usize, usize), (other, there): (usize, usize)) -> Ordering {
         match self {
             Order::Encoded(rows) => rows[batch].row(row).cmp(&rows[other].row(there)),

@@ -1,4 +1,4 @@
-//! The select list above what the cores send.
+//! Computes the select list from the columns that the cores send.
 
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow::compute::concat_batches;
@@ -48,7 +48,7 @@ impl Cost {
     }
 }
 
-/// Computes result columns from the columns of a leaf's batches.
+/// Computes result columns from the columns of a scan's batches.
 #[derive(Debug)]
 pub struct Projection {
     columns: Vec<ResultColumn>,

@@ -1,5 +1,5 @@
-//! Writes by key carried out against the rows that are there, as a core would, for a statement that spans
-//! cores or on whose rows other keys depend.
+//! Applies writes by key to the existing rows in control, as a core would. It serves statements that span
+//! cores or that change columns of unique indexes and foreign keys.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

@@ -168,7 +168,7 @@ impl Sink {
         Returning::cost_of_write(self.returning.as_deref())
     }
 
-    /// Checks, encodes and places the rows of a batch.
+    /// Checks, encodes and routes the rows of a batch.
     /// Fails with 23502, 22001, 22003 and the like when a row does not fit the collection.
     pub fn fold(&self, batch: &RecordBatch) -> Result<Folded> {
         match &self.kind {

@@ -13,7 +13,7 @@ fn add(e: &Expr, wanted: &mut Wanted) {
     wanted.extend(e.columns().into_iter().map(|(id, _)| id));
 }
 
-/// `wanted` and the operator's columns that have effects: these are computed even if nobody reads them.
+/// `wanted` and the operator's columns that have effects: these are computed even if they are not read.
 /// Only projections have such columns ([`super::operands`]).
 pub(crate) fn with_effects<'w>(rel: &Rel, wanted: &'w Wanted) -> Cow<'w, Wanted> {
     let mut all = Cow::Borrowed(wanted);

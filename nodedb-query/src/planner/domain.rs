@@ -1,4 +1,4 @@
-//! How many distinct values columns have, guessed without statistics.
+//! Estimates the number of distinct values of columns without statistics.
 //!
 //! Columns that a query equates draw their values from one domain. If one of them is a primary key, the
 //! domain has as many values as that collection has rows. Otherwise the smallest collection counts. The idea

@@ -95,10 +95,10 @@ impl Flattener<'_> {
                 })
             }
             Rel::Limit { .. } => Err(Failure::unsupported(
-                "a subquery in LIMIT or OFFSET that refers to the query around it",
+                "a correlated subquery in LIMIT or OFFSET",
             )),
             Rel::Scan(_) => Err(Failure::unsupported(
-                "a text search for what a subquery gives",
+                "a text search for the result of a subquery",
             )),
             other => {
                 let mut rel = self.inputs(other)?;

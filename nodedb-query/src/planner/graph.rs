@@ -1,7 +1,7 @@
 //! The plan as a graph: a tree, and beside it the parts that several of its operators read.
 //!
 //! [`Rel::Shared`] reads a part under column ids of its own. A part is computed once and may read
-//! other parts; there are no circles.
+//! other parts; there are no cycles.
 
 use std::collections::BTreeMap;
 

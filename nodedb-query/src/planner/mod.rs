@@ -4,9 +4,9 @@
 //! 1. [`flatten`]: subqueries inside expressions become joins.
 //! 2. [`unnest`]: joins whose right side refers to their left become ordinary ones, so that no query
 //!    is refused for its shape.
-//! 3. [`sets`]: set operations and `DISTINCT ON` in terms of other operators; [`operands`]: what
+//! 3. [`set_operations`]: set operations and `DISTINCT ON` in terms of other operators; [`operands`]: what
 //!    groupings and windows evaluate for which rows.
-//! 4. [`place`]: conditions move down, inner joins get their [`order`] by [`size`].
+//! 4. [`pushdown`]: conditions move down, inner joins get their [`order`] by [`size`].
 //!
 //! The result is a [`Graph`]: a tree beside which lie the parts that several operators read.
 //! [`demand`] tells which columns each operator must give. Every pass visits each operator a bounded

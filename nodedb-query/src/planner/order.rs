@@ -2,7 +2,7 @@
 //!
 //! Of all pairs of relations that a condition connects, the one with the smallest result is joined, until one
 //! relation is left (L. Fegaras: A New Heuristic for Optimizing Large Queries, 1998). So small tables meet
-//! before they meet a large one. The larger side of each join is the left one, which is not held in memory.
+//! before they meet a large one. The larger side of each join is the left one, which is not kept in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 

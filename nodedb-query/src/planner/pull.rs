@@ -1,5 +1,5 @@
-//! The simple way to take the dependence out of a join: conditions of the right side that refer to
-//! the left one move up into the join's own condition.
+//! Decorrelation by pulling up: correlated conditions of a join's right side move into the join
+//! condition.
 //!
 //! On its way up a condition passes projections (which keep the columns that it needs), inner joins,
 //! the left side of other joins, and groupings and windows where it is an equality: these then have

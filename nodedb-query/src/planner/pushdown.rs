@@ -1,4 +1,4 @@
-//! Conditions move to where they are decided earliest, and inner joins get an order.
+//! Predicate pushdown, and the ordering of inner joins.
 //!
 //! A condition goes down as far as every column that it refers to is known and the answer stays the
 //! same: not into the side of an outer join that may be missing, not below a limit, below a grouping
@@ -15,10 +15,10 @@ use crate::rel::{JoinKind, Rel};
 pub(super) fn conditions(graph: &mut Graph) {
     for part in 0..graph.parts.len() {
         let rel = std::mem::replace(&mut graph.parts[part].rel, one_row());
-        graph.parts[part].rel = place(graph, rel, Vec::new());
+        graph.parts[part].rel = push_down(graph, rel, Vec::new());
     }
     let root = std::mem::replace(&mut graph.root, one_row());
-    graph.root = place(graph, root, Vec::new());
+    graph.root = push_down(graph, root, Vec::new());
 }
 
 /// What an expression refers to.
@@ -67,21 +67,21 @@ fn factored(e: Expr) -> Vec<Expr> {
 }
 
 /// The relation under conditions, each of them as far down as it may go.
-fn place(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
+fn push_down(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
     match rel {
         Rel::Filter { input, predicate } => {
             let mut all = predicate.conjuncts();
             all.extend(conditions);
             let Some(first) = all.iter().position(Expr::is_volatile) else {
-                return place(graph, *input, all);
+                return push_down(graph, *input, all);
             };
-            // A later condition that may fail keeps its place: the volatile one may be its guard.
+            // A later condition that may fail stays where it is: the volatile one may be its guard.
             let (safe, here) = all
                 .split_off(first)
                 .into_iter()
                 .partition::<Vec<_>, _>(|e| !e.may_fail());
             all.extend(safe);
-            filter(place(graph, *input, all), here)
+            filter(push_down(graph, *input, all), here)
         }
         Rel::Project { input, expressions } => {
             let (down, here): (Vec<Expr>, Vec<Expr>) = conditions.into_iter().partition(|e| {
@@ -99,13 +99,13 @@ fn place(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
             };
             let down = down.into_iter().map(|e| e.replace(&meaning)).collect();
             let rel = Rel::Project {
-                input: Box::new(place(graph, *input, down)),
+                input: Box::new(push_down(graph, *input, down)),
                 expressions,
             };
             filter(rel, here)
         }
         Rel::Sort { input, keys } => Rel::Sort {
-            input: Box::new(place(graph, *input, conditions)),
+            input: Box::new(push_down(graph, *input, conditions)),
             keys,
         },
         Rel::Distinct {
@@ -113,7 +113,7 @@ fn place(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
             on: None,
             order,
         } => Rel::Distinct {
-            input: Box::new(place(graph, *input, conditions)),
+            input: Box::new(push_down(graph, *input, conditions)),
             on: None,
             order,
         },
@@ -136,7 +136,7 @@ fn place(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
             };
             let down = down.into_iter().map(|e| e.replace(&meaning)).collect();
             let rel = Rel::Aggregate {
-                input: Box::new(place(graph, *input, down)),
+                input: Box::new(push_down(graph, *input, down)),
                 keys,
                 sets: None,
                 aggregates,
@@ -155,7 +155,7 @@ fn place(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
                 .into_iter()
                 .partition(|e| used(graph, e).into_keys().all(is_key));
             let rel = Rel::Window {
-                input: Box::new(place(graph, *input, down)),
+                input: Box::new(push_down(graph, *input, down)),
                 calls,
             };
             filter(rel, here)
@@ -185,8 +185,8 @@ fn place(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
             Rel::SetOperation {
                 kind,
                 all,
-                left: Box::new(place(graph, *left, of_left)),
-                right: Box::new(place(graph, *right, of_right)),
+                left: Box::new(push_down(graph, *left, of_left)),
+                right: Box::new(push_down(graph, *right, of_right)),
                 columns,
             }
         }
@@ -210,8 +210,8 @@ fn place(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
             let (to_left, here) = sided(graph, conditions, &visible(&left));
             let (to_right, on) = sided(graph, on.conjuncts(), &visible(&right));
             let rel = Rel::Mark {
-                left: Box::new(place(graph, *left, to_left)),
-                right: Box::new(place(graph, *right, to_right)),
+                left: Box::new(push_down(graph, *left, to_left)),
+                right: Box::new(push_down(graph, *right, to_right)),
                 column,
                 on: Expr::all(on),
                 compare,
@@ -221,7 +221,7 @@ fn place(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
         mut other => {
             for slot in other.inputs_mut() {
                 let input = std::mem::replace(slot, one_row());
-                *slot = place(graph, input, Vec::new());
+                *slot = push_down(graph, input, Vec::new());
             }
             filter(other, conditions)
         }
@@ -275,8 +275,8 @@ fn outer(
             (to_left, to_right, on, here)
         }
     };
-    let left = place(graph, left, to_left);
-    let right = place(graph, right, to_right);
+    let left = push_down(graph, left, to_left);
+    let right = push_down(graph, right, to_right);
     filter(join(kind, left, right, on), here)
 }
 
@@ -326,7 +326,7 @@ fn inner(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
         let (mut own, rest) = sided(graph, terms, &columns);
         own.extend(rest.iter().filter_map(|e| implied(graph, e, &columns)));
         terms = rest;
-        placed.push(place(graph, relation, own));
+        placed.push(push_down(graph, relation, own));
     }
     filter(order::joins(graph, placed, terms), volatile)
 }

@@ -1,8 +1,7 @@
-//! How many rows relations have, about.
+//! Cardinality estimates.
 //!
-//! The executor asks the cores how many rows each collection holds, which costs them next to nothing.
-//! What conditions leave is guessed by their form. The guesses decide the order of joins and which
-//! side of a join is held in memory, never an answer.
+//! The cores report the number of rows of each collection, which is cheap. The selectivity of a condition
+//! is estimated from its form. Estimates decide the order of joins and their build sides, never a result.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Dependent joins, whose right side refers to the rows of the left, become joins.
+//! Decorrelation: turns dependent joins, whose right side refers to the left side, into ordinary joins.
 //!
 //! Two ways, tried in this order:
 //!
@@ -426,7 +426,7 @@ impl Push<'_> {
                 Ok((rel, domain))
             }
             Rel::Scan(_) | Rel::Virtual { .. } => Err(Failure::unsupported(
-                "a text search for what a column of a query around it holds",
+                "a text search for a column of an outer query",
             )),
         }
     }
@@ -594,7 +594,7 @@ impl Push<'_> {
         };
         if empty_sets > 1 {
             return Err(Failure::unsupported(
-                "several empty grouping sets in a query that refers to the one around it",
+                "more than one empty grouping set in a correlated subquery",
             ));
         }
         let own: Columns = keys.iter().map(|(id, e)| (*id, e.data_type())).collect();

@@ -1,5 +1,5 @@
-//! Ordered indexes over several columns: which conditions one of them answers together, and which
-//! ORDER BY it gives.
+//! Composite indexes: the conditions and the ORDER BY that an ordered index over several columns can
+//! answer.
 
 use std::cmp::Reverse;
 
@@ -110,7 +110,7 @@ fn way(scan: &Scan, index: &Index, fixed: usize, keys: &[SortKey]) -> Option<(us
         if position.is_some_and(|position| index.columns[..fixed].contains(&position)) {
             continue;
         }
-        // Rows that are alike in these columns come by their keys.
+        // Rows that are equal in these columns come by their keys.
         let ends_here = direction.is_some() && is_by_key(scan, &keys[term..], false);
         if position.is_none() || index.columns.get(at).copied() != position {
             return direction

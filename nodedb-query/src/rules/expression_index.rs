@@ -10,7 +10,7 @@ use crate::expr::{ColumnId, Expr};
 use crate::rel::Scan;
 
 /// What the indexes of a scan hold for the rows that a query looks at.
-pub(crate) struct Held<'a> {
+pub(crate) struct IndexedExpressions<'a> {
     scan: &'a Scan,
     partial: Vec<Partial<'a>>,
 }
@@ -23,12 +23,12 @@ struct Partial<'a> {
 }
 
 /// The condition and the expression of a column that has a value in some rows only.
-pub(crate) fn partial(held: &Expr) -> Option<(&Expr, &Expr)> {
+pub(crate) fn partial(indexed: &Expr) -> Option<(&Expr, &Expr)> {
     let Expr::Case {
         branches,
         otherwise,
         data_type,
-    } = held
+    } = indexed
     else {
         return None;
     };
@@ -39,13 +39,13 @@ pub(crate) fn partial(held: &Expr) -> Option<(&Expr, &Expr)> {
     }
 }
 
-impl<'a> Held<'a> {
+impl<'a> IndexedExpressions<'a> {
     /// `terms`: conditions that all rows of the query satisfy.
-    pub(crate) fn of(scan: &'a Scan, terms: &[Expr]) -> Held<'a> {
-        let known = |(column, held): &'a (ColumnId, Expr)| {
-            let (condition, expression) = partial(held)?;
+    pub(crate) fn of(scan: &'a Scan, terms: &[Expr]) -> IndexedExpressions<'a> {
+        let known = |(column, indexed): &'a (ColumnId, Expr)| {
+            let (condition, expression) = partial(indexed)?;
             let condition = condition.clone().conjuncts();
-            let is_known = |part: &Expr| terms.iter().any(|term| term.is_alike(part));
+            let is_known = |part: &Expr| terms.iter().any(|term| term.is_equivalent(part));
             // What guards a unique index is a constant, which stands for nothing.
             let stands = expression.constant().is_none() && condition.iter().all(is_known);
             stands.then_some(Partial {
@@ -54,7 +54,7 @@ impl<'a> Held<'a> {
                 condition,
             })
         };
-        Held {
+        IndexedExpressions {
             scan,
             partial: scan.computed.iter().filter_map(known).collect(),
         }
@@ -64,7 +64,7 @@ impl<'a> Held<'a> {
     /// NULL where they are false.
     pub(crate) fn term(&self, e: Expr) -> Expr {
         let mut conditions = self.partial.iter().flat_map(|partial| &partial.condition);
-        match conditions.any(|term| term.is_alike(&e)) {
+        match conditions.any(|term| term.is_equivalent(&e)) {
             true => self.replaced(e, &[]),
             false => self.replaced(e, &self.partial),
         }
@@ -80,18 +80,24 @@ impl<'a> Held<'a> {
     fn replaced(&self, e: Expr, partial: &[Partial<'_>]) -> Expr {
         let scan = self.scan;
         e.replace(&|part| {
-            let whole = scan.computed.iter().find(|(_, held)| held.is_alike(part));
-            if let Some((id, held)) = whole {
-                return Some(Expr::column(*id, held.data_type()));
+            let whole = scan
+                .computed
+                .iter()
+                .find(|(_, indexed)| indexed.is_equivalent(part));
+            if let Some((id, indexed)) = whole {
+                return Some(Expr::column(*id, indexed.data_type()));
             }
-            if let Some(found) = partial.iter().find(|p| p.expression.is_alike(part)) {
+            if let Some(found) = partial.iter().find(|p| p.expression.is_equivalent(part)) {
                 return Some(Expr::column(found.column, part.data_type()));
             }
             let Expr::Column { id, data_type, .. } = part else {
                 return None;
             };
             let extra = scan.extras.iter().find(|extra| extra.column == *id)?;
-            let first = scan.extras.iter().find(|other| other.is_alike(extra))?;
+            let first = scan
+                .extras
+                .iter()
+                .find(|other| other.is_equivalent(extra))?;
             (first.column != *id).then(|| Expr::column(first.column, *data_type))
         })
     }

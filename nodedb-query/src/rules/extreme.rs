@@ -1,5 +1,5 @@
-//! `max(c)` and `min(c)` over one collection: the aggregate of the first row of an order that the
-//! cores know, the key's or an ordered index's, instead of all rows.
+//! `max(c)` and `min(c)` over one collection, read from the first row of the primary key or of an ordered
+//! index.
 //!
 //! The aggregate stays, so of no rows the answer is NULL as ever. NULLs sort as the largest value:
 //! they come last for `min`, and are left out for `max`, where they would come first.
@@ -100,7 +100,7 @@ fn one_of(input: &Rel, calls: Calls, several: bool) -> Option<Rel> {
 }
 
 fn is_same(a: &AggregateCall, b: &AggregateCall) -> bool {
-    let same = |(a, b): (&Expr, &Expr)| a.is_alike(b);
+    let same = |(a, b): (&Expr, &Expr)| a.is_equivalent(b);
     a.kind == b.kind
         && a.arguments.len() == b.arguments.len()
         && a.arguments.iter().zip(&b.arguments).all(same)
@@ -140,7 +140,7 @@ fn extreme_of(calls: &[(ColumnId, AggregateCall)]) -> Option<(Expr, bool)> {
         return None;
     };
     let alike = |call: &AggregateCall| {
-        let same = matches!(&call.arguments[..], [other] if other.is_alike(of));
+        let same = matches!(&call.arguments[..], [other] if other.is_equivalent(of));
         call.kind == first.kind && same && call.filter.is_none()
     };
     let descending = match first.kind {

@@ -1,7 +1,7 @@
-//! Groupings of one collection's rows, as partial aggregates that the cores compute.
+//! Aggregate pushdown: the cores compute partial aggregates over one collection.
 //!
-//! A core gives for each of its groups what [`States`] names. Which aggregates can be put together from
-//! that is told here; a grouping with any other call is computed from the rows.
+//! For each group a core returns the columns that [`States`] names. A grouping with an aggregate that
+//! cannot be computed from these is computed from the rows.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use nodedb_bridge::plan::{
 use nodedb_types::datatype::Physical;
 use nodedb_types::{DataType, Result};
 
-use super::expression_index::Held;
+use super::expression_index::IndexedExpressions;
 use super::{Chain, Sources, chain_of, get_of, is_outside};
 use crate::expr::Expr;
 use crate::expr::compiled::Compiled;
@@ -21,7 +21,7 @@ use crate::rel::{AggregateCall, AggregateKind, Rel, Scan};
 /// A set query that gives groups, and how the calls are put together from them.
 pub(crate) struct Grouped {
     /// The scan's number.
-    pub leaf: u32,
+    pub scan_id: u32,
     pub query: SetQuery,
     /// One for each call.
     pub states: Vec<States>,
@@ -55,10 +55,10 @@ pub(crate) fn grouped(
     if get_of(&chain.scan, &chain.conjuncts, &[], environment)?.is_some() {
         return Ok(None);
     }
-    let held = Held::of(&chain.scan, &chain.conjuncts);
+    let indexed = IndexedExpressions::of(&chain.scan, &chain.conjuncts);
     let mut list = List {
         chain: &chain,
-        held: &held,
+        indexed: &indexed,
         values: Vec::new(),
         operands: Vec::new(),
         aggregates: Vec::new(),
@@ -84,9 +84,9 @@ pub(crate) fn grouped(
     }));
     let mut sources = Sources::new(&chain.scan);
     let conjuncts = chain.conjuncts.iter().cloned();
-    let set = sources.set_of_all(conjuncts.map(|e| held.term(e)).collect())?;
+    let set = sources.set_of_all(conjuncts.map(|e| indexed.term(e)).collect())?;
     Ok(Some(Grouped {
-        leaf: chain.scan.id,
+        scan_id: chain.scan.id,
         query: query_of(&chain.scan, sources, set, output),
         states,
     }))
@@ -160,7 +160,7 @@ fn without_widening(e: &Expr) -> &Expr {
 /// A grouping under construction.
 struct List<'a> {
     chain: &'a Chain,
-    held: &'a Held<'a>,
+    indexed: &'a IndexedExpressions<'a>,
     /// In terms of the scan, and the same for the cores.
     values: Vec<Expr>,
     operands: Vec<Operand>,
@@ -168,9 +168,9 @@ struct List<'a> {
 }
 
 impl List<'_> {
-    /// The place of a value; `None` when a core cannot compute it.
+    /// The position of a value; `None` when a core cannot compute it.
     fn value(&mut self, e: &Expr) -> Result<Option<usize>> {
-        let e = self.held.value(self.chain.resolve(e.clone()));
+        let e = self.indexed.value(self.chain.resolve(e.clone()));
         if let Some(known) = self.values.iter().position(|known| *known == e) {
             return Ok(Some(known));
         }

@@ -1,9 +1,10 @@
-//! A chain as one set query: the short path's plan, and a leaf of the relational executor.
+//! Plans a chain of operators as one set query, for the short path or for a scan of the relational
+//! executor.
 
 use nodedb_bridge::plan::{Direction, Order, Output, OutputColumn, SetExpr, SetQuery};
 use nodedb_types::{DataType, Failure, Result, Value};
 
-use super::expression_index::Held;
+use super::expression_index::IndexedExpressions;
 use super::{Chain, Sources, bare_column, composite, extra_rank, merge_keys, rank_of};
 use crate::expr::compiled::positioned;
 use crate::expr::{ColumnId, Expr};
@@ -18,8 +19,8 @@ pub(crate) struct ScanPlan {
     pub expressions: Vec<Expr>,
 }
 
-/// What a leaf must give, before it is a set query.
-pub(crate) struct Leaf<'a> {
+/// What a scan must give, before it is a set query.
+pub(crate) struct ScanRequest<'a> {
     pub scan: &'a Scan,
     pub conjuncts: Vec<Expr>,
     pub order: Order,
@@ -29,25 +30,25 @@ pub(crate) struct Leaf<'a> {
 }
 
 /// The set query of a chain; `None` when its order is not one that cores know.
-pub(crate) fn plan_leaf(chain: &Chain, shown: &[Expr]) -> Result<Option<ScanPlan>> {
+pub(crate) fn plan_scan(chain: &Chain, shown: &[Expr]) -> Result<Option<ScanPlan>> {
     let limited = chain.limit.is_some();
-    let held = Held::of(&chain.scan, &chain.conjuncts);
+    let indexed = IndexedExpressions::of(&chain.scan, &chain.conjuncts);
     let keys = chain.order.iter().map(|key| SortKey {
-        expr: held.value(key.expr.clone()),
+        expr: indexed.value(key.expr.clone()),
         ..key.clone()
     });
     let keys: Vec<SortKey> = keys.collect();
     let Some((order, ranked)) = order_of(&chain.scan, &chain.conjuncts, &keys, limited)? else {
         return Ok(None);
     };
-    let leaf = Leaf {
+    let request = ScanRequest {
         scan: &chain.scan,
         conjuncts: chain.conjuncts.clone(),
         order,
         ranked,
         limit: chain.limit.map(|l| l.saturating_add(chain.offset)),
     };
-    leaf.plan(shown.to_vec()).map(Some)
+    request.plan(shown.to_vec()).map(Some)
 }
 
 /// Whether terms put rows in the order of their keys; whatever is behind the whole key orders nothing.
@@ -114,14 +115,14 @@ fn order_of(
     }
 }
 
-impl Leaf<'_> {
+impl ScanRequest<'_> {
     /// Makes the set query that gives `shown`.
     pub(crate) fn plan(mut self, shown: Vec<Expr>) -> Result<ScanPlan> {
         let mut sources = Sources::new(self.scan);
-        let held = Held::of(self.scan, &self.conjuncts);
-        let shown: Vec<Expr> = shown.into_iter().map(|e| held.value(e)).collect();
+        let indexed = IndexedExpressions::of(self.scan, &self.conjuncts);
+        let shown: Vec<Expr> = shown.into_iter().map(|e| indexed.value(e)).collect();
         let conjuncts = std::mem::take(&mut self.conjuncts).into_iter();
-        let conjuncts = conjuncts.map(|e| held.term(e)).collect();
+        let conjuncts = conjuncts.map(|e| indexed.term(e)).collect();
         let set = sources.set_of_all(conjuncts)?;
         self.order_for_scores(&shown)?;
         let mut output = Vec::new();
@@ -178,7 +179,7 @@ impl Leaf<'_> {
         };
         if !matches!(self.order, Order::Any) || self.limit.is_some() {
             return Err(Failure::unsupported(
-                "a text score beside another order of the same rows",
+                "a text score together with another order of the same rows",
             ));
         }
         let extra = self
@@ -208,8 +209,9 @@ impl Leaf<'_> {
         let score = ColumnId(u32::MAX);
         let e = match &self.ranked {
             Some(ranked) => e.replace(&|part| {
-                (matches!(part, Expr::Call { .. } | Expr::Column { .. }) && part.is_alike(ranked))
-                    .then(|| Expr::column(score, DataType::Float8))
+                (matches!(part, Expr::Call { .. } | Expr::Column { .. })
+                    && part.is_equivalent(ranked))
+                .then(|| Expr::column(score, DataType::Float8))
             }),
             None => e,
         };

@@ -34,7 +34,7 @@ struct Asked(Vec<Expr>);
 
 impl Asked {
     fn is(&self, conditions: &[Expr]) -> bool {
-        let same = |(mine, other): (&Expr, &Expr)| mine.is_alike(other);
+        let same = |(mine, other): (&Expr, &Expr)| mine.is_equivalent(other);
         self.0.len() == conditions.len() && self.0.iter().zip(conditions).all(same)
     }
 }
@@ -329,9 +329,9 @@ fn guarded(e: &Expr, allowed: &Expr, in_order: bool) -> Expr {
     let mut hidden_by = allowed.clone().conjuncts();
     let all = hidden_by.clone();
     let terms = e.clone().conjuncts().into_iter().map(|term| {
-        if all.iter().any(|own| own.is_alike(&term)) {
+        if all.iter().any(|own| own.is_equivalent(&term)) {
             if in_order {
-                hidden_by.retain(|own| !own.is_alike(&term));
+                hidden_by.retain(|own| !own.is_equivalent(&term));
             }
             return term;
         }

@@ -1,4 +1,4 @@
-//! Summaries of many values that take little space and can be merged.
+//! Sketches: small, mergeable summaries of many values.
 //!
 //! | summary | answers | error |
 //! |---|---|---|
@@ -27,7 +27,7 @@ pub(crate) enum Sketch {
 fn invalid() -> Failure {
     Failure::new(
         SqlState::InvalidParameterValue,
-        "the value is no summary of percentiles or of distinct values",
+        "the value is not a summary of percentiles or of distinct values",
     )
     .with_hint("Summaries are made by percentile_agg, hyperloglog and rollup.")
 }

@@ -57,7 +57,7 @@ fn value_of(bucket: i32) -> f64 {
 }
 
 impl Quantiles {
-    /// Adds a value; NaN has no place in an order of numbers and is left out.
+    /// Adds a value; NaN has no rank in an order of numbers and is left out.
     pub(crate) fn add(&mut self, value: f64) {
         if !value.is_nan() {
             *self.buckets.entry(bucket_of(value)).or_default() += 1;

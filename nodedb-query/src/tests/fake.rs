@@ -159,7 +159,7 @@ fn index(
 /// Stored rows by collection and key.
 type Rows = BTreeMap<(u32, Vec<u8>), Vec<Value>>;
 
-/// Nobody else is there.
+/// There is no other session.
 struct NoSessions;
 
 impl crate::catalog::Sessions for NoSessions {
@@ -382,7 +382,7 @@ impl Db {
             }
             Plan::Relational(plan) => {
                 let context = RunContext {
-                    leaves: Arc::new(self.clone()),
+                    scans: Arc::new(self.clone()),
                     account: Arc::new(MemoryAccount::new(1 << 28)),
                     explain: None,
                 };
@@ -503,7 +503,7 @@ impl Db {
         output(&collection, &found, &get.output, &[], &[])
     }
 
-    /// One of two cores: rows by the parity of their place.
+    /// One of two cores: rows by the parity of their position.
     fn set_query(&self, query: &SetQuery, core: usize) -> Result<(RecordBatch, usize)> {
         let collection = self.schema(query.collection);
         let all = self.stored(query.collection);
@@ -823,7 +823,7 @@ fn score(order: &Order, row: &[Value]) -> Option<f64> {
             _ => None,
         },
         nodedb_bridge::op::IndexRank::Text(_) => Some(1.0),
-        nodedb_bridge::op::IndexRank::Spatial(_) => unreachable!("no index of places is made here"),
+        nodedb_bridge::op::IndexRank::Spatial(_) => unreachable!("no spatial index is made here"),
     }
 }
 

@@ -341,7 +341,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// What is no name of a place is not worth an error of its own.
+    /// Only a name of the form Area/City gets an error of its own.
     fn named_zone(&mut self, name: &str, failure: Failure) -> Result<()> {
         match TimeZone::of_operand(name) {
             Ok(zone) => Fields::set(&mut self.zone, Zone::Named(zone), failure),

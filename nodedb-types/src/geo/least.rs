@@ -1,9 +1,9 @@
-//! The least distances that places in a box can have.
+//! Lower bounds of the distance to the shapes in a bounding box.
 //!
-//! Whoever looks for the nearest places goes from box to box, the nearest first, and stops where no
-//! box that is left can hold a nearer place. So a bound here is never above the distance that
+//! A nearest-neighbour search visits boxes by ascending bound, and stops when no remaining box can hold a
+//! nearer shape. So a bound is never above the distance that
 //! [`geography::distance_m`](super::geography::distance_m) or
-//! [`planar::distance`](super::planar::distance) computes for a place in the box, however they round.
+//! [`planar::distance`](super::planar::distance) computes for a shape in the box, however they round.
 //!
 //! On the ellipsoid ([`super::geography`]) the distance of two points is at least b²/a times their
 //! angle σ on the unit sphere that carries the same latitudes and longitudes. From a point (λ₀, φ₀)
@@ -100,7 +100,7 @@ fn metres(angle: f64) -> f64 {
     (angle * RADIUS_MIN - MARGIN_M).max(0.0)
 }
 
-/// The least distance of any two places of which one lies in each of the boxes
+/// The least distance of any two points of which one lies in each of the boxes
 /// `[min x, min y, max x, max y]`, in the plane's units.
 pub fn between_boxes(a: &[f64; 4], b: &[f64; 4]) -> f64 {
     let gap = |low: usize, high: usize| (a[low] - b[high]).max(b[low] - a[high]).max(0.0);

@@ -1,4 +1,4 @@
-//! Places: planar geometries and geometries on the WGS 84 ellipsoid, as PostGIS has them.
+//! Spatial types: planar geometries and geometries on the WGS 84 ellipsoid, as in PostGIS.
 //!
 //! Rows and indexes hold canonical EWKB ([`ewkb`]): little-endian, two coordinates, the SRID in
 //! the outermost header when it is not 0. A [`Geometry`] is that, parsed; it is built by the
@@ -34,7 +34,7 @@ pub const SRID_WGS84: i32 = 4326;
 /// Largest reference id that PostGIS gives to users.
 pub const SRID_MAX: i32 = 999_999;
 
-/// The subtype that a column of places may demand.
+/// The subtype that a spatial column may require.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Kind {
     Point = 1,

@@ -16,7 +16,7 @@ use super::{Json, key_order, quote};
 /// Bytes of an object in which the text of a key is looked for.
 const SEARCHED_BYTES_MAX: usize = 4096;
 
-/// A path: keys of objects and places in arrays.
+/// A path: keys of objects and positions in arrays.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Path {
     steps: Vec<Step>,
@@ -28,7 +28,7 @@ struct Step {
     quoted: String,
     /// The same without quotes and escapes, bytes.
     length: usize,
-    /// What it means in an array: a place from the first on, or from the end if it is negative.
+    /// What it means in an array: a position from the first on, or from the end if it is negative.
     place: Option<i32>,
     /// Finds the quoted key with its colon.
     finder: Option<Box<Finder<'static>>>,

@@ -1,4 +1,4 @@
-//! The inner product of 4-bit numbers with an 8-bit query, and asking for bytes ahead of need.
+//! The inner product of 4-bit numbers with an 8-bit query, and prefetching.
 //!
 //! Whole numbers are exact in every order of summation, so all instruction sets give the same
 //! result as long as no sum leaves 32 bits, which is the caller's to see to. As in [`super::distance`]

@@ -1,4 +1,4 @@
-//! Arrays: values of one type, any of them NULL, in one dimension whose places count from 1.
+//! One-dimensional arrays of nullable values, with subscripts from 1.
 //!
 //! An [`Array`] keeps its elements as the bytes in which it is stored and travels, little-endian:
 //!
@@ -155,7 +155,7 @@ impl Array {
         self.view().items()
     }
 
-    /// The element at a place that counts from 0; NULL outside of the array.
+    /// The element at a position that counts from 0; NULL outside of the array.
     pub fn get(&self, at: usize) -> Result<Value> {
         match at < self.len() {
             true => Ok(self.view().get(at)?.to_owned()),
@@ -202,7 +202,7 @@ impl<'a> ArrayView<'a> {
         bytes.map_or(0, |bytes| u32::from_le_bytes(*bytes))
     }
 
-    /// The element at a place below [`ArrayView::len`]. XX001 when its bytes are no such value.
+    /// The element at a position below [`ArrayView::len`]. XX001 when its bytes are no such value.
     pub fn get(&self, at: usize) -> Result<ValueRef<'a>> {
         budget::tick();
         let end = self.word(at + 1);

@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn dates_vectors_and_places_take_the_columns_shape() {
+    fn dates_vectors_and_geometries_take_the_columns_shape() {
         assert_eq!(
             Value::Date(1).coerce(&DataType::TimestampTz).unwrap(),
             Value::TimestampTz(86_400_000_000)

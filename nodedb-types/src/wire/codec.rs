@@ -294,7 +294,7 @@ impl<'a> Reader<'a> {
         let element = DataType::from_spelling(&self.text()?).and_then(Element::of);
         let element = element.ok_or_else(|| violation("an array of an unknown type"))?;
         let items = ArrayView::new(element, self.bytes()?).and_then(|array| array.items());
-        let items = items.map_err(|_| violation("an array that is none"))?;
+        let items = items.map_err(|_| violation("a malformed array"))?;
         for item in &items {
             match item {
                 Value::Text(text) => crate::text::check_text(text)?,

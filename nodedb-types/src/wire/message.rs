@@ -1,4 +1,4 @@
-//! The messages: what a client can ask natively, and how an answer ends.
+//! The requests and replies of the native protocol.
 
 use super::codec::{Reader, Writer};
 use super::{MAGIC, violation};
@@ -26,7 +26,7 @@ impl Hello {
         let mut r = Reader::new(payload);
         if r.u32()? != MAGIC {
             return Err(violation("not the native protocol").with_hint(
-                "psql connects to the pgwire port, browsers and curl to the HTTP port",
+                "Connect psql to the pgwire port, and browsers and curl to the HTTP port.",
             ));
         }
         let hello = Hello {

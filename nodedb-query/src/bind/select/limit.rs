@@ -1,8 +1,8 @@
 //! LIMIT, OFFSET and FETCH.
 //!
-//! Counts that are known when the plan is made stay a limit, which leaves can take. A count that a
-//! query gives, and `WITH TIES`, number the rows by a window in the order of the query and keep those
-//! whose number fits: ties share their rank, so the last row's ties have a rank within the count.
+//! A count that is known at planning time becomes a limit, which can be pushed down to a scan. For a
+//! count from a subquery, and for `WITH TIES`, a window numbers the rows and a filter keeps the wanted
+//! ones. Ties share their rank, so the ties of the last row are kept.
 
 use sqlparser::ast;
 
@@ -55,7 +55,7 @@ impl Binder<'_> {
             Some(other) => {
                 return Err(Failure::new(
                     SqlState::SyntaxError,
-                    format!("LIMIT in another system's manner: {other}"),
+                    format!("this form of LIMIT is not valid in PostgreSQL: {other}"),
                 ));
             }
         }
@@ -177,7 +177,7 @@ impl Binder<'_> {
         };
         if let Some(limit) = limits.limit {
             let limit = self.checked_count("row_count", limit)?;
-            // Without an overflow at the greatest count: place - offset <= limit.
+            // Without an overflow at the greatest count: position - offset <= limit.
             let within = self.call("-", vec![place, offset], Span::empty())?;
             let fits = Expr::And(vec![
                 compare(CompareOp::LtEq, within, limit.clone()),

@@ -100,12 +100,12 @@ impl Binder<'_> {
         let (operand, inner) = match (self.is_field(&operand), self.is_field(&inner)) {
             (true, false) => (self.field_as(operand, inner.data_type())?, inner),
             (false, true) => {
-                let operand = self.settled(operand)?;
+                let operand = self.resolve_unknown(operand)?;
                 let inner = self.field_as(inner, operand.data_type())?;
                 (operand, inner)
             }
             _ => self
-                .alike(op, operand, inner)
+                .unify_operands(op, operand, inner)
                 .map_err(|f| self.at(f, span))?,
         };
         let to = inner.data_type();

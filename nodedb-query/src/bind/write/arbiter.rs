@@ -1,7 +1,7 @@
-//! Which unique indexes an ON CONFLICT means.
+//! Infers the arbiter indexes of an ON CONFLICT clause.
 //!
-//! It names columns and expressions. An index is meant that has exactly these, in whatever order; a partial
-//! one only if its condition is among those of the clause.
+//! The clause names columns and expressions. A unique index matches if it has exactly these, in any
+//! order. A partial index matches only if the clause has its condition.
 
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ impl Binder<'_> {
         };
         let span = columns.first().map_or(Span::empty(), |name| name.span);
         let named = self.conflict_elements(columns, scan, relation);
-        // Places in an expression's own text are none in the statement's.
+        // Positions in the expression's text are not positions in the statement.
         let target = named.map_err(|failure| match self.position(span) {
             Some(position) => failure.at(position),
             None => failure,
@@ -127,7 +127,7 @@ impl Binder<'_> {
         while let Some(text) = texts.next() {
             if text != ARBITER_WHERE {
                 let element = self.over(collection, relation, text)?;
-                target.elements.push(self.settled(element)?);
+                target.elements.push(self.resolve_unknown(element)?);
             } else if let Some(text) = texts.next() {
                 target.condition = self.over(collection, relation, text)?.conjuncts();
             }
@@ -137,7 +137,7 @@ impl Binder<'_> {
 }
 
 fn has(all: &[Expr], one: &Expr) -> bool {
-    all.iter().any(|other| other.is_alike(one))
+    all.iter().any(|other| other.is_equivalent(one))
 }
 
 fn are_same(one: &[Expr], other: &[Expr]) -> bool {

@@ -43,7 +43,7 @@ pub(super) fn single_assignments(
             return Err(match &assignment.value {
                 ast::Expr::Subquery(_) => Failure::unsupported("SET (columns) = (a query)"),
                 _ => Failure::unsupported(
-                    "a source for a multiple-column UPDATE item that is no row of values",
+                    "a source for a multiple-column UPDATE item that is not a row of values",
                 ),
             });
         };

@@ -1,4 +1,4 @@
-//! ON CONFLICT: where a row that is in the way is looked for, and what becomes of it.
+//! ON CONFLICT: how a conflicting row is found, and the action on it.
 
 use std::sync::Arc;
 
@@ -149,7 +149,7 @@ impl Binder<'_> {
         if changes.any(|e| e.sequence_calls() > 0) {
             // It is computed by a core, which waits for nothing.
             return Err(Failure::unsupported(
-                "a function of sequences in ON CONFLICT DO UPDATE",
+                "a sequence function in ON CONFLICT DO UPDATE",
             ));
         }
         let (mut allowed, mut policies) = (None, Vec::new());

@@ -1,5 +1,5 @@
-//! Writes of documents: fields that are named as columns are, and whole documents, whose members go to the columns
-//! of their names.
+//! Writes of documents: single fields, which are named like columns, and whole documents, whose members
+//! go to the columns of the same names.
 
 use nodedb_sql::extension::UNSET_FIELD;
 use nodedb_types::schema::{DOCUMENT, Identity};
@@ -97,7 +97,7 @@ impl AssignedPath {
         match places {
             [Some(a), Some(b)] if a.min(b) < 0 && (removes(self) || removes(other)) => {
                 Err(Failure::unsupported(
-                    "UNSET of an element beside a place from the end of its array",
+                    "UNSET of an element together with a negative index into its array",
                 ))
             }
             _ => Ok(()),
@@ -186,7 +186,7 @@ impl Binder<'_> {
             value if type_of(&value) == Some(DataType::Jsonb) && to != DataType::Jsonb => {
                 return self.field_into(value, to, false);
             }
-            // Nobody has said what it is, and JSON has no other way to write most types.
+            // It has no declared type, and JSON has no other way to write most types.
             value if matches!(type_of(&value), Some(DataType::Text(_))) => {
                 return self.convert(value, to, false);
             }
@@ -285,7 +285,7 @@ impl Binder<'_> {
         Ok(true)
     }
 
-    /// Removes fields after all others are set, and later elements first. So a place in an array means what it meant
+    /// Removes fields after all others are set, and later elements first. So a position in an array means what it meant
     /// before the statement.
     pub(super) fn remove_fields(
         &mut self,

@@ -1,4 +1,5 @@
-//! A bound write and its parameters become a plan: rows encoded, keys placed, reads nested.
+//! Turns a bound write and its parameters into a plan: encodes rows, assigns keys to shards and plans
+//! nested reads.
 
 use nodedb_bridge::schedule;
 

@@ -16,7 +16,7 @@ const IDS_AT_ONCE_MAX: u64 = 16 << 10;
 
 /// Where the value of a column comes from.
 enum Cell {
-    /// Given for each row, at this place.
+    /// Given for each row, at this position.
     Given(usize),
     Constant(Value),
     Computed(Expr),

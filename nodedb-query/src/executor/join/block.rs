@@ -1,4 +1,4 @@
-//! A block: so many rows of an input as are worked on in one step, with what they are matched by.
+//! A block: the rows of an input that are processed in one step, with their join keys.
 
 use arrow::array::{Array, ArrayRef};
 use arrow::buffer::NullBuffer;

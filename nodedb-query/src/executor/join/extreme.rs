@@ -26,7 +26,7 @@ pub(super) fn only_comparison(program: &Program) -> Option<&Comparison> {
     (is_fit && program.filter.is_none()).then_some(only)
 }
 
-/// Whether each of the store's rows, by block and place, is needed. `table`: of all `members`, by
+/// Whether each of the store's rows, by block and position, is needed. `table`: of all `members`, by
 /// their keys.
 pub(super) async fn rows(
     store: &Store,

@@ -1,12 +1,12 @@
 //! The join of the relational executor.
 //!
 //! One operator for all joins: by equal keys, by any condition, semi, anti and mark joins. The right
-//! input is held in memory with a hash table over its keys, the left one is read past it. A join
-//! without keys is the same with a single chain of rows. [`run`] tells the course, [`probe`] and
+//! input is kept in memory with a hash table over its keys, the left one is read past it. A join
+//! without keys is the same with a single chain of rows. [`run`] has the steps, [`probe`] and
 //! [`exists`] find matches, [`column`] says when values are equal.
 //!
 //! * No step takes longer than about a millisecond; after some of them the poll ends ([`emitter`]).
-//! * Everything held is charged to the memory pool of the task. When the right rows do not fit, both
+//! * All memory is charged to the memory pool of the task. When the right rows do not fit, both
 //!   inputs go to temporary files ([`part`], [`rounds`]). A query that may not use any fails with 53200.
 //! * The rows come in any order.
 

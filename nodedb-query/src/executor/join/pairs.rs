@@ -163,7 +163,7 @@ impl LeftRows {
 enum RightRows {
     /// All in one block.
     One(UInt32Array),
-    /// Block and place.
+    /// Block and position.
     Many(Vec<(usize, usize)>),
     /// The same where some are NULL: position 0 has the NULL, and the blocks follow.
     ManyOrNull(Vec<(usize, usize)>),

@@ -32,8 +32,7 @@ pub(super) enum Found {
     Match,
 }
 
-/// Steps without a batch after which the pairs found so far are emitted, however few: whoever
-/// reads may want no more.
+/// Steps without a batch after which the pairs found so far are emitted, however few: the reader may want no more.
 const STEPS_PER_BATCH: usize = 16;
 
 /// What a join needs everywhere.
@@ -41,7 +40,7 @@ const STEPS_PER_BATCH: usize = 16;
 pub(super) struct Surroundings<'a> {
     pub program: &'a Program,
     pub emitter: &'a Emitter,
-    /// Charged with what is held for a moment.
+    /// Charged with temporary buffers.
     pub memory: &'a MemoryReservation,
 }
 
@@ -61,7 +60,7 @@ pub(super) struct Probe<'a> {
     /// For a mark join with comparisons, see [`super::exists`].
     pub(super) with_null: Option<Table>,
     pub(super) all: Option<Table>,
-    /// Whether each right row had a match, by block and place, where the mode asks for it.
+    /// Whether each right row had a match, by block and position, where the mode asks for it.
     matched: Vec<Vec<bool>>,
 }
 

@@ -1,4 +1,4 @@
-//! What a join computes of its inputs, settled once when the plan is made.
+//! The columns that a join computes from its inputs, decided once when the plan is built.
 //!
 //! Of each input only some columns are kept: those that are shown, the columns that the filter
 //! reads, the keys and the operands of comparisons. Everything after the inputs refers to them by
@@ -143,7 +143,7 @@ impl Keeper<'_> {
         if let Expr::Column { id, .. } = e {
             return self.column(id.0 as usize);
         }
-        let is_it = |kept: &Kept| matches!(kept, Kept::Computed(other) if other.is_alike(e));
+        let is_it = |kept: &Kept| matches!(kept, Kept::Computed(other) if other.is_equivalent(e));
         self.position(is_it, || Kept::Computed(e.clone()))
     }
 

@@ -32,7 +32,7 @@ use crate::executor::temporary::TemporaryFiles;
 pub(super) struct Means {
     /// Charged with the right rows in memory.
     pub store: MemoryReservation,
-    /// Charged with what is held for a moment.
+    /// Charged with temporary buffers.
     pub step: MemoryReservation,
     /// For rows that do not fit into memory.
     pub files: Option<Arc<TemporaryFiles>>,

@@ -1,7 +1,7 @@
 //! The rows of the right input in memory.
 //!
 //! They stay in the blocks in which they came, whose columns are put one beside the other. An id
-//! names a row by its block and its place in it. Everything is charged before it is kept, with it
+//! names a row by its block and its position in it. Everything is charged before it is kept, with it
 //! what the hash tables over the rows will take, so that these never fail.
 
 use arrow::array::ArrayRef;
@@ -15,7 +15,7 @@ use super::emitter::Emitter;
 use super::program::Program;
 use super::{size, table};
 
-/// Bits of an id that say the row's place in its block.
+/// Bits of an id that say the row's position in its block.
 const PLACE_BITS: u32 = 13;
 /// The id of no row.
 pub(super) const NONE: u32 = u32::MAX;
@@ -27,7 +27,7 @@ pub(super) fn id(block: usize, place: usize) -> u32 {
     (block as u32) << PLACE_BITS | place as u32
 }
 
-/// The block and the place in it.
+/// The block and the position in it.
 pub(super) fn place(id: u32) -> (usize, usize) {
     let place = id & ((1 << PLACE_BITS) - 1);
     ((id >> PLACE_BITS) as usize, place as usize)
@@ -103,7 +103,7 @@ impl Store {
         self.joinable.push(block.joinable);
     }
 
-    /// A value for each row, by block and place.
+    /// A value for each row, by block and position.
     pub(super) async fn per_row<T: Copy>(&self, value: T, emitter: &Emitter) -> Vec<Vec<T>> {
         let mut values = Vec::with_capacity(self.counts.len());
         for rows in &self.counts {

@@ -1,6 +1,6 @@
 //! A hash table over rows of a store.
 //!
-//! Rows whose hashes begin alike are a chain in the order in which they came. A row's node has a
+//! Rows whose hashes have the same prefix are a chain in the order in which they came. A row's node has a
 //! part of its hash, so that the keys of few others are looked at; a chain's head has a small
 //! filter, so that most rows without a match are done with it. The table is made of pieces that
 //! are filled one at a time, which keeps every step short.
@@ -33,7 +33,7 @@ pub(super) struct Table {
     heads: Vec<Vec<Head>>,
     /// Bits of a hash that choose the chain.
     bits: u32,
-    /// By block and place; a block without rows in the table has none.
+    /// By block and position; a block without rows in the table has none.
     nodes: Vec<Vec<Node>>,
 }
 
@@ -46,7 +46,7 @@ fn bit(hash: u64) -> u32 {
 }
 
 impl Table {
-    /// Over the rows, given by block and place, that are `members`, by some columns of the store.
+    /// Over the rows, given by block and position, that are `members`, by some columns of the store.
     pub(super) async fn new(
         store: &Store,
         columns: &[&Vec<Column>],

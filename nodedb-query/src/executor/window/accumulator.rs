@@ -9,7 +9,7 @@ use super::function::Function;
 use super::numbers::{Count, Exact, ExactSpread, FloatSpread, Floats, Integers, Vectors};
 use super::output::Outcome;
 use super::program::{Argument, Call};
-use super::store::{Block, Partition, Place};
+use super::store::{Block, Location, Partition};
 use super::values::{Bits, Collecting, Extreme, Folding, Truths};
 use crate::executor::error::wrap;
 use crate::executor::variance::Statistic;
@@ -35,7 +35,8 @@ pub(super) trait Accumulator: Send {
 
     fn empty(&self) -> Self::State;
 
-    fn add(&self, state: &mut Self::State, partition: &Partition, place: Place) -> Result<()>;
+    fn add(&self, state: &mut Self::State, partition: &Partition, location: Location)
+    -> Result<()>;
 
     /// Adds the rows of another state, which are after those of this one.
     fn merge(
@@ -59,8 +60,12 @@ pub(super) trait Accumulator: Send {
 }
 
 /// The column of the input in the block of a row.
-pub(super) fn array<'a>(partition: &Partition<'a>, place: Place, column: usize) -> &'a ArrayRef {
-    &partition.rows.block(place.block).columns[column]
+pub(super) fn array<'a>(
+    partition: &Partition<'a>,
+    location: Location,
+    column: usize,
+) -> &'a ArrayRef {
+    &partition.rows.block(location.block).columns[column]
 }
 
 /// An aggregate with FILTER.
@@ -84,10 +89,10 @@ impl<A: Accumulator> Accumulator for Filtered<A> {
         self.accumulator.refers(state, block)
     }
 
-    fn add(&self, state: &mut A::State, partition: &Partition, place: Place) -> Result<()> {
-        let filter = array(partition, place, self.filter).as_boolean();
-        match filter.is_valid(place.at) && filter.value(place.at) {
-            true => self.accumulator.add(state, partition, place),
+    fn add(&self, state: &mut A::State, partition: &Partition, location: Location) -> Result<()> {
+        let filter = array(partition, location, self.filter).as_boolean();
+        match filter.is_valid(location.at) && filter.value(location.at) {
+            true => self.accumulator.add(state, partition, location),
             false => Ok(()),
         }
     }

@@ -105,8 +105,8 @@ impl<A: Accumulator> Function for Aggregated<A> {
                     stop::check().map_err(wrap)?;
                 }
                 work.done += A::WORK;
-                let place = partition.rows.place(row, &mut self.near);
-                accumulator.add(&mut state, partition, place)?;
+                let location = partition.rows.location(row, &mut self.near);
+                accumulator.add(&mut state, partition, location)?;
             }
             if !in_order {
                 let later = self.runs[1].state(accumulator, partition, behind.start)?;

@@ -126,9 +126,9 @@ impl Frames {
                     value_at(&array, 0, &e.data_type())?
                 }
                 Distance::Column(at, data_type) => {
-                    let place = partition.rows.place(partition.start, &mut self.near);
-                    let column = &partition.rows.block(place.block).columns[*at];
-                    value_at(column, place.at, data_type)?
+                    let location = partition.rows.location(partition.start, &mut self.near);
+                    let column = &partition.rows.block(location.block).columns[*at];
+                    value_at(column, location.at, data_type)?
                 }
             };
             check(&value, end.side, self.units)?;
@@ -198,15 +198,15 @@ impl Frames {
                 let (Some(range_key), Some(distance)) = (&self.range_key, &end.distance) else {
                     return Err(Failure::internal("a RANGE frame without an order"));
                 };
-                let place = partition.rows.place(row, &mut self.near);
+                let location = partition.rows.location(row, &mut self.near);
                 let backwards =
                     matches!(end.bound, Bound::Preceding(_)) != range_key.options.descending;
-                let key = &partition.rows.block(place.block).keys[range_key.key];
-                let limit = match key.is_null(place.at) {
+                let key = &partition.rows.block(location.block).keys[range_key.key];
+                let limit = match key.is_null(location.at) {
                     true => Limit::Null,
                     false => limit(
                         &key.column,
-                        place.at,
+                        location.at,
                         range_key,
                         distance,
                         backwards,
@@ -215,9 +215,9 @@ impl Frames {
                 };
                 let mut near = self.near;
                 end.at = first(end.at..partition.end, |other| {
-                    let place = partition.rows.place(other, &mut near);
-                    let key = &partition.rows.block(place.block).keys[range_key.key];
-                    limit.is_reached(key, place.at, range_key.options, end.side)
+                    let location = partition.rows.location(other, &mut near);
+                    let key = &partition.rows.block(location.block).keys[range_key.key];
+                    limit.is_reached(key, location.at, range_key.options, end.side)
                 });
                 end.at
             }

@@ -157,7 +157,7 @@ fn argument(call: &Call, at: usize) -> Result<Argument> {
 fn outcome(argument: &Argument, partition: &Partition, row: usize, near: &mut usize) -> Outcome {
     match argument {
         Argument::Constant(value) => Outcome::Value(value.clone()),
-        Argument::Column(at) => Outcome::Of(partition.rows.place(row, near), *at),
+        Argument::Column(at) => Outcome::Of(partition.rows.location(row, near), *at),
     }
 }
 
@@ -171,9 +171,9 @@ fn number(
     let value = match argument {
         Argument::Constant(value) => value.clone(),
         Argument::Column(at) => {
-            let place = partition.rows.place(row, near);
-            let column = &partition.rows.block(place.block).columns[*at];
-            value_at(column, place.at, &DataType::Int4).map_err(wrap)?
+            let location = partition.rows.location(row, near);
+            let column = &partition.rows.block(location.block).columns[*at];
+            value_at(column, location.at, &DataType::Int4).map_err(wrap)?
         }
     };
     match value {

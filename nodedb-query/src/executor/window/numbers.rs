@@ -8,7 +8,7 @@ use nodedb_types::{DataType, Failure, SqlState, Value};
 
 use super::accumulator::{Accumulator, array};
 use super::output::Outcome;
-use super::store::{Partition, Place};
+use super::store::{Location, Partition};
 use crate::executor::aggregate::ExactSum;
 use crate::executor::centroid;
 use crate::executor::error::wrap;
@@ -30,8 +30,8 @@ impl Accumulator for Count {
         0
     }
 
-    fn add(&self, state: &mut i64, partition: &Partition, place: Place) -> Result<()> {
-        let is_counted = |column| array(partition, place, column).is_valid(place.at);
+    fn add(&self, state: &mut i64, partition: &Partition, location: Location) -> Result<()> {
+        let is_counted = |column| array(partition, location, column).is_valid(location.at);
         *state += i64::from(self.0.is_none_or(is_counted));
         Ok(())
     }
@@ -58,10 +58,15 @@ impl Accumulator for Integers {
         None
     }
 
-    fn add(&self, state: &mut Option<i128>, partition: &Partition, place: Place) -> Result<()> {
-        let values = array(partition, place, self.0).as_primitive::<Int64Type>();
-        if values.is_valid(place.at) {
-            *state = Some(state.unwrap_or(0) + i128::from(values.value(place.at)));
+    fn add(
+        &self,
+        state: &mut Option<i128>,
+        partition: &Partition,
+        location: Location,
+    ) -> Result<()> {
+        let values = array(partition, location, self.0).as_primitive::<Int64Type>();
+        if values.is_valid(location.at) {
+            *state = Some(state.unwrap_or(0) + i128::from(values.value(location.at)));
         }
         Ok(())
     }
@@ -121,10 +126,10 @@ impl Accumulator for Floats {
         FloatSum::default()
     }
 
-    fn add(&self, state: &mut FloatSum, partition: &Partition, place: Place) -> Result<()> {
-        let values = array(partition, place, self.column).as_primitive::<Float64Type>();
-        if values.is_valid(place.at) {
-            let value = values.value(place.at);
+    fn add(&self, state: &mut FloatSum, partition: &Partition, location: Location) -> Result<()> {
+        let values = array(partition, location, self.column).as_primitive::<Float64Type>();
+        if values.is_valid(location.at) {
+            let value = values.value(location.at);
             state.sum += value;
             state.count += 1;
             state.has_infinity |= value.is_infinite();
@@ -186,8 +191,8 @@ impl Accumulator for Exact {
         ExactSum::default()
     }
 
-    fn add(&self, state: &mut ExactSum, partition: &Partition, place: Place) -> Result<()> {
-        state.add(array(partition, place, self.column), place.at)
+    fn add(&self, state: &mut ExactSum, partition: &Partition, location: Location) -> Result<()> {
+        state.add(array(partition, location, self.column), location.at)
     }
 
     fn merge(&self, state: &mut ExactSum, later: &ExactSum, _: &Partition) -> Result<()> {
@@ -220,10 +225,15 @@ impl Accumulator for FloatSpread {
         variance::Floats::new(self.statistic)
     }
 
-    fn add(&self, state: &mut variance::Floats, partition: &Partition, place: Place) -> Result<()> {
-        let values = array(partition, place, self.column).as_primitive::<Float64Type>();
-        match values.is_valid(place.at) {
-            true => state.add(values.value(place.at)),
+    fn add(
+        &self,
+        state: &mut variance::Floats,
+        partition: &Partition,
+        location: Location,
+    ) -> Result<()> {
+        let values = array(partition, location, self.column).as_primitive::<Float64Type>();
+        match values.is_valid(location.at) {
+            true => state.add(values.value(location.at)),
             false => Ok(()),
         }
     }
@@ -258,8 +268,13 @@ impl Accumulator for ExactSpread {
         variance::Exact::new(self.statistic)
     }
 
-    fn add(&self, state: &mut variance::Exact, partition: &Partition, place: Place) -> Result<()> {
-        state.add(array(partition, place, self.column), place.at)
+    fn add(
+        &self,
+        state: &mut variance::Exact,
+        partition: &Partition,
+        location: Location,
+    ) -> Result<()> {
+        state.add(array(partition, location, self.column), location.at)
     }
 
     fn merge(
@@ -305,8 +320,13 @@ impl Accumulator for Vectors {
         self.empty.clone()
     }
 
-    fn add(&self, state: &mut centroid::Total, partition: &Partition, place: Place) -> Result<()> {
-        state.push(array(partition, place, self.column), place.at)
+    fn add(
+        &self,
+        state: &mut centroid::Total,
+        partition: &Partition,
+        location: Location,
+    ) -> Result<()> {
+        state.push(array(partition, location, self.column), location.at)
     }
 
     fn merge(

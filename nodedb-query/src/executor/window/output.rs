@@ -8,7 +8,7 @@ use datafusion_common::{DataFusionError, Result};
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Value};
 
-use super::store::{Place, Store};
+use super::store::{Location, Store};
 use crate::executor::error::wrap;
 use crate::executor::size;
 use crate::expr::builder::array_of;
@@ -18,7 +18,7 @@ use crate::expr::builder::array_of;
 pub(super) enum Outcome {
     Value(Value),
     /// The value of a row in a column of the input.
-    Of(Place, usize),
+    Of(Location, usize),
     /// The same result as for the previous row of the partition.
     Same,
 }
@@ -31,7 +31,7 @@ const BYTES_MAX: usize = i32::MAX as usize;
 enum Pick {
     /// A position in [`Output::values`].
     Value(usize),
-    Of(Place, usize),
+    Of(Location, usize),
 }
 
 enum Form {
@@ -109,19 +109,19 @@ impl Output {
                     bytes,
                     ..
                 },
-                Outcome::Of(place, column),
+                Outcome::Of(location, column),
             ) => {
-                let array = &rows.block(place.block).columns[*column];
-                *bytes += size::of_value(array, place.at);
+                let array = &rows.block(location.block).columns[*column];
+                *bytes += size::of_value(array, location.at);
                 if *bytes > BYTES_MAX {
                     return Err(too_long());
                 }
                 let is_known =
-                    matches!(picks.last(), Some(Pick::Of(last, _)) if last.block == place.block);
+                    matches!(picks.last(), Some(Pick::Of(last, _)) if last.block == location.block);
                 if !is_known {
-                    blocks.insert(place.block);
+                    blocks.insert(location.block);
                 }
-                picks.push(Pick::Of(*place, *column));
+                picks.push(Pick::Of(*location, *column));
             }
             (Form::Built(_), Outcome::Of(..)) | (_, Outcome::Same) => {
                 let what = "unexpected kind of window function result";
@@ -153,7 +153,7 @@ impl Output {
 
     /// Whether results will be copied from a block.
     pub(super) fn reads(&self, number: usize) -> bool {
-        let is_last = matches!(&self.last, Outcome::Of(place, _) if place.block == number);
+        let is_last = matches!(&self.last, Outcome::Of(location, _) if location.block == number);
         is_last || matches!(&self.form, Form::Picked { blocks, .. } if blocks.contains(&number))
     }
 
@@ -189,19 +189,19 @@ fn copied(
     for pick in picks {
         from.push(match pick {
             Pick::Value(at) => (0, at),
-            Pick::Of(place, column) => {
-                let source = (place.block, column);
+            Pick::Of(location, column) => {
+                let source = (location.block, column);
                 if last.0 != source {
                     let number = match known.entry(source) {
                         Entry::Occupied(entry) => *entry.get(),
                         Entry::Vacant(entry) => {
-                            sources.push(&*rows.block(place.block).columns[column]);
+                            sources.push(&*rows.block(location.block).columns[column]);
                             *entry.insert(sources.len() - 1)
                         }
                     };
                     last = (source, number);
                 }
-                (last.1, place.at)
+                (last.1, location.at)
             }
         });
     }

@@ -114,7 +114,7 @@ impl Collector {
     /// The position of a key.
     pub(super) fn key(&mut self, e: &Expr) -> usize {
         let key = Key {
-            at: self.cells.place(e, form_of_key(e)),
+            at: self.cells.location(e, form_of_key(e)),
             data_type: e.data_type(),
         };
         self.keys
@@ -140,7 +140,7 @@ impl Collector {
                 // Aggregates read columns only.
                 Some(_) => {
                     let columns = call.arguments.iter();
-                    let columns = columns.map(|e| self.cells.place(e, Form::Plain));
+                    let columns = columns.map(|e| self.cells.location(e, Form::Plain));
                     columns.map(Argument::Column).collect()
                 }
                 None => {
@@ -150,7 +150,7 @@ impl Collector {
                         Expr::Constant(value, _) if !is_value(at) => {
                             Argument::Constant(value.clone())
                         }
-                        other => Argument::Column(self.cells.place(other, Form::Plain)),
+                        other => Argument::Column(self.cells.location(other, Form::Plain)),
                     });
                     arguments.collect()
                 }
@@ -158,7 +158,7 @@ impl Collector {
             filter: call
                 .filter
                 .as_ref()
-                .map(|e| self.cells.place(e, Form::Plain)),
+                .map(|e| self.cells.location(e, Form::Plain)),
             frame: self.frame(call.frame.as_ref(), &call.order),
             compared,
             returns: call.returns,
@@ -208,7 +208,7 @@ impl Collector {
 
     fn distance(&mut self, e: &Expr) -> Distance {
         match e.any(|part| matches!(part, Expr::Column { .. })) {
-            true => Distance::Column(self.cells.place(e, Form::Plain), e.data_type()),
+            true => Distance::Column(self.cells.location(e, Form::Plain), e.data_type()),
             false => Distance::Fixed(e.clone()),
         }
     }

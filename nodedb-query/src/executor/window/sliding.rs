@@ -25,7 +25,7 @@ pub(super) struct Sliding<S> {
     /// The state of the rows from the split to `end`.
     after: S,
     end: usize,
-    /// For [`super::store::Store::place`].
+    /// For [`super::store::Store::location`].
     near: usize,
 }
 
@@ -75,8 +75,8 @@ impl<S: Clone> Sliding<S> {
             }
             let row = self.split - self.before.len() - 1;
             let mut state = accumulator.empty();
-            let place = partition.rows.place(row, &mut self.near);
-            accumulator.add(&mut state, partition, place)?;
+            let location = partition.rows.location(row, &mut self.near);
+            accumulator.add(&mut state, partition, location)?;
             if let Some(next) = self.before.last() {
                 accumulator.merge(&mut state, next, partition)?;
             }
@@ -86,8 +86,8 @@ impl<S: Clone> Sliding<S> {
             if !work.take(A::WORK) {
                 return Ok(false);
             }
-            let place = partition.rows.place(self.end, &mut self.near);
-            accumulator.add(&mut self.after, partition, place)?;
+            let location = partition.rows.location(self.end, &mut self.near);
+            accumulator.add(&mut self.after, partition, location)?;
             self.end += 1;
         }
         Ok(true)

@@ -72,7 +72,7 @@ fn bytes(columns: &[ArrayRef], keys: &[Keyed]) -> usize {
 
 /// The position of a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Location {
     /// The number of its block.
     pub block: usize,
     pub at: usize,
@@ -149,12 +149,12 @@ impl Store {
 
     /// The rows of the block that contains a row.
     pub(super) fn around(&self, row: usize, near: &mut usize) -> Range<usize> {
-        let block = self.block(self.place(row, near).block);
+        let block = self.block(self.location(row, near).block);
         block.start..block.end()
     }
 
     /// The position of a row. `near`: the block that the caller found last. The search starts there.
-    pub(super) fn place(&self, row: usize, near: &mut usize) -> Place {
+    pub(super) fn location(&self, row: usize, near: &mut usize) -> Location {
         let has = |number: usize| {
             let block = number.checked_sub(self.gone);
             let block = block.and_then(|at| self.blocks.get(at));
@@ -166,7 +166,7 @@ impl Store {
                 false => self.gone + self.blocks.partition_point(|block| block.end() <= row),
             };
         }
-        Place {
+        Location {
             block: *near,
             at: row - self.block(*near).start,
         }

@@ -10,7 +10,7 @@ use nodedb_types::{DataType, Failure, Value};
 
 use super::accumulator::{Accumulator, array};
 use super::output::Outcome;
-use super::store::{Block, Partition, Place};
+use super::store::{Block, Location, Partition};
 use crate::aggregate::Fold;
 use crate::executor::collect::Collected;
 use crate::executor::error::wrap;
@@ -41,9 +41,15 @@ impl Extreme {
         })
     }
 
-    fn choose(&self, best: &mut Option<Place>, other: Place, partition: &Partition) -> Result<()> {
+    fn choose(
+        &self,
+        best: &mut Option<Location>,
+        other: Location,
+        partition: &Partition,
+    ) -> Result<()> {
         if let Some(best) = best {
-            let key = |place: Place| &partition.rows.block(place.block).keys[self.key].column;
+            let key =
+                |location: Location| &partition.rows.block(location.block).keys[self.key].column;
             let order = key(*best).order(best.at, key(other), other.at, self.of);
             let better = match self.greatest {
                 true => Ordering::Greater,
@@ -59,30 +65,35 @@ impl Extreme {
 }
 
 impl Accumulator for Extreme {
-    type State = Option<Place>;
+    type State = Option<Location>;
 
     const WORK: usize = 2;
     const PICKS_ROWS: bool = true;
 
-    fn refers(&self, state: &Option<Place>, block: &Block) -> bool {
-        state.is_some_and(|place| place.block == block.number)
+    fn refers(&self, state: &Option<Location>, block: &Block) -> bool {
+        state.is_some_and(|location| location.block == block.number)
     }
 
-    fn empty(&self) -> Option<Place> {
+    fn empty(&self) -> Option<Location> {
         None
     }
 
-    fn add(&self, state: &mut Option<Place>, partition: &Partition, place: Place) -> Result<()> {
-        match array(partition, place, self.column).is_valid(place.at) {
-            true => self.choose(state, place, partition),
+    fn add(
+        &self,
+        state: &mut Option<Location>,
+        partition: &Partition,
+        location: Location,
+    ) -> Result<()> {
+        match array(partition, location, self.column).is_valid(location.at) {
+            true => self.choose(state, location, partition),
             false => Ok(()),
         }
     }
 
     fn merge(
         &self,
-        state: &mut Option<Place>,
-        later: &Option<Place>,
+        state: &mut Option<Location>,
+        later: &Option<Location>,
         partition: &Partition,
     ) -> Result<()> {
         match later {
@@ -91,9 +102,9 @@ impl Accumulator for Extreme {
         }
     }
 
-    fn result(&self, state: &Option<Place>) -> Result<Outcome> {
+    fn result(&self, state: &Option<Location>) -> Result<Outcome> {
         Ok(match state {
-            Some(place) => Outcome::Of(*place, self.column),
+            Some(location) => Outcome::Of(*location, self.column),
             None => Outcome::Value(Value::Null),
         })
     }
@@ -124,10 +135,15 @@ impl Accumulator for Truths {
         None
     }
 
-    fn add(&self, state: &mut Option<bool>, partition: &Partition, place: Place) -> Result<()> {
-        let values = array(partition, place, self.column).as_boolean();
-        if values.is_valid(place.at) {
-            self.combine(state, values.value(place.at));
+    fn add(
+        &self,
+        state: &mut Option<bool>,
+        partition: &Partition,
+        location: Location,
+    ) -> Result<()> {
+        let values = array(partition, location, self.column).as_boolean();
+        if values.is_valid(location.at) {
+            self.combine(state, values.value(location.at));
         }
         Ok(())
     }
@@ -190,8 +206,8 @@ impl Accumulator for Bits {
         Combined(Value::Null)
     }
 
-    fn add(&self, state: &mut Combined, partition: &Partition, place: Place) -> Result<()> {
-        let (values, at) = (array(partition, place, self.column), place.at);
+    fn add(&self, state: &mut Combined, partition: &Partition, location: Location) -> Result<()> {
+        let (values, at) = (array(partition, location, self.column), location.at);
         if values.is_valid(at) {
             let value = match values.data_type() {
                 Arrow::Int16 => Value::Int2(values.as_primitive::<Int16Type>().value(at)),
@@ -239,12 +255,12 @@ impl Accumulator for Collecting {
         self.empty.clone()
     }
 
-    fn add(&self, state: &mut Collected, partition: &Partition, place: Place) -> Result<()> {
+    fn add(&self, state: &mut Collected, partition: &Partition, location: Location) -> Result<()> {
         let columns = self.columns.iter();
         let arrays: Vec<_> = columns
-            .map(|column| array(partition, place, *column).clone())
+            .map(|column| array(partition, location, *column).clone())
             .collect();
-        state.push(&arrays, place.at).map_err(wrap)
+        state.push(&arrays, location.at).map_err(wrap)
     }
 
     fn merge(&self, state: &mut Collected, later: &Collected, _: &Partition) -> Result<()> {
@@ -291,10 +307,10 @@ impl Accumulator for Folding {
         self.fold.initial.to_vec()
     }
 
-    fn add(&self, state: &mut Vec<Value>, partition: &Partition, place: Place) -> Result<()> {
+    fn add(&self, state: &mut Vec<Value>, partition: &Partition, location: Location) -> Result<()> {
         let arguments = self.arguments.iter();
-        let columns = arguments.map(|(column, of)| (array(partition, place, *column), of));
-        self.fold.add(state, columns, place.at).map_err(wrap)
+        let columns = arguments.map(|(column, of)| (array(partition, location, *column), of));
+        self.fold.add(state, columns, location.at).map_err(wrap)
     }
 
     fn merge(&self, state: &mut Vec<Value>, later: &Vec<Value>, _: &Partition) -> Result<()> {

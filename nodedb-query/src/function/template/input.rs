@@ -184,7 +184,7 @@ impl Fields {
             }
             other => {
                 return Err(Failure::unsupported(format!(
-                    "the keyword {other} in a template to read by"
+                    "the keyword {other} in an input template"
                 )));
             }
         };
