@@ -53,6 +53,8 @@ TYPES = {
     "boolean": Type(["true", "false"], function="(NOT {})"),
     "date": Type(["2024-02-29", "2024-03-01", "1999-12-31"], function="({} + 1)"),
     "timestamp with time zone": Type(["2024-02-29 12:00:00+00", "2025-01-01 00:00:00.5+00"], casts=("date",)),
+    "time without time zone": Type(["00:00:00", "09:30:00.5", "24:00:00"], function="({} + interval '1 hour')"),
+    "json": Type(['{"k":1,  "a":2}', "[1,null]", '"red"'], is_ordered=False, casts=("text", "jsonb")),
     "jsonb": Type(['{"k": 1}', "[1, null]", '"red"'], is_ordered=False),
     "integer[]": Type(["{}", "{1,2}", "{NULL,3}"], is_ordered=False),
     "vector(3)": Type(["[1,0,0]", "[0,1,0]", "[1,2,3]", "[0.5,0.5,0]"], 2, is_ordered=False, casts=()),
