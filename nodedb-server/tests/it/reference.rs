@@ -10,6 +10,7 @@ use nodedb_query::{Argument, Function, Returns, Volatility, functions};
 use nodedb_server::Node;
 use nodedb_server::config::SETTINGS;
 use nodedb_types::SqlState;
+use nodedb_types::datatype::{Comparison, TYPES};
 use tokio_postgres::SimpleQueryMessage;
 
 use crate::http::ask;
@@ -33,6 +34,7 @@ fn the_reference_matches_the_tables() {
         ("metrics.md", metrics_page(&node)),
         ("settings.md", settings_page(&node)),
         ("sqlstates.md", sqlstates_page()),
+        ("types.md", types_page()),
     ];
     node.stop().expect("stops");
 
@@ -106,6 +108,14 @@ fn functions_page() -> Page {
     };
     // A function that returns records has one entry for each column: `name.column`.
     let set_functions = functions::set_functions().filter_map(|(name, _)| name.split('.').next());
+    let aggregates = functions::AGGREGATES.iter().map(|aggregate| {
+        let names = aggregate.aliases.iter().copied().chain([aggregate.name]);
+        [
+            code_list(names),
+            yes_or_no(aggregate.has_window_form),
+            aggregate.summary.to_owned(),
+        ]
+    });
     Page::new("Functions and operators")
         .text(
             "Overloads are resolved as in PostgreSQL. All arguments marked `T` have one common type. \
@@ -121,7 +131,7 @@ fn functions_page() -> Page {
         .text("## Operators")
         .table(["operator", "returns", "description"], rows(true))
         .text("## Aggregates")
-        .text(&code_list(functions::aggregates()))
+        .table(["aggregate", "with `OVER`", "description"], aggregates)
         .text("## Set-returning functions")
         .text(&code_list(set_functions.chain(["generate_series"])))
 }
@@ -151,6 +161,39 @@ fn function_row(function: &Function) -> [String; 3] {
         returns,
         format!("{}{volatility}", function.summary),
     ]
+}
+
+fn yes_or_no(answer: bool) -> String {
+    if answer { "yes" } else { "no" }.to_owned()
+}
+
+fn types_page() -> Page {
+    let rows = TYPES.iter().map(|known| {
+        let comparison = match known.comparison {
+            Comparison::None => "none",
+            Comparison::Equality => "`=`, `<>`",
+            Comparison::Order => "all",
+        };
+        [
+            code(known.name),
+            code_list(known.names().filter(|name| *name != known.name)),
+            known.oid.to_string(),
+            yes_or_no(known.array.is_some()),
+            comparison.to_owned(),
+            known.summary.to_owned(),
+        ]
+    });
+    let head = [
+        "type",
+        "other names",
+        "OID",
+        "arrays",
+        "comparisons",
+        "description",
+    ];
+    Page::new("Types")
+        .text("Text and binary forms are those of PostgreSQL, pgvector and PostGIS. The [guide](../guides/documents.md#types) explains modifiers such as lengths.")
+        .table(head, rows)
 }
 
 fn settings_page(node: &Node) -> Page {
