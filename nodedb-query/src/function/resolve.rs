@@ -148,15 +148,7 @@ fn best(
     keep_most(&mut fits, |f| {
         count(f, &|given, wanted| given == wanted || is_preferred(wanted))
     });
-    // An unknown argument is read as a logical type only if no candidate takes another type.
-    for i in (0..types.len()).filter(|i| types[*i].is_none()) {
-        keep_most(&mut fits, |f| {
-            usize::from(!matches!(
-                declared(f, i),
-                Some(Argument::Is(DataType::Logical(_)))
-            ))
-        });
-    }
+    avoid_logical_types(&mut fits, types);
     // Unknown arguments: text if some candidate takes text, else a preferred type.
     // Where candidates take types of several categories, nothing tells which is meant.
     let category_at = |f: &Function, i| match declared(f, i) {
@@ -185,24 +177,34 @@ fn best(
     }
     match fits[..] {
         [one] => Ok(one),
-        // The known arguments' types decide for the unknown ones when they agree.
-        _ => {
-            let mut known = types.iter().flatten().map(|t| plain(*t));
-            let first = known.next().filter(|t| known.all(|k| k == *t));
-            let found = first.and_then(|t| {
-                let wanted = Argument::Is(t);
-                let exact = fits
-                    .iter()
-                    .find(|f| f.arguments.iter().all(|a| *a == wanted));
-                exact.copied().or_else(|| {
-                    let assumed = vec![Some(t); types.len()];
-                    fits.retain(|f| self::fits(f, &assumed));
-                    (fits.len() == 1).then(|| fits[0])
-                })
-            });
-            found.ok_or_else(|| ambiguous(name, types))
-        }
+        _ => by_known_type(fits, types).ok_or_else(|| ambiguous(name, types)),
     }
+}
+
+/// An unknown argument is read as a logical type only if no candidate takes another type.
+fn avoid_logical_types(candidates: &mut Vec<&'static Function>, types: &[Option<DataType>]) {
+    for i in (0..types.len()).filter(|i| types[*i].is_none()) {
+        keep_most(candidates, |f| {
+            let is_logical = matches!(declared(f, i), Some(Argument::Is(DataType::Logical(_))));
+            usize::from(!is_logical)
+        });
+    }
+}
+
+/// If all known arguments have one type, the unknown ones are assumed to have it too.
+fn by_known_type(
+    mut candidates: Vec<&'static Function>,
+    types: &[Option<DataType>],
+) -> Option<&'static Function> {
+    let mut known = types.iter().flatten().map(|t| plain(*t));
+    let only = known.next().filter(|t| known.all(|k| k == *t))?;
+    let is_exact = |f: &&Function| f.arguments.iter().all(|a| *a == Argument::Is(only));
+    if let Some(exact) = candidates.iter().copied().find(is_exact) {
+        return Some(exact);
+    }
+    let assumed = vec![Some(only); types.len()];
+    candidates.retain(|f| fits(f, &assumed));
+    (candidates.len() == 1).then(|| candidates[0])
 }
 
 fn keep_most(fits: &mut Vec<&'static Function>, score: impl Fn(&Function) -> usize) {
