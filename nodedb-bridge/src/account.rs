@@ -1,8 +1,8 @@
-//! Memory is charged to an owner: a statement's account, from its first held byte on.
+//! Memory accounts: every byte that a statement holds is charged to its account.
 //!
-//! All statements of a node share one [`MemoryPool`]. An account borrows from it in pieces, and only
-//! for what exceeds [`FREE_BYTES`]: a small statement runs also while large ones have used the pool up.
-//! Accounts are charged on any thread and take no lock.
+//! All statements of a node share one [`MemoryPool`]. An account borrows from it in steps, and only
+//! for what exceeds [`FREE_BYTES`]. So a small statement runs even when large ones have used up the
+//! pool. Accounts are charged on any thread and take no lock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -118,14 +118,18 @@ impl MemoryAccount {
             .fetch_add(bytes, Ordering::Relaxed)
             .saturating_add(bytes);
         let why = match used {
-            used if used > self.limit => format!("the statement may hold {} bytes", self.limit),
-            used if !self.borrow(used) => "all statements together have used up theirs".to_owned(),
+            used if used > self.limit => {
+                format!("The statement may hold at most {} bytes.", self.limit)
+            }
+            used if !self.borrow(used) => {
+                "The running statements together have reached their memory limit.".to_owned()
+            }
             _ => return Ok(()),
         };
         self.used.fetch_sub(bytes, Ordering::Relaxed);
         Err(Failure::new(SqlState::OutOfMemory, "out of memory")
             .with_detail(why)
-            .with_hint("fetch fewer rows at a time, or raise the memory of the server"))
+            .with_hint("Fetch fewer rows at a time, or give the server more memory."))
     }
 
     /// Charges bytes that are held already, whatever the limits say.

@@ -1,9 +1,9 @@
-//! The commit clock and the snapshots that are being read.
+//! The commit clock, and the MVCC snapshots that are in use.
 //!
-//! One process-wide monotone u64 (`max(previous + 1, unix_ms << 16)`). A statement reads at the
-//! clock's value when it began. So that a core never trims a version somebody still reads, each
-//! worker publishes the oldest snapshot of its statements in a slot: first a lower bound, then it
-//! loads the clock, then keeps that value until the statement ends.
+//! The clock is one monotonic u64 for the process (`max(previous + 1, unix_ms << 16)`). A statement
+//! reads at the value that the clock had when it began. A core must not free a version that a
+//! snapshot still reads, so each worker publishes its oldest snapshot in a slot. It stores a lower
+//! bound first, then loads the clock, and keeps that value until the statement ends.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

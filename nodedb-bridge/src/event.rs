@@ -1,7 +1,7 @@
-//! Committed writes on their way to the event plane (E1).
+//! Committed writes that a core sends to the event plane, for change data capture (E1).
 //!
-//! A core emits a batch per commit and shard, after the commit is durable, in log order. When the
-//! ring is full it notes where it stopped and the rest is read back from the log.
+//! A core emits one batch per commit and shard, in log order, after the commit is durable. When the
+//! ring is full it notes where it stopped, and the rest is read back from the log.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -38,8 +38,8 @@ pub struct WriteEvent {
 pub struct EventBatch {
     pub shard: ShardId,
     pub lsn: Lsn,
-    /// Which part it is, counted from 0 by whoever hands the batches on in their order: the log by
-    /// the frame that holds it, the bus by the collection. A core says 0.
+    /// The number of this part, from 0. The log reader counts by frame and the event bus by
+    /// collection. A core always sends 0.
     pub part: u32,
     pub commit_ts: CommitTs,
     pub events: Vec<WriteEvent>,

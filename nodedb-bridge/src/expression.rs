@@ -1,8 +1,8 @@
-//! The expression engine as a core sees it: two small traits that `nodedb-query` implements.
+//! The traits by which a core evaluates expressions. `nodedb-query` implements them.
 //!
-//! Expressions are evaluated by the same code everywhere, so a core that needs one (a pushed
-//! filter, `SET n = n + 1`) calls it through its plan. Only cheap expressions reach a core;
-//! `now()`, random and the like were folded before dispatch.
+//! The same code evaluates expressions everywhere. A core that needs one (a pushed-down filter,
+//! `SET n = n + 1`) calls it through its plan. Only cheap expressions reach a core; `now()`,
+//! `random()` and the like are folded before dispatch.
 
 use std::fmt::Debug;
 use std::sync::Arc;

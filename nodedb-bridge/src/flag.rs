@@ -1,5 +1,5 @@
-//! The orders of memory accesses on which waking rests: small protocols between two threads, each
-//! of which must not miss what the other has done.
+//! Atomic protocols for waking a thread. In each, neither of two threads may miss what the other
+//! has done.
 //!
 //! The package in `loom/` runs them in every interleaving that the memory model allows: this file is
 //! compiled a second time there, over the atomics of `loom`.

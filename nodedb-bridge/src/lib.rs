@@ -1,12 +1,16 @@
-//! What crosses the planes, and nothing else (P1).
+//! The types and channels that connect the planes (P1).
 //!
-//! `nodedb-control`, `nodedb-data` and `nodedb-event` never import one another. A request goes
-//! from a control worker to a core over a bounded ring ([`request`], [`wiring`]); its answer comes
-//! back as a stream with credits ([`reply`]); a durable write leaves its core as an event
-//! ([`event`]); what a core needs of control it asks by an [`upcall`]; services that one plane
-//! offers another are traits in [`port`]; how its threads share processors is in [`schedule`], where
-//! long computations go in [`offload`]. The
-//! shapes of plans are in [`plan`], commands that run on a core in [`program`], what each index method can do is declared in [`op`].
+//! `nodedb-control`, `nodedb-data` and `nodedb-event` never import one another. They share these
+//! modules:
+//!
+//! * [`request`], [`wiring`]: a control worker sends requests to a core over a bounded ring.
+//! * [`reply`]: the answer is a stream with credit-based backpressure.
+//! * [`event`]: a core emits each durable write.
+//! * [`upcall`]: a core notifies control.
+//! * [`port`]: traits for services that one plane offers another.
+//! * [`plan`], [`key_operation`], [`op`]: plans, commands by key, and the contracts of index
+//!   methods.
+//! * [`schedule`], [`offload`]: thread priorities, and threads for long computations.
 
 pub mod account;
 pub mod clock;

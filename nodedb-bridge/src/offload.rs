@@ -1,11 +1,13 @@
-//! Long computations of workers and cores, moved to threads of their own (laws P2 and P5).
+//! Moves long computations of workers and cores to other threads (laws P2 and P5).
 //!
-//! A worker or a core first runs a computation as a [`budget::attempt`]. Most end within it. One that needs
-//! more time or memory is given up and repeated by [`Offload::start`] on a thread with a low priority. There it
-//! runs until it ends, its memory is refused, or its [`Job`] is dropped.
+//! A worker or a core first runs a computation as a [`budget::attempt`], and most end within it.
+//! One that needs more time or memory is aborted and repeated by [`Offload::start`] on a
+//! low-priority thread. There it runs until it ends, its memory is refused, or its [`Job`] is
+//! dropped.
 //!
-//! [`Supervisor`] is the governor of all these threads. Submitting a job never blocks and starts no thread, so
-//! a core may do it: the thread that takes a job starts the one that waits for the next.
+//! [`Supervisor`] enforces the limits on these threads. Submitting a job never blocks and starts no
+//! thread, so a core may do it: the thread that takes a job starts the thread that waits for the
+//! next.
 
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -50,7 +52,7 @@ impl Stop {
             false => Ok(()),
             true => Err(Failure::new(
                 SqlState::QueryCanceled,
-                "canceling statement because nobody waits for it",
+                "canceling statement because its result is no longer needed",
             )),
         }
     }
@@ -259,7 +261,7 @@ pub struct Job<T> {
 }
 
 fn broke_off<T>(_: oneshot::Canceled) -> Result<T> {
-    Err(Failure::internal("a computation broke off"))
+    Err(Failure::internal("an offloaded computation was aborted"))
 }
 
 impl<T> Job<T> {

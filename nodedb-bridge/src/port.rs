@@ -1,4 +1,4 @@
-//! Ports: services that one plane declares a need of and another one provides.
+//! Ports: traits for services that one plane needs and another provides.
 //!
 //! * [`EventLog`]: the event plane reads committed changes back from the logs, which the data plane
 //!   writes. The logs are the store of all change streams; nothing else keeps events for long.
@@ -321,7 +321,7 @@ pub trait Backup: Send {
     /// Takes the checkpoints that there are now.
     fn take_checkpoint(&mut self) -> Result<()>;
 
-    /// Copies what there is up to a commit, which every core has settled, and completes the backup.
+    /// Copies everything up to a commit that every core has logged, and completes the backup.
     fn copy(&mut self, until: CommitTs) -> Result<BackupReport>;
 }
 

@@ -1,19 +1,19 @@
-//! Replies are streams with credits.
+//! Reply streams, with credit-based backpressure.
 //!
-//! Opening one allocates a small SPSC ring; its capacity is the credits. The consumer end is
-//! `Send` and moves with its task. The header's atomics carry what flows the other way: that the
-//! reader went away, and that a producer waits for room. A producer without credit parks its task,
-//! never its core. A core never calls a waker (it may take a lock): it queues the stream in the
-//! [`Doorbell`] of the worker that opened it, at most once, and that worker's [`Pump`] wakes the
-//! reader.
+//! Opening a stream allocates a small SPSC ring, whose capacity is the credits. The consumer end is
+//! `Send` and moves with its task. Atomics in the header say that the reader has gone, or that the
+//! producer waits for room. A producer without credit parks its task, never its core.
 //!
-//! A stream ends with [`Frame::End`] or [`Frame::Failed`]; a writer that is dropped before makes
-//! the reader see the end of the stream without either, which only a panic can cause.
+//! A core never calls a waker, because that may take a lock. It queues the stream, at most once, in
+//! the [`Doorbell`] of the worker that opened it. That worker's [`Pump`] wakes the reader.
 //!
-//! A reader that can do nothing before all of several streams have ended opens them as one
-//! [`Gathering`]. It is then woken once, by the last to end, and not for each; and before that when
-//! a stream fails or half of its credits are used up. A failure is an end, and so is a writer that
-//! is dropped: the reader may wait for the others to know which of several failures counts.
+//! A stream ends with [`Frame::End`] or [`Frame::Failed`]. If the writer is dropped earlier, which
+//! only a panic can cause, the reader sees the end without either.
+//!
+//! A reader that needs the ends of several streams opens them as one [`Gathering`]. It is then
+//! woken once, when the last stream ends. It is woken earlier when a stream fails or has used half
+//! of its credits. A failure and a dropped writer count as ends, so the reader can wait for the
+//! other streams and choose among several failures.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub enum Frame {
     Count(u64),
     /// Rows that a write changed.
     Written(u64),
-    /// What programs answer, in their order.
+    /// The answers of key operations, in their order.
     Answers(Vec<Box<[u8]>>),
     /// A shard group's part of the statistics that scores need.
     Statistics(TextStatistics),
@@ -453,7 +453,7 @@ mod tests {
         assert_eq!(streams.read(), CREDITS / 2);
         streams.send(1, Frame::Failed(Failure::internal("")));
         assert_eq!(streams.wakes(), 1);
-        // Who waits for the other, too, is told of its end.
+        // A reader that also waits for the other stream is woken when that ends.
         streams.read();
         streams.send(0, Frame::End(None));
         assert_eq!(streams.wakes(), 1);

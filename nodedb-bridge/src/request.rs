@@ -51,7 +51,7 @@ pub enum Op {
     Write(WriteBatch),
     /// `Answers`.
     Run(Run),
-    /// `Answers` of programs that only read, as of the statement's snapshot.
+    /// `Answers` of key operations that only read, as of the statement's snapshot.
     Look(Run),
     /// `Batch*` or `Count`.
     Query(Arc<SetQuery>),
@@ -127,7 +127,7 @@ pub struct MemoryReport {
     pub rows: u64,
     /// Keys and locations of rows.
     pub keys: u64,
-    /// Engines.
+    /// Indexes.
     pub indexes: u64,
 }
 

@@ -1,30 +1,28 @@
-//! How the operating system shares the processors among the threads of a node.
+//! Scheduling priorities and processor affinity of a node's threads.
 //!
-//! A worker passes messages on and is quickly done: it is [`prompt`] and asks for the shortest time
-//! slices, so that it runs as soon as it is woken. A core works on what others wait for, and on what
-//! nobody waits for: it is [`steady`], with slices that are longer than a worker's, which therefore
-//! interrupts it, and hardly longer, because it offers its processor to others after every turn.
-//! Their shares of the processors stay what they are.
+//! | thread | function | time slice | nice | yields |
+//! |---|---|---|---|---|
+//! | worker | [`prompt`] | 0.1 ms | 0 | no |
+//! | core | [`steady`] | 0.2 ms | 0 | between turns |
+//! | query | [`low_priority`] | 100 ms | 10 | no |
+//! | bulk load | [`bulk_priority`] | 0.1 ms | 15 | at each [`yield_point`] |
 //!
-//! **Who offers a processor has short slices.** Linux takes from a thread that yields what was left
-//! of its slice (EEVDF, as measured on 6.18): its virtual time jumps to its deadline, which is a slice away
-//! and the further the smaller its share. One thread with a long slice that yields so puts itself
-//! behind everybody for as long; and it moves the average by which whoever is woken next is placed,
-//! so that this one waits behind all that were ready before, for about the length of that slice.
+//! A woken thread preempts one with a longer slice. So workers preempt cores, and both preempt
+//! queries. The slices do not change the threads' shares of the processors.
 //!
-//! Queries that compute for long ([`low_priority`]) never yield. They have a lower priority and the
-//! longest slices, so that workers and cores interrupt them at once. What prepares bulk loads
-//! ([`bulk_priority`]) has a smaller share still and the shortest slices, and it yields: once it runs,
-//! it would otherwise keep its processor until the next tick, four milliseconds where there are 250
-//! of them a second, from those who were ready before, or who are woken and had more than their
-//! share of late. So such computations [`yield_point`] between their pieces.
+//! **A thread that yields needs short slices.** Linux (EEVDF, as measured on 6.18) takes the rest
+//! of its slice from a thread that yields: its virtual time jumps to its deadline. With a long
+//! slice the thread falls behind all others for that long. It also moves the average by which the
+//! next woken thread is placed, so that one waits too.
 //!
-//! Cores that are asked together are kept on processors of their own ([`keep`]) where there are just
-//! enough of them. Left to itself the system wakes two of them on the same one now and then, as it
-//! is still idle when the second is woken, and they answer one after the other.
+//! Bulk threads yield because they would otherwise keep a processor until the next timer tick,
+//! which is four milliseconds away at 250 Hz.
 //!
-//! Where the system knows no such thing or refuses it, threads run as they did: these are hints, and
-//! nothing is reported.
+//! Cores that answer one query together are pinned to different processors ([`keep`]) if there are
+//! exactly enough. Otherwise the system sometimes wakes two of them on the same idle processor, and
+//! they answer one after the other.
+//!
+//! All of this is a hint. If the system refuses it, threads run as before and nothing is reported.
 
 use nodedb_types::yield_point;
 pub use nodedb_types::yield_point::yield_point;
@@ -33,15 +31,15 @@ pub use nodedb_types::yield_point::yield_point;
 const PROMPT_SLICE_NS: u64 = 100_000;
 /// Time slice of a steady thread, nanoseconds: twice that of a prompt one, which interrupts it.
 const STEADY_SLICE_NS: u64 = 200_000;
-/// Time slice of a thread that gives way, nanoseconds: above that of all others, who interrupt it
-/// therefore. It is the most that Linux takes.
+/// Time slice of a low-priority thread, nanoseconds: the most that Linux accepts. All other threads
+/// have shorter ones and preempt it.
 const LOW_SLICE_NS: u64 = 100_000_000;
-/// Time slice of a thread that stands back, nanoseconds: the least, for it yields.
+/// Time slice of a bulk thread, nanoseconds: the least, because it yields.
 const BULK_SLICE_NS: u64 = 100_000;
-/// By how much the priority of a thread that gives way is lower: a ninth of the weight.
+/// Nice increment of a low-priority thread: a ninth of the weight.
 const LOW_NICE: i32 = 10;
-/// By how much it is for one that stands back: a twenty-eighth. With the lowest there is, an import
-/// hardly moves where others compute on every processor.
+/// Nice increment of a bulk thread: a twenty-eighth of the weight. At the lowest priority an import
+/// hardly advances when all processors are busy.
 const BULK_NICE: i32 = 15;
 /// The highest of Linux' nice values.
 const NICE_MAX: i32 = 19;
@@ -61,8 +59,8 @@ pub fn low_priority() {
     lower(LOW_NICE, LOW_SLICE_NS);
 }
 
-/// The calling thread leaves the processors to others, more than one that gives way and whenever it
-/// breathes; so do those that it starts, but they do not breathe.
+/// Lowers the calling thread's priority further than [`low_priority`] and enables its yield points.
+/// Threads that it starts inherit the priority, but do not yield.
 pub fn bulk_priority() {
     lower(BULK_NICE, BULK_SLICE_NS);
     yield_point::begin();

@@ -1,4 +1,4 @@
-//! What a core tells control on its own account.
+//! Notifications that a core sends to control without a request.
 
 use nodedb_types::{CoreId, Failure, Result};
 

@@ -1,6 +1,6 @@
-//! How a thread that sleeps learns that there is work, at the price of one atomic when it does not.
+//! Wakes a sleeping thread. If the thread is awake, this costs one atomic operation.
 //!
-//! The consumer announces that it sleeps, looks at its rings again, and waits on the eventfd. The
+//! The consumer announces that it sleeps, checks its rings again, and waits on an eventfd. The
 //! producer pushes, and writes the eventfd only if it takes the announcement ([`Waiting`]).
 
 use std::io;
@@ -17,7 +17,7 @@ pub struct Wake {
     sleeping: Waiting,
     /// It was woken for what has not been sent yet.
     ahead: AtomicBool,
-    /// Who sleeps, where it may be moved; else 0.
+    /// The sleeping thread, if it may be moved to another processor; else 0.
     owner: AtomicI32,
     /// The processor that it was last kept on, or [`ANYWHERE`].
     kept_on: AtomicUsize,
@@ -87,7 +87,7 @@ impl Wake {
         }
     }
 
-    /// Owner's side: the calling thread is the owner, and may be moved by those who wake it.
+    /// Owner's side: the calling thread is the owner, and threads that wake it may move it.
     pub fn may_be_moved(&self) {
         self.owner.store(schedule::this_thread(), Ordering::Relaxed);
     }
@@ -107,8 +107,8 @@ impl Wake {
         self.sleeping.announce();
     }
 
-    /// Owner's side: it does not sleep (any more). A wake that is on its way stays in the eventfd
-    /// for whoever waits on that to swallow; at worst the next wait ends at once.
+    /// Owner's side: it is awake. A wake-up that is on its way stays in the eventfd; at worst the
+    /// next wait ends at once.
     pub fn awake(&self) {
         self.sleeping.withdraw();
     }

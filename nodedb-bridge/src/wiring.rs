@@ -1,7 +1,7 @@
-//! Makes every ring of a run and hands out the ends.
+//! Creates all rings of a node and hands out their ends.
 //!
-//! One bounded request ring per (control worker, core), one doorbell ring per (core, worker), one
-//! upcall ring and one event ring per core. Nobody shares an end.
+//! There is one bounded request ring per (control worker, core), one doorbell ring per (core,
+//! worker), and one upcall ring and one event ring per core. No end is shared.
 
 use std::io;
 use std::sync::Arc;
@@ -28,8 +28,8 @@ pub struct CoreEnds {
     pub events: rtrb::Producer<Emitted>,
     pub event_wake: Arc<Wake>,
     pub low: Arc<LowMark>,
-    /// Up to where the core's log is durable, in the data plane's own terms; stored before `low`
-    /// is raised, so that whoever has seen the mark finds the commits below it in the log.
+    /// The durable end of the core's log, as a position of the data plane. It is stored before
+    /// `low` is raised, so a reader that has seen the mark finds all commits below it in the log.
     pub log_end: Arc<AtomicU64>,
     /// Bytes that all cores together have logged since the start.
     pub logged: Arc<AtomicU64>,
@@ -54,7 +54,7 @@ pub struct EventEnds {
     pub events: Vec<rtrb::Consumer<Emitted>>,
     /// By core.
     pub low: Vec<Arc<LowMark>>,
-    /// By core; for whoever implements `port::EventLog`.
+    /// By core; for the implementation of `port::EventLog`.
     pub log_ends: Vec<Arc<AtomicU64>>,
     /// By core; a core may wait for room in its ring to say what it left out.
     pub core_wakes: Vec<Arc<Wake>>,

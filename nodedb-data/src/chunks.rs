@@ -1,10 +1,10 @@
-//! Lists and maps that grow and go piece by piece.
+//! Lists and maps that grow and shrink in small steps.
 //!
-//! A `Vec` or `HashMap` of megabytes that is full moves all of itself into memory that is touched
-//! for the first time, and one that goes gives everything back, both within one turn of a core: for
-//! a hundred thousand rows, milliseconds (P2). [`Chunks`] leaves full chunks where they are and
-//! begins another; a [`SplitMap`] consists of small maps, of which one at a time is split in two
-//! (linear hashing: Litwin, "Linear Hashing: A New Tool for File and Table Addressing", 1980).
+//! A full `Vec` or `HashMap` of megabytes copies all its content when it grows, and frees all of it
+//! when it is dropped. For a hundred thousand rows that takes milliseconds of one turn (P2).
+//! [`Chunks`] leaves full chunks in place and adds another. A [`SplitMap`] consists of small maps
+//! and splits one at a time (linear hashing: Litwin, "Linear Hashing: A New Tool for File and Table
+//! Addressing", 1980).
 
 use std::borrow::Borrow;
 use std::collections::hash_map::RandomState;

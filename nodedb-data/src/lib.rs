@@ -1,4 +1,4 @@
-//! The data plane: reactor, I/O, WAL, store, engines.
+//! The data plane: cores, I/O, the write-ahead log, the store, indexes and set queries.
 
 pub mod backup;
 mod chunks;

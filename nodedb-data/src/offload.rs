@@ -1,7 +1,8 @@
-//! Expressions that are too long for a turn (law P2).
+//! Moves expressions that are too long for a turn to another thread (law P2).
 //!
-//! A core attempts each evaluation itself. If that takes too long, the task hands it to another thread
-//! ([`nodedb_bridge::offload`]) and looks for the result once a millisecond, while the core serves others.
+//! A core attempts each evaluation itself. If that takes too long, the task offloads it
+//! ([`nodedb_bridge::offload`]) and polls for the result once a millisecond. The core serves other
+//! requests meanwhile.
 
 use std::sync::Arc;
 

@@ -1,10 +1,9 @@
-//! Work units: how long work is cut into pieces that fit a turn (law P2).
+//! Work units: they cut long work into steps that fit a turn (law P2).
 //!
-//! A core refills its [`Budget`] once a turn. Whoever works spends units from it, about 100 ns of
-//! CPU time each, and stops when nothing is left; the rest is done in later turns. A turn in which
-//! a request has arrived ends early: the request is looked at when the next one begins. An indivisible
-//! piece may overdraw what is left, by [`OVERDRAFT_MAX`] at the most. Because the units are counted
-//! and not measured, a turn that is too long fails in simulation too.
+//! A core refills its [`Budget`] once per turn. Tasks spend units from it, about 100 ns of CPU time
+//! each, and yield when nothing is left. A turn ends early when a request has arrived. An
+//! indivisible step may overdraw the budget by at most [`OVERDRAFT_MAX`]. Units are counted and not
+//! measured, so a turn that is too long also fails in the simulation.
 
 use std::cell::Cell;
 use std::fmt;
@@ -23,7 +22,7 @@ pub const OVERDRAFT_MAX: u32 = 8_500;
 pub const ROW_READ: u32 = 3;
 /// Reading columns of one row out of many, in the order in which they are stored.
 pub const ROW_SCANNED: u32 = 1;
-/// Cells of packed rows that are decoded for a unit.
+/// Cells of columnar rows that are decoded for a unit.
 pub const CELLS_PER_UNIT: usize = 32;
 /// One operation on the sets of one block: 8 KiB at the most.
 pub const BLOCK_OPERATION: u32 = 4;
@@ -94,8 +93,8 @@ impl Budget {
         self.left.set(self.left.get() + units - covered);
     }
 
-    /// From here on the turn may end when something has arrived, though not before [`LOOK_UNITS`]
-    /// more are spent: whoever spends them gets on in every turn, whatever arrives.
+    /// From here on an arrival may end the turn, but not before [`LOOK_UNITS`] more are spent. So
+    /// tasks advance in every turn, whatever arrives.
     pub fn look_for_arrivals(&self) {
         self.look_at.set(self.left.get().saturating_sub(LOOK_UNITS));
     }
@@ -158,7 +157,8 @@ impl Budget {
         Poll::Ready(())
     }
 
-    /// Drives a pollable step of an engine or store to its end, over as many turns as it takes.
+    /// Drives a pollable step of an index or of the store to its end, over as many turns as it
+    /// takes.
     pub async fn drive<T>(&self, mut step: impl FnMut(&Turn<'_>) -> Poll<T>) -> T {
         poll_fn(|cx| {
             if self.poll_turn(cx).is_pending() {
@@ -178,12 +178,11 @@ impl Budget {
     }
 }
 
-/// What a piece of work gets from the turn it runs in.
+/// What a step of work gets from the turn it runs in.
 ///
-/// A pollable step is called with units left, does at least one indivisible piece, and returns
-/// `Pending` either because [`Turn::spend`] said that nothing is left (then it is called again in
-/// a later turn without further ado), or because a page is missing (then whoever brings the page
-/// wakes [`Turn::waker`]).
+/// A pollable step is called with units left and does at least one indivisible piece of work. It
+/// returns `Pending` in two cases. If [`Turn::spend`] said that nothing is left, it is called again
+/// in a later turn. After a page miss, the read of the page wakes [`Turn::waker`].
 pub struct Turn<'a> {
     pub budget: &'a Budget,
     pub waker: &'a Waker,

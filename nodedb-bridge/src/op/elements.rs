@@ -1,4 +1,4 @@
-//! Indexes over the elements of JSON arrays (`gin`): which rows have an element.
+//! Contract of the inverted index over the elements of JSON arrays (`gin`).
 
 use nodedb_types::schema::{Collection, Index};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};

@@ -1,8 +1,8 @@
-//! What engines can do: one contract file each, and one line in [`CONTRACTS`].
+//! The contracts of the index methods: one file each, and one line in [`CONTRACTS`].
 //!
-//! The planner is generic over a contract. It shows each engine the calls it meets in a WHERE or
-//! ORDER BY clause as a [`Call`] (a comparison is a call named by its operator) and takes the op
-//! that comes back; it knows no engine by name.
+//! The planner knows no index method by name. It offers each call in a WHERE or ORDER BY clause to
+//! the contracts as a [`Call`], and uses the op that comes back. A comparison is a call that is
+//! named by its operator.
 
 pub mod elements;
 pub mod ordered;
@@ -13,7 +13,7 @@ pub mod vector;
 use nodedb_types::schema::{Collection, Index};
 use nodedb_types::{Result, Value};
 
-/// A predicate that an engine's index answers.
+/// A predicate that an index answers.
 #[derive(Debug, Clone, PartialEq)]
 pub enum IndexOp {
     Ordered(ordered::Op),
@@ -34,7 +34,7 @@ impl IndexOp {
     }
 }
 
-/// A ranking that an engine can do inside an allowed set.
+/// A ranking that an index method can do inside an allowed set.
 #[derive(Debug, Clone, PartialEq)]
 pub enum IndexRank {
     Text(text::Rank),
@@ -81,9 +81,9 @@ pub enum Argument {
     Relation,
 }
 
-/// A function call or comparison as an engine is asked about it. Comparisons are given with the
-/// column on the left. Names are lower case: `=`, `<`, `in`, `between`, `is null`,
-/// `text_match`, `st_dwithin`, `<=>`.
+/// A function call or comparison that the planner offers to an index method. Comparisons have the
+/// column on the left. Names are lower case: `=`, `<`, `in`, `between`, `is null`, `text_match`,
+/// `st_dwithin`, `<=>`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Call {
     pub name: String,
@@ -96,7 +96,7 @@ const VALUE_CHARS_SHOWN: usize = 40;
 /// Options of an index in canonical form, as `WITH (name = value)` lists them.
 pub type IndexOptions = Vec<(String, String)>;
 
-/// What an engine tells the planner about itself.
+/// What an index method tells the planner about itself.
 pub struct Contract {
     /// The index method, such as `fulltext`.
     pub method: &'static str,
@@ -115,7 +115,7 @@ pub struct Contract {
     pub rank: fn(&Collection, &Index, &Call) -> Result<Option<IndexRank>>,
 }
 
-/// Every engine with an index method. Adding one adds a line.
+/// All index methods. A new one adds a line.
 pub static CONTRACTS: &[&Contract] = &[
     &ordered::CONTRACT,
     &text::CONTRACT,

@@ -180,7 +180,7 @@ fn check_index(collection: &Collection, index: &Index) -> Result<IndexOptions> {
                     data_type.name()
                 ),
             )
-            .with_hint("name a method: USING hnsw for vectors, USING rtree for places"));
+            .with_hint("Specify USING hnsw for vectors or USING rtree for spatial data."));
         }
     }
     let of_columns = |class: &str| {

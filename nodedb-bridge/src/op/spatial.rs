@@ -1,4 +1,5 @@
-//! Places (`rtree`, also `gist`): distance on the ellipsoid and planar predicates.
+//! Contract of the spatial index (`rtree`, also `gist`): distance on the ellipsoid and planar
+//! predicates.
 
 use nodedb_types::geo::{self, Geometry};
 use nodedb_types::schema::{Collection, Index};
@@ -129,7 +130,7 @@ fn rank(_: &Collection, index: &Index, call: &Call) -> Result<Option<IndexRank>>
 }
 
 fn predicate(_: &Collection, index: &Index, call: &Call) -> Result<Option<IndexOp>> {
-    // The column may stand on either side; then within and contains change places.
+    // The column may be on either side; within and contains are swapped if it is on the right.
     let Some((shape, swapped, rest)) = shape_beside(index, call) else {
         return Ok(None);
     };

@@ -1,7 +1,8 @@
-//! Full text (`fulltext`): Boolean queries over analysed words, and their BM25 rank.
+//! Contract of the full-text index (`fulltext`): Boolean queries over analysed words, and their
+//! BM25 rank.
 //!
-//! Four SQL functions ask an index ([`FUNCTIONS`]): two for queries with operators, two for what
-//! people type into a search box.
+//! Four SQL functions use the index ([`FUNCTIONS`]): two for queries with operators, two for input
+//! from a search box.
 
 mod parse;
 
@@ -16,7 +17,7 @@ use crate::plan::{SetQuery, TextStatistics};
 
 pub use parse::{parse, parse_web};
 
-/// A parsed query. Words are analysed by the index's analyser inside the engine.
+/// A parsed query. The index analyses its words.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Query {
     /// One word as typed; it may analyse to several tokens, which then must follow each other.
@@ -137,7 +138,7 @@ fn check_index(collection: &Collection, index: &Index) -> Result<IndexOptions> {
             return Err(Failure::new(
                 SqlState::DatatypeMismatch,
                 format!(
-                    "column \"{}\" has type {}, and fulltext indexes text",
+                    "column \"{}\" has type {}, but a fulltext index requires text",
                     column.name,
                     column.data_type.name()
                 ),
@@ -158,14 +159,14 @@ fn check_index(collection: &Collection, index: &Index) -> Result<IndexOptions> {
                     SqlState::InvalidParameterValue,
                     format!("unknown analyzer \"{other}\""),
                 )
-                .with_hint("analyzers are english and simple"));
+                .with_hint("The analyzers are english and simple."));
             }
             _ => {
                 return Err(Failure::new(
                     SqlState::InvalidParameterValue,
                     format!("unrecognized parameter \"{name}\""),
                 )
-                .with_hint("a fulltext index has the parameter analyzer"));
+                .with_hint("A fulltext index accepts the parameter analyzer."));
             }
         }
     }

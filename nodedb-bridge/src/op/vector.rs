@@ -1,4 +1,4 @@
-//! Vectors (`hnsw`): the nearest rows inside an allowed set.
+//! Contract of the vector index (`hnsw`): the nearest rows inside an allowed set.
 
 use std::sync::Arc;
 
@@ -47,7 +47,7 @@ fn check_index(collection: &Collection, index: &Index) -> Result<IndexOptions> {
                 format!("operator class \"{class}\" does not exist for access method \"hnsw\""),
             )
             .with_hint(
-                "classes are vector_l2_ops, vector_cosine_ops, vector_ip_ops, vector_l1_ops",
+                "The operator classes are vector_l2_ops, vector_cosine_ops, vector_ip_ops and vector_l1_ops.",
             ));
         }
         _ => {}

@@ -1,4 +1,4 @@
-//! New rows with their keys, one behind the other in memory. A load sends its rows like this, so that no row has an
+//! New rows with their keys in one buffer. A load sends its rows like this, so that no row needs an
 //! allocation of its own.
 
 /// A row of a [`RowList`].

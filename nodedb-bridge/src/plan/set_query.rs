@@ -1,9 +1,9 @@
-//! The set query: the one shape of read that a core answers.
+//! The set query: the one kind of scan that a core runs.
 //!
-//! One collection; a Boolean of source predicates; an order by one ranker, the key or an ordered
-//! index; a limit; columns and scores, or a count. The short path and the leaves of the
-//! relational executor are both made of it. A core evaluates it block by block over all of its
-//! shards and answers as of the request's snapshot.
+//! It reads one collection and has a Boolean expression over predicates, an order (by a rank, the
+//! key or an ordered index), a limit, and an output (columns and scores, or a count). Simple
+//! statements and the scans of the relational executor both become set queries. A core evaluates
+//! one block by block over all its shards, at the request's snapshot.
 
 use std::sync::Arc;
 
@@ -169,9 +169,9 @@ pub enum Output {
 
 /// Partial aggregates of groups of rows.
 ///
-/// A batch has one column for each key, then one for each aggregate. A core may send a group more than
-/// once, each time for other rows of it, and it takes keys as equal only when their bits are. Who asks
-/// merges what belongs together. No group is sent that has no rows.
+/// A batch has one column for each key, then one for each aggregate. A core may send a group more
+/// than once, each time for other rows, and it treats keys as equal only when their bits are equal.
+/// The receiver merges the groups. Empty groups are not sent.
 #[derive(Debug, Clone, Default)]
 pub struct Grouping {
     /// What is computed of each row. Keys and aggregates name positions of this list.

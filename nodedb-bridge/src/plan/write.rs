@@ -1,4 +1,5 @@
-//! Writes: by full key in one turn of one core, or staged, prepared and decided over several.
+//! Requests that read and write by key: single-core writes, row locks, and the messages of
+//! two-phase commit.
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ pub struct Get {
     pub output: Arc<[OutputColumn]>,
 }
 
-/// Reads one row by its key, for whoever takes it as it is encoded.
+/// Reads one row by its key and returns it in its stored encoding.
 #[derive(Debug, Clone)]
 pub struct GetRow {
     pub collection: CollectionId,

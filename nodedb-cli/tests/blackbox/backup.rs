@@ -389,7 +389,7 @@ async fn a_changed_bit_is_found_wherever_it_is() {
     let shard = restored.join("store/shard-001.data");
     flip(&shard, 8 * 8192 * 3);
     let (good, said) = check_files(&restored);
-    assert!(!good && said.contains("shard-001.data: slot"), "{said}");
+    assert!(!good && said.contains("shard-001.data: block"), "{said}");
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Reading every byte of a backup or of a stopped data directory, to find what is wrong.
+//! Verifies a backup or a stopped data directory by reading every byte.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -141,7 +141,7 @@ async fn read_root(
         let is_used = block.iter().any(|byte| *byte != 0);
         if is_used && Root::decode(block, database, shard).is_none() {
             problems.push(format!(
-                "root {n} is not whole: it is damaged, or a loss of power has cut off its writing"
+                "root {n} is invalid: it is damaged, or a power failure has interrupted its write"
             ));
         }
     }
@@ -286,7 +286,7 @@ impl CheckShard<'_> {
             let name = &table.collection.name;
             let keys = format!("of the keys of \"{name}\"");
             self.pages(&table.pages, &keys).await?;
-            let locations = format!("of the places of the rows of \"{name}\"");
+            let locations = format!("of the row locations of \"{name}\"");
             self.pages(&table.locations, &locations).await?;
             if let Some(columns) = &table.columns {
                 self.pages(&columns.heads, &locations).await?;
@@ -323,7 +323,8 @@ impl CheckShard<'_> {
                 match extent {
                     Some(extent) => drop(self.extent(extent, what).await?),
                     None => {
-                        let problem = format!("slot {}, {what}, names no place", table.block);
+                        let problem =
+                            format!("block {}, {what}, has an invalid extent", table.block);
                         self.problems.push(problem);
                     }
                 }
@@ -332,14 +333,14 @@ impl CheckShard<'_> {
         Ok(())
     }
 
-    /// The bytes of a piece; `None` when they are not what was written.
+    /// The bytes of an extent; `None` when they are not what was written.
     async fn extent(&mut self, extent: Extent, what: &str) -> Result<Option<AlignedBuf>> {
         check_wanted(self.cancelled)?;
         match self.file.read(extent).await {
             Ok(bytes) => Ok(Some(bytes)),
             Err(failure) if failure.code() == SqlState::DataCorrupted => {
                 let problem = format!(
-                    "slot {}, {what}, does not hold what was written",
+                    "block {}, {what}, does not hold what was written",
                     extent.block
                 );
                 self.problems.push(problem);

@@ -1,6 +1,6 @@
-//! The list of a backup's files, and what they make up together.
+//! The list of a backup's files, with its runs and bases.
 //!
-//! It is text, one item a line, so that a reader sees what a directory holds:
+//! The list is text, one item per line:
 //!
 //! ```text
 //! nodedb backup 1
@@ -12,10 +12,10 @@
 //! crc32c 89abcdef
 //! ```
 //!
-//! A **run** is log without a gap up to a timestamp. A **base** is the checkpoints of all shards,
-//! from which the log of its run goes on. `shard` lines name the last record of each shard in the
-//! last run, by which the next backup knows whether it can go on. The last line sums everything
-//! before it.
+//! A **run** is gapless log up to a timestamp. A **base** is a checkpoint of every shard, from
+//! which the log of its run continues. `shard` lines name each shard's last record in the last run;
+//! by them the next backup knows whether it can continue the run. The last line is the checksum of
+//! all others.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};

@@ -1,5 +1,4 @@
-//! Files of a backup: written once from the beginning to the end and summed meanwhile, read whole or
-//! in pieces.
+//! Sequential writing and reading of a backup's files, with checksums.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -13,7 +12,8 @@ use crate::io::{AlignedBuf, FileId, IoError, IoErrorKind, IoHandle, OpenMode};
 /// Bytes read or written at a time.
 pub const WINDOW_BYTES: usize = 1 << 20;
 
-/// Bytes that wait for a sync at the most: whoever syncs another file of the disk waits for them, too.
+/// Most bytes that are written and not synced. A sync of another file on the same disk waits for
+/// them too.
 const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
 
 /// A new file.

@@ -1,8 +1,8 @@
-//! The log of a backup, copied from the chains and continued by the next backup.
+//! Copies the write-ahead log into a backup, and continues an earlier copy.
 //!
-//! Frames are copied as they are, each run of them in a segment to a file of its own. The records of
-//! a shard are numbered without a gap over all chains, and every one is looked at: so a backup that
-//! goes on where the last one ended knows whether something is missing between them.
+//! Frames are copied unchanged, one file for each copied part of a segment. A shard's LSNs have no
+//! gaps over all chains, and every record is checked. So an incremental backup notices when records
+//! are missing since the last one.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,8 +1,7 @@
-//! Making a backup of a node that works: see [`super`] for the steps.
+//! Makes an online backup; [`super`] lists the steps.
 //!
-//! Everything here is done by a thread that is no core. It reads the files beside the cores that
-//! write them: what it reads of a shard's file is named by a checkpoint and held, and what it reads
-//! of the log is durable.
+//! This runs on a thread of its own while the cores write the same files. It reads only extents
+//! that a checkpoint names, which are held meanwhile, and only the durable part of the log.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -398,7 +397,7 @@ async fn open_target(io: &Rc<IoHandle>, target: &Path, database: u64) -> Result<
     Ok(contents)
 }
 
-/// Puts a root into its slot of a file's first bytes, and nothing into the other one.
+/// Writes a root into its block at the start of a file, and zeros into the other root's block.
 pub fn put_root(bytes: &mut [u8], root: &Root) -> Result<()> {
     let blocks = bytes.get_mut(..2 * BLOCK_BYTES);
     let blocks = blocks.ok_or_else(|| Failure::internal("a shard's file without its roots"))?;

@@ -1,8 +1,8 @@
-//! What the last backup has copied of the log, as the data directory remembers it.
+//! Records in the data directory how much of the log the last backup has copied.
 //!
-//! The file `backed-up` is text: a line `chain EPOCH CORE SEGMENT OFFSET` for the end of each chain,
-//! and a last line with the checksum of the others. The log behind these places is kept for the next
-//! backup. A file that cannot be read is no loss: the next backup begins with checkpoints.
+//! The file `backed-up` is text: a line `chain EPOCH CORE SEGMENT OFFSET` for each chain, and a
+//! last line with the checksum. The log after these positions is kept for the next backup. If the
+//! file cannot be read, the next backup begins with checkpoints.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -1,13 +1,13 @@
-//! From a backup to the files of a data directory, as they were at one commit.
+//! Point-in-time restore: makes the files of a data directory from a backup.
 //!
-//! The checkpoints are copied as they are. Of the log, records of later commits are turned into
-//! records that say nothing, and outcomes of later transactions into aborts. They keep their places
-//! and LSNs, so whoever reads the log needs to know nothing of it.
+//! The checkpoints are copied unchanged. In the log, records of later commits become void, and
+//! outcomes of later transactions become aborts. All records keep their positions and LSNs, so
+//! recovery needs no special case.
 //!
-//! Log from before the checkpoints is restored too, as far as change streams keep it.
+//! Log from before the checkpoints is restored too, as far as change streams retain it.
 //!
-//! The restored database has an id of its own: from here on its history is another one, and neither
-//! its logs nor its backups are to be taken for those of the node that the backup is of.
+//! The restored database gets a new id. Its history differs from here on, so its logs and backups
+//! must not be mistaken for those of the original.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -43,7 +43,10 @@ impl<'a> Backup<'a> {
     pub async fn open(io: &'a Rc<IoHandle>, dir: &'a Path) -> Result<Backup<'a>> {
         let list = dir.join(CONTENTS);
         let Some(bytes) = file::read(io, &list).await? else {
-            let message = format!("{} is not a backup, or one without its end", dir.display());
+            let message = format!(
+                "{} is not a backup, or the backup is incomplete",
+                dir.display()
+            );
             return Err(Failure::new(
                 SqlState::ObjectNotInPrerequisiteState,
                 message,

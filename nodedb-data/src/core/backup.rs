@@ -1,4 +1,4 @@
-//! What a backup asks of a core. The copying is done by another thread (`crate::backup`).
+//! The requests that a backup sends to a core. Another thread does the copying (`crate::backup`).
 
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
@@ -29,7 +29,7 @@ impl State {
                 return Err(cancelled());
             }
         }
-        // Whoever hears the answer reads the log up to its published end.
+        // The backup reads the log up to its published end after this answer.
         self.publish_low();
         Ok(())
     }

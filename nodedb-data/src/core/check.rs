@@ -1,9 +1,9 @@
-//! `CHECK COLLECTION`: the rows against the key index and against every index.
+//! `CHECK COLLECTION`: compares the rows with the key index and with every other index.
 //!
-//! Keys are compared one by one: the key index is walked alone, then each row's key is looked up.
-//! Indexes are compared by XORs of hashes per chunk of 1,024 surrogates. Rows that change during a
-//! pass make their chunks' sums meaningless, so those chunks are looked at again in a second pass,
-//! during which nothing is applied, as nothing is while the key index is walked.
+//! Keys are compared one by one: the key index is walked, then each row's key is looked up. Indexes
+//! are compared by XORs of hashes per chunk of 1,024 surrogates. A row that changes during the pass
+//! invalidates its chunk's sum, so a second pass checks those chunks again. Commits are not applied
+//! during the second pass, nor during the walk of the key index.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -143,7 +143,8 @@ impl State {
             for (_, id) in entries {
                 let row = Surrogate::new(id).filter(|&s| table.is_alive(s));
                 if row.is_none() || !led_to.insert(id) {
-                    let problem = format!("a key leads to {id}, which is another's row or none");
+                    let problem =
+                        format!("a key points to {id}, which is missing or has another key");
                     findings.push(key_finding(table, problem));
                 }
             }
@@ -154,7 +155,7 @@ impl State {
             }
         }
         if keys != table.rows() {
-            let problem = format!("{keys} keys lead to {} rows", table.rows());
+            let problem = format!("{keys} keys point to {} rows", table.rows());
             findings.push(key_finding(table, problem));
         }
         Ok(())
@@ -181,7 +182,7 @@ impl State {
                 let found = table.paged(led_to).await?;
                 if found.is_some_and(|found| found != Some(surrogate)) {
                     let problem =
-                        format!("the key of row {surrogate} leads to another row or none");
+                        format!("the key of row {surrogate} is missing or points to another row");
                     findings.push(key_finding(table, problem));
                 }
                 self.spend(HASH_UNITS).await;

@@ -1,17 +1,17 @@
-//! Checkpoints of a core's shards: when, in which order, and what of the log goes afterwards.
+//! Schedules the checkpoints of a core's shards and truncates the log after them.
 //!
-//! One task makes them, a shard after the other, whenever replaying what was applied since the last
-//! round would take too long or what it changed takes too much memory (only what a checkpoint has
-//! written may leave it), and once when the core is stopped. A shard is frozen by the task that
-//! applies, between two commits; everything else happens in pieces beside the writers, who never
-//! wait for it. What it costs a turn is bounded by the budget like any other work (P2).
+//! One task writes them, one shard after the other. A round begins when replaying the log since the
+//! last one would take too long, when dirty pages take too much memory, and when the core stops.
+//! The apply task takes the shard's snapshot between two commits. The rest runs in steps within the
+//! budget of each turn (P2), and writers never wait for it.
 //!
-//! A shard's checkpoint names where a start has to read the core's chain from: not behind the last
-//! applied record, nor behind a Prepare without its outcome, nor behind a decision that some core
-//! may still have to look up. The log goes up to the least of what its shards' checkpoints name.
+//! A checkpoint names the position from which a start must read the core's chain. It is the
+//! earliest of the last applied record, the first Prepare without an outcome, and the first
+//! decision that another core may still look up. The log is removed up to the earliest position of
+//! all shards.
 //!
-//! A full disk abandons the round, which is tried again later. Any other failed write latches the
-//! node, as for the log (W1).
+//! A full disk abandons the round, which is tried again later. Any other failed write makes the
+//! node read-only (W1).
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -55,7 +55,7 @@ pub struct Checkpoint {
     ended: RefCell<Option<(u64, Result<()>)>>,
     /// A round has ended, or there will be none.
     over: Signal,
-    /// The shard that is to be frozen, and then what came of it.
+    /// The shard of which a snapshot is wanted, and then the result.
     to_snapshot: Cell<Option<ShardId>>,
     snapshot: RefCell<Option<Result<ShardSnapshot>>>,
     snapshot_taken: Signal,
@@ -81,7 +81,7 @@ pub struct CheckpointStats {
     pub abandoned: u64,
     /// Bytes of pieces written.
     pub bytes: u64,
-    /// Indexes that this start brought back from their images.
+    /// Indexes that this start loaded from their snapshots.
     pub index_snapshots: u64,
 }
 
@@ -129,7 +129,8 @@ impl State {
         }
     }
 
-    /// A load has ended and its rows are packed. Asks for a round if that releases much of the log or of the files.
+    /// Called when a load has ended and its rows are columnar. Asks for a round if that releases
+    /// much of the log or of the files.
     pub fn checkpoint_after_load(&self) {
         let log_bytes = self.wal().stats().bytes - self.checkpoint.log_bytes.get();
         let pending_free: u64 = self.shards.values().map(Shard::pending_free_bytes).sum();
@@ -280,7 +281,8 @@ impl State {
             let written = shard
                 .write_checkpoint(snapshot, &self.io, &dir, &self.budget, held, is_at_rest)
                 .await?;
-            // Engines may merge what was sealed for their images, and free what those shared.
+            // Indexes may now merge what was sealed for their snapshots, and free what the
+            // snapshots shared.
             for table in shard.tables() {
                 self.maintenance.changed(&table);
                 self.measure(&table);
@@ -324,7 +326,8 @@ impl State {
         }
     }
 
-    /// Freezes the shard that is to be frozen; called by the task that applies, between commits.
+    /// Takes the snapshot that a checkpoint has asked for. The apply task calls this between
+    /// commits.
     pub fn snapshot_if_asked(&self) {
         let Some(shard) = self.checkpoint.to_snapshot.take() else {
             return;
@@ -335,7 +338,7 @@ impl State {
     }
 
     fn snapshot(&self, id: ShardId) -> Result<ShardSnapshot> {
-        // What a latched node applies is not in its log.
+        // A read-only node applies effects that are not in its log.
         self.read_only.check()?;
         let shard = self.shard(id)?;
         let mark = CheckpointInfo {

@@ -1,8 +1,8 @@
-//! Packing rows into columns: when, and in which pieces (`crate::shard::columnar` says how).
+//! Schedules the conversion of rows to columnar storage. `crate::shard::columnar` does the work.
 //!
-//! One task looks at the tables that store columns while rows of them change, and for as long after that
-//! as something is left to be done. Extents that are full are packed during a load, the rest when the
-//! table has not changed between two looks.
+//! One task checks the columnar tables while their rows change, and afterwards until nothing is
+//! left to do. Full id ranges are converted during a load. The rest is converted when the table has
+//! not changed between two checks.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -23,14 +23,14 @@ const STEP_UNITS: u32 = UNITS_PER_TURN / 2;
 const COPY_UNITS: u32 = 10;
 const COPY_CELLS_PER_UNIT: usize = 3;
 const COPY_BYTES_PER_UNIT: usize = 128;
-/// Units for a step in which rows change over to their block, and rows that cost another.
+/// Units for a step in which rows change over to their row group, and rows that cost another.
 const ADMIT_UNITS: u32 = 5;
 const ADMITTED_PER_UNIT: usize = 2;
 /// Rows of a column that are encoded for a unit.
 const ENCODED_PER_UNIT: usize = 16;
 
 impl State {
-    /// Packs rows that have come to rest; one task of the core.
+    /// Converts rows that no longer change to columnar storage; one task of the core.
     pub async fn columnar_loop(self: Rc<State>) {
         // How often rows of a table had changed at the last look, and the oldest snapshot when rows were
         // tried that it still reads in another version.
@@ -75,7 +75,8 @@ impl State {
         }
     }
 
-    /// Packs what a load has filled between two looks. So fewer of its rows are in the row log when a checkpoint comes.
+    /// Converts the id ranges that a load has filled between two checks, so that the next
+    /// checkpoint finds fewer rows in the row log.
     async fn convert_full_id_ranges(&self) {
         for table in self.shards.values().flat_map(Shard::tables) {
             // Rows that a snapshot does not see yet would stay behind.
@@ -97,7 +98,7 @@ impl State {
             }
             was_due |= due != RangeAction::Nothing;
             table.set_touched(id_range, false);
-            // What cannot be read or packed stays in the log. Reading such a row fails.
+            // Rows that cannot be read or converted stay in the row log. Reading such a row fails.
             let is_held_back = match due {
                 RangeAction::Nothing => Ok(false),
                 RangeAction::Tail => self.convert_id_range(table, id_range, None).await,
@@ -117,8 +118,8 @@ impl State {
         was_due
     }
 
-    /// Packs the rows of an extent from a place on, or those behind its blocks. True when some have to
-    /// be packed later.
+    /// Converts the rows of an id range from an ordinal on, or those after its row groups. True
+    /// when some must be converted later.
     async fn convert_id_range(
         &self,
         table: &Table,

@@ -1,8 +1,8 @@
-//! From a checked change to its effects: append, group commit, apply, reply, emit.
+//! The commit pipeline: append, group commit, apply, reply, emit.
 //!
-//! Whoever changes something appends its records together with a [`Work`], in one turn. One task
-//! flushes the log group by group; what is durable goes, in log order, to one task that applies it.
-//! What a group that failed held is discarded: the owners' claims go, and the LSNs are free again.
+//! A writer appends its records together with a [`Work`], in one turn. One task flushes the log
+//! group by group. Another applies durable work in log order. When a flush fails, its work is
+//! discarded: the write intents are released and the LSNs are used again.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -48,7 +48,7 @@ const EVENT_UNITS: u32 = 2;
 /// Most bytes of records in one append.
 pub const RECORDS_BYTES_MAX: usize = WAL_FRAME_BYTES_MAX - FRAME_HEADER_BYTES;
 
-/// Tells when a piece of work is over.
+/// Signals that appended work is applied or has failed.
 pub struct Ticket {
     /// Of each record.
     pub lsns: Vec<(ShardId, Lsn)>,
@@ -110,7 +110,7 @@ pub struct Part {
     pub table: Rc<Table>,
     pub schema: SchemaVersion,
     pub effects: Vec<RowEffect>,
-    /// New rows of a load. Only its pieces have them, and these have no other effects.
+    /// New rows of a load. Only its chunks have them, and these have no other effects.
     pub loaded: Vec<Inserts>,
 }
 
@@ -238,7 +238,7 @@ impl State {
             _ => self.wal().append(&records, work),
         };
         if let Err(refused) = appended {
-            // Room was reserved, so only a log that has latched refuses.
+            // Room was reserved, so only a failed log refuses.
             for (shard, _) in refused.value.ticket.lsns.iter().rev() {
                 self.shards[shard].return_lsn();
             }
@@ -383,7 +383,7 @@ impl State {
         }
     }
 
-    /// Takes the claims of an owner that is over out of the tables, in pieces.
+    /// Removes the write intents of a finished owner from the tables, over several turns.
     pub async fn release_intents(&self, owner: &Rc<IntentOwner>, parts: &[Part]) {
         for part in parts {
             part.table.intents.borrow_mut().leave(owner);

@@ -1,10 +1,10 @@
-//! Cleaning the row logs: live rows are moved out of sparse segments, so that these can be freed.
+//! Compaction of the row logs: moves live rows out of sparse segments, so that these can be freed.
 //!
-//! One task takes the sparse segments of all shards (`crate::store::fill`), walks through each and
-//! moves the newest versions of rows alive to the end of the log. A row is moved in one turn, with
-//! its entry in the location table; older versions are known by other places as well and stay until
-//! their snapshots are over. Nothing of this is logged: a start finds the rows as the last
-//! checkpoint has them and replays the log.
+//! One task takes the sparse segments of all shards (`crate::store::fill`) and appends the newest
+//! version of each live row to the end of the log. A row and its entry in the location table move
+//! in one turn. Older versions stay until no snapshot reads them, because version chains point to
+//! them. Compaction is not logged: a start finds the rows where the last checkpoint has them and
+//! replays the log.
 
 use std::rc::Rc;
 
@@ -15,14 +15,14 @@ use super::state::State;
 use crate::pace::{ROW_READ, UNITS_PER_TURN};
 use crate::shard::Shard;
 
-/// Units of a turn after which the cleaner leaves the rest to others.
+/// Units of a turn after which compaction leaves the rest to others.
 const STEP_UNITS: u32 = UNITS_PER_TURN / 4;
 /// Units for moving a row, and bytes of it that cost another.
 const MOVE_UNITS: u32 = 10;
 const COPY_BYTES_PER_UNIT: usize = 512;
 
 impl State {
-    /// Cleans segments whenever there are sparse ones; one task of the core.
+    /// Compacts sparse segments; one task of the core.
     pub async fn compaction_loop(self: Rc<State>) {
         loop {
             let released = self.maintenance.released.wait();

@@ -1,4 +1,4 @@
-//! What a core is told when it is made.
+//! The configuration of a core.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub struct Faults {
 pub enum PanicIn {
     /// The background task that applies, at the first rows.
     Apply,
-    /// The request that prepares a transaction, when the rows are claimed.
+    /// The request that prepares a transaction, once its write intents are placed.
     Prepare,
 }
 
@@ -61,18 +61,17 @@ pub struct CoreConfig {
     pub checkpoint_log_bytes: u64,
     /// Bytes of log that wait for the next backup at the most: `emit::retention`.
     pub backup_log_bytes: u64,
-    /// Bytes of leaves in memory at the most, as far as checkpoints have written them:
-    /// `store::buffer_pool`.
+    /// Size limit of the buffer pool. Dirty pages may exceed it: `store::buffer_pool`.
     pub buffer_pool_bytes_max: usize,
     /// Bytes that indexes, sets of rows and locations may take: `core::memory`.
     pub fixed_bytes_max: usize,
-    /// Bytes for those and for leaves together.
+    /// Bytes for those and for the buffer pool together.
     pub data_bytes_max: usize,
     /// Bytes of rows of a load that are logged together at the least.
     pub load_chunk_bytes_min: usize,
     /// Time between two looks for rows that can be stored column by column: `core::columnar`.
     pub columnar_interval_ns: u64,
-    /// Test: rows and pages of indexes are missing as often as possible.
+    /// Test: reads of rows and index pages miss the buffer pool as often as possible.
     pub page_faults: bool,
     /// Test: the log's segments are as small as possible.
     pub small_segments: bool,

@@ -1,19 +1,18 @@
-//! The core's own executor: local futures, a ready set, a budget of work per turn.
+//! The executor of a core: local futures, a ready set, and a budget of work per turn.
 //!
-//! A task is polled when its bit in a ready set is on. [`Executor::run`] takes the bits that are on,
-//! polls those tasks, and does so again for those that they woke, a few times: what is durable is
-//! applied and answered in one turn. A task that wakes itself (`next_turn`) runs again in the next
-//! turn, after the rings and the disk were looked at; its bit is in a second set. Wakers must be
-//! `Send + Sync`, so the sets are made of atomics; only this thread touches them, and nothing locks.
+//! A task is polled when its bit in the ready set is on. [`Executor::run`] polls those tasks, and
+//! then a few times the tasks that they woke. So a durable commit is applied and answered in one
+//! turn. A task that wakes itself (`next_turn`) has its bit in a second set and runs in the next
+//! turn, after the rings and the disk were polled. Wakers must be `Send + Sync`, so the sets are
+//! atomics, but only this thread uses them.
 //!
-//! Work is charged to the turn's [`Budget`]. A task asks [`Budget::turn`] between pieces of its
-//! work and lets the next turn begin when the budget is spent (P2).
+//! Work is charged to the turn's [`Budget`]. A task calls [`Budget::turn`] between steps and yields
+//! when the budget is spent (P2).
 //!
-//! A task that serves one request may panic: it is dropped, and the request fails. A *background*
-//! task is one that the core cannot do without, such as the one that applies what is durable. After
-//! its panic the core must stop ([`Executor::take_failure`]): others would wait for it for ever, and
-//! what it shared with them may be half changed. What must not even be seen half done runs under
-//! [`Critical`], which ends the process at once.
+//! A panic in a task that serves one request fails that request. A *background* task, such as the
+//! apply task, is essential. After its panic the core must stop ([`Executor::take_failure`]): other
+//! tasks would wait for it for ever, and shared state may be half changed. Code that must never be
+//! seen half done runs under [`Critical`], which ends the process at once.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -521,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_for_the_next_turn_has_it_however_many_are_woken() {
+    fn a_task_that_yields_runs_in_the_next_turn_however_many_are_woken() {
         let (mut executor, budget) = (Executor::default(), Rc::new(Budget::new(10)));
         // Two that wake each other and spend a turn each time.
         let bells: [Rc<Signal>; 2] = Default::default();

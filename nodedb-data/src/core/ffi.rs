@@ -1,4 +1,4 @@
-//! What a core's thread asks of the operating system that the standard library has no word for.
+//! System calls of a core's thread that the standard library does not offer.
 
 pub use nodedb_bridge::schedule::thread_cpu_ns;
 

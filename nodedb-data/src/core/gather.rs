@@ -1,6 +1,8 @@
-//! Statements of many rows, in pieces: giving new rows their ids, gathering effects by table,
-//! encoding them, and giving the memory back. Each of these takes a millisecond for some thousand
-//! rows, so none is done in one turn (P2); only the append itself is, which copies the payloads.
+//! Handles the rows of large statements in steps: assigns ids, groups effects by table, encodes
+//! them and frees them.
+//!
+//! Each of these takes a millisecond for a few thousand rows, so each is spread over turns (P2).
+//! Only the append to the log is done at once.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -15,7 +17,7 @@ use crate::shard::effect::{self, RowEffect};
 use crate::shard::intent::IntentOwner;
 use crate::shard::table::Table;
 
-/// Units for a row that is placed or claimed, and for one whose memory is given back.
+/// Units for placing or locking a row, and for freeing its memory.
 const ROW_UNITS: u32 = 2;
 /// Units for looking at ids that are in use.
 const LOOK_UNITS: u32 = 10;
@@ -30,13 +32,13 @@ const FEW: usize = 16;
 /// Up to so many tables are looked through one by one.
 const TABLES_IN_A_ROW: usize = 8;
 
-/// A row that was checked and claimed.
+/// A row that was checked and has a write intent.
 pub trait CheckedRow {
     fn table(&self) -> &Rc<Table>;
     fn schema(&self) -> SchemaVersion;
     /// None while a new row has none.
     fn surrogate(&self) -> Option<Surrogate>;
-    /// Gives a new row its id and renews the claim, which then says so.
+    /// Gives a new row its id and records the id in the write intent.
     fn name(&mut self, surrogate: Surrogate, owner: &Rc<IntentOwner>);
     fn effect(&self) -> RowEffect;
 }
@@ -107,7 +109,7 @@ impl State {
         Ok(())
     }
 
-    /// The effects of the rows, by table. Nobody else changes the rows, which are claimed.
+    /// The effects of the rows, by table. Their write intents keep other writers out.
     pub async fn parts_of<R: CheckedRow>(&self, rows: &[R]) -> Vec<Part> {
         let tables = self.tables_of(rows).await;
         let mut parts: Vec<Option<Part>> = tables.list.iter().map(|_| None).collect();

@@ -1,6 +1,8 @@
-//! Programs on this core (`nodedb_bridge::key_operation`): all programs of a request take effect, or none does.
+//! Runs key operations (`nodedb_bridge::key_operation`). All operations of a request take effect,
+//! or none does.
 //!
-//! [`rows`] runs a program. It gets its rows from a [`snapshot`] if it only reads, else by [`locking`] them.
+//! [`rows`] runs one operation. A read-only one gets its rows from a [`snapshot`], any other by
+//! [`locking`] them.
 
 mod list;
 mod locking;
@@ -106,7 +108,8 @@ impl State {
     }
 }
 
-/// Reads a leaf from the disk. A batch fails instead: its clients then ask one by one, and read in parallel.
+/// Reads a page from the disk. A batch fails instead: its clients then ask one by one, and read in
+/// parallel.
 async fn fetch(run: &Run, miss: PageMiss) -> Result<()> {
     if run.is_batch {
         let message = "a row of the batch is not in memory";

@@ -1,5 +1,7 @@
-//! What a core does beside its requests: history that nobody reads goes, dropped tables are freed,
-//! engines merge, leaves beyond the memory there is for them go. Each turn does a piece.
+//! Background maintenance of a core, one step in each turn.
+//!
+//! It frees old row versions that no snapshot reads (MVCC garbage collection), frees dropped tables
+//! and indexes, evicts pages from the buffer pool, and merges the runs of indexes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -27,7 +29,7 @@ const TRIM_PER_TURN: usize = (STEP_UNITS / TRIM_UNITS) as usize;
 const TABLES_PER_TURN: usize = 8;
 /// Rows of dropped tables, or pages of their keys, freed per turn.
 const FREE_PER_TURN: usize = (STEP_UNITS / TRIM_UNITS) as usize;
-/// Leaves that the clock's hand passes per turn.
+/// Pages that the clock's hand passes per turn.
 const SWEEP_PER_TURN: usize = (STEP_UNITS / SWEEP_UNITS) as usize;
 const _: () = assert!(
     SWEEP_PER_TURN > 0
@@ -42,7 +44,7 @@ const _: () = assert!(
 pub struct Maintenance {
     /// Changed since their history was last found empty.
     aged: RefCell<VecDeque<Rc<Table>>>,
-    /// Changed since their engines last said that nothing is left to merge.
+    /// Changed since their index methods last said that nothing is left to merge.
     unmerged: RefCell<VecDeque<Rc<Table>>>,
     dropped: RefCell<VecDeque<Rc<Table>>>,
     /// Of dropped indexes and tables.
@@ -95,7 +97,7 @@ impl Maintenance {
 }
 
 impl State {
-    /// A piece of upkeep; true when more could be done at once.
+    /// One step of maintenance; true when more could be done at once.
     pub fn maintenance_step(self: &Rc<State>) -> Result<bool> {
         let trimmed = self.trim_step();
         let freed = self.free_step();

@@ -1,12 +1,13 @@
 //! Keeps a core within its share of memory.
 //!
-//! **Fixed memory** cannot be given back: locations, sets of rows, and the directories and tails of indexes. It
-//! is measured when the upkeep of a changed table ends, and at checkpoints. Leaves get two thirds of what is
-//! left of the share. Beyond its own limit a write that would add to it fails with 53200 before it is logged.
-//! Reads and deletions go on.
+//! **Fixed memory** cannot be evicted: locations, sets of rows, and the directories and tails of
+//! indexes. It is measured after the maintenance of a changed table and at checkpoints. Beyond its
+//! limit, a write that would add to it fails with 53200 before it is logged. Reads and deletions
+//! continue.
 //!
-//! **Leaves** can leave memory once they are written. Checkpoints do that in the background, but begin only
-//! between commits. When they do not keep up, the task that applies or builds writes the leaves itself.
+//! The **buffer pool** gets two thirds of the rest. A page can be evicted once it is written.
+//! Checkpoints write dirty pages in the background, but begin only between commits. When they fall
+//! behind, the task that applies rows or builds an index writes the pages itself.
 
 use std::cell::Cell;
 
@@ -22,19 +23,20 @@ use crate::store::buffer_pool::PageKind;
 
 /// Fixed memory of a row in one index, bytes, roughly.
 const ENTRY_BYTES: usize = 4;
-/// Fewer bytes of leaves are not worth holding up a writer.
+/// Fewer bytes of pages are not worth holding up a writer.
 const WRITE_OUT_BYTES_MIN: usize = 256 << 10;
 
 #[derive(Default)]
 pub struct FixedMemory {
     /// Bytes of all tables' indexes and sets of rows.
     tables: Cell<usize>,
-    /// Bytes of leaves that the last try could not write: the disk was full, or they are of dropped tables.
+    /// Bytes of pages that the last try could not write: the disk was full, or they are of dropped
+    /// tables.
     unwritable: Cell<usize>,
 }
 
 impl State {
-    /// Measures what a table takes now, and adjusts the budget for leaves.
+    /// Measures a table's fixed memory and adjusts the size of the buffer pool.
     pub fn measure(&self, table: &Table) {
         let bytes = match table.is_dropped() {
             true => 0,
@@ -44,14 +46,14 @@ impl State {
         let all = &self.fixed_memory.tables;
         all.set(all.get() - before + bytes);
         let config = &self.config;
-        // Leaves of many sizes come and go, so the allocator needs room beside them.
+        // Pages of many sizes come and go, so the allocator needs room beside them.
         let left = config.data_bytes_max.saturating_sub(self.fixed_bytes()) / 3 * 2;
         let least = BUFFER_POOL_BYTES_MIN.min(config.buffer_pool_bytes_max);
         self.buffer_pool
             .set_limit(left.clamp(least, config.buffer_pool_bytes_max));
     }
 
-    /// Whether leaves must be written before more of them are changed.
+    /// Whether dirty pages must be written before more pages are changed.
     pub fn has_too_much_unwritten(&self) -> bool {
         let (dirty, unwritable) = (self.buffer_pool.dirty(), &self.fixed_memory.unwritable);
         unwritable.set(unwritable.get().min(dirty));
@@ -59,8 +61,8 @@ impl State {
         dirty > 3 * quarter && dirty - unwritable.get() > quarter
     }
 
-    /// Writes the changed leaves of all shards. On a full disk they stay in memory; another failed write makes
-    /// the node read-only (W1).
+    /// Writes the dirty pages of all shards. On a full disk they stay in memory; any other failed
+    /// write makes the node read-only (W1).
     pub async fn write_out(&self) {
         let dir = self.checkpoint.store_dir.borrow().clone();
         for shard in self.shards.values() {
@@ -75,13 +77,13 @@ impl State {
             }
         }
         self.note_written();
-        // Only a checkpoint frees the slots that the last one gave to these leaves.
+        // Only a checkpoint frees the blocks that the last one gave to these pages.
         if self.recovered.get() {
             self.want_checkpoint();
         }
     }
 
-    /// All leaves that can be written have just been.
+    /// All pages that can be written have just been.
     pub fn note_written(&self) {
         self.fixed_memory.unwritable.set(self.buffer_pool.dirty());
     }

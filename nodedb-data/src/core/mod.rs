@@ -1,14 +1,16 @@
-//! A core: one thread's share of the data plane, as a plain struct with a step (P2).
+//! A core: one thread's share of the data plane, as a plain struct with a step function (P2).
 //!
-//! [`Core::step`] is one turn: take requests, run ready tasks for a budget, submit and reap I/O,
-//! do a piece of upkeep, publish what is final, ring the doorbells. It never blocks. [`run`] puts a
-//! thread around it; a simulation calls it in any order it likes.
+//! [`Core::step`] is one turn: it takes requests, runs ready tasks for a budget, submits and reaps
+//! I/O, does a step of maintenance, publishes its watermarks and rings the doorbells. It never
+//! blocks. [`run`] puts a thread around it; a simulation steps the cores in any order.
 //!
-//! Each request is a task. What the tasks share is in [`state`]; the life of a write is in
-//! [`write`], [`transaction`] and [`commit`], that of a read in [`read`], schema changes in
-//! [`schema`], that of a checkpoint in [`checkpoint`]; [`open`] keeps what clients' transactions have
-//! written, [`compaction`] keeps the row logs short. Before the first request is taken, the shards are
+//! Each request is a task, and the tasks share [`state`]. Before the first request, the shards are
 //! loaded and the log is replayed (`crate::recover`).
+//!
+//! * Reads: [`read`].
+//! * Writes: [`write`], [`open`], [`transaction`], [`key_operation`], and then [`commit`].
+//! * Schema changes: [`schema`].
+//! * Background work: [`checkpoint`], [`compaction`], [`columnar`], [`maintenance`].
 
 mod backup;
 pub mod check;
@@ -455,7 +457,7 @@ impl Core {
 
 /// Why a core stops in which something panicked that it cannot do without.
 fn panicked(message: &str) -> Failure {
-    Failure::internal("a task that a core cannot do without has panicked").with_detail(message)
+    Failure::internal("a background task of a core has panicked").with_detail(message)
 }
 
 /// Answers a request up to its last frame, and gives what that says.
@@ -485,7 +487,7 @@ async fn answer(
 ) -> Result<()> {
     match op {
         Op::Query(_) | Op::GetRow(_) | Op::Write(_) | Op::Run(_) | Op::Look(_) => {
-            Err(Failure::internal("it is answered elsewhere"))
+            Err(Failure::internal("the request has a task of its own"))
         }
         Op::Get(get) => state.get(statement, &get, reply).await,
         Op::RankStatistics {

@@ -1,13 +1,12 @@
-//! What open transactions write on this core.
+//! Writes and row locks of open transactions on this core.
 //!
-//! A statement of an open transaction locks each row on the core that owns it, by a claim on its key,
-//! and leaves the new content with the transaction ([`OwnRows`]). Nothing is logged before the commit
-//! ([`super::transaction`]). Whoever meets a locked row waits; a statement of a transaction keeps its
-//! other locks meanwhile, so transactions can wait for each other in a circle. Control asks for
-//! [`LockWaits`] to find that out.
+//! A statement locks each row with a write intent on its key and keeps the new content in the
+//! transaction ([`OwnRows`]). Nothing is logged before the commit ([`super::transaction`]). A
+//! statement that meets a locked row waits and keeps its other locks, so deadlocks are possible.
+//! Control finds wait-for cycles from the [`LockWaits`] of all cores.
 //!
-//! A row is decided on in the turn in which it is found unlocked, and only when its newest version is
-//! applied: a transaction then depends on nothing that the log could still lose.
+//! A write to a row is decided in the turn in which the row is found unlocked, and only when its
+//! newest version is applied. So a transaction depends on nothing that the log could still lose.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -43,7 +42,7 @@ const LOOK_UNITS: u32 = 10;
 /// Memory of a row that is held, beside its key and contents, bytes.
 pub const ROW_BYTES: usize = 256;
 
-/// Who waits for whose lock.
+/// The edges of the wait-for graph on this core.
 #[derive(Default)]
 pub struct LockWaits {
     by_id: RefCell<BTreeMap<u64, (TxnId, TxnId)>>,
@@ -82,7 +81,8 @@ impl Drop for LockWaitGuard<'_> {
     }
 }
 
-/// A request that writes for a transaction. Whoever ends that waits until this has gone.
+/// Marks a request that writes for a transaction. The transaction cannot end before this is
+/// dropped.
 pub struct BusyGuard(Rc<Transaction>);
 
 impl BusyGuard {
@@ -269,7 +269,9 @@ impl State {
         reply: &Reply,
     ) -> Result<()> {
         let Some(within) = &statement.within else {
-            return Err(Failure::internal("rows are locked for no transaction"));
+            return Err(Failure::internal(
+                "rows are locked outside of a transaction",
+            ));
         };
         let writer = self.writer(statement, within, reply);
         self.read_only.check()?;
@@ -328,7 +330,7 @@ impl State {
         let Some(transaction) = found else {
             return;
         };
-        // What still writes for it sees this, and so do those who wait for its locks.
+        // Its running requests see this, and so do the waiters for its locks.
         transaction.owner.set_phase(Phase::Aborted);
         self.changed.notify();
         self.until_idle(&transaction).await;
@@ -337,7 +339,7 @@ impl State {
         self.release_held(&transaction).await;
     }
 
-    /// Takes the claims of a transaction's rows away.
+    /// Releases the write intents of a transaction.
     pub async fn release_own(&self, transaction: &Transaction) {
         for own in transaction.take_own_tables() {
             loop {
@@ -485,7 +487,8 @@ impl Writer<'_> {
         let mut is_unseen = !self.within.keeps_snapshot;
         loop {
             let free = self.free(table, key, lock, LockWaiting::Wait).await?;
-            let free = free.ok_or_else(|| Failure::internal("a lock that is waited for"))?;
+            let free =
+                free.ok_or_else(|| Failure::internal("a waiting lock request was skipped"))?;
             if is_unseen || free.is_own || free.newest.is_some() || !table.was_deleted(key) {
                 return Ok(free);
             }
@@ -597,7 +600,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Locks a row for a program, and gives it as the transaction has left it.
+    /// Locks a row for a key operation, and gives it as the transaction has left it.
     pub async fn read_locked(
         &self,
         table: &Rc<Table>,
@@ -822,7 +825,7 @@ fn changed_twice() -> Failure {
         "one statement cannot change a row twice",
     )
     .with_hint(
-        "Only one of the writes of a WITH clause and the statement behind it can change a row.",
+        "A row can be changed by only one part of a statement with a data-modifying WITH clause.",
     )
 }
 

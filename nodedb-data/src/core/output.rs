@@ -1,4 +1,4 @@
-//! Rows of reads by key and of `RETURNING` as Arrow batches.
+//! Builds Arrow batches from the rows of reads by key and of `RETURNING`.
 
 use std::sync::Arc;
 
@@ -94,7 +94,7 @@ fn field(collection: &Collection, column: &OutputColumn) -> Result<(String, Data
             let column = collection
                 .columns
                 .get(*c)
-                .ok_or_else(|| Failure::internal("a plan names a column that there is not"))?;
+                .ok_or_else(|| Failure::internal("a plan names an unknown column"))?;
             (column.name.clone(), column.data_type)
         }
         OutputColumn::Key => ("key".into(), DataType::Bytea),

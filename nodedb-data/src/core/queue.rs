@@ -1,4 +1,4 @@
-//! Lets tasks of a core work one at a time, in the order in which they came.
+//! A fair queue that lets the tasks of a core work one at a time.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

@@ -1,4 +1,5 @@
-//! Reads: what they wait for on arrival, reads by key, and set queries.
+//! Reads by key and set queries. A read first waits until the commits that its snapshot sees are
+//! applied.
 
 use std::rc::Rc;
 use std::sync::Arc;

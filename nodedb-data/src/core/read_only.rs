@@ -1,5 +1,7 @@
-//! The node's latch (W1): after a failed sync, or a failed write that was no full disk, the whole
-//! node is read-only until it is restarted. Cores share it; the first reason stays.
+//! The node's read-only flag (W1).
+//!
+//! After a failed sync, or a failed write other than on a full disk, the whole node is read-only
+//! until it is restarted. All cores share the flag. It keeps the first reason.
 
 use std::sync::{Arc, OnceLock};
 
@@ -41,5 +43,5 @@ pub fn outcome_unknown(why: &Failure) -> Failure {
         "the write may or may not have become durable",
     )
     .with_detail(why.message().to_owned())
-    .with_hint("The node is read-only until it is restarted; look then whether it took effect.")
+    .with_hint("The node is read-only. Restart it, then check whether the write took effect.")
 }

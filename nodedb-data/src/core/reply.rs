@@ -1,8 +1,8 @@
-//! A request's reply as its task sees it: frames out, credit and cancellation in.
+//! The core's end of a reply stream: sends frames, and watches credit and cancellation.
 //!
-//! A task without credit leaves its waker in [`Waiters`]; the core looks there once a turn, a few
-//! entries at a time, and at all of them before it parks. A reply that is dropped before its last
-//! frame (its task panicked) fails with an internal error.
+//! A task without credit leaves its waker in [`Waiters`]. The core checks a few of them in each
+//! turn, and all of them before it parks. A reply that is dropped before its last frame (its task
+//! panicked) fails with an internal error.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

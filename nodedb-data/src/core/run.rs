@@ -1,8 +1,8 @@
-//! The thread around a core.
+//! The thread that runs a core.
 //!
-//! It steps the core while there is something to do and parks in the wait of its files otherwise,
-//! where a finished I/O and a ring's wake-up end the sleep alike. Where there are processors enough
-//! it spins a little before it parks; an idle core uses no CPU either way.
+//! It steps the core while there is work. Otherwise it parks in the I/O backend's wait, which a
+//! finished I/O or a ring's wake-up ends. With enough processors it spins briefly before it parks.
+//! An idle core uses no CPU.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -213,8 +213,8 @@ fn run(
     }
 }
 
-/// Waits for news without sleeping, until then at the latest. It does not offer its processor: that
-/// would cost it its place behind others, and whoever is prompt interrupts it anyway.
+/// Spins until there is news or the time has come. It does not yield: that would put it behind
+/// other threads, and workers preempt it anyway.
 fn look_out(core: &Core, until_ns: u64, now_ns: impl Fn() -> u64) {
     while !core.has_news() && core.io().in_flight() == 0 && now_ns() < until_ns {
         for _ in 0..SPINS {

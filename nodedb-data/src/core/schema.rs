@@ -1,10 +1,11 @@
-//! Steps of schema changes on this core.
+//! Applies the steps of schema changes on this core, and builds indexes online.
 //!
-//! A step is a record in the log of each shard and takes effect when that is durable, in log
-//! order with the rows around it. An index is maintained from the step that adds it on, as far as
-//! its build has come: the build walks the rows alive in ascending surrogates and every change of
-//! a row behind it is the index's business, while a row still ahead will be found by the walk as it
-//! then is. So no snapshot is needed and no change is missed or taken twice.
+//! A step is a record in the log of each shard. It takes effect when it is durable, in log order
+//! with the rows around it.
+//!
+//! An index build walks the live rows in ascending order of surrogates. Changes to rows that it has
+//! passed are applied to the index; rows ahead of it are read when it reaches them. So the build
+//! needs no snapshot, and no change is missed or applied twice.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -75,8 +76,8 @@ impl State {
         self.log_schema(record).await
     }
 
-    /// Waits until what is logged or prepared now has been applied or given up: it may have been
-    /// drafted without before images.
+    /// Waits until everything that is logged or prepared now is applied or aborted: it may lack
+    /// before images.
     async fn await_open_work(&self, reply: &Reply) -> Result<()> {
         let open = self.active.borrow().clone();
         let is_open = || {
@@ -91,7 +92,7 @@ impl State {
         Ok(())
     }
 
-    /// Fails for an index whose engine or collection there is not.
+    /// Fails if the index's method or collection does not exist.
     fn check_index(&self, index: &Index) -> Result<()> {
         let collection = self.catalog.borrow().get(&index.collection).cloned();
         let collection = collection.ok_or_else(|| stale_schema(index.collection))?;

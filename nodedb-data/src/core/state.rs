@@ -1,4 +1,4 @@
-//! What the tasks of one core share.
+//! The state that the tasks of one core share.
 //!
 //! Everything here belongs to the core's thread. Tasks hold it as `Rc<State>` and borrow its parts
 //! for the length of a call, never over an await.
@@ -67,10 +67,11 @@ pub struct State {
     pub catalog: RefCell<BTreeMap<CollectionId, Arc<Collection>>>,
     /// Set at the end of the recovery.
     pub wal: OnceCell<Rc<Wal<Work>>>,
-    /// Durable work in log order, with who waits for it.
+    /// Durable work in log order, with the ticket of each.
     pub to_apply: RefCell<VecDeque<crate::wal::Durable<Work>>>,
     pub to_apply_signal: Signal,
-    /// Something was applied or discarded, a claim was given up, a transaction was decided.
+    /// Something was applied or discarded, a write intent was released, or a transaction was
+    /// decided.
     pub changed: Signal,
     /// Owners that are logged, prepared or decided and not yet emitted: they hold `low` down.
     pub active: RefCell<Vec<Rc<IntentOwner>>>,
@@ -78,7 +79,7 @@ pub struct State {
     pub transactions: RefCell<BTreeMap<TxnId, Rc<Transaction>>>,
     /// Those that are still being written, by clients that take their time.
     pub open: RefCell<BTreeMap<TxnId, Rc<Transaction>>>,
-    /// Batches of programs that are being planned.
+    /// Batches of key operations that are being planned.
     pub batches: Queue,
     pub hints: KeyHints,
     pub lock_waits: LockWaits,
@@ -281,7 +282,7 @@ impl State {
         self.clock.time().unix_ms() as i64 * 1000
     }
 
-    /// Spends units on work that must go on, whoever waits: a large piece spreads over turns.
+    /// Spends units on work that cannot be cancelled. A large amount is spread over several turns.
     pub async fn spend_large(&self, mut units: u32) {
         while units > UNITS_PER_TURN {
             self.spend(UNITS_PER_TURN).await;
@@ -323,6 +324,6 @@ pub fn stale_schema(collection: CollectionId) -> Failure {
         SqlState::SerializationFailure,
         "the schema changed while the statement ran",
     )
-    .with_detail(format!("collection {collection} has another version now"))
+    .with_detail(format!("Collection {collection} has a new schema version."))
     .retryable()
 }

@@ -1,12 +1,13 @@
-//! Transactions over several shards: staged, prepared, decided, concluded.
+//! The participant's side of two-phase commit: stage, prepare, decide, finish.
 //!
-//! Control's coordinator leads; this core keeps what its shards must do. *Staged* rows are only
-//! kept. *Prepare* checks them against what they were computed from, claims their keys, logs them
-//! and votes; from then on they are locked until *Conclude* says how it ended, whoever asked for
-//! it. The outcome is logged here as well, so effects apply and replay where it stands in this log.
+//! Control coordinates. *Staged* rows are only stored. *Prepare* checks them against the versions
+//! that they were computed from, places write intents, logs the rows and votes. The rows stay
+//! locked until *Finish* brings the outcome. The outcome is logged here too, and the effects are
+//! applied and replayed at its position in the log.
 //!
-//! An open transaction has checked and locked its rows when it wrote them ([`super::open`]). Its Prepare
-//! logs them; where no other core takes part and one frame holds them, it commits them instead.
+//! An open transaction has checked and locked its rows when it wrote them ([`super::open`]). Its
+//! Prepare logs them. If no other core takes part and they fit one frame, it commits them in one
+//! phase.
 
 mod finish;
 mod load;
@@ -110,7 +111,7 @@ struct Staged {
     row: StagedRow,
 }
 
-/// A staged row that was checked and claimed.
+/// A staged row that was checked and has a write intent.
 struct Checked {
     table: Rc<Table>,
     schema: SchemaVersion,
@@ -120,8 +121,8 @@ struct Checked {
     surrogate: Option<Surrogate>,
 }
 
-/// The check or the flush of a Prepare is under way. If it ends by a panic, whoever concludes the
-/// transaction finds it as one that has not voted.
+/// Marks that the check or the flush of a Prepare is under way. After a panic the transaction
+/// counts as one that has not voted.
 struct Preparing<'a> {
     state: &'a State,
     transaction: &'a Transaction,
@@ -150,7 +151,7 @@ impl Drop for Transaction {
 }
 
 impl OwnTable {
-    /// Takes a step back in the claims as well.
+    /// Undoes a step in the write intents too.
     pub fn give_back(&self, undone: Undone, owner: &Rc<IntentOwner>) {
         let mut intents = self.table.intents.borrow_mut();
         match undone {
@@ -432,7 +433,7 @@ impl State {
         }
     }
 
-    /// Drops a transaction that has not voted, with its claims.
+    /// Drops a transaction that has not voted, with its intents.
     async fn forget(&self, transaction: &Rc<Transaction>) {
         transaction.owner.set_phase(Phase::Aborted);
         self.leave(&transaction.owner);
@@ -553,7 +554,7 @@ impl State {
                         after,
                     });
                 } else {
-                    // Whoever waits for it must see what this transaction has done elsewhere.
+                    // A waiter for this row must see what the transaction has done on other cores.
                     let mut held = transaction.held.borrow_mut();
                     held.push((0, table.clone(), key));
                 }
@@ -653,8 +654,8 @@ impl State {
         }
     }
 
-    /// Checks every staged row against the newest version and claims its key. Deletions go first:
-    /// a statement may give a key to another row than the one that had it.
+    /// Checks every staged row against the newest version and places a write intent on its key.
+    /// Deletions go first, because a statement may move a key from one row to another.
     async fn check_staged(
         &self,
         transaction: &Rc<Transaction>,
@@ -681,7 +682,9 @@ impl State {
                     KeyState::Locked => return Err(locked()),
                     KeyState::Applied => unreachable!("resolved by the table"),
                     KeyState::Own(_) => {
-                        let at = *by_key.get(&place).expect("its own claim is of a row here");
+                        let at = *by_key
+                            .get(&place)
+                            .expect("the owner's intent belongs to a checked row");
                         // Only a deleted row's key can be given to a new one.
                         if checked[at].after.is_some() || row.expected != Expected::Absent {
                             return Err(table.collection().duplicate_key(&key));

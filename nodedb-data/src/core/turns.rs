@@ -1,4 +1,4 @@
-//! How long the turns of a core take, by CPU time and by wall time (P2).
+//! Histograms of the CPU time and wall time of a core's turns (P2).
 
 /// Upper bounds of the classes, microseconds; the last class is above them all.
 const BOUNDS_US: [u64; 5] = [100, 250, 500, 1000, 2000];

@@ -1,13 +1,13 @@
-//! Whether a serializable transaction could have run at one moment, that of its commit.
+//! Validates a serializable transaction: its reads must still hold at its commit timestamp.
 //!
-//! It has read at its snapshot and has prepared its writes, so each of two transactions that read what
-//! the other writes is seen by one of them at least. What others have committed up to its own timestamp
-//! must not touch what it has read: then reading again would give the same, and transactions that
-//! commit are as if they had run in the order of their timestamps (optimistic concurrency control with
-//! backward validation: Kung and Robinson, "On Optimistic Methods for Concurrency Control", 1981).
+//! The transaction has read at its snapshot and has prepared its writes. So of two transactions
+//! that each read what the other writes, at least one sees the conflict. Validation fails if a
+//! commit up to the transaction's own timestamp has touched what it read. Transactions that pass
+//! are equivalent to a serial run in timestamp order (optimistic concurrency control with backward
+//! validation: Kung and Robinson, "On Optimistic Methods for Concurrency Control", 1981).
 //!
-//! The outcome of another prepared transaction may be unknown. Of two that meet like that the younger
-//! gives way and the older waits, so that nobody waits in a circle.
+//! The outcome of another prepared transaction may be unknown. Then the younger of the two fails
+//! and the older waits, so there is no wait-for cycle.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -1,13 +1,12 @@
-//! What the cores of a node tell each other about their checkpoints, so that no log goes that
-//! another core may need.
+//! Watermarks that the cores share, so that none removes log that another may need.
 //!
-//! * No checkpoint begins before every core has recovered: a start reads all shards' roots.
-//! * Chains of older starts go when every core has written a checkpoint of each of its shards.
-//! * A decision goes when no core has the transaction open any more: each core publishes the
-//!   oldest transaction that it keeps. One is entered before its vote, hence before its decision,
-//!   and taken out when its outcome is durable here.
+//! * No checkpoint begins before every core has recovered, because a start reads all shards' roots.
+//! * Chains of older starts are removed when every core has checkpointed all its shards.
+//! * A commit decision is kept until no core has the transaction open. Each core publishes its
+//!   oldest transaction. A transaction counts from before its vote until its outcome is durable on
+//!   that core.
 //! * Log that the last backup has not copied is kept for the next one, up to a limit.
-//! * While a backup copies files, nothing goes that it may need ([`Hold`]).
+//! * While a backup copies files, nothing is removed that it may need ([`Hold`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,13 +1,13 @@
-//! Writes by full key on this core: all rows of a batch, or none.
+//! Autocommit writes by full key on this core: all rows of a batch, or none.
 //!
-//! Each row is checked under a claim on its key, which locks it. A batch that fits the turn is
-//! checked and appended in it; a long one goes on in later turns and keeps its claims meanwhile, so
-//! that what was checked stays true. Meeting a key that somebody else has locked, it gives up its
-//! own claims (so no two writers wait for each other) and begins again when something has changed.
+//! Each row is checked under a write intent on its key. A small batch is checked and appended in
+//! one turn. A long one keeps its intents over several turns, so its checks stay valid. When it
+//! meets a key that another owner has locked, it releases its own intents and begins again later.
+//! So no two such writers wait for each other.
 //!
-//! A row may be in the log and not applied yet. What was decided from it holds only if that record
-//! stays: the writer checks this before it appends, and before it answers without having appended
-//! anything ([`Dependencies`]).
+//! A row may be logged and not applied yet. A decision that is based on it holds only if that
+//! record becomes durable. The writer checks this before it appends, and before it answers without
+//! an append ([`Dependencies`]).
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ use crate::wal::RecordKind;
 /// Units for checking a row.
 const CHECK_UNITS: u32 = 10;
 
-/// A row that was checked and claimed.
+/// A row that was checked and has a write intent.
 pub struct PlannedRow {
     pub table: Rc<Table>,
     pub key: Arc<[u8]>,
@@ -55,7 +55,7 @@ pub struct PlannedRow {
 /// Where each key stands among the rows.
 type ByKey = SplitMap<(ShardId, Arc<[u8]>), usize>;
 
-/// The checked rows of a statement. Dropping it before the append gives up their claims.
+/// The checked rows of a statement. Dropping it before the append releases their write intents.
 pub struct Plan<'a> {
     state: &'a State,
     pub owner: Rc<IntentOwner>,
@@ -134,7 +134,7 @@ impl State {
     }
 
     /// Waits until the rows that a decision depends on are durable. False when one of them was
-    /// given up: the decision must be made again.
+    /// aborted: the decision must be made again.
     pub async fn are_durable(
         &self,
         dependencies: &Dependencies,
@@ -151,7 +151,7 @@ impl State {
         }
     }
 
-    /// Checks and claims all rows; `None` when another owner has locked one of them.
+    /// Checks and locks all rows; `None` when another owner has locked one of them.
     async fn plan(
         &self,
         batch: &WriteBatch,
@@ -179,14 +179,14 @@ impl State {
         Ok(Some(plan))
     }
 
-    /// Whether a client's transaction holds the row, which may take its time. Whoever asked for the write
-    /// has ways to wait for it that can be cut short.
+    /// Whether an explicit transaction holds the row, which may last long. Control then waits for
+    /// the row in a way that can be cancelled.
     pub fn is_held_open(&self, table: &Table, key: &[u8]) -> bool {
         let holder = table.intents.borrow().holder(key);
         holder.is_some_and(|txn| self.open.borrow().contains_key(&txn))
     }
 
-    /// Logs a plan. `None` when a row that it depends on was given up: it is to be made again.
+    /// Logs a plan. `None` when a row that it depends on was aborted: the plan must be made again.
     pub async fn log_plan<'a>(
         &self,
         mut plan: Plan<'a>,
@@ -287,10 +287,13 @@ impl Plan<'_> {
 
     /// The row as this batch has left it so far.
     fn own(&self, row: &RowWrite) -> Option<NewestVersion> {
-        let by_key = self.by_key.as_ref().expect("one row is not met again");
+        let by_key = self
+            .by_key
+            .as_ref()
+            .expect("a batch of one row cannot meet its own intent");
         let planned = &self.rows[*by_key
             .get(&(row.shard, row.key.as_ref().into()))
-            .expect("its own claim is of a row here")];
+            .expect("the owner's intent belongs to a checked row")];
         let base = planned.base.as_ref();
         planned.after.as_ref().map(|after| NewestVersion {
             // A row that is new here has no identity yet; only its content matters.
@@ -301,7 +304,7 @@ impl Plan<'_> {
         })
     }
 
-    /// Decides what becomes of one row and claims it.
+    /// Decides what becomes of one row and places its write intent.
     fn row(
         &mut self,
         table: &Rc<Table>,
@@ -357,7 +360,7 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// Takes the timestamp, appends the records and turns the claims into pending rows.
+    /// Takes the timestamp, appends the records and turns the intents into pending rows.
     fn append(
         &mut self,
         mut drafts: Vec<Draft>,

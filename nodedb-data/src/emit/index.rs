@@ -1,16 +1,16 @@
-//! Where in the logs the commits are: a sparse index that is built and extended in pieces.
+//! A sparse index from commit timestamps to log positions, built incrementally.
 //!
-//! Each chain is a row of **blocks**, runs of frames of about [`BLOCK_BYTES`] that never span
-//! segments, each with the range of its commits' timestamps. A chain is nearly in the order of
-//! timestamps, and not quite: the outcome of a transaction is logged after later commits. So every
-//! block also carries [`Block::bound`], below which neither it nor a later block of the chain has a
-//! commit. Some hundred bytes stand for 256 KiB of log.
+//! Each chain is a list of **blocks**: runs of frames of about [`BLOCK_BYTES`] within one segment,
+//! each with the range of its commit timestamps. A chain is only nearly in timestamp order, because
+//! the outcome of a transaction is logged after later commits. So every block also has a
+//! [`Block::bound`]: neither it nor a later block has a commit below that. A few hundred bytes
+//! describe 256 KiB of log.
 //!
-//! **What is complete.** Segments are released when no stream needs them any more. What is gone
-//! with them is older than everything that was stamped with the clock when it was appended behind
-//! them: rows of one core, and Prepare records. So the first stamp in what is left of a chain says
-//! from where on it is complete, and the first stamp of a start says so for all earlier starts. A
-//! transaction whose Prepare is gone is not complete either.
+//! **Completeness.** Segments are removed when no stream needs them. Records of single-core commits
+//! and Prepare records are stamped with the clock when they are appended, so everything that was
+//! removed is older than the first such record that is left. A chain is complete from that stamp
+//! on, and the first stamp of a start does the same for all earlier starts. A transaction whose
+//! Prepare is gone is incomplete too.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};

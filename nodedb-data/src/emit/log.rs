@@ -1,23 +1,21 @@
-//! Committed changes read back from the logs of all cores, old and present.
+//! Reads committed changes back from the logs of all cores and starts.
 //!
 //! A change stream that fell behind, or begins after a restart, asks for pages of events in the
-//! order (commit timestamp, shard, LSN, part). An index ([`super::index`]) says which blocks of
-//! which chain hold which commits, and below what timestamp nothing of a chain is still to come.
-//! So the chains are merged: the one with the lowest bound is read on, block by block, and what
-//! lies below the bounds of all is final.
+//! order (commit timestamp, shard, LSN, part). An index ([`super::index`]) says which blocks hold
+//! which commits, and gives each chain a bound below which it has no more commits. The merge reads
+//! the next block of the chain with the lowest bound. Events below all bounds are final.
 //!
-//! **Pieces.** A page reads some [`READ_BYTES_MAX`] bytes at the most, the index is extended by as
-//! many at a time, and a page says so when it is not complete yet ([`LogPage::again`]). Where a
-//! reader has come to and what it has read ahead stays as a [`Cursor`] for its next page, so each
-//! block is read once; cursors and the frames of Prepare records are kept up to a limit in bytes,
-//! and a reader whose cursor had to go is served all the same by reading blocks again.
+//! **Limits.** A page reads about [`READ_BYTES_MAX`] bytes at most, and the index grows by as many
+//! at a time. An incomplete page says so ([`LogPage::again`]). A [`Cursor`] keeps a reader's
+//! position and read-ahead, so each block is read once. Cursors and the frames of Prepare records
+//! are cached up to a limit; a reader whose cursor was evicted reads blocks again.
 //!
-//! A transaction's events are found by the record of its outcome, which names the frames of its
-//! Prepare; those are read only when they are given out.
+//! A transaction's events are found by its outcome record, which names the frames of its Prepare.
+//! Those are read only when the events are returned.
 //!
-//! This runs on a thread of its own and may block; it shares nothing with a core but the number up
-//! to which the core's log is durable. Segments may be released while it reads: then the page is
-//! made again from what is left, or refused.
+//! This runs on a thread of its own and may block. It shares only the durable end of the log with
+//! each core. If a segment is removed during a read, the page is built again from the rest, or
+//! refused.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -407,7 +405,7 @@ fn batch(
 fn gone(kept: CommitTs) -> Failure {
     Failure::new(
         SqlState::ObjectNotInPrerequisiteState,
-        "the stream's events that far back are not kept any more",
+        "the stream no longer retains the requested events",
     )
     .with_detail(format!("The oldest position is {kept}."))
     .with_hint("Read from there on, or keep more of the log for the stream.")

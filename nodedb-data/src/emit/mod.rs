@@ -1,8 +1,8 @@
-//! Committed writes on their way out of the core (E1), and the mark below which all have left.
+//! Emits committed writes to the event plane (E1), with a watermark below which all are emitted.
 //!
-//! A commit is emitted after it was applied, hence after it was durable, in log order. When the
-//! ring to the event plane is full, batches are left out until a word about it fits in; they are
-//! in the log. Nothing here waits, so a slow subscriber never slows a write.
+//! A commit is emitted in log order after it was applied, hence after it was durable. When the ring
+//! is full, batches are skipped until an overflow notice fits; they can be read from the log.
+//! Nothing here waits, so a slow subscriber never slows a write.
 
 pub mod index;
 pub mod log;
@@ -23,7 +23,7 @@ pub struct Emitter {
     ring: RefCell<rtrb::Producer<Emitted>>,
     wake: Arc<Wake>,
     low: Arc<LowMark>,
-    /// Up to where the log is durable, for who reads it beside the writer.
+    /// The durable end of the log, for readers on other threads.
     log_end: Arc<AtomicU64>,
     /// The first commit that was left out and not spoken of yet.
     left_out: Cell<Option<CommitTs>>,
@@ -90,9 +90,9 @@ impl Emitter {
         pushed
     }
 
-    /// Publishes that every commit below `low` has left, and that the log is durable up to
-    /// `log_end`. The mark is stored after the batches were pushed and after the log's end, so who
-    /// sees it finds them in the ring or in the log.
+    /// Publishes that every commit below `low` has been emitted, and that the log is durable up to
+    /// `log_end`. The mark is stored last, so a reader that sees it finds these commits in the ring
+    /// or in the log.
     pub fn publish(&self, low: CommitTs, log_end: Position) {
         self.log_end.store(log_end.to_bits(), Ordering::SeqCst);
         // What was left out and not spoken of holds it down, or its absence would look final.

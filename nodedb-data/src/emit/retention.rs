@@ -1,20 +1,18 @@
-//! How much of the logs change streams and backups still need.
+//! Computes how much of the logs change streams and backups still need.
 //!
-//! The logs are the store of all streams: a segment that every shard has checkpointed stays for as
-//! long as a stream may read it back. A stream keeps the newest bytes of log, counted over all
-//! cores. All that a segment holds is older than the moment at which its core went on to the next,
-//! so once that many bytes were logged since then, by whichever core, the segment is of no use.
+//! Streams have no storage but the logs. A stream retains the newest bytes of log, counted over all
+//! cores. A checkpointed segment can be removed once that many bytes were logged, by any core,
+//! after its own core moved on to the next segment.
 //!
-//! For the chain being written this is counted by [`Retention`], at a few bytes per segment. Chains
-//! of earlier starts count the bytes of what came after them for certain: their own later segments,
-//! all later starts, and what was logged since this one.
+//! [`Retention`] counts this for the current chain. For a chain of an earlier start, only bytes
+//! that certainly came later count: its own later segments, all later starts, and this start.
 //!
-//! Backups need what the last one has not copied (`core::watermarks`), but not more than a limit. When
-//! that is exceeded, the next backup begins with checkpoints.
+//! Backups need the log that the last one has not copied (`core::watermarks`), up to a limit.
+//! Beyond it, the next backup begins with checkpoints.
 //!
-//! How much streams keep is in the logs of their collection's shards (`SchemaStep::SetEmit`) and so
-//! is known again after a restart; nothing else needs to be stored. Who reads back finds out from
-//! the segments that are left what is complete (`emit::log`).
+//! A stream's retention is logged in its collection's shards (`SchemaStep::SetEmit`), so it
+//! survives a restart. A reader finds out from the remaining segments what is complete
+//! (`emit::log`).
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

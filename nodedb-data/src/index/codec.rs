@@ -1,4 +1,5 @@
-//! The bytes of images: little-endian numbers, read with bounds, and sets of rows.
+//! Encodes the contents of index snapshots: little-endian numbers with bounds checks, and sets of
+//! rows.
 //!
 //! Sets are written as entries, one for each block of each set, by ascending (set, block):
 //!
@@ -28,7 +29,7 @@ pub fn copy_units(bytes: usize) -> u32 {
     1 + (bytes / BYTES_PER_UNIT) as u32
 }
 
-/// Reads the bytes of an image; what is missing is XX001.
+/// Reads the bytes of an index snapshot. Reading past the end fails with XX001.
 pub struct Reader<'a> {
     bytes: &'a [u8],
     at: usize,
@@ -82,7 +83,7 @@ impl<'a> Reader<'a> {
     pub fn end(&self) -> Result<()> {
         match self.is_at_end() {
             true => Ok(()),
-            false => Err(malformed("it goes on behind its end")),
+            false => Err(malformed("it has trailing bytes")),
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Which page holds what belongs to a row, for pages that hold ranges of surrogates.
+//! Maps surrogates to pages, for pages that hold ranges of surrogates.
 //!
-//! As a part of an image it is a list by ascending surrogate: the first surrogate of a range (4 bytes) and its
-//! page (4 bytes).
+//! In a snapshot it is a list by ascending surrogate: the first surrogate of a range (4 bytes) and
+//! its page (4 bytes).
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -21,7 +21,7 @@ type Entry = (u32, PageId);
 pub struct Directory {
     /// By block; ascending, and never empty. A checkpoint shares them.
     blocks: BTreeMap<u16, Rc<Vec<Entry>>>,
-    /// Its id in images; none once it has changed.
+    /// Its id in snapshots; none once it has changed.
     id: Option<u64>,
 }
 

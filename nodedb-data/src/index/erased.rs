@@ -1,6 +1,6 @@
-//! [`IndexMethod`] without its associated types, so that a shard can keep engines of all kinds.
+//! [`IndexMethod`] without its associated types, so that a shard can hold indexes of all methods.
 //!
-//! The owned states become boxes that only the engine which made them can open.
+//! The states of queries become boxes that only the method which made them can open.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -21,33 +21,33 @@ use super::{
 use crate::pace::{Budget, Turn};
 use crate::set::{BlockSet, RowSet};
 
-/// A prepared predicate of some engine.
+/// A prepared predicate of some index method.
 pub struct Source(Box<dyn Any>);
 
-/// A prepared ranking of some engine.
+/// A prepared ranking of some index method.
 pub struct Ranking(Box<dyn Any>);
 
-/// A walk over the entries of some engine.
+/// A walk over the entries of some index method.
 pub struct HashScan(Box<dyn Any>);
 
 fn own<T: 'static>(state: &dyn Any) -> &T {
     state
         .downcast_ref()
-        .expect("a state goes back to the engine that made it")
+        .expect("a state returns to the index method that made it")
 }
 
 fn own_mut<T: 'static>(state: &mut dyn Any) -> &mut T {
     state
         .downcast_mut()
-        .expect("a state goes back to the engine that made it")
+        .expect("a state returns to the index method that made it")
 }
 
-/// Wraps an engine for a shard.
+/// Wraps an index for a shard.
 pub(crate) fn share<E: IndexMethod>(method: E) -> Result<SharedIndex> {
     Ok(Rc::new(RefCell::new(Erased(method, String::new()))))
 }
 
-/// An engine, and what its index is called.
+/// An index and its name.
 struct Erased<E>(E, String);
 
 /// See the methods of [`IndexMethod`].

@@ -1,21 +1,20 @@
-//! Engines: what keeps an index of one collection on one shard and answers from it.
+//! Index methods. Each instance keeps one index of one collection on one shard.
 //!
-//! An engine implements [`IndexMethod`] and gets one line in [`open`]. It holds exactly the latest
-//! applied version of every row (no index is versioned) and is changed by [`IndexMethod::apply`] in
-//! the turn of the commit. It never sees snapshots: the query task takes rows that changed since
-//! its snapshot out of every answer and asks the row-wise form about the version it may see. So
-//! an answer that takes several turns need only be right for rows that did not change meanwhile.
+//! A method implements [`IndexMethod`] and gets one line in [`open`]. [`DynIndexMethod`] is the
+//! same trait without associated types; authors of a method need not read it.
 //!
-//! Nothing here may run long (P2). State that outlives a turn (a prepared predicate with its
-//! cursor, a ranking under way) is an owned value of the engine's own type which the query task
-//! keeps and hands back; it must not lean on positions that `apply` or `work` can move. A step
-//! spends units from its [`Turn`] and returns `Pending` when they are gone.
+//! **Indexes are not versioned.** An index holds exactly the latest applied version of every row,
+//! and [`IndexMethod::apply`] changes it during the commit. The query handles MVCC: it removes rows
+//! that changed since its snapshot from every answer, and tests their visible versions one by one.
+//! So an answer that takes several turns need only be right for rows that did not change meanwhile.
 //!
-//! What grows with the rows lies in [`pages`], which may leave memory. A step that misses one is `Pending`
-//! until it has been read ([`step`]).
+//! **Nothing may run long** (P2). A step spends units from its [`Turn`] and returns `Pending` when
+//! they are gone. State that outlives a turn, such as a cursor or a running ranking, is a value
+//! that the query keeps and passes back. It must not rely on positions that `apply` or `work` can
+//! move.
 //!
-//! [`DynIndexMethod`] is the same without the types, which [`SharedIndex`] holds. The two differ in
-//! nothing else; engine authors need only read [`IndexMethod`].
+//! **Data that grows with the rows lies in [`pages`]**, which may be evicted. After a page miss a
+//! step is `Pending` until the page is read ([`step`]).
 
 mod codec;
 mod directory;
@@ -61,7 +60,7 @@ pub fn open(index: &Index, collection: &Collection, pages: Pages) -> Result<Shar
     Ok(method)
 }
 
-/// Each engine has one line here.
+/// Each index method has one line here.
 fn make(index: &Index, collection: &Collection, pages: Pages) -> Result<SharedIndex> {
     match index.method.as_str() {
         "btree" if index.is_natural() => {
@@ -168,14 +167,15 @@ pub trait IndexMethod: 'static {
         Ok(())
     }
 
-    /// Waits until the index may be given another row. A busy core has no units left for [`IndexMethod::work`], so an
-    /// engine that is behind with it does some here.
+    /// Waits until the index can take another row. A busy core has no units left for
+    /// [`IndexMethod::work`], so an index that is behind does some of that work here
+    /// (backpressure).
     fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()> {
         let _ = turn;
         Poll::Ready(())
     }
 
-    /// Prepares a predicate; fails for an op of another engine.
+    /// Prepares a predicate; fails for an op of another index method.
     fn source(&self, op: &IndexOp) -> Result<Self::Source>;
 
     fn estimate(&self, source: &Self::Source) -> Estimate;
@@ -210,7 +210,7 @@ pub trait IndexMethod: 'static {
     /// The row-wise form: the same value from the row alone. `None` is unknown.
     fn matches(&self, source: &Self::Source, row: &RowView<'_>) -> Result<Option<bool>>;
 
-    /// Prepares a ranking; fails for a rank of another engine.
+    /// Prepares a ranking; fails for a rank of another index method.
     fn ranking(&self, rank: &IndexRank) -> Result<Self::Ranking> {
         let _ = rank;
         Err(Failure::internal("the index does not rank"))
@@ -254,9 +254,8 @@ pub trait IndexMethod: 'static {
         Poll::Ready(Err(Failure::internal("the index keeps no statistics")))
     }
 
-    /// The next at most `max` entries in the index's order after `after`, for engines
-    /// that order. Equal order bytes come in ascending surrogates in
-    /// both directions. None at the end.
+    /// The next at most `max` entries in the index's order after `after`, for index methods that
+    /// order. Equal order bytes come in ascending surrogates in both directions. None at the end.
     fn poll_walk(
         &self,
         direction: Direction,
@@ -326,30 +325,30 @@ pub trait IndexMethod: 'static {
         Poll::Ready(Ok(()))
     }
 
-    /// The index as it is now, between two commits, for a checkpoint; see [`snapshot`]. At once and
-    /// without copying more than about 1 MiB. `None`: the index has no image and is built from the
-    /// rows at a start.
+    /// Takes a snapshot of the index for a checkpoint, between two commits; see [`snapshot`]. It
+    /// must return at once and copy at most about 1 MiB. `None`: the index has no snapshot and is
+    /// rebuilt from the rows at a start.
     fn save(&mut self) -> Result<Option<IndexSnapshot>> {
         Ok(None)
     }
 
-    /// The version that headers of images begin with. An index whose image has another one is built
-    /// from the rows, as one without an image.
+    /// The version that the snapshot's header begins with. An index whose snapshot has another
+    /// version is rebuilt from the rows.
     fn snapshot_version(&self) -> u16 {
         0
     }
 
-    /// Begins to bring back a frozen index; `self` is empty. `parts` follow. Fails with XX001 for
-    /// bytes that make no sense.
+    /// Begins to load a snapshot into an empty index; `parts` calls of `load_part` follow. Fails
+    /// with XX001 for invalid bytes.
     fn load(&mut self, header: &[u8], parts: usize) -> Result<()> {
         let _ = (header, parts);
-        Err(snapshot::malformed("its engine has none"))
+        Err(snapshot::malformed("its index method has no snapshots"))
     }
 
     /// Takes in the next part. After the last one the index is whole.
     fn load_part(&mut self, part: &mut LoadedPart<'_>, budget: &Budget) -> Step<()> {
         let _ = (part, budget);
-        Err(snapshot::malformed("its engine has none").into())
+        Err(snapshot::malformed("its index method has no snapshots").into())
     }
 
     /// Memory held beside the pages, bytes.

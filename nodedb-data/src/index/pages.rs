@@ -1,14 +1,15 @@
-//! The pages of one index on one shard: everything of it that may leave memory.
+//! The pages of one index on one shard: all its data that may be evicted.
 //!
-//! A page is a leaf ([`crate::store::page_table`]) that holds a value of one of the engine's types. It comes
-//! back from the disk as bytes and is decoded by its first reader. A reader gets a pointer, which stays valid
-//! when the page is changed or leaves memory.
+//! A page ([`crate::store::page_table`]) holds a value of one of the index method's types. It is
+//! read from the disk as bytes and decoded by its first reader. A reader gets a pointer, which
+//! stays valid when the page is changed or evicted.
 //!
-//! 1. [`Pages::add`] makes a page. The engine keeps its id in a directory, which stays in memory.
-//! 2. A write [pins](Pages::pin) the pages that it will change and waits for all of them. So it is applied
-//!    as a whole.
-//! 3. A checkpoint writes all pages, also those of merges under way, which no directory names yet.
-//! 4. At a start the engine [claims](Pages::adopt) the pages of its directories. The others are freed.
+//! 1. [`Pages::add`] makes a page. The index keeps its id in a directory, which stays in memory.
+//! 2. A write [pins](Pages::pin) the pages that it will change and waits for all of them. So it is
+//!    applied as a whole.
+//! 3. A checkpoint writes all pages, also those of running merges, which no directory names yet.
+//! 4. At a start the index [adopts](Pages::adopt) the pages that its directories name. The others
+//!    are freed.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -89,9 +90,9 @@ struct Shared {
     /// Pages that [`Pages::collect`] frees.
     released: RefCell<Vec<PageId>>,
     pinned: RefCell<Vec<PageId>>,
-    /// Pages of an image that no directory has named so far.
+    /// Pages of a snapshot that no directory has named so far.
     unreferenced: RefCell<RowSet>,
-    /// The largest id of a part of an image.
+    /// The largest id of a part of a snapshot.
     last_part: Cell<u64>,
 }
 
@@ -261,7 +262,7 @@ impl Pages {
         self.count() * ENTRY_BYTES
     }
 
-    /// An id that no part of the index's image has.
+    /// An id that no part of the index's snapshot has.
     pub fn part_id(&self) -> u64 {
         self.0.last_part.update(|last| last + 1);
         self.0.last_part.get()
@@ -272,7 +273,7 @@ impl Pages {
         self.0.page_table.borrow().clone()
     }
 
-    /// Takes the pages of an image whose parts have these ids. There are no pages yet.
+    /// Takes the pages of a snapshot whose parts have these ids. There are no pages yet.
     pub fn load(&self, page_table: PageTable<Page>, parts: impl Iterator<Item = u64>) {
         let end = page_table.numbers().last().map_or(0, |id| id + 1);
         let free = (0..end).filter(|id| !page_table.contains(*id));
@@ -293,7 +294,7 @@ impl Pages {
         }
     }
 
-    /// All directories of the image are read.
+    /// All directories of the snapshot are read.
     pub fn release_unreferenced(&self) {
         let unreferenced = self.0.unreferenced.take();
         self.0
@@ -325,7 +326,7 @@ impl PageList {
         self.ids.push(self.pages.add(content));
     }
 
-    /// Appends a page of an image: see [`Pages::adopt`].
+    /// Appends a page of a snapshot: see [`Pages::adopt`].
     pub fn adopt(&mut self, reader: &mut Reader<'_>) -> Result<()> {
         self.ids.push(self.pages.adopt(reader)?);
         Ok(())

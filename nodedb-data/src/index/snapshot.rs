@@ -1,22 +1,24 @@
-//! Images: what a checkpoint writes of an index, and how a restart brings the index back.
+//! Index snapshots: what a checkpoint saves of an index, and how a start loads it.
 //!
-//! An image is a small header, parts, and the index's [pages](super::pages). Parts hold what stays in memory,
-//! such as directories of pages and sets of rows. A start reads all parts, and pages as far as they fit.
+//! A snapshot is a small header, parts, and the index's [pages](super::pages). Parts hold what
+//! stays in memory, such as page directories and sets of rows. A start reads all parts, and as many
+//! pages as fit the buffer pool.
 //!
-//! **Freezing.** Between two commits the checkpoint calls [`super::IndexMethod::save`] of every index in one turn.
-//! Parts share memory with the index (`Rc`), which copies what it changes afterwards. They are written in
-//! later turns.
+//! **Saving.** Between two commits the checkpoint calls [`super::IndexMethod::save`] of every index
+//! in one turn. Parts share memory with the index (`Rc`), which copies what it changes afterwards.
+//! They are written in later turns.
 //!
 //! **Parts** have ids ([`super::pages::Pages::part_id`]). A part whose id the last checkpoint has is not
 //! written again, so a part gets a new id whenever its bytes differ.
 //!
-//! **Thawing.** At a start the engine is opened empty. It gets its header with [`super::IndexMethod::load`], each
-//! part in order with [`super::IndexMethod::load_part`], and the rest of the log with `apply`.
+//! **Loading.** A start opens the index empty. It passes the header to
+//! [`super::IndexMethod::load`], each part in order to [`super::IndexMethod::load_part`], and the
+//! rest of the log to `apply`.
 //!
-//! The store checksums every byte that it keeps; engines need not. Formats are little-endian and
-//! begin with a version in the header (2 bytes, [`super::IndexMethod::snapshot_version`]); an index whose
-//! image has another one is built from the rows. Bytes that do not make sense are XX001
-//! ([`malformed`]), never a panic, and a length is believed only as far as there are bytes.
+//! The store checksums every byte, so index methods need not. Formats are little-endian, and the
+//! header begins with a version (2 bytes, [`super::IndexMethod::snapshot_version`]). An index with
+//! another version is rebuilt from the rows. Invalid bytes give XX001 ([`malformed`]), never a
+//! panic, and lengths are checked against the bytes that exist.
 
 use nodedb_types::{Failure, Result, SqlState};
 
@@ -24,7 +26,7 @@ use super::codec::Reader;
 use super::step::{Step, pay};
 use crate::pace::Budget;
 
-/// Longest header of an image, bytes.
+/// Longest header of a snapshot, bytes.
 pub const SNAPSHOT_HEADER_BYTES_MAX: usize = 64 << 10;
 /// Bytes of a part that are read or written for a unit.
 const BYTES_PER_UNIT: usize = 256;
@@ -60,7 +62,7 @@ pub fn read_header<const N: usize>(header: &[u8], version: u16, parts: usize) ->
 /// Appends the entry at a cursor, which is 0 at first, and returns the next cursor; `None` at the end.
 type WriteEntry = Box<dyn Fn(u64, &mut Vec<u8>) -> Option<u64>>;
 
-/// A piece of an image that is written as a whole, or not at all when it is on disk already.
+/// A part of a snapshot. It is written as a whole, unless it is on disk already.
 pub struct SnapshotPart {
     pub id: u64,
     entry: WriteEntry,
@@ -149,7 +151,7 @@ impl<'a> LoadedPart<'a> {
 
 #[cfg(test)]
 thread_local! {
-    /// Added to the versions of images that are written, so that they are of another release.
+    /// Added to the versions of snapshots that are written, so that they are of another release.
     pub static VERSIONS_AHEAD: std::cell::Cell<u16> = const { std::cell::Cell::new(0) };
 }
 
@@ -163,10 +165,10 @@ pub fn of_other_version(mut header: Vec<u8>) -> Vec<u8> {
     header
 }
 
-/// An image that does not make sense: XX001.
+/// The error for an invalid snapshot: XX001.
 pub fn malformed(what: &str) -> Failure {
     Failure::new(
         SqlState::DataCorrupted,
-        format!("the image of an index is malformed: {what}"),
+        format!("the snapshot of an index is malformed: {what}"),
     )
 }

@@ -1,7 +1,7 @@
-//! Steps: pieces of an engine's work that may stop early and are then repeated.
+//! Steps: units of an index's work that may stop early and are then repeated.
 //!
-//! A step keeps what it has achieved in the state that its caller holds, and changes nothing for an entry
-//! before it has read the pages of that entry. So it can return at any `?`.
+//! A step keeps its progress in state that its caller holds. It changes nothing for an entry before
+//! it has read that entry's pages. So it can return at any `?`.
 
 use std::task::{Poll, ready};
 

@@ -1,4 +1,4 @@
-//! What the tests of all engines share: pages that are often missing, and images without a disk.
+//! Shared by the tests of all index methods: frequent page misses, and snapshots without a disk.
 
 use std::rc::Rc;
 
@@ -15,12 +15,12 @@ use crate::store::page_table::{PageTable, Pageable};
 /// Pages that a step may need at once.
 const READABLE: usize = 6;
 
-/// Pages of which all but the last few that were read are missing.
+/// Pages that miss the buffer pool, except the last few that were read.
 pub fn pages() -> Pages {
     Pages::new(&BufferPool::forgetful(READABLE))
 }
 
-/// Pages that are never missing.
+/// Pages that are always in memory.
 pub fn resident_pages() -> Pages {
     Pages::new(&BufferPool::alone(usize::MAX, false))
 }
@@ -40,7 +40,7 @@ pub fn complete<T>(units: u32, mut step: impl FnMut(&Budget) -> Step<T>) -> Resu
     }
 }
 
-/// What a table and its core do with an engine.
+/// What a table and its core do with an index.
 pub trait Driven: IndexMethod {
     fn write(
         &mut self,
@@ -76,7 +76,7 @@ pub trait Driven: IndexMethod {
 
 impl<E: IndexMethod> Driven for E {}
 
-/// An image as it lies on disk: the header, and parts and pages with their ids.
+/// A snapshot as it lies on disk: the header, and parts and pages with their ids.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SavedIndex {
     pub header: Vec<u8>,
@@ -123,7 +123,7 @@ pub fn write(
     }
 }
 
-/// Pages of an image that an earlier one does not have.
+/// Pages of a snapshot that an earlier one does not have.
 pub fn new_pages(snapshot: &SavedIndex, before: &SavedIndex) -> usize {
     snapshot
         .pages
@@ -149,8 +149,8 @@ pub fn load<E: IndexMethod>(mut method: E, snapshot: &SavedIndex, units: u32) ->
     Ok(method)
 }
 
-/// Damages an image in many ways; thawing it must fail with XX001 or give some index, and a short header
-/// must fail.
+/// Damages a snapshot in many ways. Loading it must fail with XX001 or give some index, and a short
+/// header must fail.
 pub fn refuses_damage<E: IndexMethod>(open: impl Fn() -> E, snapshot: &SavedIndex) {
     let is_read = |damage: &dyn Fn(&mut SavedIndex)| {
         let mut snapshot = snapshot.clone();

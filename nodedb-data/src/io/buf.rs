@@ -1,8 +1,8 @@
-//! Buffers that direct I/O accepts, and a pool of them.
+//! Aligned buffers for direct I/O, and a pool of them.
 //!
-//! Memory, file offset and length of direct I/O are multiples of the device's logical block, at
-//! most 4 KiB in practice. A buffer is always initialised memory; one from the pool holds what its
-//! last user left there.
+//! Address, file offset and length of direct I/O are multiples of the device's logical block, at
+//! most 4 KiB in practice. A buffer is always initialised; one from the pool holds the bytes of its
+//! last user.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::fmt;

@@ -1,8 +1,7 @@
-//! Running futures over an [`IoHandle`] on the calling thread, outside a core.
+//! Runs futures over an [`IoHandle`] on the calling thread, outside a core.
 //!
-//! Start-up (recovery runs before the core's loop), tools and tests use it. It polls every future
-//! whenever one of them may go on, which is right for a handful and wrong for a core; a core has
-//! an executor of its own.
+//! Start-up, tools and tests use it. It polls all futures whenever one may be ready, which suits
+//! only a handful. A core has its own executor.
 
 use std::future::Future;
 use std::pin::{Pin, pin};

@@ -1,4 +1,4 @@
-//! Why an operation on a file failed.
+//! Errors of file operations.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Awaiting I/O: what futures on a core use instead of tokens and completions.
+//! Awaitable I/O for the futures of a core.
 //!
 //! Every operation is submitted when its method is called, so several may be in flight before the
 //! first is awaited. The core calls [`IoHandle::poll`] once a turn and [`IoHandle::wait`] when it
@@ -51,7 +51,7 @@ impl IoHandle {
         })
     }
 
-    /// Completes what has finished and wakes who awaits it. Never blocks. Returns how many.
+    /// Collects finished operations and wakes their tasks. Never blocks. Returns their number.
     pub fn poll(&self) -> usize {
         let mut reaped = std::mem::take(&mut self.inner.borrow_mut().reaped);
         self.inner.borrow_mut().io.reap(&mut reaped);

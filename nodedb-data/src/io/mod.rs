@@ -11,7 +11,7 @@
 //! * [`sim::SimDisk`]: a simulated disk that can be crashed between any two operations.
 //!
 //! Rules all backends keep:
-//! * Operations in flight together are unordered. Who needs an order awaits the first.
+//! * Operations in flight together are unordered. For an order, await the first.
 //! * A write is whole or an error; a read stops short only at the end of the file.
 //! * Buffers are owned by the operation while it is in flight and come back with the completion,
 //!   on errors too, so dropping a future never frees memory that the kernel still writes to.

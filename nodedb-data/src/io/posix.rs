@@ -1,5 +1,5 @@
-//! One operation as blocking system calls: what the thread backend runs on its threads, and what
-//! io_uring has no operation for.
+//! Runs one operation as blocking system calls, for the thread backend and for operations that
+//! io_uring lacks.
 
 use std::ffi::CString;
 use std::fs::{self, File, OpenOptions};

@@ -1,20 +1,20 @@
-//! I/O by io_uring.
+//! The io_uring backend.
 //!
 //! The ring belongs to the thread that makes it (SINGLE_ISSUER, with DEFER_TASKRUN so that
-//! completions are worked on only when that thread asks); older kernels get a plain ring. The
-//! core's eventfd is watched by a poll operation in the ring, so one system call parks for disk and
-//! rings. The poll is one of many shots, each write of the eventfd being told once; its counter is
-//! never read then. Where the kernel knows no such polls it is armed before each wait.
+//! completions are processed only when that thread asks). Older kernels get a plain ring. A
+//! multishot poll in the ring watches the core's eventfd, so one system call waits for both the
+//! disk and the request rings; the eventfd's counter is never read. On kernels without multishot
+//! polls it is armed before each wait.
 //!
-//! An operation is a [`Flight`] in a slab, whose index is the ring's user data. What the kernel
-//! reads or writes (buffers, paths) lives in the flight until its last completion has arrived:
-//! dropping the backend waits for that. A write with `sync` is a write linked to an fdatasync, two
-//! entries and one completion: where the kernel knows how, it does not tell of the write, so the
-//! core is not woken for it. When the write fails or is short it tells of that alone, for then the
-//! link is broken. Asking for the sync in the write's own flags (RWF_DSYNC) was measured
-//! and left, because the kernel then finishes it in a shared worker that waits its turn behind any
-//! busy process (4 ms instead of 0.1 ms on two busy processors). Short reads and writes go on where
-//! they stopped.
+//! An operation is a [`Flight`] in a slab, whose index is the ring's user data. Buffers and paths
+//! live in the flight until its last completion has arrived, and dropping the backend waits for
+//! that. Short reads and writes continue where they stopped.
+//!
+//! A write with `sync` is linked to an fdatasync. Where the kernel supports it, a successful write
+//! has no completion of its own, so the core is woken once. A failed or short write breaks the link
+//! and is the only completion. RWF_DSYNC was measured and rejected: the kernel finishes it in a
+//! shared worker that waits behind any busy process (4 ms instead of 0.1 ms on two busy
+//! processors).
 
 use std::collections::BTreeMap;
 use std::ffi::CString;

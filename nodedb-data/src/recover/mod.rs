@@ -1,25 +1,23 @@
-//! Recovery: from the checkpoints and the logs to the state in which requests are taken.
+//! Crash recovery: loads the checkpoints and replays the logs before the first request.
 //!
-//! Every core reads the roots of all shards and loads its own shards from their checkpoints. Then
-//! it reads what some shard still needs of the chains of all earlier starts, in order, and applies
-//! the records of its own shards that their checkpoints do not hold, by the same code that applies
-//! them while the server runs (W2). Then it begins its own chain, which logs where the older ones
-//! end, and settles what was left open:
+//! Every core reads the roots of all shards and loads its own shards. It then reads the chains of
+//! earlier starts in order, as far as any shard needs them. It applies the records of its shards
+//! that are newer than their checkpoints, with the code that the running server uses (W2). Then it
+//! begins its own chain, which logs where the older ones end, and resolves what was left open:
 //!
-//! * a transaction that is prepared in a shard here and has no outcome there is committed if any
-//!   chain holds its decision and aborted otherwise; that is logged before the first request;
-//! * an index that is not public on all shards here is dropped; public ones whose engine has no
-//!   image in the checkpoint are built from the rows.
+//! * An in-doubt transaction (prepared here, without an outcome) is committed if any chain holds
+//!   its decision, and aborted otherwise. The outcome is logged before the first request.
+//! * An index that is not public on all shards of the core is dropped. A public index without a
+//!   snapshot is rebuilt from the rows.
 //!
-//! The same files give the same end however often this is broken off: nothing is changed but by
-//! records of the new chain, and no checkpoint is made before every core is through.
+//! Recovery is idempotent. It changes files only by records of the new chain, and no checkpoint is
+//! made before every core has recovered.
 //!
-//! A full disk does not keep a core from starting: its chain begins in the spare segment. Where
-//! there is none, because a start before has used it or had fewer cores, the chain begins with the
-//! first flush that finds space ([`Wal::begun`]), and until then there are neither checkpoints nor
-//! records. What is to be logged first waits for that in tasks of its own: an abort is one to
-//! readers at once, a commit keeps the readers of its rows waiting, and an index to be dropped is
-//! one that nobody asks.
+//! A full disk does not prevent a start: the chain begins in the spare segment. If there is none,
+//! the chain begins with the first flush that finds space ([`Wal::begun`]). Until then there are no
+//! checkpoints and no records, and the pending ones wait in tasks. Meanwhile an abort is visible at
+//! once, readers of a committed transaction's rows wait, and an index that is to be dropped is not
+//! used.
 
 mod replay;
 mod start;

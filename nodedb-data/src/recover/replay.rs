@@ -1,5 +1,4 @@
-//! Records of older chains, applied to this core's shards as far as their checkpoints do not hold
-//! them.
+//! Replays the records of older chains that this core's checkpoints do not hold.
 
 use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;

@@ -1,5 +1,4 @@
-//! Where a start begins: what each shard's checkpoint holds, and what of each chain is still to be
-//! read.
+//! Loads the checkpoints and computes from where each chain must be replayed.
 
 use std::collections::BTreeSet;
 use std::path::Path;

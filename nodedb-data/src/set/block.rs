@@ -1,14 +1,13 @@
-//! The ids of one block of 65,536 surrogates: a sorted array while few, a bitmap above.
+//! The ids of one block of 65,536 surrogates: a sorted array while they are few, else a bitmap.
 //!
 //! These are the two containers of the roaring format (Lemire et al., "Roaring Bitmaps:
-//! Implementation of an Optimized Software Library", 2018, section 2). They are our own because
-//! evaluation goes container by container and the `roaring` crate does not hand out one of them.
-//! The form follows from the cardinality alone, so equal sets have equal forms.
+//! Implementation of an Optimized Software Library", 2018, section 2). They are implemented here
+//! because queries work container by container, and the `roaring` crate does not expose one. The
+//! form depends only on the cardinality, so equal sets have equal forms.
 //!
-//! Roaring changes to bitmaps where they take less room, above 4096 ids. Here they begin at a
-//! fourth of that: two bitmaps meet in less than a microsecond however full they are, two arrays
-//! of 2000 ids in several. Arrays are put together without branches on what is in them, which no
-//! processor could foresee.
+//! Roaring switches to a bitmap above 4096 ids, where it is smaller. Here the switch is at a
+//! quarter of that: two bitmaps intersect in less than a microsecond, two arrays of 2000 ids in
+//! several. Array operations are branch-free, because their branches would be unpredictable.
 
 use nodedb_types::limits::BLOCK_IDS;
 use nodedb_types::simd::words::count_ones;

@@ -1,9 +1,9 @@
-//! U: the rows that a shard's collection has committed lately.
+//! The recently changed rows of a table, called U in the set algebra.
 //!
-//! Indexes hold the latest applied version only. A reader at snapshot `s` therefore asks which
-//! rows have a version above `s`, takes them out of what the indexes say and looks at the version
-//! it may see. Versions of one row have ascending timestamps, so its newest one decides.
-//! A ranking that runs over several turns asks instead which rows changed since a [`Mark`].
+//! Indexes hold only the latest applied version. A reader at snapshot `s` asks which rows have a
+//! version above `s`, removes them from the answers of indexes, and tests their visible versions.
+//! The versions of a row have ascending timestamps, so its newest one decides. A ranking that runs
+//! over several turns asks which rows changed since a [`Mark`].
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Columns of rows as Arrow arrays: what conditions and aggregates read.
+//! Reads columns of rows as Arrow arrays, for conditions and aggregates.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ pub(super) struct Columns {
 pub(super) fn named(of: &Collection, inputs: &[Input]) -> Result<Vec<(String, DataType)>> {
     let named = |input: &Input| match of.columns.get(input.column) {
         Some(column) => Ok((column.name.clone(), column.data_type)),
-        None => Err(Failure::internal("a column that is not there")),
+        None => Err(Failure::internal("a scan names an unknown column")),
     };
     inputs.iter().map(named).collect()
 }

@@ -1,4 +1,4 @@
-//! What surrounds a query task: its statement, the core that runs it, and where rows go.
+//! The context of a query task: its statement, its core, and the sink for its rows.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;

@@ -1,8 +1,8 @@
-//! Counting without the rows: an ordered index knows how many entries lie between two places.
+//! Counts rows from an ordered index without reading them.
 //!
-//! Its number is that of the applied state. Rows that were changed since the snapshot are judged one by one: what
-//! they add there is taken off, and what they are at the snapshot is added. When another row changes meanwhile, this
-//! begins again.
+//! The index counts the entries between two keys in the applied state. Each row that changed since
+//! the snapshot corrects that count: its applied version is subtracted and its visible version
+//! added. The count begins again if another row changes meanwhile.
 
 use std::task::{Poll, ready};
 

@@ -9,9 +9,9 @@
 //! | NOT a | wanted − a − a? | a? |
 //! | a IS UNKNOWN | a? | none |
 //!
-//! Where nobody asks for unknown rows (the root, and AND and OR below it) they count as false, so
-//! fewer rows are passed on. `wanted` narrows what later operands look at: a source that is
-//! dearer to prepare than to ask row by row about what is left is asked row by row.
+//! At the root, and in AND and OR below it, unknown counts as false, so fewer rows are passed on.
+//! `wanted` narrows the rows that later operands look at. A source is evaluated row by row if that
+//! is cheaper than preparing its set.
 
 use std::pin::Pin;
 

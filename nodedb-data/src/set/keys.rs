@@ -1,9 +1,11 @@
-//! Conditions on the key as a source: the key index is walked along the ranges into one set first,
-//! in pieces. A value of a list is a range of one key, or of those that begin with it where the key has
-//! more columns; a list may be long, so it is taken as it was sent.
+//! Conditions on the primary key as a source. The key index is walked along the ranges, in steps,
+//! into one set.
 //!
-//! The set is of the applied state, at whatever turn its pieces were met: a row that came or went
-//! meanwhile is in U, and is asked by its own key.
+//! A value of a list is a range of one key, or of one prefix if the key has more columns. A list
+//! may be long, so it is used without a copy.
+//!
+//! The set reflects the applied state at the time of each step. A row that was inserted or deleted
+//! meanwhile is in U and is tested by its own key.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -296,7 +298,7 @@ impl Keys {
         turn: &Turn<'_>,
     ) -> Poll<Result<Truth>> {
         ready!(self.poll_gather(rows, turn))?;
-        // The block is answered; a spent budget stops whoever asks next.
+        // The block is answered; a spent budget stops the next call.
         let _ = turn.spend(BLOCK_OPERATION);
         Poll::Ready(Ok(Truth {
             yes: self.rows.block(block).cloned().unwrap_or_default(),

@@ -1,9 +1,10 @@
-//! Set queries: Boolean algebra over the engines' sets, then order, limit and output.
+//! Set queries: Boolean algebra over the row sets of indexes, then order, limit and output.
 //!
-//! Evaluation goes block by block of 65,536 surrogates, over pairs of sets (true, unknown), and
-//! is as of the statement's snapshot although indexes hold the latest applied version only:
-//! `(E(latest) − U) ∪ { r ∈ U : the visible version satisfies the whole predicate }` with U the
-//! rows committed after the snapshot, taken once the block's last set was read.
+//! Evaluation goes block by block of 65,536 surrogates, over pairs of sets (true, unknown).
+//!
+//! Indexes hold only the latest applied version, and MVCC is done here. With U the rows committed
+//! after the snapshot, the answer is `(E(latest) − U) ∪ { r ∈ U : the visible version satisfies the
+//! whole predicate }`. U is taken after the block's last set was read.
 
 mod block;
 mod changes;

@@ -1,11 +1,10 @@
-//! Order by the key or by an ordered index.
+//! Orders rows by the key or by an ordered index.
 //!
-//! Usually the rows are found first, then their order bytes and keys are read from their visible
-//! versions, and sorted. Where few are wanted of many, [`super::walk`] goes along the index
-//! instead.
+//! Usually the rows are found first and then sorted by the order bytes of their visible versions.
+//! If few of many rows are wanted, [`super::walk`] scans the index in order instead.
 //!
-//! Descending order bytes are complemented: no key's bytes begin another's, so that turns their
-//! order around and one comparison serves both directions.
+//! Order bytes are complemented for a descending order. No key is a prefix of another, so this
+//! reverses the order, and one comparison serves both directions.
 
 use nodedb_bridge::op::IndexOp;
 use nodedb_bridge::plan::Direction;

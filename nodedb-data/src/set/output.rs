@@ -1,4 +1,4 @@
-//! Rows become batches: the columns asked for, in frames of bounded size.
+//! Builds the output batches of a query, in frames of bounded size.
 
 use nodedb_bridge::plan::OutputColumn;
 use nodedb_types::arrow_map::BatchBuilder;
@@ -45,7 +45,7 @@ fn name_and_type(collection: &Collection, column: &OutputColumn) -> Result<(Stri
     Ok(match column {
         OutputColumn::Column(at) => match collection.columns.get(*at) {
             Some(column) => (column.name.clone(), column.data_type),
-            None => return Err(Failure::internal("an output column that is not there")),
+            None => return Err(Failure::internal("the output names an unknown column")),
         },
         OutputColumn::Key => ("key".to_owned(), DataType::Bytea),
         OutputColumn::Surrogate => ("surrogate".to_owned(), DataType::Int8),

@@ -1,7 +1,7 @@
-//! One shard's part of a set query: its sources made ready and its expression put in order.
+//! One shard's part of a set query: its prepared sources and its reordered expression.
 //!
-//! Rows are read at the statement's snapshot throughout. Sets of indexes are of the applied
-//! state; where the two may differ the row is in U, and the row-wise form decides.
+//! Rows are read at the statement's snapshot. The sets of indexes reflect the applied state. Where
+//! the two may differ, the row is in U and is tested row by row.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -1,9 +1,9 @@
-//! Order by a ranker: the best rows inside the final set.
+//! Top-k by a rank: the best rows among those that match.
 //!
-//! The final set goes into the ranker, which sees the applied state. After its last score the
-//! allowed rows that changed since the set was built are taken out and scored from their visible
-//! versions, as the rows of U were from the start; if one of them was among the results the
-//! ranker runs again without them, so each such round makes the allowed set smaller.
+//! The ranking index gets the matching rows and sees the applied state. Rows in U are scored from
+//! their visible versions instead. So are rows that change during the ranking. If one of those was
+//! among the results, the ranking runs again without them; each round makes the allowed set
+//! smaller.
 //!
 //! Equal scores are ordered by key, which costs reading the rows that are equal. Rows without a
 //! score come last, by key.
@@ -171,7 +171,8 @@ pub(super) async fn send(
         }
         send_equal(cx, parts, &equal, Some(first.score), sender).await?;
     }
-    // Whoever still wants rows has got all that have a score, so no ranker has held one back.
+    // If more rows are wanted, all rows with a score have been returned, so no ranker has held one
+    // back.
     if !sender.is_done() {
         debug_assert_eq!(
             scored + unscored.iter().map(RowSet::len).sum::<u64>(),
@@ -367,7 +368,7 @@ impl Scorer {
         match rank {
             IndexRank::Vector(rank) => {
                 let Some(column) = collection.columns.get(rank.column) else {
-                    return Err(Failure::internal("a ranking by a column that is not there"));
+                    return Err(Failure::internal("a ranking names an unknown column"));
                 };
                 Ok(Scorer::Vector {
                     column: rank.column,
@@ -380,7 +381,7 @@ impl Scorer {
                 "a ranking by text needs a fulltext index",
             )),
             IndexRank::Spatial(_) => Err(Failure::internal(
-                "a ranking by distance without a place index",
+                "a ranking by distance needs a spatial index",
             )),
         }
     }
@@ -406,7 +407,7 @@ impl Scorer {
                     Ok(Some(probe.distance(stored.bytes())))
                 }
                 ValueRef::Null => Ok(None),
-                _ => Err(Failure::internal("a ranking by a column that is no vector")),
+                _ => Err(Failure::internal("a ranking column is not a vector")),
             },
         }
     }

@@ -1,4 +1,4 @@
-//! A set of surrogates over all blocks: what a ranker may choose from, what a source has gathered.
+//! A set of surrogates over all blocks.
 
 use super::block::{BlockBuilder, BlockSet};
 

@@ -1,9 +1,9 @@
-//! What a query task needs of one collection on one shard.
+//! The interface by which a query reads one collection on one shard.
 //!
-//! The shard changes between turns, so nothing here lends out more than a call lasts. Two times
-//! meet: the *applied* state, which indexes, `alive` and the key order show, and the *visible*
-//! version at the statement's snapshot, which `poll_read` shows. [`Rows::changed_since`] names
-//! the rows for which they may differ.
+//! The shard changes between turns, so nothing is borrowed beyond a call. There are two views.
+//! Indexes, `alive` and the key order show the *applied* state. `poll_read` shows the version that
+//! is *visible* at the statement's snapshot. [`Rows::changed_since`] names the rows for which they
+//! may differ.
 
 use std::sync::Arc;
 use std::task::{Poll, ready};

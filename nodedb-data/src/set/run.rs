@@ -1,4 +1,4 @@
-//! The query task: everything between a request and the frames of its reply.
+//! The query task: runs a set query and sends the frames of its reply.
 
 use std::rc::Rc;
 
@@ -74,7 +74,7 @@ async fn answer(
     let parts = parts_of(query, shards, cx).await?;
     let totals = match &query.output {
         Output::Count => count(query, &parts, cx).await?,
-        Output::Groups(_) => return Err(Failure::internal("groups are sent apart")),
+        Output::Groups(_) => return Err(Failure::internal("groups are not sent as rows")),
         Output::Rows(columns) => match parts.first().map(|part| part.collection.clone()) {
             Some(collection) => {
                 let mut sender = Sender::new(cx, &collection, columns, &parts, query.limit)?;
@@ -132,8 +132,8 @@ async fn count(query: &SetQuery, parts: &[Part], cx: &Context) -> Result<Totals>
     })
 }
 
-/// The query's expression without the conditions that all rows must meet and that are expressions over
-/// them, and the sources of these: who reads columns of the rows anyway tests them at once.
+/// Splits off the row-wise conditions that all rows must meet. Returns the rest of the query's
+/// expression and the sources of these conditions, which are tested while the columns are read.
 fn without_expressions(query: &SetQuery) -> (SetExpr, Vec<usize>) {
     let mut terms = match &query.set {
         SetExpr::And(terms) => terms.clone(),

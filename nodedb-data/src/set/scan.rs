@@ -1,8 +1,7 @@
-//! Walks the blocks of one shard's part and makes each of them exact at the snapshot.
+//! Scans the blocks of one shard's part and corrects each for the snapshot.
 //!
-//! The blocks visited are those in which the expression may be true and those with rows of U.
-//! Which of the latter there are is asked after the former, and U of a block is taken after the
-//! block's last set was read, so a row that changes in between is in U and not missed.
+//! It visits the blocks in which the expression may be true and the blocks with rows of U. U is
+//! always read after the indexes, so a row that changes in between is in U and is not missed.
 
 use nodedb_bridge::plan::SetExpr;
 use nodedb_types::Result;

@@ -1,4 +1,4 @@
-//! Sorting in pieces that fit a turn, and the best k of many.
+//! Incremental sorting and top-k, in steps that fit a turn.
 //!
 //! Items are sorted in runs of [`RUN`] as they come; the runs are merged one item at a time when
 //! they are taken out. With a small limit only the best are kept, in a heap with the worst of

@@ -1,11 +1,10 @@
-//! The first rows of an order without looking at all rows: goes along the key index or an ordered
-//! index and asks the predicate about what it meets, until no later row can be among the first.
+//! An ordered index scan with a limit: walks the key index or an ordered index and tests each row,
+//! until no later row can be among the first.
 //!
-//! Each shard is walked for itself, and the best of all are kept. The index shows the applied
-//! state, so a row counts where the walk meets it only if it is not in U once its block's last
-//! set was read. Rows of U are looked at apart, by their visible versions: those of the start at
-//! the start, and after each stretch those that changed during it. A row is taken once: either
-//! the walk met it before it changed, or it is among the latter.
+//! Each shard is walked separately, and the best rows of all are kept. The index shows the applied
+//! state, so the walk skips rows that are in U. These are placed by their visible versions: at the
+//! start, and after each batch of entries for the rows that changed during it. A row is taken once:
+//! either the walk met it before it changed, or it is taken from U.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,9 +1,9 @@
-//! Applying what is durable: the one way in which a table's rows change.
+//! Applies durable effects: the only way in which a table's rows change.
 //!
-//! Replay goes the same way as the running server. A row enters U (`Changes`) before the first of
-//! its structures is touched, so a reader at an older snapshot never trusts an index about it; the
-//! readers at newer snapshots wait until its whole commit is applied. Within a commit the core may
-//! serve others between two rows.
+//! Replay uses the same code as the running server. A row enters U (`Changes`) before its versions
+//! and indexes change, so a reader at an older snapshot never trusts an index about it. Readers at
+//! newer snapshots wait until the whole commit is applied. The core may run other tasks between two
+//! rows of a commit.
 
 use std::sync::Arc;
 
@@ -72,8 +72,8 @@ impl RowChange<'_> {
 }
 
 impl Table {
-    /// Applies one effect as a whole, or nothing of it as long as something that it needs is
-    /// missing. Gives the units of work that it took.
+    /// Applies one effect as a whole, or nothing of it after a page miss. Returns the units of work
+    /// that it took.
     pub fn try_apply(&self, effect: &RowEffect, commit: Commit) -> Result<Result<u32>, PageMiss> {
         let _whole = Critical;
         let surrogate = effect.surrogate;
@@ -84,7 +84,7 @@ impl Table {
         };
         self.check_pinned(&change)?;
         self.change_key(effect)?;
-        // From here on nothing is missing. Nobody looks before this turn of the task is over.
+        // No page miss is possible from here on, and no other task runs before this one yields.
         self.changes
             .borrow_mut()
             .record(commit.commit_ts, surrogate);
@@ -106,7 +106,7 @@ impl Table {
         self.latest(surrogate, |version| version.row.into())
     }
 
-    /// Brings an effect into the key index: as a whole, or not at all while pages are missing.
+    /// Applies an effect to the key index: as a whole, or not at all after a page miss.
     fn change_key(&self, effect: &RowEffect) -> Result<(), PageMiss> {
         let id = effect.surrogate.get();
         let is_columnar = self.newest_location(effect.surrogate) == Location::COLUMNS;
@@ -149,9 +149,7 @@ impl Table {
         };
         match right {
             true => Ok(()),
-            false => Err(malformed(
-                "a change of a row that does not follow from those before",
-            )),
+            false => Err(malformed("a row change conflicts with earlier records")),
         }
     }
 
@@ -242,7 +240,7 @@ impl Table {
         all
     }
 
-    /// Calls the engines whose entries change.
+    /// Calls the indexes whose entries change.
     fn each_index(
         &self,
         change: &RowChange<'_>,

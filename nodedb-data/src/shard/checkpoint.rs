@@ -1,9 +1,9 @@
-//! A shard's checkpoint: frozen in one turn, written in many, read back at a start.
+//! Writes and loads the checkpoint of one shard.
 //!
-//! [`Shard::snapshot`] is called between two commits and costs some pointers a table. The frozen
-//! shard is written by [`ShardSnapshot::write`] while the shard changes on: first what is not stored
-//! yet, then the manifest, then, after a sync, the root. [`load`] reads a shard back from the root
-//! that counts.
+//! [`Shard::snapshot`] is called between two commits and clones a few pointers per table.
+//! [`Shard::write_checkpoint`] writes that snapshot over many turns while the shard changes: first
+//! the dirty pages, then the manifest, and after a sync the root. [`load`] reads a shard from its
+//! newest valid root.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -36,7 +36,7 @@ use crate::wal::{ChainId, Position};
 
 /// Bytes of a part that are gathered before they are written.
 const PART_BYTES: usize = 256 << 10;
-/// Pieces freed in a row, and units for each.
+/// Extents freed in a row, and units for each.
 const FREED_AT_A_TIME: usize = 128;
 const FREE_UNITS: u32 = 2;
 
@@ -47,13 +47,13 @@ pub struct Store {
     sequence: Cell<u64>,
     /// The manifest of the last checkpoint.
     manifest: RefCell<Vec<OwnedExtent>>,
-    /// The parts of index images that it names.
+    /// The parts of index snapshots that it names.
     parts: RefCell<Parts>,
     is_written_to: Cell<bool>,
     written: Signal,
 }
 
-/// The right to write to a shard's file. Two writers could each give a leaf another place.
+/// The exclusive right to write to a shard's file. Two writers could store one page in two extents.
 struct WriteGuard<'a>(&'a Store);
 
 impl Store {
@@ -195,8 +195,9 @@ impl Shard {
         Ok(any)
     }
 
-    /// Writes the rows, keys and pages of indexes that have changed to free slots, so that they can leave memory.
-    /// No root names them before the next checkpoint, so a commit may be half applied. Fails as a checkpoint does.
+    /// Writes dirty pages of rows, keys and indexes to free blocks, so that they can be evicted. No
+    /// root names them before the next checkpoint, so a commit may be half applied. Fails as a
+    /// checkpoint does.
     pub async fn write_out(&self, io: &Rc<IoHandle>, dir: &Path, budget: &Budget) -> Result<()> {
         let _writing = self.store.begin_writing().await;
         let file = self.store_file(io, dir).await?;
@@ -222,10 +223,11 @@ impl Shard {
         writer.flush().await
     }
 
-    /// Writes a frozen state of the shard; it is the shard's checkpoint when this returns. Gives
-    /// the bytes written. On failure the last checkpoint counts as before: 53100 when the disk is
-    /// full, 58030 when it failed. `held`: a backup reads what the checkpoints before it name, which
-    /// therefore stays until a later one. `is_at_rest`: nothing has been logged for a while.
+    /// Writes a snapshot of the shard as its new checkpoint and returns the bytes written. On
+    /// failure the last checkpoint stays valid: 53100 when the disk is full, 58030 when it failed.
+    ///
+    /// `held`: a backup reads the extents of earlier checkpoints, so they are not freed yet.
+    /// `is_at_rest`: nothing has been logged for a while.
     pub async fn write_checkpoint(
         &self,
         snapshot: ShardSnapshot,
@@ -401,7 +403,7 @@ async fn write_index_snapshot(
         };
         entries.push((id, stored.iter().map(OwnedExtent::extent).collect()));
         let new = kept.insert(id, stored).is_none();
-        assert!(new, "parts of an image have different ids");
+        assert!(new, "parts of an index snapshot have different ids");
         if !writer.budget().spend(1) {
             writer.budget().turn().await;
         }
@@ -468,7 +470,7 @@ pub async fn read_manifest(reader: &mut ExtentReader<'_>, root: &Root) -> Result
 /// What a shard's checkpoint holds beside its tables.
 pub struct LoadedShard {
     pub manifest: Manifest,
-    /// Indexes that came back from their images.
+    /// Indexes that were loaded from their snapshots.
     pub index_snapshots: u64,
     /// Tables whose rows are still to be freed.
     pub dropped: Vec<Rc<Table>>,
@@ -555,7 +557,10 @@ impl LoadTable<'_, '_> {
         }
         let is_right = table.ids.borrow_mut().restore(entry.next_id, end);
         if !is_right {
-            return Err(damaged(self.shard.id, "a row id is none of the shard's"));
+            return Err(damaged(
+                self.shard.id,
+                "a row id does not belong to the shard",
+            ));
         }
         self.rows(&table, locations).await?;
         if entry.dropped {
@@ -645,7 +650,7 @@ impl LoadTable<'_, '_> {
                 seen < 1024
             });
             if lost {
-                return Err(damaged(self.shard.id, "a row is nowhere"));
+                return Err(damaged(self.shard.id, "a row location is invalid"));
             }
             if !self.budget.spend(seen / 4 + 1) {
                 self.budget.turn().await;
@@ -658,7 +663,8 @@ impl LoadTable<'_, '_> {
         Ok(())
     }
 
-    /// The root names the pieces of an image that is not read, so they stay until the next checkpoint has ended.
+    /// The root names the extents of a snapshot that is not read, so they stay until the next
+    /// checkpoint has ended.
     async fn skip_index_snapshot(
         &mut self,
         index_snapshot: &SnapshotEntry,
@@ -699,7 +705,10 @@ impl LoadTable<'_, '_> {
                 .await?;
             let stored = extents.iter().map(|&p| file.own(p)).collect();
             if kept.insert(*id, Rc::new(stored)).is_some() {
-                return Err(damaged(self.shard.id, "an image has two parts of one id"));
+                return Err(damaged(
+                    self.shard.id,
+                    "an index snapshot has two parts with one id",
+                ));
             }
         }
         pages.release_unreferenced();

@@ -1,13 +1,13 @@
-//! Packing: rows of a table that stores columns go from the row log into blocks of columns, and back
-//! when few are left of a block.
+//! Moves rows of a columnar table from the row log into row groups, and back when few rows of a
+//! group are left.
 //!
-//! The rows of an extent are copied over many turns, while others read and change them. The block is
-//! then put, empty, and its rows are *admitted* in steps: each is in the log before, in the block
-//! afterwards, and stays where it is if it has changed since it was copied. So a checkpoint may come
-//! between any two of them, and replay needs to know nothing of it (law W2).
+//! The rows of an id range are copied over many turns, while others read and change them. The row
+//! group is then added without live rows, and its rows are *admitted* in steps. A row that has
+//! changed since it was copied stays in the log. Each row is in exactly one place before and after
+//! its step. So a checkpoint may come between any two steps, and replay is not affected (law W2).
 //!
-//! Only versions that every snapshot sees are packed: whoever reads the row then finds that one.
-//! `crate::core::columnar` says when, and paces the work.
+//! Only versions that every snapshot sees are converted. `crate::core::columnar` schedules and
+//! paces the work.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::store::columns::column::PUSHED_MAX;
 use crate::store::columns::keys;
 use crate::store::row_log::{Location, Version};
 
-/// An extent with fewer rows in the log than this part of its ids is left alone.
+/// An id range with fewer rows in the log than this part of its ids is left alone.
 const ROWS_MIN_PART: u64 = 16;
 /// The same while rows of the table change all the time.
 const BUSY_ROWS_MIN_PART: u64 = 4;
@@ -35,13 +35,13 @@ const COPIED_CELLS_MAX: usize = 1024;
 const ADMITTED_MAX: usize = 1024;
 const SEARCHES_MAX: usize = 32;
 
-/// What is to be done with an extent.
+/// What is to be done with an id range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RangeAction {
     Nothing,
-    /// New rows lie behind those of its blocks: they become a block.
+    /// New rows lie behind those of its row groups: they become a row group.
     Tail,
-    /// All rows become new blocks.
+    /// All rows become new row groups.
     All,
     /// The rows that are left go back to the row log.
     ToRowLog,
@@ -57,10 +57,10 @@ pub struct CopiedRow {
     key: Option<i64>,
 }
 
-/// Rows that are copied into a block.
+/// Rows that are copied into a row group.
 pub struct Conversion {
     id_range: u32,
-    /// The first place, the next one, and the end.
+    /// The first ordinal, the next one, and the end.
     first: u64,
     next: u64,
     end: u64,
@@ -68,7 +68,7 @@ pub struct Conversion {
     collection: Arc<Collection>,
     builder: RowGroupBuilder,
     rows: Vec<CopiedRow>,
-    /// Some must be packed later, because they are still read in another version.
+    /// Some rows must be converted later, because a snapshot still reads an older version of them.
     pub is_held_back: bool,
 }
 
@@ -78,7 +78,7 @@ pub struct CopyProgress {
     /// Values and bytes of the rows that were copied.
     pub cells: usize,
     pub bytes: usize,
-    /// The block is full, or there are no more rows.
+    /// The row group is full, or there are no more rows.
     pub is_last: bool,
 }
 
@@ -87,17 +87,17 @@ impl Conversion {
         &self.rows
     }
 
-    /// The place that it began with.
+    /// The ordinal that it began with.
     pub fn first(&self) -> u64 {
         self.first
     }
 
-    /// The place to go on with.
+    /// The ordinal to go on with.
     pub fn next(&self) -> u64 {
         self.next
     }
 
-    /// The block, to be encoded; `None` without rows.
+    /// The row group, to be encoded; `None` without rows.
     pub fn encode(&mut self) -> Option<Encoder> {
         let empty = RowGroupBuilder::new(&self.collection, 0, 0);
         let builder = std::mem::replace(&mut self.builder, empty);
@@ -110,13 +110,13 @@ impl Table {
         self.columns.is_some()
     }
 
-    /// Rows that are in blocks, whose newest version that is.
+    /// Rows whose newest version is in a row group.
     #[cfg(test)]
     pub fn columnar_row_count(&self) -> u64 {
         self.columns.as_ref().map_or(0, |c| c.borrow().newest())
     }
 
-    /// Extents in which something may be due, and the number of changes so far.
+    /// Id ranges in which something may be due, and the number of changes so far.
     pub fn touched_id_ranges(&self) -> (Vec<u32>, u64) {
         let columns = self.columns.as_ref().map(|columns| columns.borrow());
         columns.map_or_else(Default::default, |c| (c.touched(), c.changes()))
@@ -127,19 +127,19 @@ impl Table {
         self.changes.borrow().next_block(snapshot, 0).is_some()
     }
 
-    /// The first place of an extent.
+    /// The first ordinal of an id range.
     pub fn first_ordinal(&self, id_range: u32) -> u64 {
         u64::from(id_range) * self.ids.borrow().share.ids_per_range()
     }
 
-    /// Whether the extent is to be looked at again before a row of it changes.
+    /// Whether the id range is to be looked at again before a row of it changes.
     pub fn set_touched(&self, id_range: u32, is_touched: bool) {
         if let Some(columns) = &self.columns {
             columns.borrow_mut().set_touched(id_range, is_touched);
         }
     }
 
-    /// What is due in an extent. `is_quiet`: no row of the table has changed for a while.
+    /// What is due in an id range. `is_quiet`: no row of the table has changed for a while.
     pub fn due(&self, id_range: u32, is_quiet: bool) -> RangeAction {
         let Some(columns) = &self.columns else {
             return RangeAction::Nothing;
@@ -162,7 +162,7 @@ impl Table {
         }
         let enough = match is_quiet {
             true => rows_min,
-            // Ids of the extent are being given out.
+            // Ids of the id range are being given out.
             false if (first..end).contains(&ids.next()) => return RangeAction::Nothing,
             // Rows that have ids of it are not applied yet.
             false if self.is_loading(first..end) => return RangeAction::Nothing,
@@ -176,7 +176,7 @@ impl Table {
         }
     }
 
-    /// Whether a load has given one of these places, which are of one extent, to a row.
+    /// Whether a load has given one of these ordinals, which are of one id range, to a row.
     fn is_loading(&self, ordinals: Range<u64>) -> bool {
         let Some(last) = self.share().id(ordinals.end - 1) else {
             return false;
@@ -186,7 +186,7 @@ impl Table {
         named.is_some_and(|id| id <= last.get())
     }
 
-    /// Begins to copy rows of an extent: all from a place on, or those behind its blocks.
+    /// Begins to copy rows of an id range: all from an ordinal on, or those behind its row groups.
     pub fn begin_conversion(
         &self,
         id_range: u32,
@@ -214,8 +214,9 @@ impl Table {
         }
     }
 
-    /// Copies some rows from the next place on, as far as every snapshot from `oldest` on sees their newest versions.
-    /// Fails when a row cannot be packed, or the table has changed: nothing comes of it then.
+    /// Copies some rows from the next ordinal on, if every snapshot from `oldest` on sees their
+    /// newest versions. Fails when a row cannot be converted or the table has changed; the
+    /// conversion is then void.
     pub fn copy_some(
         &self,
         conversion: &mut Conversion,
@@ -265,7 +266,8 @@ impl Table {
         Ok(self.copy(conversion, rows, ordinals.end, oldest))
     }
 
-    /// Copies the versions that were found at the places up to `end`, as far as the block has room.
+    /// Copies the versions that were found at the ordinals up to `end`, as far as the row group has
+    /// room.
     fn copy<'a>(
         &self,
         conversion: &mut Conversion,
@@ -311,14 +313,15 @@ impl Table {
         !self.is_dropped() && Arc::ptr_eq(&conversion.collection, &self.collection.borrow())
     }
 
-    /// Puts a block, whose rows are to be admitted. Gives its number.
+    /// Puts a row group, whose rows are to be admitted. Gives its number.
     pub fn put_row_group(&self, conversion: &Conversion, encoded: Encoder) -> u32 {
         let columns = self.columns.as_ref().expect("a table that stores columns");
         columns.borrow_mut().put(conversion.id_range, encoded)
     }
 
-    /// From now on the first of some rows are read from the block, unless they have changed since they were copied.
-    /// Returns how many it has dealt with; `None` when the block is gone, because all its rows are.
+    /// Switches the first of some rows to the row group, unless they have changed since they were
+    /// copied. Returns how many it has handled; `None` when the row group is gone because all its
+    /// rows are.
     pub fn admit_some(
         &self,
         conversion: &Conversion,
@@ -344,7 +347,8 @@ impl Table {
             columns.borrow_mut().admit(first.surrogate, row_group);
             return Ok(Some(1));
         }
-        // A segment goes in one step where that is possible, so the cleaner does not find it half empty.
+        // A segment goes in one step where that is possible, so compaction does not find it half
+        // empty.
         let unchanged = {
             let locations = self.locations.borrow();
             let mut finder = locations.finder();
@@ -385,14 +389,14 @@ impl Table {
         Ok(done)
     }
 
-    /// Drops the blocks of an extent that no row was admitted to.
+    /// Drops the row groups of an id range that no row was admitted to.
     pub fn end_conversion(&self, id_range: u32) {
         if let Some(columns) = &self.columns {
             columns.borrow_mut().drop_empty(id_range);
         }
     }
 
-    /// Rows of an extent that are in blocks.
+    /// Rows of an id range that are in row groups.
     pub fn columnar_rows(&self, id_range: u32) -> Vec<Surrogate> {
         let mut rows = Vec::new();
         if let Some(columns) = &self.columns {

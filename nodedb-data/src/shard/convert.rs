@@ -1,9 +1,9 @@
-//! The shards' files of older format versions become files of this one.
+//! Converts the shards' files from older format versions.
 //!
-//! Version 5 reads every piece that versions 3 and 4 have written. Version 4 has added packed pieces
-//! ([`crate::store::compression`]), version 5 a form for short words in columns. So the pieces stay, and a file is converted by writing its root anew,
-//! once over each of the two: the older one first, as a checkpoint does. Whenever that is cut off,
-//! there is a whole root of either version, and the next start goes on.
+//! Version 5 reads every extent that versions 3 and 4 have written. Version 4 added compressed
+//! extents ([`crate::store::compression`]), version 5 a dictionary form for short texts. So only
+//! the root is written again, over both old roots, the older one first. After an interruption there
+//! is a valid root of either version, and the next start continues.
 
 use std::path::Path;
 use std::rc::Rc;

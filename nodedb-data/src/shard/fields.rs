@@ -1,8 +1,8 @@
-//! Reading and writing the little-endian fields of record payloads.
+//! Reads and writes the little-endian fields of record payloads.
 //!
-//! A record's frame was checked by its checksum before, so a field that does not fit means that the
-//! writer and the reader disagree: corruption (XX001), never a panic, never an allocation by a
-//! length that was only claimed.
+//! The frame's checksum was verified before, so a field that does not fit means that writer and
+//! reader disagree. That is corruption (XX001). It never causes a panic or an allocation of an
+//! unchecked length.
 
 use nodedb_types::{Failure, Result, SqlState, Surrogate};
 

@@ -1,4 +1,4 @@
-//! A core's cache from keys to row ids, for the keys that programs use often.
+//! A core's cache from keys to row ids, for the hot keys of key operations.
 //!
 //! A search in the key index is a chain of a dozen reads, each of which may wait for memory. With a hint there are
 //! three: the hint, the row's location and its newest version. A hint counts only if that version has the key. So

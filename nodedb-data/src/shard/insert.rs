@@ -1,7 +1,7 @@
-//! New rows of a load, and how they are applied in runs.
+//! Applies the new rows of a bulk load in runs.
 //!
-//! The rows of a run have neighbouring ids. Each structure of the table is entered once for a run, and not once for
-//! each row. The result is what [`Table::try_apply`] gives for one row after the other. The log has the same effects
+//! The rows of a run have consecutive ids. Each structure of the table is updated once per run. The
+//! result is the same as that of [`Table::try_apply`] for each row. The log has the same effects
 //! for both, so replay and change streams do not know of runs.
 
 use std::ops::Range;
@@ -113,12 +113,13 @@ pub struct Inserted {
 }
 
 impl Table {
-    /// Applies the first rows of a run to a table without indexes: at least one, or none while a page is missing.
+    /// Applies the first rows of a run to a table without indexes: at least one, or none after a
+    /// page miss.
     pub fn try_insert(&self, run: Run<'_>, commit: Commit) -> Result<Inserted, PageMiss> {
         assert!(!self.is_indexed(), "indexes take one row at a time");
         let _whole = Critical;
         let (run, searches) = self.insert_keys(run)?;
-        // From here on nothing is missing. Nobody looks before this turn of the task is over.
+        // No page miss is possible from here on, and no other task runs before this one yields.
         self.changes
             .borrow_mut()
             .record_run(commit.commit_ts, run.ids);
@@ -145,7 +146,7 @@ impl Table {
         let replaced = self.locations.borrow_mut().set_all(located);
         assert_eq!(replaced, 0, "an insert begins a row");
         if let Some(columns) = &self.columns {
-            // The ids of a run are of one extent.
+            // The ids of a run are of one id range.
             columns.borrow_mut().touch(run.ids.first());
         }
         let (block, ids) = (run.ids.block(), run.ids.to_set());

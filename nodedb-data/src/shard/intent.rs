@@ -1,9 +1,8 @@
-//! Claims: rows that somebody is changing and that are not applied yet.
+//! Write intents: each is both the lock on a row and its pending version.
 //!
-//! Every change of a row passes through a claim on its key. It begins as a lock while its
-//! statement is being checked, is *pending* from the append to the log until it is applied, and
-//! in a transaction is *prepared* in between. What others may do follows from the phase of the
-//! claim's owner, which all of a statement's claims share:
+//! Every change of a row goes through an intent on its key. The intent is a lock while its
+//! statement is checked, and a pending version from the append to the log until it is applied. All
+//! intents of a statement share one owner, whose phase decides what others do:
 //!
 //! | phase | a writer of the key | a reader at snapshot s waits |
 //! |---|---|---|
@@ -12,18 +11,18 @@
 //! | prepared, voted at p | waits, or votes no | while p <= s |
 //! | decided at ts | builds on it | while ts <= s |
 //! | applied | does not see it | no |
-//! | given up | does not see it | no |
+//! | aborted | does not see it | no |
 //!
-//! Claims of one key stand in the order of the log; only the last can be planning or prepared.
+//! The intents of one key are in log order. Only the last can be planning or prepared.
 //!
-//! A writer that builds on a row that is not applied yet keeps the row's owner among its
-//! [`Dependencies`]. The owner may still be given up, when the disk has no space for its records.
-//! Then the writer must decide again. It checks this in the turn in which it appends its own
-//! records: from then on both stand in the log, in this order, and are given up together.
+//! A writer that builds on an unapplied row adds that row's owner to its [`Dependencies`]. The
+//! owner may still be aborted if the disk is full; then the writer must decide again. It checks
+//! this in the turn in which it appends its own records. From then on both are in the log, in this
+//! order, and are aborted together.
 //!
-//! A new row has its id from its claim until it is applied. So the ids that are in use without being
-//! in the location table are those that claims give to new rows, and an id is free again in the
-//! turn in which its row is given up.
+//! An intent reserves the id of a new row until the row is applied. So every id in use is in the
+//! location table or in an intent, and an id is free again in the turn in which its intent is
+//! released.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -38,7 +37,7 @@ use crate::chunks::SplitMap;
 use crate::core::executor::Signal;
 use crate::set::RowSet;
 
-/// How far the owner of claims has come.
+/// The phase of a statement or transaction that holds write intents.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Phase {
     /// Checks go on; nothing is logged.
@@ -55,12 +54,12 @@ pub enum Phase {
     Aborted,
 }
 
-/// A statement or transaction that holds claims.
+/// A statement or transaction that holds write intents.
 #[derive(Debug)]
 pub struct IntentOwner {
     phase: Cell<Phase>,
     txn: Option<TxnId>,
-    /// It has given up a claim, or is over.
+    /// Notified when it releases a write intent or ends.
     pub released: Signal,
 }
 
@@ -133,7 +132,7 @@ pub enum DependencyState {
     Applied,
     /// Records that are appended now follow theirs in the log.
     Logged,
-    /// One of them was given up, or its outcome has to be logged again: the decision is void.
+    /// One of them was aborted, or its outcome has to be logged again: the decision is void.
     Lost,
 }
 
@@ -171,7 +170,7 @@ pub struct NewestVersion {
     pub row: Arc<[u8]>,
 }
 
-/// What a claim leaves behind: the row's identity and its new content.
+/// The row that a write intent will leave: its identity and its new content.
 #[derive(Clone, Debug)]
 pub struct IntentRow {
     /// None while no surrogate has been given to a new row.
@@ -204,7 +203,7 @@ impl IntentRow {
         })
     }
 
-    /// The id that the claim gives to a new row.
+    /// The id that the intent gives to a new row.
     fn new_id(&self) -> Option<Surrogate> {
         self.surrogate.filter(|_| self.birth.is_none())
     }
@@ -217,17 +216,17 @@ struct WriteIntent {
 
 /// What a writer finds at a key.
 pub enum KeyState {
-    /// No claim: the applied state decides.
+    /// No intent: the applied state decides.
     Applied,
-    /// An open claim of somebody else.
+    /// An open intent of another owner.
     Locked,
-    /// The row after the last claim.
+    /// The row after the last intent.
     Row(WritableRow),
-    /// The writer's own claim.
+    /// The writer's own intent.
     Own(IntentRow),
 }
 
-/// What claims add to the applied state of a key, for a reader at a snapshot.
+/// What intents add to the applied state of a key, for a reader at a snapshot.
 pub enum PendingWrite {
     Nothing,
     /// The row after the last commit that the snapshot sees. That commit may not be durable yet.
@@ -241,18 +240,18 @@ pub enum PendingWrite {
 pub struct WritableRow {
     /// `None`: there is no row.
     pub newest: Option<NewestVersion>,
-    /// Who has left it so, while that is not applied.
+    /// The owner that wrote this version, while it is not applied.
     pub owner: Option<Rc<IntentOwner>>,
 }
 
 /// A transaction that holds a row beside others.
 type Holder = (Rc<IntentOwner>, Lock);
 
-/// The claims on one table's keys.
+/// The write intents on one table's keys.
 #[derive(Default)]
 pub struct WriteIntents {
     by_key: SplitMap<Arc<[u8]>, SmallVec<[WriteIntent; 1]>>,
-    /// Owners with claims here that were logged or prepared.
+    /// Owners with intents here that were logged or prepared.
     owners: Vec<Rc<IntentOwner>>,
     /// Ids of new rows.
     new_ids: RowSet,
@@ -263,19 +262,19 @@ pub struct WriteIntents {
 }
 
 impl WriteIntents {
-    /// Whether a claim gives the id to a new row.
+    /// Whether a write intent gives the id to a new row.
     pub fn names(&self, id: Surrogate) -> bool {
         self.new_ids.contains(id.get()) || self.loads.names(id)
     }
 
-    /// The first id above this one that a claim gives to a new row.
+    /// The first id above this one that a write intent gives to a new row.
     pub fn next_named(&self, after: Surrogate) -> Option<u32> {
         let after = Some(after.get());
         let own = self.new_ids.next_after(after);
         own.into_iter().chain(self.loads.next_named(after)).min()
     }
 
-    /// How many ids claims give to new rows.
+    /// How many ids are reserved for new rows.
     pub fn new_ids(&self) -> u64 {
         self.new_ids.len() + self.loads.new_ids()
     }
@@ -300,7 +299,7 @@ impl WriteIntents {
         let version = last
             .owner
             .commit_ts()
-            .expect("an owner that is neither open nor over has it");
+            .expect("a logged or decided owner has a timestamp");
         KeyState::Row(WritableRow {
             newest: last.after.committed(version),
             owner: Some(last.owner.clone()),
@@ -324,13 +323,13 @@ impl WriteIntents {
         owner.or_else(|| self.loads.holder(key))?.txn()
     }
 
-    /// The owner of the last claim on the key, unless transactions share the key.
+    /// The owner of the last intent on the key, unless transactions share the key.
     pub fn sole_owner(&self, key: &[u8]) -> Option<Rc<IntentOwner>> {
         let last = self.by_key.get(key)?.iter().rfind(|c| !c.owner.is_over())?;
         (!self.is_shared(key)).then(|| last.owner.clone())
     }
 
-    /// Whether the claim on the key leaves room for this lock of another transaction.
+    /// Whether the intent on the key leaves room for this lock of another transaction.
     pub fn admits(&self, key: &[u8], lock: Lock) -> bool {
         let intents = self.by_key.get(key).into_iter().flatten();
         let mut open = intents.rev().filter(|intent| !intent.owner.is_over());
@@ -409,7 +408,8 @@ impl WriteIntents {
         self.unshare(key, owner);
     }
 
-    /// Claims the key for the writer, who has just looked at it, or changes its claim.
+    /// Places or replaces the writer's intent on the key. The writer has looked at the key in this
+    /// turn.
     pub fn put(&mut self, key: &Arc<[u8]>, writer: &Rc<IntentOwner>, after: IntentRow) {
         if let Some(id) = after.new_id() {
             self.new_ids.insert(id.get());
@@ -435,10 +435,10 @@ impl WriteIntents {
         }
     }
 
-    /// Ends the owner's claim on the key.
+    /// Releases the owner's intent on the key.
     pub fn remove(&mut self, key: &[u8], owner: &Rc<IntentOwner>) {
         owner.released.notify();
-        // Most keys have one claim, and are looked up once then.
+        // Most keys have one intent, and are looked up once then.
         let Some((key, mut intents)) = self.by_key.remove_entry(key) else {
             return;
         };

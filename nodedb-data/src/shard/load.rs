@@ -1,8 +1,8 @@
-//! Claims of rows that are being loaded.
+//! Compact write intents for the rows of a bulk load.
 //!
-//! A load brings more rows than claims of the usual kind have room for, and each of its rows is new. So a
-//! claim is no more than a key in a set, and an id in another. Others find the key locked until the load
-//! has ended and all its rows are applied; nobody builds on one of them before.
+//! Ordinary intents would take too much memory, and every loaded row is new. So an intent is only a
+//! key in one set and an id in another. The key is locked until the load has ended and all its rows
+//! are applied. No writer builds on these rows earlier.
 
 use std::cmp::Ordering;
 use std::rc::Rc;
@@ -73,7 +73,7 @@ impl Keys {
     fn insert(&mut self, key: &[u8]) {
         if !self.last.is_below(key) {
             let before = self.others.insert(key.into(), ());
-            return assert!(before.is_none(), "a key is claimed once");
+            return assert!(before.is_none(), "a load locks a key once");
         }
         if self.last.ends.len() == LIST_KEYS {
             let next = KeyList {
@@ -110,14 +110,14 @@ impl Loads {
         self.0.is_empty()
     }
 
-    /// Whose load has claimed the key, unless that is over.
+    /// The owner whose running load has locked the key.
     pub fn holder(&self, key: &[u8]) -> Option<&Rc<IntentOwner>> {
         let mut open = self.0.iter().filter(|load| !load.owner.is_over());
         open.find(|load| load.keys.contains(key))
             .map(|load| &load.owner)
     }
 
-    /// Whether the owner itself has claimed the key.
+    /// Whether the owner's own load has locked the key.
     pub fn is_of(&self, key: &[u8], owner: &Rc<IntentOwner>) -> bool {
         let holder = if self.0.is_empty() {
             None
@@ -127,7 +127,7 @@ impl Loads {
         holder.is_some_and(|holder| Rc::ptr_eq(holder, owner))
     }
 
-    /// Claims a key that is free.
+    /// Locks a key that is free.
     pub fn put_intent(&mut self, key: &[u8], owner: &Rc<IntentOwner>, command: CommandNumber) {
         let is_it = |load: &Load| load.command == command && Rc::ptr_eq(&load.owner, owner);
         let at = self.0.iter().position(is_it).unwrap_or_else(|| {
@@ -164,7 +164,7 @@ impl Loads {
         self.0.iter().map(|load| load.ids.len()).sum()
     }
 
-    /// The rows with these ids are applied, or their claims have become ones of the usual kind.
+    /// The rows with these ids are applied, or have got ordinary write intents.
     pub fn applied(&mut self, ids: IdRun) {
         for load in &mut self.0 {
             match ids.len() {
@@ -180,8 +180,8 @@ impl Loads {
         delaying.any(|load| load.keys.contains(key))
     }
 
-    /// Gives up some of the claims that statements from this number on have made for the owner; false when
-    /// there are none left.
+    /// Releases some of the keys that the owner's statements from this number on have locked; false
+    /// when none are left.
     pub fn release_some(&mut self, owner: &Rc<IntentOwner>, from: CommandNumber) -> bool {
         let is_it = |load: &Load| load.command >= from && Rc::ptr_eq(&load.owner, owner);
         let Some(at) = self.0.iter().position(is_it) else {

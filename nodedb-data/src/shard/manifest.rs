@@ -1,7 +1,7 @@
-//! What a checkpoint says of a shard, in bytes: the root and the manifest that it names.
+//! The encoding of a checkpoint's root and manifest.
 //!
-//! The tables are in `docs/format/store.md`. Both are read defensively: a length is believed only
-//! as far as there are bytes, and what does not fit is XX001.
+//! The byte tables are in `docs/format/store.md`. Every length is checked against the bytes that
+//! exist, and invalid bytes give XX001.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub const VERSION: u32 = 5;
 /// Versions from this one on are read as well, and [converted](super::convert) at a start.
 pub const OLDEST: u32 = 3;
 const ROOT_HEADER_BYTES: usize = 128;
-/// Most pieces of a manifest.
+/// Most extents of a manifest.
 const MANIFEST_EXTENTS_MAX: usize = (BLOCK_BYTES - ROOT_HEADER_BYTES) / Extent::ENCODED;
 
 /// The first thing that is read of a shard: how far its checkpoint goes, and where the rest is.
@@ -41,7 +41,7 @@ pub struct Root {
 }
 
 impl Root {
-    /// Fails with 54000 when the manifest has more pieces than a root can name.
+    /// Fails with 54000 when the manifest has more extents than a root can name.
     pub fn encode(&self) -> Result<Vec<u8>> {
         if self.manifest.len() > MANIFEST_EXTENTS_MAX {
             return Err(nodedb_types::Failure::new(
@@ -70,7 +70,7 @@ impl Root {
         Ok(out)
     }
 
-    /// The root of a database's shard; `None` for a slot that holds no whole one.
+    /// Decodes the root of a database's shard; `None` if the block holds no valid one.
     pub fn decode(bytes: &[u8], database: u64, shard: ShardId) -> Option<Root> {
         let whole = bytes.len() == BLOCK_BYTES && bytes.starts_with(&MAGIC);
         if !whole || bytes[12..16] != root_crc(bytes).to_le_bytes() {
@@ -80,7 +80,7 @@ impl Root {
         (root.database == database && root.shard == shard).then_some(root)
     }
 
-    /// The one of two slots that counts.
+    /// The newer valid root of two blocks.
     pub fn newest(blocks: &[Vec<u8>; 2], database: u64, shard: ShardId) -> Option<Root> {
         let whole = blocks.iter();
         let whole = whole.filter_map(|block| Root::decode(block, database, shard));
@@ -150,13 +150,13 @@ fn root_crc(bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&bytes[..12]), &bytes[16..])
 }
 
-/// Groups of leaves: number and table of each.
+/// Groups of pages: number and table of each.
 pub type PageGroups = Vec<(u32, Extent)>;
 
 /// What a checkpoint holds of a shard.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Manifest {
-    /// Transactions that are prepared here and not concluded: their Prepare records are read though
+    /// Transactions that are prepared here and not finished: their Prepare records are read though
     /// they are below the checkpoint's LSN.
     pub open: Vec<TxnId>,
     pub segments: PageGroups,
@@ -190,7 +190,7 @@ pub struct TableEntry {
 pub struct ColumnsEntry {
     pub heads: PageGroups,
     pub parts: PageGroups,
-    /// Number of the next leaf of `parts`.
+    /// Number of the next page of `parts`.
     pub next: u32,
 }
 
@@ -206,7 +206,7 @@ pub struct IndexEntry {
 pub struct SnapshotEntry {
     pub header: Vec<u8>,
     pub pages: Option<PageGroups>,
-    /// Id and pieces of each part.
+    /// Id and extents of each part.
     pub parts: Vec<(u64, Vec<Extent>)>,
 }
 
@@ -377,13 +377,13 @@ fn list<'a, T>(
 }
 
 fn extent(fields: &mut Fields<'_>) -> Result<Extent> {
-    Extent::decode(fields.bytes(Extent::ENCODED)?).ok_or_else(|| malformed("a piece of no place"))
+    Extent::decode(fields.bytes(Extent::ENCODED)?).ok_or_else(|| malformed("an invalid extent"))
 }
 
 fn table(fields: &mut Fields<'_>) -> Result<(u32, Extent)> {
     let number = fields.u32()?;
     if number >= 1 << 23 {
-        return Err(malformed("a group of leaves beyond the last"));
+        return Err(malformed("a page group number is out of range"));
     }
     Ok((number, extent(fields)?))
 }

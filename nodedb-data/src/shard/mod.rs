@@ -1,4 +1,5 @@
-//! A shard: the unit of everything durable. Its tables share one row log and one sequence of LSNs.
+//! A shard: the unit of durability and partitioning. Its tables share one row log and one sequence
+//! of LSNs.
 
 pub mod apply;
 pub mod checkpoint;
@@ -135,7 +136,7 @@ impl Shard {
         self.dropping.borrow_mut().push(Rc::downgrade(table));
     }
 
-    /// A segment of the row log that is worth cleaning. It is given once.
+    /// A segment of the row log that is worth compacting. Each is returned once.
     pub fn take_sparse(&self) -> Option<u32> {
         self.log.borrow_mut().take_sparse()
     }

@@ -1,8 +1,8 @@
-//! The rows of one table that an open transaction has locked or changed.
+//! The uncommitted rows of one table that an open transaction has locked or changed.
 //!
-//! They stand beside the table until the transaction ends: nobody else sees them, and no index has
-//! them. A statement of the transaction sees them as the statements before it have left them, through
-//! a [`View`]: for it they are rows changed since its snapshot (`crate::set`), judged one by one.
+//! They are kept outside of the table until the transaction ends, so no other transaction sees them
+//! and no index has them. A statement sees the writes of earlier statements through a [`View`]. It
+//! treats them as rows that changed since its snapshot (`crate::set`) and tests them one by one.
 //!
 //! A row can have several versions, because a savepoint or a cursor may refer to an older one, and
 //! because a statement may be run again.
@@ -68,7 +68,7 @@ impl OwnRow {
         self.versions.last().is_some_and(|(at, _)| *at == command)
     }
 
-    /// What its claim says.
+    /// What its intent says.
     pub fn intent_row(&self) -> IntentRow {
         IntentRow {
             surrogate: self.surrogate,
@@ -122,7 +122,7 @@ pub struct OwnRows {
     steps: Chunks<(CommandNumber, Arc<[u8]>)>,
 }
 
-/// What is to become of a claim after a step was taken back.
+/// What is to become of a write intent after a step was taken back.
 pub enum Undone {
     /// The row is not held any more.
     Released(Arc<[u8]>),

@@ -1,4 +1,4 @@
-//! A table as set queries see it.
+//! Implements the set queries' `Rows` interface for a table.
 
 use std::ops::Bound;
 use std::sync::Arc;

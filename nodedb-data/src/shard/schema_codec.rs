@@ -338,7 +338,8 @@ fn data_type(fields: &mut Fields<'_>) -> Result<DataType> {
     let modifier = fields.u32()?;
     if tag & OF_ARRAY != 0 {
         let element = plain_type(tag & !OF_ARRAY, modifier)?;
-        let element = Element::of(element).ok_or_else(|| malformed("an array of what has none"))?;
+        let element =
+            Element::of(element).ok_or_else(|| malformed("an invalid array element type"))?;
         return Ok(DataType::Array(element));
     }
     plain_type(tag, modifier)

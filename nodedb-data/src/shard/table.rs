@@ -1,4 +1,4 @@
-//! One collection on one shard: its rows with their history, key index, engines and claims.
+//! One collection on one shard: its row versions, key index, secondary indexes and write intents.
 //!
 //! Owned by the core of the shard and shared by its tasks; nothing borrowed from it is held over
 //! an await. Changes come only through [`super::apply`], in log order.
@@ -76,7 +76,7 @@ pub struct Table {
     pub(super) dropped: Cell<bool>,
     /// It stands in the core's list of tables with history.
     pub is_aged: Cell<bool>,
-    /// It stands in the core's list of tables whose engines may merge.
+    /// It is in the core's list of tables whose indexes may merge.
     pub is_unmerged: Cell<bool>,
     /// Its part of the core's `FixedMemory`, bytes.
     pub measured: Cell<usize>,
@@ -158,9 +158,9 @@ impl Table {
         self.alive.borrow().len()
     }
 
-    /// Gives a new row its id; the caller claims its key with it in the same turn. `None`: there was
-    /// no free id among the next ones, and the caller asks again. Fails with 54000 when all ids of
-    /// the shard are in use.
+    /// Gives a new row its id; the caller places a write intent with it in the same turn. `None`:
+    /// there was no free id among the next ones, and the caller asks again. Fails with 54000 when
+    /// all ids of the shard are in use.
     pub fn take_id(&self) -> Result<Option<Surrogate>> {
         let (locations, intents) = (self.locations.borrow(), self.intents.borrow());
         let mut ids = self.ids.borrow_mut();
@@ -219,8 +219,8 @@ impl Table {
             )
     }
 
-    /// Runs a step that needs pages or versions, bringing in what is missing: as often as it takes
-    /// to find everything in memory in one go.
+    /// Runs a step that reads pages. After each page miss it waits for the page and runs the step
+    /// again.
     pub async fn paged<T>(&self, mut step: impl FnMut(&Table) -> Result<T, PageMiss>) -> Result<T> {
         loop {
             match step(self) {
@@ -355,12 +355,13 @@ impl Table {
         }
     }
 
-    /// One step of [`Table::visible`], at a snapshot that was just checked. `at`: the version to
-    /// begin with, none for the newest; where to go on when something is missing, so that a long
-    /// history need not be in memory as a whole. It stays good as long as the snapshot does: what
-    /// stands below a version that the snapshot does not see is not released before. The newest
-    /// one is looked up each time: when it deletes its row, and the snapshot sees that, it may go
-    /// while it is on its way.
+    /// One step of [`Table::visible`], at a snapshot that was just checked.
+    ///
+    /// `at` is the version to begin with, none for the newest. After a page miss it is the version
+    /// to continue with, so a long version chain need not be in memory as a whole. It stays valid
+    /// as long as the snapshot does: versions older than an invisible one are not released earlier.
+    /// The newest version is looked up each time, because a tombstone that the snapshot sees may be
+    /// released during the wait.
     pub fn visible_from<T>(
         &self,
         surrogate: Surrogate,
@@ -393,7 +394,7 @@ impl Table {
             return Ok(());
         }
         Err(Failure::new(SqlState::SnapshotTooOld, "snapshot too old").with_hint(
-            "The statement ran for so long that the rows it reads were changed too often since.",
+            "The row versions that the statement needs were freed. Run the statement or transaction again.",
         ))
     }
 
@@ -556,7 +557,7 @@ impl Table {
         }
     }
 
-    /// Takes the index out; who holds it goes on.
+    /// Removes the index. Readers that hold it continue.
     pub fn drop_index(&self, id: IndexId) -> Option<SharedIndex> {
         let mut indexes = self.indexes.borrow_mut();
         let at = indexes.iter().position(|i| i.definition.id == id)?;

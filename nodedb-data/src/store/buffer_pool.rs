@@ -1,22 +1,21 @@
-//! Which leaves are in memory: the budget, who is charged, what goes and how it comes back.
+//! The buffer pool of a core: accounting, eviction and page misses.
 //!
-//! A leaf that is *clean* (it is stored in the shard's file, see [`super::page_table`]) may leave memory
-//! and is read back when somebody asks for it. A reader asks synchronously and gets the leaf or a
-//! [`PageMiss`] that stands for it; [`PageMiss::fetch`] begins the reading, or joins one that is under
-//! way, and the caller repeats its step when that has ended. So nothing of a step may be changed
-//! before everything that it needs has been read. A leaf under way is held by its reading, and with
-//! it its place in the file: when it was freed or changed meanwhile, what was read goes with the
-//! last who waited.
+//! A *clean* page is stored in the shard's file (see [`super::page_table`]) and may be evicted. A
+//! read is synchronous and returns the page or a [`PageMiss`]. [`PageMiss::fetch`] starts the I/O
+//! or joins one that is under way, and the caller then repeats its step. So a step must change
+//! nothing before it has read all its pages. A running read holds its page and its extent; if the
+//! page is freed or changed meanwhile, the result is dropped with the last waiter.
 //!
-//! **Eviction** is a clock with a second chance over all leaves of a core that may go, whatever
-//! structure they belong to: reading a leaf sets a bit, the hand takes the bit away, and a clean
-//! leaf without it goes. [`BufferPool::sweep`] moves the hand in pieces. *Dirty* leaves stay until a
-//! checkpoint has written them; when they alone take half of the budget, one is asked for. At three
-//! quarters writers write them out themselves (`core::memory`). A quarter of the budget is always left
-//! to clean leaves, so that a step finds together what it has brought in one by one.
+//! **Eviction** uses the clock algorithm over all evictable pages of the core. A read sets a page's
+//! bit, the hand clears it, and a clean page without the bit is evicted. [`BufferPool::sweep`]
+//! moves the hand in steps. *Dirty* pages stay until they are written. At half of the pool they
+//! trigger a checkpoint, and at three quarters writers write them themselves (`core::memory`). A
+//! quarter of the pool is always left to clean pages, so that a step finds all the pages that it
+//! has read one by one.
 //!
-//! **Faults** (tests): all but the last few leaves read are missing at their next read, those that
-//! were never stored too; clean ones are dropped at once. So every way through a missing leaf runs.
+//! **Fault injection** (tests): every page but the last few that were read misses at its next read,
+//! dirty ones too, and clean ones are evicted at once. So the tests run every path through a page
+//! miss.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -34,17 +33,17 @@ use super::row_log::Location;
 use crate::core::executor::{LocalFuture, next_turn};
 use crate::pace::Budget;
 
-/// Bytes of clean leaves that are kept whatever the limit: the longest version of a row and the
+/// Bytes of clean pages that are kept whatever the limit: the longest version of a row and the
 /// pages that lead to it, for a few steps.
 const CLEAN_BYTES_MIN: usize = 1 << 20;
-/// Leaves that stay readable when faults are on: more than the steps under way need at once.
+/// Pages that stay readable when faults are on: more than the steps under way need at once.
 const RECENT_UNDER_FAULTS: usize = 32;
-/// Entries of leaves that are gone which the hand carries along before it looks for them.
+/// Entries of dropped pages that the clock tolerates before a sweep removes them.
 const STALE_ENTRIES_MAX: usize = 1024;
-/// With so many reads under way, no leaf is read ahead.
+/// With so many reads under way, no page is read ahead.
 const READS_AHEAD_MAX: usize = 32;
 
-/// What leaves are held for.
+/// What a page holds, for accounting and eviction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PageKind {
     Rows,
@@ -70,58 +69,59 @@ impl PageKind {
 /// Counters since the start.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct BufferPoolStats {
-    /// Leaves read back from the shards' files.
+    /// Pages read back from the shards' files.
     pub read: u64,
-    /// Leaves dropped from memory.
+    /// Pages dropped from memory.
     pub evicted: u64,
 }
 
 /// Starts a task of the core.
 type Spawn = Box<dyn Fn(LocalFuture)>;
 
-/// Units for a leaf that the clock's hand passes.
+/// Units for a page that the clock's hand passes.
 pub const SWEEP_UNITS: u32 = 4;
 
-/// The leaves of a core in memory.
+/// The buffer pool of one core.
 pub struct BufferPool {
-    /// Bytes of leaves that may go, at the most.
+    /// Most bytes of evictable pages.
     limit: Cell<usize>,
-    /// With faults: how many leaves stay readable.
+    /// With faults: how many pages stay readable.
     faults: Option<usize>,
     /// Bytes by [`PageKind`].
     held: [Cell<usize>; PageKind::ALL.len()],
-    /// Bytes of leaves that may go once they are stored.
+    /// Bytes of dirty pages, which become evictable once they are written.
     dirty: Cell<usize>,
-    /// Bytes of pinned leaves. They do not take the room of those that the same write needs beside them.
+    /// Bytes of pinned pages. They do not take the room of those that the same write needs beside
+    /// them.
     pinned: Cell<usize>,
-    /// Leaves that are being read.
+    /// Pages that are being read.
     reads: Cell<usize>,
-    /// The clock: every leaf in memory that may go, and leaves that are gone.
+    /// The clock: every evictable page in memory, and entries of dropped pages.
     hand: RefCell<VecDeque<Weak<dyn PooledPage>>>,
-    /// Entries of the clock whose leaves are not gone.
+    /// Entries of the clock whose pages still exist.
     entries: Cell<usize>,
-    /// With faults: the leaves that are readable, oldest first.
+    /// With faults: the pages that are readable, oldest first.
     recent: RefCell<VecDeque<Weak<dyn PooledPage>>>,
     stats: Cell<BufferPoolStats>,
     budget: Rc<Budget>,
     spawn: Spawn,
 }
 
-/// A leaf, whatever it is a leaf of.
+/// A page of any type, as the buffer pool sees it.
 pub trait PooledPage {
     /// Where to read it back from; `None` when it is in memory.
     fn stored_at(&self) -> Option<(Extent, Rc<PendingFreeList>)>;
 
-    /// Takes its bytes; false when they cannot be those of such a leaf.
+    /// Decodes the page from its bytes; false when they are invalid.
     fn fill(&self, bytes: &[u8]) -> bool;
 
     /// Makes it readable.
     fn admit(self: Rc<Self>);
 
-    /// With faults: it is missing at its next read.
+    /// With faults: its next read is a page miss.
     fn expire(&self);
 
-    /// The hand comes by; true when the leaf is not in memory any more.
+    /// The clock hand visits the page; true when it was evicted.
     fn pass(&self) -> bool;
 
     /// The read under way, or the last one if it has failed.
@@ -131,8 +131,8 @@ pub trait PooledPage {
 }
 
 impl BufferPool {
-    /// `limit`: bytes of leaves that may go. `spawn` starts the tasks that read; they and the sweep
-    /// spend from `budget`. `faults`: leaves are missing as often as possible.
+    /// `limit`: most bytes of evictable pages. `spawn` starts the tasks that read; they and the
+    /// sweep spend from `budget`. `faults`: reads miss as often as possible.
     pub fn new(limit: usize, faults: bool, budget: Rc<Budget>, spawn: Spawn) -> Rc<BufferPool> {
         Rc::new(BufferPool {
             limit: Cell::new(limit),
@@ -174,7 +174,7 @@ impl BufferPool {
         self.limit.set(limit);
     }
 
-    /// Whether a leaf may be read before it is needed.
+    /// Whether a page may be read before it is needed.
     pub fn may_read_ahead(&self) -> bool {
         self.faults.is_none() && self.reads.get() < READS_AHEAD_MAX
     }
@@ -188,12 +188,12 @@ impl BufferPool {
         self.stats.get()
     }
 
-    /// Dirty leaves take so much that a checkpoint should make them clean.
+    /// Dirty pages take so much that a checkpoint should make them clean.
     pub fn wants_checkpoint(&self) -> bool {
         self.dirty.get() > self.limit() / 2
     }
 
-    /// Whether a start may read leaves of this owner before somebody asks for them.
+    /// Whether a start may read pages of this kind before they are needed.
     pub fn has_room(&self, kind: PageKind) -> bool {
         !kind.is_evictable() || self.faults.is_none() && self.bytes() < self.limit()
     }
@@ -214,9 +214,9 @@ impl BufferPool {
         self.is_over() || self.has_stale_entries()
     }
 
-    /// Moves the hand past at most `max` leaves, as long as there are too many, and spends
-    /// [`SWEEP_UNITS`] for each; true when there still are too many. No leaf is passed twice, so
-    /// what was just read outlives the turn.
+    /// Moves the clock hand past at most `max` pages while the pool is over its limit, and spends
+    /// [`SWEEP_UNITS`] for each. True when it still is over. No page is passed twice, so a page
+    /// that was just read outlives the turn.
     pub fn sweep(&self, max: usize) -> bool {
         let entries = self.hand.borrow().len();
         for _ in 0..max.min(entries) {
@@ -240,18 +240,18 @@ impl BufferPool {
         self.needs_sweep()
     }
 
-    /// Enters a leaf that came into memory into the clock; once until it has passed or is gone.
+    /// Adds a page to the clock. It is added once until it is evicted or dropped.
     pub(super) fn enter(&self, page: Weak<dyn PooledPage>) {
         self.entries.set(self.entries.get() + 1);
         self.hand.borrow_mut().push_back(page);
     }
 
-    /// A leaf that stands in the clock is gone.
+    /// A page that is in the clock was dropped.
     pub(super) fn leave(&self) {
         self.entries.set(self.entries.get() - 1);
     }
 
-    /// With faults: the leaf is readable from now on, and another one is not any more.
+    /// With faults: the page is readable from now on, and another one is not any more.
     pub(super) fn note_recent(&self, page: &Rc<impl PooledPage + 'static>) {
         let Some(readable) = self.faults else {
             return;
@@ -266,7 +266,7 @@ impl BufferPool {
         }
     }
 
-    /// A leaf's bytes changed.
+    /// A page's bytes changed.
     pub(super) fn charge(&self, kind: PageKind, before: usize, after: usize, is_dirty: bool) {
         let count = |cell: &Cell<usize>| cell.set(cell.get() - before + after);
         count(&self.held[kind as usize]);
@@ -275,12 +275,12 @@ impl BufferPool {
         }
     }
 
-    /// The bytes that a leaf has pinned have changed.
+    /// The bytes that a page has pinned have changed.
     pub(super) fn note_pinned(&self, before: usize, after: usize) {
         self.pinned.update(|pinned| pinned - before + after);
     }
 
-    /// A leaf was stored, or changed after it was.
+    /// A page was stored, or changed after it was.
     pub(super) fn note_dirty(&self, kind: PageKind, bytes: usize, is_dirty: bool) {
         if kind.is_evictable() {
             let dirty = self.dirty.get();
@@ -302,7 +302,7 @@ impl BufferPool {
     }
 }
 
-/// A leaf that has to be brought in before the read can go on.
+/// A page miss: the page must be read before the step can continue.
 #[derive(Clone)]
 pub struct PageMiss(Rc<dyn PooledPage>);
 
@@ -319,7 +319,7 @@ impl PageMiss {
         PageMiss(page)
     }
 
-    /// Begins to read the leaf, or joins who reads it already.
+    /// Starts to read the page, or joins a read that is under way.
     pub fn fetch(self) -> Fetch {
         let PageMiss(page) = self;
         if let Some(load) = &*page.load().borrow()
@@ -335,8 +335,8 @@ impl PageMiss {
         Fetch(load)
     }
 
-    /// [`PageMiss::fetch`] for a reader that keeps nothing between its tries. A read that has failed stays with
-    /// its leaf, and the next such reader takes the failure.
+    /// [`PageMiss::fetch`] for a reader that keeps nothing between its tries. A read that has
+    /// failed stays with its page, and the next such reader takes the failure.
     pub fn poll(self, waker: &Waker) -> Poll<Result<()>> {
         let failed = self
             .0
@@ -374,11 +374,11 @@ async fn read(page: &dyn PooledPage, extent: Extent, pending_free: &PendingFreeL
     buffer_pool.count(|stats| stats.read += 1);
     match right {
         true => Ok(()),
-        false => Err(damaged(file.shard, "a leaf is of another kind")),
+        false => Err(damaged(file.shard, "a page has the wrong format")),
     }
 }
 
-/// The reading of one leaf.
+/// One read of a page from the disk.
 #[derive(Default)]
 pub struct PageRead {
     result: RefCell<Option<Result<()>>>,
@@ -392,8 +392,8 @@ impl PageRead {
     }
 }
 
-/// Ends when the leaf can be read; fails with XX001 when its bytes are not what was written, with
-/// 58030 when the disk does not give them. Dropping it does not stop the reading.
+/// Ends when the page is in memory. Fails with XX001 when its checksum is wrong and with 58030 on
+/// an I/O error. Dropping it does not stop the read.
 #[derive(Clone)]
 pub struct Fetch(Rc<PageRead>);
 
@@ -440,7 +440,7 @@ impl PendingRead {
         polled
     }
 
-    /// Begins to bring a leaf in and waits for it.
+    /// Starts to read a page and waits for it.
     pub fn poll_fetch(&mut self, miss: PageMiss, waker: &Waker) -> Poll<Result<()>> {
         self.fetch = Some(miss.fetch());
         self.poll(waker)
@@ -459,14 +459,14 @@ impl BufferPool {
         BufferPool::new(limit, faults, budget, Box::new(spawn))
     }
 
-    /// The same with faults that leave so many leaves readable.
+    /// The same with faults that leave so many pages readable.
     pub fn forgetful(readable: usize) -> Rc<BufferPool> {
         let mut buffer_pool = BufferPool::alone(usize::MAX, true);
         Rc::get_mut(&mut buffer_pool).unwrap().faults = Some(readable);
         buffer_pool
     }
 
-    /// Drops every leaf that may go now.
+    /// Evicts every page that can be evicted now.
     pub fn drop_clean(&self) {
         let entries = self.hand.borrow().len();
         for _ in 0..2 * entries {

@@ -1,4 +1,4 @@
-//! Leaves in a real file (of the simulated disk) that are away, on their way and gone.
+//! Pages in a file of the simulated disk that are evicted, being read, and freed.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -30,7 +30,7 @@ struct PendingFree {
     page_table: PageTable<u32>,
 }
 
-/// Leaves 0 to 3, stored and not in memory.
+/// Pages 0 to 3, stored and not in memory.
 fn pending_free() -> PendingFree {
     let disk = SimDisk::new(1);
     let io = IoHandle::new(Box::new(disk.io()));
@@ -111,7 +111,7 @@ fn what_is_freed_on_its_way_does_not_come_back_and_keeps_its_place_until_then() 
     assert_eq!(poll(fetch), Poll::Ready(Ok(())));
     assert!(!all.page_table.contains(1));
     assert_eq!((on_pending_free(&all), all.buffer_pool.bytes()), (1, 0));
-    // Another leaf in its place is not touched by a reading of the old one.
+    // Another page in its place is not touched by a reading of the old one.
     let fetch = all.fetch(0);
     all.page_table.remove(0);
     all.page_table.put(0, 7, 0);
@@ -137,7 +137,7 @@ fn a_snapshot_state_of_what_is_away_needs_only_its_place() {
         writer.flush().await?;
         Ok(writer.written())
     });
-    assert_eq!(written.unwrap(), Ok(4 + 4 * 16), "one leaf and the table");
+    assert_eq!(written.unwrap(), Ok(4 + 4 * 16), "one page and the table");
     assert_eq!(snapshot.extent(3).map(|p| p.bytes), Some(4));
     assert_eq!(all.page_table.extent(3), None, "it changed since");
     assert_eq!(all.page_table.extent(0), snapshot.extent(0));

@@ -1,11 +1,11 @@
-//! Packed pieces: compressed where that saves slots of a shard's file. Content in memory is never
-//! packed.
+//! Compresses extents where that saves blocks of a shard's file. Pages in memory are never
+//! compressed.
 //!
-//! In the file stands first how many bytes the versions of a segment are once they are
-//! [condensed](super::delta), 0 for any other content (4 bytes). These bytes, or the content, are
-//! cut into blocks of [`CHUNK_BYTES`], so that no turn of a core compresses more than one. For each
-//! block there are its length as it is stored (4 bytes) and its bytes: in Snappy's raw format, or as
-//! they are where that saves less than an eighth. Zeros fill the last slot.
+//! A compressed extent begins with 4 bytes: the length of a row log segment after [delta
+//! encoding](super::delta), or 0 for other content. The deltas, or the content, are cut into chunks
+//! of [`CHUNK_BYTES`], so that a turn compresses at most one. Each chunk has its stored length (4
+//! bytes) and its bytes. They are in Snappy's raw format, or uncompressed if Snappy saves less than
+//! an eighth. Zeros fill the last block.
 
 use snap::raw::{Decoder, Encoder, max_compress_len};
 
@@ -15,18 +15,18 @@ use crate::pace::Budget;
 
 const CHUNK_BYTES: usize = 32 << 10;
 const LENGTH_BYTES: usize = 4;
-/// Bytes that a unit pays for when they are condensed, when they are compressed, and when content is
-/// made of them again.
+/// Bytes that a unit pays for when they are delta-encoded, when they are compressed, and when
+/// content is made of them again.
 const DELTA_ENCODED_PER_UNIT: usize = 300;
 const COMPRESSED_PER_UNIT: usize = 50;
 const DECOMPRESSED_PER_UNIT: usize = 150;
 
-/// Units for unpacking so many bytes of content.
+/// Units for decompressing so many bytes of content.
 pub fn decompress_units(bytes: usize) -> u32 {
     (bytes / DECOMPRESSED_PER_UNIT) as u32
 }
 
-/// Packs content, and keeps the memory for it from piece to piece.
+/// Compresses content, and keeps the memory for it from extent to extent.
 pub struct Compressor {
     encoder: Encoder,
     deltas: Vec<u8>,
@@ -44,8 +44,8 @@ impl Default for Compressor {
 }
 
 impl Compressor {
-    /// The content as it is to be stored, in whole slots; `None` when that saves none. The memory is
-    /// to be [given back](Compressor::recycle). `is_segment`: the content is versions of rows.
+    /// The content as it is to be stored, in whole blocks; `None` when that saves none. The memory
+    /// is to be [given back](Compressor::recycle). `is_segment`: the content is versions of rows.
     pub async fn compress(
         &mut self,
         content: &[u8],
@@ -220,7 +220,7 @@ mod tests {
     fn of_a_segment_the_rows_are_left() {
         let content = segment(&noise(32_000), 64);
         assert_eq!(content.len(), 60_000);
-        let stored = compress(&content, true).expect("it saves slots");
+        let stored = compress(&content, true).expect("it saves blocks");
         assert_eq!(stored.len(), 5 * BLOCK_BYTES);
         let mut found = vec![0; content.len()];
         assert!(decompress(&stored, &mut found));

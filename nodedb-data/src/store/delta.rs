@@ -1,5 +1,5 @@
-//! Versions of rows in fewer bytes, for the disk: most of what a version says, the one before it in
-//! the segment has said already.
+//! Delta encoding of row versions on disk: each version stores only what differs from the one
+//! before it.
 //!
 //! Each version of a segment (see [`super::row_log`]) becomes, one after the other:
 //!

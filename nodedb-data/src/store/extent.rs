@@ -1,11 +1,15 @@
-//! Room in a shard's file: which slots are free, and who still needs the others.
+//! Allocates space in a shard's file.
 //!
-//! The file is cut into slots of [`BLOCK_BYTES`]. A [`Extent`] is a run of slots with some bytes and
-//! their checksum. Whoever refers to a piece in memory owns a [`OwnedExtent`]; when the last owner lets
-//! go of it (the page was changed, the run was merged away), the piece goes onto the [`PendingFreeList`], not
-//! to the free slots: the last checkpoint may name it. The next checkpoint takes what is on the
-//! shelf when it begins, and frees that once its own manifest is durable, for then nothing names it
-//! any more. So no slot that a manifest names is ever written over.
+//! The file consists of blocks of [`BLOCK_BYTES`]. An [`Extent`] is a run of blocks with a length
+//! and a checksum. Its life cycle keeps every block that a durable root names from being
+//! overwritten:
+//!
+//! 1. The [`BlockAllocator`] gives out free blocks.
+//! 2. A structure in memory owns the extent as an [`OwnedExtent`].
+//! 3. When that is dropped (the page was changed, the run was merged), the extent goes on the
+//!    [`PendingFreeList`]. The last checkpoint may still name it.
+//! 4. The next checkpoint takes the list when it begins, and frees the extents once its own root is
+//!    durable.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,16 +17,17 @@ use std::rc::Rc;
 
 use super::file::OpenFile;
 
-/// Bytes of a slot: one page.
+/// Bytes of a block, the unit of allocation in a shard's file.
 pub const BLOCK_BYTES: usize = 8192;
-/// Largest piece, bytes: a row of the largest size with its key and header.
+/// Largest extent, bytes: a row of the largest size with its key and header.
 pub const EXTENT_BYTES_MAX: usize = 1 << 20;
-/// Slots before the first piece: the two roots.
+/// Blocks before the first extent: the two roots.
 pub const FIRST_BLOCK: u32 = 2;
 /// Free runs that are looked at for a fit before the file is made longer.
 const RUNS_TRIED: usize = 64;
 
-/// Bits of an encoded piece that hold the bytes of its content; those above hold its packed slots.
+/// Bits of an encoded extent that hold the bytes of its content; those above hold its compressed
+/// blocks.
 const BYTES_BITS: u32 = 21;
 
 const _: () = assert!(EXTENT_BYTES_MAX < 1 << BYTES_BITS);
@@ -34,14 +39,15 @@ pub struct Extent {
     pub block: u32,
     /// Bytes of the content, above 0.
     pub bytes: u32,
-    /// Slots that a packed piece takes (see [`super::compression`]); 0 for one that is stored as it is.
+    /// Blocks that a compressed extent takes (see [`super::compression`]); 0 for one that is stored
+    /// as it is.
     pub compressed: u8,
     /// Of the stored bytes.
     pub crc: u32,
 }
 
 impl Extent {
-    /// Bytes of an encoded piece: slot (4), bytes and packed slots (4), CRC-32C (4).
+    /// Bytes of an encoded extent: block (4), bytes and compressed blocks (4), CRC-32C (4).
     pub const ENCODED: usize = 12;
 
     pub fn blocks(self) -> u32 {
@@ -51,7 +57,7 @@ impl Extent {
         }
     }
 
-    /// Bytes that the checksum is of: those of a packed piece fill its slots.
+    /// Bytes that the checksum is of: those of a compressed extent fill its blocks.
     pub fn stored_bytes(self) -> usize {
         match self.compressed {
             0 => self.bytes as usize,
@@ -71,7 +77,7 @@ impl Extent {
         out.extend_from_slice(&self.crc.to_le_bytes());
     }
 
-    /// `None` for bytes that cannot be a piece.
+    /// `None` for bytes that cannot be an extent.
     pub fn decode(bytes: &[u8]) -> Option<Extent> {
         let (block, rest) = bytes.split_first_chunk()?;
         let (size, rest) = rest.split_first_chunk()?;
@@ -85,7 +91,7 @@ impl Extent {
             compressed: u8::try_from(size >> BYTES_BITS).ok()?,
             crc: u32::from_le_bytes(*crc),
         };
-        // What is packed takes fewer slots than it would as it is.
+        // A compressed extent takes fewer blocks than its content would.
         let fits = (1..=EXTENT_BYTES_MAX as u32).contains(&extent.bytes)
             && (extent.compressed == 0
                 || extent.blocks() < extent.bytes.div_ceil(BLOCK_BYTES as u32))
@@ -94,13 +100,13 @@ impl Extent {
     }
 }
 
-/// Bytes of the slots that pieces take.
+/// Bytes of the blocks that extents take.
 pub fn bytes_of(extents: &[Extent]) -> u64 {
     let blocks = extents.iter().map(|extent| u64::from(extent.blocks()));
     blocks.sum::<u64>() * BLOCK_BYTES as u64
 }
 
-/// Pieces of a file that memory refers to no more.
+/// Extents that nothing in memory refers to any more. The last checkpoint may still name them.
 #[derive(Default)]
 pub struct PendingFreeList {
     extents: RefCell<Vec<Extent>>,
@@ -133,7 +139,7 @@ impl PendingFreeList {
     }
 }
 
-/// A piece that is needed as long as this lives.
+/// Owns an extent. Dropping it puts the extent on the pending-free list.
 pub struct OwnedExtent {
     extent: Extent,
     pending_free: Rc<PendingFreeList>,
@@ -162,14 +168,14 @@ impl Drop for OwnedExtent {
     }
 }
 
-/// The free slots of a file.
+/// The free blocks of a file.
 #[derive(Debug)]
 pub struct BlockAllocator {
-    /// Runs by their first slot, with their lengths; no two of them touch.
+    /// Runs by their first block, with their lengths; no two of them touch.
     free: BTreeMap<u32, u32>,
-    /// Slots from here on are free.
+    /// Blocks from here on are free.
     end: u32,
-    /// Slots from here on have not been used since the start.
+    /// Blocks from here on have not been used since the start.
     used_to: u32,
 }
 
@@ -184,7 +190,7 @@ impl Default for BlockAllocator {
 }
 
 impl BlockAllocator {
-    /// The free slots of a file in which these pieces are. `None` when two of them overlap.
+    /// The free blocks of a file in which these extents are. `None` when two of them overlap.
     pub fn around(mut extents: Vec<Extent>) -> Option<BlockAllocator> {
         extents.sort_unstable_by_key(|p| p.block);
         let mut map = BlockAllocator::default();
@@ -199,7 +205,7 @@ impl BlockAllocator {
         Some(map)
     }
 
-    /// Takes `count` slots in a row. `None` when the file cannot grow any more.
+    /// Takes `count` blocks in a row. `None` when the file cannot grow any more.
     pub fn allocate(&mut self, count: u32) -> Option<u32> {
         let fit = self
             .free
@@ -223,8 +229,8 @@ impl BlockAllocator {
         self.put_back(extent.block, extent.blocks());
     }
 
-    /// Takes the next free run at or behind a slot: its first slot and length. Behind all pieces comes the
-    /// part of the file that was used since the start and is free now.
+    /// Takes the next free run at or behind a block: its first block and length. Behind all extents
+    /// comes the part of the file that was used since the start and is free now.
     pub fn take_run(&mut self, from: u32) -> Option<(u32, u32)> {
         if let Some((&first, &len)) = self.free.range(from..).next() {
             self.free.remove(&first);
@@ -238,10 +244,10 @@ impl BlockAllocator {
         Some((first, end - first))
     }
 
-    /// Frees a run of slots.
+    /// Frees a run of blocks.
     pub fn put_back(&mut self, mut first: u32, mut len: u32) {
         if let Some((&before, &before_len)) = self.free.range(..first).next_back() {
-            assert!(before + before_len <= first, "a slot is freed once");
+            assert!(before + before_len <= first, "a block is freed once");
             if before + before_len == first {
                 self.free.remove(&before);
                 (first, len) = (before, before_len + len);
@@ -257,12 +263,12 @@ impl BlockAllocator {
         }
     }
 
-    /// Slots of the file in use or free before the last one in use, the roots among them.
+    /// Blocks of the file in use or free before the last one in use, the roots among them.
     pub fn end(&self) -> u32 {
         self.end
     }
 
-    /// Free slots among them.
+    /// Free blocks among them.
     pub fn free(&self) -> u64 {
         self.free.values().map(|&len| u64::from(len)).sum()
     }
@@ -295,7 +301,7 @@ mod tests {
                     let count = count.max(1);
                     held.push(extent(map.allocate(count).unwrap(), count));
                 }
-                let again = BlockAllocator::around(held.clone()).expect("pieces do not overlap");
+                let again = BlockAllocator::around(held.clone()).expect("extents do not overlap");
                 prop_assert_eq!(&again.free, &map.free);
                 prop_assert_eq!(again.end, map.end);
             }

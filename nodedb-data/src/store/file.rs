@@ -1,9 +1,9 @@
-//! A shard's file: two roots in its first slots, pieces in the others.
+//! A shard's file: two roots in its first blocks, extents in the others.
 //!
-//! A checkpoint writes its pieces with a [`ExtentWriter`], syncs, and then writes the root with the
-//! next sequence number over the older of the two and syncs again; so the file always holds a
-//! whole root whose pieces are whole, and a torn root leaves the one before. Bytes are in
-//! `docs/format/store.md`; what the pieces mean is in `crate::shard::manifest`.
+//! A checkpoint writes its extents with an [`ExtentWriter`] and syncs. It then writes a root with
+//! the next sequence number over the older root and syncs again (shadow paging). So the file always
+//! has a valid root with valid extents, and a torn root leaves the previous one. The bytes are in
+//! `docs/format/store.md`; `crate::shard::manifest` says what the extents mean.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ use crate::io::buf::round_up;
 use crate::io::{AlignedBuf, Create, FileId, IoError, IoErrorKind, IoHandle, OpenMode};
 use crate::pace::Budget;
 
-/// Bytes written or read at a time: neighbouring pieces go together.
+/// Bytes written or read at a time: neighbouring extents go together.
 const WINDOW_BYTES: usize = 256 << 10;
 /// Bytes that a unit pays for when they are copied and summed.
 const BYTES_PER_UNIT: usize = 512;
@@ -31,7 +31,7 @@ const FREE_PART: u64 = 4;
 /// The same at rest, but not for fewer bytes than these.
 const FREE_PART_AT_REST: u64 = 32;
 const FREED_BYTES_MIN: u64 = 256 << 10;
-/// Slots of a run that is worth it. Tests do it with every run.
+/// Shortest free run that is worth returning to the file system, in blocks. Tests return every run.
 const LONG_RUN: u32 = if cfg!(test) { 1 } else { 32 };
 
 /// Spends the units for copying and summing bytes, over as many turns as it takes.
@@ -41,7 +41,7 @@ pub async fn spend_bytes(budget: &Budget, bytes: usize) {
     }
 }
 
-/// The same for reading a piece.
+/// The same for reading an extent.
 pub async fn spend_extent(budget: &Budget, extent: Extent) {
     if extent.compressed > 0 && !budget.spend(decompress_units(extent.bytes as usize)) {
         budget.turn().await;
@@ -78,7 +78,7 @@ impl OpenFile {
         Ok(self.io.close(self.file).await?)
     }
 
-    /// The slots of the two roots as they are; shorter where the file is.
+    /// The blocks of the two roots as they are; shorter where the file is.
     pub async fn read_roots(&self) -> Result<[Vec<u8>; 2]> {
         let mut roots = [Vec::new(), Vec::new()];
         let buf = self.io.buffer(2 * BLOCK_BYTES);
@@ -92,8 +92,8 @@ impl OpenFile {
         Ok(roots)
     }
 
-    /// A buffer that begins with the content of a piece. Fails with XX001 when the piece is not what
-    /// was written.
+    /// A buffer that begins with the content of an extent. Fails with XX001 when the extent is not
+    /// what was written.
     pub async fn read(&self, extent: Extent) -> Result<AlignedBuf> {
         let buf = self.io.buffer(extent.blocks() as usize * BLOCK_BYTES);
         let offset = u64::from(extent.block) * BLOCK_BYTES as u64;
@@ -121,7 +121,7 @@ impl OpenFile {
 }
 
 fn not_written(shard: ShardId, extent: Extent) -> Failure {
-    let what = format!("slot {} does not hold what was written", extent.block);
+    let what = format!("block {} does not hold what was written", extent.block);
     damaged(shard, &what)
 }
 
@@ -132,13 +132,14 @@ pub struct StoreFile {
     file: FileId,
     blocks: RefCell<BlockAllocator>,
     pending_free: Rc<PendingFreeList>,
-    /// Pieces were written since the last sync.
+    /// Extents were written since the last sync.
     is_unsynced: Cell<bool>,
     /// Bytes that were free when room was given back.
     given_back: Cell<u64>,
     /// Bytes that were freed since room was last given back at rest.
     freed: Cell<u64>,
-    /// First slots of the pieces that were written outside of a checkpoint, since the last one began.
+    /// First blocks of the extents that were written outside of a checkpoint, since the last one
+    /// began.
     unnamed: RefCell<Option<BTreeSet<u32>>>,
 }
 
@@ -214,11 +215,11 @@ impl StoreFile {
         let file = self
             .pending_free
             .file()
-            .expect("an open file is on its shelf");
+            .expect("the pending-free list holds the open file");
         file.read_roots().await
     }
 
-    /// Writes a root of at most a slot durably into the place of its sequence number.
+    /// Writes a root durably into the block of its sequence number.
     pub async fn write_root(&self, sequence: u64, root: &[u8]) -> Result<(), IoError> {
         assert!(!self.is_unsynced.get(), "a root names what is durable");
         let mut buf = self.io.buffer(BLOCK_BYTES);
@@ -237,27 +238,27 @@ impl StoreFile {
         Ok(())
     }
 
-    /// Tells which slots the pieces of the root that was loaded take. Fails when two overlap.
+    /// Marks the extents of the loaded root as used. Fails when two overlap.
     pub fn occupy(&self, extents: Vec<Extent>) -> Result<()> {
         let map = BlockAllocator::around(extents);
         *self.blocks.borrow_mut() =
-            map.ok_or_else(|| damaged(self.shard, "two pieces lie in one place"))?;
+            map.ok_or_else(|| damaged(self.shard, "two extents overlap"))?;
         Ok(())
     }
 
-    /// Owns a piece that a loaded root names.
+    /// Owns an extent that a loaded root names.
     pub fn own(&self, extent: Extent) -> OwnedExtent {
         OwnedExtent::new(extent, &self.pending_free)
     }
 
-    /// Begins a checkpoint: takes the pieces that nobody needs since the last one began.
+    /// Begins a checkpoint: takes the extents that became unused since the last one began.
     pub fn take_pending_free(&self) -> Vec<Extent> {
         self.unnamed.take();
         self.pending_free.take()
     }
 
-    /// Begins to write outside of a checkpoint: takes the pieces that were written so and that nobody needs any
-    /// more. No root has named them, so they may be freed at once.
+    /// Begins a write outside of a checkpoint: takes the unused extents that such writes have made.
+    /// No root has named them, so they may be freed at once.
     pub fn take_unnamed(&self) -> Vec<Extent> {
         let mut unnamed = self.unnamed.borrow_mut();
         let unnamed = unnamed.get_or_insert_default();
@@ -275,7 +276,7 @@ impl StoreFile {
         self.pending_free.put_back(extents);
     }
 
-    /// Frees pieces that no durable root names any more.
+    /// Frees extents that no durable root names any more.
     pub fn free(&self, extents: &[Extent]) {
         self.freed.update(|freed| freed + bytes_of(extents));
         let mut blocks = self.blocks.borrow_mut();
@@ -300,7 +301,7 @@ impl StoreFile {
         self.given_back.set(free);
         let mut from = 0;
         loop {
-            // Nobody gets the slots meanwhile.
+            // Nobody gets the blocks meanwhile.
             let run = self.blocks.borrow_mut().take_run(from);
             let Some((first, len)) = run else {
                 break;
@@ -326,7 +327,7 @@ impl StoreFile {
         self.pending_free.bytes()
     }
 
-    /// Bytes of the file up to its last piece, and how many of them are free.
+    /// Bytes of the file up to its last extent, and how many of them are free.
     pub fn bytes(&self) -> (u64, u64) {
         let blocks = self.blocks.borrow();
         let bytes = |blocks: u64| blocks * BLOCK_BYTES as u64;
@@ -352,16 +353,16 @@ impl StoreFile {
     }
 }
 
-/// Writes pieces, neighbours together. What it has put is on its way until [`ExtentWriter::flush`];
-/// the leaves are marked as stored then, so after a failure they are simply written again.
+/// Writes extents, adjacent ones with one I/O. Pages are marked as stored only by
+/// [`ExtentWriter::flush`], so after a failure they are written again.
 pub struct ExtentWriter<'a> {
     file: &'a StoreFile,
     budget: &'a Budget,
     buf: AlignedBuf,
-    /// The slot at which the buffer begins, and how many it holds.
+    /// The block at which the buffer begins, and how many it holds.
     first: u32,
     count: u32,
-    /// The leaf that is being put.
+    /// The page that is being put.
     page: Vec<u8>,
     compressor: Compressor,
     /// What is told once the buffer is written.
@@ -393,7 +394,8 @@ impl<'a> ExtentWriter<'a> {
         self.written
     }
 
-    /// Writes content (1 to [`EXTENT_BYTES_MAX`] bytes) as a piece, packed where that saves slots.
+    /// Writes content (1 to [`EXTENT_BYTES_MAX`] bytes) as an extent, compressed where that saves
+    /// blocks.
     pub async fn put(&mut self, content: &[u8]) -> Result<OwnedExtent> {
         self.put_as(content, false).await
     }
@@ -444,7 +446,7 @@ impl<'a> ExtentWriter<'a> {
         Ok(stored)
     }
 
-    /// Writes any number of bytes as pieces.
+    /// Writes any number of bytes as extents.
     pub async fn put_all(&mut self, bytes: &[u8]) -> Result<Vec<OwnedExtent>> {
         let mut all = Vec::new();
         for part in bytes.chunks(WINDOW_BYTES) {
@@ -470,8 +472,8 @@ impl<'a> ExtentWriter<'a> {
         Ok(())
     }
 
-    /// Writes the leaves that are not stored, and the tables of their groups: the groups with
-    /// their tables' pieces.
+    /// Writes the pages that are not stored, and the tables of their groups: the groups with their
+    /// tables' extents.
     pub async fn put_pages<L: Pageable>(
         &mut self,
         page_table: &PageTable<L>,
@@ -531,14 +533,14 @@ impl Drop for ExtentWriter<'_> {
     }
 }
 
-/// Reads pieces, each checked against its sum.
+/// Reads extents, each checked against its sum.
 pub struct ExtentReader<'a> {
     file: &'a StoreFile,
     budget: &'a Budget,
     window: AlignedBuf,
     /// Where the window begins in the file.
     start: u64,
-    /// The content of the last piece that was packed.
+    /// The content of the last extent that was compressed.
     decompressed: Vec<u8>,
     /// All that was read, for [`StoreFile::occupy`].
     seen: Vec<Extent>,
@@ -556,17 +558,17 @@ impl<'a> ExtentReader<'a> {
         }
     }
 
-    /// Ends the reading: every piece that was read is in use.
+    /// Ends the reading: every extent that was read is in use.
     pub fn finish(mut self) -> Result<()> {
         self.file.occupy(std::mem::take(&mut self.seen))
     }
 
-    /// Notes that a piece is in use without reading it.
+    /// Notes that an extent is in use without reading it.
     pub fn skip(&mut self, extent: Extent) {
         self.seen.push(extent);
     }
 
-    /// The content of a piece. Fails with XX001 when the piece is not what was written.
+    /// The content of an extent. Fails with XX001 when the extent is not what was written.
     pub async fn get(&mut self, extent: Extent) -> Result<&[u8]> {
         spend_extent(self.budget, extent).await;
         self.seen.push(extent);
@@ -605,7 +607,7 @@ impl<'a> ExtentReader<'a> {
         Ok(())
     }
 
-    /// The content of several pieces one after the other.
+    /// The content of several extents one after the other.
     pub async fn get_all(&mut self, extents: &[Extent]) -> Result<Vec<u8>> {
         let mut all = Vec::new();
         for &extent in extents {
@@ -614,8 +616,8 @@ impl<'a> ExtentReader<'a> {
         Ok(all)
     }
 
-    /// Leaves from the tables of their groups: all of an owner whose leaves stay in memory, else
-    /// as many as there is room for.
+    /// Loads pages from the tables of their groups: all of a kind that is never evicted, else as
+    /// many as the buffer pool has room for.
     pub async fn get_pages<L: Pageable>(
         &mut self,
         tables: &[(u32, Extent)],
@@ -627,7 +629,7 @@ impl<'a> ExtentReader<'a> {
             if !rest.is_empty() || entries.len() > GROUP {
                 return Err(damaged(
                     self.file.shard,
-                    "a table of leaves has no such length",
+                    "a page table has an invalid length",
                 ));
             }
             let mut loaded = Vec::with_capacity(entries.len());
@@ -649,7 +651,7 @@ impl<'a> ExtentReader<'a> {
         }
         let (extent, note) = entry.split_at(Extent::ENCODED);
         let shard = self.file.shard;
-        let nonsense = || damaged(shard, "a table of leaves names none");
+        let nonsense = || damaged(shard, "a page table has an invalid entry");
         let extent = Extent::decode(extent).ok_or_else(nonsense)?;
         let note = u32::from_le_bytes(note.try_into().expect("four bytes are left"));
         let page = if page_table.wants() {

@@ -1,8 +1,8 @@
-//! How full the segments of a row log are, and which of them are worth cleaning.
+//! Tracks the live bytes of each row log segment, to choose segments for compaction.
 //!
-//! A segment becomes *sparse* when less than half of its bytes are live, once in its life. The
-//! cleaner (`crate::core::compaction`) then moves the rows that live in it, so that it can be freed: a
-//! row log takes about twice the bytes of its live versions at the most.
+//! A segment becomes *sparse*, once, when less than half of its bytes are live. Compaction
+//! (`crate::core::compaction`) then moves its live rows, so that it can be freed. So a row log
+//! takes at most about twice the bytes of its live versions.
 
 use std::collections::BTreeSet;
 

@@ -1,14 +1,14 @@
-//! The versions that old snapshots may still read, and when they may go.
+//! The MVCC history: old row versions and tombstones, in the order in which they can be freed.
 //!
-//! Every applied version is an entry, in the order of applying. Timestamps are nearly ascending
-//! (a transaction's may be below that of a write applied before it), so each entry carries the
-//! largest timestamp so far. When no reader is below an entry's running maximum, the version that
-//! it superseded is unreachable and is released; so is a deletion itself. Until then the key of a
-//! deleted row leads to it from here, because the key index holds live rows only.
+//! Every applied version adds an entry. Timestamps only nearly ascend, because a transaction's may
+//! be below that of a write applied before it. So each entry has the largest timestamp so far. When
+//! no snapshot is below that maximum, the version that the entry superseded is released, and so is
+//! a tombstone. Until then a deleted row is found by its key here, because the key index holds only
+//! live rows.
 //!
-//! An entry holds all that its end needs, so that no row has to be read for it.
+//! An entry has everything that its release needs, so no row is read for it.
 //!
-//! Which rows changed above a snapshot (U) is kept by `crate::set`.
+//! `crate::set` tracks which rows changed after a snapshot (U).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,28 +1,26 @@
-//! Surrogates of one collection on one shard: which ids belong to the shard, and which one a new
-//! row gets.
+//! Allocates the surrogates (row ids) of one collection on one shard.
 //!
-//! Every collection has a space of 2^32 ids of its own, in extents of 65,536. Extent e belongs to
-//! shard `e mod shards`, so the owner follows from the id and no shard asks another one. A shard
-//! numbers the ids of its extents from 0: these numbers are *places*. What is kept by id in an array
-//! is kept by place, so that it has no gaps where the extents of other shards lie.
+//! Every collection has 2^32 ids, in *id ranges* of 65,536. Range r belongs to shard
+//! `r mod shards`, so the owner follows from the id and shards need no coordination. A shard
+//! numbers its own ids from 0; these numbers are *ordinals*. Arrays are indexed by ordinal, so they
+//! have no gaps for the ranges of other shards.
 //!
-//! **When an id may be given to another row.** Three things must have happened, in this order:
+//! **Reuse.** An id may be given to another row when these conditions hold, in this order:
 //!
-//! 1. The deletion of its row is durable and applied: no index holds the old row any more.
-//! 2. No reader has a snapshot from before the deletion (or its history was given up, and it fails
-//!    with 72000). Then the row's versions are released, and the location table names none for the id.
-//! 3. No claim gives the id to a new row that is not applied yet.
+//! 1. The deletion of its row is durable and applied, so no index holds the old row.
+//! 2. No reader has a snapshot from before the deletion (or that reader fails with 72000). The
+//!    row's versions are then released, and the location table has no entry for the id.
+//! 3. No write intent reserves the id for a new row.
 //!
-//! The location table knows 1 and 2, the claims know 3, and a row gets its id in the turn in which
-//! both were asked. A later commit is above every snapshot that was taken before, so to a reader
-//! that still runs the new row is one that was changed after its snapshot, like any other.
-//! Change streams hold no ids back: they name a row by its id and the timestamp of its insert.
+//! The location table knows 1 and 2, the write intents know 3, and a row gets its id in the turn in
+//! which both were asked. The new row commits above every existing snapshot, so running readers
+//! treat it as any other changed row. Change streams hold no ids back: they name a row by its id
+//! and the timestamp of its insert.
 //!
-//! **The cursor** goes through the places in ascending order and passes over those in use. At the end
-//! of the places that have been used so far it begins again if most of them are free; otherwise
-//! it goes on with the next 1,024. So a collection's ids stay dense: its sets, its locations and its
-//! arrays by id take memory for the rows that it has and not for those that it ever had. Nothing but
-//! speed depends on the cursor. A checkpoint holds it, and replay moves it along.
+//! **The cursor** goes through the ordinals in ascending order and skips those in use. At the end
+//! of the ordinals used so far, it wraps around if most of them are free, and otherwise takes the
+//! next 1,024. So ids stay dense, and sets and arrays take memory only for the rows that exist.
+//! Only speed depends on the cursor. A checkpoint stores it, and replay advances it.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -35,9 +33,9 @@ use crate::set::BlockSet;
 /// directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IdSpace {
-    /// Ids of an extent, a power of two.
+    /// Ids in one id range, a power of two.
     pub ids_per_range: u32,
-    /// Extents of a collection, a power of two; at least one for each shard.
+    /// Id ranges of a collection, a power of two; at least one for each shard.
     pub id_ranges: u32,
 }
 
@@ -78,7 +76,7 @@ impl ShardIds {
         }
     }
 
-    /// Ids of an extent, which are places one after the other.
+    /// Ids in one id range. Their ordinals are consecutive.
     pub fn ids_per_range(&self) -> u64 {
         u64::from(self.space.ids_per_range)
     }
@@ -91,7 +89,7 @@ impl ShardIds {
         )
     }
 
-    /// Number of places.
+    /// Number of ordinals.
     pub fn ordinals(&self) -> u64 {
         let (id_range_bits, shard_bits) = self.bits();
         u64::from(self.space.id_ranges >> shard_bits) << id_range_bits
@@ -102,7 +100,7 @@ impl ShardIds {
         self.ordinals() - u64::from(self.shard.0 == 0)
     }
 
-    /// The id at a place; `None` for id 0, which names no row, and behind the last place.
+    /// The id at an ordinal; `None` for id 0, which names no row, and behind the last ordinal.
     pub fn id(&self, ordinal: u64) -> Option<Surrogate> {
         let (id_range_bits, shard_bits) = self.bits();
         let id_range = ordinal >> id_range_bits << shard_bits | u64::from(self.shard.0);
@@ -111,7 +109,7 @@ impl ShardIds {
         id.and_then(Surrogate::new)
     }
 
-    /// The place of an id; `None` for one that belongs to another shard or to no extent.
+    /// The ordinal of an id; `None` for one that belongs to another shard or to no id range.
     pub fn ordinal(&self, surrogate: Surrogate) -> Option<u64> {
         let (id, (id_range_bits, shard_bits)) = (surrogate.get(), self.bits());
         let id_range = id >> id_range_bits;
@@ -121,7 +119,7 @@ impl ShardIds {
         is_own.then(|| before + u64::from(id & (self.space.ids_per_range - 1)))
     }
 
-    /// Whether the ids of [`CHUNK_IDS`] places, counted from the first, are neighbours.
+    /// Whether the ids of [`CHUNK_IDS`] ordinals, counted from the first, are neighbours.
     pub fn has_whole_chunks(&self) -> bool {
         self.space.ids_per_range.is_multiple_of(CHUNK_IDS)
     }
@@ -132,7 +130,7 @@ impl ShardIds {
     }
 }
 
-/// Neighbouring ids of one extent, at least one.
+/// Neighbouring ids of one id range, at least one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IdRun {
     first: Surrogate,
@@ -145,7 +143,7 @@ impl IdRun {
         IdRun { first, more: 0 }
     }
 
-    /// An id and so many behind it, all of one extent.
+    /// An id and so many behind it, all of one id range.
     pub fn new(first: Surrogate, more: u16) -> IdRun {
         assert!((first.get() as u16).checked_add(more).is_some());
         IdRun { first, more }
@@ -186,7 +184,7 @@ impl IdRun {
         Some(IdRun::new(first, more as u16))
     }
 
-    /// Adds an id if it is the next one of the extent.
+    /// Adds an id if it is the next one of the id range.
     pub fn extend(&mut self, id: Surrogate, share: ShardIds) -> bool {
         let is_next = u64::from(id.get()) == u64::from(self.first.get()) + self.len() as u64;
         let begins_id_range = id
@@ -201,9 +199,9 @@ impl IdRun {
 #[derive(Clone, Copy, Debug)]
 pub struct IdAllocator {
     pub share: ShardIds,
-    /// The place to go on with.
+    /// The ordinal to go on with.
     next: u64,
-    /// Places below this one have been used so far.
+    /// Ordinals below this one have been used so far.
     end: u64,
 }
 
@@ -216,8 +214,8 @@ impl IdAllocator {
         }
     }
 
-    /// The cursor as a checkpoint left it; places from `end` on are free. False when the shard has
-    /// fewer places.
+    /// The cursor as a checkpoint left it; ordinals from `end` on are free. False when the shard
+    /// has fewer ordinals.
     pub fn restore(&mut self, next: u64, end: u64) -> bool {
         self.next = next;
         self.grow_to(next.max(end));
@@ -242,8 +240,8 @@ impl IdAllocator {
         self.end = self.end.max(whole.min(self.share.ordinals()));
     }
 
-    /// The places to look at next, all of one chunk. `used` ids of the shard are in use, fewer than
-    /// its capacity.
+    /// The ordinals to look at next, all of one chunk. `used` ids of the shard are in use, fewer
+    /// than its capacity.
     pub fn candidates(&mut self, used: u64) -> Range<u64> {
         assert!(used < self.share.capacity(), "the caller refuses the row");
         if self.next >= self.end {
@@ -257,13 +255,14 @@ impl IdAllocator {
         self.next..self.end.min((self.next / chunk + 1) * chunk)
     }
 
-    /// The places behind the one that was given last, as far as they are of its chunk and its extent.
+    /// The ordinals behind the one that was given last, as far as they are of its chunk and its id
+    /// range.
     pub fn following(&self) -> Range<u64> {
         let together = u64::from(CHUNK_IDS).min(self.share.ids_per_range());
         self.next..self.end.min(self.next.next_multiple_of(together))
     }
 
-    /// What is below this place is in use now, or was passed over.
+    /// What is below this ordinal is in use now, or was passed over.
     pub fn advance(&mut self, ordinal: u64) {
         self.next = ordinal;
     }
@@ -282,7 +281,7 @@ mod tests {
         id_ranges: 8,
     };
 
-    /// The ids in use of a shard, as the location table and the claims know them.
+    /// The ids in use of a shard, as the location table and the intents know them.
     struct Shard {
         ids: IdAllocator,
         used: BTreeSet<u32>,

@@ -1,10 +1,10 @@
-//! The key index of a (collection, shard): a B+tree from canonical key bytes to surrogates.
+//! The primary key index of a table: a B+tree from canonical key bytes to surrogates.
 //!
-//! Every operation runs within one turn: it reads the pages of its path first and either ends with
-//! [`PageMiss`], having changed nothing, or does its work. Leaves are not chained: a walk goes on by
-//! asking for the keys after the last one it got, so it never holds a position that a split could
-//! move. A leaf is removed when it is empty; pages are not merged before (keys are mostly added,
-//! and B-trees that free only empty pages stay well filled under random deletes).
+//! Every operation runs within one turn. It reads the pages of its path first, and a [`PageMiss`]
+//! leaves the tree unchanged. Leaves are not chained: a scan continues by asking for the keys after
+//! its last one, so it holds no position that a split could move. A leaf is removed when it is
+//! empty, and pages are never merged. Keys are mostly added, and such B-trees stay well filled
+//! under random deletes.
 
 use std::cell::Ref;
 use std::cmp::Ordering;
@@ -27,7 +27,8 @@ pub struct KeyIndex {
     finger: Option<Finger>,
 }
 
-/// The leaf that was changed last. Loads and packing change neighbouring keys, which need no descent then.
+/// The leaf that was changed last. Loads and columnar conversion change neighbouring keys, which
+/// then need no descent.
 #[derive(Clone, Copy)]
 struct Finger {
     leaf: PageId,
@@ -382,7 +383,8 @@ impl KeyIndex {
     /// A root with one child gives its place to it.
     fn shrink_root(&mut self, store: &mut PageStore) {
         loop {
-            // The root may be a child off the path and missing; then a later remove does it.
+            // The new root may be a child off the path that is not in memory; then a later remove
+            // does it.
             let Ok(page) = store.read(self.root) else {
                 return;
             };

@@ -1,14 +1,11 @@
-//! Pages addressed by id: what key indexes are made of. A page has 8 KiB, or less while it holds little.
+//! The pages of a key index, addressed by id. A page has 8 KiB, or less while it holds little.
 //!
-//! A reader asks for a page and either gets it in the same turn or a [`PageMiss`]; the caller then
-//! waits for [`PageMiss::fetch`] and repeats what it was doing from the start (nothing is changed
-//! before every page that a change needs has been read). Which pages are in memory is the business
-//! of [`super::buffer_pool`].
+//! A read returns the page or a [`PageMiss`]. After a miss the caller waits for [`PageMiss::fetch`]
+//! and repeats its step. [`super::buffer_pool`] decides which pages are in memory.
 //!
-//! **In a checkpoint.** [`PageStore::snapshot`] gives the pages as they are now and costs a pointer
-//! for each 512 of them; from then on a page is copied before it is changed. The checkpoint writes
-//! the pages that changed since the one before, and [`PageStore::from_snapshot`] makes the store again.
-//! Ids stay the same.
+//! **Checkpoints.** [`PageStore::snapshot`] clones one pointer for each 512 pages, and from then on
+//! a page is copied before it is changed. The checkpoint writes the dirty pages, and
+//! [`PageStore::from_snapshot`] restores the store with the same ids.
 
 use std::cell::{Ref, RefMut};
 use std::rc::Rc;
@@ -48,7 +45,7 @@ impl Pageable for Box<Page> {
     }
 }
 
-/// Pages of one owner at the moment of a freeze.
+/// The pages of a key index at the moment of a snapshot.
 #[derive(Clone)]
 pub struct KeyPagesSnapshot(pub(crate) PageTable<Box<Page>>);
 

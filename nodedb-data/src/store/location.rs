@@ -1,10 +1,11 @@
-//! The location table: from a surrogate to its row's newest version, 8 bytes a row. It stays in
-//! memory: a start reads all of it anyway, to know which rows are alive, and so nothing that a row
-//! is released or superseded by has to wait for it.
+//! The location table: maps a surrogate to its row's newest version, 8 bytes per row.
 //!
-//! Locations stand by place (see [`super::ids`]) in chunks of 1,024. A chunk has memory up to its
-//! last id, and none when no id in it names a version. On disk it is its locations in order, 8 bytes
-//! each, zeros where an id names no version.
+//! It is never evicted. A start reads all of it anyway to find the live rows, and superseding or
+//! releasing a version then never waits for a page.
+//!
+//! Locations are stored by ordinal (see [`super::ids`]) in chunks of 1,024. A chunk has memory up
+//! to its last used id, and none when it is empty. On disk it is its locations in order, 8 bytes
+//! each, with zeros for unused ids.
 
 use std::cell::Ref;
 use std::ops::Range;
@@ -23,7 +24,7 @@ const CHUNK: usize = CHUNK_IDS as usize;
 /// Locations that a chunk has memory for at first.
 const CHUNK_MIN: usize = 8;
 
-/// The locations of [`CHUNK_IDS`] places, up to the last one that was set.
+/// The locations of [`CHUNK_IDS`] ordinals, up to the last one that was set.
 #[derive(Clone, Default)]
 pub struct Chunk {
     locations: Vec<Location>,
@@ -100,7 +101,7 @@ impl Finder<'_> {
             let Some((number, slot)) = self.table.split(surrogate) else {
                 return Location::NONE;
             };
-            // The ids of an extent that is smaller than a chunk end before the chunk does.
+            // The ids of an id range that is smaller than a chunk end before the chunk does.
             if !self.table.share.has_whole_chunks() {
                 return self.table.get(surrogate);
             }
@@ -210,7 +211,7 @@ impl LocationTable {
         }
     }
 
-    /// How many of these places, which are of one chunk, name no version from the first one on.
+    /// How many of these ordinals, which are of one chunk, name no version from the first one on.
     pub fn free_from(&self, ordinals: Range<u64>) -> u64 {
         let Some(chunk) = self.chunks.peek(split(ordinals.start).0) else {
             return ordinals.end - ordinals.start;
@@ -219,7 +220,7 @@ impl LocationTable {
         free.count() as u64
     }
 
-    /// The first of these places, which are of one chunk, whose id names no version.
+    /// The first of these ordinals, which are of one chunk, whose id names no version.
     pub fn first_free(&self, ordinals: Range<u64>) -> Option<u64> {
         let mut ordinals = ordinals;
         let (number, _) = split(ordinals.start);
@@ -232,7 +233,7 @@ impl LocationTable {
         ordinals.find(|&ordinal| chunk.get(split(ordinal).1).is_none())
     }
 
-    /// How many of these places have ids that name versions.
+    /// How many of these ordinals have ids that name versions.
     pub fn used_in(&self, ordinals: Range<u64>) -> u64 {
         let (mut used, mut from) = (0, ordinals.start);
         while from < ordinals.end {
@@ -251,7 +252,7 @@ impl LocationTable {
         used
     }
 
-    /// The end of the places whose ids name versions.
+    /// The end of the ordinals whose ids name versions.
     pub fn end(&self) -> u64 {
         let Some(number) = self.chunks.numbers().last() else {
             return 0;
@@ -278,8 +279,8 @@ impl LocationTable {
         Some(taken)
     }
 
-    /// Shows `visit` every id that names a version, with it, from a place on, until it says no. Gives
-    /// the place behind that one, or `None` at the end.
+    /// Shows `visit` every id that names a version, with it, from an ordinal on, until it says no.
+    /// Gives the ordinal behind that one, or `None` at the end.
     pub fn walk(
         &self,
         from: u64,
@@ -302,10 +303,10 @@ impl LocationTable {
     }
 }
 
-/// The chunk and the slot of a place.
+/// The chunk and the slot of an ordinal.
 fn split(ordinal: u64) -> (u32, usize) {
     let chunk = u64::from(CHUNK_IDS);
-    let number = u32::try_from(ordinal / chunk).expect("a place of the shard");
+    let number = u32::try_from(ordinal / chunk).expect("an ordinal of the shard");
     (number, (ordinal % chunk) as usize)
 }
 
@@ -328,7 +329,7 @@ mod tests {
     fn set_get_and_walk() {
         let buffer_pool = BufferPool::alone(0, true);
         let mut table = LocationTable::new(&buffer_pool, share());
-        // Extents 1, 5 and 9 are the shard's first three.
+        // Id ranges 1, 5 and 9 are the shard's first three.
         let ids = [65_536u32, 65_537, 66_560, 131_071, 327_680, 600_000];
         for id in ids {
             table.set(surrogate(id), Location(u64::from(id) * 8));

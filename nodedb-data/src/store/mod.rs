@@ -1,20 +1,21 @@
-//! What a shard keeps its rows in: the row log, the location table, the key index.
+//! The storage structures of a shard.
 //!
-//! * [`row_log`]: every version of every row, appended; [`fill`]: how full its segments are.
-//! * [`location`]: surrogate to newest version.
-//! * [`columns`]: rows that have come to rest, column by column, of tables that store them so.
-//! * [`key_index`] over [`key_page`]s: key to surrogate.
-//! * [`history`]: the versions that old snapshots may still read, and when they may go.
-//! * [`ids`]: the surrogates that a table may give out.
+//! * [`row_log`]: every version of every row, append-only; [`fill`]: the live bytes of its
+//!   segments.
+//! * [`location`]: from a surrogate to its newest version.
+//! * [`columns`]: columnar storage.
+//! * [`key_index`] over [`key_page`]: from a key to its surrogate.
+//! * [`history`]: old versions and tombstones that snapshots may still read.
+//! * [`ids`]: the allocation of surrogates.
 //!
-//! All of that is plain data of one core; nothing of it logs, waits or replies (see `crate::shard`).
-//! What a checkpoint writes and a restart reads back:
+//! These are plain data of one core. They do not log, wait or reply (see `crate::shard`). The
+//! layers below them are:
 //!
-//! * [`page_table`]: pages, chunks of locations and segments of rows, shared with a frozen state.
-//! * [`buffer_pool`]: which of them are in memory, and how the others come back.
-//! * [`extent`]: the room in a shard's file, and what is still needed of it.
-//! * [`file`]: the shard's file: roots, and pieces written and read in order.
-//! * [`compression`]: pieces that are compressed in the file; [`delta`]: versions of rows in fewer bytes.
+//! * [`page_table`]: numbered pages with copy-on-write snapshots.
+//! * [`buffer_pool`]: eviction and page misses.
+//! * [`extent`]: the allocation of blocks in a shard's file.
+//! * [`file`]: reading and writing roots and extents.
+//! * [`compression`] and [`delta`]: the encodings of extents on disk.
 
 pub mod buffer_pool;
 #[cfg(test)]

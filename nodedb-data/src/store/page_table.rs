@@ -1,19 +1,17 @@
-//! Leaves: numbered blocks of bytes that can be frozen at once, are written once, and need not all
-//! be in memory.
+//! A copy-on-write table of numbered pages, which need not all be in memory.
 //!
-//! Pages of indexes, chunks of location tables and segments of row logs are all leaves. They hang
-//! in groups of [`GROUP`]; groups and leaves are shared between the living structure and a frozen
-//! one, and copied when they are changed while they are shared. So freezing clones one pointer a
-//! group, and a checkpoint finds what changed since the last one by what is not stored: a changed
-//! leaf forgets where it is stored, and so does its group.
+//! Index pages, chunks of location tables and segments of row logs are all pages. They are kept in
+//! groups of [`GROUP`]. The live structure shares groups and pages with its snapshots, and copies
+//! them before it changes them. So a snapshot clones one pointer per group. A changed page forgets
+//! its extent, and so does its group; that is how a checkpoint finds what is dirty.
 //!
-//! A leaf that is stored may be dropped from memory (see [`super::buffer_pool`]), for the living and
-//! the frozen structure at once: both refer to one [`PageFrame`], and a checkpoint needs only its place.
-//! A leaf that is not stored is in memory. Only leaves in memory are changed.
+//! A stored page may be evicted (see [`super::buffer_pool`]). The live structure and the snapshot
+//! share one [`PageFrame`], and a checkpoint needs only its extent. A dirty page is always in
+//! memory, and only pages in memory are changed.
 //!
-//! On disk a group is a table, a piece of its own: 16 bytes for each of its leaves up to the last,
-//! the leaf's piece (12, zeros when there is no leaf) and its note (4), a number that belongs to
-//! the owner.
+//! On disk a group is a table in an extent of its own, with 16 bytes for each page up to the last:
+//! the page's extent (12, zeros if there is no page) and its note (4), a number that the page's
+//! structure keeps with it.
 
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
@@ -21,9 +19,9 @@ use std::rc::Rc;
 use super::buffer_pool::{BufferPool, PageKind, PageMiss, PageRead, PooledPage};
 use super::extent::{Extent, OwnedExtent, PendingFreeList};
 
-/// Leaves of a group: their table fits a slot.
+/// Pages of a group: their table fits a block.
 pub const GROUP: usize = 512;
-/// Bytes of a leaf's entry in its group's table.
+/// Bytes of a page's entry in its group's table.
 pub const ENTRY_BYTES: usize = Extent::ENCODED + 4;
 
 const _: () = assert!(GROUP * ENTRY_BYTES <= super::extent::BLOCK_BYTES);
@@ -61,15 +59,15 @@ impl GroupExtent {
     }
 }
 
-/// A leaf and where it is stored; in memory or not.
+/// A page with the extent that stores it. Its content may be evicted.
 pub struct PageFrame<L> {
-    /// There unless the leaf is stored.
+    /// `None` only if the page is stored.
     content: RefCell<Option<L>>,
-    /// May be read: there, and not missing by a fault.
+    /// In memory, and not hidden by fault injection.
     is_ready: Cell<bool>,
     /// Was read since the hand came by.
     is_used: Cell<bool>,
-    /// Stays in memory: a write waits for other leaves before it changes this one.
+    /// Stays in memory: a write waits for other pages before it changes this one.
     is_pinned: Cell<bool>,
     /// Stands in the clock.
     is_entered: Cell<bool>,
@@ -164,7 +162,7 @@ impl<L: Pageable> PageFrame<L> {
         frame
     }
 
-    /// The leaf is in memory and may be read from now on.
+    /// The page is in memory and may be read from now on.
     fn make_ready(self: &Rc<Self>) {
         self.is_ready.set(true);
         self.is_used.set(true);
@@ -178,7 +176,7 @@ impl<L: Pageable> PageFrame<L> {
         self.buffer_pool.note_recent(self);
     }
 
-    /// Appends what is to be written of a leaf that is not stored.
+    /// Appends what is to be written of a page that is not stored.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let content = self.content.borrow();
         let page = content.as_ref();
@@ -191,7 +189,7 @@ impl<L: Pageable> PageFrame<L> {
         }
         self.is_used.set(true);
         let content = Ref::map(self.content.borrow(), |c| {
-            c.as_ref().expect("a leaf that may be read is there")
+            c.as_ref().expect("a readable page is in memory")
         });
         Ok(content)
     }
@@ -265,7 +263,7 @@ impl<L> Drop for PageFrame<L> {
     }
 }
 
-/// A run of leaves and where their table is stored.
+/// A run of pages and where their table is stored.
 pub struct Group<L> {
     entries: Vec<Option<PageEntry<L>>>,
     pub mark: GroupExtent,
@@ -286,7 +284,7 @@ impl<L> Clone for PageEntry<L> {
 }
 
 impl<L> Group<L> {
-    /// The places of the group up to the last leaf, with the notes.
+    /// The entries of the group up to the last page, with the notes.
     pub fn entries(&self) -> impl Iterator<Item = Option<(&Rc<PageFrame<L>>, u32)>> {
         let last = self.entries.iter().rposition(Option::is_some);
         let used = &self.entries[..last.map_or(0, |l| l + 1)];
@@ -294,7 +292,7 @@ impl<L> Group<L> {
     }
 }
 
-/// Leaves by number. A clone is the frozen state.
+/// Pages by number. A clone is a copy-on-write snapshot.
 pub struct PageTable<L> {
     groups: Vec<Option<Rc<Group<L>>>>,
     buffer_pool: Rc<BufferPool>,
@@ -311,7 +309,7 @@ impl<L> Clone for PageTable<L> {
     }
 }
 
-/// A place of a group with its leaf and its note, if there is one.
+/// An entry of a group as it is loaded: the page and its note, if there is one.
 pub type LoadedEntry<L> = Option<(Rc<PageFrame<L>>, u32)>;
 
 fn split(number: u32) -> (usize, usize) {
@@ -336,23 +334,23 @@ impl<L> PageTable<L> {
         self.entry(number).is_some()
     }
 
-    /// The owner's number about a leaf.
+    /// The note of a page: a number that its structure keeps with it.
     pub fn note(&self, number: u32) -> Option<u32> {
         Some(self.entry(number)?.note)
     }
 
-    /// Where a leaf is stored.
+    /// Where a page is stored.
     pub fn extent(&self, number: u32) -> Option<Extent> {
         self.entry(number)?.frame.extent()
     }
 
-    /// Groups that have leaves, by number.
+    /// Groups that have pages, by number.
     pub fn groups(&self) -> impl Iterator<Item = (u32, &Rc<Group<L>>)> {
         let numbered = self.groups.iter().enumerate();
         numbered.filter_map(|(n, group)| Some((n as u32, group.as_ref()?)))
     }
 
-    /// The numbers of the leaves, ascending.
+    /// The numbers of the pages, ascending.
     pub fn numbers(&self) -> impl Iterator<Item = u32> {
         self.entries_from(0).map(|(number, _)| number)
     }
@@ -394,7 +392,7 @@ impl<L> PageTable<L> {
         &mut group.entries[at]
     }
 
-    /// Takes a leaf out, and its group when that was the last one in it.
+    /// Takes a page out, and its group when that was the last one in it.
     pub fn remove(&mut self, number: u32) {
         *self.entry_mut(number) = None;
         let (group, _) = split(number);
@@ -407,26 +405,26 @@ impl<L> PageTable<L> {
         }
     }
 
-    /// The owner's number about a leaf that is there.
+    /// Sets the note of an existing page.
     pub fn set_note(&mut self, number: u32, note: u32) {
         let entry = self.entry_mut(number).as_mut();
-        entry.expect("a leaf in use is there").note = note;
+        entry.expect("a page in use exists").note = note;
     }
 }
 
 impl<L: Pageable> PageTable<L> {
-    /// A leaf that is there, if it is in memory.
+    /// An existing page, or a page miss.
     pub fn read(&self, number: u32) -> Result<Ref<'_, L>, PageMiss> {
         let entry = self.entry(number);
-        entry.expect("a leaf in use is there").frame.read()
+        entry.expect("a page in use exists").frame.read()
     }
 
-    /// A leaf, if it is there and in memory; faults do not hide it.
+    /// A page, if it is there and in memory; faults do not hide it.
     pub fn peek(&self, number: u32) -> Option<Ref<'_, L>> {
         self.entry(number)?.frame.peek()
     }
 
-    /// The leaves from a number on, ascending, of an owner whose leaves are always in memory.
+    /// The pages from a number on, ascending. Only for a kind that is never evicted.
     pub fn iter_from(&self, from: u32) -> impl Iterator<Item = (u32, Ref<'_, L>)> {
         assert!(!self.kind.is_evictable());
         self.entries_from(from).map(|(number, entry)| {
@@ -435,19 +433,19 @@ impl<L: Pageable> PageTable<L> {
         })
     }
 
-    /// Puts a new leaf.
+    /// Puts a new page.
     pub fn put(&mut self, number: u32, page: L, note: u32) {
         let frame = PageFrame::new(Some(page), None, &self.buffer_pool, self.kind);
         *self.entry_mut(number) = Some(PageEntry { frame, note });
     }
 
-    /// A leaf in memory, to be changed. One that changes its size is to be
+    /// A page in memory, to be changed. One that changes its size is to be
     /// [charged](PageTable::recharge) afterwards.
     pub fn change(&mut self, number: u32) -> RefMut<'_, L> {
         let entry = self
             .entry_mut(number)
             .as_mut()
-            .expect("a leaf in use is there");
+            .expect("a page in use exists");
         if Rc::strong_count(&entry.frame) > 1 {
             let old = &entry.frame;
             old.set_pinned(false);
@@ -461,38 +459,38 @@ impl<L: Pageable> PageTable<L> {
         })
     }
 
-    /// Replaces a leaf in memory by another form that is encoded as the same bytes.
+    /// Replaces a page in memory by another form that is encoded as the same bytes.
     pub fn convert(&self, number: u32, page: L) {
-        let frame = &self.entry(number).expect("a leaf in use is there").frame;
+        let frame = &self.entry(number).expect("a page in use exists").frame;
         frame.charge(page.memory());
         frame.content.replace(Some(page));
     }
 
-    /// Says whether a leaf must stay in memory, if it is there. Returns what was said before.
+    /// Pins or unpins a page, if it exists. Returns whether it was pinned.
     pub fn set_pinned(&self, number: u32, is_pinned: bool) -> bool {
         self.entry(number)
             .is_some_and(|entry| entry.frame.set_pinned(is_pinned))
     }
 
-    /// Charges a leaf in memory as it is now.
+    /// Charges a page in memory as it is now.
     pub fn recharge(&self, number: u32) {
-        let entry = self.entry(number).expect("a leaf in use is there");
+        let entry = self.entry(number).expect("a page in use exists");
         let memory = entry.frame.peek().map(|page| page.memory());
         entry.frame.charge(memory.unwrap_or(0));
     }
 
-    /// Whether a leaf's content is wanted when a start finds it.
+    /// Whether a page's content is wanted when a start finds it.
     pub fn wants(&self) -> bool {
         self.buffer_pool.has_room(self.kind)
     }
 
-    /// A leaf as a checkpoint left it, to be put with its group; without its content it is read
-    /// when somebody asks for it.
+    /// A page as a checkpoint left it, to be put with its group. Without its content it is read on
+    /// demand.
     pub fn stored(&self, page: Option<L>, stored: OwnedExtent) -> Rc<PageFrame<L>> {
         PageFrame::new(page, Some(stored), &self.buffer_pool, self.kind)
     }
 
-    /// Puts a group as a checkpoint left it, with its table's piece; leaves by place.
+    /// Puts a group as a checkpoint left it, with its table's extent and its entries.
     pub fn restore(&mut self, number: u32, table: OwnedExtent, loaded: Vec<LoadedEntry<L>>) {
         let entries = loaded.into_iter();
         let entries = entries
@@ -514,7 +512,7 @@ impl<L: Pageable> PageTable<L> {
 pub mod tests {
     use super::*;
 
-    /// Of a leaf: two of them are more than is kept whatever the limit.
+    /// Of a page: two of them are more than is kept whatever the limit.
     pub const BYTES: usize = 600 << 10;
 
     impl Pageable for u32 {
@@ -589,7 +587,7 @@ pub mod tests {
         assert_eq!(marks(&snapshot), [Some(100), Some(200), Some(201)]);
         assert!(
             pending_free.take().is_empty(),
-            "the frozen state still needs them"
+            "the snapshot still needs them"
         );
         drop(snapshot);
         let mut left: Vec<u32> = pending_free.take().iter().map(|p| p.block).collect();
@@ -609,7 +607,7 @@ pub mod tests {
         let buffer_pool = BufferPool::alone(5 * BYTES / 2, false);
         let mut page_table = PageTable::new(&buffer_pool, PageKind::Rows);
         (0..5u32).for_each(|n| page_table.put(n, n, 0));
-        assert!(!buffer_pool.sweep(100), "dirty leaves stay");
+        assert!(!buffer_pool.sweep(100), "dirty pages stay");
         assert!(buffer_pool.wants_checkpoint());
         let snapshot = page_table.clone();
         for (frame, _) in snapshot.groups().next().unwrap().1.entries().flatten() {
@@ -622,7 +620,7 @@ pub mod tests {
         assert!(buffer_pool.sweep(5));
         assert_eq!(buffer_pool.stats().evicted, 0);
         assert_eq!(*page_table.read(2).unwrap(), 2);
-        assert!(!buffer_pool.sweep(5), "a leaf is passed once");
+        assert!(!buffer_pool.sweep(5), "a page is passed once");
         assert_eq!(all_there(&page_table), [1, 2]);
         assert_eq!(all_there(&snapshot), [1, 2], "it is gone for both");
         assert_eq!(

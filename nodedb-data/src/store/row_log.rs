@@ -1,17 +1,16 @@
-//! The row log: every version of every row of a shard, appended and never changed.
+//! The row log: the append-only store of all row versions of a shard.
 //!
-//! Segments of 64 KiB are filled in order; a version that is longer has a segment of its own. A
-//! version's bytes are counted as live until [`RowLog::release`]; a full segment without live bytes
-//! is freed, and one with few has them moved to the end of the log ([`super::fill`]). Behind each
-//! version stands the location of the row's older version, so a reader at an old snapshot walks
-//! back from the newest. Which version is the newest is in [`super::location`].
+//! Segments of 64 KiB are filled in order; a longer version has a segment of its own. A version's
+//! bytes are live until [`RowLog::release`]. A full segment without live bytes is freed, and one
+//! with few is compacted ([`super::fill`]). Each version points to the row's previous one, so a
+//! reader at an old snapshot walks this MVCC version chain from the newest. [`super::location`]
+//! knows the newest.
 //!
-//! A checkpoint writes each segment that changed since the one before, with a note of how many of
-//! its bytes are *current*: newest versions of rows alive. Those are what is live after a restart,
-//! when nobody reads at a snapshot from before.
+//! A checkpoint writes each dirty segment, with a note of its *current* bytes: those of the newest
+//! versions of live rows. Only these are live after a restart, because no older snapshot exists.
 //!
-//! A [`Location`] says how long its version is, so versions are superseded and released without
-//! being read; reading one may have to wait for its segment ([`PageMiss`]).
+//! A [`Location`] includes the length of its version, so versions are superseded and released
+//! without being read. Reading one may cause a [`PageMiss`].
 //!
 //! A version in its segment, little-endian, padded to 8 bytes:
 //!
@@ -273,7 +272,7 @@ pub struct RowLog {
     next: u32,
 }
 
-/// A version as the cleaner finds it.
+/// A version as compaction finds it.
 pub struct VersionInfo {
     pub location: Location,
     pub collection: CollectionId,
@@ -459,7 +458,7 @@ impl RowLog {
         }
     }
 
-    /// The next segment that is worth cleaning. It is given once.
+    /// The next segment that is worth compacting. Each is returned once.
     pub fn take_sparse(&mut self) -> Option<u32> {
         self.fills.take_sparse(self.last())
     }

@@ -1,4 +1,4 @@
-//! The chains that a directory holds.
+//! Lists the chains in the log's directory, finds their ends and removes their segments.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -119,7 +119,7 @@ async fn logged_ends(
         for record in frame.records() {
             leading &= record.header.kind == RecordKind::ChainEnd;
             if leading {
-                let what = "it names the end of an older chain in bytes that are none";
+                let what = "its record of an older chain's end is invalid";
                 let end = ChainEnd::decode(record.payload);
                 ends.push(end.ok_or(WalError::Corrupt {
                     chain: chain.id,
@@ -138,7 +138,7 @@ pub fn next_epoch(chains: &[Chain]) -> u32 {
     chains.iter().map(|chain| chain.id.epoch).max().unwrap_or(0) + 1
 }
 
-/// The same, from the names of the files in the log's folder; for whoever starts the cores.
+/// The same, from the file names in the log's folder; for the code that starts the cores.
 pub fn epoch_after(names: &[String]) -> u32 {
     let epochs = names.iter().filter_map(|name| parse_segment_name(name));
     epochs.map(|(chain, _)| chain.epoch).max().unwrap_or(0) + 1

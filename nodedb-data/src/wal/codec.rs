@@ -147,7 +147,7 @@ kinds! {
     Decision = 3,
     /// A participant has learned the outcome.
     Decided = 4,
-    /// A transaction was given up here.
+    /// A transaction was aborted here.
     Abort = 5,
     /// A step of a schema change.
     Schema = 6,

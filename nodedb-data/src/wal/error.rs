@@ -1,4 +1,4 @@
-//! Why the log refused or failed.
+//! Errors of the write-ahead log.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! Frames that have been appended and not yet written.
+//! The frames of a group commit that are appended and not yet written.
 
 use std::collections::VecDeque;
 

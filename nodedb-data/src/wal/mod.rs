@@ -1,29 +1,28 @@
-//! The write-ahead log of a core: nothing is acknowledged or visible before it is durable here (W1).
+//! The write-ahead log of a core: nothing is acknowledged or visible before it is durable here
+//! (W1).
 //!
 //! Each core writes one **chain** of segment files per start of the server, named
-//! `wal-{epoch}-{core}-{segment}.log` in `<data>/wal/`. Segments are written with zeros ahead of
-//! need and used with direct I/O, so that a commit is one write and one fdatasync that change no
-//! metadata. The bytes are in [`codec`] and in `docs/format/wal.md`.
+//! `wal-{epoch}-{core}-{segment}.log` in `<data>/wal/`. Segments are filled with zeros in advance
+//! and use direct I/O. So a commit is one write and one fdatasync that change no metadata. The
+//! bytes are in [`codec`] and in `docs/format/wal.md`.
 //!
-//! * **Writing** ([`Wal`]). [`Wal::append`] collects the records of a statement into the open
-//!   *frame*; [`Wal::flush`] writes what was collected and syncs it, while the next frames
-//!   accumulate. A frame is the unit of validity: one checksum, up to 1 MiB, the records of one or
-//!   several statements, valid whole or not at all. What a statement wants to happen when it is
-//!   durable is handed to `append` and comes back as [`Durable`], which only a finished flush can
-//!   make: acknowledging early does not compile.
-//! * **Failing.** A full disk abandons everything that was appended and is not durable, in flight
-//!   or not, because later records build on earlier ones; the log stays usable and the next append
-//!   may find space. Any other failed write and any failed sync latches the log until the restart.
-//! * **Reading** ([`scan_chains`], [`ChainReader`]). A chain is valid frames end to end. A bad
-//!   frame is corruption when a later valid frame names a durable position beyond it, and the torn
-//!   tail otherwise, whatever lies behind it (W3). A frame of another format version is neither:
-//!   the log is refused. At a start the end that was found in each older
-//!   chain is logged in every new chain before any other record ([`ChainEnd`]); from then on that
-//!   end binds, and what lies behind it is never read again.
-//! * **Sealing.** Each frame names the durable end known when it was written, so the newest frames
-//!   are named by none. An idle core therefore writes one small frame more ([`Wal::seal`]).
+//! * **Group commit** ([`Wal`]). [`Wal::append`] adds a statement's records to the open *frame*.
+//!   [`Wal::flush`] writes and syncs the frames while the next ones accumulate. A frame has one
+//!   checksum and up to 1 MiB, and is valid as a whole or not at all. The value that is passed to
+//!   `append` comes back as [`Durable`], which only a finished flush can make. So an early
+//!   acknowledgement does not compile.
+//! * **Failures.** A full disk abandons everything that is not durable, because later records build
+//!   on earlier ones. The log stays usable. After any other failed write, and any failed sync, it
+//!   refuses appends until the restart.
+//! * **Reading** ([`scan_chains`], [`ChainReader`]). An invalid frame is corruption if a later
+//!   valid frame names a durable position beyond it. Otherwise it is the torn tail (W3). A frame of
+//!   another format version makes the start fail. Every new chain first logs the ends that were
+//!   found in the older ones ([`ChainEnd`]). These ends are final, and nothing after them is read
+//!   again.
+//! * **Sealing.** Each frame names the durable end at the time of its write, so no frame names the
+//!   newest ones. An idle core therefore writes one more small frame ([`Wal::seal`]).
 //!
-//! LSNs, their gaps and what the payloads mean belong to the core; clock and disk are handed in.
+//! The core assigns LSNs and defines the payloads. It also provides the clock and the disk.
 
 mod chain;
 pub mod codec;

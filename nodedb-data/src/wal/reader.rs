@@ -1,8 +1,8 @@
-//! Reading a chain back: at start, and for who fell behind while the server runs.
+//! Reads a chain: for recovery, for backups, and for change streams that fell behind.
 //!
-//! Frames follow one another without a gap: each begins where the one before it ends, or at the
-//! beginning of the next segment and names that end. Sequence numbers only grow, so frames left by
-//! a group that was abandoned on a full disk are not taken for the ones that replaced it.
+//! Frames have no gaps. Each begins where the previous one ends, or at the start of the next
+//! segment, and names that end. Sequence numbers only grow, so frames of a group that was abandoned
+//! on a full disk are not mistaken for their replacements.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;

@@ -1,13 +1,11 @@
-//! Segment files: names, sizes, and how one is made ready before it is needed.
+//! Segment files: their names, sizes and preallocation.
 //!
-//! A segment is written with zeros to its full length, synced, and its name made durable before
-//! the first frame goes into it. From then on a commit changes bytes that exist, which costs the
-//! file system nothing but the device's own flush.
+//! A segment is filled with zeros and synced, and its name is made durable, before it gets its
+//! first frame. So a commit overwrites existing bytes and costs only the device's flush.
 //!
-//! A segment takes at most a quarter of the free space, so that a checkpoint finds room for what
-//! the log holds, and leaves [`LEFT_SEGMENTS`] free. Each core also keeps a **spare** segment, made
-//! like the others. Where there is no space for another one, it becomes the first segment of a
-//! start, or takes the outcomes of transactions that are decided.
+//! A segment takes at most a quarter of the free space and leaves [`LEFT_SEGMENTS`] free, so that a
+//! checkpoint finds room. Each core also keeps a **spare** segment. On a full disk it becomes the
+//! first segment of a start, or takes the outcomes of decided transactions.
 
 use std::path::{Path, PathBuf};
 

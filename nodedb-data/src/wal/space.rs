@@ -1,14 +1,14 @@
-//! Where the log goes on: the segment after the current one, the spare one, and a full disk.
+//! Switches to the next segment, and handles a full disk.
 //!
-//! The next segment is prepared when a quarter of the current one is used, so that a lack of space
-//! is found long before a commit needs it. The log is **full** from the first preparation that
-//! found no space until all that was wanted has been prepared. Meanwhile:
+//! The next segment is prepared when a quarter of the current one is used, so a lack of space is
+//! found early. The log is **full** from the first preparation that finds no space until all wanted
+//! segments are prepared. Meanwhile:
 //!
-//! 1. Whoever has something new to log calls [`Wal::space`] first, which tries again and fails.
-//! 2. Outcomes of transactions are logged all the same ([`Wal::append_outcome`]): in what is left
-//!    of the current segment, then in the spare one.
+//! 1. A new write calls [`Wal::space`] first, which tries again and fails.
+//! 2. Outcomes of transactions are still logged ([`Wal::append_outcome`]): in the rest of the
+//!    current segment, then in the spare one.
 //!
-//! So a transaction that is decided also takes effect on a full disk.
+//! So a decided transaction takes effect on a full disk too.
 
 use std::rc::Rc;
 
@@ -244,7 +244,7 @@ impl<T> Wal<T> {
         may
     }
 
-    /// Makes the spare segment, which was claimed, the next one.
+    /// Makes the reserved spare segment the next one.
     async fn enter_spare(&self) -> Result<(), WalError> {
         let number = self.state.borrow().current().number + 1;
         let taken = self.config.take_spare(&self.io, number).await;

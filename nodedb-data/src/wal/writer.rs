@@ -1,24 +1,24 @@
-//! Writing a chain: appends, group commit, and what happens when the disk does not take them.
+//! Writes a chain: appends, group commit, and failed writes.
 //!
 //! A [`Wal`] belongs to one core and is shared by its tasks:
-//! * whoever writes calls [`Wal::append`], which never waits;
-//! * one task loops over [`Wal::ready`] and [`Wal::flush`] and applies what comes back;
-//! * one task runs [`Wal::prepare_segments`], so that the next segment is ready before it is
-//!   needed and no commit waits for it (see [`super::space`]).
 //!
-//! One flush is in flight at a time; it takes all that was appended and fits the segment, so the
-//! position at which it begins is durable, and each of its frames names that position.
+//! * Writers call [`Wal::append`], which never waits.
+//! * One task loops over [`Wal::ready`] and [`Wal::flush`].
+//! * One task runs [`Wal::prepare_segments`], so that no commit waits for a new segment (see
+//!   [`super::space`]).
 //!
-//! **Full disk.** A write that failed for lack of space may have left valid frames that nobody was
-//! promised, so the first block of the group is overwritten with zeros before the failure is
-//! reported: a crash after the report must not bring them back. Overwriting what exists needs no
-//! space on the file systems that we run on; where it fails, the log latches. What was appended
-//! meanwhile is abandoned too: it may build on the abandoned rows, and its LSNs follow theirs.
+//! One flush is in flight at a time. It takes all appended frames that fit the segment. So its
+//! start position is durable, and each of its frames names that position.
 //!
-//! A start that finds neither space for its first segment nor a spare one goes on without: the
-//! chain *begins* with the first flush that finds space, which logs where the older chains end
-//! before anything else. Until then every flush fails as on any full disk, and the chain has no
-//! durable position.
+//! **Full disk.** A write that failed for lack of space may have left valid frames. A crash must
+//! not bring them back, so the group's first block is overwritten with zeros before the failure is
+//! reported. Overwriting needs no space on the supported file systems; if it fails, the log has
+//! failed for good. Later appends are abandoned too: they may build on the abandoned rows, and
+//! their LSNs follow.
+//!
+//! A start that finds no space for its first segment and no spare one continues without a chain.
+//! The chain *begins* with the first flush that finds space, which first logs where the older
+//! chains end. Until then every flush fails as on a full disk.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -272,7 +272,7 @@ impl<T> Wal<T> {
             "one flush is in flight at a time"
         );
         if !self.has_begun() {
-            // A full disk is met again by the next flush, any other failure has latched the log.
+            // The next flush meets a full disk again. Any other error has marked the log as failed.
             let _ = self.begin().await;
         }
         self.flushing.set(false);
@@ -628,7 +628,7 @@ impl<T> Wal<T> {
     }
 }
 
-/// The failure that counts: one that latches before one that does not.
+/// The error that counts: any other error before a full disk.
 fn worse(so_far: Result<(), IoError>, error: IoError) -> Result<(), IoError> {
     match so_far {
         Err(first) if !first.is_no_space() => Err(first),

@@ -1,7 +1,7 @@
-//! How a text becomes a [`Query`].
+//! Parses a text into a [`Query`].
 //!
-//! The texts come from search boxes, so none is a syntax error: what is no operator where it
-//! stands is a word, or separates words. A text without a word gives a query that matches nothing.
+//! The texts come from search boxes, so there are no syntax errors. A misplaced operator is a word
+//! or a separator. A text without a word gives a query that matches nothing.
 //!
 //! Two syntaxes:
 //!

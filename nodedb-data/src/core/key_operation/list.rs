@@ -1,4 +1,4 @@
-//! The rows whose keys have one prefix, for a program that lists them.
+//! Lists the rows whose keys have one prefix, for a key operation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -39,7 +39,7 @@ pub fn checked(
     now_us: i64,
 ) -> Result<Arc<[ListedRow]>> {
     if rows.len() > LISTED_MAX {
-        return Err(Failure::internal("a program lists more rows than it may"));
+        return Err(Failure::internal("a key operation lists too many rows"));
     }
     let judge = |(key, row): ListedRow| {
         let row = judged(table, Some(row), now_us)?;

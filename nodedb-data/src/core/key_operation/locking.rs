@@ -1,4 +1,4 @@
-//! Rows for programs that write: the newest versions, under locks.
+//! Rows for key operations that write: the newest versions, under locks.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -94,7 +94,7 @@ impl<'a> Planning<'a> {
         self.positions.extend(new);
     }
 
-    /// A row that an earlier program of the request has locked.
+    /// A row that an earlier operation of the request has locked.
     fn held(&mut self, table: &Rc<Table>, key: &Arc<[u8]>) -> Result<Read<Self>> {
         // A change stream would show the writes of two clients as one.
         if self.run.is_batch && table.emit.get().is_some() {
@@ -102,7 +102,7 @@ impl<'a> Planning<'a> {
         }
         self.note_positions();
         let at = self.positions.get(&(Rc::as_ptr(table), key.clone()));
-        let at = *at.ok_or_else(|| Failure::internal("a claim without its row"))?;
+        let at = *at.ok_or_else(|| Failure::internal("a write intent has no row"))?;
         let row = match &self.plan.rows[at] {
             held if held.is_held => held.base.as_ref().map(committed),
             written => written.after.clone().map(written_now),
@@ -202,8 +202,8 @@ impl Source for InTransaction<'_> {
     }
 }
 
-/// Waits until the commits that the log has now are applied to a table. The commit that wrote the row that a program
-/// holds has also written rows of the list.
+/// Waits until the commits that the log has now are applied to a table. The commit that wrote the
+/// row that a key operation holds has also written rows of the list.
 async fn applied_by_now(state: &State, table: &Table) {
     let now = state.clock.now();
     loop {

@@ -1,8 +1,9 @@
-//! Runs one program, and keeps the rows that it reads and writes.
+//! Runs one key operation and keeps the rows that it reads and writes.
 //!
-//! A program is a plain function and cannot wait. Its first few rows are read while it runs, if they are in memory and
-//! not locked. That is the usual case, and the program runs once. For any other row it stops. The row is then read,
-//! over several turns if necessary, and the program runs again from its start.
+//! An operation is a plain function and cannot wait. Its first few rows are read while it runs, if
+//! they are in memory and not locked. That is the usual case, and the operation runs once. For any
+//! other row it stops. The row is then read, over several turns if necessary, and the operation
+//! runs again from its start.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -18,16 +19,16 @@ use crate::shard::hints::PREFETCHED_MAX;
 use crate::shard::intent::NewestVersion;
 use crate::shard::table::Table;
 
-/// Units for running a program, and for reading a row.
+/// Units for running a key operation, and for reading a row.
 const RUN_UNITS: u32 = 3;
 pub const ROW_UNITS: u32 = 5;
-/// Rows that are read while the program runs (P2). They are searched one by one.
+/// Rows that are read while the operation runs (P2). They are searched one by one.
 const FEW: usize = 8;
 
 /// Where a row stands: its table, by position in the request, and its key.
 type RowKey = (usize, Arc<[u8]>);
 
-/// Where programs get their rows from.
+/// Where key operations get their rows from.
 pub trait Source {
     /// Names a row that was read, so that it can be written.
     type Handle;
@@ -44,22 +45,22 @@ pub trait Source {
         now_us: i64,
     ) -> Result<Arc<[ListedRow]>>;
 
-    /// Takes a row that a program has written. `None` deletes it.
+    /// Takes a row that a key operation has written. `None` deletes it.
     async fn write(&mut self, handle: Self::Handle, row: Option<Arc<[u8]>>) -> Result<()>;
 }
 
 pub type Read<S> = (<S as Source>::Handle, Option<KeyRow>);
 
-/// A row that was read for the program.
+/// A row that was read for the operation.
 struct CachedRow<H> {
     place: RowKey,
     handle: H,
     row: Option<KeyRow>,
-    /// Set when the present run of the program has written it.
+    /// Set when the present run of the operation has written it.
     written: Option<Option<Arc<[u8]>>>,
 }
 
-/// What a program sees. The programs of a request use it one after the other.
+/// What a key operation sees. The key operations of a request use it one after the other.
 struct RowCache<'a, S: Source> {
     state: &'a State,
     source: &'a mut S,
@@ -75,7 +76,7 @@ struct RowCache<'a, S: Source> {
     unlisted: Option<RowKey>,
 }
 
-/// Runs the programs of a request in their order, and returns their answers.
+/// Runs the key operations of a request in their order, and returns their answers.
 pub async fn run_all(state: &State, run: &Run, source: &mut impl Source) -> Result<Vec<Box<[u8]>>> {
     let mut seen = RowCache {
         state,
@@ -140,14 +141,16 @@ impl<S: Source> RowCache<'_, S> {
         Ok(answer)
     }
 
-    /// Reads what the program has stopped for.
+    /// Reads what the operation has stopped for.
     async fn read_more(&mut self) -> Result<()> {
         if let Some((at, prefix)) = self.unlisted.take() {
             let table = self.table(at)?;
             let rows = self.source.list(&table, &prefix, self.now_us).await?;
             self.lists.push(((at, prefix), rows));
         } else if self.unread.is_empty() {
-            return Err(Failure::internal("a program waits for nothing"));
+            return Err(Failure::internal(
+                "a key operation stopped without asking for a row",
+            ));
         }
         for (at, key) in std::mem::take(&mut self.unread) {
             if self.position(at, &key).is_none() {
@@ -162,8 +165,8 @@ impl<S: Source> RowCache<'_, S> {
 
     fn table(&self, at: usize) -> Result<Rc<Table>> {
         let collection = self.collections.get(at);
-        let collection =
-            collection.ok_or_else(|| Failure::internal("a program without a table"))?;
+        let collection = collection
+            .ok_or_else(|| Failure::internal("a key operation names an unknown table"))?;
         self.state.table(self.shard, *collection)
     }
 

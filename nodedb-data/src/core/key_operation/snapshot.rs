@@ -1,4 +1,4 @@
-//! Rows for programs that only read: as of the statement's snapshot, without locks.
+//! Rows for key operations that only read: as of the statement's snapshot, without locks.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -106,6 +106,8 @@ impl Source for Snapshot<'_> {
     }
 
     async fn write(&mut self, (): (), _: Option<Arc<[u8]>>) -> Result<()> {
-        Err(Failure::internal("a program that only reads has written"))
+        Err(Failure::internal(
+            "a read-only key operation tried to write",
+        ))
     }
 }

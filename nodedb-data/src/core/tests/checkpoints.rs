@@ -1,4 +1,4 @@
-//! Checkpoints: cut off anywhere, damaged, out of space, and what goes of the log after them.
+//! Checkpoints that are interrupted, damaged or out of space, and log truncation after them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -190,8 +190,8 @@ fn a_flipped_bit_in_the_store_is_never_a_wrong_answer() {
         .find(|(path, _)| path.ends_with("store/shard-002.data"))
         .unwrap();
     let mut found = 0;
-    for slot in 0..len / 8192 {
-        let at = slot * 8192 + 8 * (slot + 1);
+    for block in 0..len / 8192 {
+        let at = block * 8192 + 8 * (block + 1);
         assert!(machine.disk.flip_bit(path, at, 3));
         let mut node = machine.boot(1);
         let broken = (0..5_000).find_map(|n| match node.cores[0].step(n * 50_000) {
@@ -201,17 +201,17 @@ fn a_flipped_bit_in_the_store_is_never_a_wrong_answer() {
         });
         match broken.expect("it ends") {
             Some(failure) => {
-                assert_eq!(failure.code(), SqlState::DataCorrupted, "slot {slot}");
+                assert_eq!(failure.code(), SqlState::DataCorrupted, "block {block}");
                 found += 1;
             }
-            None => assert_eq!(node.all().unwrap(), before, "slot {slot}"),
+            None => assert_eq!(node.all().unwrap(), before, "block {block}"),
         }
         drop(node);
         machine.restart(TearVariant::LoseUnsynced);
         machine.disk.flip_bit(path, at, 3);
     }
     // The rows, which repeat themselves, take a single one.
-    assert!(found > 3, "{found} of {} slots matter", len / 8192);
+    assert!(found > 3, "{found} of {} blocks matter", len / 8192);
 }
 
 pub(super) fn bytes_in(machine: &Machine, folder: &str) -> u64 {

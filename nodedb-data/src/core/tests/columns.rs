@@ -1,5 +1,5 @@
-//! Rows that are stored column by column: packed when they rest, and like any others to whoever reads
-//! or changes them.
+//! Columnar storage: rows are converted when they stop changing, and read and change like any
+//! others.
 
 use std::collections::BTreeMap;
 
@@ -75,7 +75,8 @@ fn rows_become_columnar_and_stay_what_they_are() {
         let rows: Vec<_> = (0..ROWS).map(|id| (id, Some(cells(&mut rng, 0)))).collect();
         write(&mut node, &mut model, rows.into_iter());
         rest(&mut node);
-        // Of each extent, two in a shard, fewer rows than a sixteenth of its ids may stay in the log.
+        // Of each id range, two in a shard, fewer rows than a sixteenth of its ids may stay in the
+        // log.
         let few = 2 * 4 * 128 / 16;
         assert!(
             columnar(&node) > ROWS as u64 - few,
@@ -90,7 +91,7 @@ fn rows_become_columnar_and_stay_what_they_are() {
             }
         }
 
-        // An old snapshot goes on reading what was packed.
+        // An old snapshot still reads the columnar version.
         let slot = node.slot.clone();
         let guard = slot.acquire();
         let before = model.clone();
@@ -128,7 +129,7 @@ fn rows_become_columnar_and_stay_what_they_are() {
             assert_eq!(node.all().unwrap(), model);
         }
 
-        // Few rows are left of an extent: they are rows again, and their ids return.
+        // Few rows are left of an id range: they are rows again, and their ids return.
         let gone: Vec<_> = model.keys().filter(|id| *id % 97 != 0).collect();
         let gone: Vec<_> = gone.into_iter().map(|&id| (id, None)).collect();
         write(&mut node, &mut model, gone.into_iter());

@@ -1,5 +1,5 @@
-//! The row logs stay about as long as what lives in them, whatever is read meanwhile and wherever
-//! the power fails.
+//! Compaction keeps the row logs near the size of their live rows, under concurrent reads and
+//! crashes.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ fn write(node: &mut Node, model: &mut Model, rows: &[(i64, Option<Cells>)]) -> O
     Some(())
 }
 
-/// Steps until nothing of the past is kept and the cleaner has done its work.
+/// Steps until nothing of the past is kept and compaction has done its work.
 fn wait_for_compaction(node: &mut Node) -> Option<()> {
     for _ in 0..2_000 {
         node.step();

@@ -1,4 +1,4 @@
-//! Writes that depend on a row that is in the log and that the disk then does not take.
+//! Writes that depend on a logged row whose flush then fails.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Row ids: who gets which, when they return, and what happens when there is none.
+//! Row ids: assignment, reuse and exhaustion.
 
 use std::sync::Arc;
 

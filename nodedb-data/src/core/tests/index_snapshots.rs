@@ -1,5 +1,4 @@
-//! Indexes of all engines through checkpoints: what was frozen, with the log applied behind it, is
-//! what the rows say.
+//! Index snapshots of all methods: a loaded snapshot with the replayed log agrees with the rows.
 
 use std::sync::Arc;
 
@@ -189,7 +188,7 @@ fn indexes_of_all_methods_come_back_from_their_snapshots() {
     }
 }
 
-/// Images that another release has written do not keep the node from starting.
+/// Snapshots that another release has written do not keep the node from starting.
 #[test]
 fn indexes_with_snapshots_of_another_version_are_built_from_the_rows() {
     let mut machine = Machine::new(52, 4);
@@ -251,7 +250,7 @@ fn a_page_that_cannot_be_read_fails_its_reader_and_nothing_else() {
 #[test]
 fn a_start_builds_an_index_again_whose_page_is_damaged() {
     let mut started = 0;
-    for slot in 2..40 {
+    for block in 2..40 {
         let mut machine = Machine::new(54, 4);
         let mut node = machine.start(1).unwrap();
         node.schema(SchemaStep::CreateCollection(wide()))
@@ -269,7 +268,7 @@ fn a_start_builds_an_index_again_whose_page_is_damaged() {
             .iter()
             .find(|(path, _)| path.ends_with("shard-002.data"))
             .unwrap();
-        if !machine.disk.flip_bit(path, slot * 8192 + 1, 3) {
+        if !machine.disk.flip_bit(path, block * 8192 + 1, 3) {
             break;
         }
         machine.buffer_pool_bytes_max = 0;

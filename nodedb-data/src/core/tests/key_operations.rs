@@ -1,4 +1,4 @@
-//! Programs that answer before their rows are durable.
+//! Key operations that answer before their rows are durable.
 
 use std::sync::Arc;
 

@@ -473,7 +473,7 @@ impl Node {
         })
     }
 
-    /// Prepares on every core; the first failure is the answer, and the transaction is given up.
+    /// Prepares on every core; the first failure is the answer, and the transaction is aborted.
     pub fn prepare(&mut self, staged: &Staged) -> Option<Result<()>> {
         for &core in &staged.cores {
             let prepare = Prepare {

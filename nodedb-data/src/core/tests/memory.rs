@@ -1,4 +1,4 @@
-//! Rows and keys that do not fit the memory there is for them.
+//! Rows and keys that do not fit the buffer pool.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -220,9 +220,9 @@ fn a_flipped_bit_in_a_row_that_is_not_in_memory_is_noticed_when_it_is_read() {
     let is_second = |(path, _): &&(std::path::PathBuf, u64)| path.ends_with("store/shard-002.data");
     let (path, len) = files.iter().find(is_second).unwrap();
     let (mut refused, mut noticed) = (0, 0);
-    for slot in 2..len / 8192 {
-        // The shortest pieces, those of locations, have few bytes.
-        let at = slot * 8192 + 5;
+    for block in 2..len / 8192 {
+        // The shortest extents, those of locations, have few bytes.
+        let at = block * 8192 + 5;
         assert!(machine.disk.flip_bit(path, at, 3));
         let mut node = machine.boot(1);
         let broken = (0..5_000).find_map(|n| match node.cores[0].step(n * 50_000) {
@@ -231,7 +231,7 @@ fn a_flipped_bit_in_a_row_that_is_not_in_memory_is_noticed_when_it_is_read() {
             _ => None,
         });
         if let Some(failure) = broken.expect("it ends") {
-            assert_eq!(failure.code(), SqlState::DataCorrupted, "slot {slot}");
+            assert_eq!(failure.code(), SqlState::DataCorrupted, "block {block}");
             refused += 1;
             drop(node);
             machine.restart(TearVariant::LoseUnsynced);
@@ -241,11 +241,11 @@ fn a_flipped_bit_in_a_row_that_is_not_in_memory_is_noticed_when_it_is_read() {
         let now = node.shared.clock.now();
         let failed = read_each(&mut node, &rows, now);
         let in_shard = rows.keys().filter(|id| node.place(**id).0.0 == 2).count();
-        assert!(failed <= in_shard, "slot {slot}");
+        assert!(failed <= in_shard, "block {block}");
         noticed += usize::from(failed > 0);
         // The medium was right after all: nothing of what was wrong is kept.
         machine.disk.flip_bit(path, at, 3);
-        assert_eq!(read_each(&mut node, &rows, now), 0, "slot {slot}");
+        assert_eq!(read_each(&mut node, &rows, now), 0, "block {block}");
         assert!(node.check().unwrap().is_empty());
         drop(node);
         machine.restart(TearVariant::LoseUnsynced);

@@ -1,9 +1,9 @@
-//! Random programs with random crashes against a map.
+//! Random programs with random crashes, compared with a map.
 //!
-//! One client works through a random program over cores in random number. Power fails at random
-//! operations of the disk, during recovery too. What was acknowledged is there afterwards; of the
-//! statement under way at the crash either all is there or nothing. Readers keep snapshots over many
-//! statements and see the rows of then, though ids are few and return.
+//! One client runs a random program on a random number of cores. Power fails at random disk
+//! operations, also during recovery. Acknowledged writes survive, and the statement that ran at the
+//! crash is atomic. Readers keep snapshots over many statements and see the rows of their time,
+//! although ids are few and are reused.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

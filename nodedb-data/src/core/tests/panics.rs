@@ -1,4 +1,4 @@
-//! Panics: one of a request fails that request, one of a task that the core needs stops the core.
+//! A panic in a request fails that request; one in a background task stops the core.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ fn a_request_that_panics_fails_alone() {
     let action = RowAction::Rewrite(Arc::new(Panics));
     let answer = node.write(vec![RowWrite { shard, key, action }]).unwrap();
     fails(&answer, SqlState::Internal);
-    // Its claims are gone with it.
+    // Its intents are gone with it.
     let row = node.put(1, Some(2), "next");
     node.write(vec![row]).unwrap().result.unwrap();
     assert_eq!(node.get(1).unwrap(), Some((Some(2), "next".into())));

@@ -161,7 +161,7 @@ fn the_log_gives_back_what_was_emitted() {
             )
             .is_empty()
         );
-        // A commit that was decided and not concluded, over a crash and other cores.
+        // A commit that was decided and not finished, over a crash and other cores.
         let staged = node.stage(&[(1, None), (2, None), (3, None)]).unwrap();
         node.prepare(&staged).unwrap().unwrap();
         node.decide(&staged).unwrap();

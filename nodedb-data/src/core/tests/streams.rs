@@ -1,4 +1,4 @@
-//! What change streams may ask of writers: nothing, but before images from one moment on.
+//! Change streams never delay writers, and get before images from their start on.
 
 use std::num::NonZeroU64;
 

@@ -1,4 +1,4 @@
-//! The end of a transaction on this core: its outcome is logged and takes effect.
+//! Ends a transaction on this core: logs and applies its outcome.
 
 use std::rc::Rc;
 
@@ -47,9 +47,9 @@ impl State {
         loads.and(result)
     }
 
-    /// Logs and applies the outcome. What was decided must happen, so a full disk only delays it;
-    /// on a node that has latched, the decision itself is durable and the effects are applied
-    /// without a record of their own, which the next start makes up for.
+    /// Logs and applies the outcome. A decision must take effect, so a full disk only delays it. On
+    /// a read-only node the decision itself is durable: the effects are applied without a record,
+    /// and the next start logs it.
     pub(super) async fn log_outcome(
         &self,
         transaction: &Rc<Transaction>,
@@ -100,7 +100,7 @@ impl State {
         self.enter(owner);
         let mut parts = transaction.parts.borrow_mut();
         for part in Rc::get_mut(&mut parts).expect("nothing has begun to apply them") {
-            // No load holds the claims of its rows any more, so they need claims of the usual kind.
+            // No load locks these rows any more, so they need ordinary write intents.
             for rows in std::mem::take(&mut part.loaded) {
                 part.effects.extend(rows.effects());
             }

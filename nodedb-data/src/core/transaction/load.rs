@@ -1,19 +1,19 @@
-//! Loads: any number of new rows for an open transaction.
+//! Bulk loads: any number of new rows for an open transaction.
 //!
-//! What a transaction writes otherwise stays in memory until its commit. A load is meant to be large, so
-//! its rows are logged while more of them come, in *pieces*. For the log each piece is a transaction of
+//! Other writes of a transaction stay in memory until its commit. A load may be larger than memory,
+//! so its rows are logged in *chunks* while more arrive. In the log each chunk is a transaction of
 //! its own, prepared without a vote:
 //!
-//! 1. A row's key is claimed and the row gets its id ([`crate::shard::load`]).
-//! 2. A few megabytes of rows make a piece, whose Prepare records are appended.
-//! 3. When the statements hold much memory, the rows of pieces that are durable leave it. Their keys stay.
-//! 4. The transaction's vote names its pieces. One frame has the decisions of all of them, so a start finds
-//!    all or none.
-//! 5. The pieces are concluded one after the other, and read back from the log if need be. Commits of others
-//!    come between them. Readers of the table wait until all are applied.
+//! 1. A row's key is locked and the row gets its id ([`crate::shard::load`]).
+//! 2. A few megabytes of rows make a chunk, whose Prepare records are appended.
+//! 3. When memory is short, the rows of durable chunks are dropped from it. Their keys stay.
+//! 4. The transaction's vote names its chunks. One frame has the decisions for all of them, so a
+//!    start finds all or none.
+//! 5. The chunks are applied one after the other, read back from the log if necessary. Other
+//!    commits come between them. Readers of the table wait until all are applied.
 //!
-//! Statements of the transaction see loaded rows as well. Before the first one that comes after the load
-//! does anything, the rows become rows of the usual kind ([`State::materialize_loads`]), which must fit the memory.
+//! Later statements of the transaction see the loaded rows. Before the first of them runs, the rows
+//! become ordinary uncommitted rows ([`State::materialize_loads`]), which must fit in memory.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -42,9 +42,9 @@ use crate::store::ids::IdRun;
 
 const _: () = assert!(ROW_BYTES <= OPEN_ROW_BYTES);
 
-/// Pieces of large loads grow with them, so that one frame has the decisions of all.
+/// Chunks of large loads grow with them, so that one frame has the decisions of all.
 const CHUNKS_OF_A_SIZE: usize = 1024;
-/// Units for claiming and keeping a row.
+/// Units for locking and keeping a row.
 const ROW_UNITS: u32 = 6;
 /// Memory of a row beside its key and content, bytes; and of one whose content has left memory.
 const ROW_BYTES: usize = 160;
@@ -58,18 +58,18 @@ type LoadedTables = BTreeMap<(ShardId, CollectionId), (Rc<Table>, Option<IndexId
 /// What a transaction has loaded on this core.
 #[derive(Default)]
 pub struct LoadState {
-    /// Rows that no piece has yet.
+    /// Rows that no chunk has yet.
     rows: RefCell<BTreeMap<(ShardId, CollectionId), Part>>,
     size: Cell<Size>,
     /// The statement that loads them.
     command: Cell<CommandNumber>,
     chunks: RefCell<Vec<LoadChunk>>,
-    /// Bytes of rows that pieces have.
+    /// Bytes of rows that chunks have.
     logged_bytes: Cell<usize>,
     tables: RefCell<LoadedTables>,
     /// What the rows will add to indexes.
     growth: Cell<Growth>,
-    /// Requests that load or unpack.
+    /// Requests that load rows or materialize them.
     queue: Queue,
 }
 
@@ -126,8 +126,8 @@ impl LoadState {
         self.tables.borrow().is_empty()
     }
 
-    /// Waits until no request loads or unpacks. A statement that has enough rows ends without waiting for all cores, so
-    /// its request may still be unpacking when the commit comes.
+    /// Waits until no request loads or materializes rows. A statement that has enough rows ends
+    /// without waiting for all cores, so its request may still run when the commit arrives.
     pub async fn until_idle(&self) {
         if !self.is_empty() {
             drop(self.queue.enter().await);
@@ -164,14 +164,14 @@ impl LoadState {
         part.loaded.push(new);
     }
 
-    /// Whether the rows that no piece has are enough for one of at least so many bytes.
+    /// Whether the rows that are not logged yet are enough for a chunk of at least `bytes_min`.
     fn is_chunk(&self, bytes_min: usize) -> bool {
         let grown = self.logged_bytes.get() / CHUNKS_OF_A_SIZE;
         self.size.get().bytes >= bytes_min.max(grown)
     }
 }
 
-/// Whether no row has the key, and nobody has claimed it.
+/// Whether the key has neither a row nor a write intent.
 async fn is_free(table: &Table, key: &[u8], writer: &Rc<IntentOwner>) -> Result<bool> {
     let found = table.paged(|t| t.newest(key, writer)).await?;
     let is_absent = matches!(
@@ -218,7 +218,9 @@ impl State {
     /// Answers `Op::Load`.
     pub async fn load(&self, statement: &Statement, load: LoadRows, reply: &Reply) -> Result<()> {
         let Some(within) = &statement.within else {
-            return Err(Failure::internal("rows are loaded for no transaction"));
+            return Err(Failure::internal(
+                "rows are loaded outside of a transaction",
+            ));
         };
         // Control counts on it that this core knows the transaction from now on.
         let writer = self.writer(statement, within, reply);
@@ -254,7 +256,7 @@ impl State {
         }
     }
 
-    /// Claims the keys of new rows and gives them their ids.
+    /// Locks the keys of new rows and gives the rows their ids.
     async fn lock_new_rows(
         &self,
         writer: &Writer<'_>,
@@ -270,7 +272,7 @@ impl State {
         };
         let (owner, command) = (&writer.transaction().owner, writer.command());
         let has_key = table.has_key();
-        // The claimed rows, once there is one that is not.
+        // The rows that the load has locked. `None` as long as that is all of them.
         let mut accepted: Option<RowList> = None;
         for (at, row) in rows.iter().enumerate() {
             let checked = check_key(row.key).and_then(|()| check_row(table, row.row));
@@ -352,7 +354,7 @@ impl State {
         Ok(())
     }
 
-    /// Logs the rows that no piece has yet.
+    /// Logs the rows that no chunk has yet.
     async fn seal(&self, transaction: &Rc<Transaction>) -> Result<()> {
         let loaded = &transaction.loaded;
         let parts: Vec<Part> = loaded.rows.take().into_values().collect();
@@ -405,7 +407,7 @@ impl State {
         Ok(())
     }
 
-    /// The rows of a piece, from memory or from the log.
+    /// The rows of a chunk, from memory or from the log.
     async fn rows_of(&self, chunk: &Rc<Transaction>) -> Result<Rc<Vec<Part>>> {
         match chunk.is_out() {
             true => Ok(Rc::new(self.read_back(chunk).await?)),
@@ -425,7 +427,7 @@ impl State {
         Ok(())
     }
 
-    /// Applies what a committed transaction has loaded, piece by piece.
+    /// Applies what a committed transaction has loaded, chunk by chunk.
     pub(super) async fn finish_loads(
         &self,
         transaction: &Transaction,
@@ -465,7 +467,7 @@ impl State {
         logged
     }
 
-    /// Gives up the claims of a load that is over.
+    /// Releases the write intents of a load that is over.
     pub(super) async fn release_loads(&self, transaction: &Transaction, from: CommandNumber) {
         let loaded = &transaction.loaded;
         for table in loaded.tables() {
@@ -564,7 +566,7 @@ impl State {
         // All of it now, so that nothing is changed when it does not fit.
         transaction.charge(bytes).map_err(|failure| {
             failure.with_hint(
-                "Commit after COPY: rows that the transaction looks at again must fit the memory.",
+                "Commit after COPY. Loaded rows that the same transaction reads again must fit in memory.",
             )
         })?;
         loop {

@@ -146,7 +146,7 @@ impl State {
     /// Adds the rows of a Prepare record to a part.
     async fn decode_prepare(&self, payload: &[u8], part: &mut Part) -> Result<()> {
         let mut fields = Fields::new(payload);
-        // Only the pieces of a load name no participants.
+        // Only the chunks of a load name no participants.
         let is_chunk = participants(&mut fields)?.is_empty();
         let (mut rows, mut ids) = (RowList::default(), Vec::<IdRun>::new());
         let (share, mut bytes) = (part.table.share(), 0);

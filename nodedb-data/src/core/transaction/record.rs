@@ -1,4 +1,5 @@
-//! What the log says of a transaction: the participants, and where its rows were prepared.
+//! Payloads of a transaction's log records: its participants, and the positions of its Prepare
+//! records.
 
 use nodedb_types::{CoreId, Lsn, Result, ShardId};
 

@@ -1,5 +1,7 @@
-//! An index over the elements of JSON arrays (`gin`): an ordered one in which a row stands once for each of its
-//! elements. A value that is no array is its own element; arrays and objects within an array are none.
+//! The inverted index over the elements of JSON arrays (`gin`).
+//!
+//! It is an ordered index with one entry for each element of a row. A value that is not an array is
+//! its own element. Nested arrays and objects are not indexed.
 
 use std::task::Poll;
 
@@ -28,7 +30,7 @@ impl Elements {
         let text = match row.column(self.0.column, &self.0.data_type)?.to_owned() {
             Value::Null => return Ok(vec![Order::Null]),
             Value::Jsonb(text) => text,
-            _ => return Err(Failure::internal("elements of no document")),
+            _ => return Err(Failure::internal("a gin index requires a jsonb column")),
         };
         let mut keys = Vec::new();
         if is_scalar(&text) {

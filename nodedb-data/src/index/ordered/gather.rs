@@ -1,4 +1,4 @@
-//! Gathers the rows of ranges of keys into one set, in pieces.
+//! Collects the rows of key ranges into one set, in steps.
 
 use super::node::Key;
 use super::postings::Postings;

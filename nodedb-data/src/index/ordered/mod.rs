@@ -1,10 +1,9 @@
-//! The ordered index (`btree`): values in order, each with the rows that hold it. That of several
-//! columns is [`Composite`].
+//! The ordered index (`btree`) over one column: sorted values, each with the rows that hold it.
+//! [`Composite`] covers several columns.
 //!
-//! Values are kept as their canonical, order-preserving bytes (`nodedb_types::key`), so one map
-//! serves every type and equal values meet whatever their display form. Rows whose value is NULL
-//! stand apart: they are unknown to every predicate but `IS NULL`, and in an order they come
-//! after all values.
+//! Values are stored as canonical, order-preserving bytes (`nodedb_types::key`), so one tree serves
+//! every type and equal values have equal bytes. Rows with NULL are kept in a separate set. They
+//! are unknown to every predicate but `IS NULL`, and sort after all values.
 
 mod composite;
 mod elements;
@@ -57,9 +56,9 @@ struct Content {
     values: Values,
     /// Rows with NULL in the first column.
     nulls: RowSet,
-    /// Their id in images; none once they have changed.
+    /// Their id in snapshots; none once they have changed.
     nulls_id: Option<u64>,
-    /// They, while an image is read.
+    /// The same sets while a snapshot is loaded.
     loader: Sets,
 }
 

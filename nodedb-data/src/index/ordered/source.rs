@@ -1,6 +1,7 @@
-//! Predicates of the ordered index: a few values are read where they stand, a range or a long
-//! list is gathered into one set first, in pieces. Of a list longer than the index, the index's
-//! values are looked up in the list and not the other way.
+//! Predicates of the ordered index.
+//!
+//! A few values are read in place. A range or a long list is first collected into one set, in
+//! steps. If the list is longer than the index, the index's values are looked up in the list.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -31,7 +32,7 @@ pub struct OrderedSource {
     rows: u64,
     /// Values that are looked up to gather them all.
     lookups: u64,
-    /// The values are few, and none of their leaves has been missing.
+    /// The values are few, and none of their leaves has caused a page miss.
     is_direct: bool,
     gathered: Gathered,
 }
@@ -200,7 +201,7 @@ impl OrderedSource {
         if !self.look_up(index, blocks, |_, rows| rows.add_to(&mut yes)) {
             yes = of_block(self.gather(index, budget)?);
         }
-        // The block is answered; a spent budget stops whoever asks next.
+        // The block is answered; a spent budget stops the next call.
         budget.spend(BLOCK_OPERATION);
         // A row that got or lost its NULL while the set was gathered stands on one side only.
         let mut unknown = of_block(&index.content.nulls);

@@ -1,12 +1,12 @@
 //! The values of an ordered index with their rows: a B+tree of three levels.
 //!
-//! The leaves ([`super::node`]) are pages. The branches and the list of them stay in memory, so a value is found
-//! with one read. A branch has for each leaf a key that none of the leaf's is below, and the number of its rows;
-//! so rows between two keys are counted from two leaves. A leaf splits when it is full, and takes the next one
-//! in when both are small and in memory.
+//! The leaves ([`super::node`]) are pages. The branches and their list stay in memory, so a value
+//! is found with one read. For each leaf a branch has a lower bound of its keys and its number of
+//! rows. So counting the rows between two keys reads two leaves. A leaf splits when it is full, and
+//! merges with the next one when both are small and in memory.
 //!
-//! Each branch is a part of the image. For each leaf it has the length of the key's value (2 bytes), the value,
-//! the block (2), the page (4) and the rows (4).
+//! Each branch is a part of the snapshot. For each leaf it has the length of the key's value (2
+//! bytes), the value, the block (2), the page (4) and the rows (4).
 
 use std::cell::OnceCell;
 use std::rc::Rc;
@@ -72,7 +72,7 @@ struct Branch {
     /// Never empty. A checkpoint shares them.
     leaves: Rc<Node<Child>>,
     rows: u64,
-    /// Its id in images; none once it has changed.
+    /// Its id in snapshots; none once it has changed.
     id: Option<u64>,
 }
 
@@ -429,7 +429,7 @@ impl Values {
         })
     }
 
-    /// Adds a branch of an image behind all others.
+    /// Adds a branch of a snapshot behind all others.
     pub(super) fn load(&mut self, part: &mut LoadedPart<'_>) -> Result<()> {
         let (reader, mut leaves) = (&mut part.reader, Node::default());
         while leaves.len() == 0 || !reader.is_at_end() {

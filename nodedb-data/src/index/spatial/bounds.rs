@@ -1,6 +1,6 @@
 //! Bounding boxes in f32, rounded outwards, and their order along a Hilbert curve.
 
-/// A box that surely holds a place.
+/// A box that surely holds a geometry.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Bounds {
     min: [f32; 2],
@@ -34,7 +34,7 @@ impl Bounds {
         }
     }
 
-    /// As images have them: the least coordinates, then the largest.
+    /// As snapshots have them: the least coordinates, then the largest.
     pub(super) fn to_bytes(self) -> [u8; 16] {
         let mut bytes = [0; 16];
         let numbers = self.min.into_iter().chain(self.max);

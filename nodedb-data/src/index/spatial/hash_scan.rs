@@ -1,5 +1,5 @@
-//! What `CHECK COLLECTION` compares. A row has an entry in the store and, if its place has bounds, one in the
-//! tree. Each structure is read in its own order.
+//! The hashes that `CHECK COLLECTION` compares. A row has an entry in the store and, if its
+//! geometry has bounds, one in the tree. Each structure is read in its own order.
 
 use std::rc::Rc;
 

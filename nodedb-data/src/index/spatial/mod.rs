@@ -1,15 +1,13 @@
-//! The place index (`rtree`): distance on the ellipsoid and relations on the plane.
+//! The spatial index (`rtree`): distance on the ellipsoid and relations on the plane.
 //!
-//! It answers predicates ([`source`]) and puts the nearest places first ([`ranking`]).
+//! It answers predicates ([`source`]) and nearest-neighbour queries ([`ranking`]) by filter and
+//! refine. [`tree`] finds the candidate rows for a box. [`store`] holds each row's geometry, and
+//! every candidate is tested exactly with the functions that SQL uses. So the index agrees with
+//! row-wise evaluation by construction, and stale entries in the tree do no harm.
 //!
-//! Two structures: [`store`] holds the place of each row, and [`tree`] says, for a box, in which
-//! rows to look. The tree proposes, the store decides: whatever it proposes is asked exactly
-//! about the row's own place with the functions that row-wise evaluation uses, so the set form and
-//! the row-wise form are equal by construction, and stale entries of the tree do no harm.
-//!
-//! Rows with NULL are unknown to every predicate. Rows about which a question fails (another
-//! reference system, a shape that cannot be measured) make the source fail when they are among
-//! the rows wanted, as they would fail row by row.
+//! Rows with NULL are unknown to every predicate. If the test fails for a wanted row (another
+//! reference system, a shape that cannot be measured), the predicate fails as it would without an
+//! index.
 
 mod bounds;
 mod hash_scan;
@@ -60,19 +58,19 @@ pub struct SpatialIndex {
     store: Store,
     tree: Tree,
     pages: Pages,
-    /// Sets of an image that is being read.
+    /// Sets of a snapshot that is being read.
     loader: Sets,
 }
 
 impl SpatialIndex {
     pub fn open(index: &Index, collection: &Collection, pages: Pages) -> Result<SpatialIndex> {
         let [column] = index.columns[..] else {
-            return Err(Failure::internal("a place index has one column"));
+            return Err(Failure::internal("a spatial index has one column"));
         };
         let is_geodetic = match collection.columns[column].data_type {
             DataType::Geography(_) => true,
             DataType::Geometry(_) => false,
-            _ => return Err(Failure::internal("a place index needs a column of places")),
+            _ => return Err(Failure::internal("a spatial index needs a spatial column")),
         };
         Ok(SpatialIndex::new(
             column,
@@ -158,7 +156,9 @@ impl IndexMethod for SpatialIndex {
 
     fn source(&self, op: &IndexOp) -> Result<SpatialSource> {
         let IndexOp::Spatial(op) = op else {
-            return Err(Failure::internal("a place index was asked for another op"));
+            return Err(Failure::internal(
+                "a spatial index was asked for another op",
+            ));
         };
         let predicate = Predicate::new(op, self.is_geodetic)?;
         Ok(SpatialSource::new(self, predicate))
@@ -197,7 +197,7 @@ impl IndexMethod for SpatialIndex {
     fn ranking(&self, rank: &IndexRank) -> Result<SpatialRanking> {
         let IndexRank::Spatial(rank) = rank else {
             return Err(Failure::internal(
-                "a place index was asked for another rank",
+                "a spatial index was asked for another rank",
             ));
         };
         SpatialRanking::new(rank, self.is_geodetic)
@@ -258,7 +258,7 @@ impl IndexMethod for SpatialIndex {
     fn load(&mut self, header: &[u8], parts: usize) -> Result<()> {
         match read_header(header, VERSION, parts)? == [u8::from(self.is_geodetic)] {
             true => Ok(()),
-            false => Err(malformed("its places are of another kind")),
+            false => Err(malformed("it is for another spatial type")),
         }
     }
 

@@ -1,4 +1,5 @@
-//! A predicate made ready: the boxes in which it may be true, and the exact answer for one place.
+//! A prepared spatial predicate: the boxes in which it may be true, and the exact test of one
+//! geometry.
 //!
 //! The exact answer is that of `nodedb_types::geo` for the same two values, failures included.
 
@@ -39,9 +40,9 @@ const POINT_BYTES: usize = 16;
 enum Relation {
     DWithin(f64),
     Intersects,
-    /// The row's place lies within the shape.
+    /// The row's geometry lies within the shape.
     TransactionRef,
-    /// The row's place contains the shape.
+    /// The row's geometry contains the shape.
     Contains,
 }
 
@@ -74,7 +75,7 @@ impl Predicate {
             (Value::Geography(ewkb), true) | (Value::Geometry(ewkb), false) => ewkb,
             _ => {
                 return Err(Failure::internal(
-                    "a place index was asked about a value of another type",
+                    "a spatial index was asked about a value of another type",
                 ));
             }
         };
@@ -154,7 +155,7 @@ impl Predicate {
         self.steps
     }
 
-    /// False where it is false for all places within the bounds.
+    /// False where it is false for all geometries within the bounds.
     pub(super) fn may_hold(&self, bounds: &Bounds) -> bool {
         match self.relation {
             Relation::Contains => self.boxes.iter().any(|b| bounds.covers(b)),

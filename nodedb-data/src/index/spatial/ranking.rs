@@ -1,18 +1,17 @@
-//! Nearest places first.
+//! Nearest-neighbour search in the spatial index.
 //!
-//! The search goes through the tree by least distances: a queue holds nodes and rows by the least
-//! distance that they can have, the nearest is taken, a node is replaced by what it holds, a row is
-//! measured (Hjaltason and Samet, "Distance Browsing in Spatial Databases", 1999). When the least
-//! that is left is above the k-th best distance, so are all distances that are left. Bounds come
-//! from [`nodedb_types::geo::least`], distances from the functions that SQL has, so the answer is
-//! that of measuring every row.
+//! The search is best-first (Hjaltason and Samet, "Distance Browsing in Spatial Databases", 1999).
+//! A queue holds nodes and rows by a lower bound of their distance. The nearest is taken: a node is
+//! replaced by its children, and a row is measured. The search ends when the smallest bound is
+//! above the k-th best distance. Bounds come from [`nodedb_types::geo::least`] and distances from
+//! the functions of SQL, so the answer is exact.
 //!
-//! Where few rows are allowed, or they lie far away, the search would look at many others first. When
-//! it has looked at as many rows as are allowed, these are measured one by one instead. Rows about
-//! which measuring may fail are always measured, so that it fails as it would without an index.
+//! If the allowed rows are few or far away, the search would visit many others first. So once it
+//! has visited as many rows as are allowed, it measures the allowed rows one by one. Rows whose
+//! measurement may fail are always measured, so the query fails as it would without an index.
 //!
-//! The tree's tail and runs are taken as they are when the search begins; they have an entry for
-//! every row that does not change until it ends.
+//! The search keeps the tail and the runs that the tree had at its start. They have an entry for
+//! every row that does not change meanwhile.
 
 use std::cell::Cell;
 use std::cmp::Ordering;
@@ -36,7 +35,7 @@ use crate::set::RowSet;
 
 /// Up to so many allowed rows are measured without a search.
 pub(super) const FEW: u64 = 64;
-/// Units of looking at the places in a node.
+/// Units of looking at the geometries in a node.
 const NODE_UNITS: u32 = 12;
 /// Entries of the tail, or allowed rows, that are looked at in one piece, and those that make a unit.
 const PIECE: usize = 32;
@@ -70,7 +69,7 @@ impl Measure {
             (Value::Geography(ewkb), true) | (Value::Geometry(ewkb), false) => ewkb,
             _ => {
                 return Err(Failure::internal(
-                    "a place index was asked for the distance from a value of another type",
+                    "a spatial index was asked for the distance from a value of another type",
                 ));
             }
         };
@@ -126,7 +125,7 @@ impl Measure {
         Ok((distance, 1 + units))
     }
 
-    /// The least distance of a place within these bounds; none where it is surely not among the
+    /// The least distance of a geometry within these bounds; none where it is surely not among the
     /// best.
     fn least(&self, bounds: &[f64; 4], top: &Top) -> Option<f64> {
         let least = match &self.base {
@@ -235,7 +234,7 @@ struct Candidate {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Item {
     Row(u32),
-    /// Its run, level and place there.
+    /// Its run, level and position there.
     Node(u32, u32, u32),
 }
 
@@ -423,7 +422,7 @@ impl Search {
 
     /// Measures a row, if that has not been done; gives what it cost.
     fn measure(&mut self, row: u32, index: &SpatialIndex, measure: &Measure) -> Step<u32> {
-        // An entry may be of a place that the row has no longer: its present one counts.
+        // An entry may be of a geometry that the row has no longer: its present one counts.
         let found = index.store.get(row)?;
         let Some(found) = found.filter(|_| self.measured.insert(row)) else {
             return Ok(1);

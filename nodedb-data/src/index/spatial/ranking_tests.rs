@@ -43,7 +43,7 @@ struct Case {
     /// Every so many rows are allowed.
     allowed: usize,
     k: usize,
-    /// The ranking is confined to the distance of the row at this place in the order.
+    /// The ranking is confined to the distance of the row at this position in the order.
     confined: Option<usize>,
     few: u64,
     units: u32,

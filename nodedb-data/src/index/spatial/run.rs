@@ -6,8 +6,9 @@
 //! stack: at an entry where nodes begin it looks at the largest of them first and jumps over the
 //! first that is not met.
 //!
-//! The entries lie in pages. The bounds of the nodes stay in memory, a byte for each entry. A run's part of an
-//! image has for each page its id (4 bytes), its number of entries (2) and the bounds of its leaves (16 each).
+//! The entries lie in pages. The bounds of the nodes stay in memory, a byte for each entry. A run's
+//! part of a snapshot has for each page its id (4 bytes), its number of entries (2) and the bounds
+//! of its leaves (16 each).
 
 use std::cell::RefCell;
 use std::ops::{Deref, Range};
@@ -74,17 +75,17 @@ impl Deref for Leaf {
 /// What a node holds.
 pub(super) enum Children<'a> {
     Entries(Leaf),
-    /// Nodes of the level below, and the place of the first there.
+    /// Nodes of the level below, and the position of the first there.
     Nodes(u32, &'a [Bounds]),
 }
 
 /// Its entries never change once it is made.
 pub(super) struct Run {
-    /// Its name in images.
+    /// Its name in snapshots.
     id: u64,
     pages: PageList,
     len: usize,
-    /// Rows whose entry here is that of their present place.
+    /// Rows whose entry here is that of their present geometry.
     pub(super) live: RefCell<RowSet>,
     /// The lowest first; the highest has one node.
     levels: Vec<Vec<Bounds>>,
@@ -110,7 +111,7 @@ impl Run {
         self.levels.len() as u32 - 1
     }
 
-    /// What the node at a place of a level holds.
+    /// What the node at a position of a level holds.
     pub(super) fn children(&self, level: u32, at: u32) -> Step<Children<'_>> {
         let (first, level) = (at as usize * FANOUT, level as usize);
         let range = |len: usize| first..(first + FANOUT).min(len);
@@ -178,7 +179,7 @@ impl Run {
     }
 }
 
-/// Makes a run from entries in its order, or from an image.
+/// Makes a run from entries in its order, or from a snapshot.
 pub(super) struct Builder {
     run: Run,
     page: Vec<Entry>,
@@ -231,7 +232,7 @@ impl Builder {
         *len += entries;
     }
 
-    /// Reads what an image says of the next page.
+    /// Reads what a snapshot says of the next page.
     pub(super) fn read_page(&mut self, reader: &mut Reader<'_>) -> Result<()> {
         self.run.pages.adopt(reader)?;
         let entries = usize::from(reader.u16()?);

@@ -1,4 +1,4 @@
-//! The places of a range of surrogates that are no points, as a page.
+//! A page with the geometries of a range of surrogates that are not points.
 //!
 //! On disk, by ascending surrogate: the surrogate (4 bytes), a length (4 bytes) and the EWKB.
 

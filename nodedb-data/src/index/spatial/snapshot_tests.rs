@@ -1,4 +1,4 @@
-//! Images of place indexes: random programs are frozen, go on, come back and are compared.
+//! Snapshots of spatial indexes: they are saved during random writes, loaded and compared.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,14 @@
-//! The set form of a predicate.
+//! Evaluates a spatial predicate for a block of rows.
 //!
-//! It is answered in one of three ways, by what is cheapest:
-//! the rows wanted are few: each is asked; many rows are expected: all rows of the block are
-//! asked, as they stand; otherwise the tree's proposals are gathered once, in pieces, and those
-//! of the block are asked. In each way a row's own place decides. A circle decides points by rows
-//! of 64 where enough of them are asked, and only those near its rim, and shapes, are asked one
-//! by one.
+//! It takes the cheapest of three ways:
+//!
+//! * Few rows are wanted: each is tested.
+//! * Many matches are expected: all rows of the block are tested in storage order.
+//! * Otherwise the tree's candidates are collected once, in steps, and those of the block are
+//!   tested.
+//!
+//! The row's own geometry always decides. For a circle, points are classified 64 at a time; only
+//! points near its edge, and other shapes, are tested one by one.
 
 use nodedb_types::geo::geography::Prepared;
 
@@ -47,7 +50,7 @@ pub struct SpatialSource {
 }
 
 enum Candidates {
-    /// Every row that has a place.
+    /// Every row that has a geometry.
     All,
     Gathering {
         walk: Walk,
@@ -205,8 +208,8 @@ impl SpatialSource {
     }
 }
 
-/// Rows of one block being asked, in ascending pieces, over as many turns as it takes. It holds
-/// row numbers only; places are looked up when their rows are asked.
+/// Rows of one block being asked, in ascending pieces, over as many turns as it takes. It holds row
+/// numbers only; geometries are looked up when their rows are asked.
 struct BlockCheck {
     block: u16,
     /// The rows to be asked, as they were found when it began.
@@ -289,8 +292,8 @@ impl BlockCheck {
     }
 
     /// Decides the points about which a prepared circle is sure, of the next rows from `from` on,
-    /// about `most` of one chunk; the others of them that may have a place are left. Gives the steps that it
-    /// took.
+    /// about `most` of one chunk; the others of them that may have a geometry are left. Gives the
+    /// steps that it took.
     fn decide(&mut self, from: u16, most: usize, circle: Prepared<'_>, store: &Store) -> Step<u32> {
         let block = u32::from(self.block) << 16;
         let chunk = |word: usize| chunk_of(block | (word * ROW) as u32);

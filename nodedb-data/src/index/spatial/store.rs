@@ -1,7 +1,7 @@
-//! What each row holds: its place, or NULL.
+//! The geometry of each row, or NULL.
 //!
-//! Points, nearly all of what is stored, are two numbers in a dense array; every other shape is
-//! kept as its EWKB. Both lie in pages; sets of rows say in memory what kind of place a row has.
+//! Points are two numbers in a dense array. Every other shape is kept as EWKB. Both lie in pages.
+//! Sets of rows in memory say which kind a row has.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -37,7 +37,7 @@ pub(super) enum SpatialValue<'a> {
 impl<'a> SpatialValue<'a> {
     pub(super) fn read(ewkb: &'a [u8]) -> Result<SpatialValue<'a>> {
         let Some((_, srid)) = kind_of(ewkb) else {
-            let message = "a stored place is no geometry";
+            let message = "a stored geometry is invalid";
             return Err(Failure::new(SqlState::DataCorrupted, message));
         };
         Ok(match point_of(ewkb) {
@@ -65,7 +65,7 @@ impl<'a> SpatialValue<'a> {
         self.exact_bounds().map(Bounds::around)
     }
 
-    /// Of the entry that `surrogate` has with this place.
+    /// Of the entry that `surrogate` has with this geometry.
     pub(super) fn hash(&self, surrogate: u32) -> u64 {
         let seed = u64::from(surrogate);
         match self {
@@ -86,7 +86,7 @@ pub(super) fn null_hash(surrogate: u32) -> u64 {
     xxh3_64_with_seed(&[], u64::from(surrogate))
 }
 
-/// A place as the store gives it.
+/// A geometry as the store gives it.
 pub(super) enum StoredValue {
     Point([f64; 2], i32),
     Shape(Rc<[u8]>),
@@ -101,7 +101,7 @@ impl StoredValue {
     }
 }
 
-/// Parts that the store has in an image.
+/// Parts that the store has in a snapshot.
 pub(super) const PARTS: usize = 4;
 
 pub(super) struct Store {
@@ -109,13 +109,13 @@ pub(super) struct Store {
     is_geodetic: bool,
     points: Directory,
     shapes: Directory,
-    /// The ids in images of `systems` and of the other sets; none once they have changed.
+    /// The ids in snapshots of `systems` and of the other sets; none once they have changed.
     ids: Option<[u64; 2]>,
-    /// Rows that are not NULL, by the reference system of their place.
+    /// Rows that are not NULL, by the reference system of their geometry.
     systems: BTreeMap<i32, RowSet>,
     /// Rows about which asking may fail, or whose bounds do not say where to look.
     odd: RowSet,
-    /// Rows whose place is no point.
+    /// Rows whose geometry is no point.
     shaped: RowSet,
     nulls: RowSet,
 }
@@ -182,7 +182,7 @@ impl Store {
         }
     }
 
-    /// Sets the place of a row that is pinned; `None` takes the row out.
+    /// Sets the geometry of a row that is pinned; `None` takes the row out.
     pub(super) fn set(
         &mut self,
         surrogate: u32,
@@ -277,12 +277,12 @@ impl Store {
         Ok(())
     }
 
-    /// Whether rows of a block have places that are no points.
+    /// Whether rows of a block have geometries that are no points.
     pub(super) fn has_shapes(&self, block: u16) -> bool {
         self.shaped.block(block).is_some()
     }
 
-    /// The next row that has a place or NULL.
+    /// The next row that has a geometry or NULL.
     pub(super) fn next_after(&self, after: Option<u32>) -> Option<u32> {
         self.systems
             .values()
@@ -291,7 +291,7 @@ impl Store {
             .min()
     }
 
-    /// Rows that have a place.
+    /// Rows that have a geometry.
     pub(super) fn len(&self) -> u64 {
         self.systems.values().map(RowSet::len).sum()
     }
@@ -300,7 +300,7 @@ impl Store {
         &self.nulls
     }
 
-    /// All rows of a block that have a place.
+    /// All rows of a block that have a geometry.
     pub(super) fn rows(&self, block: u16) -> BlockSet {
         self.block(block, |_| true)
     }
@@ -324,7 +324,7 @@ impl Store {
         found
     }
 
-    /// The first block at or above `from` with rows that have a place.
+    /// The first block at or above `from` with rows that have a geometry.
     pub(super) fn next_block(&self, from: u16) -> Option<u16> {
         let next = |rows: &RowSet| rows.next_block(from);
         self.systems.values().filter_map(next).min()

@@ -1,4 +1,4 @@
-//! Place indexes against a scan of their rows, under random writes, merges and tiny budgets.
+//! Spatial indexes against a scan of their rows, under random writes, merges and tiny budgets.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use crate::index::mix;
 use crate::index::testing::{self, Driven};
 use crate::pace::UNITS_PER_TURN;
 
-/// The places of the model's rows; None is NULL.
+/// The geometries of the model's rows; None is NULL.
 pub(super) type Rows = BTreeMap<u32, Option<Geometry>>;
 
 pub(super) fn value(spatial_value: &Geometry, is_geodetic: bool) -> Value {
@@ -87,7 +87,7 @@ pub(super) fn drive<T>(
     }
 }
 
-/// The predicate of one place by the functions of SQL.
+/// The predicate of one geometry by the functions of SQL.
 fn oracle(op: &Op, spatial_value: &Geometry) -> Result<bool> {
     let shape = |value: &Value| match value {
         Value::Geography(ewkb) | Value::Geometry(ewkb) => Geometry::from_ewkb(ewkb).unwrap(),
@@ -200,7 +200,7 @@ fn on_plane() -> BoxedStrategy<Geometry> {
     prop_oneof![8 => point, 3 => line, 4 => square, 1 => empty.prop_map(geometry)].boxed()
 }
 
-/// Places about which questions fail.
+/// Geometries about which questions fail.
 pub(super) fn odd(is_geodetic: bool) -> BoxedStrategy<Geometry> {
     let texts: &[&str] = match is_geodetic {
         true => &[

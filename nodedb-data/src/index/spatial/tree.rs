@@ -1,12 +1,12 @@
-//! Where to look: the bounds of places, in a tail and in packed runs.
+//! The R-tree of the spatial index: bounding boxes in a tail and in packed runs.
 //!
-//! The tree only proposes rows. An entry whose row has another place by now, or none, is *stale*. It stays
-//! where it is, and the row only leaves the set of live rows of its run. So a change reads no page of the tree,
-//! and a walk keeps the runs it began with while merges replace them. Sealing and merging leave stale entries
-//! out.
+//! The tree only yields candidates. An entry is *stale* when its row has another geometry or is
+//! deleted. It stays in place, and the row is only removed from the run's set of live rows. So a
+//! change reads no page of the tree, and a walk keeps its runs while merges replace them. Sealing
+//! and merging drop stale entries.
 //!
-//! A full tail is sorted and sealed in one piece. Four runs of about one size are merged into
-//! one, and all of them when stale entries outnumber the others; that goes in pieces of any size.
+//! A full tail is sorted and sealed in one step. Four runs of similar size are merged into one. All
+//! runs are merged when most entries are stale. Merges run in small steps.
 
 use std::rc::Rc;
 
@@ -34,14 +34,14 @@ pub(super) struct Tree {
     world: World,
     tail_max: usize,
     tail: Vec<Entry>,
-    /// Rows whose last entry in the tail is that of their present place.
+    /// Rows whose last entry in the tail is that of their present geometry.
     tail_rows: RowSet,
     runs: Vec<Rc<Run>>,
     merge: Option<Merge>,
     pages: Pages,
-    /// The ids in images of the tail and of the live rows; none once they have changed.
+    /// The ids in snapshots of the tail and of the live rows; none once they have changed.
     ids: Option<[u64; 2]>,
-    /// The run that is being read from an image.
+    /// The run that is being read from a snapshot.
     loader: Option<Builder>,
 }
 
@@ -166,7 +166,7 @@ impl Tree {
         }
     }
 
-    /// Puts a finished merge in the place of its inputs.
+    /// Replaces the inputs of a finished merge by its result.
     fn install(&mut self) {
         let Some(merge) = self.merge.take() else {
             return;
@@ -240,7 +240,7 @@ struct Input {
     run: Rc<Run>,
     /// Entries that have been read.
     read: usize,
-    /// Those of them that are left, with their places on the curve; the next one last.
+    /// Those of them that are left, with their positions on the curve; the next one last.
     left: Vec<(u64, Entry)>,
 }
 
@@ -289,10 +289,10 @@ impl Merge {
 
 /// A walk over the entries whose bounds meet something, over as many turns as it takes.
 ///
-/// It sees an entry for every row that has its place since before the walk began and keeps it
+/// It sees an entry for every row that has its geometry since before the walk began and keeps it
 /// until the end: first the tail, then the runs as they are when the tail is through. Of a tail
-/// that is sealed meanwhile the run is among those, and what the next one holds is newer than
-/// the walk.
+/// that is sealed meanwhile the run is among those, and what the next one holds is newer than the
+/// walk.
 pub(super) enum Walk {
     Start,
     Tail {

@@ -1,5 +1,5 @@
-//! Analysis: how text becomes tokens ([`super::words`]), and tokens become the stems that words
-//! match by; and where tokens stand in a document.
+//! Text analysis: turns tokens ([`super::words`]) into stems, and numbers their positions in a
+//! document.
 //!
 //! `english` stems tokens ([`super::stem`]) and has no stop words; under `simple` a token is its own
 //! stem.

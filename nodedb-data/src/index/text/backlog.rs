@@ -1,10 +1,9 @@
-//! Changes on their way into the index.
+//! The queue of changes that are not fully indexed yet.
 //!
-//! A change is applied in pieces that cost a bounded number of units, strictly in the order in
-//! which the changes came. A row of usual size is through before `apply` returns; of a large one
-//! the rest stays here, and every reader first brings the backlog to its end, piece by piece in
-//! its own turns. So an index always answers for all that was applied, and no row, however large,
-//! makes a turn long (P2).
+//! Changes are applied in their order, in steps of bounded cost. A row of usual size is done before
+//! `apply` returns. The rest of a large row stays here, and every reader first drains the backlog
+//! in its own turns. So the index answers for everything that was applied, and no row makes a turn
+//! long (P2).
 
 use std::collections::VecDeque;
 use std::rc::Rc;

@@ -1,11 +1,12 @@
-//! The documents of one index: the tail, the runs, and their upkeep.
+//! The documents of one full-text index: the tail, the runs, and their maintenance.
 //!
-//! Every row alive is in `documents` or in `nulls` (all its columns are NULL). A row of `documents` is live in
-//! one part. The last part is the tail, the only one that takes documents.
+//! Every live row is in `documents` or in `nulls` (all its columns are NULL). A row of `documents`
+//! is live in one part. The last part is the tail, and only it takes new documents.
 //!
-//! 1. The tail is sealed when it is full, or a checkpoint wants it.
-//! 2. A sealed tail becomes a run, which can leave memory. That comes before all other upkeep.
-//! 3. Runs of similar size are merged, and one that is half dead is written again.
+//! 1. The tail is sealed when it is full, or for a checkpoint.
+//! 2. A sealed tail becomes a run, whose pages can be evicted. This comes before all other
+//!    maintenance.
+//! 3. Runs of similar size are merged, and a run that is half deleted is rewritten.
 
 use std::cell::RefMut;
 use std::rc::Rc;
@@ -67,7 +68,8 @@ pub(super) struct Corpus {
     /// Tokens of all live documents.
     length: u64,
     parts: Vec<Rc<Part>>,
-    /// The id in images of `nulls` and the live rows of the sealed parts; none once they have changed.
+    /// The id in snapshots of `nulls` and the live rows of the sealed parts; none once they have
+    /// changed.
     sets_id: Option<u64>,
     /// Under way: of runs, and before it one of a sealed tail.
     merge: Option<Merge>,
@@ -212,7 +214,7 @@ impl Corpus {
         Ok(())
     }
 
-    /// Does all upkeep.
+    /// Does all maintenance.
     pub(super) fn work(&mut self, budget: &Budget) -> Step<()> {
         self.flush(budget)?;
         loop {
@@ -281,7 +283,7 @@ impl Corpus {
         self.sets_id = None;
     }
 
-    /// For an image: set 0 has the rows without a document, set i the live rows of sealed part i.
+    /// For a snapshot: set 0 has the rows without a document, set i the live rows of sealed part i.
     pub(super) fn saved_sets(&mut self) -> SnapshotPart {
         let id = *self.sets_id.get_or_insert_with(|| self.pages.part_id());
         let live: Vec<_> = self
@@ -293,9 +295,9 @@ impl Corpus {
         sets_part(id, (0..).zip(sets))
     }
 
-    /// Begins with the sets of an image, whose live documents have so many tokens.
+    /// Begins with the sets of a snapshot, whose live documents have so many tokens.
     pub(super) fn restore(&mut self, sets_id: u64, nulls: RowSet, length: u64) {
-        // The tail needs an id that no part of the image has.
+        // The tail needs an id that no part of the snapshot has.
         *self = Corpus {
             nulls,
             length,
@@ -304,7 +306,7 @@ impl Corpus {
         };
     }
 
-    /// Adds a part of an image.
+    /// Adds a part of a snapshot.
     pub(super) fn restore_part(&mut self, part: Rc<Part>) {
         self.documents.union(&part.live.borrow());
         self.parts.insert(self.sealed().len(), part);

@@ -1,4 +1,4 @@
-//! What `CHECK COLLECTION` compares: hashes of the entries that a row must have, and of those
+//! The hashes that `CHECK COLLECTION` compares: of the entries that a row must have, and of those
 //! that the index holds.
 //!
 //! An entry is a row's document (or that it has none), each token of it with its positions, and

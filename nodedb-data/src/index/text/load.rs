@@ -1,4 +1,4 @@
-//! Reading the image of a full-text index, which [`super::save`] wrote.
+//! Loads the snapshot of a full-text index, which [`super::save`] wrote.
 
 use nodedb_types::Result;
 
@@ -93,7 +93,7 @@ impl PartLoader {
         let body = match reader.u8()? {
             SEALED => Body::Tail(Box::default()),
             RUN => Body::Run(Box::new(Run::new(pages))),
-            _ => return Err(malformed("a part of no known kind")),
+            _ => return Err(malformed("a part has an unknown kind")),
         };
         Ok(PartLoader {
             body,
@@ -133,7 +133,7 @@ impl PartLoader {
             let (row, len) = (reader.u32()?, reader.u32()? as usize);
             let bytes = reader.take(len)?;
             let document = Document::check(bytes, self.tokens).filter(|_| row > self.row);
-            let document = document.ok_or_else(|| malformed("a document makes no sense"))?;
+            let document = document.ok_or_else(|| malformed("a document is invalid"))?;
             self.row = row;
             self.unlinked
                 .extend((0..document.tokens()).map(|at| document.id(at)));
@@ -147,7 +147,7 @@ fn read_token(reader: &mut Reader<'_>, tail: &mut Tail, analyzer: &Analyzer) -> 
     let len = usize::from(reader.u8()?);
     match std::str::from_utf8(reader.take(len)?) {
         Ok(text) if tail.restore_token(text, analyzer) => Ok(()),
-        _ => Err(malformed("a token is no text, or is there twice")),
+        _ => Err(malformed("a token is not UTF-8 or occurs twice")),
     }
 }
 
@@ -161,11 +161,11 @@ fn read_change(reader: &mut Reader<'_>, columns: usize) -> Result<Change> {
                 let len = reader.u32()? as usize;
                 let text = std::str::from_utf8(reader.take(len)?);
                 text.map(Box::from)
-                    .map_err(|_| malformed("a column is no text"))
+                    .map_err(|_| malformed("a column is not UTF-8"))
             };
             let columns = (0..columns).map(|_| text());
             Change::Put(row, columns.collect::<Result<Columns>>()?)
         }
-        _ => return Err(malformed("a change of no known kind")),
+        _ => return Err(malformed("a change has an unknown kind")),
     })
 }

@@ -1,8 +1,8 @@
-//! Making one run of several parts, in pieces.
+//! Merges several parts into one run, in steps.
 //!
-//! The tables are merged one after the other, each in the order of its keys, so one page of each input is in
-//! memory at a time. The tokens come first and get their new ids. What belongs to dead rows is left out. A row
-//! that dies meanwhile is not among the live ones of the run.
+//! The tables are merged one after the other, each in key order, so only one page of each input is
+//! needed at a time. The tokens come first and get new ids. Entries of deleted rows are dropped. A
+//! row that is deleted during the merge is not among the run's live rows.
 
 use std::rc::Rc;
 

@@ -1,12 +1,15 @@
-//! Full text (`fulltext`): words, prefixes and phrases over one or more text columns, and BM25.
+//! The full-text index (`fulltext`): an inverted index for words, prefixes and phrases, with BM25.
 //!
-//! The columns of an index are one document per row; a row in which all of them are NULL has
-//! none, is unknown to every query and has no score. The shape is
-//! runs plus a tail ([`corpus`]), and each part keeps two things: by token the rows that hold it,
-//! and by row the whole document with frequencies and positions ([`document`]). A Boolean query
-//! is then set algebra on rows alone; phrases and scores look into the documents of the rows that
-//! are left. Only unstemmed tokens are indexed: a word's rows are those of all tokens with its
-//! stem, so that prefixes, which go by the unstemmed token, need no second index.
+//! The indexed columns of a row are one document. A row in which all of them are NULL has none: it
+//! is unknown to every query and has no score.
+//!
+//! The index consists of immutable runs and a tail ([`corpus`]). Each of these parts has postings
+//! (the rows of each token) and a forward index (each row's [`document`], with frequencies and
+//! positions). A Boolean query is set algebra on the postings. Phrases and scores read the
+//! documents of the remaining rows.
+//!
+//! Only unstemmed tokens are indexed. A word matches all tokens with its stem, so prefix search
+//! needs no second index.
 //!
 //! Large rows are applied over several turns ([`backlog`]); readers wait for them.
 
@@ -75,7 +78,7 @@ pub struct FullText {
     apply_units: u32,
     state: RefCell<State>,
     pages: Pages,
-    /// While an image is read.
+    /// While a snapshot is read.
     loader: Loader,
 }
 

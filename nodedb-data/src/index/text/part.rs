@@ -1,10 +1,10 @@
-//! A part of the index: the tail, a tail that is sealed, or a run. Readers see all of them alike.
+//! A part of the index: the tail, a sealed tail, or a run. Readers treat them alike.
 //!
-//! A row has at most one live document over all parts. From the tail a document is taken out. In the other
-//! parts it stays, and the row only leaves the part's set of live rows.
+//! A row has at most one live document over all parts. A deletion removes the document from the
+//! tail. In other parts it only removes the row from the set of live rows.
 //!
-//! A reader keeps the parts that it began with, whatever is sealed or merged meanwhile. They stay right for all
-//! rows that do not change.
+//! A reader keeps the parts that it began with, whatever is sealed or merged meanwhile. They stay
+//! right for all rows that do not change.
 
 use std::cell::RefCell;
 use std::ops::Bound;
@@ -20,7 +20,7 @@ use crate::index::step::Step;
 use crate::set::RowSet;
 
 pub(super) struct Part {
-    /// Its id in images.
+    /// Its id in snapshots.
     pub(super) id: u64,
     pub(super) body: Body,
     /// Rows whose document is here.

@@ -1,12 +1,12 @@
-//! A query made ready: its distinct terms, its phrases, the order in which sets are put together,
-//! and its row-wise form.
+//! A compiled text query: its distinct terms, its phrases, its order of evaluation, and its
+//! row-wise form.
 //!
-//! A *term* selects tokens: those with a stem, or those that begin with a prefix. A word that
-//! analyses to one token is its stem's term, to several a phrase. One that analyses to none says
-//! nothing: it is left out of what it stands in, and a query without any other matches nothing.
-//! What scores is every term that does not stand under NOT: a word its stem, a phrase each of its
-//! words, a prefix as one term, wherever in the document they stand. A term that stands there
-//! twice counts twice.
+//! A *term* selects the tokens with one stem, or with one prefix. A word with one token becomes a
+//! term, and a word with several a phrase. A word without a token is ignored, and a query with only
+//! such words matches nothing.
+//!
+//! Every term outside of NOT adds to the score, wherever it occurs in the document: a word's stem,
+//! each word of a phrase, and a prefix as one term. A term that the query has twice counts twice.
 
 use std::collections::BTreeMap;
 

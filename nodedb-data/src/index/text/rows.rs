@@ -1,5 +1,5 @@
-//! The rows that hold one token. Most tokens of a collection stand in few rows, and those cost
-//! one small list or nothing beyond the entry itself.
+//! The postings of one token. Most tokens occur in few rows, which cost one small list or no
+//! allocation at all.
 
 use crate::index::codec::{write_block, write_list};
 use crate::set::RowSet;

@@ -1,4 +1,4 @@
-//! A run: documents that are written once and only die. It is three [tables](super::table).
+//! A run: an immutable set of documents, in three [tables](super::table).
 //!
 //! | table | key | value |
 //! |---|---|---|
@@ -40,8 +40,8 @@ impl Run {
         &mut self.0[kind as usize]
     }
 
-    /// Appends what an image says of one of the pages of all tables: the table (1 byte) and the page. False
-    /// behind the last.
+    /// Appends what a snapshot says of one of the pages of all tables: the table (1 byte) and the
+    /// page. False behind the last.
     pub(super) fn write_page(&self, mut at: usize, out: &mut Vec<u8>) -> bool {
         for (kind, table) in (0..).zip(&self.0) {
             if at < table.pages() {
@@ -57,7 +57,7 @@ impl Run {
     pub(super) fn read_page(&mut self, reader: &mut Reader<'_>) -> Result<()> {
         let table = self.0.get_mut(usize::from(reader.u8()?));
         table
-            .ok_or_else(|| malformed("a table of no known kind"))?
+            .ok_or_else(|| malformed("a table has an unknown kind"))?
             .read_page(reader)
     }
 

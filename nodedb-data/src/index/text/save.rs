@@ -1,8 +1,8 @@
-//! The image of a full-text index (`docs/format/indexes.md`): the sets of rows, the changes that still wait,
-//! and its parts. The tail is sealed for it.
+//! Saves the snapshot of a full-text index (`docs/format/indexes.md`): the sets of rows, the
+//! backlog and the parts. The tail is sealed first.
 //!
-//! Of a run the directory of its pages is kept. Of a sealed tail the tokens and documents are; the rest follows
-//! from them when the image is read ([`super::load`]).
+//! For a run it saves the page directory. For a sealed tail it saves the tokens and documents;
+//! [`super::load`] derives the rest.
 
 use std::rc::Rc;
 

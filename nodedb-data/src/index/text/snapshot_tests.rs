@@ -1,4 +1,4 @@
-//! Images of the full-text index: random programs are frozen, go on, come back and are compared.
+//! Snapshots of the full-text index: they are saved during random writes, loaded and compared.
 
 use std::sync::Arc;
 
@@ -80,7 +80,7 @@ proptest! {
         }
         let saved = live.snapshot();
         let at_save = model.clone();
-        // What is written was frozen before these changes.
+        // The snapshot was taken before these changes.
         for (id, new) in rest.clone() {
             write(&mut live, &mut model, id, new);
             live.maintenance(&Budget::new(units)).unwrap();
@@ -165,7 +165,7 @@ fn what_an_snapshot_shared_is_freed_after_it() {
     assert_eq!(of_rows(&index, &model), hashes(&mut index));
 }
 
-/// Of a large row on its way in, or out, at the freeze, nothing is lost and nothing is left.
+/// A large row that is half inserted or half deleted at the snapshot is neither lost nor left over.
 #[test]
 fn a_large_row_may_be_under_way() {
     for steps in [0u32, 1, 5, 40, 200] {
@@ -201,7 +201,7 @@ fn a_large_row_may_be_under_way() {
     }
 }
 
-/// Writing and reading an image with large rows overdraws no turn by much.
+/// Writing and reading a snapshot with large rows overdraws no turn by much.
 #[test]
 fn large_rows_fit_the_turn() {
     let mut index = open(true, Limits::default());

@@ -1,8 +1,8 @@
-//! Texts as keys of a sorted map.
+//! Texts as keys of a sorted map, with an inline prefix.
 //!
-//! A map of plain texts looks behind a pointer for every comparison on the way down, mostly into
-//! memory that is not in any cache. A [`Sorted`] carries the first bytes of its text, which decide
-//! nearly all of them. Look-ups go by a borrowed text with its first bytes ([`Head`]).
+//! A map of plain texts follows a pointer for every comparison, mostly to uncached memory. A
+//! [`Sorted`] carries the first bytes of its text, which decide nearly all comparisons. Look-ups
+//! use a borrowed text with its first bytes ([`Head`]).
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;

@@ -1,8 +1,7 @@
-//! The set form of a query: its steps run over the sets of one block, on a stack.
+//! Evaluates a text query for one block of rows, as a stack machine over sets.
 //!
-//! The state between turns is the step to go on with and the stack; a phrase keeps the row and
-//! the word it has come to. All NULL makes every term unknown, so the unknown rows of a query are
-//! those of all its terms.
+//! Between turns it keeps the next step and the stack; a phrase also keeps its current row and
+//! word. A row whose columns are all NULL is unknown to every term, and so to the query.
 
 use super::corpus::Corpus;
 use super::query::{Compiled, Leaf, Node, Phrase, Step, Term, keep_followed};
@@ -145,7 +144,7 @@ impl TextSource {
             yes: evaluation.stack.pop().unwrap_or_default(),
             unknown: corpus.nulls().block(block).cloned().unwrap_or_default(),
         };
-        // The block is answered; a spent budget stops whoever asks next.
+        // The block is answered; a spent budget stops the next call.
         let _ = turn.spend(BLOCK_OPERATION);
         if let Some(wanted) = wanted {
             truth.yes.intersect(wanted);

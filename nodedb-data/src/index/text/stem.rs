@@ -1,13 +1,13 @@
-//! The Snowball English stemmer (Porter 2) in the form that release 3 of Snowball gave it.
+//! The Snowball English stemmer (Porter 2), as of release 3 of Snowball.
 //!
-//! After the description at snowballstem.org/algorithms/english. Release 3 keeps apart what
-//! earlier ones threw together (university and universe, organ and organize, added and ad,
-//! emergency and emerge) and joins geologist with geology. Tokens are letters and digits in lower
-//! case, so the rules about apostrophes never apply and are left out.
+//! It follows the description at snowballstem.org/algorithms/english. Release 3 separates words
+//! that earlier ones conflated (university and universe, organ and organize, added and ad,
+//! emergency and emerge) and joins geologist with geology. Tokens are lower-case letters and
+//! digits, so the rules about apostrophes are left out.
 //!
-//! Every rule is about ASCII letters, so it works on one byte for each letter, the same one for
-//! all that are not ASCII. Rules replace only the end of a word and by ASCII letters alone, so a
-//! letter that is not ASCII is found again in the token at the place where it stands in the stem.
+//! All rules are about ASCII letters. So the stemmer works on one byte per letter, with one
+//! placeholder for all other letters. Rules change only the end of a word and add only ASCII
+//! letters, so each placeholder is restored from the same position of the token.
 
 use std::borrow::Cow;
 

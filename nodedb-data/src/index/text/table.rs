@@ -309,8 +309,8 @@ impl Table {
         self.first_numbers.len()
     }
 
-    /// Appends what an image says of a page: its id (4 bytes), the records up to its end (4), the length of its
-    /// first key (2) and that key.
+    /// Appends what a snapshot says of a page: its id (4 bytes), the records up to its end (4), the
+    /// length of its first key (2) and that key.
     pub(super) fn write_page(&self, at: usize, out: &mut Vec<u8>) {
         let (key, _) = self.first_keys.get(at);
         out.extend(self.pages.ids()[at].0.to_le_bytes());

@@ -1,8 +1,8 @@
-//! The tail: the documents written last, in memory, changed in place.
+//! The tail: the newest documents, in memory and changed in place.
 //!
-//! A dictionary gives each token an id, the rows that hold it and its stem's other tokens; each
-//! document is kept whole beside it. Ids of tokens that no document holds any more are given
-//! again: whoever remembers an id across turns can be wrong only about rows that changed since.
+//! A dictionary gives each token an id, its rows and the other tokens of its stem. Each document is
+//! also kept whole. The id of a token without documents is reused, so an id that a reader keeps
+//! across turns can be wrong only for rows that changed since.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -76,7 +76,7 @@ impl Tail {
         (id, true)
     }
 
-    /// Gives the next id to a token of an image; an empty text stands for an id that was free.
+    /// Gives the next id to a token of a snapshot; an empty text stands for an id that was free.
     /// False when the tail has the token.
     pub(super) fn restore_token(&mut self, token: &str, analyzer: &Analyzer) -> bool {
         if !token.is_empty() {

@@ -1,5 +1,5 @@
 //! The full-text index against a scan of its rows: random documents, queries and budgets, writes
-//! and upkeep between the turns of a reader, tails and runs of a few documents.
+//! and maintenance between the turns of a reader, tails and runs of a few documents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -114,7 +114,7 @@ pub(super) fn finish<T>(
     }
 }
 
-/// Upkeep to its end.
+/// Maintenance to its end.
 pub(super) fn finish_merges(index: &mut FullText, units: u32) {
     while index.maintenance(&Budget::new(units)).unwrap() {}
 }
@@ -387,7 +387,7 @@ pub(super) fn limits() -> impl Strategy<Value = Limits> {
     })
 }
 
-/// Writes all rows, with upkeep now and then.
+/// Writes all rows, with maintenance now and then.
 pub(super) fn filled(
     index: &mut FullText,
     writes: Vec<(u32, Option<Text>)>,

@@ -1,4 +1,4 @@
-//! The best of many scores, with all that equal the last of them.
+//! The k best scores, with all ties of the last one.
 
 use std::collections::BTreeMap;
 use std::task::Poll;

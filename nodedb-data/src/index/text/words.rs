@@ -1,17 +1,17 @@
-//! Cutting a text into words.
+//! The tokenizer: cuts a text into words.
 //!
 //! A word is a run of letters and digits (Unicode's) with the marks that stand on them. It is read
 //! in the form NFC and in lower case, so neither the encoding of an accent nor case matter.
 //!
-//! Chinese, Japanese, Thai and the like have no spaces between words, and Korean words have endings.
-//! There every character makes a token with the one behind it, and the last one of a run is a token
-//! alone: of 東京都 the tokens are 東京, 京都 and 都. So what is searched for is found inside a
-//! sentence as two characters and more side by side, and one character as the beginning of a token.
+//! Chinese, Japanese, Thai and similar scripts have no spaces between words, and Korean words have
+//! endings. They are indexed as bigrams, and the last character of a run is a token by itself: 東京都
+//! gives 東京, 京都 and 都. So two or more characters are found as a phrase, and one character as a
+//! prefix.
 //!
-//! A word of more than [`TOKEN_BYTES_MAX`] bytes, such as a checksum, is kept as its beginning and a
-//! hash of all of it: it is found whole, and by a prefix of up to so many bytes.
+//! A word of more than [`TOKEN_BYTES_MAX`] bytes, such as a checksum, is stored as its prefix and a
+//! hash of the whole. It is found by the whole word, and by a prefix of up to that length.
 //!
-//! Reading goes token by token from a [`Cursor`], so a long text can be taken in pieces.
+//! A [`Cursor`] reads token by token, so a long text can be indexed in steps.
 
 use std::fmt::Write;
 
@@ -20,7 +20,7 @@ use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfc_quick};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Longest token that is kept as it is, bytes in lower case. With the hash behind it a longer one
-/// has a length of one byte in images.
+/// has a length of one byte in snapshots.
 pub(super) const TOKEN_BYTES_MAX: usize = 200;
 /// A hash and the sign before it, which is in no word.
 const HASH_BYTES: usize = 1 + 16;

@@ -129,7 +129,7 @@ impl Vectors {
         1 + (self.dimensions * 4 / UNIT_BYTES) as u32
     }
 
-    /// What the header of an image says: dimensions, and rows of a page of vectors and of codes.
+    /// What the header of a snapshot says: dimensions, and rows of a page of vectors and of codes.
     fn shape(&self) -> [[u8; 4]; 3] {
         [
             self.dimensions as u32,

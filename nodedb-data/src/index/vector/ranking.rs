@@ -1,16 +1,14 @@
-//! Ranking by distance: every allowed row is looked at, few are scored.
+//! Exact nearest-neighbour search over quantized codes.
 //!
-//! Codes give lower bounds of a distance as it would be computed
-//! ([`nodedb_types::vector::code`]): the coarse half of a code a loose one, both halves a close
-//! one. A ranking takes the coarse bounds of a batch of rows and then goes on with whatever has the
-//! least bound: a coarse bound is made close, behind a close one the row is scored. When the least
-//! bound is above the k-th best score, so are the distances of all rows that are left, and the
-//! batch is done. So no row is scored, and hardly a fine half read, that need not be, and the
-//! answer is that of scoring every row.
+//! A code ([`nodedb_types::vector::code`]) gives lower bounds of a distance: its coarse half a
+//! loose one, both halves a tight one. The ranking computes the coarse bounds of a batch of rows.
+//! It then always takes the row with the smallest bound: it tightens a coarse bound, or scores the
+//! row. The batch is done when the smallest bound is above the k-th best score. So few rows are
+//! scored, and the answer is the same as if all were.
 //!
-//! Only rows that may be among the best are put in order. In the first batch, before there are k
-//! scores, those are some with the least bounds, as a sample tells; when they are through, there is
-//! a score to compare the others with. A ranking that is confined by a score has one from the start.
+//! Only rows that may be among the best are sorted. In the first batch, a sample picks some rows
+//! with small bounds, whose scores give the first threshold. A ranking that is confined by a score
+//! has a threshold from the start.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -32,7 +30,7 @@ use crate::set::RowSet;
 const BATCH: usize = 2048;
 /// Pages of codes that a batch holds in memory.
 const BATCH_PAGES: usize = 32;
-/// Pages of codes that are read beside one that is missing.
+/// Pages of codes that are read ahead after a page miss.
 const PAGES_AHEAD: usize = 3;
 /// Bytes of coarse halves that a unit of work reads: they are asked for ahead, and little is done with each.
 const UNIT_CODE_BYTES: usize = 2048;
@@ -294,7 +292,8 @@ impl VectorRanking {
         }
     }
 
-    /// Finds the codes of the batch. It ends early at a page that is missing, or is one too many.
+    /// Finds the codes of the batch. The batch ends early at a page miss, or when it has too many
+    /// pages.
     fn place_rows(&mut self, index: &Vectors, allowed: &RowSet) -> Step<()> {
         let mut taken = 0;
         while self.pages.len() < BATCH_PAGES

@@ -1,4 +1,4 @@
-//! The simulated medium: files and names, each as seen now and as a crash would leave them.
+//! The simulated medium: files and names, each with its present state and its state after a crash.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

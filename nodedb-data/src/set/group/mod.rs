@@ -1,10 +1,10 @@
-//! Groups of rows with their partial aggregates ([`Grouping`]): what a core sends instead of rows.
+//! Partial aggregation on a core ([`Grouping`]): it sends groups instead of rows.
 //!
-//! 1. Rows of the set are read in batches of the columns that are asked for.
-//! 2. Conditions that were left for whoever reads the rows are tested, and each value is computed once.
-//! 3. [`table`] tells the group of each row; [`totals`] adds the values to their groups.
-//! 4. At the end the groups are sent. When they take too much memory they are sent before, and the next
-//!    ones begin from nothing: control merges them.
+//! 1. The needed columns of the matching rows are read in batches.
+//! 2. The remaining row-wise conditions are tested, and each value is computed once.
+//! 3. [`table`] finds the group of each row; [`totals`] adds the values to their groups.
+//! 4. The groups are sent at the end, or earlier when they take too much memory. Control merges
+//!    them.
 
 mod table;
 mod totals;
@@ -159,7 +159,7 @@ impl<'a> Groups<'a> {
         }
         let type_at = |at: usize| -> Result<DataType> {
             let found = types.get(at).copied();
-            found.ok_or_else(|| Failure::internal("a value of groups that is not there"))
+            found.ok_or_else(|| Failure::internal("a grouping names an unknown value"))
         };
         let mut aggregates = Vec::new();
         for aggregate in &grouping.aggregates {

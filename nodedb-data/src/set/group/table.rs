@@ -1,10 +1,9 @@
-//! The keys of groups: which group each row of a batch belongs to.
+//! The hash table of a grouping: finds the group of each row of a batch.
 //!
-//! A row's keys are put together to one number of 128 bits where they fit: in the lowest byte which of
-//! them are NULL, then one behind another the values, texts after their length. Other keys are bytes in
-//! an arena, in the same form with longer lengths, and the number says where. So most groups are found
-//! without a look at anything but numbers. The table has open addressing; a slot has 32 bits of the hash
-//! and the group's number, so it grows without its keys.
+//! If a row's keys fit, they are encoded in one 128-bit number: NULL flags in the lowest byte, then
+//! the values, texts with their length. Longer keys are bytes in an arena, and the number points to
+//! them. So most look-ups compare only numbers. The table uses open addressing. A slot has 32 bits
+//! of the hash and the group's number, so growing does not read the keys.
 //!
 //! A large table is not in the processor's nearest caches. So rows are looked up some at a time, and their slots, keys
 //! and bytes are prefetched in stages (Chen, Ailamaki, Gibbons and Mowry, "Improving Hash Join Performance through

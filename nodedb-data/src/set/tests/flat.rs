@@ -1,4 +1,4 @@
-//! A ranking engine as small as can be: vectors in a map, looked at one by one.
+//! A minimal index method that ranks: vectors in a map, scanned one by one.
 
 use std::collections::BTreeMap;
 use std::task::Poll;
@@ -107,7 +107,7 @@ impl IndexMethod for Flat {
 
     fn ranking(&self, rank: &IndexRank) -> Result<Run> {
         let IndexRank::Vector(rank) = rank else {
-            return Err(Failure::internal("another engine's rank"));
+            return Err(Failure::internal("a rank of another index method"));
         };
         Ok(Run {
             probe: Probe::new(rank.metric, &rank.query),

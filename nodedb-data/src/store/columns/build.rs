@@ -1,4 +1,4 @@
-//! Making a block: rows are gathered into columns, which are encoded one after the other.
+//! Builds a row group: collects rows into columns and encodes them one after the other.
 
 use nodedb_types::limits::ROW_BYTES_MAX;
 use nodedb_types::row::RowView;
@@ -11,26 +11,26 @@ use crate::shard::fields::malformed;
 use crate::store::extent::EXTENT_BYTES_MAX;
 use crate::store::row_log::Version;
 
-/// Rows of a block at the most.
+/// Rows of a row group at the most.
 const ROWS_MAX: usize = 1 << 16;
-/// Bytes of a column's texts at the most. Numbers of all places take less.
+/// Bytes of a column's texts at the most. Numbers of all ordinals take less.
 const COLUMN_BYTES_MAX: usize = EXTENT_BYTES_MAX - (64 << 10);
-/// Bytes that are gathered for a block.
+/// Bytes that are gathered for a row group.
 const GATHERED_BYTES_MAX: usize = 8 << 20;
-/// Bytes of a block at the most, unless it has very few rows: to read a row, all of its block is in
-/// memory at once.
+/// Bytes of a row group at the most, unless it has very few rows: to read a row, all of its row
+/// group is in memory at once.
 pub const ROW_GROUP_BYTES_MAX: usize = 2 << 20;
-/// Columns up to this length are in the first leaf, as far as there is room.
+/// Columns up to this length are in the first page, as far as there is room.
 const SHORT_BYTES: usize = 6 << 10;
 const FIRST_BYTES_MAX: usize = 256 << 10;
 
 const _: () = assert!(COLUMN_BYTES_MAX > ROW_BYTES_MAX + 7 && COLUMN_BYTES_MAX > ROWS_MAX * 9);
 
-/// A block that is being made.
+/// A row group that is being made.
 pub struct RowGroupBuilder {
     columns: Vec<ColumnBuilder>,
     has_key: bool,
-    /// The places of the rows, counted from the extent's first, ascending.
+    /// The ordinals of the rows, counted from the id range's first, ascending.
     ordinals: Vec<u32>,
     /// The least and the largest hidden key.
     hidden_keys: Option<(i64, i64)>,
@@ -74,8 +74,9 @@ impl RowGroupBuilder {
             && (all == 1 || self.gathered + bytes < GATHERED_BYTES_MAX)
     }
 
-    /// Appends up to [`PUSHED_MAX`] rows at places behind those before, counted from the extent's first. `added` has
-    /// the columns that are younger than a row. XX001 when one is none of the collection; the block is of no use then.
+    /// Appends up to [`PUSHED_MAX`] rows at ordinals behind those before, counted from the id
+    /// range's first. `added` has the columns that are younger than a row. XX001 when one is none
+    /// of the collection; the row group is of no use then.
     pub fn push(
         &mut self,
         rows: &[(u32, Version<'_>)],
@@ -116,11 +117,11 @@ impl RowGroupBuilder {
         if self.has_key {
             return match key_of(version.row, collection)? == version.key {
                 true => Ok(()),
-                false => Err(malformed("a row with another key than its columns say")),
+                false => Err(malformed("a row whose key differs from its key columns")),
             };
         }
         let hidden = keys::number(version.key);
-        let hidden = hidden.ok_or_else(|| malformed("a hidden key that is no number"))?;
+        let hidden = hidden.ok_or_else(|| malformed("a hidden key that is not a number"))?;
         let (least, largest) = self.hidden_keys.unwrap_or((hidden, hidden));
         self.hidden_keys = Some((least.min(hidden), largest.max(hidden)));
         self.columns[KEY].push_numbers(std::iter::once(hidden));
@@ -150,8 +151,8 @@ impl RowGroupBuilder {
     }
 }
 
-/// Appends which places have rows, and for each word how many there are before it. Gives the number of
-/// words.
+/// Appends which ordinals have rows, and for each word how many there are before it. Gives the
+/// number of words.
 fn put_ordinals(ordinals: &[u32], out: &mut Vec<u8>) -> u32 {
     let mut words = 0;
     let (mut left, mut before) = (ordinals, 0u32);
@@ -172,9 +173,9 @@ fn put_ordinals(ordinals: &[u32], out: &mut Vec<u8>) -> u32 {
     words
 }
 
-/// Encodes a block column by column.
+/// Encodes a row group column by column.
 pub struct Encoder {
-    /// The first place, counted from the extent's first, and the number of places.
+    /// The first ordinal, counted from the id range's first, and the number of ordinals.
     pub(super) first: u32,
     pub(super) ordinals: u32,
     pub(super) rows: u32,
@@ -217,7 +218,7 @@ impl Encoder {
         self.pages.iter().map(Vec::len).sum()
     }
 
-    /// The leaves of the block.
+    /// The pages of the row group.
     pub(super) fn into_pages(self) -> impl ExactSizeIterator<Item = ColumnPage> {
         self.pages.into_iter().map(ColumnPage)
     }

@@ -1,5 +1,5 @@
-//! One column of a block: its values in the form that takes the fewest bytes, each of them readable
-//! without the others.
+//! One column of a row group, in the encoding that takes the fewest bytes. Each value can be read
+//! alone.
 //!
 //! Values are the bytes that a row has for them (`nodedb_types::row`). A column begins with 16 bytes:
 //!
@@ -13,19 +13,18 @@
 //! | 8 | 4 | bytes of the [integers](super::integers) |
 //! | 12 | 4 | number of exceptions, or of words |
 //!
-//! Then follow a bit for each value, which is set for NULL, if there are any, then the integers, then
-//! what the form needs:
+//! Then follow a NULL bitmap if there are NULLs, the integers, and what the form needs:
 //!
 //! | form | integers | then |
 //! |---|---|---|
 //! | 1 numbers | the values, the lowest byte first | |
-//! | 2 decimals | the values × 10^digits | exceptions: place (4) and bits (8), ascending |
-//! | 3 words | for each value the number of its word | the [words](super::dictionary) |
+//! | 2 decimals | the values × 10^digits | exceptions: position (4) and bits (8), ascending |
+//! | 3 dictionary | for each value the number of its word | the [dictionary](super::dictionary) |
 //! | 4 texts | the values' lengths | where the bytes of every 64th begin (4), then all bytes |
 //!
-//! Decimals are floating-point numbers with few digits, as sensors and prices have them; a number that
-//! dividing does not give back bit for bit is an exception. The idea is that of ALP (Afroozeh, Kuffó and
-//! Boncz, 2023), without its second form for other numbers.
+//! Decimals are floating-point numbers with few digits, such as prices and sensor readings. A
+//! number that the division does not restore bit for bit is an exception. This follows ALP
+//! (Afroozeh, Kuffó and Boncz, 2023), without its second form for other numbers.
 
 use std::ops::Range;
 

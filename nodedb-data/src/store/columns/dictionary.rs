@@ -1,4 +1,4 @@
-//! The different texts of a column: gathering them, and reading them from their encoded form.
+//! Dictionary encoding: the distinct texts (*words*) of a column.
 //!
 //! | form | bytes |
 //! |---|---|
@@ -107,7 +107,7 @@ impl DictionaryBuilder {
             place = (place + 1) & mask;
         }
         let number = self.count();
-        assert!(number < NUMBER as usize, "a block has fewer rows");
+        assert!(number < NUMBER as usize, "a row group has fewer rows");
         self.bytes.extend_from_slice(word);
         self.ends.push(self.bytes.len() as u32);
         self.hashes.push(hash);

@@ -1,16 +1,17 @@
-//! Whole numbers in few bits, in vectors of [`VECTOR`] that are read alone.
+//! Bit-packed integers in vectors of [`VECTOR`], each with a zone map.
 //!
-//! A vector keeps either how far each number is above the least one, or, where that takes less room, how
-//! far each difference to the number before is above the least difference. One number is found without
-//! the others in the first form. In the second, every [`STRIDE`]th number is there as it is, and the
-//! differences from there on are added up.
+//! A vector uses frame-of-reference encoding (the distance from its least number) or, if that is
+//! smaller, delta encoding (each difference's distance from the least difference). The first form
+//! allows random access. The second stores every [`STRIDE`]th number in full and adds up the
+//! differences from there.
 //!
-//! What is kept is divided by a thousand or a million where nothing is lost, as with times of whole seconds.
-//! The few that would need more bits than all others are *patches*: they are kept beside the others, which
-//! have a zero in their place.
+//! The values are divided by a thousand or a million if that loses nothing, as with times in whole
+//! seconds. The few values that need more bits than the rest are *patches*: they are stored
+//! separately and have a zero among the packed bits.
 //!
-//! First stand the headers of all vectors, 32 bytes each, then what belongs to the vectors, then 8 zero
-//! bytes, so that every number can be read as a whole word:
+//! The headers of all vectors come first, 32 bytes each. Their least and largest numbers are the
+//! zone maps. The vectors follow, and then 8 zero bytes, so that every number can be read as a
+//! whole word:
 //!
 //! | at | size | header |
 //! |---:|---:|---|
@@ -22,8 +23,8 @@
 //! | 29 | 1 | bit 0: 1 for differences; from bit 1 on: 0, 1 or 2 for a divisor of 1, 1,000 or 1,000,000 |
 //! | 30 | 2 | number of patches |
 //!
-//! In a vector come first, for differences, the numbers at 0, 128, 256 … (8 bytes each), then the patches
-//! (place 2, value 8), ascending, then the bits.
+//! A vector holds the full numbers at 0, 128, 256 … (8 bytes each, delta encoding only), then the
+//! patches (position 2, value 8), ascending, then the bits.
 
 use std::ops::Range;
 

@@ -1,9 +1,9 @@
-//! Hidden keys of packed rows.
+//! Finds columnar rows by their hidden keys.
 //!
-//! A row without a declared key has a number for it, which no other row ever gets. Once it is packed, the
-//! key index has no entry for it: its key is looked for in the columns of keys. Numbers ascend in the
-//! order of the inserts and so, nearly, in that of the ids. So few blocks can have a key, and few vectors
-//! of a block; the bounds of both tell which.
+//! A row without a declared key has a unique number as its key. Once the row is columnar, the key
+//! index has no entry for it, and the key columns are searched instead. The numbers ascend with the
+//! inserts and so, nearly, with the ids. The zone maps of row groups and vectors therefore exclude
+//! almost all of them.
 
 use std::cell::Ref;
 use std::cmp::Reverse;
@@ -16,7 +16,7 @@ use super::integers::VECTOR;
 use super::{ColumnPage, Columns, Directory, KEY, RowGroup};
 use crate::store::buffer_pool::PageMiss;
 
-/// The number that a hidden key is; `None` for one that is not packed.
+/// The number that a hidden key encodes; `None` for a key that cannot be stored in a row group.
 pub fn number(key: &[u8]) -> Option<i64> {
     let number = u64::from_be_bytes(key.try_into().ok()?);
     i64::try_from(number).ok()
@@ -34,7 +34,7 @@ pub fn bounds(from: Bound<&[u8]>, ascending: bool) -> (i64, i64) {
         Bound::Included(key) => (number(key), false),
         Bound::Excluded(key) => (number(key), true),
     };
-    // No key of a block is above the largest number.
+    // No key of a row group is above the largest number.
     let from = from.unwrap_or(i64::MAX);
     match ascending {
         true => (from.saturating_add(i64::from(is_excluded)), i64::MAX),
@@ -42,10 +42,10 @@ pub fn bounds(from: Bound<&[u8]>, ascending: bool) -> (i64, i64) {
     }
 }
 
-/// Keys of a block that was found.
+/// Keys of a row group that was found.
 struct KeyColumn<'a> {
     root: Ref<'a, ColumnPage>,
-    /// The leaf of the keys, unless they are in the first one.
+    /// The page of the keys, unless they are in the first one.
     own: Option<Ref<'a, ColumnPage>>,
 }
 
@@ -72,7 +72,8 @@ impl Columns {
         Ok(KeyColumn { root, own })
     }
 
-    /// Gathers the keys of a block that are wanted, with their rows, as far as these may be read here.
+    /// Gathers the keys of a row group that are wanted, with their rows, as far as these may be
+    /// read here.
     fn gather(
         &self,
         id_range: u32,

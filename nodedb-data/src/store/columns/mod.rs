@@ -1,39 +1,38 @@
-//! Rows that have come to rest, column by column.
+//! Columnar storage for rows that no longer change.
 //!
-//! A table with columns writes rows to the row log like any other. Later they are *packed*: copied into
-//! a **block**, which holds the rows of a run of places (see [`super::ids`]) in one encoded
-//! [`column`] for each column of the table. A row that is in a block has no location and takes no room
-//! in the log. Blocks are never changed.
+//! A columnar table writes rows to the row log like any other. Later they are copied into a **row
+//! group**: the rows of a run of ordinals (see [`super::ids`]), with one encoded [`column`] for
+//! each column of the table. Such a row has no location and takes no room in the row log. Row
+//! groups are immutable.
 //!
-//! **Which version counts.** A block has a bit for each of its places: whether the row there may be read.
-//! When such a row is updated or deleted its new version goes to the row log and its id gets a location,
-//! and a location counts before the bit. The bit stays as long as a snapshot may read the old version,
-//! which the new one names by [`Location::COLUMNS`](super::row_log::Location::COLUMNS). A place is in
-//! one block at a time, so the id alone leads to the version. A start drops the bits of rows that have
-//! locations: nobody reads at a snapshot from before.
+//! **MVCC.** A row group has one bit for each ordinal: whether its version of the row may be read.
+//! An update or deletion goes to the row log and gives the id a location, which takes precedence
+//! over the bit. The new version names the old one by
+//! [`Location::COLUMNS`](super::row_log::Location::COLUMNS), and the bit stays while a snapshot may
+//! read it. An ordinal is in one row group at a time, so the id alone finds the version. A start
+//! clears the bits of rows with a location, because no older snapshot exists.
 //!
-//! The blocks of an extent are listed in its *head*, which stays in memory. What the columns hold are
-//! leaves that may leave memory like rows: the first leaf of a block begins with a table of its columns
-//! and holds the short ones, each other column has one of its own. Nothing of this is logged. A start
-//! finds the blocks as the last checkpoint has them, and the rows that were packed later in the log.
+//! The *head* of an id range lists its row groups and stays in memory. The columns are pages of the
+//! buffer pool. A row group's first page has a directory of its columns and holds the short ones;
+//! each other column has a page of its own. None of this is logged. A start finds the row groups of
+//! the last checkpoint, and later rows in the log.
 //!
-//! A head, for each block:
+//! A head, for each row group:
 //!
 //! | size | field |
 //! |---:|---|
-//! | 4 | first place, counted from the extent's first |
-//! | 4 | number of places |
-//! | 4 | number of rows that were packed; the highest bit is set where hidden keys follow |
-//! | 4, 4 | number of the first leaf, and how many there are |
+//! | 4 | first ordinal, counted from the id range's first |
+//! | 4 | number of ordinals |
+//! | 4 | number of stored rows; the highest bit is set if hidden keys follow |
+//! | 4, 4 | number of the first page, and how many there are |
 //! | 8, 8 | with that bit only: the least and the largest [hidden key](keys) |
-//! | | a bit for each place, in words of 8 bytes |
+//! | | a bit for each ordinal, in words of 8 bytes |
 //!
-//! The first leaf of a block: number of columns (4), number of words of places (4), then for each column
-//! the number of its leaf, counted from the first one (4), and where it begins there (4). Unless every
-//! place had a row when the block was made, there follow for each 64 places how many rows lie before them
-//! (4), and a bit for each place with a row (8). The first three columns are the commit timestamps,
-//! those of the rows' inserts, and the keys. Keys that are made of the row's columns are not stored: both
-//! fields are 0 then.
+//! The first page of a row group has the number of columns (4) and of bitmap words (4). For each
+//! column it has the page, counted from the first (4), and the offset there (4). If some ordinals
+//! had no row, each 64 ordinals have the number of rows before them (4) and a bitmap (8). The first
+//! three columns are the commit timestamps, the insert timestamps and the keys. Declared keys are
+//! not stored; both fields are 0 then.
 
 pub mod build;
 pub mod column;
@@ -85,12 +84,12 @@ impl Pageable for ColumnPage {
     }
 }
 
-/// The rows of a run of places.
+/// The rows of a run of ordinals.
 #[derive(Clone, Debug)]
 struct RowGroup {
     first: u32,
     ordinals: u32,
-    /// Rows that were packed.
+    /// Rows that it was made with.
     row_count: u32,
     page: u32,
     pages: u32,
@@ -116,7 +115,7 @@ impl RowGroup {
             .is_some_and(|(word, bit)| self.rows[word] & bit != 0)
     }
 
-    /// Whether all of these places are the block's and their rows may be read.
+    /// Whether all of these ordinals are the row group's and their rows may be read.
     fn contains_all(&self, ordinals: Range<u32>) -> bool {
         let (Some((first, _)), Some((last, _))) =
             (self.split(ordinals.start), self.split(ordinals.end - 1))
@@ -149,31 +148,31 @@ impl RowGroup {
     }
 
     fn insert(&mut self, ordinal: u32) {
-        let (word, bit) = self.split(ordinal).expect("a place of the block");
-        debug_assert!(self.rows[word] & bit == 0, "a row is packed once");
+        let (word, bit) = self.split(ordinal).expect("an ordinal of the row group");
+        debug_assert!(self.rows[word] & bit == 0, "a row enters a row group once");
         self.rows[word] |= bit;
         self.used += 1;
     }
 
     /// Takes a row out that is there; true when it was the last one.
     fn remove(&mut self, ordinal: u32) -> bool {
-        let (word, bit) = self.split(ordinal).expect("a place of the block");
+        let (word, bit) = self.split(ordinal).expect("an ordinal of the row group");
         self.rows[word] &= !bit;
         self.used -= 1;
         self.used == 0
     }
 }
 
-/// The bounds of the hidden keys of a block that has none.
+/// The zone map of the hidden keys of a row group that has none.
 const NO_KEYS: (i64, i64) = (0, -1);
 
-/// The blocks of an extent.
+/// The row groups of an id range.
 #[derive(Clone, Default)]
 pub struct RangeHead(Vec<RowGroup>);
 
 const ROW_GROUP_HEADER_BYTES: usize = 20;
 const ROW_GROUP_KEYS_BYTES: usize = 16;
-/// Set in the number of packed rows of a block with hidden keys.
+/// Set in the row count of a row group with hidden keys.
 const HAS_KEYS: u32 = 1 << 31;
 
 impl Pageable for RangeHead {
@@ -248,7 +247,7 @@ impl Pageable for RangeHead {
 pub struct ColumnsSnapshot {
     pub heads: PageTable<RangeHead>,
     pub parts: PageTable<ColumnPage>,
-    /// The number of the next leaf.
+    /// The number of the next page.
     pub next: u32,
 }
 
@@ -260,7 +259,7 @@ pub struct DecodedRow {
     pub row: Vec<u8>,
 }
 
-/// The table that the first leaf of a block begins with.
+/// The table that the first page of a row group begins with.
 #[derive(Clone, Copy)]
 struct Directory<'a>(&'a [u8]);
 
@@ -270,7 +269,7 @@ impl<'a> Directory<'a> {
         u32_at(self.0, 0)
     }
 
-    /// Which of the packed rows stands at a place, counted from the block's first.
+    /// The number of the stored row at an ordinal, counted from the row group's first.
     fn row(&self, ordinal: usize) -> usize {
         if u32_at(self.0, 4) == 0 {
             return ordinal;
@@ -281,7 +280,8 @@ impl<'a> Directory<'a> {
         u32_at(self.0, word) + below.count_ones() as usize
     }
 
-    /// The place of a packed row, counted from the block's first: the inverse of [`Directory::row`].
+    /// The ordinal of a stored row, counted from the row group's first: the inverse of
+    /// [`Directory::row`].
     fn ordinal(&self, row: usize) -> usize {
         let words = u32_at(self.0, 4);
         if words == 0 {
@@ -297,13 +297,13 @@ impl<'a> Directory<'a> {
         word * 64 + bits.trailing_zeros() as usize
     }
 
-    /// The leaf of a column, counted from the first one, and where it begins there.
+    /// The page of a column, counted from the first one, and where it begins there.
     fn entry(&self, column: usize) -> (usize, usize) {
         let entry = DIRECTORY_BYTES + column * ENTRY_BYTES;
         (u32_at(self.0, entry), u32_at(self.0, entry + 4))
     }
 
-    /// A column of a block with these leaves; `None` for keys that are not stored.
+    /// A column of a row group with these pages; `None` for keys that are not stored.
     fn column(&self, column: usize, pages: &[&'a [u8]]) -> Option<Column<'a>> {
         let (page, at) = self.entry(column);
         (at != 0 || page != 0).then(|| Column::new(&pages[page][at..]))
@@ -314,13 +314,13 @@ fn u32_at(bytes: &[u8], at: usize) -> usize {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("4 bytes")) as usize
 }
 
-/// The blocks of one table on one shard.
+/// The row groups of one table on one shard.
 pub struct Columns {
     share: ShardIds,
     state: ColumnsSnapshot,
     /// Rows whose newest version is here.
     newest: u64,
-    /// Extents whose rows have changed since they were last packed or found to be at rest.
+    /// Id ranges whose rows have changed since they were last converted or checked.
     touched: BTreeSet<u32>,
     /// Changes of rows.
     changes: u64,
@@ -336,7 +336,7 @@ impl Columns {
         Columns::from_snapshot(state, share)
     }
 
-    /// The blocks as a checkpoint has them. Rows that have locations are to be
+    /// The row groups as a checkpoint has them. Rows that have locations are to be
     /// [noted](Columns::note_location) before any is read.
     pub fn from_snapshot(state: ColumnsSnapshot, share: ShardIds) -> Columns {
         let mut columns = Columns {
@@ -368,7 +368,7 @@ impl Columns {
         Some(((ordinal / ids) as u32, (ordinal % ids) as u32))
     }
 
-    /// The place, of a row that belongs to the shard.
+    /// The ordinal, of a row that belongs to the shard.
     fn own_ordinal(&self, surrogate: Surrogate) -> (u32, u32) {
         self.ordinal(surrogate)
             .expect("rows have ids of their shard")
@@ -386,12 +386,12 @@ impl Columns {
         self.changes
     }
 
-    /// Extents that are to be looked at.
+    /// Id ranges that are to be looked at.
     pub fn touched(&self) -> Vec<u32> {
         self.touched.iter().copied().collect()
     }
 
-    /// The extent need not be looked at before a row of it changes; or it must be again.
+    /// The id range need not be looked at before a row of it changes; or it must be again.
     pub fn set_touched(&mut self, id_range: u32, is_touched: bool) {
         match is_touched {
             true => self.touched.insert(id_range),
@@ -416,20 +416,20 @@ impl Columns {
         row_groups.any(|row_group| row_group.has_keys() && row_group.contains(ordinal))
     }
 
-    /// Whether blocks of a row's extent have places behind the row's.
+    /// Whether row groups of a row's id range have ordinals behind the row's.
     pub fn reach_beyond(&self, surrogate: Surrogate) -> bool {
         let (id_range, ordinal) = self.own_ordinal(surrogate);
         self.fill(id_range).end > ordinal + 1
     }
 
-    /// Whether a block is there.
+    /// Whether a row group is there.
     pub fn holds_row_group(&self, id_range: u32, page: u32) -> bool {
         let head = self.state.heads.peek(id_range);
         let mut row_groups = head.iter().flat_map(|head| &head.0);
         row_groups.any(|row_group| row_group.page == page)
     }
 
-    /// How the blocks of an extent are used.
+    /// How the row groups of an id range are used.
     pub fn fill(&self, id_range: u32) -> RangeUsage {
         let head = self.state.heads.peek(id_range);
         let row_groups = head.iter().flat_map(|head| &head.0);
@@ -440,7 +440,7 @@ impl Columns {
         })
     }
 
-    /// The end of the places that blocks have.
+    /// The end of the ordinals that row groups have.
     pub fn end(&self) -> u64 {
         let Some(id_range) = self.state.heads.numbers().last() else {
             return 0;
@@ -448,13 +448,13 @@ impl Columns {
         u64::from(id_range) * self.share.ids_per_range() + u64::from(self.fill(id_range).end)
     }
 
-    /// The first extent at or above `from` that has blocks.
+    /// The first id range at or above `from` that has row groups.
     pub fn next_id_range(&self, from: u32) -> Option<u32> {
         let (id_range, _) = self.state.heads.iter_from(from).next()?;
         Some(id_range)
     }
 
-    /// Shows `visit` the rows of an extent that may be read here.
+    /// Shows `visit` the rows of an id range that may be read here.
     pub fn walk(&self, id_range: u32, mut visit: impl FnMut(Surrogate)) {
         let head = self.state.heads.peek(id_range);
         let first = u64::from(id_range) * self.share.ids_per_range();
@@ -481,7 +481,7 @@ impl Columns {
         let head = self.state.heads.peek(id_range);
         let mut row_groups = head.iter().flat_map(|head| &head.0);
         let row_group = row_groups.find(|row_group| row_group.contains(ordinal));
-        let row_group = row_group.expect("a row without a location is in a block");
+        let row_group = row_group.expect("a row without a location is in a row group");
         let (mut pages, mut miss) = (Vec::new(), None);
         for number in row_group.page..row_group.page + row_group.pages {
             match self.state.parts.read(number) {
@@ -532,7 +532,8 @@ impl Columns {
         }
     }
 
-    /// Puts a block of an extent. Its rows are to be [admitted](Columns::admit). Gives its number.
+    /// Puts a row group of an id range. Its rows are to be [admitted](Columns::admit). Gives its
+    /// number.
     pub fn put(&mut self, id_range: u32, encoded: Encoder) -> u32 {
         let page = self.state.next;
         let (first, ordinals, row_count) = (encoded.first, encoded.ordinals, encoded.rows);
@@ -552,7 +553,7 @@ impl Columns {
         for part in pages {
             self.state.parts.put(self.state.next, part, 0);
             let next = self.state.next.checked_add(1);
-            self.state.next = next.expect("leaves have 32-bit numbers");
+            self.state.next = next.expect("pages have 32-bit numbers");
         }
         let heads = &mut self.state.heads;
         if !heads.contains(id_range) {
@@ -563,7 +564,8 @@ impl Columns {
         page
     }
 
-    /// The row's newest version is from now on that of a block that is there, and in no other one.
+    /// The row's newest version is from now on that of a row group that is there, and in no other
+    /// one.
     pub fn admit(&mut self, surrogate: Surrogate, page: u32) {
         let (id_range, ordinal) = self.own_ordinal(surrogate);
         let mut head = self.state.heads.change(id_range);
@@ -588,11 +590,11 @@ impl Columns {
         }
     }
 
-    /// The same for rows of one extent that are in no block yet.
+    /// The same for rows of one id range that are in no row group yet.
     pub fn admit_new(&mut self, id_range: u32, page: u32, rows: impl Iterator<Item = Surrogate>) {
         let mut head = self.state.heads.change(id_range);
         let row_group = head.0.iter_mut().find(|row_group| row_group.page == page);
-        let row_group = row_group.expect("the block is there");
+        let row_group = row_group.expect("the row group exists");
         let last_ordinal = self.share.ids_per_range() as u32 - 1;
         for surrogate in rows {
             row_group.insert(surrogate.get() & last_ordinal);
@@ -600,11 +602,11 @@ impl Columns {
         }
     }
 
-    /// Drops a block and its leaves.
+    /// Drops a row group and its pages.
     fn drop_row_group(&mut self, id_range: u32, page: u32) {
         let mut head = self.state.heads.change(id_range);
         let at = head.0.iter().position(|row_group| row_group.page == page);
-        let row_group = head.0.remove(at.expect("the block is there"));
+        let row_group = head.0.remove(at.expect("the row group exists"));
         let is_empty = head.0.is_empty();
         drop(head);
         match is_empty {
@@ -616,7 +618,7 @@ impl Columns {
         }
     }
 
-    /// Drops the blocks of an extent that have no rows.
+    /// Drops the row groups of an id range that have no rows.
     pub fn drop_empty(&mut self, id_range: u32) {
         let head = self.state.heads.peek(id_range);
         let row_groups = head.iter().flat_map(|head| &head.0);
@@ -630,7 +632,7 @@ impl Columns {
         }
     }
 
-    /// Drops some leaves of a dropped table; true when there are more.
+    /// Drops some pages of a dropped table; true when there are more.
     pub fn free_some(&mut self, max: usize) -> bool {
         let numbers: Vec<u32> = self.state.parts.numbers().take(max).collect();
         numbers
@@ -640,29 +642,29 @@ impl Columns {
     }
 }
 
-/// How blocks are used.
+/// How row groups are used.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 pub struct RangeUsage {
     /// Rows that may be read.
     pub rows: u64,
-    /// Rows that were packed.
+    /// Rows that the row groups were made with.
     pub row_count: u64,
-    /// The end of their places, counted from the extent's first.
+    /// The end of their ordinals, counted from the id range's first.
     pub end: u32,
 }
 
-/// Puts the row at a place of a block together.
+/// Puts the row at an ordinal of a row group together.
 fn found(pages: &[&[u8]], ordinal: usize, collection: &Collection) -> DecodedRow {
     let directory = Directory(pages[0]);
     let at = directory.row(ordinal);
     let column = |n: usize| directory.column(n, pages);
     let time = |n: usize| {
-        let times = column(n).expect("a block has timestamps");
+        let times = column(n).expect("a row group has timestamps");
         CommitTs(times.integer(at) as u64)
     };
     let (mut bytes, mut ends) = (Vec::with_capacity(256), Vec::new());
     for n in OWN..directory.len() {
-        let values = column(n).expect("a block has the table's columns");
+        let values = column(n).expect("a row group has the table's columns");
         let is_there = values.get(at, &mut bytes);
         ends.push((bytes.len(), is_there));
     }
@@ -681,7 +683,7 @@ fn found(pages: &[&[u8]], ordinal: usize, collection: &Collection) -> DecodedRow
             key.reverse();
             key
         }
-        None => key_of(&row, collection).expect("it was checked when the row was packed"),
+        None => key_of(&row, collection).expect("it was checked when the row was converted"),
     };
     DecodedRow {
         commit_ts: time(COMMIT),

@@ -1,4 +1,4 @@
-//! Columns of many packed rows at once, as Arrow arrays: a scan puts no rows together.
+//! Columnar scans: decodes many rows of a row group into Arrow arrays, and prunes by zone maps.
 
 use std::cell::Ref;
 use std::ops::Range;
@@ -37,7 +37,7 @@ const TEXT_BYTES_MAX: usize = 64 << 10;
 /// Words of a dictionary that is copied as a whole.
 const WORDS_MAX: usize = 1 << 15;
 
-/// Rows of a block by their numbers, ascending.
+/// Rows of a row group by their numbers, ascending.
 #[derive(Clone, Debug)]
 pub enum RowSelection {
     /// Neighbours.
@@ -72,26 +72,26 @@ pub struct ColumnBatch {
     pub arrays: Vec<ArrayRef>,
 }
 
-/// Rows that may be in one block.
+/// Rows that may be in one row group.
 struct GroupRows<'a> {
     ids: &'a [u32],
     /// The place in the list of the first one that is.
     begun: usize,
     row_group: Ref<'a, RowGroup>,
-    /// The first id of the extent.
+    /// The first id of the id range.
     base: u32,
-    /// Places of the shard before the extent.
+    /// Ordinals of the shard before the id range.
     before: u64,
     locations: &'a LocationTable,
 }
 
 impl GroupRows<'_> {
-    /// The place in the extent.
+    /// The ordinal in the id range.
     fn ordinal(&self, at: usize) -> u32 {
         self.ids[at] - self.base
     }
 
-    /// The number in the block.
+    /// The number in the row group.
     fn row(&self, at: usize, directory: &Directory<'_>) -> usize {
         directory.row((self.ordinal(at) - self.row_group.first) as usize)
     }
@@ -103,13 +103,14 @@ impl GroupRows<'_> {
         self.begun + self.ids[self.begun..].partition_point(is_below)
     }
 
-    /// Whether the newest version of a row is in the block.
+    /// Whether the newest version of a row is in the row group.
     fn is_here(&self, at: usize, finder: &mut Finder<'_>) -> bool {
         let id = Surrogate::new(self.ids[at]);
         self.row_group.contains(self.ordinal(at)) && id.is_some_and(|id| finder.get(id).is_none())
     }
 
-    /// Whether the rows up to an end and those between them are all in the block, as is nearly always so.
+    /// Whether the rows up to an end and those between them are all in the row group, as is nearly
+    /// always so.
     fn are_all_here(&self, end: usize) -> bool {
         let ordinals = self.ordinal(self.begun)..self.ordinal(end - 1) + 1;
         let logged = self.before + u64::from(ordinals.start)..self.before + u64::from(ordinals.end);
@@ -122,9 +123,9 @@ pub struct ScanColumn {
     /// Position in the collection.
     pub column: usize,
     pub data_type: DataType,
-    /// Texts that a block has as words may stay numbers of them: a dictionary array.
+    /// Dictionary-encoded texts may be returned as a dictionary array.
     pub is_by_word: bool,
-    /// The words that were read last: the shard, the leaf, where the column begins there.
+    /// The dictionary that was read last, with its shard, page and offset.
     words: Option<((ShardId, u32, usize), ArrayRef)>,
 }
 
@@ -152,9 +153,10 @@ impl ScanColumn {
 }
 
 impl Columns {
-    /// The wanted columns of the first of some rows, as far as they lie in one block: `ids` ascend, and each
-    /// row is visible to whoever asks. `None` when none of them is in a block. `added` has the columns that
-    /// are younger than a block. XX001 when a block does not have what it should.
+    /// Reads the wanted columns of the first rows of `ids` that lie in one row group. `ids` ascend,
+    /// and each row is visible to the caller. `None` when none of them is in a row group. `added`
+    /// has the values of columns that are younger than a row group. Fails with XX001 for an invalid
+    /// row group.
     pub fn read_many(
         &self,
         ids: &[u32],
@@ -291,7 +293,8 @@ impl Columns {
         Ok(here.count())
     }
 
-    /// The first of these rows whose newest version is here, with those behind it that may be in its block.
+    /// The first of these rows whose newest version is here, with those behind it that may be in
+    /// its row group.
     fn neighbours<'a>(
         &'a self,
         ids: &'a [u32],
@@ -322,7 +325,7 @@ impl Columns {
         })
     }
 
-    /// The leaves of the wanted columns that are not in the block's first one.
+    /// The pages of the wanted columns that are not in the row group's first one.
     fn pages_of(
         &self,
         row_group: &RowGroup,
@@ -360,7 +363,7 @@ fn constant(
     data_type: &DataType,
     rows: usize,
 ) -> Result<ArrayRef> {
-    let added = added.ok_or_else(|| malformed("a block without a column of its table"))?;
+    let added = added.ok_or_else(|| malformed("a row group without a column of its table"))?;
     let view = RowView::new(added)?;
     let value = view.column_bytes(column)?;
     gathered(data_type, (0..rows).map(|_| value))
@@ -446,7 +449,7 @@ impl Column<'_> {
         let ends = OffsetBuffer::new(ScalarBuffer::from(ends));
         let words = StringArray::try_new(ends, Buffer::from_vec(bytes), None);
         Ok(Arc::new(words.map_err(|error| {
-            malformed(&format!("words of a block: {error}"))
+            malformed(&format!("dictionary of a row group: {error}"))
         })?))
     }
 
@@ -455,7 +458,7 @@ impl Column<'_> {
         let numbers = primitive::<Int32Type>(numbers.map(|n| n as i32), self.validity(rows));
         let texts = DictionaryArray::try_new(numbers, words);
         Ok(Arc::new(texts.map_err(|error| {
-            malformed(&format!("words of a block: {error}"))
+            malformed(&format!("dictionary of a row group: {error}"))
         })?))
     }
 
@@ -627,7 +630,7 @@ impl Column<'_> {
         let ends = OffsetBuffer::new(ScalarBuffer::from(ends));
         let strings = StringArray::try_new(ends, Buffer::from_vec(bytes), nulls);
         Ok(Arc::new(strings.map_err(|error| {
-            malformed(&format!("texts of a block: {error}"))
+            malformed(&format!("texts of a row group: {error}"))
         })?))
     }
 
@@ -647,7 +650,7 @@ impl Column<'_> {
             let numbers = self.integers_of(rows);
             let numbers = PrimitiveArray::<Int64Type>::new(ScalarBuffer::from(numbers), nulls);
             return take(&words, &numbers, None)
-                .map_err(|error| Failure::internal(format!("words of a block: {error}")));
+                .map_err(|error| Failure::internal(format!("dictionary of a row group: {error}")));
         }
         let mut batch = BatchBuilder::new(&[(String::new(), *data_type)]);
         let mut outcome = Ok(());

@@ -67,8 +67,8 @@ impl Machine {
         drive::run_with(&io, script, tasks(&wal, &self.outcome))
     }
 
-    /// What a recovery has read: everything settled, then a prefix of what was appended and not
-    /// abandoned, with everything acknowledged.
+    /// What a recovery has read: everything that earlier ones read, then a prefix of what was
+    /// appended and not abandoned, with everything acknowledged.
     fn check(&mut self, found: &[u64]) {
         let outcome = self.outcome.borrow();
         let (old, new) = found.split_at(self.recovered.len().min(found.len()));
@@ -105,7 +105,7 @@ impl Machine {
             });
         let recovered = self.recovered.clone();
         self.check(&found);
-        // Reading alone settles nothing that a crash could still take.
+        // A read alone makes nothing safe from a later crash.
         self.recovered = recovered;
     }
 }
@@ -195,7 +195,7 @@ fn any_other_failure_stops_the_log_and_loses_nothing() {
             machine.run(seed + 100).unwrap();
         }
     }
-    assert!(failure > 50, "only {failure} runs latched");
+    assert!(failure > 50, "only {failure} runs had a failed log");
 }
 
 #[test]

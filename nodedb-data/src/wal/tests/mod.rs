@@ -137,7 +137,7 @@ async fn recover(
 struct Outcome {
     acknowledged: Vec<u64>,
     abandoned: Vec<u64>,
-    /// Their outcome is unknown: the log latched.
+    /// Their outcome is unknown: the log has failed.
     unknown: Vec<u64>,
 }
 

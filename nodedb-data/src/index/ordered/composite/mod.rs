@@ -1,16 +1,14 @@
-//! The ordered index of several columns: one entry for each row, the order bytes of its columns one
-//! behind another.
+//! The composite ordered index: one entry for each row, made of the order bytes of its columns.
 //!
-//! A column's piece of an entry is its key bytes (`nodedb_types::key`) in the column's order: those of
-//! a value are complemented where the column descends, and NULL begins with a byte of its own before or
-//! behind all values. So the entries ascend as a walk gives the rows, no entry is the beginning of
-//! another, and rows that agree in their first columns stand together.
+//! Each column adds its key bytes (`nodedb_types::key`) to the entry. They are complemented if the
+//! column descends. NULL is one byte that sorts before or after all values. So entries sort in
+//! index order, no entry is a prefix of another, and rows with equal leading columns are adjacent.
 //!
-//! | piece | meaning |
+//! | column bytes | meaning |
 //! |---|---|
 //! | `00` | NULL, before the values |
-//! | `01` … | a value; all but this byte complemented where the column descends |
-//! | `02` | NULL, behind the values |
+//! | `01` … | a value; all but this byte complemented if the column descends |
+//! | `02` | NULL, after the values |
 //!
 //! Rows with NULL in the first column are kept as a set, too: conditions on that column are unknown
 //! for them.

@@ -1,5 +1,5 @@
-//! Predicates of the index of several columns: ranges of its entries, gathered into one set first, in
-//! pieces. Conditions on the first columns are the entries that begin with their pieces.
+//! Predicates of the composite index. Conditions on the leading columns are ranges of entries with
+//! one prefix. They are collected into one set, in steps.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -236,7 +236,7 @@ impl CompositeSource {
             true => of_block(&index.content.nulls),
             false => BlockSet::new(),
         };
-        // The block is answered; a spent budget stops whoever asks next.
+        // The block is answered; a spent budget stops the next call.
         budget.spend(BLOCK_OPERATION);
         // A row that got or lost its NULL while the set was gathered stands on one side only.
         unknown.subtract(&yes);

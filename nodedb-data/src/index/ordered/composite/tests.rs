@@ -1,5 +1,5 @@
-//! The index of several columns against a scan of its rows: random orders of the columns, random writes
-//! and tiny budgets.
+//! The composite index against a scan of its rows: random column orders, random writes and tiny
+//! budgets.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -362,7 +362,7 @@ proptest! {
         let source = index.source(&IndexOp::Ordered(op)).unwrap();
         let rows = model.values().filter(|fields| fields.0 == Some(n)).count() as u64;
         let estimate = index.estimate(&source).rows;
-        // The leaves at its ends may be missing.
+        // The leaves at its ends may not be in memory.
         prop_assert!(estimate.abs_diff(rows) <= 32, "{estimate} for {rows}");
     }
 }
