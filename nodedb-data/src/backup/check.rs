@@ -214,6 +214,7 @@ async fn check_chain(
     }
     let mut reader = ChainReader::new(io.clone(), wal, database, chain, Some(from));
     while let Some(frame) = reader.next().await? {
+        assert!(frame.position() >= from, "a reader only moves forward");
         *bytes += u64::from(frame.end().offset() - frame.position().offset());
         for record in frame.records() {
             let header = record.header;

@@ -45,6 +45,7 @@ impl NewFile {
         self.crc = crc32c::crc32c_append(self.crc, bytes);
         while !bytes.is_empty() {
             let used = self.buf.len();
+            assert!(used < WINDOW_BYTES, "a full buffer was written");
             let (now, later) = bytes.split_at(bytes.len().min(WINDOW_BYTES - used));
             self.buf.set_len(used + now.len());
             self.buf[used..].copy_from_slice(now);
@@ -74,6 +75,7 @@ impl NewFile {
     /// Makes the content durable. The name is so with its folder's next sync.
     pub async fn finish(mut self) -> Result<Sum> {
         self.flush().await?;
+        assert_eq!(self.buf.len(), 0, "the checksum covers only written bytes");
         self.io.sync(self.file).await?;
         self.io.close(self.file).await?;
         Ok(Sum {
@@ -123,6 +125,10 @@ impl Reader {
         if self.is_over {
             return Ok(&mut []);
         }
+        assert!(
+            self.at.is_multiple_of(WINDOW_BYTES as u64),
+            "direct reads are aligned"
+        );
         let mut buf = std::mem::take(&mut self.buf);
         buf.set_len(WINDOW_BYTES);
         let (read, buf) = self.io.read(self.file, self.at, buf).await;

@@ -17,6 +17,7 @@ use super::file::NewFile;
 use super::make::Source;
 use crate::io::IoHandle;
 use crate::shard::manifest::Root;
+use crate::wal::codec::FRAME_ALIGNMENT;
 use crate::wal::{
     Chain, ChainId, ChainReader, Frame, Position, RecordKind, all_logged_ends, list_segments,
 };
@@ -143,6 +144,7 @@ impl LogCopy {
                 return Ok(false);
             }
             let at = frame.position();
+            assert!(at >= from, "no frame is copied twice");
             if let Some((from, file)) = open.take_if(|(from, _)| from.segment() != at.segment()) {
                 self.finish(id, from, file).await?;
             }
@@ -159,6 +161,11 @@ impl LogCopy {
         if let Some((from, file)) = open {
             self.finish(id, from, file).await?;
         }
+        assert_eq!(
+            Some(reader.end()),
+            chain.end,
+            "the chain is copied up to its end"
+        );
         self.ends.insert(id, reader.end());
         Ok(true)
     }
@@ -173,6 +180,10 @@ impl LogCopy {
 
     async fn finish(&mut self, chain: ChainId, from: Position, file: NewFile) -> Result<()> {
         let sum = file.finish().await?;
+        assert!(
+            sum.bytes > 0 && sum.bytes.is_multiple_of(FRAME_ALIGNMENT as u64),
+            "a log file holds whole frames"
+        );
         self.files.push((self.name(chain, from), sum));
         Ok(())
     }

@@ -137,6 +137,7 @@ impl BackupWriter {
 
     /// Takes the present checkpoints of all shards as a base.
     pub async fn take_checkpoint(&mut self, io: &Rc<IoHandle>) -> Result<()> {
+        assert!(self.has_base, "checkpoints are taken only for a new base");
         self.read_roots(io).await?;
         if self
             .roots
@@ -185,6 +186,10 @@ impl BackupWriter {
     }
 
     async fn copy_all(&mut self, io: &Rc<IoHandle>, until: CommitTs) -> Result<BackupReport> {
+        assert!(
+            self.log_hold.is_some(),
+            "the log is held until it is copied"
+        );
         let before = self.contents.bytes();
         if !self.extend_log(io).await? {
             let wal = self.source.data_dir.join("wal");
@@ -200,6 +205,11 @@ impl BackupWriter {
             let last = self.contents.bases.last();
             let base = last.map_or(1, |base| base.number + 1);
             let roots = std::mem::take(&mut self.roots);
+            assert_eq!(
+                roots.len(),
+                usize::from(self.source.shards),
+                "a base has every shard"
+            );
             for root in &roots {
                 self.copy_shard(io, base, root).await?;
             }
@@ -235,6 +245,10 @@ impl BackupWriter {
 
     /// Copies a shard's file with this root alone, and checks all that the root names.
     async fn copy_shard(&mut self, io: &Rc<IoHandle>, base: u32, root: &Root) -> Result<()> {
+        assert_eq!(
+            root.database, self.source.database,
+            "the root was checked when it was read"
+        );
         let source = self.shard_path(root.shard);
         let reader = Reader::open(io, &source).await?;
         let mut reader = reader.ok_or_else(|| damaged(&source, "the file is missing"))?;
@@ -286,7 +300,20 @@ impl BackupWriter {
 
     /// Completes the backup: before this it is not there, or the one before counts.
     async fn write_contents(&self, io: &Rc<IoHandle>) -> Result<()> {
+        assert!(
+            !self.contents.bases.is_empty(),
+            "a complete backup has a base"
+        );
+        assert!(
+            self.contents.files.contains_key(&Name::Manifest),
+            "a complete backup has the manifest"
+        );
         let (aside, list) = (self.target.join(CONTENTS_NEW), self.target.join(CONTENTS));
+        debug_assert!(
+            Contents::decode(&list, self.contents.encode().as_bytes())
+                .is_ok_and(|read| read == self.contents),
+            "the list reads back"
+        );
         let mut file = NewFile::create(io, &aside).await?;
         file.put(self.contents.encode().as_bytes()).await?;
         file.finish().await?;

@@ -60,6 +60,11 @@ pub async fn read(io: &Rc<IoHandle>, data_dir: &Path) -> Result<Ends> {
 
 /// Replaces it.
 pub async fn write(io: &Rc<IoHandle>, data_dir: &Path, ends: &Ends) -> Result<()> {
+    debug_assert_eq!(
+        decode(&encode(ends)).as_ref(),
+        Some(ends),
+        "the mark reads back"
+    );
     let aside = data_dir.join(MARK_NEW);
     // An earlier try may have left it.
     let _ = io.unlink(&*aside).await;

@@ -25,7 +25,7 @@ use crate::io::{Create, FileId, IoHandle, OpenMode};
 use crate::shard::manifest::{Manifest, Root};
 use crate::store::extent::BLOCK_BYTES;
 use crate::store::file::{OpenFile, open_dir as open_store, path as shard_path};
-use crate::wal::codec::revise_frame;
+use crate::wal::codec::{FRAME_ALIGNMENT, FrameHeader, revise_frame};
 use crate::wal::{ChainId, Position, RecordHeader, RecordKind, open_dir as open_wal, segment_name};
 
 /// A backup that is to be restored.
@@ -90,6 +90,7 @@ impl<'a> Backup<'a> {
         until: CommitTs,
     ) -> Result<()> {
         let base = self.base_for(until)?;
+        assert!(base.since <= until, "the base holds no later commit");
         let store = open_store(self.io, data_dir).await?;
         let mut needed = ChainStarts::new();
         let mut retention_bytes = 0;
@@ -282,6 +283,10 @@ impl Segment {
     }
 
     async fn put(&mut self, io: &IoHandle, bytes: &[u8]) -> Result<()> {
+        assert!(
+            bytes.len().is_multiple_of(FRAME_ALIGNMENT),
+            "the frames were checked when they were cut"
+        );
         for part in bytes.chunks(file::WINDOW_BYTES) {
             let mut buf = io.buffer(part.len());
             buf.copy_from_slice(part);
@@ -328,6 +333,10 @@ fn cut(
         let place = Position::new(from.segment(), from.offset() + at as u32);
         let header = header.filter(|header| header.position == place);
         let header = header.ok_or_else(|| damaged(path, format!("no frame at byte {at}")))?;
+        debug_assert!(
+            FrameHeader::parse(&bytes[at..]).is_some_and(|revised| revised.database == database),
+            "the frame belongs to the new database"
+        );
         at += header.frame_bytes();
     }
     Ok(())

@@ -191,6 +191,11 @@ impl Table {
         let location = log.append(&version);
         self.locations.borrow_mut().set(surrogate, location);
         let mut alive = self.alive.borrow_mut();
+        debug_assert_eq!(
+            alive.contains(surrogate.get()),
+            effect.op != EventOp::Insert,
+            "only live rows are updated or deleted"
+        );
         if deleted {
             alive.remove(surrogate.get());
         } else {
@@ -290,6 +295,11 @@ impl Table {
         }
         if let Some(tombstone) = &entry.tombstone {
             let mut locations = self.locations.borrow_mut();
+            debug_assert_eq!(
+                locations.get(entry.surrogate),
+                tombstone.location,
+                "an id is not reused while its tombstone exists"
+            );
             locations.set(entry.surrogate, Location::NONE);
             log.release(tombstone.location);
         }
@@ -314,6 +324,7 @@ impl Table {
     /// keys, what costs as much as `max` rows at a time. The root of the keys stays: a checkpoint
     /// may still name it.
     pub fn free(&self, max: usize) -> Released {
+        assert!(self.is_dropped(), "only a dropped table is freed");
         let trimmed = self.trim(CommitTs(u64::MAX), None, max);
         if trimmed.more {
             return trimmed;

@@ -109,6 +109,10 @@ struct TableSnapshot {
 impl Table {
     fn snapshot(&self) -> Result<TableSnapshot> {
         let dropped = self.is_dropped();
+        debug_assert!(
+            dropped || self.has_columns() || self.keys.borrow().len() as u64 == self.rows(),
+            "the key index has one entry for each live row"
+        );
         let mut indexes = Vec::new();
         for index in self.indexes.borrow().iter().filter(|_| !dropped) {
             // One that is not public yet becomes so by a record behind this checkpoint, or goes.
@@ -139,6 +143,10 @@ impl Table {
 impl Shard {
     /// The shard as it is now: no commit may be half applied.
     pub fn snapshot(&self, mark: CheckpointInfo, open: Vec<TxnId>) -> Result<ShardSnapshot> {
+        assert!(
+            self.applied_lsn.get() <= self.durable_lsn.get(),
+            "a checkpoint holds only durable records"
+        );
         let (segments, next_segment) = self.log.borrow().snapshot();
         let mut dropping = self.dropping.borrow_mut();
         dropping.retain(|table| table.strong_count() > 0);
@@ -237,6 +245,10 @@ impl Shard {
         held: impl Fn() -> bool,
         is_at_rest: impl Fn() -> bool,
     ) -> Result<u64> {
+        assert!(
+            snapshot.lsn <= self.applied_lsn.get(),
+            "the snapshot is of this shard's past"
+        );
         let _writing = self.store.begin_writing().await;
         let file = self.store_file(io, dir).await?;
         let freed = file.take_pending_free();
@@ -292,6 +304,11 @@ impl Shard {
         snapshot: &ShardSnapshot,
         manifest: &[OwnedExtent],
     ) -> Result<()> {
+        assert!(
+            self.store.is_written_to.get(),
+            "a root is written under the write guard"
+        );
+        assert!(!manifest.is_empty(), "a root names a manifest");
         let mark = &snapshot.mark;
         let sequence = self.store.sequence.get() + 1;
         let root = Root {
@@ -305,6 +322,11 @@ impl Shard {
             manifest: manifest.iter().map(OwnedExtent::extent).collect(),
         };
         let root = root.encode()?;
+        debug_assert!(
+            Root::decode(&root, mark.database, self.id)
+                .is_some_and(|read| read.lsn == snapshot.lsn),
+            "a root reads back"
+        );
         file.sync().await?;
         file.write_root(sequence, &root).await?;
         self.store.sequence.set(sequence);
@@ -378,6 +400,10 @@ async fn write_manifest(
             indexes,
         });
     }
+    debug_assert!(
+        Manifest::decode(&manifest.encode()).is_ok(),
+        "a manifest reads back"
+    );
     let stored = writer.put_all(&manifest.encode()).await?;
     writer.flush().await?;
     Ok(stored)
@@ -390,7 +416,10 @@ async fn write_index_snapshot(
     old: Option<&HashMap<u64, Rc<Vec<OwnedExtent>>>>,
     kept: &mut HashMap<u64, Rc<Vec<OwnedExtent>>>,
 ) -> Result<SnapshotEntry> {
-    assert!(index_snapshot.header.len() <= SNAPSHOT_HEADER_BYTES_MAX);
+    assert!(
+        index_snapshot.header.len() <= SNAPSHOT_HEADER_BYTES_MAX,
+        "an index snapshot has a short header"
+    );
     let header = index_snapshot.header.clone();
     #[cfg(test)]
     let header = crate::index::snapshot::of_other_version(header);
@@ -483,6 +512,14 @@ pub async fn load(
     root: &Root,
     budget: &Budget,
 ) -> Result<LoadedShard> {
+    assert_eq!(
+        root.shard, shard.id,
+        "the root was checked when it was read"
+    );
+    assert!(
+        shard.tables.borrow().is_empty(),
+        "a checkpoint is loaded into an empty shard"
+    );
     let mut reader = ExtentReader::new(&file, budget);
     let manifest = read_manifest(&mut reader, root).await?;
     let segments = PageTable::new(&shard.buffer_pool, PageKind::Rows);

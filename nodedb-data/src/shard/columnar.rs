@@ -200,6 +200,10 @@ impl Table {
         let collection = self.collection();
         let first = from.unwrap_or_else(behind);
         let end = first_of_id_range + ids_per_range;
+        debug_assert!(
+            (first_of_id_range..=end).contains(&first),
+            "a conversion stays in its id range"
+        );
         let rows = self.locations.borrow().used_in(first..end);
         Conversion {
             id_range,
@@ -280,6 +284,7 @@ impl Table {
         let mut rows: SmallVec<[(u32, Version<'a>); PUSHED_MAX]> = SmallVec::new();
         let (mut bytes, mut next) = (0, end);
         for (ordinal, from, version) in found {
+            debug_assert!(!version.deleted, "tombstones stay in the row log");
             if version.commit_ts > oldest {
                 conversion.is_held_back = true;
                 continue;
@@ -300,6 +305,15 @@ impl Table {
         }
         let builder = &mut conversion.builder;
         builder.push(&rows, added.as_deref(), &conversion.collection)?;
+        assert!(
+            (conversion.next..=conversion.end).contains(&next),
+            "a conversion moves forward"
+        );
+        assert_eq!(
+            builder.rows(),
+            conversion.rows.len(),
+            "each copied row is remembered"
+        );
         conversion.next = next;
         Ok(CopyProgress {
             cells: rows.len() * conversion.collection.columns.len(),
@@ -315,6 +329,10 @@ impl Table {
 
     /// Puts a row group, whose rows are to be admitted. Gives its number.
     pub fn put_row_group(&self, conversion: &Conversion, encoded: Encoder) -> u32 {
+        assert!(
+            self.is_convertible(conversion),
+            "the table has the copied columns"
+        );
         let columns = self.columns.as_ref().expect("a table that stores columns");
         columns.borrow_mut().put(conversion.id_range, encoded)
     }
@@ -357,6 +375,7 @@ impl Table {
             rows.take_while(|row| finder.get(row.surrogate) == row.from)
                 .count()
         };
+        assert!(unchanged > 0, "the first row was found unchanged");
         let rows = &rows[..self.remove_hidden_keys(&rows[..unchanged])?];
         let ids = || rows.iter().map(|row| row.surrogate);
         columns

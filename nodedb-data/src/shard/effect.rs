@@ -86,6 +86,10 @@ impl EffectRef<'_> {
     /// Appends it to a payload.
     #[inline(always)]
     pub fn encode(self, out: &mut Vec<u8>) {
+        debug_assert!(
+            self.key.len() <= KEY_BYTES_MAX && self.after.len() <= ROW_BYTES_MAX,
+            "replay accepts the key and the row"
+        );
         let op = match self.op {
             EventOp::Insert => 1,
             EventOp::Update => 2,

@@ -48,6 +48,10 @@ impl Inserts {
     pub fn new(rows: RowList, ids: Vec<IdRun>) -> Inserts {
         let count: usize = ids.iter().map(|ids| ids.len()).sum();
         assert_eq!(count, rows.len(), "each row has an id");
+        debug_assert!(
+            ids.iter().all(|ids| ids.len() <= RUN_ROWS_MAX as usize),
+            "a run fits a turn"
+        );
         Inserts { rows, ids }
     }
 
@@ -142,6 +146,7 @@ impl Table {
         });
         let mut locations = Vec::with_capacity(run.ids.len());
         self.log.borrow_mut().append_all(versions, &mut locations);
+        assert_eq!(locations.len(), run.ids.len(), "each row has a version");
         let located = run.ids.iter().zip(locations);
         let replaced = self.locations.borrow_mut().set_all(located);
         assert_eq!(replaced, 0, "an insert begins a row");

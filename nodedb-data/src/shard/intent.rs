@@ -375,6 +375,7 @@ impl WriteIntents {
     /// Holds the key beside others; false when the owner did so before. A firmer lock takes the place of
     /// a weaker one.
     pub fn share(&mut self, key: &Arc<[u8]>, owner: &Rc<IntentOwner>, lock: Lock) -> bool {
+        debug_assert!(lock <= Lock::Share, "exclusive locks are write intents");
         if self.shared.get(&**key).is_none() {
             self.shared.insert(key.clone(), Vec::new());
         }

@@ -84,6 +84,10 @@ impl Keys {
         }
         self.last.bytes.extend_from_slice(key);
         self.last.ends.push(self.last.bytes.len() as u32);
+        debug_assert!(
+            self.last.ends.len() <= LIST_KEYS,
+            "a full list is set aside"
+        );
     }
 
     /// Drops some of the keys; false when there are only a few.
@@ -144,6 +148,7 @@ impl Loads {
 
     /// Gives rows their ids.
     pub fn name(&mut self, ids: IdRun, owner: &Rc<IntentOwner>, command: CommandNumber) {
+        debug_assert!(!self.names(ids.first()), "an id is reserved once");
         let is_it = |load: &&mut Load| load.command == command && Rc::ptr_eq(&load.owner, owner);
         if let Some(load) = self.0.iter_mut().find(is_it) {
             load.ids.add_block(ids.block(), ids.to_set());

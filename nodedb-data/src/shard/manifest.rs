@@ -64,6 +64,7 @@ impl Root {
         out.extend_from_slice(&(self.manifest.len() as u32).to_le_bytes());
         out.resize(ROOT_HEADER_BYTES, 0);
         self.manifest.iter().for_each(|p| p.encode(&mut out));
+        assert!(out.len() <= BLOCK_BYTES, "a root fits one block");
         out.resize(BLOCK_BYTES, 0);
         let crc = root_crc(&out);
         out[12..16].copy_from_slice(&crc.to_le_bytes());
@@ -221,6 +222,7 @@ fn put_blob(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 fn put_tables(out: &mut Vec<u8>, tables: &PageGroups) {
+    debug_assert!(tables.is_sorted_by(|a, b| a.0 < b.0), "page groups ascend");
     put_len(out, tables.len());
     for (number, table) in tables {
         out.extend_from_slice(&number.to_le_bytes());

@@ -68,12 +68,20 @@ impl Shard {
     /// The LSN of the next record.
     pub fn take_lsn(&self) -> Lsn {
         let lsn = Lsn(self.last_lsn.get().0 + 1);
+        debug_assert!(
+            lsn > self.durable_lsn.get(),
+            "a durable LSN is never given again"
+        );
         self.last_lsn.set(lsn);
         lsn
     }
 
     /// The record that was to have the last LSN was not appended.
     pub fn return_lsn(&self) {
+        assert!(
+            self.last_lsn.get() > self.durable_lsn.get(),
+            "a durable LSN is never returned"
+        );
         self.last_lsn.set(Lsn(self.last_lsn.get().0 - 1));
     }
 
@@ -88,12 +96,21 @@ impl Shard {
 
     /// The record took effect.
     pub fn note_applied(&self, lsn: Lsn) {
+        assert!(
+            lsn <= self.durable_lsn.get(),
+            "a record is durable before it is applied"
+        );
         debug_assert!(lsn > self.applied_lsn.get(), "records are applied in order");
         self.applied_lsn.set(lsn);
     }
 
     /// Records up to this one are in the checkpoint that was loaded.
     fn restore_lsn(&self, lsn: Lsn) {
+        assert_eq!(
+            self.last_lsn.get(),
+            Lsn(0),
+            "a checkpoint is loaded before any record"
+        );
         self.last_lsn.set(lsn);
         self.durable_lsn.set(lsn);
         self.applied_lsn.set(lsn);

@@ -98,6 +98,7 @@ impl OwnRow {
             let sees = |point: &CommandNumber| *number < *point && *point <= *next;
             sees(&last) || points.iter().any(sees)
         });
+        debug_assert!(self.is_written_by(last), "the newest version is kept");
         before - self.bytes()
     }
 
@@ -171,6 +172,10 @@ impl OwnRows {
         let Some(row) = self.by_key.get_mut(&**key) else {
             return 0;
         };
+        debug_assert!(
+            row.surrogate.is_none_or(|id| id == surrogate),
+            "a row keeps its id"
+        );
         row.surrogate = Some(surrogate);
         let dropped = match row.versions.last_mut() {
             Some((at, last)) if *at == command => {
@@ -187,6 +192,10 @@ impl OwnRows {
         };
         if !self.changed.contains(surrogate.get()) {
             Rc::make_mut(&mut self.changed).insert(surrogate.get());
+            debug_assert!(
+                !self.by_id.contains_key(&surrogate.get()),
+                "an id names one changed row"
+            );
             self.by_id.insert(surrogate.get(), key.clone());
         }
         dropped

@@ -251,6 +251,7 @@ impl Table {
             let Ok(version) = reader.read(location) else {
                 return Ok(WalkEnd::Stopped);
             };
+            debug_assert_eq!(version.surrogate.get(), *id, "a location names its own row");
             if version.commit_ts > snapshot {
                 return Ok(WalkEnd::Stopped);
             }

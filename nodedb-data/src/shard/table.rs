@@ -138,6 +138,7 @@ impl Table {
 
     /// A new schema version.
     pub fn set_collection(&self, collection: Arc<Collection>) {
+        assert_eq!(collection.id, self.id, "a table keeps its collection");
         self.added.borrow_mut().clone_from(&collection.added);
         *self.collection.borrow_mut() = collection;
     }
@@ -177,6 +178,7 @@ impl Table {
             // 0 names no row.
             let id = ids.share.id(ordinal);
             if let Some(id) = id.filter(|id| !intents.names(*id) && !is_columnar(*id)) {
+                debug_assert!(!self.is_alive(id), "a live row's id is never given again");
                 ids.advance(ordinals.start);
                 return Ok(Some(id));
             }
@@ -187,6 +189,7 @@ impl Table {
 
     /// The same for up to `most` new rows, as far as neighbouring ids are free.
     pub fn take_ids(&self, most: u32) -> Result<Option<IdRun>> {
+        assert!(most > 0, "at least one id is wanted");
         let Some(first) = self.take_id()? else {
             return Ok(None);
         };
@@ -377,6 +380,11 @@ impl Table {
         while !next.is_none() {
             let held = self.held(&log, surrogate, next)?;
             let version = self.version(&held, surrogate);
+            debug_assert_eq!(
+                (version.collection, version.surrogate),
+                (self.id, surrogate),
+                "a version chain holds one row"
+            );
             if version.commit_ts <= snapshot {
                 *at = Location::NONE;
                 return Ok((!version.deleted).then(|| self.show(version, see)));
@@ -472,6 +480,7 @@ impl Table {
 
     /// The newest version of the row has been moved.
     pub(super) fn set_newest(&self, surrogate: Surrogate, location: Location) {
+        debug_assert!(self.is_alive(surrogate), "compaction moves only live rows");
         self.locations.borrow_mut().set(surrogate, location);
     }
 

@@ -219,6 +219,10 @@ impl BufferPool {
     /// that was just read outlives the turn.
     pub fn sweep(&self, max: usize) -> bool {
         let entries = self.hand.borrow().len();
+        assert!(
+            self.entries.get() <= entries,
+            "every counted page is in the clock"
+        );
         for _ in 0..max.min(entries) {
             let is_over = self.is_over();
             if !is_over && !self.has_stale_entries() {
@@ -273,6 +277,7 @@ impl BufferPool {
         if is_dirty && kind.is_evictable() {
             count(&self.dirty);
         }
+        debug_assert!(self.dirty() <= self.bytes(), "dirty pages are in memory");
     }
 
     /// The bytes that a page has pinned have changed.
@@ -289,6 +294,7 @@ impl BufferPool {
                 false => dirty - bytes,
             });
         }
+        debug_assert!(self.dirty() <= self.bytes(), "dirty pages are in memory");
     }
 
     fn count(&self, change: impl FnOnce(&mut BufferPoolStats)) {
@@ -387,6 +393,7 @@ pub struct PageRead {
 
 impl PageRead {
     fn finish(&self, result: Result<()>) {
+        assert!(self.result.borrow().is_none(), "a read ends once");
         *self.result.borrow_mut() = Some(result);
         self.waiting.take().into_iter().for_each(Waker::wake);
     }

@@ -52,6 +52,7 @@ impl Compressor {
         is_segment: bool,
         budget: &Budget,
     ) -> Option<Vec<u8>> {
+        assert!(!content.is_empty(), "an extent has content");
         let bytes_max = (content.len() - 1) / BLOCK_BYTES * BLOCK_BYTES;
         if bytes_max == 0 {
             return None;
@@ -92,6 +93,10 @@ async fn spend(budget: &Budget, units: usize) {
 }
 
 fn put_chunk(chunk: &[u8], encoder: &mut Encoder, out: &mut Vec<u8>) {
+    assert!(
+        chunk.len() <= CHUNK_BYTES,
+        "a reader cuts the content at the same places"
+    );
     let from = out.len() + LENGTH_BYTES;
     out.resize(from + max_compress_len(chunk.len()), 0);
     let len = encoder.compress(chunk, &mut out[from..]);

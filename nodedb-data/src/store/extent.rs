@@ -207,6 +207,7 @@ impl BlockAllocator {
 
     /// Takes `count` blocks in a row. `None` when the file cannot grow any more.
     pub fn allocate(&mut self, count: u32) -> Option<u32> {
+        assert!(count > 0, "an extent has a block");
         let fit = self
             .free
             .iter()
@@ -246,6 +247,15 @@ impl BlockAllocator {
 
     /// Frees a run of blocks.
     pub fn put_back(&mut self, mut first: u32, mut len: u32) {
+        assert!(first >= FIRST_BLOCK, "the roots are never freed");
+        assert!(
+            len > 0 && first + len <= self.end,
+            "freed blocks were allocated"
+        );
+        assert!(
+            self.free.range(first..first + len).next().is_none(),
+            "a block is freed once"
+        );
         if let Some((&before, &before_len)) = self.free.range(..first).next_back() {
             assert!(before + before_len <= first, "a block is freed once");
             if before + before_len == first {

@@ -14,7 +14,8 @@ use nodedb_types::{Failure, Result, ShardId, SqlState};
 
 use super::compression::{Compressor, decompress, decompress_units};
 use super::extent::{
-    BLOCK_BYTES, BlockAllocator, EXTENT_BYTES_MAX, Extent, OwnedExtent, PendingFreeList, bytes_of,
+    BLOCK_BYTES, BlockAllocator, EXTENT_BYTES_MAX, Extent, FIRST_BLOCK, OwnedExtent,
+    PendingFreeList, bytes_of,
 };
 use super::page_table::{ENTRY_BYTES, GROUP, Group, LoadedEntry, PageFrame, PageTable, Pageable};
 use crate::io::buf::round_up;
@@ -222,6 +223,7 @@ impl StoreFile {
     /// Writes a root durably into the block of its sequence number.
     pub async fn write_root(&self, sequence: u64, root: &[u8]) -> Result<(), IoError> {
         assert!(!self.is_unsynced.get(), "a root names what is durable");
+        assert!(root.len() <= BLOCK_BYTES, "a root fits one block");
         let mut buf = self.io.buffer(BLOCK_BYTES);
         buf.fill(0);
         buf[..root.len()].copy_from_slice(root);
@@ -306,6 +308,7 @@ impl StoreFile {
             let Some((first, len)) = run else {
                 break;
             };
+            assert!(first >= FIRST_BLOCK, "the roots keep their room");
             from = first + len;
             if len >= run_min {
                 let bytes = |blocks: u32| u64::from(blocks) * BLOCK_BYTES as u64;
@@ -342,6 +345,11 @@ impl StoreFile {
             compressed,
             crc: crc32c::crc32c(stored),
         };
+        assert_eq!(
+            extent.stored_bytes(),
+            stored.len(),
+            "the checksum covers what a reader reads"
+        );
         let block = self.blocks.borrow_mut().allocate(extent.blocks());
         extent.block = block.ok_or_else(|| {
             Failure::new(SqlState::ProgramLimitExceeded, "a shard's file is full")
@@ -401,7 +409,10 @@ impl<'a> ExtentWriter<'a> {
     }
 
     async fn put_as(&mut self, content: &[u8], is_segment: bool) -> Result<OwnedExtent> {
-        assert!((1..=EXTENT_BYTES_MAX).contains(&content.len()));
+        assert!(
+            (1..=EXTENT_BYTES_MAX).contains(&content.len()),
+            "a reader accepts the extent's length"
+        );
         spend_bytes(self.budget, content.len()).await;
         let compressed = self
             .compressor
@@ -410,6 +421,10 @@ impl<'a> ExtentWriter<'a> {
         let Some(compressed) = compressed else {
             return self.put_stored(content.len(), content, 0).await;
         };
+        assert!(
+            compressed.len().is_multiple_of(BLOCK_BYTES) && compressed.len() < content.len(),
+            "compression saves whole blocks"
+        );
         let blocks = (compressed.len() / BLOCK_BYTES) as u8;
         let stored = self.put_stored(content.len(), &compressed, blocks).await;
         self.compressor.recycle(compressed);
@@ -460,6 +475,12 @@ impl<'a> ExtentWriter<'a> {
         if self.count == 0 {
             return Ok(());
         }
+        assert!(self.first >= FIRST_BLOCK, "extents never overwrite a root");
+        assert_eq!(
+            self.buf.len(),
+            self.count as usize * BLOCK_BYTES,
+            "a write covers exactly its blocks"
+        );
         let buf = std::mem::take(&mut self.buf);
         self.file.is_unsynced.set(true);
         let offset = u64::from(self.first) * BLOCK_BYTES as u64;
@@ -506,6 +527,10 @@ impl<'a> ExtentWriter<'a> {
             extent.encode(&mut table);
             table.extend_from_slice(&note.to_le_bytes());
         }
+        assert!(
+            table.len() <= GROUP * ENTRY_BYTES,
+            "a reader accepts the table's length"
+        );
         let stored = self.put(&table).await?;
         let extent = stored.extent();
         let group = group.clone();

@@ -92,6 +92,7 @@ impl Fills {
         let place = &mut self.groups[group];
         let Some(group) = place else { return };
         let fill = std::mem::take(&mut group.fills[at]);
+        assert_eq!(fill.live, 0, "a removed segment has no live bytes");
         group.used -= usize::from(fill.used > 0);
         if group.used == 0 {
             *place = None;

@@ -59,6 +59,11 @@ pub struct History {
 impl History {
     /// Snapshots below this find no history: it begins with a checkpoint.
     pub fn begin_at(&mut self, floor: CommitTs) {
+        assert_eq!(
+            self.entries.len(),
+            0,
+            "a checkpoint is loaded into an empty history"
+        );
         self.floor = floor;
     }
 
@@ -71,6 +76,7 @@ impl History {
         older: Location,
         tombstone: Option<Tombstone>,
     ) {
+        debug_assert!(!older.is_deletion(), "a tombstone is a row's last version");
         self.running_max = self.running_max.max(commit_ts);
         if let Some(tombstone) = &tombstone {
             let rows = self.tombstones.entry(tombstone.key.clone()).or_default();
@@ -133,6 +139,14 @@ impl History {
         }
         let entry = self.entries.pop_front()?;
         self.bytes -= entry.bytes();
+        debug_assert!(
+            self.oldest().is_none_or(|next| next >= entry.running_max),
+            "running maxima ascend"
+        );
+        debug_assert!(
+            self.oldest().is_some() || self.bytes == 0,
+            "an empty history holds no bytes"
+        );
         self.floor = self.floor.max(entry.running_max);
         if let Some(tombstone) = &entry.tombstone {
             self.remove_tombstone(&tombstone.key, entry.surrogate);

@@ -68,7 +68,10 @@ pub struct ShardIds {
 
 impl ShardIds {
     pub fn new(space: IdSpace, shard: ShardId, shards: u16) -> ShardIds {
-        assert!(space.is_valid(shards) && shard.0 < shards);
+        assert!(
+            space.is_valid(shards) && shard.0 < shards,
+            "the shards divide the id space"
+        );
         ShardIds {
             space,
             shard,
@@ -145,7 +148,10 @@ impl IdRun {
 
     /// An id and so many behind it, all of one id range.
     pub fn new(first: Surrogate, more: u16) -> IdRun {
-        assert!((first.get() as u16).checked_add(more).is_some());
+        assert!(
+            (first.get() as u16).checked_add(more).is_some(),
+            "a run lies in one block of ids"
+        );
         IdRun { first, more }
     }
 
@@ -230,6 +236,11 @@ impl IdAllocator {
     /// The log gives this id to a new row.
     pub fn observe(&mut self, surrogate: Surrogate) {
         if let Some(ordinal) = self.share.ordinal(surrogate) {
+            debug_assert_eq!(
+                self.share.id(ordinal),
+                Some(surrogate),
+                "ordinals and ids map one to one"
+            );
             self.next = ordinal + 1;
             self.grow_to(self.next);
         }
@@ -251,6 +262,7 @@ impl IdAllocator {
                 self.next = 0;
             }
         }
+        assert!(self.next < self.end, "there is an ordinal to look at");
         let chunk = u64::from(CHUNK_IDS);
         self.next..self.end.min((self.next / chunk + 1) * chunk)
     }
@@ -264,6 +276,10 @@ impl IdAllocator {
 
     /// What is below this ordinal is in use now, or was passed over.
     pub fn advance(&mut self, ordinal: u64) {
+        debug_assert!(
+            ordinal <= self.end,
+            "the cursor stays within the ordinals in use"
+        );
         self.next = ordinal;
     }
 }

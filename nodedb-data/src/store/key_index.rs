@@ -293,6 +293,10 @@ impl KeyIndex {
         if done.is_err() {
             out.truncate(before);
         }
+        debug_assert!(
+            out[before..].is_sorted_by(|a, b| (a.0 < b.0) == ascending),
+            "a scan returns keys in order"
+        );
         done
     }
 
@@ -462,6 +466,10 @@ fn split(
         node::set_first_child(&mut right_page, first);
         node::remove(&mut right_page, 0);
     }
+    debug_assert!(
+        (0..node::count(&left_page)).all(|slot| node::key(&left_page, slot) < &separator[..]),
+        "the separator is above all keys on its left"
+    );
     store.replace(id, left_page);
     store.replace(right, right_page);
     (separator, right)

@@ -29,15 +29,17 @@ pub struct PageId(pub u32);
 /// One page's bytes, a power of two. The first four are not the owner's: they are zero.
 pub type Page = [u8];
 
+fn is_page_size(bytes: usize) -> bool {
+    bytes.is_power_of_two() && (PAGE_BYTES_MIN..=PAGE_BYTES).contains(&bytes)
+}
+
 impl Pageable for Box<Page> {
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(self);
     }
 
     fn of_bytes(bytes: &[u8]) -> Option<Box<Page>> {
-        let is_page =
-            bytes.len().is_power_of_two() && (PAGE_BYTES_MIN..=PAGE_BYTES).contains(&bytes.len());
-        is_page.then(|| bytes.into())
+        is_page_size(bytes.len()).then(|| bytes.into())
     }
 
     fn memory(&self) -> usize {
@@ -85,11 +87,13 @@ impl PageStore {
 
     /// A page of so many zeros.
     pub fn allocate(&mut self, bytes: usize) -> PageId {
+        assert!(is_page_size(bytes), "a reader accepts the page's size");
         let id = self.free.pop().unwrap_or_else(|| {
             let id = PageId(self.next);
             self.next = self.next.checked_add(1).expect("page ids are 32 bits");
             id
         });
+        assert!(!self.pages.contains(id.0), "a page id is given once");
         self.pages.put(id.0, vec![0; bytes].into(), 0);
         id
     }
@@ -122,6 +126,7 @@ impl PageStore {
 
     /// Puts another page in the place of one that was read in this turn.
     pub fn replace(&mut self, id: PageId, page: Box<Page>) {
+        assert!(is_page_size(page.len()), "a reader accepts the page's size");
         *self.pages.change(id.0) = page;
         self.pages.recharge(id.0);
     }

@@ -36,6 +36,11 @@ impl Pageable for Chunk {
     fn encode(&self, out: &mut Vec<u8>) {
         let last = self.locations.iter().rposition(|l| !l.is_none());
         let locations = &self.locations[..last.map_or(1, |l| l + 1)];
+        debug_assert_eq!(
+            locations.iter().filter(|l| !l.is_none()).count(),
+            self.used,
+            "a chunk counts its locations"
+        );
         locations
             .iter()
             .for_each(|l| out.extend_from_slice(&l.0.to_le_bytes()));
@@ -66,6 +71,10 @@ impl Chunk {
 
     /// Gives the location that was there.
     fn set(&mut self, slot: usize, location: Location) -> Location {
+        debug_assert!(
+            location != Location::COLUMNS,
+            "a columnar row has no location"
+        );
         if slot >= self.locations.len() {
             let len = (slot + 1).next_power_of_two().max(CHUNK_MIN);
             self.locations.reserve_exact(len - self.locations.len());
@@ -213,6 +222,7 @@ impl LocationTable {
 
     /// How many of these ordinals, which are of one chunk, name no version from the first one on.
     pub fn free_from(&self, ordinals: Range<u64>) -> u64 {
+        debug_assert!(are_in_one_chunk(&ordinals), "only one chunk is searched");
         let Some(chunk) = self.chunks.peek(split(ordinals.start).0) else {
             return ordinals.end - ordinals.start;
         };
@@ -222,6 +232,7 @@ impl LocationTable {
 
     /// The first of these ordinals, which are of one chunk, whose id names no version.
     pub fn first_free(&self, ordinals: Range<u64>) -> Option<u64> {
+        debug_assert!(are_in_one_chunk(&ordinals), "only one chunk is searched");
         let mut ordinals = ordinals;
         let (number, _) = split(ordinals.start);
         let Some(chunk) = self.chunks.peek(number) else {
@@ -301,6 +312,10 @@ impl LocationTable {
         }
         None
     }
+}
+
+fn are_in_one_chunk(ordinals: &Range<u64>) -> bool {
+    ordinals.is_empty() || split(ordinals.start).0 == split(ordinals.end - 1).0
 }
 
 /// The chunk and the slot of an ordinal.

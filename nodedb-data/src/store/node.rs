@@ -159,6 +159,14 @@ pub fn child(page: &Page, child_slot: usize) -> u32 {
 pub fn insert(page: &mut Page, slot: usize, new_key: &[u8], new_value: u32) -> bool {
     let need = CELL_HEADER + new_key.len();
     let cells = count(page);
+    debug_assert!(
+        slot == 0 || key(page, slot - 1) < new_key,
+        "a new key is above its left neighbour"
+    );
+    debug_assert!(
+        slot == cells || new_key < key(page, slot),
+        "a new key is below its right neighbour"
+    );
     let slots_end = SLOTS_AT + (cells + 1) * 2;
     if slots_end + need > get_u16(page, 8) {
         if slots_end + need > get_u16(page, 8) + get_u16(page, 10) {
@@ -186,6 +194,7 @@ pub fn remove(page: &mut Page, slot: usize) {
 
 pub fn remove_all(page: &mut Page, slots: Range<usize>) {
     let cells = count(page);
+    debug_assert!(slots.end <= cells, "removed cells exist");
     let bytes = |slot| CELL_HEADER + get_u16(page, cell(page, slot));
     let dead = get_u16(page, 10) + slots.clone().map(bytes).sum::<usize>();
     let behind = SLOTS_AT + slots.end * 2..SLOTS_AT + cells * 2;
@@ -211,6 +220,7 @@ fn copy_cells(from: &Page, to: &mut Page) {
 
 /// Moves the cells from `from` on into the empty page `right`.
 pub fn split_off(page: &mut Page, from: usize, right: &mut Page) {
+    assert_eq!(count(right), 0, "a split fills an empty page");
     let cells = count(page);
     for slot in from..cells {
         let moved = insert(right, slot - from, key(page, slot), value(page, slot));
@@ -223,6 +233,7 @@ pub fn split_off(page: &mut Page, from: usize, right: &mut Page) {
 /// its end keeps nearly all, so that ascending keys fill their pages.
 pub fn split_point(page: &Page, inserting_at: usize) -> usize {
     let cells = count(page);
+    assert!(cells >= 2, "a full page has several cells");
     if inserting_at == cells {
         return cells - 1;
     }

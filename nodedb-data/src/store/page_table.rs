@@ -123,6 +123,7 @@ impl<L> PageFrame<L> {
 
     /// Drops what is in memory; false when it is being read.
     fn drop_content(&self) -> bool {
+        assert!(self.is_stored(), "a dirty page is never evicted");
         let Ok(mut content) = self.content.try_borrow_mut() else {
             return false;
         };
@@ -142,6 +143,10 @@ impl<L: Pageable> PageFrame<L> {
         buffer_pool: &Rc<BufferPool>,
         kind: PageKind,
     ) -> Rc<PageFrame<L>> {
+        assert!(
+            page.is_some() || stored.is_some(),
+            "a page is in memory or stored"
+        );
         let memory = page.as_ref().map(L::memory);
         let frame = Rc::new(PageFrame {
             content: RefCell::new(page),
@@ -210,6 +215,7 @@ impl<L: Pageable> PooledPage for PageFrame<L> {
     }
 
     fn fill(&self, bytes: &[u8]) -> bool {
+        assert!(self.is_stored(), "a page does not change while it is read");
         let Some(page) = L::of_bytes(bytes) else {
             return false;
         };
@@ -426,7 +432,10 @@ impl<L: Pageable> PageTable<L> {
 
     /// The pages from a number on, ascending. Only for a kind that is never evicted.
     pub fn iter_from(&self, from: u32) -> impl Iterator<Item = (u32, Ref<'_, L>)> {
-        assert!(!self.kind.is_evictable());
+        assert!(
+            !self.kind.is_evictable(),
+            "these pages are always in memory"
+        );
         self.entries_from(from).map(|(number, entry)| {
             let page = entry.frame.peek();
             (number, page.expect("they are always in memory"))
@@ -462,6 +471,10 @@ impl<L: Pageable> PageTable<L> {
     /// Replaces a page in memory by another form that is encoded as the same bytes.
     pub fn convert(&self, number: u32, page: L) {
         let frame = &self.entry(number).expect("a page in use exists").frame;
+        debug_assert!(
+            frame.peek().is_some(),
+            "only a page in memory changes its form"
+        );
         frame.charge(page.memory());
         frame.content.replace(Some(page));
     }
@@ -492,6 +505,7 @@ impl<L: Pageable> PageTable<L> {
 
     /// Puts a group as a checkpoint left it, with its table's extent and its entries.
     pub fn restore(&mut self, number: u32, table: OwnedExtent, loaded: Vec<LoadedEntry<L>>) {
+        assert!(loaded.len() <= GROUP, "the table's length was checked");
         let entries = loaded.into_iter();
         let entries = entries
             .map(|entry_or_none| entry_or_none.map(|(frame, note)| PageEntry { frame, note }));

@@ -161,6 +161,10 @@ impl<'a> Version<'a> {
     /// Appends it with its padding.
     #[inline(always)]
     fn encode(&self, out: &mut Vec<u8>) {
+        debug_assert!(
+            !self.deleted || self.row.is_empty(),
+            "a tombstone has no row"
+        );
         let mut header = [0; HEADER_BYTES];
         header[..8].copy_from_slice(&self.commit_ts.0.to_le_bytes());
         header[8..16].copy_from_slice(&self.birth.0.to_le_bytes());
@@ -330,6 +334,10 @@ impl RowLog {
             }
         }
         let number = self.next;
+        assert!(
+            !self.segments.contains(number),
+            "segment numbers are never reused"
+        );
         self.next = number.checked_add(1).expect("segments have 32-bit numbers");
         let segment = Segment(Vec::with_capacity(capacity));
         self.segments.put(number, segment, 0);
@@ -342,6 +350,11 @@ impl RowLog {
 
     fn remove(&mut self, number: u32) {
         if self.segments.contains(number) {
+            assert_eq!(
+                self.segments.note(number),
+                Some(0),
+                "a freed segment has no current version"
+            );
             self.segments.remove(number);
             self.fills.remove(number);
         }
@@ -388,6 +401,11 @@ impl RowLog {
         let offset = segment.0.len();
         segment.make_room(len);
         write(&mut segment.0);
+        debug_assert_eq!(
+            segment.0.len(),
+            offset + len,
+            "a location has its version's length"
+        );
         drop(segment);
         self.count(number, len, deleted);
         Location::new(number, offset, len, deleted)
@@ -411,6 +429,7 @@ impl RowLog {
 
     /// The version is not the newest of a row alive any more; readers may still need it.
     pub fn supersede(&mut self, location: Location) {
+        debug_assert!(!location.is_deletion(), "a tombstone is never current");
         self.add_current(segment_of(location), -(location.bytes() as i64));
     }
 
@@ -485,6 +504,7 @@ impl RowLog {
     /// Moves a newest version of a row alive to the end of the log; gives its new place. Nobody may
     /// know the old one but the location table.
     pub fn relocate(&mut self, location: Location) -> Result<Location, PageMiss> {
+        debug_assert!(!location.is_deletion(), "compaction moves only live rows");
         let bytes = self.read(location)?.0.to_vec();
         let moved = self.put(bytes.len(), false, |out| out.extend_from_slice(&bytes));
         self.discard(location, location.bytes());
@@ -562,11 +582,13 @@ mod tests {
             .collect();
         let full = buffer_pool.held(PageKind::Rows);
         for &place in &places[..3] {
+            log.supersede(place);
             log.release(place);
         }
         assert!(buffer_pool.held(PageKind::Rows) < full - 50_000);
         assert_eq!(log.read(places[3]).unwrap().version().row, row);
         for &place in &places[3..] {
+            log.supersede(place);
             log.release(place);
         }
         assert_eq!(log.live_bytes(), 0);

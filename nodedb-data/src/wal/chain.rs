@@ -215,6 +215,10 @@ impl Chain {
         dir: &Path,
         unneeded: impl Fn(u32) -> bool,
     ) -> Result<usize, WalError> {
+        debug_assert!(
+            self.segments.is_sorted(),
+            "segments are removed oldest first"
+        );
         let before = self.segments.len();
         for segment in self.segments.clone() {
             if unneeded(segment) {

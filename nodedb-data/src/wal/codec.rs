@@ -220,6 +220,11 @@ impl Record<'_> {
         out[40..44].copy_from_slice(&payload_bytes.to_le_bytes());
         let end = self.encoded_bytes();
         out[RECORD_HEADER_BYTES..end].copy_from_slice(self.payload);
+        debug_assert_eq!(
+            decode_record(out),
+            Some((*self, end)),
+            "a record reads back as it was written"
+        );
         end
     }
 }
@@ -304,7 +309,11 @@ impl FrameHeader {
     /// Completes a frame whose records are in place: writes the header, zeroes the padding and
     /// puts in the checksum. `frame` is [`FrameHeader::frame_bytes`] long.
     pub fn finish(&self, frame: &mut [u8]) {
-        assert_eq!(frame.len(), self.frame_bytes());
+        assert_eq!(
+            frame.len(),
+            self.frame_bytes(),
+            "the buffer is the whole frame"
+        );
         frame[FRAME_HEADER_BYTES + self.payload_bytes as usize..].fill(0);
         frame[0..4].copy_from_slice(&MAGIC);
         frame[4..6].copy_from_slice(&VERSION.to_le_bytes());

@@ -16,6 +16,10 @@ pub struct Durable<T> {
 
 impl<T> Durable<T> {
     pub(super) fn new(value: T, position: Position, end: Position) -> Durable<T> {
+        assert!(
+            position < end && position.segment() == end.segment(),
+            "a frame lies in one segment"
+        );
         Durable {
             value,
             position,

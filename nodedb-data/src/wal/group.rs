@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use nodedb_types::limits::WAL_FRAME_BYTES_MAX;
 
-use super::codec::{FRAME_HEADER_BYTES, FrameHeader, Record};
+use super::codec::{FRAME_HEADER_BYTES, FrameHeader, Record, frame_is_valid};
 use crate::io::buf::round_up;
 use crate::io::{AlignedBuf, IoHandle};
 
@@ -52,6 +52,10 @@ impl<T> OpenFrame<T> {
     pub(super) fn finish(&mut self, header: &FrameHeader) {
         self.buf.set_len(self.frame_bytes());
         header.finish(&mut self.buf);
+        debug_assert!(
+            frame_is_valid(header, &self.buf),
+            "a frame passes the reader's checks"
+        );
     }
 
     /// Makes room for records of so many bytes.
@@ -120,6 +124,11 @@ impl<T> Group<T> {
         }
         frame.values.extend(value);
         self.bytes += bytes;
+        assert!(
+            frame.used <= self.frame_bytes_max,
+            "a frame stays within its limit"
+        );
+        assert!(self.bytes <= GROUP_BYTES_MAX, "the caller checked for room");
     }
 
     /// Takes the frames that fit `room` bytes of a segment, in order; perhaps none.
@@ -135,6 +144,11 @@ impl<T> Group<T> {
             self.bytes -= frame.used;
             taken.push(frame);
         }
+        assert_eq!(
+            self.frames.is_empty(),
+            self.bytes == 0,
+            "every byte belongs to a frame"
+        );
         taken
     }
 

@@ -46,6 +46,10 @@ impl Frame {
         let mut bytes = vec![0; self.header.frame_bytes()];
         bytes[FRAME_HEADER_BYTES..][..self.payload.len()].copy_from_slice(&self.payload);
         self.header.finish(&mut bytes);
+        debug_assert!(
+            codec::frame_is_valid(&self.header, &bytes),
+            "a copy of a valid frame is valid"
+        );
         bytes
     }
 
@@ -175,6 +179,7 @@ impl ChainReader {
         let frame = &window.window[start..start + header.frame_bytes()];
         let payload = codec::payload(&header, frame).to_vec();
         self.at = header.end();
+        assert!(self.at > here, "a reader only moves forward");
         self.last_sequence = Some(header.sequence);
         Ok(Some(Frame { header, payload }))
     }

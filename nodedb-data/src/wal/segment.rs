@@ -77,9 +77,14 @@ impl WalConfig {
 
     /// Makes segment number `segment`, above 0, ready for frames.
     pub(super) async fn prepare(&self, io: &IoHandle, segment: u32) -> Result<Prepared, IoError> {
+        assert!(segment > 0, "the first segment has its own preparation");
         let free = io.free_space(&*self.dir).await?;
         let bytes = self.fitting_bytes(segment, free);
         let bytes = bytes.ok_or(IoError::new(IoErrorKind::NoSpace, Stage::Allocate))?;
+        assert!(
+            bytes as usize >= self.frame_bytes_max(),
+            "a segment holds the longest frame"
+        );
         let path = self.segment_path(segment);
         let file = self.make(io, path, Create::New, bytes).await?;
         Ok(Prepared { file, bytes, free })

@@ -110,6 +110,10 @@ impl<T> Wal<T> {
 
     fn segment_prepared(&self, number: u32, prepared: Result<Prepared, IoError>) {
         let state = &mut *self.state.borrow_mut();
+        assert!(
+            matches!(state.next, NextSegment::Preparing),
+            "one task prepares the next segment"
+        );
         match prepared {
             Ok(Prepared { file, bytes, free }) => {
                 state.free_bytes = free - u64::from(bytes);
@@ -133,6 +137,10 @@ impl<T> Wal<T> {
 
     fn spare_prepared(&self, prepared: Result<(), IoError>) {
         let state = &mut *self.state.borrow_mut();
+        assert!(
+            state.spare == Spare::Preparing,
+            "one task prepares the spare segment"
+        );
         match prepared {
             Ok(()) => {
                 state.spare = Spare::Ready;
@@ -221,6 +229,11 @@ impl<T> Wal<T> {
         }
         match state.next {
             NextSegment::Ready(segment) => {
+                assert_eq!(
+                    segment.number,
+                    state.current().number + 1,
+                    "a chain has no gaps"
+                );
                 let left = state.current.replace(segment);
                 state.next = NextSegment::NotNeeded;
                 state.segments.insert(segment.number, segment.bytes);
@@ -249,6 +262,10 @@ impl<T> Wal<T> {
         let number = self.state.borrow().current().number + 1;
         let taken = self.config.take_spare(&self.io, number).await;
         let state = &mut *self.state.borrow_mut();
+        assert!(
+            state.spare == Spare::Preparing,
+            "the spare segment was reserved"
+        );
         state.spare = Spare::Wanted;
         state.next = match taken {
             Ok(Some(file)) => NextSegment::Ready(Segment {

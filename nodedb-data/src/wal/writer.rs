@@ -124,7 +124,18 @@ impl<T> Wal<T> {
         config: WalConfig,
         ends: &[ChainEnd],
     ) -> Result<Rc<Wal<T>>, WalError> {
-        assert!((config.first_segment_bytes as usize).is_multiple_of(FRAME_ALIGNMENT));
+        assert!(
+            (config.first_segment_bytes as usize).is_multiple_of(FRAME_ALIGNMENT),
+            "segments hold whole frames"
+        );
+        assert!(
+            config.first_segment_bytes <= config.segment_bytes_max,
+            "later segments hold the longest frame"
+        );
+        assert!(
+            ends.iter().all(|end| end.chain.epoch < config.chain.epoch),
+            "only chains of earlier starts have an end"
+        );
         let state = State {
             group: Group::new(config.frame_bytes_max()),
             has_statements: false,
@@ -389,6 +400,10 @@ impl<T> Wal<T> {
                 .collect()
         };
         for &segment in &unneeded {
+            assert!(
+                segment < self.state.borrow().current().number,
+                "the current segment is never removed"
+            );
             self.io.unlink(self.config.segment_path(segment)).await?;
             self.state.borrow_mut().segments.remove(&segment);
         }
@@ -454,6 +469,7 @@ impl<T> Wal<T> {
                 return Err(self.abandon(error, Vec::new()));
             }
             frames = self.take_frames();
+            assert!(!frames.is_empty(), "a frame fits an empty segment");
         }
         let (file, start) = {
             let state = self.state.borrow();
@@ -484,6 +500,7 @@ impl<T> Wal<T> {
         }
         self.log_ends().await?;
         let state = &mut *self.state.borrow_mut();
+        assert!(!state.begun, "a chain begins once");
         state.ends = Vec::new();
         state.begun = true;
         self.changed.notify();
@@ -504,6 +521,10 @@ impl<T> Wal<T> {
     /// Puts headers into the frames of a group that begins at `start`; where each frame ends.
     fn finish_frames(&self, frames: &mut [OpenFrame<T>], start: Position) -> Vec<Position> {
         let state = &mut *self.state.borrow_mut();
+        assert!(
+            start >= state.durable,
+            "durable frames are never overwritten"
+        );
         let mut position = start;
         let mut previous_end = state.durable;
         let mut ends = Vec::with_capacity(frames.len());
@@ -524,6 +545,11 @@ impl<T> Wal<T> {
             previous_end = position;
             ends.push(position);
         }
+        let segment = state.current();
+        assert!(
+            position <= Position::new(segment.number, segment.bytes),
+            "frames end within the current segment"
+        );
         ends
     }
 
@@ -539,6 +565,10 @@ impl<T> Wal<T> {
         let mut pending = Vec::with_capacity(frames.len());
         for frame in &mut *frames {
             let buf = std::mem::take(&mut frame.buf);
+            assert!(
+                buf.len().is_multiple_of(FRAME_ALIGNMENT),
+                "direct I/O writes whole blocks"
+            );
             let bytes = buf.len() as u64;
             pending.push(self.io.submit(IoOp::Write {
                 file,
@@ -572,6 +602,7 @@ impl<T> Wal<T> {
         start: Position,
         ends: &[Position],
     ) -> Vec<Durable<T>> {
+        assert_eq!(frames.len(), ends.len(), "each frame has its end");
         let state = &mut *self.state.borrow_mut();
         let mut durable = Vec::new();
         let mut position = start;
@@ -585,6 +616,7 @@ impl<T> Wal<T> {
             position = end;
         }
         state.stats.flushes += 1;
+        assert!(position > state.durable, "the durable end only advances");
         state.durable = position;
         state.sealed = false;
         // Early enough that the rest of the segment is written while the next one is prepared.

@@ -7,6 +7,7 @@
 //! A line that has to break a rule about calls says why in a comment that starts with `reason:`,
 //! on that line or directly above it.
 
+mod assertions;
 mod calls;
 mod docs;
 mod features;
@@ -59,6 +60,7 @@ const RULES: &[(&str, Rule)] = &[
     ("banned calls", calls::check),
     ("unsafe code", unsafety::check),
     ("ratchets", ratchets::check),
+    ("assertions", assertions::check),
     ("words", words::check),
     ("links", docs::check),
 ];

@@ -83,6 +83,7 @@ impl RowGroupBuilder {
         added: Option<&[u8]>,
         collection: &Collection,
     ) -> Result<()> {
+        assert!(rows.len() <= PUSHED_MAX, "rows are pushed in small steps");
         let added = added.map(RowView::new).transpose()?;
         let mut views: SmallVec<[RowView<'_>; PUSHED_MAX]> = SmallVec::new();
         for (ordinal, version) in rows {
@@ -92,6 +93,7 @@ impl RowGroupBuilder {
             }
             views.push(view);
             self.push_key(version, collection)?;
+            debug_assert!(self.ordinals.last() < Some(ordinal), "ordinals ascend");
             self.ordinals.push(*ordinal);
             self.gathered += version.row.len();
         }
@@ -130,6 +132,13 @@ impl RowGroupBuilder {
 
     /// The columns are to be encoded. There is a row at least.
     pub fn finish(self) -> Encoder {
+        assert!(self.rows() <= ROWS_MAX, "the caller checked for room");
+        assert!(
+            self.columns[OWN..]
+                .iter()
+                .all(|column| column.rows() == self.rows()),
+            "every column has a value for every row"
+        );
         let columns = self.columns.len();
         let (base, last) = (self.ordinals[0], self.ordinals[self.ordinals.len() - 1]);
         let ordinals = last - base + 1;
@@ -220,6 +229,7 @@ impl Encoder {
 
     /// The pages of the row group.
     pub(super) fn into_pages(self) -> impl ExactSizeIterator<Item = ColumnPage> {
+        assert_eq!(self.columns.len(), 0, "all columns are encoded");
         self.pages.into_iter().map(ColumnPage)
     }
 }

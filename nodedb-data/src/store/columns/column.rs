@@ -239,6 +239,11 @@ impl ColumnBuilder {
         header[4..8].copy_from_slice(&len.to_le_bytes());
         header[8..12].copy_from_slice(&integers.to_le_bytes());
         header[12..].copy_from_slice(&(count as u32).to_le_bytes());
+        debug_assert_eq!(
+            Column::new(&out[header_at..]).form(),
+            form,
+            "a column reads back in its form"
+        );
     }
 
     /// Appends each value's own bytes; gives the end of the lengths.
@@ -466,6 +471,7 @@ impl<'a> Column<'a> {
 
     /// Of a column of texts: shows those of neighbours, as long as `see` wants more.
     pub fn each_text(&self, run: Range<usize>, mut see: impl FnMut(&'a [u8]) -> bool) {
+        debug_assert!(self.form == Form::Texts, "only plain texts have lengths");
         let (starts, bytes) = self.rest.split_at(self.len.div_ceil(STRIDE) * 4);
         let first = run.start / STRIDE * STRIDE;
         let mut lengths = Vec::new();
@@ -482,6 +488,7 @@ impl<'a> Column<'a> {
 
     /// Of a column of texts: shows those at these places, which ascend, as long as `see` wants more.
     pub fn texts_at(&self, places: &[u32], mut see: impl FnMut(&'a [u8]) -> bool) {
+        debug_assert!(places.is_sorted(), "positions ascend");
         let (starts, bytes) = self.rest.split_at(self.len.div_ceil(STRIDE) * 4);
         let mut ends = Vec::new();
         for some in places.chunk_by(|a, b| *a as usize / VECTOR == *b as usize / VECTOR) {

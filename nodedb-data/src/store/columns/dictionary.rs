@@ -119,6 +119,10 @@ impl DictionaryBuilder {
     #[cold]
     fn grow(&mut self) {
         self.table = vec![0; (self.table.len() * 2).max(256)];
+        assert!(
+            self.table.len() > self.count() * 2,
+            "probing finds an empty entry"
+        );
         let mask = self.table.len() - 1;
         for (number, hash) in (1..).zip(&self.hashes) {
             let mut place = *hash as usize & mask;
@@ -131,6 +135,7 @@ impl DictionaryBuilder {
 
     /// Appends the words.
     pub fn encode(&self, out: &mut Vec<u8>) {
+        let begun = out.len();
         let words = 0..self.count();
         if self.are_short() {
             for first in words.clone().step_by(GROUP) {
@@ -143,6 +148,11 @@ impl DictionaryBuilder {
             out.extend(self.ends.iter().flat_map(|end| end.to_le_bytes()));
         }
         out.extend_from_slice(&self.bytes);
+        assert_eq!(
+            out.len() - begun,
+            self.encoded_bytes(),
+            "the form was chosen by the true size"
+        );
     }
 }
 

@@ -127,6 +127,7 @@ fn pack(numbers: impl Iterator<Item = u64>, bits: usize, out: &mut Vec<u8>) {
     }
     let (mut word, mut used) = (0u64, 0);
     for number in numbers {
+        debug_assert!(bits_of(number) <= bits, "longer numbers are patches");
         word |= number << used;
         used += bits;
         if used >= 64 {
@@ -195,6 +196,14 @@ pub fn encode(numbers: &[i64], out: &mut Vec<u8>) {
         header[30..].copy_from_slice(&(plan.patches as u16).to_le_bytes());
     }
     out.extend_from_slice(&[0; PADDING]);
+    debug_assert!(
+        numbers
+            .last()
+            .is_none_or(|last| Integers::new(&out[headers_at..], numbers.len())
+                .get(numbers.len() - 1)
+                == *last),
+        "the last number reads back"
+    );
 }
 
 /// Numbers of so many bits, eight at a time: these begin with a byte of their own.
@@ -336,6 +345,7 @@ impl<'a> Integers<'a> {
 
     /// The number at a place below the length.
     pub fn get(&self, at: usize) -> i64 {
+        debug_assert!(at < self.len, "the number exists");
         let vector = self.vector(at / VECTOR);
         let at = at % VECTOR;
         let Some(whole) = vector.whole else {
@@ -379,6 +389,7 @@ impl<'a> Integers<'a> {
 
     /// Appends the numbers at neighbouring places.
     pub fn read_run(&self, run: Range<usize>, out: &mut Vec<i64>) {
+        debug_assert!(run.end <= self.len, "the numbers exist");
         let mut from = run.start;
         while from < run.end {
             let (number, skipped) = (from / VECTOR, from % VECTOR);
@@ -395,6 +406,7 @@ impl<'a> Integers<'a> {
 
     /// Appends the numbers at these places, which ascend.
     pub fn read_each(&self, places: &[u32], out: &mut Vec<i64>) {
+        debug_assert!(places.is_sorted(), "positions ascend");
         let mut vector = Vec::new();
         for some in places.chunk_by(|a, b| *a as usize / VECTOR == *b as usize / VECTOR) {
             // One number of a vector of differences is a sum of many.

@@ -157,6 +157,7 @@ impl RowGroup {
     /// Takes a row out that is there; true when it was the last one.
     fn remove(&mut self, ordinal: u32) -> bool {
         let (word, bit) = self.split(ordinal).expect("an ordinal of the row group");
+        debug_assert!(self.rows[word] & bit != 0, "a row leaves a row group once");
         self.rows[word] &= !bit;
         self.used -= 1;
         self.used == 0
@@ -504,6 +505,7 @@ impl Columns {
 
     /// A row that is here gets a location.
     pub fn supersede(&mut self) {
+        debug_assert!(self.newest > 0, "a row is superseded once");
         self.newest -= 1;
     }
 
@@ -537,6 +539,14 @@ impl Columns {
     pub fn put(&mut self, id_range: u32, encoded: Encoder) -> u32 {
         let page = self.state.next;
         let (first, ordinals, row_count) = (encoded.first, encoded.ordinals, encoded.rows);
+        assert!(
+            (1..=ordinals).contains(&row_count),
+            "each stored row has an ordinal"
+        );
+        assert!(
+            u64::from(first + ordinals) <= self.share.ids_per_range(),
+            "a row group lies in one id range"
+        );
         let (least_key, largest_key) = encoded.hidden_keys.unwrap_or(NO_KEYS);
         let pages = encoded.into_pages();
         let row_group = RowGroup {
@@ -597,6 +607,13 @@ impl Columns {
         let row_group = row_group.expect("the row group exists");
         let last_ordinal = self.share.ids_per_range() as u32 - 1;
         for surrogate in rows {
+            debug_assert_eq!(
+                self.share
+                    .ordinal(surrogate)
+                    .map(|ordinal| ordinal / self.share.ids_per_range()),
+                Some(u64::from(id_range)),
+                "the row belongs to the id range"
+            );
             row_group.insert(surrogate.get() & last_ordinal);
             self.newest += 1;
         }
@@ -607,6 +624,7 @@ impl Columns {
         let mut head = self.state.heads.change(id_range);
         let at = head.0.iter().position(|row_group| row_group.page == page);
         let row_group = head.0.remove(at.expect("the row group exists"));
+        assert_eq!(row_group.used, 0, "a dropped row group has no readable row");
         let is_empty = head.0.is_empty();
         drop(head);
         match is_empty {

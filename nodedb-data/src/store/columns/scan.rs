@@ -164,6 +164,7 @@ impl Columns {
         locations: &LocationTable,
         added: Option<&[u8]>,
     ) -> Result<Result<Option<ColumnBatch>>, PageMiss> {
+        debug_assert!(ids.is_sorted(), "ids ascend");
         let Some(neighbours) = self.neighbours(ids, locations) else {
             return Ok(Ok(None));
         };
@@ -238,6 +239,11 @@ impl Columns {
             rows = (0..rows).find(is_left_out).unwrap_or(rows);
             others.retain(|at| *at < rows);
         }
+        debug_assert_eq!(
+            len + others.len(),
+            rows,
+            "each row is in the arrays or is read alone"
+        );
         let arrays = arrays
             .into_iter()
             .map(|array: ArrayRef| array.slice(0, len));
@@ -256,6 +262,7 @@ impl Columns {
         bounds: &[Bounds],
         locations: &LocationTable,
     ) -> Result<usize, PageMiss> {
+        debug_assert!(ids.is_sorted(), "ids ascend");
         let neighbours = self.neighbours(ids, locations);
         let Some(neighbours) = neighbours.filter(|neighbours| neighbours.begun == 0) else {
             return Ok(0);
