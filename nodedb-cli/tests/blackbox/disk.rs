@@ -372,7 +372,7 @@ async fn a_full_disk_refuses_writes_and_loses_nothing() {
     let count = |what: &str| said.lines().filter(|line| line.contains(what)).count() as u64;
     let (full, again) = (
         count("the disk is full"),
-        count("there is space on the disk"),
+        count("disk space is available again"),
     );
     eprintln!(
         "{rounds} rounds, {full_starts} starts on a full disk, {refused} writes refused with space, \
