@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use futures::TryStreamExt;
+use nodedb_types::quote::quoted;
 use nodedb_types::role::OWNER;
 use tokio_postgres::config::Host;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
@@ -215,11 +216,6 @@ async fn ask_definitions(client: &Client, sql: &str, fields: &[usize]) -> Result
         }
     }
     Ok(rows)
-}
-
-/// A name as SQL reads it.
-fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 /// A text as SQL reads it.

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use nodedb_client::{Client, Failure, SqlState};
 use nodedb_types::access_token;
+use nodedb_types::quote::quoted;
 use nodedb_types::role::OWNER;
 use nodedb_types::scram::Verifier;
 
@@ -167,8 +168,8 @@ pub async fn passwd(wanted: &Passwd) -> Result<Exit> {
     let mut salt = [0; nodedb_types::scram::SALT_BYTES];
     getrandom::fill(&mut salt).context("no random bytes")?;
     let verifier = Verifier::new(&password, salt);
-    let user = wanted.user.replace('"', "\"\"");
-    let statement = format!("ALTER ROLE \"{user}\" PASSWORD '{verifier}'");
+    let user = quoted(&wanted.user);
+    let statement = format!("ALTER ROLE {user} PASSWORD '{verifier}'");
     client.execute(&statement, &[]).await?;
     writeln!(std::io::stdout(), "the password of {} is set", wanted.user)?;
     Ok(Exit::Good)

@@ -244,7 +244,7 @@ impl Shell {
             ("\\di", None) => exit = self.relations("WHERE kind = 'index'").await?,
             ("\\d", Some(name)) => {
                 exit = self
-                    .run(&format!("DESCRIBE {}", crate::load::quote(name)))
+                    .run(&format!("DESCRIBE {}", crate::load::quoted_relation(name)))
                     .await?;
             }
             ("\\format", Some(name)) => match <Format as clap::ValueEnum>::from_str(name, true) {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use nodedb_types::quote::quoted;
 use nodedb_types::{Failure, Result, SqlState, Value};
 
 use crate::{Channel, IntoValue};
@@ -9,15 +10,11 @@ use crate::{Channel, IntoValue};
 /// A column of the row with a key. Each method is one statement, or repeats one until nobody has come in between.
 pub struct Cell<'a> {
     channel: &'a Channel,
-    /// Quoted, as all names here.
+    /// All names here are quoted where SQL needs it.
     collection: String,
     key_column: String,
     key: Value,
     column: String,
-}
-
-fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 impl Channel {

@@ -18,6 +18,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
+use nodedb_sql::build::Sql;
+use nodedb_sql::parse::without_secrets;
+use nodedb_sql::sql;
 use nodedb_types::access_token;
 use nodedb_types::role::{OWNER, Right, Role};
 use nodedb_types::scram::{Exchange, Verifier, authenticated, is_same};
@@ -423,9 +426,10 @@ pub async fn set_password(worker: &Rc<Worker>, password: String) -> Result<()> {
         ..Origin::default()
     };
     let mut session = Session::new(worker, origin, &owner, [], Vec::new())?;
-    let text = format!("ALTER ROLE {OWNER} PASSWORD '{verifier}'");
-    if let Some(prepared) = session.prepare_text(&text, &[])? {
-        session.run(&prepared, &Arc::default()).await?;
-    }
+    let verifier = Sql::string(&verifier.to_string());
+    let mut parsed = sql!("ALTER ROLE {} PASSWORD {}", Sql::name(OWNER), verifier).statement()?;
+    parsed.text = without_secrets(&parsed.text).into();
+    let prepared = session.prepare(&Arc::new(parsed), &[]).await?;
+    session.run(&prepared, &Arc::default()).await?;
     Ok(())
 }

@@ -20,6 +20,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use nodedb_client::{Client, DataType, Failure, Row, SqlState, Value};
 use nodedb_server::schedule;
+use nodedb_types::quote::quoted;
 use nodedb_types::schema::DOCUMENT;
 use nodedb_types::text;
 use tokio::task::JoinHandle;
@@ -36,7 +37,7 @@ const PARAMETERS_MAX: usize = 30_000;
 
 /// Names and types of a collection's columns, as the server tells them.
 pub async fn columns_of(client: &Client, collection: &str) -> Result<Vec<(String, DataType)>> {
-    let sql = format!("SELECT * FROM {} LIMIT 0", quote(collection));
+    let sql = format!("SELECT * FROM {} LIMIT 0", quoted_relation(collection));
     let mut rows = client.sql(&sql, &[]).await?;
     Ok(rows.columns().await?.to_vec())
 }
@@ -52,10 +53,9 @@ pub async fn holds_documents(client: &Client, collection: &str) -> Result<bool> 
     Ok(rows.iter().any(is_it))
 }
 
-/// A name as SQL reads it back.
-pub fn quote(name: &str) -> String {
-    let part = |part: &str| format!("\"{}\"", part.replace('"', "\"\""));
-    name.split('.').map(part).collect::<Vec<_>>().join(".")
+/// Quotes the name of a relation, which may begin with a schema and a dot.
+pub fn quoted_relation(name: &str) -> String {
+    name.split('.').map(quoted).collect::<Vec<_>>().join(".")
 }
 
 /// Inserts rows in batches and shows progress on a terminal after half a second.
@@ -339,7 +339,7 @@ fn insert(
     chosen: &[usize],
     rows: usize,
 ) -> String {
-    let names: Vec<String> = chosen.iter().map(|&c| quote(&columns[c].0)).collect();
+    let names: Vec<String> = chosen.iter().map(|&c| quoted(&columns[c].0)).collect();
     let tuple = |row: usize| {
         let first = row * chosen.len() + 1;
         let marks: Vec<String> = (first..first + chosen.len())
@@ -350,7 +350,7 @@ fn insert(
     let tuples: Vec<String> = (0..rows).map(tuple).collect();
     format!(
         "INSERT INTO {} ({}) VALUES {}",
-        quote(collection),
+        quoted_relation(collection),
         names.join(","),
         tuples.join(",")
     )
@@ -363,13 +363,13 @@ mod tests {
     #[test]
     fn one_insert_for_many_rows() {
         let columns = [
-            ("a".to_owned(), DataType::Int4),
+            ("a.x".to_owned(), DataType::Int4),
             ("b".to_owned(), DataType::Bool),
         ];
-        let sql = insert("c", &columns, &[1, 0], 2);
+        let sql = insert("s.C", &columns, &[1, 0], 2);
         assert_eq!(
             sql,
-            "INSERT INTO \"c\" (\"b\",\"a\") VALUES ($1,$2),($3,$4)"
+            "INSERT INTO s.\"C\" (b,\"a.x\") VALUES ($1,$2),($3,$4)"
         );
     }
 }

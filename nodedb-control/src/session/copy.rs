@@ -14,27 +14,31 @@ mod merge;
 mod options;
 
 use std::collections::HashSet;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{LoadRow, OnConflict, RowAction, RowList, RowWrite, at_line};
-use nodedb_query::catalog::{SessionInfo, Setting, qualified, quoted};
+use nodedb_query::catalog::{SessionInfo, Setting};
 use nodedb_query::plan::{Command, WritePlan, WriteSource};
 use nodedb_query::{BindContext, Bound, NewRow, RowMaker};
-use nodedb_sql::name;
+use nodedb_sql::build::Sql;
+use nodedb_sql::{name, sql};
 use nodedb_types::budget;
 use nodedb_types::limits::MERGED_POINTS_BYTES_MAX;
 use nodedb_types::schema::AtCommit;
 use nodedb_types::{Collection, DataType, Failure, Result, ShardId, SqlState, Value};
 use sqlparser::ast;
 
-use super::Session;
+use super::{Session, built};
 use super::authority::redacted;
 use super::execution::{Execution, Tag};
+use super::{Session, built};
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::node::Worker;
 use crate::node::activity::Running;
+use crate::node::plans::Prepared;
 use crate::transaction::StatementContext;
 use crate::write;
 use crate::write::load::Load;
@@ -129,10 +133,7 @@ impl Session {
         if copy.file.is_some() {
             return Ok(None);
         }
-        let query = self.query_of(copy)?;
-        let prepared = self
-            .prepare_tree(crate::ddl::table::create::cache_key(&query), query, &[])
-            .await?;
+        let prepared = self.prepare_copy_query(copy, &parsed.text).await?;
         if !prepared.parameters.is_empty() {
             let message = "there is no parameter $1";
             return Err(Failure::new(SqlState::UndefinedParameter, message));
@@ -148,6 +149,13 @@ impl Session {
         }))
     }
 
+    /// Prepares the query of a `COPY … TO`. `text`: the whole statement.
+    async fn prepare_copy_query(&self, copy: &CopyTo, text: &str) -> Result<Rc<Prepared>> {
+        // The NUL keeps the query apart from the COPY itself in the plan cache.
+        self.prepare_tree(format!("{text}\0"), self.query_of(copy)?, &[])
+            .await
+    }
+
     /// What a COPY sends: of a whole table, the columns that a COPY can bring back.
     fn query_of(&self, copy: &CopyTo) -> Result<ast::Statement> {
         let catalog = self.catalog();
@@ -158,9 +166,12 @@ impl Session {
             return Ok(copy.query.clone());
         };
         let columns = positions(table, &[])?.into_iter();
-        let columns: Vec<String> = columns.map(|at| quoted(&table.columns[at].name)).collect();
-        let from = qualified(&table.name);
-        parse::one(&format!("SELECT {} FROM {from}", columns.join(", ")))
+        let columns = Sql::list(columns.map(|at| Sql::name(&table.columns[at].name)));
+        built::tree(&sql!(
+            "SELECT {} FROM {}",
+            columns,
+            Sql::relation(&table.name)
+        ))
     }
 
     /// Begins `COPY … FROM STDIN`; `None` when the statement is something else. `read_binary`: reads a field
@@ -263,28 +274,26 @@ fn bind_insert(
     (info, settings): (&SessionInfo, &[Setting]),
     collection: &Collection,
     positions: &[usize],
-    on_conflict: Option<ast::OnInsert>,
+    on_conflict: Option<Sql>,
     snapshot: Arc<Snapshot>,
 ) -> Result<Arc<Bound>> {
     let who = Arc::new(snapshot.authority(info.role));
-    let columns: Vec<String> = positions
+    let columns = positions
         .iter()
-        .map(|p| quoted(&collection.columns[*p].name))
-        .collect();
-    let values: Vec<String> = (1..=columns.len()).map(|n| format!("${n}")).collect();
-    let rows = match columns.join(", ") {
-        none if none.is_empty() => "DEFAULT VALUES".to_owned(),
-        columns => format!(
-            "({columns}) OVERRIDING SYSTEM VALUE VALUES ({})",
-            values.join(", ")
+        .map(|at| Sql::name(&collection.columns[*at].name));
+    let rows = match positions.len() {
+        0 => sql!("DEFAULT VALUES"),
+        count => sql!(
+            "({}) OVERRIDING SYSTEM VALUE VALUES ({})",
+            Sql::list(columns),
+            Sql::list((1..=count).map(Sql::parameter)),
         ),
     };
-    let text = format!("INSERT INTO {} {rows}", qualified(&collection.name));
-    let mut statement = parse::one(&text)?;
-    let ast::Statement::Insert(insert) = &mut statement else {
-        return Err(Failure::internal("an INSERT parsed as something else"));
-    };
-    insert.on = on_conflict;
+    let (table, on_conflict) = (
+        Sql::relation(&collection.name),
+        on_conflict.unwrap_or_default(),
+    );
+    let statement = built::tree(&sql!("INSERT INTO {} {} {}", table, rows, on_conflict))?;
     let context = BindContext {
         catalog: Arc::new(SessionCatalog {
             snapshot,
@@ -294,7 +303,7 @@ fn bind_insert(
             who,
         }),
         session: info,
-        text: &text,
+        text: "",
     };
     nodedb_query::bind(&statement, &[], &context).map(Arc::new)
 }

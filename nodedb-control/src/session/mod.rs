@@ -25,6 +25,7 @@
 pub mod access_token;
 mod authority;
 mod backup;
+mod built;
 mod check;
 pub mod compute;
 pub mod copy;

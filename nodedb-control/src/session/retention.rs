@@ -23,8 +23,7 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::datetime::Interval;
 use nodedb_types::limits::RETENTION_FAILURES_MAX;
 use nodedb_types::schema::ReferenceAction;
-use nodedb_types::{Collection, CollectionId, Engine, Failure, Result, SqlState, Value, text};
-use sqlparser::ast;
+use nodedb_types::{Collection, CollectionId, Engine, Failure, Result, SqlState, Value};
 
 use super::Session;
 use crate::ddl::table::timeseries;
@@ -32,7 +31,8 @@ use crate::node::Worker;
 use crate::node::activity::Origin;
 use crate::shutdown::Stage;
 use crate::transaction::locks::table;
-use nodedb_sql::parse;
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
 use nodedb_sql::statement::transaction::Modes;
 use span::Span;
 
@@ -131,19 +131,20 @@ impl Pass {
 
     /// The oldest time that stays: one moment for all statements, and for rows that come meanwhile.
     async fn oldest(&self, session: &mut Session, time: usize, kept: Interval) -> Result<Value> {
-        let mut oldest = format!("now() - {}", literal(kept));
+        let (mut oldest, mut intervals) = (sql!("now() - $1"), vec![Value::Interval(kept)]);
         if let Some(period) = timeseries::period(&self.table)? {
-            oldest = format!("time_bucket({}, {oldest})", literal(period));
+            oldest = sql!("time_bucket($2, {})", oldest);
+            intervals.push(Value::Interval(period));
         }
-        let data_type = self.table.columns[time].data_type;
-        let oldest = parse::one(&format!("SELECT ({oldest})::{}", data_type.name()))?;
-        let oldest = ask(session, oldest, &[]).await?.pop();
+        let data_type = Sql::data_type(&self.table.columns[time].data_type);
+        let oldest = sql!("SELECT ({})::{}", oldest, data_type);
+        let oldest = ask(session, oldest, &intervals).await?.pop();
         oldest.ok_or_else(|| Failure::internal("an expression without a value"))
     }
 
     /// Deletes the rows of a span, or divides it. Returns false when a statement has failed for some of its rows.
     async fn delete(&mut self, session: &mut Session, mut span: Span) -> Result<bool> {
-        let summary = ask(session, span.summary()?, &span.values()).await?;
+        let summary = ask(session, span.summary(), &span.values()).await?;
         let [Value::Int8(count @ 1..), first, last] = &summary[..] else {
             return Ok(true);
         };
@@ -164,12 +165,12 @@ impl Pass {
         let has_own = guards.iter().any(|(of, _)| is_own(of));
         guards.retain(|(of, _)| span.heeds_own_references || !is_own(of));
         let failure = match self
-            .run_deletion(session, span.deletion(&guards)?, &span.values())
+            .run_deletion(session, span.deletion(&guards), &span.values())
             .await
         {
             Ok(()) if guards.is_empty() => return Ok(true),
             Ok(()) => {
-                let left = ask(session, span.summary()?, &span.values()).await?;
+                let left = ask(session, span.summary(), &span.values()).await?;
                 if let Some(Value::Int8(left)) = left.first() {
                     self.kept += left;
                 }
@@ -199,7 +200,7 @@ impl Pass {
     async fn run_deletion(
         &self,
         session: &mut Session,
-        deletion: ast::Statement,
+        deletion: Sql,
         parameters: &[Value],
     ) -> Result<()> {
         session.begin_block(Modes::default())?;
@@ -251,7 +252,7 @@ async fn halves_by_key(
     columns: &[usize],
 ) -> Result<Option<[Span; 2]>> {
     for column in columns {
-        let mut values = ask(session, span.distinct(*column)?, &span.values()).await?;
+        let mut values = ask(session, span.distinct(*column), &span.values()).await?;
         if values.len() > 1 {
             // It is not the last one, and so not NULL.
             let pivot = values.swap_remove((values.len() - 1) / 2);
@@ -271,27 +272,9 @@ fn middle(first: &Value, last: &Value) -> Value {
     }
 }
 
-fn literal(interval: Interval) -> String {
-    let mut written = String::new();
-    text::format(&Value::Interval(interval), &mut written);
-    format!("interval '{written}'")
-}
-
 /// Runs a statement; returns the values of its rows, one row after the other.
-async fn ask(
-    session: &mut Session,
-    statement: ast::Statement,
-    parameters: &[Value],
-) -> Result<Vec<Value>> {
-    let types: Vec<_> = parameters.iter().map(Value::data_type_hint).collect();
-    let prepared = session
-        .prepare_tree(
-            crate::ddl::table::create::cache_key(&statement),
-            statement,
-            &types,
-        )
-        .await?;
-    let mut execution = session.run(&prepared, &parameters.into()).await?;
+async fn ask(session: &mut Session, statement: Sql, parameters: &[Value]) -> Result<Vec<Value>> {
+    let mut execution = session.run_built(&statement, parameters).await?;
     let columns = execution.columns.clone().unwrap_or_default();
     let mut values = Vec::new();
     while let Some(batch) = execution.next().await? {

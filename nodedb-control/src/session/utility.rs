@@ -331,7 +331,9 @@ impl Session {
             }
             // Listeners that can receive rows begin it themselves.
             Statement::CopyTo(copy) => match &copy.file {
-                Some(path) => Box::pin(self.copy_to_file(copy, path, &limits)).await,
+                Some(path) => {
+                    Box::pin(self.copy_to_file(copy, &prepared.parsed.text, path, &limits)).await
+                }
                 None => Err(Failure::unsupported("COPY over this protocol")),
             },
             Statement::Copy(_) => Err(Failure::unsupported("COPY over this protocol")),

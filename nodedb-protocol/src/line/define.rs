@@ -1,11 +1,10 @@
 //! Creates the tables and columns that points need.
 
-use std::sync::Arc;
-
-use nodedb_query::catalog::{qualified, quoted};
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
 use nodedb_types::name::RelationName;
 use nodedb_types::schema::POINT_ID;
-use nodedb_types::{Result, SqlState};
+use nodedb_types::{DataType, Result, SqlState};
 
 use super::decode::{Field, Lines, Point};
 use super::{Target, Unmade};
@@ -21,16 +20,16 @@ const TIME: &str = "time";
 struct Needed {
     measurement: String,
     /// Columns with their types, in the order in which they are met.
-    columns: Vec<(String, &'static str)>,
+    columns: Vec<(String, DataType)>,
 }
 
-fn type_of(field: &Field<'_>) -> &'static str {
+fn type_of(field: &Field<'_>) -> DataType {
     match field {
-        Field::Float(_) => "double precision",
-        Field::Integer(_) => "bigint",
-        Field::Unsigned(_) => "numeric(20)",
-        Field::Bool(_) => "boolean",
-        Field::Text(_) => "text",
+        Field::Float(_) => DataType::Float8,
+        Field::Integer(_) => DataType::Int8,
+        Field::Unsigned(_) => DataType::Numeric(Some((20, 0))),
+        Field::Bool(_) => DataType::Bool,
+        Field::Text(_) => DataType::Text(None),
     }
 }
 
@@ -63,7 +62,10 @@ pub(super) async fn missing(
             all.len() - 1
         });
         let columns = &mut all[at].columns;
-        let tags = point.tags.iter().map(|(name, _)| (name, "text"));
+        let tags = point
+            .tags
+            .iter()
+            .map(|(name, _)| (name, DataType::Text(None)));
         let fields = point
             .fields
             .iter()
@@ -80,22 +82,25 @@ pub(super) async fn missing(
         let Some(table) = table else {
             let columns = needed.columns.iter();
             let columns = columns.filter(|(name, _)| name != TIME && name != POINT_ID);
-            let columns =
-                columns.map(|(name, data_type)| format!(", {} {data_type}", quoted(name)));
-            let create = format!(
-                "CREATE TABLE IF NOT EXISTS {} ({TIME} timestamptz NOT NULL{}) \
-                 WITH (engine = 'timeseries', time_column = '{TIME}', merge_points = true)",
-                qualified(&name),
-                columns.collect::<String>()
+            let columns = columns.map(|(name, data_type)| definition(name, data_type));
+            let time = sql!("{} timestamptz NOT NULL", Sql::name(TIME));
+            let create = sql!(
+                "CREATE TABLE IF NOT EXISTS {} ({}) \
+                 WITH (engine = 'timeseries', time_column = {}, merge_points = true)",
+                Sql::relation(&name),
+                Sql::list(std::iter::once(time).chain(columns)),
+                Sql::string(TIME),
             );
             run(session, &create, unmade, (needed.measurement, None)).await?;
             continue;
         };
         for (column, data_type) in needed.columns {
             if table.target_column(&column).is_none() {
-                let (table, quoted) = (qualified(&name), quoted(&column));
-                let add =
-                    format!("ALTER TABLE {table} ADD COLUMN IF NOT EXISTS {quoted} {data_type}");
+                let add = sql!(
+                    "ALTER TABLE {} ADD COLUMN IF NOT EXISTS {}",
+                    Sql::relation(&name),
+                    definition(&column, &data_type),
+                );
                 let what = (needed.measurement.clone(), Some(column));
                 run(session, &add, unmade, what).await?;
             }
@@ -104,19 +109,18 @@ pub(super) async fn missing(
     Ok(())
 }
 
+fn definition(column: &str, data_type: &DataType) -> Sql {
+    sql!("{} {}", Sql::name(column), Sql::data_type(data_type))
+}
+
 /// Runs a statement; notes a failure that will come again.
 async fn run(
     session: &mut Session,
-    sql: &str,
+    statement: &Sql,
     unmade: &mut Unmade,
     what: (String, Option<String>),
 ) -> Result<()> {
-    let made = match session.prepare_text(sql, &[]) {
-        Ok(Some(prepared)) => session.run(&prepared, &Arc::default()).await.map(|_| ()),
-        Ok(None) => Ok(()),
-        Err(failure) => Err(failure),
-    };
-    match made {
+    match session.run_built(statement, &[]).await {
         Err(failure) if failure.retry() => Ok(()),
         Err(failure) => match failure.code() {
             SqlState::DiskFull
@@ -129,6 +133,6 @@ async fn run(
                 Ok(())
             }
         },
-        Ok(()) => Ok(()),
+        Ok(_) => Ok(()),
     }
 }

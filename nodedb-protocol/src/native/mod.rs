@@ -436,9 +436,8 @@ async fn start(request: Request, session: &mut Session, worker: &Rc<Worker>) -> 
             )
         }
         (request, Some(collection)) => {
-            let mut native = statement::native(request, &collection)?
+            let native = statement::native(request, &collection)?
                 .ok_or_else(|| Failure::internal("a native request without a statement"))?;
-            statement::name_key(&mut native.statement, &collection)?;
             let hints = native.hints();
             (
                 session

@@ -1,10 +1,10 @@
-//! Native requests as statements.
+//! Turns native requests into syntax trees.
 //!
-//! A native request becomes the same syntax tree that the parser makes of the SQL that says the
-//! same, with its values as parameters; no text is made or parsed. From there on there is one way
-//! (P3): one binder, one plan cache, one executor. The cache knows a request by its shape.
+//! A request becomes the tree of the equivalent SQL statement, with its values as parameters. Nothing is parsed per
+//! request: the parts are put into a copy of a fixed tree. From there on all protocols share one binder, one plan
+//! cache and one executor (P3).
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use nodedb_bridge::op::text;
 use nodedb_bridge::schedule;
@@ -13,16 +13,15 @@ use nodedb_types::wire::{Argument, Order, Request, Row, SetQuery, Term};
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{
-    Assignment, AssignmentTarget, BinaryOperator, ConflictTarget, DoUpdate, Expr, FunctionArg,
-    FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, LimitClause, ObjectName,
-    Offset, OffsetRows, OnConflict, OnConflictAction, OnInsert, OrderBy, OrderByExpr, OrderByKind,
-    OrderByOptions, Parens, SelectItem, SetExpr, Statement, TableFactor, TableObject,
+    Assignment, AssignmentTarget, BinaryOperator, ConflictTarget, DoUpdate, Expr, Function,
+    FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, LimitClause,
+    ObjectName, Offset, OffsetRows, OnConflict, OnConflictAction, OnInsert, OrderBy, OrderByExpr,
+    OrderByKind, OrderByOptions, Parens, SelectItem, SetExpr, Statement, TableFactor, TableObject,
     Value as Literal,
 };
-use sqlparser::dialect::PostgreSqlDialect;
-use sqlparser::parser::Parser;
 
 use nodedb_sql::name::written;
+use nodedb_sql::{parse, sql};
 
 /// A statement, the key of its plan, and its parameters with their types.
 pub(super) struct Native {
@@ -88,7 +87,7 @@ pub(super) fn native(request: Request, collection: &Collection) -> Result<Option
         Request::Put { rows, .. } => build.put(collection, rows)?,
         Request::Query(query) => build.query(collection, query)?,
     };
-    // A syntax tree prints as SQL; with a leading NUL no client's text has that key.
+    // This text is never parsed. The NUL keeps it apart from the texts of clients.
     let shape = format!("\0{statement}");
     Ok(Some(Native {
         shape,
@@ -109,13 +108,18 @@ fn column(text: &str) -> Expr {
     Expr::Identifier(name(text))
 }
 
-/// Parses one of this module's own templates, whose parts are then replaced.
-fn template(text: &str) -> Result<Statement> {
-    let mut parsed = Parser::parse_sql(&PostgreSqlDialect {}, text)
-        .map_err(|e| Failure::internal(format!("a template does not parse: {e}")))?;
-    parsed
-        .pop()
-        .ok_or_else(|| Failure::internal("a template is empty"))
+/// A fixed tree whose parts are replaced in a copy.
+type Template = LazyLock<Result<Statement>>;
+
+static SELECT: Template = LazyLock::new(|| template("SELECT a FROM t"));
+static INSERT: Template = LazyLock::new(|| template("INSERT INTO t (a) VALUES (1)"));
+static DELETE: Template = LazyLock::new(|| template("DELETE FROM t WHERE a"));
+
+fn template(text: &'static str) -> Result<Statement> {
+    match sql!(text).statement()?.statement {
+        parse::Statement::Sql(tree) => Ok(*tree),
+        _ => Err(broken()),
+    }
 }
 
 fn broken() -> Failure {
@@ -181,7 +185,7 @@ impl Builder {
 
     fn delete(&mut self, collection: &Collection, keys: Vec<Value>) -> Result<Statement> {
         let filter = self.keys(collection, keys)?;
-        let mut statement = template("DELETE FROM t WHERE a")?;
+        let mut statement = DELETE.clone()?;
         let Statement::Delete(delete) = &mut statement else {
             return Err(broken());
         };
@@ -230,7 +234,7 @@ impl Builder {
                 closing_token: AttachedToken::empty(),
             });
         }
-        let mut statement = template("INSERT INTO t (a) VALUES (1)")?;
+        let mut statement = INSERT.clone()?;
         let Statement::Insert(insert) = &mut statement else {
             return Err(broken());
         };
@@ -272,8 +276,8 @@ impl Builder {
         Ok(statement)
     }
 
-    fn query(&mut self, collection: &Collection, query: SetQuery) -> Result<Statement> {
-        let collection = &collection.name;
+    fn query(&mut self, table: &Collection, query: SetQuery) -> Result<Statement> {
+        let collection = &table.name;
         let filter = query
             .filter
             .map(|term| self.term(collection, term))
@@ -281,10 +285,9 @@ impl Builder {
         let mut items = projection(&query.columns);
         let order = match query.order {
             Order::Any => None,
-            // The key's column is not known here; a query without order by key names it.
-            Order::Key { descending } => {
-                Some(order_by(Expr::Identifier(Ident::new(KEY)), descending))
-            }
+            // A count has no order, so it needs no key.
+            Order::Key { .. } if query.count => None,
+            Order::Key { descending } => Some(order_by(column(key_of(table)?), descending)),
             Order::Column { name, descending } => Some(order_by(column(&name), descending)),
             Order::Rank {
                 name: rank,
@@ -316,7 +319,7 @@ impl Builder {
             let count = function(
                 "count",
                 vec![FunctionArg::Unnamed(FunctionArgExpr::Wildcard)],
-            )?;
+            );
             return select(
                 collection,
                 vec![SelectItem::UnnamedExpr(count)],
@@ -414,31 +417,11 @@ impl Builder {
             };
         }
         let unnamed = |argument| FunctionArg::Unnamed(FunctionArgExpr::Expr(argument));
-        function(called, arguments.into_iter().map(unnamed).collect())
+        Ok(function(
+            called,
+            arguments.into_iter().map(unnamed).collect(),
+        ))
     }
-}
-
-/// Stands for the key's column until the collection is known; no column has this name.
-const KEY: &str = "\0key";
-
-/// Replaces the order by key of a query with the collection's key column.
-pub(super) fn name_key(statement: &mut Statement, collection: &Collection) -> Result<()> {
-    let Statement::Query(query) = statement else {
-        return Ok(());
-    };
-    let Some(OrderBy {
-        kind: OrderByKind::Expressions(terms),
-        ..
-    }) = &mut query.order_by
-    else {
-        return Ok(());
-    };
-    for term in terms {
-        if matches!(&term.expr, Expr::Identifier(ident) if ident.value == KEY) {
-            term.expr = column(key_of(collection)?);
-        }
-    }
-    Ok(())
 }
 
 fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
@@ -476,25 +459,21 @@ fn projection(columns: &[String]) -> Vec<SelectItem> {
         .collect()
 }
 
-fn function(called: &str, args: Vec<FunctionArg>) -> Result<Expr> {
-    let Statement::Query(query) = template("SELECT f()")? else {
-        return Err(broken());
-    };
-    let SetExpr::Select(select) = *query.body else {
-        return Err(broken());
-    };
-    let Some(SelectItem::UnnamedExpr(Expr::Function(mut function))) =
-        select.projection.into_iter().next()
-    else {
-        return Err(broken());
-    };
-    function.name = ObjectName::from(vec![name(called)]);
-    function.args = FunctionArguments::List(FunctionArgumentList {
-        duplicate_treatment: None,
-        args,
-        clauses: Vec::new(),
-    });
-    Ok(Expr::Function(function))
+fn function(called: &str, args: Vec<FunctionArg>) -> Expr {
+    Expr::Function(Function {
+        name: ObjectName::from(vec![name(called)]),
+        uses_odbc_syntax: false,
+        parameters: FunctionArguments::None,
+        args: FunctionArguments::List(FunctionArgumentList {
+            duplicate_treatment: None,
+            args,
+            clauses: Vec::new(),
+        }),
+        filter: None,
+        null_treatment: None,
+        over: None,
+        within_group: Vec::new(),
+    })
 }
 
 fn select(
@@ -504,7 +483,7 @@ fn select(
     order: Option<OrderBy>,
     limit: Option<LimitClause>,
 ) -> Result<Statement> {
-    let mut statement = template("SELECT a FROM t")?;
+    let mut statement = SELECT.clone()?;
     let Statement::Query(query) = &mut statement else {
         return Err(broken());
     };
@@ -557,10 +536,9 @@ mod tests {
 
     fn shape(request: Request) -> String {
         let collection = notes();
-        let mut native = native(request, &collection)
+        let native = native(request, &collection)
             .expect("builds")
             .expect("is native");
-        name_key(&mut native.statement, &collection).expect("has a key");
         native.statement.to_string()
     }
 

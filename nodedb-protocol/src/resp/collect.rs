@@ -13,8 +13,9 @@ use nodedb_control::expiry::KeyTables;
 use nodedb_types::{Collection, CollectionId, DataType, Result, SqlState, Value, key};
 
 use super::command::Step;
-use super::database::{DATABASES, shapes, sql, table};
+use super::database::{DATABASES, shapes};
 use super::generic;
+use super::query::{Query, Table};
 use super::reply::Version;
 use super::words::Call;
 use nodedb_control::catalog::Snapshot;
@@ -22,10 +23,8 @@ use nodedb_control::node::Worker;
 use nodedb_control::node::activity::{Origin, Protocol};
 use nodedb_control::session::Session;
 
-/// How long items stay after their key has gone, for commands that still read them.
-const KEPT: &str = "1 minute";
 /// Keys whose items are deleted in one go.
-const KEYS_MAX: usize = 256;
+const KEYS_MAX: i64 = 256;
 
 /// The tables behind RESP.
 pub struct RespTables;
@@ -90,11 +89,8 @@ async fn dropped(worker: &Rc<Worker>, catalog: &Snapshot) -> Result<()> {
     };
     let mut session = Session::of_node(worker, origin)?;
     for database in databases {
-        let dropped = table(database, "_dropped");
-        let text = format!(
-            "SELECT \"key\", \"id\" FROM {dropped} WHERE dropped_at < now() - interval '{KEPT}' LIMIT {KEYS_MAX}"
-        );
-        for batch in sql(&mut session, &text, Vec::new()).await? {
+        let dropped = Query::DroppedKeys.run(&mut session, database, vec![Value::Int8(KEYS_MAX)]);
+        for batch in dropped.await? {
             let keys = batch.column(0).as_binary::<i32>();
             let ids = batch.column(1).as_primitive::<Int64Type>();
             for row in 0..batch.num_rows() {
@@ -102,10 +98,9 @@ async fn dropped(worker: &Rc<Worker>, catalog: &Snapshot) -> Result<()> {
                     Value::Bytea(keys.value(row).to_vec()),
                     Value::Int8(ids.value(row)),
                 ];
-                for of in ["_items", "_scores", "_dropped"] {
-                    let table = table(database, of);
-                    let text = format!("DELETE FROM {table} WHERE \"key\" = $1 AND \"id\" = $2");
-                    match sql(&mut session, &text, which.to_vec()).await {
+                for table in [Table::Items, Table::Scores, Table::Dropped] {
+                    let deletion = Query::DeleteKey(table);
+                    match deletion.run(&mut session, database, which.to_vec()).await {
                         // The next pass tries this key again.
                         Err(failure) if failure.code() == SqlState::LockNotAvailable => break,
                         done => done?,

@@ -9,11 +9,12 @@ use nodedb_types::{Failure, SqlState};
 
 use super::command::{COMMANDS, LARGE, Unit, fits, named};
 use super::database::{DATABASES, Databases, Group, Watched, error_of};
+use super::query::Query;
 use super::reply::{OK, Reply, Version};
 use super::request::Words;
 use super::together::{TRIES_MAX, is_in_the_way};
 use super::words::{Call, Seeds, exact_integer, is, matches};
-use super::{database, large, multi_key, parts, scan, together};
+use super::{large, multi_key, parts, scan, together};
 use crate::login::{self, Demand};
 use nodedb_control::node::Worker;
 use nodedb_control::node::activity::Origin;
@@ -789,14 +790,15 @@ impl Client {
         self.databases.make(session, self.database).await.map(drop)
     }
 
-    pub(super) async fn sql(
+    pub(super) async fn query(
         &mut self,
-        text: &str,
+        database: usize,
+        query: Query,
         parameters: Vec<nodedb_types::Value>,
     ) -> Result<Vec<arrow::array::RecordBatch>, Failure> {
         let session = self.session.as_mut();
         let session = session.ok_or_else(|| Failure::internal("a client without a session"))?;
-        database::sql(session, text, parameters).await
+        query.run(session, database, parameters).await
     }
 }
 

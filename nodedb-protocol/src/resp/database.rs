@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
 use bytes::Bytes;
 use nodedb_bridge::key_operation::{KeyOperation, PlacedOperation, Stop};
-use nodedb_types::{Failure, RelationName, Result, SqlState, Value};
+use nodedb_types::{Failure, Result, SqlState};
 
 use super::command::{NoRows, Step, Unit};
 use super::generic;
 use super::keys::{DROPPED_COLUMNS, ITEM_COLUMNS, KEY_COLUMNS, SCORE_COLUMNS};
+use super::query::{SCHEMA, Table};
 use super::reply::{Reply, Version};
 use super::watch::MissingKey;
 use super::words::Call;
@@ -18,10 +18,11 @@ use nodedb_control::node::activity::now_us;
 use nodedb_control::session::Session;
 use nodedb_control::session::key_operation::{Shape, Tables};
 use nodedb_control::write::batch::Outcome;
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
 use nodedb_sql::statement::transaction::Modes;
 
 pub const DATABASES: usize = 16;
-const SCHEMA: &str = "redis";
 /// Times that commands are tried again when the schema has changed, or a transaction was in the way.
 const TRIES_MAX: u32 = 100;
 
@@ -81,49 +82,42 @@ impl Group {
     }
 }
 
-/// A table of a database.
-pub fn table(database: usize, of: &str) -> String {
-    format!("{SCHEMA}.db{database}{of}")
-}
-
 pub fn shapes(database: usize) -> [Shape; 4] {
-    let shape = |of: &str, columns| Shape {
-        name: RelationName::new(SCHEMA, format!("db{database}{of}")),
-        columns,
-    };
-    [
-        shape("", &KEY_COLUMNS[..]),
-        shape("_items", &ITEM_COLUMNS[..]),
-        shape("_scores", &SCORE_COLUMNS[..]),
-        shape("_dropped", &DROPPED_COLUMNS[..]),
-    ]
+    Table::ALL.map(|table| Shape {
+        name: table.name(database),
+        columns: match table {
+            Table::Keys => &KEY_COLUMNS[..],
+            Table::Items => &ITEM_COLUMNS[..],
+            Table::Scores => &SCORE_COLUMNS[..],
+            Table::Dropped => &DROPPED_COLUMNS[..],
+        },
+    })
 }
 
-/// The statements that make the tables of a database.
-fn definitions(database: usize) -> Vec<String> {
+/// The statements that create the tables of a database.
+fn definitions(database: usize) -> Vec<Sql> {
     let keys: [&[&str]; 4] = [
         &["key"],
         &["key", "id", "item"],
         &["key", "id", "item"],
         &["key", "id"],
     ];
-    let mut all = vec![format!("CREATE SCHEMA IF NOT EXISTS {SCHEMA}")];
+    let mut all = vec![sql!("CREATE SCHEMA IF NOT EXISTS {}", Sql::name(SCHEMA))];
     for (shape, key) in shapes(database).iter().zip(keys) {
-        let columns = shape.columns.iter().map(|(name, data_type)| {
-            let data_type = data_type.name();
-            format!("\"{name}\" {data_type}")
-        });
-        let columns = columns.collect::<Vec<_>>().join(", ");
-        let key = key.iter().map(|name| format!("\"{name}\""));
-        let key = key.collect::<Vec<_>>().join(", ");
-        let name = nodedb_query::catalog::qualified(&shape.name);
-        all.push(format!(
-            "CREATE TABLE IF NOT EXISTS {name} ({columns}, PRIMARY KEY ({key})) WITH (engine = 'kv')"
+        let columns = shape.columns.iter();
+        let columns = columns
+            .map(|(name, data_type)| sql!("{} {}", Sql::name(name), Sql::data_type(data_type)));
+        all.push(sql!(
+            "CREATE TABLE IF NOT EXISTS {} ({}, PRIMARY KEY ({})) WITH (engine = 'kv')",
+            Sql::relation(&shape.name),
+            Sql::list(columns),
+            Sql::list(key.iter().copied().map(Sql::name)),
         ));
     }
-    let scores = table(database, "_scores");
-    all.push(format!(
-        "CREATE INDEX IF NOT EXISTS db{database}_scores_order ON {scores} (\"key\", \"id\", \"score\", \"item\")"
+    all.push(sql!(
+        r#"CREATE INDEX IF NOT EXISTS {} ON {} ("key", "id", "score", "item")"#,
+        Sql::name(&format!("db{database}_scores_order")),
+        Sql::relation(&Table::Scores.name(database)),
     ));
     all
 }
@@ -137,24 +131,6 @@ pub fn error_of(failure: &Failure) -> Reply {
         _ => "ERR",
     };
     Reply::error(format!("{code} {}", failure.message()))
-}
-
-/// Runs a statement that is given as text.
-pub async fn sql(
-    session: &mut Session,
-    text: &str,
-    parameters: Vec<Value>,
-) -> Result<Vec<RecordBatch>> {
-    let hints: Vec<_> = parameters.iter().map(Value::data_type_hint).collect();
-    let Some(prepared) = session.prepare_text(text, &hints)? else {
-        return Ok(Vec::new());
-    };
-    let parameters: Arc<[Value]> = parameters
-        .into_iter()
-        .zip(&prepared.parameters)
-        .map(|(value, data_type)| value.coerce(data_type))
-        .collect::<Result<_>>()?;
-    session.run(&prepared, &parameters).await?.collect().await
 }
 
 impl Databases {
@@ -413,8 +389,8 @@ fn without_rows(program: &dyn KeyOperation, now_us: i64) -> Result<Box<[u8]>> {
 
 async fn define(session: &mut Session, database: usize) -> Result<()> {
     session.begin_block(Modes::default())?;
-    for text in definitions(database) {
-        if let Err(failure) = sql(session, &text, Vec::new()).await {
+    for definition in definitions(database) {
+        if let Err(failure) = session.run_built(&definition, &[]).await {
             session.roll_back_block().await;
             return Err(failure);
         }

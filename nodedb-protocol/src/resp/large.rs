@@ -11,12 +11,12 @@ use nodedb_types::{Failure, Result, Value};
 
 use super::command::{Run, named};
 use super::connection::Client;
-use super::database::table;
 use super::items::Item;
 use super::keys::{Halt, Kind};
 use super::lists::take_out;
 use super::multi_key::{Answer, ask_for};
 use super::parts::ITEMS_MAX;
+use super::query::Query;
 use super::ranks::{self, Found};
 use super::reply::{OK, Reply, joined};
 use super::together;
@@ -92,18 +92,12 @@ async fn within(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
 /// The items of a key, in their order.
 async fn all(client: &mut Client, kind: Kind, key: &Bytes) -> Result<Vec<Item>> {
     let is_sorted = kind == Kind::Sorted;
-    let (of, value) = if is_sorted {
-        ("_scores", "score")
-    } else {
-        ("_items", "value")
+    let query = match is_sorted {
+        true => Query::AllMembers,
+        false => Query::AllItems,
     };
-    let keys = table(client.database, "");
-    let items = table(client.database, of);
-    let text = format!(
-        "SELECT coalesce(i.\"whole\", i.\"item\"), i.\"{value}\" FROM {keys} k JOIN {items} i \
-         ON i.\"key\" = k.\"key\" AND i.\"id\" = k.\"id\" WHERE k.\"key\" = $1 AND i.\"key\" = $1"
-    );
-    let batches = client.sql(&text, vec![Value::Bytea(key.to_vec())]).await?;
+    let key = vec![Value::Bytea(key.to_vec())];
+    let batches = client.query(client.database, query, key).await?;
     let mut all = Vec::new();
     for batch in &batches {
         let names = batch.column(0).as_binary::<i32>();

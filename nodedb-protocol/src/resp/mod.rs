@@ -16,6 +16,7 @@
 //! | `parts` | commands with many words |
 //! | `several`, `together` | commands on several keys that depend on one another |
 //! | [`database`] | running them: tables, groups, `MULTI` |
+//! | `query` | the SQL statements behind large commands |
 //! | [`collect`] | deleting what is gone, in the background |
 //! | [`connection`] | commands about the connection and the server |
 
@@ -31,6 +32,7 @@ mod large;
 mod lists;
 pub mod multi_key;
 mod parts;
+mod query;
 mod ranks;
 mod reply;
 mod request;

@@ -9,16 +9,15 @@ use bytes::Bytes;
 use nodedb_types::{Result, Value};
 
 use super::connection::Client;
-use super::database::table;
 use super::items::{By, Item, asked, score_of};
 use super::keys::Answer;
+use super::query::Comparison::{AtLeast, AtMost, Equal, Greater, Less};
+use super::query::{Filter, Output, Query};
 use super::reply::Reply;
 use super::words::{Call, exact_integer, range};
 
 /// A sorted set.
 struct Set {
-    /// Of its members.
-    table: String,
     key: Value,
     id: i64,
     length: i64,
@@ -41,49 +40,31 @@ fn integer(batches: &[RecordBatch], column: usize) -> Option<i64> {
 impl Set {
     /// `None` where the order of the index is not that of the members, or there are none.
     async fn open(client: &mut Client, key: &Bytes) -> Result<Option<Set>> {
-        let text = format!(
-            "SELECT \"id\", \"length\", \"first\" FROM {} WHERE \"key\" = $1",
-            table(client.database, "")
-        );
         let key = Value::Bytea(key.to_vec());
-        let found = client.sql(&text, vec![key.clone()]).await?;
+        let found = client.query(client.database, Query::SortedSet, vec![key.clone()]);
+        let found = found.await?;
         let [id, length, shortened] = [0, 1, 2].map(|column| integer(&found, column));
         let (Some(id), Some(length), Some(0)) = (id, length, shortened) else {
             return Ok(None);
         };
-        Ok(Some(Set {
-            table: table(client.database, "_scores"),
-            key,
-            id,
-            length,
-        }))
+        Ok(Some(Set { key, id, length }))
     }
 
-    /// Runs a query on its members. `condition` names parameters from $3 on.
-    async fn ask(
+    /// Runs a query on its members.
+    async fn query(
         &self,
         client: &mut Client,
-        columns: &str,
-        condition: &str,
-        order: &str,
-        parameters: Vec<Value>,
+        output: Output,
+        (filter, parameters): Condition,
     ) -> Result<Vec<RecordBatch>> {
-        let text = format!(
-            "SELECT {columns} FROM {} WHERE \"key\" = $1 AND \"id\" = $2{condition}{order}",
-            self.table
-        );
         let mut all = vec![self.key.clone(), Value::Int8(self.id)];
         all.extend(parameters);
-        client.sql(&text, all).await
+        let query = Query::Members(output, filter);
+        client.query(client.database, query, all).await
     }
 
-    async fn count(
-        &self,
-        client: &mut Client,
-        condition: &str,
-        parameters: Vec<Value>,
-    ) -> Result<i64> {
-        let counted = self.ask(client, "count(*)", condition, "", parameters);
+    async fn count(&self, client: &mut Client, condition: Condition) -> Result<i64> {
+        let counted = self.query(client, Output::Count, condition);
         Ok(integer(&counted.await?, 0).unwrap_or(0))
     }
 
@@ -91,19 +72,12 @@ impl Set {
     async fn members(
         &self,
         client: &mut Client,
-        (condition, mut parameters): Condition,
+        (filter, mut parameters): Condition,
         descends: bool,
         (offset, most): (i64, i64),
     ) -> Result<Vec<Item>> {
-        let direction = if descends { "DESC" } else { "ASC" };
         parameters.extend([Value::Int8(most), Value::Int8(offset)]);
-        let last = parameters.len() + 2;
-        let order = format!(
-            " ORDER BY \"score\" {direction}, \"item\" {direction} LIMIT ${} OFFSET ${last}",
-            last - 1
-        );
-        let columns = "\"item\", \"score\"";
-        let batches = self.ask(client, columns, &condition, &order, parameters);
+        let batches = self.query(client, Output::Ordered { descends }, (filter, parameters));
         let mut members = Vec::new();
         for batch in &batches.await? {
             let names = batch.column(0).as_binary::<i32>();
@@ -122,17 +96,20 @@ impl Set {
 
     async fn rank(&self, client: &mut Client, member: &Bytes) -> Result<Option<i64>> {
         let name = Value::Bytea(member.to_vec());
-        let (condition, own) = (" AND \"item\" = $3", vec![name.clone()]);
-        let found = self.ask(client, "\"score\"", condition, "", own).await?;
+        let filter = |score, name| Filter {
+            score: [score, None],
+            name: [name, None],
+        };
+        let own = (filter(None, Some(Equal)), vec![name.clone()]);
+        let found = self.query(client, Output::Score, own).await?;
         let Some(batch) = found.iter().find(|batch| batch.num_rows() > 0) else {
             return Ok(None);
         };
         let score = Value::Float8(batch.column(0).as_primitive::<Float64Type>().value(0));
-        let less = self.count(client, " AND \"score\" < $3", vec![score.clone()]);
-        let less = less.await?;
-        let condition = " AND \"score\" = $3 AND \"item\" < $4";
-        let equal = self.count(client, condition, vec![score, name]).await?;
-        Ok(Some(less + equal))
+        let lower_score = (filter(Some(Less), None), vec![score.clone()]);
+        let lower_name = (filter(Some(Equal), Some(Less)), vec![score, name]);
+        let below = self.count(client, lower_score).await?;
+        Ok(Some(below + self.count(client, lower_name).await?))
     }
 
     /// The score that all members have, if there is one.
@@ -147,32 +124,36 @@ impl Set {
     }
 }
 
-/// Text that follows other conditions, and its parameters from $3 on.
-type Condition = (String, Vec<Value>);
+/// A filter with its parameters.
+type Condition = (Filter, Vec<Value>);
 
 fn by_score(low: &[u8], high: &[u8]) -> Answer<Condition> {
     let (low, without_low) = score_of(low)?;
     let (high, without_high) = score_of(high)?;
-    let from = if without_low { ">" } else { ">=" };
-    let to = if without_high { "<" } else { "<=" };
-    let text = format!(" AND \"score\" {from} $3 AND \"score\" {to} $4");
-    Ok((text, vec![Value::Float8(low), Value::Float8(high)]))
+    let from = if without_low { Greater } else { AtLeast };
+    let to = if without_high { Less } else { AtMost };
+    let filter = Filter {
+        score: [Some(from), Some(to)],
+        name: [None, None],
+    };
+    Ok((filter, vec![Value::Float8(low), Value::Float8(high)]))
 }
 
 /// Names of members that all have one score.
 fn by_name(score: f64, low: &[u8], high: &[u8]) -> Condition {
-    let mut text = " AND \"score\" = $3".to_owned();
     let mut parameters = vec![Value::Float8(score)];
-    for (bound, excluded, included) in [(low, ">", ">="), (high, "<", "<=")] {
-        let (name, operator) = match bound {
-            [b'[', name @ ..] => (name, included),
-            [b'(', name @ ..] => (name, excluded),
-            _ => continue,
-        };
-        parameters.push(Value::Bytea(name.to_vec()));
-        text += &format!(" AND \"item\" {operator} ${}", parameters.len() + 2);
-    }
-    (text, parameters)
+    let name =
+        [(low, Greater, AtLeast), (high, Less, AtMost)].map(|(bound, excluded, included)| {
+            let (name, comparison) = match bound {
+                [b'[', name @ ..] => (name, included),
+                [b'(', name @ ..] => (name, excluded),
+                _ => return None,
+            };
+            parameters.push(Value::Bytea(name.to_vec()));
+            Some(comparison)
+        });
+    let score = [Some(Equal), None];
+    (Filter { score, name }, parameters)
 }
 
 /// Looks for what a command needs. Its words are known to be right.
@@ -221,7 +202,7 @@ pub async fn find(client: &mut Client, call: &Call) -> Result<Found> {
         return Ok(Found::All);
     };
     if name == b"zcount" || name == b"zlexcount" {
-        let count = set.count(client, &condition.0, condition.1).await?;
+        let count = set.count(client, condition).await?;
         return Ok(Found::Reply(Reply::Integer(count)));
     }
     let most = match asked.limit {

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use nodedb_types::{Failure, Result, Value};
 
 use super::connection::Client;
-use super::database::{DATABASES, table};
+use super::database::DATABASES;
+use super::query::{Query, Table};
 use super::reply::{OK, Reply};
 use super::words::{exact_integer, is, matches};
 use crate::shared::Listening;
@@ -88,11 +89,7 @@ pub async fn counts(client: &mut Client, database: usize) -> Result<(i64, i64)> 
     if !has_tables {
         return Ok((0, 0));
     }
-    let text = format!(
-        "SELECT count(*), count(expires_at) FROM {}",
-        table(database, "")
-    );
-    let batches = client.sql(&text, Vec::new()).await?;
+    let batches = client.query(database, Query::CountKeys, Vec::new()).await?;
     let number = |column: usize| {
         let batch = batches.iter().find(|batch| batch.num_rows() > 0);
         batch.map_or(0, |batch| {
@@ -115,8 +112,9 @@ async fn all_keys(client: &mut Client) -> Result<Vec<Vec<u8>>> {
     if !client.opened(database)?.1 {
         return Ok(Vec::new());
     }
-    let text = format!("SELECT \"key\" FROM {}", table(database, ""));
-    Ok(keys_of(&client.sql(&text, Vec::new()).await?))
+    Ok(keys_of(
+        &client.query(database, Query::AllKeys, Vec::new()).await?,
+    ))
 }
 
 async fn random_key(client: &mut Client) -> Result<Reply> {
@@ -140,9 +138,9 @@ async fn flush(client: &mut Client, database: usize) -> Result<()> {
         session.begin_block(nodedb_sql::statement::transaction::Modes::default())?;
     }
     let mut done = Ok(());
-    for of in ["", "_items", "_scores", "_dropped"] {
-        let text = format!("DELETE FROM {}", table(database, of));
-        done = client.sql(&text, Vec::new()).await.map(drop);
+    for table in Table::ALL {
+        let deletion = client.query(database, Query::DeleteAll(table), Vec::new());
+        done = deletion.await.map(drop);
         if done.is_err() {
             break;
         }
@@ -197,15 +195,15 @@ async fn scan(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     if !client.opened(database)?.1 {
         return Ok(scanned(0, Vec::new()));
     }
-    let table = table(database, "");
-    let (condition, mut parameters) = match from {
-        Some(from) => (" WHERE \"key\" > $2", vec![Value::Bytea(from.to_vec())]),
-        None => ("", Vec::new()),
+    let count_max = Value::Int8(count);
+    let (query, parameters) = match from {
+        Some(from) => (
+            Query::NextKeys,
+            vec![count_max, Value::Bytea(from.to_vec())],
+        ),
+        None => (Query::FirstKeys, vec![count_max]),
     };
-    parameters.insert(0, Value::Int8(count));
-    let text =
-        format!("SELECT \"key\", \"type\" FROM {table}{condition} ORDER BY \"key\" LIMIT $1");
-    let batches = client.sql(&text, parameters).await?;
+    let batches = client.query(database, query, parameters).await?;
     let keys = keys_of(&batches);
     let kinds = batches.iter().flat_map(|batch| {
         let column = batch.column(1);

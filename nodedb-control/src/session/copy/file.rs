@@ -19,6 +19,7 @@ impl Session {
     pub(in crate::session) async fn copy_to_file(
         &mut self,
         copy: &CopyTo,
+        text: &str,
         path: &str,
         limits: &Deadline,
     ) -> Result<Execution> {
@@ -30,10 +31,7 @@ impl Session {
         check_format(copy, path)?;
         let files = self.worker.node.files.get().cloned();
         let files = files.ok_or_else(|| Failure::unsupported("COPY to a file of this node"))?;
-        let query = self.query_of(copy)?;
-        let prepared = self
-            .prepare_tree(crate::ddl::table::create::cache_key(&query), query, &[])
-            .await?;
+        let prepared = self.prepare_copy_query(copy, text).await?;
         let parameters = Arc::default();
         let run = Box::pin(self.run_counted(&prepared, &parameters, limits.clone()));
         let mut execution = run.await?;

@@ -17,10 +17,11 @@ use nodedb_bridge::account::Charge;
 use nodedb_bridge::expression::{Rewrite, RowRewrite};
 use nodedb_bridge::plan::{OnConflict, RowAction, RowWrite};
 use nodedb_query::NewRow;
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
 use nodedb_types::limits::MERGED_POINTS_BYTES_MAX;
 use nodedb_types::row::{self, RowView};
 use nodedb_types::{Collection, Failure, Result, Value, key};
-use sqlparser::ast::{self, Ident, ObjectName};
 
 use super::{CopyIn, Held, bind_insert, is_of_row};
 use crate::dispatch::route::Pace;
@@ -68,24 +69,17 @@ impl RowRewrite for MergeRow {
     }
 }
 
-/// `ON CONFLICT ON CONSTRAINT key DO UPDATE SET column = excluded.column, …`
-fn assigning(collection: &Collection, columns: &[usize]) -> ast::OnInsert {
-    let name = |name: &str| Ident::with_quote('"', name);
-    let assignment = |at: &usize| {
-        let column = name(&collection.columns[*at].name);
-        ast::Assignment {
-            target: ast::AssignmentTarget::ColumnName(ObjectName::from(vec![column.clone()])),
-            value: ast::Expr::CompoundIdentifier(vec![name("excluded"), column]),
-        }
-    };
-    let key = ObjectName::from(vec![name(&collection.key_name())]);
-    ast::OnInsert::OnConflict(ast::OnConflict {
-        conflict_target: Some(ast::ConflictTarget::OnConstraint(key)),
-        action: ast::OnConflictAction::DoUpdate(ast::DoUpdate {
-            assignments: columns.iter().map(assignment).collect(),
-            selection: None,
-        }),
-    })
+/// The `ON CONFLICT` clause that assigns these columns from the proposed row.
+fn assigning(collection: &Collection, columns: &[usize]) -> Sql {
+    let assignments = columns.iter().map(|at| {
+        let column = Sql::name(&collection.columns[*at].name);
+        sql!("{} = excluded.{}", column, column)
+    });
+    sql!(
+        "ON CONFLICT ON CONSTRAINT {} DO UPDATE SET {}",
+        Sql::name(&collection.key_name()),
+        Sql::list(assignments),
+    )
 }
 
 impl CopyIn {
