@@ -3,6 +3,7 @@
 //! * [`EventLog`]: the event plane reads committed changes back from the logs, which the data plane
 //!   writes. The logs are the store of all change streams; nothing else keeps events for long.
 //! * [`StreamReader`]: control reads change streams, which the event plane serves.
+//! * [`Submit`]: the event plane has background work run by control.
 //! * [`Backups`]: control makes backups of the files that the data plane writes.
 //!
 //! The server plugs them together (P1).
@@ -298,6 +299,24 @@ impl Future for ReaderGone {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         Pin::new(&mut self.0).poll(cx).map(|_| ())
     }
+}
+
+/// What the event plane asks control to run.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Work {
+    /// One run of the built-in background job with this name.
+    Job(&'static str),
+}
+
+/// The outcome of submitted work. It is cancelled if the work panics or its worker ends.
+pub type Completion = oneshot::Receiver<Result<()>>;
+
+/// The control plane as the event plane sees it: the only way in which that plane causes writes.
+pub trait Submit: Send + Sync {
+    /// Queues the work and returns at once. After `stop` is set, the work ends at its next transaction boundary.
+    ///
+    /// Errors: 53300 when the queue is full, 57P01 when control has stopped.
+    fn submit(&self, work: Work, stop: Arc<AtomicBool>) -> Result<Completion>;
 }
 
 /// Makes backups of this node. Calls block for the time of the copying, so a thread of its own makes

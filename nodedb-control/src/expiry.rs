@@ -7,9 +7,7 @@
 //! A row that a transaction has locked is skipped until the next pass, and logged. It keeps no other row.
 
 use std::collections::{HashMap, HashSet};
-use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::datatypes::Int32Type;
@@ -25,16 +23,13 @@ use nodedb_types::{
     Collection, CollectionId, CoreId, DataType, Failure, Result, ShardId, Value, arrow_map,
 };
 
+use crate::background::{BackgroundJob, JobContext};
 use crate::catalog::Snapshot;
 use crate::node::Worker;
 use crate::node::activity::now_us;
-use crate::shutdown::Stage;
 
 /// Rows that are deleted at a time.
 const ROWS_MAX: usize = 256;
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// The pause after a search takes so many times as long.
-const PAUSE_FACTOR: u32 = 50;
 
 /// Whether a row's moment is over.
 #[derive(Debug)]
@@ -88,40 +83,49 @@ pub trait KeyTables: Sync {
     /// Deletes the items of keys that no longer exist.
     fn delete_items<'a>(
         &self,
-        worker: &'a Rc<Worker>,
+        context: &'a JobContext,
         catalog: &'a Snapshot,
     ) -> LocalBoxFuture<'a, Result<()>>;
 }
 
-/// Works until the node stops.
-pub async fn run(worker: Rc<Worker>, keys: &dyn KeyTables) {
-    let mut skipped = HashMap::new();
-    loop {
-        let begun = Instant::now();
-        skipped = collect_all(&worker, keys, &skipped).await;
-        let pause = PAUSE_MIN.max(begun.elapsed() * PAUSE_FACTOR);
-        tokio::select! {
-            // reason: nothing happens when a row expires.
-            () = tokio::time::sleep(pause) => {}
-            () = worker.node.shutdown.reached(Stage::Stopping) => return,
-        }
+/// The background job that deletes expired rows.
+pub struct Expiry {
+    keys: &'static dyn KeyTables,
+    /// The number of locked rows that the last run skipped in each table.
+    skipped: HashMap<CollectionId, usize>,
+}
+
+impl Expiry {
+    pub fn new(keys: &'static dyn KeyTables) -> Expiry {
+        let skipped = HashMap::new();
+        Expiry { keys, skipped }
+    }
+}
+
+impl BackgroundJob for Expiry {
+    fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let catalog = context.worker.node.catalog.load();
+            self.skipped = collect_all(context, self.keys, &catalog, &self.skipped).await;
+            self.keys.delete_items(context, &catalog).await
+        })
     }
 }
 
 /// Returns the number of rows that were skipped in each table. It is logged where it differs from `before`.
 async fn collect_all(
-    worker: &Rc<Worker>,
+    context: &JobContext,
     keys: &dyn KeyTables,
+    catalog: &Snapshot,
     before: &HashMap<CollectionId, usize>,
 ) -> HashMap<CollectionId, usize> {
-    let catalog = worker.node.catalog.load();
     let mut skipped = HashMap::new();
     for collection in catalog.all_collections() {
         let Some(column) = collection.expiry() else {
             continue;
         };
         let table = &collection.name;
-        match collect(worker, keys, &catalog, collection, column).await {
+        match collect(context, keys, catalog, collection, column).await {
             Ok(0) => {}
             Ok(rows) => {
                 if before.get(&collection.id) != Some(&rows) {
@@ -129,24 +133,22 @@ async fn collect_all(
                 }
                 skipped.insert(collection.id, rows);
             }
-            // A full disk, for one: it is tried again.
-            Err(failure) => tracing::warn!(%table, "expired rows are not deleted: {failure}"),
+            // For example, the disk is full. The next run tries again.
+            Err(failure) => tracing::warn!(%table, "could not delete expired rows: {failure}"),
         }
-    }
-    if let Err(failure) = keys.delete_items(worker, &catalog).await {
-        tracing::warn!("items of deleted keys are not deleted: {failure}");
     }
     skipped
 }
 
 /// Deletes the expired rows of a table. Returns the number of those that are locked.
 async fn collect(
-    worker: &Worker,
+    context: &JobContext,
     keys: &dyn KeyTables,
     catalog: &Snapshot,
     collection: &Arc<Collection>,
     column: usize,
 ) -> Result<usize> {
+    let worker = &*context.worker;
     let others = keys.tables(catalog, collection);
     let collections: Arc<[CollectionId]> = match &others {
         Some(tables) => tables.clone(),
@@ -164,7 +166,7 @@ async fn collect(
         })
     };
     let mut locked = HashSet::new();
-    while !worker.node.shutdown.has_begun() && locked.len() < EXPIRY_SKIPPED_MAX {
+    while !context.must_stop() && locked.len() < EXPIRY_SKIPPED_MAX {
         let limit = ROWS_MAX + locked.len();
         let mut rows = expired(worker, catalog, collection, column, limit).await?;
         let is_last = rows.len() < limit;

@@ -11,6 +11,7 @@
 //! | [`dispatch`] | routing, requests to the cores and their replies |
 //! | [`catalog`] | the catalog as data |
 //! | [`node`] | the state of the node and of a worker |
+//! | [`background`] | running background jobs for the scheduler |
 //! | [`persist`] | reading and writing the catalog's rows; startup |
 //! | [`transaction`] | transactions, the statement context, locks, two-phase commit |
 //! | [`execute`] | reads and nested statements |
@@ -19,6 +20,7 @@
 //! | [`session`] | sessions, and the statements that they run |
 //! | [`expiry`], [`worker`] | deletion of expired rows; the worker threads |
 
+pub mod background;
 pub mod catalog;
 pub mod ddl;
 pub mod dispatch;

@@ -1,4 +1,4 @@
-//! The event plane: change streams over committed writes.
+//! The event plane: change data capture (CDC) and the scheduler of background jobs ([`schedule`]).
 //!
 //! Cores emit every durable commit of a collection that has a stream (E1). This plane, one thread
 //! with a current-thread Tokio runtime ([`plane`]), puts them into one order and serves readers:
@@ -15,6 +15,7 @@
 pub mod bus;
 pub mod log;
 pub mod plane;
+pub mod schedule;
 pub mod stream;
 mod watch;
 

@@ -24,6 +24,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::bus::{Bus, BusLimits};
 use crate::log::LogClient;
+use crate::schedule::{Scheduler, SchedulerHandle};
 use crate::stream;
 use crate::watch::watch;
 
@@ -239,6 +240,7 @@ async fn serve(shared: Rc<Shared>, opened: Opened) {
 /// The running plane.
 pub struct EventPlane {
     streams: Streams,
+    runtime: tokio::runtime::Handle,
     threads: Vec<JoinHandle<()>>,
     stop: tokio::sync::watch::Sender<bool>,
 }
@@ -253,7 +255,7 @@ impl EventPlane {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        let handle = streams.clone();
+        let (handle, runtime_handle) = (streams.clone(), runtime.handle().clone());
         let thread = std::thread::Builder::new()
             .name("ndb-event".into())
             .spawn(move || {
@@ -268,6 +270,7 @@ impl EventPlane {
             })?;
         Ok(EventPlane {
             streams,
+            runtime: runtime_handle,
             threads: vec![thread, log_thread],
             stop,
         })
@@ -276,6 +279,11 @@ impl EventPlane {
     /// The handle for control.
     pub fn streams(&self) -> Streams {
         self.streams.clone()
+    }
+
+    /// Runs a scheduler on the plane's thread.
+    pub fn schedule(&self, scheduler: Scheduler) -> SchedulerHandle {
+        SchedulerHandle::spawn(&self.runtime, scheduler)
     }
 
     /// Ends every read and joins the threads.

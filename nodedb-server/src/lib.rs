@@ -4,6 +4,7 @@ pub mod backup;
 mod certificate;
 pub mod config;
 pub mod data_dir;
+pub mod jobs;
 pub mod log;
 pub mod memory;
 pub mod node;

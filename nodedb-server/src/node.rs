@@ -6,6 +6,7 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::path::Path;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc;
 use std::thread::available_parallelism;
@@ -15,9 +16,8 @@ use nodedb_bridge::clock::{Clock, Snapshots, TimeSource};
 use nodedb_bridge::offload::Offload;
 use nodedb_bridge::port::{EventLog, OpenEventLog};
 use nodedb_bridge::wiring::{self, CoreEnds, Depths, WorkerEnds};
-use nodedb_control::node::NodeConfig;
+use nodedb_control::node::{NodeConfig, Worker};
 use nodedb_control::persist::boot;
-use nodedb_control::session::retention;
 use nodedb_control::worker::pool::{self, Pool, PoolConfig, Threads};
 use nodedb_data::backup::make::Source;
 use nodedb_data::core::run::{self, CoreThread, IoChoice, ThreadConfig};
@@ -25,7 +25,8 @@ use nodedb_data::core::{CoreConfig, LogWatermarks, ReadOnlyFlag, Shared};
 use nodedb_data::emit::log::{EventLogConfig, LogReader};
 use nodedb_data::io::uring::probe_uring;
 use nodedb_event::EventPlane;
-use nodedb_protocol::{http, login, pgwire};
+use nodedb_event::schedule::{Scheduler, SchedulerHandle};
+use nodedb_protocol::{http, line, login, native, pgwire, resp};
 use nodedb_query::catalog::Files;
 use nodedb_query::{Executor, ExecutorConfig};
 use nodedb_types::{CoreId, Failure, Result, SqlState, limits};
@@ -35,6 +36,7 @@ use crate::certificate::Certificate;
 use crate::config::{Config, IoSetting};
 use crate::data_dir::DataDir;
 use crate::data_dir::convert::convert;
+use crate::jobs;
 use crate::log;
 use crate::memory;
 use crate::temporary;
@@ -68,6 +70,7 @@ pub struct Node {
 
 /// In the order in which they are taken apart.
 struct Parts {
+    jobs: SchedulerHandle,
     workers: Threads,
     /// Ends with the workers that read from it, before the cores whose logs it reads.
     events: EventPlane,
@@ -201,6 +204,7 @@ impl Node {
         let served = served.and_then(|()| sockets.serve(&pool, &node));
         let served = served.and_then(|addresses| Ok((addresses, node.shared().logins.pass()?)));
         let parts = Parts {
+            jobs: events.schedule(scheduler(config, &node, pool)),
             workers,
             events,
             cores,
@@ -208,6 +212,7 @@ impl Node {
         };
         match served {
             Ok((addresses, pass)) => {
+                parts.jobs.start();
                 log_start(config, &layout, addresses);
                 Ok(Node {
                     addresses,
@@ -261,6 +266,7 @@ impl Drop for Node {
 impl Parts {
     fn stop(self) -> Result<()> {
         tracing::info!("the server stops");
+        self.jobs.stop();
         self.workers.stop();
         self.events.stop();
         let ends: Vec<Result<()>> = self.cores.into_iter().map(CoreThread::stop).collect();
@@ -502,15 +508,18 @@ fn start_workers(
         ))
     });
     match booted {
-        Ok(()) => {
-            pool.submit_to_first(Box::new(|worker| Box::pin(retention::keep(worker))))?;
-            Ok((pool, threads))
-        }
+        Ok(()) => Ok((pool, threads)),
         Err(failure) => {
             threads.stop();
             Err(failure)
         }
     }
+}
+
+/// Background jobs run on the first worker.
+fn scheduler(config: &Config, node: &nodedb_control::node::Node, pool: Pool) -> Scheduler {
+    let spawn = Box::new(move |task| pool.submit_to_first(task));
+    jobs::scheduler(config, node.clock.time().clone(), spawn)
 }
 
 /// Fails with 28000 when others than this machine could use the node as they like, or listen.
@@ -618,70 +627,17 @@ impl Sockets {
             resp: self.resp.as_ref().map(local).transpose()?,
             points: self.points.as_ref().map(local).transpose()?,
         };
-        let (pg, accepting, stopping) = (self.pg, pool.clone(), node.clone());
-        pool.submit_to_first(Box::new(move |_| {
-            Box::pin(async move {
-                let listener = tokio::net::TcpListener::from_std(pg)
-                    .expect("the worker's runtime can watch a socket");
-                let serve = |stream, worker| async move {
-                    if let Ok(secret) = nodedb_control::random::random() {
-                        pgwire::connection::serve(stream, worker, secret).await;
-                    }
-                };
-                nodedb_protocol::accept(listener, accepting, stopping, serve).await;
-            })
-        }))?;
-        let (native, accepting, stopping) = (self.native, pool.clone(), node.clone());
-        pool.submit_to_first(Box::new(move |_| {
-            Box::pin(async move {
-                let listener = tokio::net::TcpListener::from_std(native)
-                    .expect("the worker's runtime can watch a socket");
-                nodedb_protocol::accept(
-                    listener,
-                    accepting,
-                    stopping,
-                    nodedb_protocol::native::serve,
-                )
-                .await;
-            })
-        }))?;
-        pool.submit_to_first(Box::new(|worker| {
-            Box::pin(nodedb_control::expiry::run(
-                worker,
-                &nodedb_protocol::resp::collect::RespTables,
-            ))
-        }))?;
-        if let Some(resp) = self.resp {
-            let (accepting, stopping) = (pool.clone(), node.clone());
-            pool.submit_to_first(Box::new(move |_| {
-                Box::pin(async move {
-                    let listener = tokio::net::TcpListener::from_std(resp)
-                        .expect("the worker's runtime can watch a socket");
-                    nodedb_protocol::accept(
-                        listener,
-                        accepting,
-                        stopping,
-                        nodedb_protocol::resp::serve,
-                    )
-                    .await;
-                })
-            }))?;
+        accept(self.pg, pool, node, |stream, worker| async move {
+            if let Ok(secret) = nodedb_control::random::random() {
+                pgwire::connection::serve(stream, worker, secret).await;
+            }
+        })?;
+        accept(self.native, pool, node, native::serve)?;
+        if let Some(socket) = self.resp {
+            accept(socket, pool, node, resp::serve)?;
         }
-        if let Some(points) = self.points {
-            let (accepting, stopping) = (pool.clone(), node.clone());
-            pool.submit_to_first(Box::new(move |_| {
-                Box::pin(async move {
-                    let listener = tokio::net::TcpListener::from_std(points)
-                        .expect("the worker's runtime can watch a socket");
-                    nodedb_protocol::accept(
-                        listener,
-                        accepting,
-                        stopping,
-                        nodedb_protocol::line::tcp::serve,
-                    )
-                    .await;
-                })
-            }))?;
+        if let Some(socket) = self.points {
+            accept(socket, pool, node, line::tcp::serve)?;
         }
         let (http, serving, node) = (self.http, pool.clone(), node.clone());
         let replies_kept = self.replies_kept;
@@ -695,4 +651,25 @@ impl Sockets {
         }))?;
         Ok(addresses)
     }
+}
+
+/// Accepts the connections of a socket on the first worker, until the node stops.
+fn accept<F, W>(
+    socket: TcpListener,
+    pool: &Pool,
+    node: &Arc<nodedb_control::node::Node>,
+    serve: F,
+) -> Result<()>
+where
+    F: Fn(tokio::net::TcpStream, Rc<Worker>) -> W + Clone + Send + 'static,
+    W: Future<Output = ()> + 'static,
+{
+    let (workers, node) = (pool.clone(), node.clone());
+    pool.submit_to_first(Box::new(move |_| {
+        Box::pin(async move {
+            let listener = tokio::net::TcpListener::from_std(socket)
+                .expect("the worker's runtime can watch a socket");
+            nodedb_protocol::accept(listener, workers, node, serve).await;
+        })
+    }))
 }

@@ -15,10 +15,9 @@
 mod span;
 
 use std::collections::HashMap;
-use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::datetime::Interval;
 use nodedb_types::limits::RETENTION_FAILURES_MAX;
@@ -26,18 +25,15 @@ use nodedb_types::schema::ReferenceAction;
 use nodedb_types::{Collection, CollectionId, Engine, Failure, Result, SqlState, Value};
 
 use super::Session;
+use crate::background::{BackgroundJob, JobContext};
 use crate::ddl::table::timeseries;
-use crate::node::Worker;
 use crate::node::activity::Origin;
-use crate::shutdown::Stage;
 use crate::transaction::locks::table;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sql::statement::transaction::Modes;
 use span::Span;
 
-/// How often it is asked which tables are due.
-const PAUSE: Duration = Duration::from_secs(1);
 /// A table is looked at when a hundredth of its retention has passed, but not more often than this and not less often
 /// than the next.
 const LEAST_US: i64 = 1_000_000;
@@ -59,29 +55,32 @@ struct Pass {
     logged: i64,
 }
 
-/// Works until the node stops.
-pub async fn keep(worker: Rc<Worker>) {
-    let mut passes: HashMap<CollectionId, Pass> = HashMap::new();
-    loop {
-        let catalog = worker.node.catalog.load();
-        let tables = catalog.all_collections();
-        let tables = tables.filter(|table| table.engine == Engine::Timeseries);
-        let tables: Vec<Arc<Collection>> = tables.cloned().collect();
-        // With another definition the rows of a span may not be too old.
-        passes.retain(|id, pass| catalog.collection_by_id(*id) == Some(&pass.table));
-        for table in tables {
-            let pass = passes.entry(table.id).or_insert_with(|| Pass::new(table));
-            if let Err(failure) = pass.advance(&worker).await {
-                // A full disk or a table that is changed, for example: it is tried again.
-                tracing::warn!(table = %pass.table.name, "old rows are not deleted: {failure}");
-                pass.spans.clear();
+/// The background job that deletes old rows.
+#[derive(Default)]
+pub struct Retention {
+    passes: HashMap<CollectionId, Pass>,
+}
+
+impl BackgroundJob for Retention {
+    fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let catalog = context.worker.node.catalog.load();
+            let tables = catalog.all_collections();
+            let tables = tables.filter(|table| table.engine == Engine::Timeseries);
+            // With another definition the rows of a span may not be too old.
+            self.passes
+                .retain(|id, pass| catalog.collection_by_id(*id) == Some(&pass.table));
+            for table in tables.take_while(|_| !context.must_stop()) {
+                let pass = self.passes.entry(table.id);
+                let pass = pass.or_insert_with(|| Pass::new(table.clone()));
+                if let Err(failure) = pass.advance(context).await {
+                    // For example, the disk is full or the table has changed. The next pass tries again.
+                    tracing::warn!(table = %table.name, "could not delete old rows: {failure}");
+                    pass.spans.clear();
+                }
             }
-        }
-        tokio::select! {
-            // reason: nothing happens when a row gets too old.
-            () = tokio::time::sleep(PAUSE) => {}
-            () = worker.node.shutdown.reached(Stage::Stopping) => return,
-        }
+            Ok(())
+        })
     }
 }
 
@@ -98,7 +97,8 @@ impl Pass {
     }
 
     /// Begins a pass that is due, or continues one.
-    async fn advance(&mut self, worker: &Rc<Worker>) -> Result<()> {
+    async fn advance(&mut self, context: &JobContext) -> Result<()> {
+        let worker = &context.worker;
         let now = worker.node.clock.time().unix_ms() as i64 * 1000;
         let (Some(time), Some(retention)) = (
             timeseries::time_column(&self.table),
@@ -119,7 +119,7 @@ impl Pass {
         let mut failures = 0;
         while let Some(span) = self.spans.pop() {
             failures += u32::from(!self.delete(&mut session, span).await?);
-            if failures >= RETENTION_FAILURES_MAX || worker.node.shutdown.has_begun() {
+            if failures >= RETENTION_FAILURES_MAX || context.must_stop() {
                 break;
             }
         }

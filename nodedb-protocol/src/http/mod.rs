@@ -53,6 +53,7 @@ use nodedb_control::shutdown::{Stage, stopping};
 use nodedb_control::worker::pool::Pool;
 use received::Received;
 use replies::Key;
+pub use replies::ReplyCleanup;
 use request::Query;
 use transactions::Transactions;
 
@@ -80,10 +81,6 @@ pub async fn serve(
     node: Arc<Node>,
     replies_kept: Duration,
 ) -> std::io::Result<()> {
-    // A node that has stopped needs no cleaning.
-    let _ = pool.submit_to_first(Box::new(move |worker| {
-        Box::pin(replies::clean(worker, replies_kept))
-    }));
     let server = Server {
         pool,
         node: node.clone(),

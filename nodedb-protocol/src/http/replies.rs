@@ -8,13 +8,13 @@
 //! So the reply is there exactly if what the statements have written is, also after a crash. Whoever
 //! finds a row gives its reply back. A failed request leaves none, and runs when it comes again.
 
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::datatypes::Int64Type;
 use axum::http::StatusCode;
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::expression::{BatchExpression, Input, Rewrite, RowRewrite};
 use nodedb_bridge::plan::Source;
 use nodedb_types::limits::{REPLY_BYTES_MAX, REPLY_KEY_BYTES_MAX};
@@ -25,6 +25,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::answer::write;
 use super::body::{Body, Refusal, too_long};
 use super::request::Query;
+use nodedb_control::background::{BackgroundJob, JobContext};
 use nodedb_control::catalog::system;
 use nodedb_control::node::{Counters, Worker};
 use nodedb_control::persist::store;
@@ -35,8 +36,6 @@ use nodedb_sql::statement::transaction::Modes;
 /// Names the key of a request.
 pub(super) const HEADER: &str = "idempotency-key";
 
-/// Pauses between two looks for replies whose time is over: an hour, or a part of their time.
-const CLEANING_MAX: Duration = Duration::from_secs(3600);
 /// Rows that are deleted at a time.
 const CLEANED_AT_A_TIME: u64 = 512;
 
@@ -216,25 +215,21 @@ impl BatchExpression for Expired {
     }
 }
 
-/// Deletes replies whose time is over, until the node stops.
-pub(super) async fn clean(worker: Rc<Worker>, kept: Duration) {
-    let pause = (kept / 4).clamp(Duration::from_millis(100), CLEANING_MAX);
-    loop {
-        if let Err(failure) = clean_once(&worker, kept).await {
-            // A full disk, for one: it is tried again.
-            tracing::warn!("old replies are not deleted: {failure}");
-        }
-        tokio::select! {
-            // reason: nothing happens when a reply's time is over.
-            () = tokio::time::sleep(pause) => {}
-            () = worker.node.shutdown.reached(Stage::Stopping) => return,
-        }
+/// The background job that deletes stored replies after their retention time.
+pub struct ReplyCleanup {
+    pub kept: Duration,
+}
+
+impl BackgroundJob for ReplyCleanup {
+    fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(clean(context, self.kept))
     }
 }
 
-async fn clean_once(worker: &Worker, kept: Duration) -> Result<()> {
+async fn clean(context: &JobContext, kept: Duration) -> Result<()> {
+    let worker = &*context.worker;
     let expired = Arc::new(Expired(oldest_ms(worker, kept)));
-    while !worker.node.shutdown.has_begun() {
+    while !context.must_stop() {
         let condition = Source::Expression(expired.clone());
         let most = Some(CLEANED_AT_A_TIME);
         let rows = store::read(worker, system::REPLIES, Some(condition), 1, most).await?;

@@ -1,7 +1,6 @@
 //! What the background job (`nodedb_control::expiry`) does in the tables behind RESP: it deletes keys that have expired, and
 //! the items of those that are gone.
 
-use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::AsArray;
@@ -18,8 +17,8 @@ use super::generic;
 use super::query::{Query, Table};
 use super::reply::Version;
 use super::words::Call;
+use nodedb_control::background::JobContext;
 use nodedb_control::catalog::Snapshot;
-use nodedb_control::node::Worker;
 use nodedb_control::node::activity::{Origin, Protocol};
 use nodedb_control::session::Session;
 
@@ -40,10 +39,10 @@ impl KeyTables for RespTables {
 
     fn delete_items<'a>(
         &self,
-        worker: &'a Rc<Worker>,
+        context: &'a JobContext,
         catalog: &'a Snapshot,
     ) -> LocalBoxFuture<'a, Result<()>> {
-        Box::pin(dropped(worker, catalog))
+        Box::pin(dropped(context, catalog))
     }
 }
 
@@ -73,7 +72,7 @@ fn program(place: &[u8]) -> Result<Arc<dyn KeyOperation>> {
 }
 
 /// Deletes the items of keys that are gone.
-async fn dropped(worker: &Rc<Worker>, catalog: &Snapshot) -> Result<()> {
+async fn dropped(context: &JobContext, catalog: &Snapshot) -> Result<()> {
     let has_tables = |at: &usize| {
         shapes(*at)
             .iter()
@@ -87,13 +86,16 @@ async fn dropped(worker: &Rc<Worker>, catalog: &Snapshot) -> Result<()> {
         protocol: Protocol::Resp,
         ..Origin::default()
     };
-    let mut session = Session::of_node(worker, origin)?;
+    let mut session = Session::of_node(&context.worker, origin)?;
     for database in databases {
         let dropped = Query::DroppedKeys.run(&mut session, database, vec![Value::Int8(KEYS_MAX)]);
         for batch in dropped.await? {
             let keys = batch.column(0).as_binary::<i32>();
             let ids = batch.column(1).as_primitive::<Int64Type>();
             for row in 0..batch.num_rows() {
+                if context.must_stop() {
+                    return Ok(());
+                }
                 let which = [
                     Value::Bytea(keys.value(row).to_vec()),
                     Value::Int8(ids.value(row)),

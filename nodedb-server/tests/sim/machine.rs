@@ -13,6 +13,9 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
+use std::task::{Context, Waker};
+use std::time::Duration;
 
 use nodedb_bridge::clock::{Clock, Snapshots, TimeSource};
 use nodedb_bridge::port::EventLog;
@@ -20,6 +23,7 @@ use nodedb_bridge::reply::Pump;
 use nodedb_bridge::request::Op;
 use nodedb_bridge::upcall::Upcall;
 use nodedb_bridge::wiring::{Depths, EventEnds, wire};
+use nodedb_control::background::JobTask;
 use nodedb_control::dispatch::Dispatcher;
 use nodedb_control::node::upcall;
 use nodedb_control::node::{Node, NodeConfig, Worker};
@@ -32,8 +36,10 @@ use nodedb_data::emit::log::{EventLogConfig, LogReader};
 use nodedb_data::io::sim::{SimDisk, TearVariant};
 use nodedb_data::store::ids::IdSpace;
 use nodedb_event::log::LogServer;
+use nodedb_event::schedule::Scheduler;
 use nodedb_event::{LogClient, Plane};
 use nodedb_protocol::pgwire::value;
+use nodedb_server::{Config, jobs};
 use nodedb_types::role::Role;
 use nodedb_types::{CollectionId, Failure, Value, arrow_map, text};
 
@@ -174,7 +180,14 @@ impl Machine {
         let upcalls = std::mem::take(&mut ends.upcalls);
         let dispatcher = Dispatcher::of_ends(&mut ends, depths.streams, tasks.clone());
         let worker = Worker::new(node, ends.worker, dispatcher, snapshots.slot(0));
+        let (submit, submitted) = mpsc::sync_channel(16);
+        let spawn = Box::new(move |task| {
+            let sent = submit.try_send(task);
+            sent.map_err(|_| Failure::internal("too many runs of jobs"))
+        });
         Server {
+            scheduler: jobs::scheduler(&Config::default(), self.time.clone(), spawn),
+            submitted,
             cores: cores_of,
             pump: ends.pump,
             upcalls,
@@ -200,6 +213,9 @@ impl Machine {
 
 /// A running server.
 pub struct Server {
+    /// Stopped, unless a test starts it.
+    pub scheduler: Scheduler,
+    submitted: mpsc::Receiver<JobTask>,
     cores: Vec<Core>,
     pump: Pump,
     upcalls: Vec<rtrb::Consumer<Upcall>>,
@@ -264,6 +280,7 @@ impl Server {
                     }
                 }
                 self.step_events();
+                self.step_jobs();
                 while self.tasks.step(&mut self.random) {}
             }
         }
@@ -302,6 +319,24 @@ impl Server {
             plane.drain();
         }
         log.step();
+    }
+
+    fn step_jobs(&mut self) {
+        self.scheduler.poll(&mut Context::from_waker(Waker::noop()));
+        for task in self.submitted.try_iter() {
+            self.tasks.spawn(task(self.worker.clone()));
+        }
+    }
+
+    /// Skips time, and steps until the background jobs that are then due have ended.
+    pub fn run_jobs_after(&mut self, time: Duration) -> Result<(), Down> {
+        // Skipped time must not count as the duration of a run.
+        self.until(|server| server.scheduler.is_idle())?;
+        self.time
+            .0
+            .fetch_add(time.as_nanos() as u64, Ordering::Relaxed);
+        self.step_jobs();
+        self.until(|server| server.scheduler.is_idle())
     }
 
     /// Steps until `done`.

@@ -14,6 +14,7 @@
 //! | `churn` | rows that come and go until their ids return, with an index of each kind |
 //! | `loads` | loads of many rows beside one another, cut at random |
 //! | `packed` | the fast ways through packed rows against the plain ones |
+//! | `jobs` | background jobs on virtual time |
 //! | `faults` | faults that are built in and must be noticed |
 //!
 //! `NODEDB_TEST_SEED` takes another seed, `NODEDB_TEST_CRASHES` and `NODEDB_TEST_ROUNDS` lengthen
@@ -23,6 +24,7 @@ mod churn;
 mod crowd;
 mod disk;
 mod faults;
+mod jobs;
 mod loads;
 mod machine;
 mod models;

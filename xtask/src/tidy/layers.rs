@@ -17,6 +17,7 @@ const ORDER: &[&str] = &[
     "dispatch",
     "catalog",
     "node",
+    "background",
     "persist",
     "transaction",
     "execute",

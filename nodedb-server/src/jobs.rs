@@ -1,0 +1,52 @@
+//! The list of background jobs. All periodic work that writes starts here, so it can be stopped and started as a whole.
+//!
+//! A new job implements [`BackgroundJob`] and gets an entry in `list`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use nodedb_bridge::clock::TimeSource;
+use nodedb_control::background::{BackgroundJob, JobRunner, Spawn};
+use nodedb_control::expiry::Expiry;
+use nodedb_control::session::retention::Retention;
+use nodedb_event::schedule::{Cadence, Scheduler};
+use nodedb_protocol::http::ReplyCleanup;
+use nodedb_protocol::resp::collect::RespTables;
+
+use crate::Config;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Each job with its name in the log and its cadence.
+fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)> {
+    let replies_kept = config.reply_retention;
+    vec![
+        // Each table has an interval of its own; a run only finds those that are due.
+        (
+            "retention",
+            Cadence::pausing(SECOND),
+            Box::new(Retention::default()),
+        ),
+        // Without an index a run scans whole tables, so it gets at most a fiftieth of the time.
+        (
+            "expiry",
+            Cadence::pausing(SECOND).throttled(50),
+            Box::new(Expiry::new(&RespTables)),
+        ),
+        (
+            "reply_cleanup",
+            Cadence::pausing((replies_kept / 4).clamp(SECOND / 10, 3600 * SECOND)),
+            Box::new(ReplyCleanup { kept: replies_kept }),
+        ),
+    ]
+}
+
+/// A stopped scheduler with all jobs. `spawn` passes their runs to a worker.
+pub fn scheduler(config: &Config, time: Arc<dyn TimeSource>, spawn: Spawn) -> Scheduler {
+    let mut runner = JobRunner::new(spawn);
+    let jobs = list(config).into_iter();
+    let entries: Vec<_> = jobs
+        .map(|(name, cadence, job)| (runner.add(name, job), cadence))
+        .collect();
+    Scheduler::new(time, Arc::new(runner), entries)
+}

@@ -1,0 +1,46 @@
+//! Background jobs on virtual time: the server's own list, with hours skipped in one step.
+
+use std::time::Duration;
+
+use crate::machine::{Down, Machine, Server};
+use crate::workload::random::setting;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+const TABLES: [&str; 5] = [
+    "CREATE TABLE points (at timestamptz NOT NULL, n int) \
+     WITH (engine = 'timeseries', time_column = 'at', retention = '1 hour')",
+    "INSERT INTO points VALUES (now(), 1), (now() + interval '2 hours', 2)",
+    "CREATE TABLE cache (id int PRIMARY KEY, expires_at timestamptz) WITH (engine = 'kv')",
+    // An expired row is invisible, so only the stream shows whether it was deleted.
+    "CREATE CHANGE STREAM changes ON cache",
+    "INSERT INTO cache VALUES (1, now() + interval '1 hour'), (2, now() + interval '3 hours'), (3, NULL)",
+];
+
+/// Skips some time and runs what is due. Returns how many rows retention and expiry have deleted so far.
+fn deleted_after(server: &mut Server, time: Duration) -> Result<[usize; 2], Down> {
+    server.run_jobs_after(time)?;
+    let points = server.rows("SELECT n FROM points")?;
+    let events = server.rows("SELECT op FROM STREAM changes")?;
+    let deletes = events
+        .iter()
+        .filter(|row| row[0].as_deref() == Some("delete"));
+    Ok([2 - points.len(), deletes.count()])
+}
+
+#[test]
+fn jobs_follow_the_clock_and_can_be_stopped_and_started() -> Result<(), Down> {
+    let mut machine = Machine::new(setting("NODEDB_TEST_SEED", 1));
+    let mut server = machine.start(2)?;
+    server.scheduler.start();
+    for statement in TABLES {
+        server.rows(statement)?;
+    }
+    assert_eq!(deleted_after(&mut server, HOUR / 2)?, [0, 0]);
+    assert_eq!(deleted_after(&mut server, HOUR)?, [1, 1]);
+    server.scheduler.stop();
+    assert_eq!(deleted_after(&mut server, 2 * HOUR)?, [1, 1]);
+    server.scheduler.start();
+    assert_eq!(deleted_after(&mut server, Duration::ZERO)?, [2, 2]);
+    Ok(())
+}
