@@ -7,33 +7,30 @@
 //! its time.
 
 use std::cell::Cell;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bytes::BytesMut;
 use futures::future::{Either, select};
-use nodedb_query::catalog::ResultColumn;
 use nodedb_types::role::Role;
 use nodedb_types::scram::{BOUND_MECHANISM, MECHANISM};
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::net::TcpStream;
 
+use super::copy::{copy, copy_to};
 use super::encryption;
 use super::extended::{Extended, NextStep, execute};
-use super::frame::{self, Format, Message, Opening};
+use super::frame::{self, Message, Opening};
 use super::reply::{self, Authentication, Severity};
-use super::socket::{End, OUT_BYTES, Socket};
-use super::value::{self, Form};
+use super::results::{Stop, show, watched};
+use super::socket::{End, Socket};
+use super::value;
 use crate::login::{self, Demand};
 use crate::shared::Listening;
 use nodedb_control::catalog::DATABASE;
-use nodedb_control::execute::bulk;
 use nodedb_control::node::activity::{Origin, Protocol};
 use nodedb_control::node::{Counters, Worker};
 use nodedb_control::session::Session;
-use nodedb_control::session::copy::{CopyIn, CopyOut, OutOptions, binary};
-use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_control::session::transaction::idle_in_transaction;
 use nodedb_control::shutdown::{self, FAREWELL};
 
@@ -450,234 +447,3 @@ impl Connection<'_> {
         Ok(())
     }
 }
-
-/// Why a message's work stops.
-pub(super) enum Stop {
-    /// The client is told, and the connection goes on.
-    Failed(Failure),
-    End(End),
-}
-
-impl From<Failure> for Stop {
-    fn from(failure: Failure) -> Stop {
-        Stop::Failed(failure)
-    }
-}
-
-impl From<End> for Stop {
-    fn from(end: End) -> Stop {
-        Stop::End(end)
-    }
-}
-
-/// Receives a COPY's data and runs it. Its messages are part of the statement; a Sync among them,
-/// which clients send behind their Execute, means nothing.
-pub(super) async fn copy(
-    socket: &mut Socket,
-    session: &Session,
-    mut copy: CopyIn,
-) -> Result<(), Stop> {
-    let format = match copy.is_binary() {
-        true => Format::Binary,
-        false => Format::Text,
-    };
-    reply::copy_in(&mut socket.out, copy.columns(), format);
-    let mut failed = None;
-    let mut taken = 0;
-    loop {
-        let frame = socket.frame().await?;
-        match frame.decode() {
-            Ok(Message::CopyData(data)) if failed.is_none() => {
-                for piece in data.chunks(bulk::BYTES) {
-                    failed = watched(socket, pin!(copy.feed(piece))).await?.err();
-                    if failed.is_some() {
-                        break;
-                    }
-                    taken += piece.len();
-                    // A client that sends without a pause does not keep other sessions waiting.
-                    if taken >= bulk::BYTES {
-                        taken = 0;
-                        tokio::task::yield_now().await;
-                    }
-                }
-            }
-            Ok(Message::CopyData(_) | Message::Flush | Message::Sync) => {}
-            Ok(Message::CopyDone) => break,
-            Ok(Message::CopyFail(why)) => {
-                let failure = Failure::new(
-                    SqlState::QueryCanceled,
-                    format!("COPY from stdin failed: {why}"),
-                );
-                return Err(Stop::Failed(copy.give_up(failure).await));
-            }
-            Ok(Message::Terminate) => return Err(Stop::End(End::Gone)),
-            // The client waits for an answer to that message and may never send a Sync, so the connection ends.
-            Ok(_) => {
-                let message = "unexpected message type during COPY from stdin";
-                let failure = Failure::new(SqlState::ProtocolViolation, message);
-                return Err(Stop::End(End::Broken(copy.give_up(failure).await)));
-            }
-            Err(failure) => failed = failed.or(Some(failure)),
-        }
-    }
-    if let Some(failure) = failed {
-        return Err(Stop::Failed(copy.give_up(failure).await));
-    }
-    let mut execution = watched(socket, pin!(copy.finish())).await??;
-    show(socket, session, &mut execution).await
-}
-
-/// Sends the rows of a COPY.
-pub(super) async fn copy_to(
-    socket: &mut Socket,
-    session: &Session,
-    mut copy: CopyOut,
-) -> Result<(), Stop> {
-    let columns = copy.execution.columns.clone().unwrap_or_default();
-    let OutOptions {
-        dialect,
-        has_header,
-        quoted,
-    } = &copy.options;
-    let Some(dialect) = dialect else {
-        return copy_binary(socket, session, copy.execution, &columns).await;
-    };
-    reply::copy_out(&mut socket.out, columns.len(), Format::Text);
-    let mut line = Vec::new();
-    if *has_header {
-        let names = columns.iter().map(|column| Some(column.name.as_str()));
-        dialect.write(names, &[], &mut line);
-        reply::copy_data(&mut socket.out, &line);
-    }
-    let mut sent = 0;
-    let mut cells: Vec<Option<String>> = vec![None; columns.len()];
-    while let Some(batch) = watched(socket, pin!(copy.execution.next())).await?? {
-        for row in 0..batch.num_rows() {
-            for (at, cell) in cells.iter_mut().enumerate() {
-                let array = batch.column(at);
-                *cell = value::shown(array, row, &columns[at].data_type, session.time_zone())?;
-            }
-            line.clear();
-            dialect.write(cells.iter().map(Option::as_deref), quoted, &mut line);
-            reply::copy_data(&mut socket.out, &line);
-            socket.flush_if_full().await?;
-        }
-        sent += batch.num_rows() as u64;
-    }
-    reply::copy_done(&mut socket.out);
-    count_rows(session, sent);
-    complete(socket, &Tag::Changed("COPY", sent), sent);
-    Ok(())
-}
-
-/// The same in the binary format.
-async fn copy_binary(
-    socket: &mut Socket,
-    session: &Session,
-    mut execution: Execution,
-    columns: &[ResultColumn],
-) -> Result<(), Stop> {
-    reply::copy_out(&mut socket.out, columns.len(), Format::Binary);
-    reply::copy_data(&mut socket.out, binary::HEADER);
-    let mut sent = 0;
-    let mut row_bytes = BytesMut::new();
-    while let Some(batch) = watched(socket, pin!(execution.next())).await?? {
-        for row in 0..batch.num_rows() {
-            row_bytes.clear();
-            value::copy_row(&mut row_bytes, &batch, columns, row)?;
-            reply::copy_data(&mut socket.out, &row_bytes);
-            socket.flush_if_full().await?;
-        }
-        sent += batch.num_rows() as u64;
-    }
-    reply::copy_data(&mut socket.out, &binary::END);
-    reply::copy_done(&mut socket.out);
-    count_rows(session, sent);
-    complete(socket, &Tag::Changed("COPY", sent), sent);
-    Ok(())
-}
-
-/// Awaits work unless the client goes away first.
-pub(super) async fn watched<T>(
-    socket: &mut Socket,
-    work: Pin<&mut impl Future<Output = T>>,
-) -> Result<T, End> {
-    let gone = std::pin::pin!(socket.gone());
-    match select(work, gone).await {
-        Either::Left((output, _)) => Ok(output),
-        Either::Right(((), _)) => Err(End::Gone),
-    }
-}
-
-/// Sends notices, rows as text, and the tag.
-async fn show(
-    socket: &mut Socket,
-    session: &Session,
-    execution: &mut Execution,
-) -> Result<(), Stop> {
-    notices(socket, session, execution);
-    let columns = execution.columns.clone();
-    let mut sent = 0;
-    if let Some(columns) = &columns {
-        reply::row_description(&mut socket.out, columns, &[]);
-        let mut scratch = String::new();
-        let form = Form {
-            formats: &[],
-            zone: session.time_zone(),
-        };
-        if let Some(row) = execution.take_row() {
-            value::data_row(&mut socket.out, &row, columns, form, &mut scratch)?;
-            socket.flush_if_full().await?;
-            sent = 1;
-        }
-        while let Some(batch) = watched(socket, pin!(execution.next())).await?? {
-            let mut from = 0;
-            while from < batch.num_rows() {
-                let rows = from..batch.num_rows();
-                from += value::data_rows(
-                    &mut socket.out,
-                    &batch,
-                    columns,
-                    form,
-                    rows,
-                    OUT_BYTES,
-                    &mut scratch,
-                )?;
-                socket.flush_if_full().await?;
-            }
-            sent += batch.num_rows() as u64;
-        }
-    }
-    count_rows(session, sent);
-    complete(socket, &execution.tag, sent);
-    Ok(())
-}
-
-pub(super) fn notices(socket: &mut Socket, session: &Session, execution: &mut Execution) {
-    for notice in execution.notices.drain(..) {
-        let severity = match notice.code() {
-            SqlState::ActiveTransaction | SqlState::NoActiveTransaction => Severity::Warning,
-            _ => Severity::Notice,
-        };
-        if severity == Severity::Warning || session.settings.wants_notices() {
-            reply::failure(&mut socket.out, severity, &notice, 0);
-        }
-    }
-}
-
-pub(super) fn count_rows(session: &Session, sent: u64) {
-    Counters::add(&session.worker.node.counters.rows_sent, sent);
-}
-
-pub(super) fn complete(socket: &mut Socket, tag: &Tag, sent: u64) {
-    match tag {
-        Tag::Empty => reply::empty(&mut socket.out, reply::EMPTY_QUERY),
-        Tag::Rows(word) => reply::rows_complete(&mut socket.out, word, sent),
-        Tag::Changed("INSERT", rows) => reply::rows_complete(&mut socket.out, "INSERT 0", *rows),
-        Tag::Changed(word, rows) => reply::rows_complete(&mut socket.out, word, *rows),
-        Tag::Plain(word) => reply::command_complete(&mut socket.out, word),
-    }
-}
-
-/// Columns of a statement as its description sends them.
-pub(super) type Columns = Arc<[nodedb_query::catalog::ResultColumn]>;

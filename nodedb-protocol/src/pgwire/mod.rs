@@ -6,10 +6,12 @@
 //! the state of the extended protocol between Syncs.
 
 pub mod connection;
+mod copy;
 mod encryption;
 pub mod extended;
 pub mod frame;
 mod parameters;
 pub mod reply;
+mod results;
 mod socket;
 pub mod value;

@@ -24,10 +24,11 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
 pub(super) use self::run::execute;
-use super::connection::{Columns, Stop, copy, copy_to, watched};
+use super::copy::{copy, copy_to};
 use super::frame::{Bind, Format, Message, Target};
 use super::parameters::Decoder;
 use super::reply::{self, Severity};
+use super::results::{Columns, Stop, watched};
 use super::socket::{End, Socket};
 use super::value;
 use crate::buffers::Reservation;

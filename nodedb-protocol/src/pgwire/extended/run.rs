@@ -7,8 +7,8 @@ use arrow::array::RecordBatch;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::{Portal, Run};
-use crate::pgwire::connection::{Stop, complete, count_rows, notices, watched};
 use crate::pgwire::reply;
+use crate::pgwire::results::{Stop, complete, count_rows, notices, watched};
 use crate::pgwire::socket::{OUT_BYTES, Socket};
 use crate::pgwire::value::{self, Form};
 use nodedb_control::session::Session;
