@@ -127,7 +127,7 @@ impl Sql {
         for item in &self.0 {
             let token = match item {
                 Item::Token(token) => {
-                    text.push_str(&format!("{token:?}"));
+                    text.push_str(&shown(token));
                     token.clone()
                 }
                 Item::Tree(tree) => {
@@ -148,5 +148,16 @@ impl Sql {
 
     fn token(token: Token) -> Sql {
         Sql(vec![Item::Token(token)])
+    }
+}
+
+/// A token as the log and the audit log show it. Quotes are always doubled, so different tokens never look alike.
+fn shown(token: &Token) -> String {
+    match token {
+        Token::Word(word) if word.quote_style.is_some() => {
+            format!("\"{}\"", word.value.replace('"', "\"\""))
+        }
+        Token::SingleQuotedString(value) => format!("'{}'", value.replace('\'', "''")),
+        other => other.to_string(),
     }
 }

@@ -30,7 +30,6 @@ use nodedb_types::schema::AtCommit;
 use nodedb_types::{Collection, DataType, Failure, Result, ShardId, SqlState, Value};
 use sqlparser::ast;
 
-use super::{Session, built};
 use super::authority::redacted;
 use super::execution::{Execution, Tag};
 use super::{Session, built};
