@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures::channel::oneshot;
 use nodedb_bridge::key_operation::PlacedOperation;
-use nodedb_types::{CollectionId, Result};
+use nodedb_types::{ActorId, CollectionId, Result};
 use tokio::sync::Notify;
 
 /// The tables that operations work on.
@@ -36,6 +36,7 @@ pub struct Batches {
 pub(crate) struct Batch {
     pub(crate) catalog_version: u64,
     pub(crate) on: OperationTables,
+    pub(crate) actor: ActorId,
     pub(crate) writes: bool,
     pub(crate) content: RefCell<Content>,
     /// It is full, or a batch that it waits for has ended.

@@ -250,6 +250,7 @@ impl Worker {
     pub fn statement(
         &self,
         session: SessionId,
+        actor: ActorId,
         snapshot: CommitTs,
         limits: &Deadline,
         schema_versions: Arc<[(CollectionId, SchemaVersion)]>,
@@ -257,7 +258,7 @@ impl Worker {
     ) -> Arc<Statement> {
         Arc::new(Statement {
             session,
-            actor: ActorId::SYSTEM,
+            actor,
             trace: self.trace(),
             deadline_ns: limits.deadline_ns,
             snapshot,

@@ -11,7 +11,7 @@ use nodedb_sql::name;
 use nodedb_types::access::{Authority, ObjectKind, Privilege, Privileges};
 use nodedb_types::limits::RETENTION_LOCK_WAIT_MS;
 use nodedb_types::role::Role;
-use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
+use nodedb_types::{ActorId, Collection, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::{self, LockTableMode};
 
 use super::Session;
@@ -70,6 +70,14 @@ impl Session {
         let mut session = Session::new(worker, origin, &owner, settings, Vec::new())?;
         session.is_of_node = true;
         Ok(session)
+    }
+
+    /// The author of the session's writes: its current role, or the system for the node's own maintenance.
+    pub(super) fn actor(&self) -> ActorId {
+        match self.is_of_node {
+            true => ActorId::SYSTEM,
+            false => ActorId(self.info.role.0),
+        }
     }
 
     /// The rights with which statements call sequences; `None`: they may call every one.

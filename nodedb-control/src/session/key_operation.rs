@@ -130,6 +130,7 @@ impl Session {
         let kind = Kind {
             on: &tables.on,
             catalog_version: tables.catalog_version,
+            actor: self.actor(),
             writes,
         };
         let caller = || self.caller(tables.schema_versions.clone(), &self.limits());

@@ -727,6 +727,7 @@ impl Session {
             info: self.info.clone(),
             settings: self.shared_settings.clone(),
             session: self.place.id,
+            actor: self.actor(),
             limits: limits.clone(),
             schema_versions,
             catalog_version: self.catalog_version(),

@@ -30,6 +30,8 @@ pub struct StatementContext {
     pub info: Arc<SessionInfo>,
     pub settings: ShownSettings,
     pub session: nodedb_types::SessionId,
+    /// Recorded with its writes, in the WAL and in CDC events.
+    pub actor: nodedb_types::ActorId,
     pub limits: Deadline,
     pub schema_versions: SchemaVersions,
     /// The version of the catalog that the statement was planned for.
@@ -77,6 +79,7 @@ impl StatementContext {
         };
         let statement = self.worker.statement(
             self.session,
+            self.actor,
             guard.snapshot(),
             &self.limits,
             self.schema_versions.clone(),
@@ -89,6 +92,7 @@ impl StatementContext {
     pub(crate) fn write_statement(&self) -> Arc<Statement> {
         self.worker.statement(
             self.session,
+            self.actor,
             self.worker.node.clock.now(),
             &self.limits,
             self.schema_versions.clone(),
@@ -105,6 +109,7 @@ impl StatementContext {
         };
         self.worker.statement(
             self.session,
+            self.actor,
             snapshot,
             &self.limits,
             self.schema_versions.clone(),

@@ -237,9 +237,14 @@ impl TwoPhaseCommit {
         commit_ts: CommitTs,
     ) -> Result<()> {
         let limits = &caller.limits;
-        let statement = caller
-            .worker
-            .statement(caller.session, commit_ts, limits, [].into(), None);
+        let statement = caller.worker.statement(
+            caller.session,
+            caller.actor,
+            commit_ts,
+            limits,
+            [].into(),
+            None,
+        );
         let readers = self
             .dispatcher
             .broadcast(&statement, |_| Op::Validate(check.clone()))

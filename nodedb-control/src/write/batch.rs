@@ -16,7 +16,7 @@ use std::sync::Arc;
 use futures::channel::oneshot;
 use nodedb_bridge::key_operation::{PlacedOperation, Run};
 use nodedb_bridge::request::Op;
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{ActorId, Failure, Result, SqlState};
 use tokio::sync::Notify;
 
 use crate::node::batches::{Batch, Batches, OperationTables};
@@ -36,6 +36,7 @@ const WAIT_NS: u64 = 20_000_000;
 pub struct Kind<'a> {
     pub on: &'a OperationTables,
     pub catalog_version: u64,
+    pub actor: ActorId,
     pub writes: bool,
 }
 
@@ -91,6 +92,7 @@ impl Batch {
         let batch = Rc::new(Batch {
             catalog_version: kind.catalog_version,
             on: kind.on.clone(),
+            actor: kind.actor,
             writes: kind.writes,
             content: RefCell::default(),
             may_go: Notify::new(),
@@ -106,6 +108,8 @@ impl Batch {
     fn takes(&self, kind: Kind<'_>) -> bool {
         self.is_like(kind.on, kind.writes)
             && self.catalog_version == kind.catalog_version
+            // A commit has one actor.
+            && (!self.writes || self.actor == kind.actor)
             && !self.content.borrow().is_full()
     }
 

@@ -267,6 +267,7 @@ pub async fn write_system(
     within.keeps_snapshot = false;
     let statement = caller.worker.statement(
         caller.session,
+        caller.actor,
         caller.worker.node.clock.now(),
         &caller.limits,
         [].into(),

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use nodedb_types::{ActorId, RoleId};
+
 use crate::machine::{Down, Machine, Server};
 use crate::workload::random::setting;
 
@@ -42,5 +44,34 @@ fn jobs_follow_the_clock_and_can_be_stopped_and_started() -> Result<(), Down> {
     assert_eq!(deleted_after(&mut server, 2 * HOUR)?, [1, 1]);
     server.scheduler.start();
     assert_eq!(deleted_after(&mut server, Duration::ZERO)?, [2, 2]);
+    Ok(())
+}
+
+#[test]
+fn events_name_the_role_that_wrote_and_the_system_for_jobs() -> Result<(), Down> {
+    let mut machine = Machine::new(setting("NODEDB_TEST_SEED", 1));
+    let mut server = machine.start(2)?;
+    for statement in [
+        TABLES[0],
+        "CREATE CHANGE STREAM changes ON points",
+        "CREATE ROLE ada",
+        "GRANT INSERT ON points TO ada",
+        "INSERT INTO points VALUES (now(), 1)",
+        "SET ROLE ada;\nINSERT INTO points VALUES (now(), 2)",
+        "SET ROLE ada;\nBEGIN;\nINSERT INTO points VALUES (now(), 3), (now(), 4);\nCOMMIT",
+        "SET ROLE ada;\nCOPY points FROM STDIN\n2001-01-01\t5\n",
+    ] {
+        server.rows(statement)?;
+    }
+    server.scheduler.start();
+    server.run_jobs_after(2 * HOUR)?;
+    // This read waits until every core has logged the outcome of the deletion.
+    assert_eq!(server.rows("SELECT op FROM STREAM changes")?.len(), 10);
+    let oid = server.rows("SELECT oid FROM pg_roles WHERE rolname = 'ada'")?;
+    let ada = oid[0][0].as_ref().and_then(|oid| oid.parse().ok());
+    let mut expected = vec![ActorId(RoleId::OWNER.0)];
+    expected.extend([ActorId(ada.expect("a number")); 4]);
+    expected.extend([ActorId::SYSTEM; 5]);
+    assert_eq!(server.actors("points"), expected);
     Ok(())
 }

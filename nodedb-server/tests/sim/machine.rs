@@ -18,7 +18,7 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use nodedb_bridge::clock::{Clock, Snapshots, TimeSource};
-use nodedb_bridge::port::EventLog;
+use nodedb_bridge::port::{EventLog, LogQuery};
 use nodedb_bridge::reply::Pump;
 use nodedb_bridge::request::Op;
 use nodedb_bridge::upcall::Upcall;
@@ -41,7 +41,7 @@ use nodedb_event::{LogClient, Plane};
 use nodedb_protocol::pgwire::value;
 use nodedb_server::{Config, jobs};
 use nodedb_types::role::Role;
-use nodedb_types::{CollectionId, Failure, Value, arrow_map, text};
+use nodedb_types::{ActorId, CollectionId, CommitTs, Failure, Value, arrow_map, text};
 
 use crate::tasks::{Tasks, Time};
 use crate::workload::random::Random;
@@ -197,6 +197,7 @@ impl Machine {
             broken: None,
             event_ends: Some(events),
             events: None,
+            log_config: None,
             disk: self.disk.clone(),
             time: self.time.clone(),
             random: Random::new(self.seed ^ u64::from(self.starts) << 32),
@@ -227,6 +228,7 @@ pub struct Server {
     broken: Option<Failure>,
     /// Takes a turn now and then, so the cores' rings are often full: writers must not care.
     events: Option<(Plane, LogServer)>,
+    log_config: Option<EventLogConfig>,
     /// Until the plane begins.
     event_ends: Option<EventEnds>,
     disk: SimDisk,
@@ -256,6 +258,34 @@ impl Server {
             }
             all
         })
+    }
+
+    /// The actors of a table's events, as the WAL has them. The table needs a change stream.
+    pub fn actors(&self, table: &str) -> Vec<ActorId> {
+        let node = &self.worker.node;
+        let catalog = node.catalog.load();
+        let mut query = LogQuery {
+            collection: catalog.collection(&table.into()).expect("the table").id,
+            from: None,
+            since: CommitTs(0),
+            before: node.clock.next(),
+            until: CommitTs(u64::MAX),
+            retention_bytes: 1 << 30,
+            bytes_max: 1 << 20,
+        };
+        let config = self.log_config.clone().expect("the plane has begun");
+        let mut log = LogReader::open(config, Box::new(self.disk.io())).expect("the WAL opens");
+        let mut actors = Vec::new();
+        loop {
+            let page = log.page(&query).expect("a page");
+            let events = page.batches.iter().flat_map(|batch| &batch.events);
+            actors.extend(events.map(|event| event.actor));
+            match page.next {
+                _ if page.again => {}
+                None => return actors,
+                next => query.from = next,
+            }
+        }
     }
 
     /// One turn of some core or of some task.
@@ -296,6 +326,7 @@ impl Server {
             epoch,
             log_ends: ends.log_ends.clone(),
         };
+        self.log_config = Some(config.clone());
         let disk = self.disk.clone();
         let (client, log) = LogClient::beside(Box::new(move || {
             let log = LogReader::open(config.clone(), Box::new(disk.io()))?;
