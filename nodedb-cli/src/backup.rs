@@ -43,7 +43,8 @@ pub struct Check {
 /// Asks a server for a backup.
 pub async fn make(client: &Client, backup: &Backup) -> Result<Exit> {
     // The server has another working directory.
-    let target = std::path::absolute(&backup.directory).context("no working directory")?;
+    let target = std::path::absolute(&backup.directory)
+        .context("could not determine the working directory")?;
     let Some(target) = target.to_str() else {
         bail!("the path {} is not UTF-8", target.display());
     };

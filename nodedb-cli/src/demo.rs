@@ -1,5 +1,5 @@
-//! `ndb demo`: real packages loaded through public SQL, one question over four data models asked for
-//! several texts, the answers explained, and on request compared with brute force.
+//! `ndb demo`: loads real packages through ordinary SQL and runs one query over several data models, for several search
+//! texts. It explains the plan and, on request, compares the answers with a brute-force search.
 
 use std::io::{self, Write};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! A node inside this process, reached by its own client over loopback.
+//! An embedded node. The process connects to it over loopback, like any other client.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ impl Embedded {
         let node = Node::open_with(&config, Some(Arc::new(LocalFiles))).map_err(|failure| {
             match failure.code() {
             SqlState::ObjectInUse => failure.with_hint(
-                "if that is a server, ask it: ndb sql, or ndb import --url ndb://127.0.0.1:6433",
+                "If that is a server, connect to it with ndb sql, or ndb import --url ndb://127.0.0.1:6433.",
             ),
             _ => failure,
         }

@@ -1,5 +1,5 @@
-//! Connecting as a user: its password is in the URL, in `PGPASSWORD` or `~/.pgpass`, or is asked for. An access
-//! token in `NODEDB_TOKEN` takes the place of both, unless the URL names a user.
+//! Finds the credentials for a connection. The password comes from the URL, `PGPASSWORD`, `~/.pgpass` or a prompt. An
+//! access token in `NODEDB_TOKEN` replaces user and password, unless the URL names a user.
 
 use std::io::{BufRead, IsTerminal, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -135,9 +135,9 @@ pub async fn connect(url: &str) -> Result<Client, Failure> {
             let password = asked(&format!("Password for user {name}: ")).map_err(|_| failure)?;
             Client::connect(&with_password(&place, &password)).await
         }
-        Err(failure) if failure.code() == SqlState::InvalidPassword => {
-            Err(failure.with_hint("PGPASSWORD, ~/.pgpass or ndb://user:password@host say it"))
-        }
+        Err(failure) if failure.code() == SqlState::InvalidPassword => Err(failure.with_hint(
+            "Give the password in PGPASSWORD, in ~/.pgpass, or as ndb://user:password@host.",
+        )),
         connected => connected,
     }
 }
@@ -159,14 +159,14 @@ pub async fn passwd(wanted: &Passwd) -> Result<Exit> {
         Err(failure) => return Ok(not_connected(&failure)),
     };
     let password = asked(&format!("New password for user {}: ", wanted.user))?;
-    if std::io::stdin().is_terminal() && asked("The same again: ")? != password {
-        bail!("these are two passwords");
+    if std::io::stdin().is_terminal() && asked("Repeat the password: ")? != password {
+        bail!("the passwords do not match");
     }
     if password.is_empty() {
-        bail!("a password has at least one character");
+        bail!("the password must not be empty");
     }
     let mut salt = [0; nodedb_types::scram::SALT_BYTES];
-    getrandom::fill(&mut salt).context("no random bytes")?;
+    getrandom::fill(&mut salt).context("could not generate random bytes")?;
     let verifier = Verifier::new(&password, salt);
     let user = quoted(&wanted.user);
     let statement = format!("ALTER ROLE {user} PASSWORD '{verifier}'");

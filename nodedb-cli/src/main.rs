@@ -38,7 +38,7 @@ const DEMO_DIR: &str = "./ndb-demo";
 const URL: &str = "ndb://127.0.0.1:6433";
 /// Exit code for wrong arguments, as for those that the parser of them finds.
 const MISUSED: u8 = 2;
-/// Exit code when whoever read the output has closed it (`| head`), as a shell gives it for a program
+/// Exit code when the reader has closed the output (`| head`), as a shell gives it for a program
 /// that `SIGPIPE` has ended.
 const OUTPUT_CLOSED: u8 = 128 + 13;
 /// Exit code for a data directory that another release has written.

@@ -1,5 +1,5 @@
-//! How results look: an aligned table, CSV, a JSON array, or a JSON object per line. The first and the
-//! third need all rows; the others are written row by row.
+//! Formats results as an aligned table, CSV, a JSON array or NDJSON. Tables and arrays are buffered; CSV and NDJSON are
+//! streamed row by row.
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! `ndb load`: runs a file of SQL in which rows follow `COPY … FROM stdin`, as `ndb dump` and pg_dump
-//! write it.
+//! `ndb load`: runs a SQL script with inline `COPY … FROM stdin` data, as `ndb dump` and pg_dump write it.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
@@ -70,7 +69,7 @@ impl<R: Read> Script<R> {
             if split::is_blank(&text) {
                 (text, begin) = (String::new(), self.line);
                 if line.starts_with(b"\\") {
-                    bail!("line {}: only psql runs its own commands", self.line);
+                    bail!("line {}: backslash commands need psql", self.line);
                 }
             }
             text.push_str(std::str::from_utf8(&line).context("the file is not UTF-8")?);
@@ -90,7 +89,7 @@ impl<R: Read> Script<R> {
         }
         match split::is_blank(&text) {
             true => Ok(None),
-            false => Ok(Some((begin, "the statement has no end".to_owned()))),
+            false => Ok(Some((begin, "unterminated statement".to_owned()))),
         }
     }
 

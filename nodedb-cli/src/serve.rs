@@ -23,7 +23,7 @@ pub fn command() -> Command {
     let file = Arg::new("config")
         .long("config")
         .value_name("FILE")
-        .help("settings as TOML; flags and NODEDB_* go before it");
+        .help("settings as TOML; flags and NODEDB_* override it");
     let command = Command::new("serve")
         .about("Serve a data directory to psql, drivers and HTTP")
         .arg(file);

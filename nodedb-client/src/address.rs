@@ -1,9 +1,8 @@
-//! A server's address, and who connects to it: `ndb://USER:PASSWORD@HOST:PORT`, or `ndbs://…` for a connection
-//! with TLS. With the user `token` the password can be an access token.
+//! Parses a connection URL: `ndb://USER:PASSWORD@HOST:PORT`, or `ndbs://…` for TLS. With the user `token`, the password
+//! can be an access token.
 //!
-//! `?ca=FILE` after an address with TLS names a PEM file. The server's certificate must be in it, or be
-//! signed by one that is. Without it the authorities count that the system trusts. `cert=FILE&key=FILE` name the
-//! client's own certificate and its key, which can take the place of a password.
+//! With TLS, `?ca=FILE` names a PEM file that holds the server's certificate or the CA that signed it. The default is
+//! the system's trusted roots. `cert=FILE&key=FILE` name a client certificate and its key, which can replace a password.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -49,7 +48,7 @@ impl fmt::Display for Address {
 }
 
 impl Address {
-    /// Whether a token is sent, which whoever reads it can use.
+    /// Whether a token is sent. An eavesdropper could reuse it.
     pub(crate) fn has_token(&self) -> bool {
         self.pass.starts_with(access_token::PREFIX)
     }
@@ -59,9 +58,12 @@ impl Address {
         Address::read(url).ok_or_else(|| {
             Failure::new(
                 SqlState::InvalidParameterValue,
-                format!("\"{}\" is not a server's address", without_password(url)),
+                format!(
+                    "\"{}\" is not a valid server address",
+                    without_password(url)
+                ),
             )
-            .with_hint("write ndb://USER@HOST:PORT, or ndbs://USER@HOST:PORT?ca=FILE for TLS")
+            .with_hint("Write ndb://USER@HOST:PORT, or ndbs://USER@HOST:PORT?ca=FILE for TLS.")
         })
     }
 

@@ -1,4 +1,4 @@
-//! One value that several clients change at a time.
+//! Atomic operations on one column of one row, for values that several clients change concurrently.
 
 use std::time::Duration;
 
@@ -125,7 +125,7 @@ fn integer(value: Option<Value>) -> Result<i64> {
         Some(Value::Int4(n)) => Ok(n.into()),
         Some(Value::Int8(n)) => Ok(n),
         _ => {
-            let message = "the column holds no integer";
+            let message = "the column is not of an integer type";
             Err(Failure::new(SqlState::DatatypeMismatch, message))
         }
     }

@@ -1,4 +1,4 @@
-//! What can be asked, of a client and within a transaction.
+//! Request methods shared by `Client` and `Transaction`.
 
 use nodedb_types::wire::Request;
 use nodedb_types::{Failure, Result, SqlState, Value};

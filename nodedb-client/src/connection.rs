@@ -1,7 +1,7 @@
-//! One connection: a task reads answers and hands each piece to the request it belongs to.
+//! One connection. A task reads response frames and routes each to its request.
 //!
-//! Requests are numbered and written as they come. Answers come in the order of the requests, so
-//! an answer that nobody reads holds up those behind it, once its few buffered pieces are full.
+//! Requests are numbered and pipelined. Responses arrive in request order, so an unread response blocks those behind it
+//! once its small buffer is full.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -186,7 +186,7 @@ impl Connection {
         let frame = wire::frame_of(number, Kind::Request, write)?;
         let (tx, pieces) = mpsc::channel(PIECES_MAX);
         lock(&self.shared.waiting).insert(number, tx);
-        // Whoever sees the end of the connection first also empties the table, in either order.
+        // The first to see the end of the connection empties the table; either order is fine.
         if let Some(failure) = lock(&self.shared.ended).clone() {
             lock(&self.shared.waiting).remove(&number);
             return Err(failure);

@@ -20,7 +20,7 @@
 //! # }
 //! ```
 //!
-//! Several requests are one transaction, which runs again when others have come in between:
+//! Several requests are one transaction, which is retried after a conflict:
 //!
 //! ```no_run
 //! # async fn example(client: nodedb_client::Client) -> nodedb_client::Result<()> {
@@ -34,7 +34,7 @@
 //! # }
 //! ```
 //!
-//! A set query says natively what SQL over one collection says, and becomes the same plan:
+//! A set query is the native form of SQL over one collection, and gets the same plan:
 //!
 //! ```no_run
 //! # async fn example(client: nodedb_client::Client, like: Vec<f32>) -> nodedb_client::Result<()> {

@@ -116,7 +116,7 @@ impl Rows {
                     let batch = self.decoder.decode(&mut buffer).map_err(|e| {
                         Failure::new(
                             SqlState::ProtocolViolation,
-                            format!("rows do not decode: {e}"),
+                            format!("could not decode rows: {e}"),
                         )
                     })?;
                     self.ready.extend(batch);

@@ -1,6 +1,6 @@
 //! Opens connections to one server, plain or with TLS.
 //!
-//! The certificates that a server is verified by are read once, for all connections of a client.
+//! The trusted certificates are read once for all connections of a client.
 
 use std::io;
 use std::net::IpAddr;
@@ -52,11 +52,11 @@ impl Target {
         let socket = TcpStream::connect((host.as_str(), *port)).await;
         let socket = socket.map_err(|e| {
             self.unreachable(&e)
-                .with_hint("is the server running? ndb serve prints its addresses when it is ready")
+                .with_hint("Check that the server is running. ndb serve prints its addresses when it is ready.")
         })?;
         socket.set_nodelay(true).map_err(|e| self.unreachable(&e))?;
         if self.tls.is_none() && self.address.has_token() && !is_near(&socket) {
-            let message = "a token is not sent to another machine without encryption";
+            let message = "cannot send a token to another machine without encryption";
             return Err(Failure::new(SqlState::InvalidAuthorization, message)
                 .with_hint("write ndbs://token:TOKEN@HOST:PORT?ca=FILE"));
         }
@@ -87,10 +87,9 @@ impl Target {
                 return self.not_native();
             }
             Some(TlsError::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-                "name the file with the server's certificate, or with that of its authority: \
-                 ndbs://HOST:PORT?ca=FILE"
+                "Give the certificate of the server or of its authority with ndbs://HOST:PORT?ca=FILE."
             }
-            Some(TlsError::InvalidMessage(_)) => "without TLS the address is ndb://HOST:PORT",
+            Some(TlsError::InvalidMessage(_)) => "Without TLS the address is ndb://HOST:PORT.",
             _ => return self.unreachable(error),
         };
         self.unreachable(error).with_hint(hint)
@@ -101,7 +100,7 @@ impl Target {
     pub(crate) fn not_greeted(&self, why: Failure) -> Failure {
         match &self.address.identity {
             Some(identity) => why.with_hint(format!(
-                "the server may not accept the certificate in {}",
+                "The server may not accept the certificate in {}.",
                 identity.certificate.display()
             )),
             None => self.not_native(),
@@ -114,7 +113,7 @@ impl Target {
             SqlState::ProtocolViolation,
             format!("{} does not speak NodeDB's native protocol", self.address),
         )
-        .with_hint("ndb serve prints the right port after native=")
+        .with_hint("Use the port that ndb serve prints after \"native=\".")
     }
 }
 
@@ -162,9 +161,9 @@ fn system_roots() -> Result<RootCertStore> {
         let why = found.errors.first().map(ToString::to_string);
         let failure = Failure::new(
             SqlState::IoError,
-            "the system has no certificates to verify a server by",
+            "no trusted root certificates found on this system",
         )
-        .with_hint("name a file with the server's certificate: ndbs://HOST:PORT?ca=FILE");
+        .with_hint("Give the server's certificate with ndbs://HOST:PORT?ca=FILE.");
         return Err(match why {
             Some(why) => failure.with_detail(why),
             None => failure,
@@ -193,7 +192,7 @@ fn certificates_of(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let text = std::fs::read(path).map_err(|e| bad(&e))?;
     let all = CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>();
     match all.map_err(|e| bad(&e))? {
-        none if none.is_empty() => Err(bad(&"there are none in PEM")),
+        none if none.is_empty() => Err(bad(&"no PEM data found")),
         all => Ok(all),
     }
 }

@@ -1,8 +1,7 @@
-//! Transactions, each over a connection of its own.
+//! Transactions. Each has its own connection.
 //!
-//! A server answers the requests of one connection in their order. If two transactions shared one, the
-//! first could wait for a lock of the second, whose commit waits behind it. So each has a connection to
-//! itself, which is kept for the next one ([`Spares`]).
+//! A server answers the requests of one connection in order. If two transactions shared one, the first could wait for a
+//! lock of the second, whose commit is queued behind it. Idle connections are pooled for later transactions ([`Spares`]).
 
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Deref;

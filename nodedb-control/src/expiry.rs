@@ -1,10 +1,9 @@
-//! Deletes rows that have expired, in the background.
+//! The background job that deletes expired rows of key-value collections.
 //!
-//! Nobody sees them from the moment on that their column `expires_at` says; here they give their space back.
-//! The rows are looked for by an index on that column where there is one, else among all rows. The more a search
-//! costs, the longer the next one waits, so that searching takes a fiftieth of the time at most.
+//! A row is invisible from the time in its column `expires_at`; this job only reclaims its space. It uses an index on
+//! that column if there is one, and scans the table otherwise.
 //!
-//! A row that a transaction has locked is skipped until the next pass, and logged. It keeps no other row.
+//! A row that a transaction has locked is logged and skipped until the next run. It does not delay other rows.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -154,15 +153,15 @@ async fn collect(
         Some(tables) => tables.clone(),
         None => [collection.id].into(),
     };
-    let program = |(shard, key): &(ShardId, Box<[u8]>)| {
-        let program: Arc<dyn KeyOperation> = match &others {
+    let operation = |(shard, key): &(ShardId, Box<[u8]>)| {
+        let operation: Arc<dyn KeyOperation> = match &others {
             Some(_) => keys.deletion(key)?,
             None => Arc::new(Collect(key.clone())),
         };
         let shard = *shard;
         Ok::<_, Failure>(PlacedOperation {
             shard,
-            operation: program,
+            operation: operation,
         })
     };
     let mut locked = HashSet::new();
@@ -175,8 +174,8 @@ async fn collect(
             // A part with a locked row is halved until that row is alone.
             let mut parts: Vec<_> = own.chunks(ROWS_MAX).collect();
             while let Some(part) = parts.pop() {
-                let programs = part.iter().map(&program).collect::<Result<_>>()?;
-                match (run_on(worker, core, &collections, programs).await, part) {
+                let operations = part.iter().map(&operation).collect::<Result<_>>()?;
+                match (run_on(worker, core, &collections, operations).await, part) {
                     (Err(failure), [(_, key)]) if failure.retry() => {
                         locked.insert(key.clone());
                     }
@@ -194,17 +193,17 @@ async fn collect(
     Ok(locked.len())
 }
 
-/// Runs programs in one commit. Fails with 40001 (retry) when one of their rows is locked.
+/// Runs key operations in one commit. Fails with 40001 (retry) when one of their rows is locked.
 async fn run_on(
     worker: &Worker,
     core: CoreId,
     collections: &Arc<[CollectionId]>,
-    programs: Vec<PlacedOperation>,
+    operations: Vec<PlacedOperation>,
 ) -> Result<()> {
     let statement = worker.system_statement(worker.node.clock.now());
     let run = Op::Run(Run {
         collections: collections.clone(),
-        operations: programs,
+        operations: operations,
         is_lazy: false,
         is_batch: false,
     });

@@ -1,16 +1,15 @@
-//! The event plane: change data capture (CDC) and the scheduler of background jobs ([`schedule`]).
+//! The event plane: change data capture (CDC), and the scheduler of background jobs ([`schedule`]).
 //!
-//! Cores emit every durable commit of a collection that has a stream (E1). This plane, one thread
-//! with a current-thread Tokio runtime ([`plane`]), puts them into one order and serves readers:
+//! Cores emit every durable commit of a collection that has a change stream (E1). The plane is one thread with a
+//! current-thread Tokio runtime ([`plane`]). It orders the commits and serves readers:
 //!
-//! * [`bus`] drains the cores' rings, merges by (commit timestamp, shard, LSN) what is below the
-//!   low marks of all cores, and keeps the newest of it in a small window.
-//! * The logs of the data plane are the store of everything older; [`log`] reads them back on a
-//!   thread of its own, at a limited rate, one page at a time for all readers.
-//! * [`stream`] is one reader: from the log until it reaches the window, then from the window.
+//! * [`bus`] drains the cores' rings, merges the events below the low watermarks of all cores, and keeps the newest in a
+//!   small window.
+//! * [`log`] reads older events from the WAL, on its own thread and at a limited rate.
+//! * [`stream`] serves one reader: from the WAL until it reaches the window, then from the window.
 //!
-//! Memory is bounded whatever readers do: a ring that is full, a window that has moved on and
-//! events that wait too long are left to the log. A stalled reader parks its own task.
+//! Memory is bounded whatever readers do, because any event that is dropped from memory is still in the WAL. A stalled
+//! reader blocks only its own task.
 
 pub mod bus;
 pub mod log;

@@ -1,8 +1,7 @@
-//! Reading back from the logs: one thread for all readers, at a limited rate.
+//! Reads old events from the WAL: one thread for all readers, at a limited rate.
 //!
-//! The thread opens the log when something is read for the first time and answers one page at a
-//! time, so readers share the disk in turn. After a page it rests for as long as the bytes that
-//! were read take at the rate. A failed log is opened anew for the next page.
+//! The thread opens the WAL on first use and serves one page at a time, so readers share the disk fairly. After each page
+//! it sleeps to keep the rate. After a failure it reopens the WAL for the next page.
 
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
@@ -13,15 +12,15 @@ use nodedb_bridge::port::{EventLog, LogPage, LogQuery, OpenEventLog};
 use nodedb_types::limits::{STREAM_LOG_BYTES_PER_SECOND, STREAM_LOG_READERS_MAX};
 use nodedb_types::{Failure, Result, SqlState};
 
-use crate::plane::Turn;
+use crate::plane::LogPermit;
 
-type Answer = oneshot::Sender<Result<(LogPage, Turn)>>;
-type Job = (LogQuery, Turn, Answer);
-/// Every turn has at most one page asked for: it goes with the question and returns with the page,
+type Answer = oneshot::Sender<Result<(LogPage, LogPermit)>>;
+type Job = (LogQuery, LogPermit, Answer);
+/// Every permit has at most one page asked for: it goes with the question and returns with the page,
 /// so a reader that goes away meanwhile leaves none before its place in the queue is free.
 const QUEUE: usize = STREAM_LOG_READERS_MAX;
 
-/// The readers' way to whoever reads the log for them.
+/// The readers' handle to the thread that reads the WAL.
 pub struct LogClient {
     jobs: SyncSender<Job>,
 }
@@ -52,11 +51,11 @@ impl LogClient {
         (LogClient { jobs }, LogServer::new(queue, open))
     }
 
-    /// One page, held by a turn.
-    pub async fn page(&self, query: LogQuery, turn: Turn) -> Result<(LogPage, Turn)> {
+    /// One page, held by a permit.
+    pub async fn page(&self, query: LogQuery, permit: LogPermit) -> Result<(LogPage, LogPermit)> {
         let (answer, answered) = oneshot::channel();
         self.jobs
-            .try_send((query, turn, answer))
+            .try_send((query, permit, answer))
             .map_err(|_| Failure::internal("the thread that reads the logs back takes no more"))?;
         answered
             .await
@@ -89,14 +88,14 @@ impl LogServer {
     }
 
     /// Gives the bytes that were read.
-    fn answer(&mut self, (query, turn, answer): Job) -> u64 {
+    fn answer(&mut self, (query, permit, answer): Job) -> u64 {
         if answer.is_canceled() {
             return 0;
         }
         let page = self.read(&query);
         let read = page.as_ref().map_or(0, |page| page.bytes_read);
         // The reader may be gone.
-        let _ = answer.send(page.map(|page| (page, turn)));
+        let _ = answer.send(page.map(|page| (page, permit)));
         read
     }
 

@@ -1,8 +1,7 @@
-//! The plane's thread, and the handle that control reads streams through.
+//! The event plane's thread, and the handle through which control reads streams.
 //!
-//! While a stream is being read the thread sleeps on its eventfd like any consumer of a ring and
-//! every commit wakes it. While none is, nobody waits for events: it looks at the rings a few
-//! times a second instead, which costs the cores nothing.
+//! While a stream has a reader, the thread sleeps on its eventfd and every commit wakes it. Without readers it polls the
+//! rings a few times a second, so the cores pay for no wake-ups.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -37,18 +36,18 @@ pub struct Shared {
     /// More is final than before.
     pub news: Notify,
     pub log: LogClient,
-    /// Turns to hold a page of the log.
-    turns: Arc<Semaphore>,
-    /// Reads that wait for a turn.
+    /// Permits to hold a page of the log.
+    permits: Arc<Semaphore>,
+    /// Reads that wait for a permit.
     waiting: Cell<usize>,
     /// One more waits.
     wanted: Notify,
 }
 
-/// A read's turn to hold a page of the log: [`STREAM_LOG_READERS_MAX`] have one at a time.
-pub type Turn = OwnedSemaphorePermit;
+/// A read's permit to hold a page of the log: [`STREAM_LOG_READERS_MAX`] have one at a time.
+pub type LogPermit = OwnedSemaphorePermit;
 
-/// The plane without its thread: for the thread, and for whoever steps it by hand.
+/// The plane without its thread, so that tests and the simulation can step it.
 pub struct Plane {
     shared: Rc<Shared>,
     requests: mpsc::Receiver<Opened>,
@@ -65,20 +64,20 @@ impl Shared {
         advanced
     }
 
-    /// A turn to read back from the log, in the order of asking. Each read asks for one page at a
+    /// A permit to read back from the log, in the order of asking. Each read asks for one page at a
     /// time and waits behind all others for the next, so all go on at the same pace however many
-    /// they are; their number is limited, and so is the time for which a turn is kept.
-    pub async fn turn(&self) -> Turn {
-        if let Ok(turn) = self.turns.clone().try_acquire_owned() {
-            return turn;
+    /// they are; their number is limited, and so is the time for which a permit is kept.
+    pub async fn permit(&self) -> LogPermit {
+        if let Ok(permit) = self.permits.clone().try_acquire_owned() {
+            return permit;
         }
         let _waits = Waits::new(&self.waiting);
         self.wanted.notify_waiters();
-        let turn = self.turns.clone().acquire_owned().await;
-        turn.expect("nobody closes the turns")
+        let permit = self.permits.clone().acquire_owned().await;
+        permit.expect("nobody closes the permits")
     }
 
-    /// Ready once others have waited for a turn for so long that one whose reader takes nothing
+    /// Ready once others have waited for a permit for so long that one whose reader takes nothing
     /// gives its own back.
     pub async fn wanted(&self) {
         loop {
@@ -96,7 +95,7 @@ impl Shared {
     }
 }
 
-/// Counts a read for as long as it waits for a turn.
+/// Counts a read for as long as it waits for a permit.
 struct Waits<'a>(&'a Cell<usize>);
 
 impl<'a> Waits<'a> {
@@ -117,13 +116,13 @@ pub struct Opened {
     request: StreamRequest,
     to: StreamSender,
     gone: ReaderGone,
-    seat: Seat,
+    slot: ReaderSlot,
 }
 
 /// Counts a reader for as long as it is served.
-struct Seat(Arc<AtomicUsize>);
+struct ReaderSlot(Arc<AtomicUsize>);
 
-impl Drop for Seat {
+impl Drop for ReaderSlot {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -139,11 +138,12 @@ pub struct Streams {
 impl StreamReader for Streams {
     fn open(&self, request: StreamRequest) -> Result<StreamRows> {
         let taken = self.readers.fetch_add(1, Ordering::Relaxed);
-        let seat = Seat(self.readers.clone());
+        let slot = ReaderSlot(self.readers.clone());
         let full = || {
             let message = "too many change streams are being read";
-            Failure::new(SqlState::TooManyConnections, message)
-                .with_detail(format!("At most {STREAM_READERS_MAX} are at a time."))
+            Failure::new(SqlState::TooManyConnections, message).with_detail(format!(
+                "At most {STREAM_READERS_MAX} readers are allowed at a time."
+            ))
         };
         if taken >= STREAM_READERS_MAX {
             return Err(full());
@@ -153,7 +153,7 @@ impl StreamReader for Streams {
             request,
             to,
             gone,
-            seat,
+            slot,
         };
         self.opened.try_send(opened).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => full(),
@@ -194,7 +194,7 @@ impl Plane {
                 bus: RefCell::new(Bus::new(ends, clock, BusLimits::default())),
                 news: Notify::new(),
                 log,
-                turns: Arc::new(Semaphore::new(STREAM_LOG_READERS_MAX)),
+                permits: Arc::new(Semaphore::new(STREAM_LOG_READERS_MAX)),
                 waiting: Cell::new(0),
                 wanted: Notify::new(),
             }),
@@ -231,10 +231,10 @@ async fn serve(shared: Rc<Shared>, opened: Opened) {
         request,
         to,
         gone,
-        seat,
+        slot,
     } = opened;
     stream::serve(shared, request, to, gone).await;
-    drop(seat);
+    drop(slot);
 }
 
 /// The running plane.

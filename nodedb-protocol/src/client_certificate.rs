@@ -1,9 +1,8 @@
-//! Certificates of clients: who may sign them, and which user they name.
+//! Client certificates (mutual TLS): which CAs may sign them, and which user they name.
 //!
-//! 1. The server asks each client for a certificate in the TLS handshake. Clients without one go on as before.
-//! 2. A certificate must be signed by one of the authorities that the server was given, and be valid. Otherwise
-//!    the handshake fails.
-//! 3. The common name of its subject is a user's name. `login::demand` asks this user for no password.
+//! 1. The server asks each client for a certificate in the TLS handshake. A client may decline.
+//! 2. A certificate must be valid and signed by one of the configured CAs. Otherwise the handshake fails.
+//! 3. The common name of its subject is a user name. `login::demand` asks this user for no password.
 //!
 //! Revocation lists are not read.
 
@@ -35,7 +34,7 @@ pub(super) type Verifier = Arc<dyn ClientCertVerifier>;
 /// Makes a verifier. `authorities`: their certificates as PEM. Fails with 22023 when they cannot be used.
 pub(super) fn verifier(authorities: &[u8], provider: Arc<CryptoProvider>) -> Result<Verifier> {
     let bad = |why: &dyn std::fmt::Display| {
-        let message = format!("the certificates of clients' authorities cannot be used: {why}");
+        let message = format!("could not load the client CA certificates: {why}");
         Failure::new(SqlState::InvalidParameterValue, message)
     };
     let mut roots = RootCertStore::empty();
@@ -44,7 +43,7 @@ pub(super) fn verifier(authorities: &[u8], provider: Arc<CryptoProvider>) -> Res
         roots.add(authority).map_err(|e| bad(&e))?;
     }
     if roots.is_empty() {
-        return Err(bad(&"the file has none in PEM"));
+        return Err(bad(&"the file contains no PEM certificate"));
     }
     WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
         .allow_unauthenticated()

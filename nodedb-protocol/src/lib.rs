@@ -1,6 +1,6 @@
-//! Listeners: how clients reach sessions.
+//! The listeners: pgwire, HTTP, the native protocol, RESP and line protocol. They connect clients to sessions.
 //!
-//! One task on the first worker accepts; each connection goes to the worker with the fewest.
+//! A task on the first worker accepts connections and passes each to the least loaded worker.
 
 pub mod buffers;
 mod client_certificate;

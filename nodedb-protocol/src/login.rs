@@ -1,15 +1,13 @@
-//! Who connects, and what a client has to show for it, over every protocol.
+//! Authentication, shared by all protocols.
 //!
-//! As long as the superuser has no password, whoever is on this machine may use the server: under the name
-//! of a role without a password as that role, under any other name as the superuser. After that everybody
-//! needs the password of a role, or a certificate that names it ([`crate::client_certificate`]). A name that nobody
-//! has is asked for a password like any other.
+//! While the superuser has no password, local clients are trusted. A client that names a role without a password gets
+//! that role, and one that gives an unknown name gets the superuser. Once the superuser has a password, every client
+//! needs a role's password or a certificate ([`crate::client_certificate`]). An unknown user is asked for a password too,
+//! so clients cannot probe for names.
 //!
-//! An address from which wrong passwords came waits for its next answers, right or wrong, longer with each
-//! failure.
+//! After failed logins, all answers to that address are delayed. The delay grows with each failure.
 //!
-//! A client can send an access token instead ([`with_token`]). It is always checked, also where no password is
-//! needed.
+//! A client can send an access token instead ([`with_token`]). It is always checked, even if no password is required.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -37,7 +35,7 @@ use nodedb_control::session::Session;
 /// Bytes of a message before its sender is known.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 10;
 /// How long a client has to say who it is.
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Connections of one address whose clients have not said yet who they are.
 const OPENING_MAX: usize = 1000;
 /// Passwords that are computed at a time, for clients that send them.
@@ -184,18 +182,18 @@ impl Logins {
 
 /// Fails with 28000 when somebody else could read or change what a client sends.
 pub fn check_encrypted(origin: Origin) -> Result<()> {
-    match is_near(origin) || origin.encryption.is_some() {
+    match is_local(origin) || origin.encryption.is_some() {
         true => Ok(()),
         false => Err(Failure::new(
             SqlState::InvalidAuthorization,
             "connections from other machines have to be encrypted",
         )
-        .with_hint("psql and drivers: sslmode=verify-ca; HTTP: https://; ndb: ndbs://")),
+        .with_hint("Use sslmode=verify-ca with psql and drivers, https:// with HTTP, and ndbs:// with ndb.")),
     }
 }
 
 /// Whether a client is on this machine.
-fn is_near(origin: Origin) -> bool {
+fn is_local(origin: Origin) -> bool {
     let address = origin.client.map(|client| client.ip().to_canonical());
     address.is_some_and(|address| address.is_loopback())
 }
@@ -206,7 +204,7 @@ pub fn demand(node: &Node, user: &str, origin: Origin, certified: Option<&str>) 
     check_encrypted(origin)?;
     let owner = catalog.owner();
     let is_open =
-        is_near(origin) && owner.password.is_none() && !node.is_on_network.load(Ordering::Relaxed);
+        is_local(origin) && owner.password.is_none() && !node.is_on_network.load(Ordering::Relaxed);
     let found = catalog.role(user);
     let now = now_us(&node.clock);
     let is_valid = |role: &Arc<Role>| role.valid_until.is_none_or(|until| now < until);
@@ -273,7 +271,7 @@ async fn wait(node: &Node, origin: Origin) {
     let from = origin.client.map(|client| client.ip());
     let delay = from.map_or(Duration::ZERO, |from| node.shared().logins.delay(from));
     if !delay.is_zero() {
-        // reason: whoever guesses passwords waits for each answer, and learns nothing by giving up early.
+        // reason: a client that guesses passwords waits for each answer, and learns nothing by giving up early.
         tokio::time::sleep(delay).await;
     }
 }
@@ -399,13 +397,13 @@ fn has_token(role: &Role, hash: &[u8; 32], now_us: i64) -> bool {
         && role.tokens.iter().any(|known| known.fits(hash, now_us))
 }
 
-/// The superuser, for whoever has [`Logins::pass`].
+/// The superuser, for a client that has [`Logins::pass`].
 pub fn with_pass(node: &Node, pass: &str) -> Result<Arc<Role>> {
     match is_same(node.shared().logins.pass()?.as_bytes(), pass.as_bytes()) {
         true => Ok(node.catalog.load().owner()),
         false => Err(Failure::new(
             SqlState::InvalidPassword,
-            "the pass is not that of this start of the node",
+            "the pass is not valid for this run of the node",
         )),
     }
 }

@@ -1,6 +1,6 @@
-//! Backups from outside: directories and their locks, restoring one, checking one.
+//! The file side of backups: target directories and their locks, restore, and verification.
 //!
-//! What is copied and how is in `nodedb_data::backup`.
+//! `nodedb_data::backup` does the copying.
 
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
@@ -102,12 +102,12 @@ fn open_target(target: &Path, data_dir: &Path) -> Result<(PathBuf, File)> {
     });
     let (real, rest) = existing
         .next()
-        .ok_or_else(|| refused(format!("\"{shown}\" leads nowhere")))?;
+        .ok_or_else(|| refused(format!("could not resolve the path \"{shown}\"")))?;
     let is_there = rest.as_os_str().is_empty();
     let resolved = if is_there { real } else { real.join(rest) };
     let own = fs::canonicalize(data_dir).map_err(|e| failed(&e))?;
     if resolved.starts_with(&own) {
-        let message = format!("\"{shown}\" lies in the data directory");
+        let message = format!("\"{shown}\" is inside the data directory");
         return Err(refused(message).with_hint("Give a directory on another disk."));
     }
     let mut make = fs::DirBuilder::new();

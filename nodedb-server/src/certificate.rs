@@ -1,11 +1,10 @@
-//! The certificate for TLS: the files that it is read from, and the one that a server makes itself.
+//! Loads the TLS certificate, or creates a self-signed one.
 //!
-//! Without `--tls-cert` the certificate is in the folder `tls` of the data directory. The first start of a
-//! server makes it: signed by its own key, for the names of the machine, and without an end. So every
-//! client can encrypt its connection, and one that has a copy of `tls/cert.pem` can verify the server. A
-//! node that only its own process connects to does without ([`Config::has_tls`]).
+//! Without `--tls-cert` the certificate is in the folder `tls` of the data directory. The first start creates it:
+//! self-signed, for the machine's names, and without expiry. So every client can use TLS, and one with a copy of
+//! `tls/cert.pem` can verify the server. An embedded node has no certificate ([`Config::has_tls`]).
 //!
-//! `--tls-client-ca` names a file with the authorities whose certificates clients can show.
+//! `--tls-client-ca` names a file with the CAs that may sign client certificates.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::Write;
@@ -45,7 +44,7 @@ impl Files {
             let (certificate, key) = (self.certificate.display(), self.key.display());
             let mut detail = format!("The certificate is in {certificate}, its key in {key}.");
             if let Some(file) = &self.authorities {
-                let authorities = format!(" Clients' authorities are in {}.", file.display());
+                let authorities = format!(" The client CA certificates are in {}.", file.display());
                 detail.push_str(&authorities);
             }
             failure.with_detail(detail)
@@ -76,7 +75,7 @@ impl Certificate {
                     if failure.code() != SqlState::DiskFull {
                         return Err(failure);
                     }
-                    tracing::warn!("there is no TLS until the next start: {failure}");
+                    tracing::warn!("TLS is disabled until the next start: {failure}");
                     return Ok(None);
                 }
                 Files {

@@ -1,8 +1,8 @@
 //! Settings: flags, then `NODEDB_*`, then a TOML file, then defaults.
 //!
-//! All of them stand in one table, [`SETTINGS`], from which the names of flags, variables and file
+//! All of them are in one table, [`SETTINGS`], from which the names of flags, variables and file
 //! keys follow. An unknown key is an error with a suggestion. An unknown variable is only a warning, because
-//! other programs set variables too. `NODEDB_TEST_*` and `NODEDB_TOKEN`, which clients use, are no settings.
+//! other programs set variables too. `NODEDB_TEST_*` and `NODEDB_TOKEN`, which clients use, are not settings.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -100,7 +100,7 @@ pub static SETTINGS: &[Setting] = &[
             if !shards.is_power_of_two()
                 || !(limits::SHARDS_MIN..=limits::SHARDS_MAX).contains(&shards)
             {
-                return Err("shards is a power of two from 4 to 256".to_owned());
+                return Err("shards must be a power of two from 4 to 256".to_owned());
             }
             c.shards = Some(shards);
             Ok(())
@@ -108,7 +108,7 @@ pub static SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "listen",
-        help: "address to listen on; others than loopback need a password of the superuser",
+        help: "address to listen on; any but loopback needs a superuser password",
         default: "127.0.0.1",
         set: |c, v| {
             let address = if v == "localhost" { "127.0.0.1" } else { v };
@@ -182,7 +182,7 @@ pub static SETTINGS: &[Setting] = &[
         set: |c, v| {
             let cores: u16 = number(v)?;
             if cores == 0 {
-                return Err("there is at least one core".to_owned());
+                return Err("cores must be at least 1".to_owned());
             }
             c.cores = Some(cores);
             Ok(())
@@ -227,7 +227,7 @@ pub static SETTINGS: &[Setting] = &[
         set: |c, v| {
             let log = bytes(v)?;
             if log < CHECKPOINT_LOG_MIN {
-                return Err("checkpoint_log is at least 64kB".to_owned());
+                return Err("checkpoint_log must be at least 64kB".to_owned());
             }
             c.checkpoint_log = Some(log);
             Ok(())
@@ -248,7 +248,7 @@ pub static SETTINGS: &[Setting] = &[
         default: "24h",
         set: |c, v| {
             let ms = parse_duration(v).filter(|ms| *ms > 0);
-            let ms = ms.ok_or_else(|| format!("\"{v}\" is no duration"))?;
+            let ms = ms.ok_or_else(|| format!("\"{v}\" is not a duration"))?;
             c.reply_retention = Duration::from_millis(ms);
             Ok(())
         },
@@ -292,7 +292,7 @@ pub static SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "log_file",
-        help: "file that the log is added to",
+        help: "file to append the log to",
         default: "standard error",
         set: |c, v| {
             c.log.file = Some(PathBuf::from(v));
@@ -301,14 +301,14 @@ pub static SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "log_min_duration_statement",
-        help: "log statements that take at least so long, such as 250ms or 2s; -1 logs none",
+        help: "log statements that take at least this long, such as 250ms or 2s; -1 logs none",
         default: "-1",
         set: |c, v| {
             c.logging.slow_ns = match v {
                 "-1" => None,
                 _ => {
                     let ms = parse_duration(v);
-                    let ms = ms.ok_or_else(|| format!("\"{v}\" is no duration"))?;
+                    let ms = ms.ok_or_else(|| format!("\"{v}\" is not a duration"))?;
                     Some(ms * 1_000_000)
                 }
             };
@@ -356,13 +356,13 @@ fn bytes(text: &str) -> std::result::Result<u64, String> {
         "tb" | "t" | "tib" => 1u64 << 40,
         other => {
             return Err(format!(
-                "\"{other}\" is no unit of memory (B, kB, MB, GB, TB)"
+                "\"{other}\" is not a memory unit (B, kB, MB, GB, TB)"
             ));
         }
     };
     number::<u64>(digits)?
         .checked_mul(unit)
-        .ok_or_else(|| format!("\"{text}\" is more memory than there is"))
+        .ok_or_else(|| format!("\"{text}\" is out of range for a memory size"))
 }
 
 impl Default for Config {
@@ -484,8 +484,8 @@ impl Config {
 
     fn check(&self) -> Result<()> {
         if self.tls_cert.is_some() != self.tls_key.is_some() {
-            return Err(bad("tls_cert and tls_key need each other".to_owned())
-                .with_hint("set both, or neither for a certificate that the server makes"));
+            return Err(bad("tls_cert and tls_key must be set together".to_owned())
+                .with_hint("Set both, or set neither to use a self-signed certificate."));
         }
         Ok(())
     }

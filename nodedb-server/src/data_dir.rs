@@ -1,9 +1,9 @@
-//! The data directory: who has it open, and what it was made as.
+//! The data directory: its lock and its manifest.
 //!
-//! It is 0700. `lock` is held (flock) by the process that has it open and names it. `manifest`
-//! carries the version of the format, the number of shards, how row ids are divided among them, the
-//! database's id and the seed of the key hash, and at its end a checksum. It is written to the side,
-//! synced and renamed into place, once, and again only when the directory is [converted](convert).
+//! The directory has mode 0700. The process that opens it holds `lock` (flock) and writes its id there. `manifest` holds
+//! the format version, the number of shards, the division of row ids among them, the database id, the seed of the key
+//! hash, and a checksum. It is written to a temporary file, synced and renamed: once at creation, and again only when
+//! the directory is [converted](convert).
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read, Seek, Write};
@@ -57,7 +57,7 @@ fn hexadecimal(text: &str) -> Result<u64> {
     u64::from_str_radix(text, 16).map_err(|_| {
         Failure::new(
             SqlState::DataCorrupted,
-            "the manifest holds a number that is none",
+            "the manifest contains an invalid number",
         )
     })
 }
@@ -137,7 +137,7 @@ impl DataDir {
                     manifest.shards
                 ),
             )
-            .with_hint("the number of shards is fixed when a data directory is made"));
+            .with_hint("The number of shards is fixed when a data directory is created."));
         }
         Ok(DataDir {
             path: path.to_owned(),
@@ -191,7 +191,7 @@ fn refuse_foreign(path: &Path) -> Result<()> {
         )
     };
     if !path.is_dir() {
-        return Err(refused("is not a folder").with_hint("a file is loaded with ndb import"));
+        return Err(refused("is not a folder").with_hint("Use ndb import to load a file."));
     }
     if path.join("manifest").exists() || path.join("wal").exists() {
         return Ok(());
@@ -203,7 +203,7 @@ fn refuse_foreign(path: &Path) -> Result<()> {
         let entry = entry.map_err(|e| io("cannot read", path, &e))?;
         if !own.iter().any(|name| entry.file_name() == *name) {
             return Err(refused("is neither a data directory nor empty")
-                .with_hint("give a new folder, or one that ndb has made"));
+                .with_hint("Give a new folder, or one that ndb has created."));
         }
     }
     Ok(())
@@ -222,7 +222,7 @@ fn take_lock(dir: &Path) -> Result<File> {
     let mut file = opened.map_err(|e| io("cannot open", &path, &e))?;
     if !ffi::lock_exclusive(file.as_raw_fd()) {
         let mut holder = String::new();
-        // Whoever holds it wrote its number; a lock without one is being taken right now.
+        // The holder wrote its process id; a lock without one is being taken right now.
         let _ = file.read_to_string(&mut holder);
         let holder = if holder.trim().is_empty() {
             "another process"
@@ -233,7 +233,7 @@ fn take_lock(dir: &Path) -> Result<File> {
             SqlState::ObjectInUse,
             format!("{} is open in {holder}", dir.display()),
         )
-        .with_hint("stop that one, or give another --data-dir"));
+        .with_hint("Stop that process, or give another --data-dir."));
     }
     // Over the old name, whose block there is already: a full disk must not keep a start away, not
     // even where there is no room for the name.
@@ -295,10 +295,10 @@ pub(crate) fn read_manifest(path: &Path, text: &str) -> Result<Manifest> {
         .map_err(|e: toml::de::Error| corrupt(e.message().to_owned()))?;
     let count = manifest.shards;
     if !count.is_power_of_two() || !(limits::SHARDS_MIN..=limits::SHARDS_MAX).contains(&count) {
-        return Err(corrupt(format!("{count} is no number of shards")));
+        return Err(corrupt(format!("invalid number of shards: {count}")));
     }
     if !manifest.space().is_valid(count) {
-        return Err(corrupt("the row ids cannot be divided so".to_owned()));
+        return Err(corrupt("invalid division of row ids".to_owned()));
     }
     Ok(manifest)
 }

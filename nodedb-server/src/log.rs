@@ -106,7 +106,7 @@ fn cannot(what: &str, error: &io::Error) -> Failure {
     Failure::new(SqlState::IoError, format!("{what}: {error}"))
 }
 
-/// Waits until what was logged before is written, [`FLUSH_MAX`] at most: whoever reads the log may
+/// Waits until what was logged before is written, [`FLUSH_MAX`] at most: the reader of the log may
 /// have stopped reading.
 pub fn flush() {
     let Some(queue) = QUEUE.get() else {
@@ -142,7 +142,7 @@ fn write(mut output: Box<dyn Write + Send>, format: LogFormat, lines: &Receiver<
         let lost = LOST.swap(0, Ordering::Relaxed);
         if lost > 0 {
             let mut fields = Fields {
-                message: "events are missing here, since they came too fast".to_owned(),
+                message: "log events were dropped because the queue was full".to_owned(),
                 ..Fields::default()
             };
             fields.others.insert("events".to_owned(), lost.into());

@@ -1,7 +1,7 @@
-//! How much memory a node may use: what it was told, or half of what there is.
+//! The memory limit of a node: the setting, or half of the available memory.
 //!
-//! What there is, is the machine's memory or, in a container, the least limit of its control
-//! groups (version 2), from the process's own up to the root.
+//! Available is the machine's memory or, in a container, the lowest limit of the process's cgroup (version 2) and its
+//! ancestors.
 
 use std::path::Path;
 

@@ -1,8 +1,8 @@
-//! A running node: cores, workers, listeners, put together and taken apart.
+//! Starts and stops a node: cores, workers, the event plane, listeners and background jobs.
 //!
-//! [`Node::open`] takes the lock of the data directory, starts a thread per core and per worker,
-//! lets the cores replay their logs, reads the catalog, and only then lets clients in.
-//! [`Node::stop`] does the reverse. Dropping a node stops it.
+//! [`Node::open`] locks the data directory, starts a thread per core and per worker, lets the cores replay their logs,
+//! and reads the catalog. Only then does it accept clients and start the jobs. [`Node::stop`] does the reverse. Dropping
+//! a node stops it.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::path::Path;
@@ -257,7 +257,7 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if let Some(parts) = self.parts.take() {
-            // Whoever wants to know calls `stop`.
+            // A caller that needs the outcome uses `stop`.
             let _ = parts.stop();
         }
     }
@@ -373,7 +373,7 @@ fn io_choice(setting: IoSetting) -> Result<IoChoice> {
         (IoSetting::Threads, _) => Ok(IoChoice::Threads),
         (IoSetting::Uring | IoSetting::Auto, Ok(())) => Ok(IoChoice::Uring),
         (IoSetting::Uring, Err(e)) => Err(cannot("io_uring cannot be used here", &e)
-            .with_hint("run with --io auto or --io threads")),
+            .with_hint("Run with --io auto or --io threads.")),
         (IoSetting::Auto, Err(e)) => {
             tracing::warn!("io_uring cannot be used here ({e}); using threads");
             Ok(IoChoice::Threads)
@@ -561,7 +561,7 @@ fn set_password(pool: &Pool, file: &Path) -> Result<()> {
     let (told, telling) = std::sync::mpsc::channel();
     pool.submit_to_first(Box::new(move |worker| {
         Box::pin(async move {
-            // Whoever waits for it is there until then.
+            // The receiver waits below.
             let _ = told.send(login::set_password(&worker, password).await);
         })
     }))?;
@@ -590,7 +590,7 @@ impl Sockets {
             let address = SocketAddr::new(config.listen, port);
             let socket = TcpListener::bind(address).map_err(|e| {
                 cannot(&format!("cannot listen on {address}"), &e).with_hint(format!(
-                    "choose another port with {flag}; 0 takes a free one"
+                    "Choose another port with {flag}. Port 0 picks a free one."
                 ))
             })?;
             socket
@@ -618,7 +618,7 @@ impl Sockets {
     fn serve(self, pool: &Pool, node: &Arc<nodedb_control::node::Node>) -> Result<Addresses> {
         let local = |socket: &TcpListener| {
             let address = socket.local_addr();
-            address.map_err(|e| cannot("cannot tell a socket's address", &e))
+            address.map_err(|e| cannot("cannot read a socket's address", &e))
         };
         let addresses = Addresses {
             pg: local(&self.pg)?,

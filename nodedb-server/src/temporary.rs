@@ -1,7 +1,7 @@
-//! Where temporary files of statements lie, and how much of the disk they may take.
+//! The location and the disk budget of statements' temporary files.
 //!
-//! They lie in the folder `spill` of the data directory. Unless the settings say otherwise, all of them
-//! together may take a quarter of the disk. They always leave room for the log.
+//! They are in the folder `spill` of the data directory. By default they may take a quarter of the disk together. They
+//! always leave room for the WAL.
 
 use std::io::{ErrorKind, Result};
 use std::path::Path;

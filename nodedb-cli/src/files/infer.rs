@@ -1,8 +1,7 @@
-//! The type of a column of a text file, from its values.
+//! Infers the type of a text file's column from its values.
 //!
-//! A value counts as a number, a Boolean or a time only when that type keeps all that the text says. `007`, `+49`, a
-//! number with more digits than its type has, `12E3` and `01/02/2024` are texts. So are times with nanoseconds, or with
-//! the name of a zone.
+//! A value is a number, a Boolean or a time only if that type loses nothing of its text. So these stay text: `007`,
+//! `+49`, `12E3`, `01/02/2024`, numbers with too many digits, and times with nanoseconds or a zone name.
 
 use nodedb_types::{DataType, text};
 

@@ -1,10 +1,9 @@
 //! Files as tables: `SELECT … FROM 'file.parquet'`, also CSV, TSV and NDJSON, compressed or not. `COPY … TO` writes
 //! Parquet.
 //!
-//! Parquet says what its columns are. Of the text formats the first rows tell it ([`text`]); a later row that
-//! does not fit fails the statement with its number. The columns of several files are matched by their names,
-//! and get types that hold the values of all. A column that a statement does not read cannot fail it.
-//! Nothing is kept: each statement reads the files as they are then.
+//! A Parquet file has a schema. For text formats the schema is inferred from the first rows ([`text`]); a later row
+//! that does not fit fails the statement, with its row number. Columns of several files are matched by name and get a
+//! common type. A column that a statement does not read cannot fail it. Nothing is cached between statements.
 
 mod infer;
 mod parquet;
@@ -32,7 +31,7 @@ impl Files for LocalFiles {
         };
         for file in &files {
             if format_of(file)? != (format.format, format.is_compressed) {
-                let message = format!("\"{path}\" means files of several formats");
+                let message = format!("\"{path}\" matches files of several formats");
                 return Err(Failure::unsupported(message));
             }
         }
@@ -190,7 +189,7 @@ fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
 fn format_of(path: &Path) -> Result<(FileFormat, bool)> {
     let unknown = || {
         Failure::unsupported(format!("the format of \"{}\"", path.display()))
-            .with_hint("Files are read whose names end in parquet, csv, tsv, ndjson or jsonl, the texts also with .zst.")
+            .with_hint("The file name must end in .parquet, .csv, .tsv, .ndjson or .jsonl. For text files, .zst may follow.")
     };
     match by_ending(path) {
         Ok((Some(FileFormat::Parquet), true)) | Ok((None, _)) | Err(_) => Err(unknown()),

@@ -1,7 +1,6 @@
-//! Reads and writes Parquet files. [`parquet_values`] says which types their columns have.
+//! Reads and writes Parquet files. [`parquet_values`] maps their columns to SQL types.
 //!
-//! Types that Parquet does not have are written as their text: numerics without a scale, intervals, uuids, arrays and
-//! places.
+//! Types that Parquet lacks are written as text: numerics without a scale, intervals, uuids, arrays and spatial types.
 
 use std::fs::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -151,8 +150,9 @@ pub(super) fn read(file: File, columns: &Columns, wanted: &Arc<[usize]>) -> Resu
         let (name, to) = &columns[*at];
         if let Some(own) = own[*place].filter(|own| common_type(*own, *to) != Some(*to)) {
             let (own, to) = (own.name(), to.name());
-            let message =
-                format!("column \"{name}\" is of type {own} here, and of type {to} before");
+            let message = format!(
+                "column \"{name}\" is of type {own} here, but of type {to} in an earlier file"
+            );
             return Err(Failure::new(SqlState::DatatypeMismatch, message));
         }
     }
@@ -220,7 +220,7 @@ impl Writer {
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
         let name = path.file_name().and_then(|name| name.to_str());
         let name = name.ok_or_else(|| {
-            let message = format!("\"{}\" names no file", path.display());
+            let message = format!("\"{}\" is not a file name", path.display());
             Failure::new(SqlState::UndefinedFile, message)
         })?;
         // Several statements may write the same file at a time; the last one to end counts.

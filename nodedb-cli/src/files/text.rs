@@ -1,7 +1,7 @@
-//! Text files: CSV and TSV with a header, and a JSON object per line.
+//! Text files as tables: CSV and TSV with a header, and NDJSON.
 //!
-//! The first [`SAMPLE_ROWS`] rows tell the types of the columns ([`super::infer`]). A later value that its column's type
-//! would change fails the statement.
+//! Column types are inferred from the first [`SAMPLE_ROWS`] rows ([`super::infer`]). A later value that its column's
+//! type cannot hold unchanged fails the statement.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -301,7 +301,7 @@ fn check_suits((written, text): (Written, &str), data_type: &DataType) -> Result
 
 fn sampled(failure: Failure) -> Failure {
     failure.with_hint(format!(
-        "The first {SAMPLE_ROWS} rows tell the columns and their types. Load the file into a table with ndb import."
+        "The first {SAMPLE_ROWS} rows determine the columns and their types. Load the file into a table with ndb import."
     ))
 }
 

@@ -152,7 +152,10 @@ impl<R: BufRead> Records<R> {
                     return Ok(fields);
                 }
                 Some(byte) if byte == self.delimiter => self.at += 1,
-                Some(_) => bail!("field {} goes on after its closing quote", fields.len()),
+                Some(_) => bail!(
+                    "field {} has characters after its closing quote",
+                    fields.len()
+                ),
             }
         }
     }

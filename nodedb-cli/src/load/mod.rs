@@ -1,11 +1,10 @@
-//! Reading CSV, NDJSON and Parquet into rows of a collection: `ndb import` and the demo.
+//! Imports CSV, NDJSON and Parquet into a collection, for `ndb import` and the demo.
 //!
-//! Columns are matched by name; text is cast to the column's type. Rows go in batches of one
-//! `INSERT` each; while the server works on one, the next is read. When a row is at fault, the error
-//! names it, and all rows before it are committed.
+//! Columns are matched by name, and text is cast to the column's type. Each batch of rows is one `INSERT`; the next
+//! batch is read while the server works. After a bad row, the error names it and all rows before it are committed.
 //!
-//! A format is something that gives [`Rows`]: [`csv`], [`ndjson`], [`parquet`]. [`source`] finds the
-//! format of a file and opens it; [`watch`] ends an import that is interrupted.
+//! Each format provides [`Rows`]: [`csv`], [`ndjson`], [`parquet`]. [`source`] detects the format and opens the file.
+//! [`watch`] handles interrupts.
 
 pub mod csv;
 pub mod ndjson;
@@ -210,7 +209,7 @@ impl<'a> Loader<'a> {
         let Some(Batch { rows, answer }) = self.under_way.take() else {
             return Ok(());
         };
-        let (values, done) = answer.await.context("the import broke off")?;
+        let (values, done) = answer.await.context("the import was aborted")?;
         let failure = match done {
             Ok(committed) => {
                 self.committed += committed;
@@ -240,7 +239,7 @@ impl<'a> Loader<'a> {
     }
 
     /// Sends what is pending and waits for all of it.
-    async fn settle(&mut self) -> Result<()> {
+    async fn wait_for_batch(&mut self) -> Result<()> {
         self.flush().await?;
         self.land().await
     }
@@ -281,7 +280,7 @@ impl<'a> Loader<'a> {
     /// those before it are committed all the same, and the error says how many they are.
     async fn load(mut self, rows: &mut dyn Rows) -> Result<u64> {
         let read = self.read(rows).await;
-        match self.settle().await.and(read) {
+        match self.wait_for_batch().await.and(read) {
             Ok(()) => self.finish().await,
             Err(error) if error.is::<watch::Interrupted>() => {
                 self.bar.finish_and_clear();
@@ -307,7 +306,7 @@ impl<'a> Loader<'a> {
 
     /// Sends what is left; gives the number of rows committed.
     pub async fn finish(mut self) -> Result<u64> {
-        self.settle().await?;
+        self.wait_for_batch().await?;
         self.bar.finish_and_clear();
         Ok(self.committed)
     }

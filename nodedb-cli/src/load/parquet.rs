@@ -1,4 +1,4 @@
-//! Imports a Parquet file. [`parquet_values`] says what its cells become.
+//! Imports a Parquet file. [`parquet_values`] converts its cells.
 
 use std::sync::Arc;
 

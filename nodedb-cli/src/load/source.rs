@@ -1,8 +1,7 @@
-//! A file to import: its format, from its ending or as it is told, its compression, its text.
+//! Opens a file to import. Its format and compression come from its extension or from an option.
 //!
-//! Text is UTF-8, with or without a byte order mark. Lines are read as bytes, so that an error can
-//! name the row whose bytes are no text, and up to a limit, so that a quote that is never closed
-//! does not fill the memory.
+//! Text is UTF-8, with or without a byte order mark. Lines are read as bytes, so an error can name the row with invalid
+//! UTF-8. Their length is limited, so an unterminated quote cannot fill the memory.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
@@ -81,7 +80,7 @@ pub async fn file(
     let open = || File::open(path).with_context(|| format!("cannot open {}", path.display()));
     if format == FileFormat::Parquet {
         if is_stdin || compressed {
-            bail!("Parquet is read from its end: it must be a plain file");
+            bail!("Parquet input must be a regular file, because it is read from its end");
         }
         return parquet(client, open()?, collection, progress).await;
     }

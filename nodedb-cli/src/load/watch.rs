@@ -1,8 +1,7 @@
-//! How far an import is, and its interruption.
+//! Tracks the progress of an import and handles SIGINT.
 //!
-//! SIGINT stops it between two rows: the statement under way is waited for, then the error says
-//! what was committed. An import that hangs meanwhile, in a read from a pipe or in a server that
-//! does not answer, is ended a little later, or by a second SIGINT at once.
+//! SIGINT stops the import between two rows. The running statement finishes, and the error reports what was committed.
+//! If the import hangs on a pipe or on the server, it ends after a short wait, or at once on a second SIGINT.
 
 use std::fmt;
 use std::io::Write;
@@ -15,7 +14,7 @@ pub const INTERRUPTED: u8 = 130;
 /// How long the statement under way is waited for.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// What the import and whoever watches over it both see.
+/// Shared by the import and its signal handler.
 #[derive(Default)]
 pub struct Progress {
     committed: AtomicU64,

@@ -158,8 +158,8 @@ async fn what_would_be_ignored_is_refused() {
         ),
         (r#"{"sql": 1}"#, 400, "22023", "a string"),
         (r#"{"params": []}"#, 400, "08P01", "lacks"),
-        (r#"["SELECT 1"]"#, 400, "08P01", "no JSON object"),
-        (r#"{"sql": "#, 400, "08P01", "no JSON object"),
+        (r#"["SELECT 1"]"#, 400, "08P01", "not a valid JSON query"),
+        (r#"{"sql": "#, 400, "08P01", "not a valid JSON query"),
         (
             r#"{"sql": "SELECT 1; SELECT 2"}"#,
             400,

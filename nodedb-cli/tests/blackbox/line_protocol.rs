@@ -120,7 +120,7 @@ async fn points_become_rows_and_bad_lines_are_named() {
     .await;
     let reply = write(&server, "/write", "plain v=1").await;
     assert_eq!(reply.status, 400, "{reply:?}");
-    assert!(reply.body.contains("is no time series"), "{reply:?}");
+    assert!(reply.body.contains("is not a time series"), "{reply:?}");
 }
 
 #[tokio::test]

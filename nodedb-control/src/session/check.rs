@@ -1,6 +1,7 @@
-//! `CHECK COLLECTION`: each core compares its indexes with its rows. What joins rows of several cores is looked
-//! at here: every value of a unique index has one entry, and every foreign key refers to a row. `CHECK AUDIT`
-//! computes the hashes of the audit log.
+//! `CHECK COLLECTION` and `CHECK AUDIT`.
+//!
+//! Each core compares its indexes with its rows. This module checks what spans cores: every value of a unique index has
+//! one entry, and every foreign key refers to a row. `CHECK AUDIT` recomputes the hashes of the audit log.
 
 use std::sync::Arc;
 

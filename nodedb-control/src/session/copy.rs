@@ -1,11 +1,9 @@
-//! `COPY … FROM STDIN` and `COPY … TO STDOUT`: rows as text, CSV or in PostgreSQL's binary format; [`file`] has
-//! `COPY … TO 'file'`. What comes in
-//! is one statement, all or nothing.
+//! `COPY … FROM STDIN` and `COPY … TO STDOUT`, in text, CSV or PostgreSQL's binary format. [`file`] has
+//! `COPY … TO 'file'`.
 //!
-//! Each row becomes the row of an `INSERT` with parameters, so types, NOT NULL and keys are treated
-//! as there. Few rows are written when the client says that it is done; more of them go to the cores while it
-//! sends ([`Load`]). Errors name the line. `nodedb_types::delimited` and [`binary`] read the formats,
-//! [`options`] checks what the statement asks for.
+//! `COPY FROM` is atomic. Each row goes through a parameterized `INSERT`, so types, NOT NULL and keys behave the same. A
+//! small input is written when it ends; a large one is streamed to the cores ([`Load`]). Errors name the line.
+//! `nodedb_types::delimited` and [`binary`] read the formats, and [`options`] validates the options.
 
 pub mod binary;
 mod columns;
@@ -594,7 +592,7 @@ impl CopyIn {
         if catalog.collection(&collection.name) != Some(collection) {
             return Err(Failure::new(
                 SqlState::ObjectInUse,
-                format!("table \"{}\" was changed meanwhile", collection.name),
+                format!("table \"{}\" was changed concurrently", collection.name),
             ));
         }
         let bound = bind_insert(
@@ -653,6 +651,6 @@ impl CopyIn {
                 "COPY into a table with unique indexes or foreign keys takes at most {max} bytes"
             ),
         )
-        .with_hint("load the rows in several statements"))
+        .with_hint("Load the rows in several statements."))
     }
 }

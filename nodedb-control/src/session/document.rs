@@ -1,4 +1,4 @@
-//! `DESCRIBE` of a collection of documents: which fields there are, of which types, and how often.
+//! `DESCRIBE` of a document collection: its fields, with their types and frequencies.
 
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;

@@ -1,16 +1,15 @@
-//! Deletes rows of time series that are older than their table keeps them.
+//! The background job that deletes rows of time series after their retention time.
 //!
-//! A task of the first worker looks at every table from time to time. Rows go by ordinary `DELETE` statements, so
-//! indexes, change streams and foreign keys see what they always see. Each statement takes a span of time with a bounded
-//! number of rows, so that none holds locks or memory for long. Packed rows outside of the span are skipped by
-//! the bounds of their times. With a `period`, rows stay until their whole period is too old.
+//! It uses ordinary `DELETE` statements, so indexes, change streams and foreign keys need no special case. Each statement
+//! covers a time span with a bounded number of rows, so none holds locks or memory for long. Zone maps skip the columnar
+//! rows outside of the span. With a `period`, rows stay until their whole period is too old.
 //!
-//! A row that cannot be deleted keeps no other row, and is logged:
+//! A row that cannot be deleted is logged, and does not delay other rows:
 //!
-//! 1. Rows that a foreign key protects are left out of the statement.
-//! 2. When a statement fails all the same, at a lock or in a referential action, its span is halved by time and then by
-//!    keys, until the rows at fault are alone.
-//! 3. After a number of failures the other tables have their turn, and the pass goes on later.
+//! 1. Rows that a foreign key protects are excluded from the statement.
+//! 2. If a statement still fails, on a lock or in a referential action, its span is halved by time and then by key,
+//!    until the failing rows are isolated.
+//! 3. After a number of failures the job moves to the next table. The pass continues in the next run.
 
 mod span;
 
@@ -210,7 +209,7 @@ impl Pass {
             if session.catalog().collection_by_id(self.table.id) != Some(&self.table) {
                 return Err(Failure::new(
                     SqlState::ObjectInUse,
-                    "the table was changed meanwhile",
+                    "the table was changed concurrently",
                 ));
             }
             ask(session, deletion, parameters).await

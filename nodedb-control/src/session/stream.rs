@@ -1,9 +1,9 @@
-//! `SELECT columns FROM STREAM s [SINCE ts] [LIMIT n]`: what was committed, in commit order.
+//! `SELECT columns FROM STREAM s [SINCE ts] [LIMIT n]`: reads a change stream (CDC) in commit order.
 //!
-//! It never waits for what is still to come: the rows end with what was committed when the read
-//! began. The two numbers may be parameters; one that is NULL is as if it were not there.
+//! It never waits for new commits: it returns what was committed when the read began. Both numbers may be parameters, and
+//! NULL is the same as omitting the clause.
 //!
-//! [`reader`] opens reads, also those that are pushed; [`visibility`] decides what a role sees.
+//! [`reader`] opens reads, including those of subscribers. [`visibility`] decides what a role sees.
 
 pub mod reader;
 mod visibility;
@@ -39,7 +39,7 @@ fn chosen(read: &StreamRead) -> Result<Vec<usize>> {
             let names = STREAM_COLUMNS.map(|(column, _)| column);
             let hint = match similar(&name, names) {
                 Some(similar) => format!("did you mean \"{similar}\"?"),
-                None => format!("a change stream has {}", names.join(", ")),
+                None => format!("A change stream has the columns {}.", names.join(", ")),
             };
             let message = format!("column \"{name}\" does not exist");
             Failure::new(SqlState::UndefinedColumn, message).with_hint(hint)
@@ -183,7 +183,7 @@ fn number(written: &ast::Expr, parameters: &[Value], clause: &str) -> Result<Opt
     let invalid = |text: &str| {
         Failure::new(
             SqlState::InvalidParameterValue,
-            format!("{clause} must be a whole number that is not negative, not {text}"),
+            format!("{clause} must be a non-negative integer, not {text}"),
         )
     };
     let Some(at) = placeholder(written) else {

@@ -1,8 +1,8 @@
-//! Temporary tables, views and sequences: ordinary ones in a schema of the session's own.
+//! Temporary tables, views and sequences. They are ordinary objects in a schema that belongs to the session.
 //!
-//! The schema is looked up first, nobody else reads what is in it, and it is cleared when the session ends;
-//! a start clears what a crash has left. `ON COMMIT` is carried out as part of each transaction's commit, so
-//! a session that has such tables runs every write in a transaction that it can end itself.
+//! That schema is searched first, and no other session can read it. It is cleared when the session ends, or at the next
+//! start after a crash. `ON COMMIT` actions are part of each commit, so a session with such tables wraps every write in a
+//! transaction.
 
 use std::sync::Arc;
 

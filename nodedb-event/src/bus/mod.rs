@@ -1,13 +1,12 @@
-//! From the cores' rings to one order of final events.
+//! Merges the cores' event rings into one total order.
 //!
-//! [`Bus::drain`] loads the clock, then every core's low mark, then takes what is in the rings. A
-//! commit below all of these has been emitted: a core holds its mark down from before it takes a
-//! timestamp until the commit is in its ring, and gives timestamps above the clock that was loaded
-//! if it did not hold it yet. So what is below the marks is final, and only that is shown, in
-//! order of (commit timestamp, shard, LSN).
+//! Each core publishes a low watermark. It holds the watermark down from before it takes a commit timestamp until that
+//! commit is in its ring. [`Bus::drain`] loads the clock, then all watermarks, then empties the rings. A core that did
+//! not hold its watermark yet can only take timestamps above the loaded clock. So every commit below the clock and all
+//! watermarks has been emitted and is *final*. Only final events are shown, ordered by (commit timestamp, shard, LSN).
 //!
-//! The bus never waits and holds bounded memory. When a core left batches out, or too much waits
-//! for a slower core, what is missing is read from the log instead: the window begins behind it.
+//! The bus never waits and holds bounded memory. If a ring has overflowed, or too many events wait for a slower core,
+//! the window restarts after the gap, and readers get the missing events from the WAL.
 
 mod window;
 

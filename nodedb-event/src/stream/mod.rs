@@ -1,15 +1,15 @@
-//! One reader of a change stream: a task of the plane.
+//! The task that serves one reader of a change stream.
 //!
-//! It reads from the log until it reaches the bus's window and from the window from then on; when
-//! the window moves on before it (a slow reader, a core that left events out), it returns to the
-//! log where it was. A read that does not follow ends with what was committed when it began.
+//! It reads from the WAL until it reaches the bus's window, and from the window after that. If the window moves past it
+//! (a slow reader, or a ring overflow), it returns to the WAL at the same position. A read that does not follow the
+//! stream ends with what was committed when it began.
 //!
-//! A page of the log is held by those only who have a turn, until they have sent what they read
-//! back. One whose reader takes nothing while others wait for a turn forgets what it has not sent
-//! and reads that again later, from the part of the commit where it stopped. Waiting for news needs none.
+//! A reader needs a permit (`LogPermit`) to hold a page of the WAL, until it has sent that page. If it
+//! stalls while others wait for a permit, it discards the unsent events and reads them again later. Waiting for new
+//! commits needs no permit.
 //!
-//! The request lists the versions of the table. Each is read from its own collection, with its own
-//! columns, and begins with its `truncate` or `reset` event. These events are in no log.
+//! The request lists the versions of the table. Each is read from its own collection, with its own columns, and begins
+//! with its `truncate` or `reset` event. These events are not in the WAL.
 
 mod render;
 
@@ -25,7 +25,7 @@ use nodedb_types::limits::{STREAM_LOG_PAGE_BYTES, STREAM_PAGE_BYTES};
 use nodedb_types::{CommitTs, Result};
 
 use crate::bus::{Next, position};
-use crate::plane::{Shared, Turn};
+use crate::plane::{LogPermit, Shared};
 use render::Render;
 
 /// Serves one read until it ends, fails, or its reader goes away.
@@ -56,7 +56,7 @@ pub async fn serve(
                 Ok(Some(piece)) if piece.is_empty() => {}
                 Ok(Some(piece)) => {
                     let mut sent = std::pin::pin!(to.send(Ok(piece)));
-                    if reader.turn.is_some() {
+                    if reader.permit.is_some() {
                         let wanted = std::pin::pin!(shared.wanted());
                         match select(sent.as_mut(), wanted).await {
                             Either::Left((true, _)) => continue,
@@ -104,7 +104,7 @@ struct Reader<'a> {
     /// Events of that batch which are passed over where it is read again.
     passed: usize,
     /// While it may hold a page of the log.
-    turn: Option<Turn>,
+    permit: Option<LogPermit>,
 }
 
 impl<'a> Reader<'a> {
@@ -130,7 +130,7 @@ impl<'a> Reader<'a> {
             ready: std::collections::VecDeque::new(),
             taken: (EventPosition::default(), 0),
             passed: 0,
-            turn: None,
+            permit: None,
         }
     }
 
@@ -140,7 +140,7 @@ impl<'a> Reader<'a> {
             return self.render().map(Some);
         }
         // Those who wait come first.
-        self.turn = None;
+        self.permit = None;
         let from = self.at.unwrap_or(EventPosition::at(self.first));
         if from.commit_ts >= self.before {
             return Ok(None);
@@ -170,9 +170,9 @@ impl<'a> Reader<'a> {
                 self.at = Some(next);
             }
             Next::Log { before } => {
-                let turn = self.shared.turn().await;
-                let (page, turn) = self.shared.log.page(self.query(before), turn).await?;
-                self.turn = Some(turn);
+                let permit = self.shared.permit().await;
+                let (page, permit) = self.shared.log.page(self.query(before), permit).await?;
+                self.permit = Some(permit);
                 if page.again {
                     return Ok(Some(Vec::new()));
                 }
@@ -233,7 +233,7 @@ impl<'a> Reader<'a> {
             self.at = Some(batch);
             self.passed = taken;
         }
-        self.turn = None;
+        self.permit = None;
     }
 
     /// Takes about a page from what is ready.
@@ -279,7 +279,7 @@ mod tests {
     use crate::plane::Plane;
     use crate::tests::node::{Node, PAGE_PARTS, ids, request, update, wait};
 
-    /// A commit that the log gives in many parts, and a reader that gives its turn back after each
+    /// A commit that the log gives in many parts, and a reader that gives its permit back after each
     /// piece of it: it goes on with the part where it stopped, whatever came before.
     #[test]
     fn a_commit_is_read_on_from_the_part_where_its_reader_stopped() {

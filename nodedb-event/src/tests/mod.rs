@@ -1,4 +1,4 @@
-//! The bus, the plane and its readers over cores and a log that are made up.
+//! Tests of the bus, the plane and its readers, with fake cores and a fake log.
 
 pub mod node;
 
@@ -207,8 +207,8 @@ fn readers_are_counted_and_a_stop_is_told() {
     drop(node);
 }
 
-/// As many readers as there are turns at the log take one piece and no more, in the middle of a
-/// commit: others get their turns, and those who stalled get all the rest, once.
+/// As many readers as there are permits at the log take one piece and no more, in the middle of a
+/// commit: others get their permits, and those who stalled get all the rest, once.
 #[test]
 fn readers_that_stall_give_their_turns_back() {
     let (mut node, events) = Node::new(64);
@@ -243,7 +243,7 @@ fn readers_that_stall_give_their_turns_back() {
     plane.stop();
 }
 
-/// Far more than there are turns: all catch up, none is refused.
+/// Far more than there are permits: all catch up, none is refused.
 #[test]
 fn readers_that_catch_up_wait_for_one_another() {
     let (mut node, events) = Node::new(64);

@@ -187,14 +187,14 @@ impl Node {
             events,
         };
         self.log.keep(&batch);
-        let said = self.settle(core);
+        let said = self.report_overflow(core);
         if !said || self.cores[core].events.push(Emitted::Batch(batch)).is_err() {
             self.left_out[core].get_or_insert(commit_ts);
         }
         self.publish(core);
     }
 
-    fn settle(&mut self, core: usize) -> bool {
+    fn report_overflow(&mut self, core: usize) -> bool {
         if let Some(from) = self.left_out[core] {
             let said = self.cores[core].events.push(Emitted::Overflow { from });
             if said.is_err() {
@@ -214,7 +214,7 @@ impl Node {
     /// What a core's step does: says what it left out when there is room.
     pub fn step(&mut self) {
         for core in 0..2 {
-            self.settle(core);
+            self.report_overflow(core);
             self.publish(core);
         }
     }

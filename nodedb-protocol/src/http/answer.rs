@@ -1,4 +1,4 @@
-//! Runs what a request holds in a session, and sends the reply.
+//! Runs the statements of a request in a session, and sends the reply.
 
 use nodedb_types::{Failure, Result};
 use serde_json::json;

@@ -1,9 +1,8 @@
-//! The reply's body: one JSON document, or a line per row (NDJSON), made piece by piece.
+//! Encodes the body of a reply: one JSON document, or one line per row (NDJSON).
 //!
-//! int8 is a number, numeric a string, bytea `\x…`, a vector an array, jsonb itself; everything
-//! else that JSON has no form for is its text. An error in mid-stream ends an NDJSON body with an
-//! `error` line, and so does a node that stops; a JSON document is made whole before its first byte
-//! is sent, within the limit of a statement's memory, so that its status tells.
+//! int8 is a number, numeric a string, bytea `\x…`, a vector an array, and jsonb is embedded. Other types that JSON lacks
+//! are sent as text. NDJSON is streamed; an error or a shutdown ends it with an `error` line. A JSON document is buffered,
+//! within the statement's memory limit, so that the HTTP status can report an error.
 
 use std::sync::Arc;
 
@@ -215,7 +214,7 @@ impl Body {
 
     /// Sends what there is. Nothing is lost when this is dropped before its end.
     async fn flush(&mut self) {
-        // Whoever runs the statement hears when the client is gone.
+        // The task that runs the statement notices when the client has disconnected.
         if let Ok(room) = self.pieces.reserve().await {
             let text = std::mem::take(&mut self.text);
             room.send(self.counted.attach(text.into_bytes()));
@@ -244,8 +243,8 @@ impl Body {
 
 pub fn too_long(most: usize) -> Failure {
     let hint = match most {
-        DOCUMENT_BYTES_MAX => "ask for application/x-ndjson, which comes row by row",
-        _ => "with an Idempotency-Key the reply is kept: return less",
+        DOCUMENT_BYTES_MAX => "Accept application/x-ndjson, which is streamed row by row.",
+        _ => "The reply to a request with an Idempotency-Key is stored. Return fewer rows.",
     };
     let message = format!("the reply is longer than {most} bytes");
     Failure::new(SqlState::ProgramLimitExceeded, message).with_hint(hint)

@@ -1,12 +1,12 @@
-//! `GET /v1/streams`: the change streams; `GET /v1/streams/{name}/events`: one of them as
+//! CDC over HTTP. `GET /v1/streams` lists the change streams, and `GET /v1/streams/{name}/events` sends one of them as
 //! server-sent events.
 //!
-//! The id of an event is its commit timestamp. A client that comes back with `Last-Event-ID` gets
-//! that commit again, whole, and what follows; one that comes for the first time begins with the
-//! oldest that is kept, or with `?since=`. A comment every 15 seconds keeps the connection alive.
+//! The id of an event is its commit timestamp. A client that reconnects with `Last-Event-ID` gets that whole commit
+//! again, and what follows. A new client begins at `?since=`, or at the oldest retained event. A comment every 15 seconds
+//! keeps the connection alive.
 //!
-//! The login and the privileges are checked again before anything is sent, and whenever the catalog
-//! changes. If they no longer hold, the response ends with an `error` event.
+//! The login and the privileges are checked again before anything is sent, and whenever the catalog changes. If the check
+//! fails, the response ends with an `error` event.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -143,9 +143,9 @@ fn since(query: &str, headers: &HeaderMap) -> Result<Option<CommitTs>> {
             let name = pair.split('=').next().unwrap_or_default();
             Failure::new(
                 SqlState::InvalidParameterValue,
-                format!("\"{name}\" is no parameter of a change stream"),
+                format!("unrecognized parameter \"{name}\""),
             )
-            .with_hint("?since= chooses where to begin")
+            .with_hint("Use ?since= to choose the starting position.")
         })?);
     }
     let Some(text) = last.or(asked) else {
@@ -155,7 +155,7 @@ fn since(query: &str, headers: &HeaderMap) -> Result<Option<CommitTs>> {
         Ok(ts) => Ok(Some(CommitTs(ts))),
         Err(_) => Err(Failure::new(
             SqlState::InvalidParameterValue,
-            format!("\"{text}\" is no commit timestamp"),
+            format!("invalid commit timestamp \"{text}\""),
         )),
     }
 }

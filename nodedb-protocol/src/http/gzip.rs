@@ -1,6 +1,4 @@
-//! Reads bodies in the encoding `gzip`.
-//!
-//! What comes out has a limit, since a few bytes can stand for very many.
+//! Decompresses request bodies with the encoding `gzip`. The output size is limited, as a guard against compression bombs.
 
 use std::io::Read;
 

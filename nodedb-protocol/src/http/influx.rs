@@ -1,9 +1,8 @@
-//! Points in line protocol, as clients of InfluxDB send them: `POST /write` of version 1, `POST /api/v2/write` of version
-//! 2, and `/ping`.
+//! InfluxDB's write endpoints for line protocol: `POST /write` (version 1), `POST /api/v2/write` (version 2) and `/ping`.
 //!
-//! `db` and `bucket` name a schema; without one points go to `public`. `org`, `rp` and `consistency` are read and mean
-//! nothing here. Answers are those of InfluxDB: 204 when all points are written, and otherwise a JSON document in the form
-//! of the version. Bad lines are named with 400 while the others are written.
+//! `db` and `bucket` name a schema; the default is `public`. `org`, `rp` and `consistency` are accepted and ignored.
+//! Replies follow InfluxDB: 204 if all points are written, otherwise a JSON error in the form of that version. Bad lines
+//! are reported with 400, and the other lines are written.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -88,12 +87,12 @@ fn target(query: &str) -> Result<Target> {
             }
             "org" | "orgID" | "rp" | "consistency" => {}
             "u" | "p" => {
-                let message = "credentials in the address are not supported";
+                let message = "credentials in the URL are not supported";
                 return Err(Failure::new(SqlState::FeatureNotSupported, message)
                     .with_hint("Send them in the Authorization header."));
             }
             _ => {
-                let message = format!("\"{name}\" is no parameter of a write");
+                let message = format!("unrecognized parameter \"{name}\"");
                 return Err(Failure::new(SqlState::InvalidParameterValue, message));
             }
         }
@@ -117,8 +116,8 @@ fn contents(server: &Server, headers: &HeaderMap, body: Bytes) -> Result<Bytes> 
             }
             Err(GzipError::TooLong) => Err(too_long()),
         },
-        Some(_) => Err(Failure::unsupported("this encoding of a body")
-            .with_hint("Send it with gzip, or as it is.")),
+        Some(_) => Err(Failure::unsupported("this Content-Encoding")
+            .with_hint("Send the body uncompressed or with gzip.")),
     }
 }
 

@@ -1,8 +1,6 @@
-//! Accepts connections for HTTP, plain or encrypted.
+//! Accepts HTTP connections, plain or with TLS.
 //!
-//! The server takes one connection after the other from here. Handshakes run beside each other, so a
-//! client that is slow or silent does not hold up the next one. When the server stops, the handshakes end
-//! with the listener.
+//! Handshakes run concurrently, so a slow or silent client does not delay the next one. They end when the server stops.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -67,7 +65,7 @@ impl Listener {
                         let mut stream = Stream::from(socket);
                         let opened = stream.open(node.shared().tls.get(), Protocol::Http);
                         // reason: a client that says nothing holds a connection.
-                        tokio::time::timeout(login::PATIENCE, opened).await.ok()?.ok()?;
+                        tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, opened).await.ok()?.ok()?;
                         Some((stream, client))
                     }));
                 }

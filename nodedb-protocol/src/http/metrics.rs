@@ -34,7 +34,7 @@ pub async fn text(worker: &Worker) -> Result<String> {
         (
             "ndb_statement_retries_total",
             "counter",
-            "Times a statement was tried again.",
+            "Retries of statements.",
             c.retries.load(Ordering::Relaxed),
         ),
         (
@@ -94,7 +94,7 @@ pub async fn text(worker: &Worker) -> Result<String> {
         &mut out,
         "ndb_poll_seconds",
         "histogram",
-        "Wall time for which a worker is with one task at a stretch.",
+        "Wall time of one poll of a worker's task.",
     );
     histogram(&mut out, "ndb_poll_seconds", "", &node.polls.counts());
     let statement = worker.system_statement(node.clock.now());
@@ -138,13 +138,13 @@ fn cores(out: &mut String, reports: &[CoreReport]) {
         (
             "ndb_wal_bytes",
             "gauge",
-            "Bytes of log that exist: for a restart, for streams, and prepared.",
+            "Bytes of WAL on disk: for recovery, for change streams, and preallocated.",
             |r| r.wal_bytes,
         ),
         (
             "ndb_events_left_to_log_total",
             "counter",
-            "Commits that change streams read from the log, their ring having been full.",
+            "Commits that change streams read from the WAL because the event ring was full.",
             |r| r.events_left_to_log,
         ),
         (
@@ -156,7 +156,7 @@ fn cores(out: &mut String, reports: &[CoreReport]) {
         (
             "ndb_checkpoints_abandoned_total",
             "counter",
-            "Rounds of checkpoints that were put off for want of space.",
+            "Rounds of checkpoints that were postponed for lack of space.",
             |r| r.checkpoints.abandoned,
         ),
         (
@@ -168,7 +168,7 @@ fn cores(out: &mut String, reports: &[CoreReport]) {
         (
             "ndb_checkpoint_replay_microseconds",
             "gauge",
-            "What a start would spend on applying the log, estimated.",
+            "Estimated time that a restart would spend on replaying the WAL.",
             |r| r.checkpoints.replay_us,
         ),
         (

@@ -1,12 +1,11 @@
 //! HTTP: `POST /v1/query`, `/v1/transactions`, `/v1/streams`, `/v1/streams/{name}/events`,
 //! `/healthz`, `/readyz`, `/metrics`; and `/write`, `/api/v2/write` for clients of InfluxDB ([`influx`]).
 //!
-//! A request is one statement, or a list of them, in a session of its own, unless it names a
-//! transaction ([`transactions`]). The server's futures may move between
-//! threads, sessions may not; so a request is handed to a worker, whose session sends the body's
-//! pieces back over a bounded channel. When the client goes away the channel closes and the
-//! statement stops. Every request must name this server as its `Host`, so that a page of another
-//! site cannot reach it through a name that it controls, and an `Origin` must be this server.
+//! A request runs one or more statements in a new session, unless it names a transaction ([`transactions`]). Sessions
+//! cannot move between threads, so the request is passed to a worker. The worker sends the reply back in chunks over a
+//! bounded channel. If the client disconnects, the channel closes and the statement stops.
+//!
+//! The `Host` and `Origin` headers must name this server. That prevents DNS rebinding and cross-site requests.
 
 mod answer;
 mod body;
@@ -131,9 +130,9 @@ async fn other_method(method: Method) -> Response {
 
 fn not_found() -> Failure {
     Failure::new(SqlState::UndefinedObject, "no such resource").with_hint(
-        "POST /v1/query, POST /v1/transactions, GET /v1/streams, \
+        "The resources are POST /v1/query, POST /v1/transactions, GET /v1/streams, \
              GET /v1/streams/{name}/events, POST /write, POST /api/v2/write, GET /healthz, \
-             GET /readyz, GET /metrics",
+             GET /readyz and GET /metrics.",
     )
 }
 
@@ -168,7 +167,7 @@ async fn check_host(
     if foreign {
         let failure = Failure::new(
             SqlState::InvalidAuthorization,
-            "pages of other sites may not use this server",
+            "cross-origin requests are not allowed",
         );
         return problem(StatusCode::FORBIDDEN, &failure);
     }
@@ -240,16 +239,18 @@ async fn authenticate(
         }
         Some(None) => Err(Failure::new(
             SqlState::InvalidAuthorization,
-            "the Authorization header is not understood",
+            "invalid Authorization header",
         )
-        .with_hint("Basic needs a user and a password, Bearer a token")),
+        .with_hint("Basic needs a user and a password. Bearer needs a token.")),
         None => match demand(certified.unwrap_or(OWNER), certified) {
             Ok(Demand::Nothing(role)) => Ok(role),
             Ok(Demand::Password(_)) => Err(Failure::new(
                 SqlState::InvalidAuthorization,
-                "a user and a password, or a token, are needed",
+                "authentication required",
             )
-            .with_hint("curl -u user, or Authorization: Bearer")),
+            .with_hint(
+                "Send a user and a password (curl -u user), or a token (Authorization: Bearer).",
+            )),
             Err(failure) => Err(failure),
         },
     };
@@ -383,9 +384,9 @@ async fn query(
     let Some(shape) = Shape::of(&headers) else {
         let failure = Failure::new(
             SqlState::FeatureNotSupported,
-            "no form of the reply that is accepted is supported",
+            "the Accept header lists no supported media type",
         )
-        .with_hint("accept application/json or application/x-ndjson");
+        .with_hint("Accept application/json or application/x-ndjson.");
         return problem(StatusCode::NOT_ACCEPTABLE, &failure);
     };
     let key = match key(&server, &headers, &role, shape, &body) {
@@ -445,7 +446,7 @@ fn key(
         return Err((StatusCode::NOT_IMPLEMENTED, failure));
     }
     if shape == Shape::Lines {
-        let failure = Failure::unsupported("Idempotency-Key with a reply row by row")
+        let failure = Failure::unsupported("Idempotency-Key with a streamed reply")
             .with_hint("accept application/json");
         return Err((StatusCode::NOT_ACCEPTABLE, failure));
     }

@@ -26,9 +26,8 @@ async fn read(request: Request, server: &Server) -> Result<Bytes> {
     let mut chunks = request.into_body().into_data_stream();
     let (mut body, mut counted) = (Vec::new(), Counted::new(&server.node.shared().buffers));
     while let Some(chunk) = chunks.next().await {
-        let chunk = chunk.map_err(|_| {
-            Failure::new(SqlState::ProtocolViolation, "the body did not arrive whole")
-        })?;
+        let chunk = chunk
+            .map_err(|_| Failure::new(SqlState::ProtocolViolation, "incomplete request body"))?;
         if body.len() + chunk.len() > BODY_BYTES_MAX {
             return Err(too_long());
         }

@@ -1,12 +1,12 @@
-//! `Idempotency-Key`: a request that comes again gets the reply of the first.
+//! `Idempotency-Key`: a repeated request gets the stored reply of the first.
 //!
-//! 1. The request's transaction begins by inserting a row for the key (`sys.replies`). Another request
-//!    with the key waits there until this one has ended.
-//! 2. The statements run, and the reply is made whole.
+//! 1. The request's transaction first inserts a row for the key into `sys.replies`. A concurrent request with the same
+//!    key waits for that row's lock.
+//! 2. The statements run, and the reply is buffered.
 //! 3. The reply is written into the row, and the transaction commits.
 //!
-//! So the reply is there exactly if what the statements have written is, also after a crash. Whoever
-//! finds a row gives its reply back. A failed request leaves none, and runs when it comes again.
+//! So the reply is stored if and only if the writes are committed, even after a crash. A failed request stores nothing,
+//! and runs again when it is repeated. [`ReplyCleanup`] deletes old replies.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +61,9 @@ impl Key {
         let name = name.ok_or_else(|| {
             Failure::new(
                 SqlState::InvalidParameterValue,
-                format!("an Idempotency-Key has 1 to {REPLY_KEY_BYTES_MAX} visible characters"),
+                format!(
+                    "Idempotency-Key must be 1 to {REPLY_KEY_BYTES_MAX} printable ASCII characters"
+                ),
             )
         })?;
         let name = match role {
@@ -131,7 +133,7 @@ async fn run(
     at: &mut Option<usize>,
 ) -> Result<(), Refusal> {
     session.timeout_ns = query.timeout_ms.map(|ms| ms.saturating_mul(1_000_000));
-    if let Found::Reply(reply) = claim(session, key).await? {
+    if let Found::Reply(reply) = lock_key(session, key).await? {
         body.text = reply;
         return Ok(());
     }
@@ -146,7 +148,7 @@ async fn run(
 }
 
 /// Begins the transaction with the key's row. Waits for another that has it.
-async fn claim(session: &mut Session, key: &Key) -> Result<Found, Refusal> {
+async fn lock_key(session: &mut Session, key: &Key) -> Result<Found, Refusal> {
     loop {
         session.begin_block(Modes::default())?;
         let worker = session.worker.clone();

@@ -1,7 +1,6 @@
-//! A query as `POST /v1/query` has it: declared JSON, or declared SQL text.
+//! Decodes the body of `POST /v1/query`: JSON or SQL text, according to its `Content-Type`.
 //!
-//! What a client sends and this server does not know of (members, parameters of the address, encodings)
-//! is refused by name, since it would otherwise be ignored.
+//! Unknown members, URL parameters and encodings are rejected by name, never ignored.
 
 use axum::http::{HeaderMap, StatusCode, header};
 use nodedb_query::catalog::similar;
@@ -38,8 +37,8 @@ const MEMBERS: [&str; 4] = ["sql", "params", "statements", "timeout_ms"];
 /// Members of a statement in a list.
 const STATEMENT_MEMBERS: [&str; 2] = ["sql", "params"];
 
-const HINT: &str = "send {\"sql\": \"…\", \"params\": […], \"timeout_ms\": n}, or a list of \
-                    {\"sql\", \"params\"} as \"statements\"";
+const HINT: &str = "Send {\"sql\": \"…\", \"params\": […], \"timeout_ms\": n}, or a list of \
+                    {\"sql\", \"params\"} as \"statements\".";
 
 impl Query {
     /// Reads a request's body. `address`: the part of the address behind `?`.
@@ -77,7 +76,7 @@ impl Query {
                     SqlState::ProtocolViolation,
                     "the body must be declared as JSON or SQL text",
                 )
-                .with_hint("set Content-Type to application/json or application/sql");
+                .with_hint("Set Content-Type to application/json or application/sql.");
                 Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, failure))
             }
         }
@@ -125,9 +124,9 @@ fn check_address(query: Option<&str>) -> std::result::Result<(), Refused> {
         Some(name) => {
             let failure = Failure::new(
                 SqlState::InvalidParameterValue,
-                format!("the address takes no parameters, such as \"{name}\""),
+                format!("unrecognized URL parameter \"{name}\""),
             )
-            .with_hint("parameters are members of a JSON body");
+            .with_hint("Send parameters as members of a JSON body.");
             Err((StatusCode::BAD_REQUEST, failure))
         }
     }
@@ -139,7 +138,7 @@ fn check_headers(headers: &HeaderMap) -> std::result::Result<(), Refused> {
     if headers.contains_key(header::CONTENT_ENCODING) && !encoding.eq_ignore_ascii_case("identity")
     {
         let failure = Failure::unsupported(format!("a body in the encoding \"{encoding}\""))
-            .with_hint("send it as it is, without Content-Encoding");
+            .with_hint("Send the body without Content-Encoding.");
         return Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, failure));
     }
     Ok(())
@@ -154,7 +153,7 @@ fn check_charset(parameters: &str) -> std::result::Result<(), Refused> {
     match charset {
         Some(name) if !["utf-8", "utf8", "us-ascii"].contains(&&*name.to_ascii_lowercase()) => {
             let failure = Failure::unsupported(format!("a body in the character set \"{name}\""))
-                .with_hint("send UTF-8");
+                .with_hint("Send the body in UTF-8.");
             Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, failure))
         }
         _ => Ok(()),
@@ -166,9 +165,9 @@ fn check_charset(parameters: &str) -> std::result::Result<(), Refused> {
 fn check_alone(statement: &Statement) -> Result<()> {
     match statement {
         Statement::Sql(statement) if matches!(**statement, ast::Statement::Set(_)) => Err(
-            Failure::unsupported("SET over HTTP, where every request is a session,").with_hint(
-                "timeout_ms limits one request; other settings need a transaction, or a session over \
-                 PostgreSQL's protocol",
+            Failure::unsupported("SET as the only statement of an HTTP request").with_hint(
+                "Each request has its own session. Use timeout_ms to limit a request. Other settings need a \
+                 transaction, or a session over PostgreSQL's protocol.",
             ),
         ),
         _ => Ok(()),
@@ -219,7 +218,7 @@ impl Members {
         let Members(members) = self;
         for (at, (name, _)) in members.iter().enumerate() {
             if !known.contains(&name.as_str()) {
-                let failure = invalid(format!("\"{name}\" is no member of {of}"));
+                let failure = invalid(format!("\"{name}\" is not a member of {of}"));
                 return Err(match similar(name, known.iter().copied()) {
                     Some(near) => failure.with_hint(format!("did you mean \"{near}\"?")),
                     None => failure,
@@ -266,7 +265,7 @@ fn malformed(message: String) -> Failure {
 
 fn json(body: &[u8]) -> Result<Query> {
     let mut members: Members = serde_json::from_slice(body)
-        .map_err(|e| malformed(format!("the body is no JSON object of a query: {e}")))?;
+        .map_err(|e| malformed(format!("the body is not a valid JSON query: {e}")))?;
     members.check(&MEMBERS, "a query")?;
     let Members(all) = &mut members;
     let mut query = Query::default();
@@ -285,7 +284,7 @@ fn json(body: &[u8]) -> Result<Query> {
         return Ok(query);
     };
     if all.len() > 1 {
-        let message = "\"statements\" goes without \"sql\" and \"params\" beside it";
+        let message = "\"statements\" cannot be combined with \"sql\" or \"params\"";
         return Err(invalid(message.to_owned()));
     }
     let (_, Member::Statements(statements)) = all.swap_remove(at) else {
@@ -324,7 +323,7 @@ fn parameter(json: &Json, data_type: &DataType) -> Result<Value> {
             return Err(Failure::new(
                 SqlState::DatatypeMismatch,
                 format!(
-                    "a parameter of type {} cannot be given so",
+                    "invalid JSON value for a parameter of type {}",
                     data_type.name()
                 ),
             ));

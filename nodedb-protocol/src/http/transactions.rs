@@ -1,9 +1,9 @@
-//! `POST /v1/transactions`, `/v1/transactions/commit`, `/v1/transactions/rollback`: transactions over
-//! several requests.
+//! Transactions that span several requests: `POST /v1/transactions`, `/v1/transactions/commit` and
+//! `/v1/transactions/rollback`.
 //!
-//! A transaction is a task on one worker that has its session. Requests name it by a token in the header
-//! `Transaction` and are handed to that task, which takes them one after the other. It ends with a
-//! commit or a rollback, after it was idle for too long, and with the node; then its token is unknown.
+//! A transaction is a task on one worker, which owns its session. Requests name it by a token in the `Transaction`
+//! header, and the task runs them in order. It ends on commit, rollback, idle timeout or shutdown. Its token is then
+//! invalid.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -102,7 +102,8 @@ impl Transactions {
         let (jobs, taken) = mpsc::channel(WAITING_MAX);
         let mut all = self.lock();
         if all.len() >= HTTP_TRANSACTIONS_MAX {
-            let message = format!("{HTTP_TRANSACTIONS_MAX} transactions are open over HTTP");
+            let message =
+                format!("too many open HTTP transactions (at most {HTTP_TRANSACTIONS_MAX})");
             return Err(Failure::new(SqlState::TooManyConnections, message));
         }
         all.insert(token, (role, jobs));
@@ -118,7 +119,9 @@ impl Transactions {
         jobs.try_send(job).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Failure::new(
                 SqlState::TooManyConnections,
-                format!("{WAITING_MAX} requests wait for the transaction"),
+                format!(
+                    "too many requests are waiting for the transaction (at most {WAITING_MAX})"
+                ),
             ),
             mpsc::error::TrySendError::Closed(_) => unknown(),
         })
@@ -151,8 +154,8 @@ pub(super) async fn begin(
     Received(body): Received,
 ) -> Response {
     if !body.is_ok_and(|body| body.is_empty()) {
-        let failure = Failure::unsupported("a body here")
-            .with_hint("SET TRANSACTION chooses the isolation level");
+        let failure = Failure::unsupported("a request body for this resource")
+            .with_hint("Use SET TRANSACTION to choose the isolation level.");
         return failed(&failure);
     }
     let (entered, jobs) = match server.transactions.enter(role.id) {
@@ -249,7 +252,7 @@ async fn end(server: &Server, role: &Role, headers: &HeaderMap, commits: bool) -
     let Some(token) = headers.get(HEADER) else {
         let message = "the request names no transaction";
         let failure = Failure::new(SqlState::ProtocolViolation, message)
-            .with_hint("send its token in the header Transaction");
+            .with_hint("Send its token in the Transaction header.");
         return failed(&failure);
     };
     let (done, ended) = oneshot::channel();

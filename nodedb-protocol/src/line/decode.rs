@@ -13,8 +13,8 @@
 //! A `\` before anything else stands for itself. Control characters are only allowed in the text of fields, which may
 //! also contain line feeds. Lines that begin with `#` are comments.
 //!
-//! A point that cannot be read ends with its line, and the next line is read as if nothing had happened. Where a text has
-//! no end, the line that it begins in is bad, not everything that follows.
+//! A point that cannot be read ends with its line, and the next line is read as if nothing had happened. An unterminated
+//! string invalidates only the line in which it begins.
 
 use std::borrow::Cow;
 
@@ -303,7 +303,7 @@ impl<'a> Lines<'a> {
             let start = self.at;
             let Some(text) = self.text() else {
                 self.at = start;
-                let wrong = self.wrong(format!("the text of the field \"{name}\" has no end"));
+                let wrong = self.wrong(format!("unterminated string in the field \"{name}\""));
                 self.at = self.text.len();
                 return wrong;
             };
@@ -358,7 +358,7 @@ impl<'a> Lines<'a> {
         let length = rest.iter().position(|byte| ends_value(*byte));
         let written = &self.text[self.at..self.at + length.unwrap_or(rest.len())];
         let Some(time) = integer(written) else {
-            return self.wrong(format!("\"{written}\" is no timestamp"));
+            return self.wrong(format!("\"{written}\" is not a timestamp"));
         };
         self.at += written.len();
         self.skip_spaces();
@@ -429,12 +429,12 @@ pub fn value(written: &str) -> std::result::Result<Field<'static>, &'static str>
         [b't' | b'T' | b'f' | b'F', ..] => match written {
             "t" | "T" | "true" | "True" | "TRUE" => Ok(Field::Bool(true)),
             "f" | "F" | "false" | "False" | "FALSE" => Ok(Field::Bool(false)),
-            _ => Err("is no Boolean"),
+            _ => Err("is not a Boolean"),
         },
         [b'-' | b'.' | b'0'..=b'9', .., b'i'] => {
             let digits = &written[..written.len() - 1];
             match number(digits.strip_prefix('-').unwrap_or(digits)) {
-                false => Err("is no integer"),
+                false => Err("is not an integer"),
                 true => digits
                     .parse()
                     .map(Field::Integer)
@@ -444,7 +444,7 @@ pub fn value(written: &str) -> std::result::Result<Field<'static>, &'static str>
         [b'-' | b'.' | b'0'..=b'9', .., b'u'] => {
             let digits = &written[..written.len() - 1];
             match number(digits) {
-                false => Err("is no unsigned integer"),
+                false => Err("is not an unsigned integer"),
                 true => digits
                     .parse()
                     .map(Field::Unsigned)
@@ -456,7 +456,7 @@ pub fn value(written: &str) -> std::result::Result<Field<'static>, &'static str>
             Ok(_) if written.ends_with(|c: char| c.is_ascii_digit() || c == '.') => {
                 Err("is out of the range of numbers")
             }
-            _ => Err("is no number"),
+            _ => Err("is not a number"),
         },
         _ => Err("is neither a number nor a Boolean nor a text in quotes"),
     }

@@ -12,14 +12,14 @@
 //!
 //! 1. [`decode`] reads a line, [`rows`] finds the columns of its names and makes a row. Further lines with the same
 //!    names are read by a [`template`], and their values go into the row as bytes.
-//! 2. Where a table or a column is missing, what has been written is taken back, all that the text needs is created
+//! 2. Where a table or a column is missing, the transaction is rolled back, everything missing is created
 //!    with ordinary statements ([`define`]), and the text is read again from its start.
-//! 3. Rows take the way of those of a `COPY`. All rows of a text are one transaction.
+//! 3. Rows are written like those of a `COPY`. All rows of a text are one transaction.
 //! 4. In a table that merges points, the time and the [`identity`] of a point are the key of its row. Most points are
 //!    new, so they are merged among themselves and appended. When a key is taken, the transaction is rolled back and
 //!    the text is read again, this time to merge its points with the rows.
 //!
-//! A line that cannot be read, or whose row does not fit its table, is left out and named.
+//! A line that cannot be read, or whose row does not fit its table, is skipped and reported.
 
 mod decode;
 mod define;
@@ -188,7 +188,7 @@ pub async fn write(session: &mut Session, target: &Target, text: &[u8]) -> Resul
     }
     Err(Failure::new(
         SqlState::SerializationFailure,
-        "the tables were changed again and again while points were written",
+        "could not write the points because of repeated schema changes",
     ))
 }
 

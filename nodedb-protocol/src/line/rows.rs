@@ -1,4 +1,4 @@
-//! From points to rows.
+//! Converts points into rows and writes them.
 
 use std::sync::Arc;
 
@@ -262,7 +262,7 @@ fn table(
     };
     let refused = |why: &str| Err(Unfit::Refused(format!("the table \"{measurement}\" {why}")));
     match timeseries::time_column(table) {
-        _ if table.engine != Engine::Timeseries => refused("is no time series"),
+        _ if table.engine != Engine::Timeseries => refused("is not a time series"),
         None => refused("has no time column"),
         Some(_) => Ok(table.clone()),
     }

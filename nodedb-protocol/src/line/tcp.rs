@@ -1,11 +1,11 @@
-//! Points in InfluxDB's line protocol over a TCP connection of their own.
+//! InfluxDB's line protocol over plain TCP.
 //!
-//! The client sends lines and hears nothing: whoever wants to know that points are durable writes them over HTTP. Lines
-//! are written in batches, as soon as no more come or enough are there. Those that are left out are logged. When nothing
-//! can be written, the connection is closed, so that the client keeps its points.
+//! The server sends no acknowledgements; a client that needs them must use HTTP. Lines are written in batches, when the
+//! input pauses or a batch is full. Rejected lines are logged. If nothing can be written, the server closes the
+//! connection, so that the client keeps its points.
 //!
-//! Where the node asks for a password, the first line is the `Authorization` header of a request over HTTP, for example
-//! `Authorization: Token ndbt_…`, unless the client's certificate names a user. As a point such a line would have no field.
+//! If the node requires a password, the first line must be an HTTP `Authorization` header, such as
+//! `Authorization: Token ndbt_…`, unless a client certificate names a user. Such a line is never a valid point.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -77,7 +77,7 @@ impl Incoming {
                 return Ok(Some(self.bytes.drain(..=end).collect()));
             }
             if self.bytes.len() > login::MESSAGE_BYTES_MAX || !self.read().await {
-                let message = "the first line does not end";
+                let message = "the first line is incomplete";
                 return Err(Failure::new(SqlState::ProtocolViolation, message));
             }
         }
@@ -163,7 +163,7 @@ async fn known(node: &Node, incoming: &mut Incoming, origin: Origin) -> Result<A
         Demand::Nothing(_) => incoming.first_line().await?,
         // reason: a client that does not say who it is holds a connection.
         Demand::Password(_) => {
-            let line = tokio::time::timeout(login::PATIENCE, incoming.first_line());
+            let line = tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, incoming.first_line());
             line.await.unwrap_or(Ok(None))?
         }
     };
@@ -172,9 +172,9 @@ async fn known(node: &Node, incoming: &mut Incoming, origin: Origin) -> Result<A
             Demand::Nothing(role) => Ok(role),
             Demand::Password(_) => Err(Failure::new(
                 SqlState::InvalidAuthorization,
-                "a user and a password, or a token, are needed",
+                "authentication required",
             )
-            .with_hint("The first line is \"Authorization: Token …\".")),
+            .with_hint("The first line must be \"Authorization: Token …\".")),
         };
     };
     match Credentials::read(line[LOGIN.len()..].trim_ascii()) {
@@ -184,7 +184,7 @@ async fn known(node: &Node, incoming: &mut Incoming, origin: Origin) -> Result<A
         Some(Credentials::Token(token)) => login::with_token(node, &token, origin).await,
         None => Err(Failure::new(
             SqlState::InvalidAuthorization,
-            "the first line is not understood",
+            "invalid Authorization line",
         )),
     }
 }

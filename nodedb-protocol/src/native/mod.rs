@@ -59,7 +59,7 @@ pub async fn serve(stream: TcpStream, worker: Rc<Worker>) {
     };
     let opened = stream.open(worker.node.shared().tls.get(), Protocol::Native);
     // reason: a client that says nothing holds a connection.
-    let opened = tokio::time::timeout(login::PATIENCE, opened);
+    let opened = tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, opened);
     // Where the node stops meanwhile, the client is told below.
     let opened = worker.node.shutdown.unless_begun(opened, || true).await;
     if !matches!(opened, None | Some(Ok(Ok(())))) {
@@ -238,7 +238,7 @@ impl Connection {
             self.authenticate(read, worker, version).await
         };
         // reason: a client that says nothing holds a connection.
-        let known = tokio::time::timeout(login::PATIENCE, known).await;
+        let known = tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, known).await;
         known.unwrap_or(Err(End::Gone))
     }
 
@@ -256,7 +256,7 @@ impl Connection {
                 Demand::Nothing(role) => Ok(role),
                 Demand::Password(_) => Err(End::Broken(Failure::new(
                     SqlState::InvalidAuthorization,
-                    "this version of the native protocol has no passwords",
+                    "this version of the native protocol does not support passwords",
                 ))),
             };
         }
@@ -307,7 +307,7 @@ impl Connection {
         if header.kind != Kind::Hello {
             return Err(End::Broken(Failure::new(
                 SqlState::ProtocolViolation,
-                "the first frame is a greeting",
+                "the first frame must be a greeting",
             )));
         }
         let hello = Hello::decode(&payload).map_err(End::Broken)?;
@@ -429,9 +429,8 @@ async fn start(request: Request, session: &mut Session, worker: &Rc<Worker>) -> 
             let hints: Vec<_> = params.iter().map(statement::hint).collect();
             let prepared = session.prepare_client_text(&text, &hints).await?;
             (
-                prepared.ok_or_else(|| {
-                    Failure::new(SqlState::SyntaxError, "the text holds no statement")
-                })?,
+                prepared
+                    .ok_or_else(|| Failure::new(SqlState::SyntaxError, "the query is empty"))?,
                 params,
             )
         }
@@ -452,7 +451,7 @@ async fn start(request: Request, session: &mut Session, worker: &Rc<Worker>) -> 
         return Err(Failure::new(
             SqlState::ProtocolViolation,
             format!(
-                "{} parameters are given, the statement needs {}",
+                "the request has {} parameters, but the statement requires {}",
                 values.len(),
                 prepared.parameters.len()
             ),
@@ -533,7 +532,7 @@ async fn read_requests(
             _ => {
                 return Err(End::Broken(Failure::new(
                     SqlState::ProtocolViolation,
-                    "a client sends requests and cancels",
+                    "expected a request or a cancel frame",
                 )));
             }
         }
@@ -548,7 +547,7 @@ async fn login_frame(read: &mut BufReader<ReadHalf<Stream>>) -> Result<Login, En
         Kind::Login => Login::decode(&payload).map_err(End::Broken),
         _ => Err(End::Broken(Failure::new(
             SqlState::ProtocolViolation,
-            "a client says who it is before it asks for something",
+            "expected an authentication frame",
         ))),
     }
 }
@@ -563,7 +562,7 @@ async fn read_frame(
     read.read_exact(&mut head).await?;
     let header = Header::decode(&head).map_err(End::Broken)?;
     if header.length > most {
-        let message = "the frame is longer than one may be here";
+        let message = "the frame is too long";
         return Err(End::Broken(Failure::new(
             SqlState::ProtocolViolation,
             message,

@@ -48,14 +48,14 @@ pub(super) fn hint(value: &Value) -> Option<DataType> {
 }
 
 /// Values that are fitted at a stretch.
-const VALUES_A_BREATH: usize = 16;
+const VALUES_PER_YIELD: usize = 16;
 
 /// Values as their parameters' types.
 pub(super) fn fit(values: Vec<Value>, types: &[DataType]) -> Result<Arc<[Value]>> {
     let fitted = values.into_iter().zip(types).enumerate();
     fitted
         .map(|(i, (value, data_type))| {
-            if i % VALUES_A_BREATH == 0 {
+            if i % VALUES_PER_YIELD == 0 {
                 schedule::yield_point();
             }
             fit_one(value, data_type)
@@ -130,8 +130,8 @@ fn broken() -> Failure {
 fn key_of(collection: &Collection) -> Result<&str> {
     check_key(collection)?;
     let several = || {
-        Failure::unsupported("naming rows by a key of several columns")
-            .with_hint("Use a query, or SQL, with a condition on each of them.")
+        Failure::unsupported("access by a composite key")
+            .with_hint("Use a query, or SQL, with a condition on each key column.")
     };
     let key = collection.key_column().ok_or_else(several)?;
     Ok(&collection.columns[key].name)
@@ -379,7 +379,7 @@ impl Builder {
         let wrong = || {
             Failure::new(
                 SqlState::UndefinedFunction,
-                format!("{called} is given a wrong number of arguments"),
+                format!("wrong number of arguments for {called}"),
             )
         };
         if let Some(operator) = operator {

@@ -1,10 +1,8 @@
-//! One connection: start-up, then messages until the client goes.
+//! One connection: start-up, then the message loop.
 //!
-//! A simple query's statements run one after the other, as one transaction where several of them write.
-//! Errors of a statement or a message leave the connection usable; only a stream of bytes that cannot be
-//! followed ends it. While a statement runs, the socket is watched: when the client goes away the
-//! statement is cancelled. When the node stops, the client is told (57P01) once it is idle, or has had
-//! its time.
+//! The statements of a simple query run in order, as one transaction if several of them write. An error in a statement
+//! or a message leaves the connection usable; only a framing error ends it. If the client disconnects, its running
+//! statement is cancelled. At shutdown the client gets 57P01, as soon as it is idle or the grace period has ended.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -110,7 +108,7 @@ async fn in_time<T>(
         .opening(origin.client)
         .map_err(End::Broken)?;
     // reason: a client that says nothing holds a connection.
-    let started = tokio::time::timeout(login::PATIENCE, start).await;
+    let started = tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, start).await;
     started.unwrap_or_else(|_| {
         Err(End::Broken(Failure::new(
             SqlState::QueryCanceled,
@@ -258,7 +256,7 @@ fn open(
             SqlState::InvalidCatalogName,
             format!("database \"{database}\" does not exist"),
         )
-        .with_hint(format!("the database is called {DATABASE}")));
+        .with_hint(format!("The only database is \"{DATABASE}\".")));
     }
     if of("replication").is_some_and(|r| !matches!(r, "false" | "off" | "no" | "0")) {
         return Err(Failure::unsupported("the replication protocol"));

@@ -31,7 +31,7 @@ pub async fn direct(socket: &mut Socket, tls: Option<&Tls>) -> Result<(), End> {
 /// that kind of encryption is not there.
 pub async fn answer(socket: &mut Socket, tls: Option<&Tls>) -> Result<(), End> {
     if socket.has_input() {
-        // Whoever sends more before the answer may be somebody in the middle.
+        // Data that arrives before the answer may come from a man in the middle.
         return Err(violation("received unencrypted data after SSL request"));
     }
     // A connection is encrypted once.

@@ -1,5 +1,4 @@
-//! What the background job (`nodedb_control::expiry`) does in the tables behind RESP: it deletes keys that have expired, and
-//! the items of those that are gone.
+//! The RESP part of the expiry job (`nodedb_control::expiry`). It deletes expired keys, and the items of deleted keys.
 
 use std::sync::Arc;
 
@@ -34,7 +33,7 @@ impl KeyTables for RespTables {
     }
 
     fn deletion(&self, key: &[u8]) -> Result<Arc<dyn KeyOperation>> {
-        program(key)
+        operation(key)
     }
 
     fn delete_items<'a>(
@@ -57,7 +56,7 @@ fn tables(catalog: &Snapshot, collection: &Collection) -> Option<Arc<[Collection
 }
 
 /// Deletes a key that has expired. `place`: the bytes of its row's key.
-fn program(place: &[u8]) -> Result<Arc<dyn KeyOperation>> {
+fn operation(place: &[u8]) -> Result<Arc<dyn KeyOperation>> {
     let (Value::Bytea(name), _) = key::decode(place, &DataType::Bytea)? else {
         return Err(nodedb_types::Failure::internal("a key that is no bytes"));
     };

@@ -22,7 +22,7 @@ pub enum Run {
     Items(Kind, items::Function),
 }
 
-/// What a program answers that would have to list too many items.
+/// What a key operation answers that would have to list too many items.
 pub const LARGE: &[u8] = &[0];
 
 /// How the answers for several keys become one.
@@ -35,7 +35,7 @@ pub enum Fold {
     Ok,
 }
 
-/// A command that is a program for each of its keys.
+/// A command that is a key operation for each of its keys.
 pub struct Command {
     pub name: &'static str,
     /// Words with the command; at least so many where it is negative.
@@ -259,7 +259,7 @@ pub struct Step {
     place: Option<Vec<u8>>,
 }
 
-/// The programs of a request. Most have one.
+/// The key operations of a request. Most have one.
 pub type Steps = SmallVec<[Arc<Step>; 1]>;
 
 impl Step {
@@ -343,12 +343,12 @@ fn on_items(keys: &mut Keys<'_>, call: &Call, kind: Kind, run: items::Function) 
     Ok(reply)
 }
 
-/// A request as programs.
+/// A request as key operations.
 pub struct Unit {
     pub steps: Steps,
     pub fold: Fold,
     pub writes: bool,
-    /// It writes several keys, or may be too large for a program: others wait until it has ended.
+    /// It writes several keys, or may be too large for a key operation: others wait until it has ended.
     pub is_alone: bool,
     pub version: Version,
     /// Of its words.
@@ -357,7 +357,7 @@ pub struct Unit {
 }
 
 impl Command {
-    /// The programs of a request that has the right number of words, with so many bytes. `None`: a value is missing.
+    /// The key operations of a request that has the right number of words, with so many bytes. `None`: a value is missing.
     pub fn unit(&self, mut call: Call, bytes: usize) -> Option<Unit> {
         call.is_part = self.writes && self.step > 0 && call.len() > self.step + 1;
         let (version, words) = (call.version, call.words.clone());
@@ -389,7 +389,7 @@ impl Command {
 }
 
 impl Unit {
-    /// Programs that are no request.
+    /// Key operations that are no request.
     pub fn of(steps: Steps) -> Unit {
         Unit {
             steps,
@@ -407,7 +407,7 @@ impl Unit {
         &self.words
     }
 
-    /// Makes one reply of the answers of its programs.
+    /// Makes one reply of the answers of its key operations.
     pub fn reply(&self, answers: impl IntoIterator<Item = Box<[u8]>>, out: &mut Vec<u8>) {
         let mut answers = answers.into_iter();
         if self.fold == Fold::Only

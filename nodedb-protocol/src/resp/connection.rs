@@ -1,4 +1,4 @@
-//! A client: who it is, and the commands about its connection and the server.
+//! The state of one client: authentication, and the commands about the connection and the server.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -137,7 +137,7 @@ impl Client {
         };
         let user = client.certified.clone().unwrap_or_else(|| OWNER.to_owned());
         let certified = client.certified.as_deref();
-        // Whoever needs a password says so with AUTH or HELLO.
+        // A client that needs a password sends it with AUTH or HELLO.
         if let Ok(Demand::Nothing(role)) =
             login::demand(&client.worker.node, &user, origin, certified)
         {
@@ -181,7 +181,7 @@ impl Client {
         }
     }
 
-    /// The programs of a command on keys; `None` for other commands, and for those that are too long.
+    /// The key operations of a command on keys; `None` for other commands, and for those that are too long.
     fn unit(&self, words: impl Into<Words>, is_together: bool) -> Option<Unit> {
         let words = words.into();
         let command = named(words.first()?)?;

@@ -26,7 +26,7 @@ pub const DATABASES: usize = 16;
 /// Times that commands are tried again when the schema has changed, or a transaction was in the way.
 const TRIES_MAX: u32 = 100;
 
-/// Commands that run together: their programs, and bytes of their words.
+/// Commands that run together: their key operations, and bytes of their words.
 const GROUP_STEPS_MAX: usize = 512;
 const GROUP_BYTES_MAX: usize = 128 << 10;
 
@@ -156,7 +156,7 @@ impl Databases {
         }
     }
 
-    /// Runs a group in a batch with those of other clients. Returns the outcome of each program, or `None` when the
+    /// Runs a group in a batch with those of other clients. Returns the outcome of each key operation, or `None` when the
     /// group has to run by itself.
     pub async fn run_in_batch(
         &self,
@@ -168,12 +168,12 @@ impl Databases {
         let first = group.units.first().filter(|unit| !unit.is_alone)?;
         let tables = self.known[database].as_ref()?;
         let steps = group.units.iter().flat_map(|unit| &unit.steps);
-        let programs = steps.map(|step| placed(session, database, tables, step));
-        let run = session.run_in_batch(tables, programs, group.bytes, command, first.writes);
+        let operations = steps.map(|step| placed(session, database, tables, step));
+        let run = session.run_in_batch(tables, operations, group.bytes, command, first.writes);
         run.await
     }
 
-    /// Runs the programs of all units together, and gives the answers of each.
+    /// Runs the key operations of all units together, and gives the answers of each.
     pub async fn run(
         &mut self,
         session: &mut Session,
@@ -193,7 +193,7 @@ impl Databases {
         Ok(each.collect())
     }
 
-    /// Runs the programs of commands that write one key each. Each counts by itself, and those on one key keep their
+    /// Runs the key operations of commands that write one key each. Each counts by itself, and those on one key keep their
     /// order. Gives what has come of each. `found`: the outcomes of those that have run in a batch.
     pub async fn run_apart(
         &mut self,
@@ -215,11 +215,11 @@ impl Databases {
                     break;
                 }
             };
-            let programs = left
+            let operations = left
                 .iter()
                 .map(|at| placed(session, database, &tables, steps[*at]));
-            let programs: Vec<PlacedOperation> = programs.collect();
-            let run = session.run_programs_apart(&tables, &programs, command);
+            let operations: Vec<PlacedOperation> = operations.collect();
+            let run = session.run_programs_apart(&tables, &operations, command);
             let mut again = Vec::new();
             for (at, answer) in left.into_iter().zip(run.await) {
                 match answer {
@@ -258,12 +258,12 @@ impl Databases {
                 let none = |step: &&Arc<Step>| without_rows(&***step, now_us);
                 return steps.iter().map(none).collect();
             };
-            let programs = steps
+            let operations = steps
                 .iter()
                 .map(|step| placed(session, database, &tables, step));
-            let programs: Vec<PlacedOperation> = programs.collect();
+            let operations: Vec<PlacedOperation> = operations.collect();
             match session
-                .run_programs(&tables, &programs, command, writes)
+                .run_programs(&tables, &operations, command, writes)
                 .await
             {
                 // The schema has changed, unless a transaction of the client is in the way.
@@ -345,7 +345,7 @@ fn placed(
     tables: &Tables,
     step: &Arc<Step>,
 ) -> PlacedOperation {
-    // The program itself refuses a key that is too long.
+    // The key operation itself refuses a key that is too long.
     let place = step.first_key().unwrap_or_default();
     let watches = &session.worker.node.shared().watches;
     session.placed(
@@ -379,11 +379,11 @@ fn unchanged(keys: &mut super::keys::Keys<'_>, call: &Call) -> super::keys::Answ
     }
 }
 
-fn without_rows(program: &dyn KeyOperation, now_us: i64) -> Result<Box<[u8]>> {
-    match program.run(&mut NoRows { now_us }) {
+fn without_rows(operation: &dyn KeyOperation, now_us: i64) -> Result<Box<[u8]>> {
+    match operation.run(&mut NoRows { now_us }) {
         Ok(answer) | Err(Stop::Refused(answer)) => Ok(answer),
         Err(Stop::Failed(failure)) => Err(failure),
-        Err(Stop::Unread) => Err(Failure::internal("a program waits for nothing")),
+        Err(Stop::Unread) => Err(Failure::internal("a key operation waits for nothing")),
     }
 }
 

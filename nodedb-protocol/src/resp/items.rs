@@ -1,6 +1,6 @@
-//! Commands that look at all items of a hash, a set or a sorted set.
+//! Commands that read all items of a hash, a set or a sorted set.
 //!
-//! Each is a function of the items, in the order of their names or scores. It says which of them go.
+//! Each is a function of the items, ordered by name or score. It returns the reply and the items to delete.
 
 use super::keys::{Answer, fail};
 use super::reply::Reply;

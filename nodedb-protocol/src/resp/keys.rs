@@ -1,4 +1,4 @@
-//! The keys of one database as commands see them, and how they lie in its tables.
+//! The keys of one database as commands see them, and their layout in its tables.
 //!
 //! `redis.dbN` has a row for each key:
 //!
@@ -15,7 +15,7 @@
 //! belongs to a key and an id. A new value gets a new id, so a key is deleted or replaced in one row: what belongs
 //! to the old id is noted in `redis.dbN_dropped`, and deleted later.
 //!
-//! All rows of a key are on one shard, so a command on a key is one program there.
+//! All rows of a key are on one shard, so a command on a key is one key operation there.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use ring::digest::{SHA256, digest};
 use super::items::Item;
 use super::reply::Reply;
 
-/// Positions of the tables in a program's collections.
+/// Positions of the tables in a key operation's collections.
 pub const KEYS: usize = 0;
 pub const ITEMS: usize = 1;
 pub const SCORES: usize = 2;
@@ -122,7 +122,7 @@ pub enum Halt {
     Stop(Stop),
     /// With an error, having written nothing.
     Error(Reply),
-    /// There are more items than a program can list.
+    /// There are more items than a key operation can list.
     Large,
 }
 

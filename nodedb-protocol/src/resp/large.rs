@@ -1,5 +1,6 @@
-//! Commands on all items of a value that has more of them than a program on a core can list. They are a transaction:
-//! of queries, or for lists of programs that each have a part.
+//! Commands on values with too many items for one key operation.
+//!
+//! Such a command runs as a transaction. Lists are processed in parts, one key operation each. Other types use queries.
 
 use std::ops::Range;
 
@@ -25,7 +26,7 @@ use super::words::{Call, exact_integer, is, range};
 /// Items that one command removes.
 const REMOVED_MAX: usize = 500;
 
-/// Answers a command that a program has refused for its size.
+/// Answers a command that a key operation has refused for its size.
 pub async fn answer(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     let command = named(&words[0]);
     if command.is_some_and(|command| matches!(command.run, Run::Key(_))) {
@@ -128,7 +129,7 @@ async fn of_list(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     let Answer::Number(length) = ask_for(client, "llen", &[key]).await? else {
         return Err(Failure::internal("a list without a length"));
     };
-    // The program has read these words already.
+    // The key operation has read these words already.
     let integer = |at: usize| words.get(at).and_then(|word| exact_integer(word));
     let [first, second] = [integer(2).unwrap_or(0), integer(3).unwrap_or(0)];
     match &words[0].to_ascii_lowercase()[..] {

@@ -1,6 +1,6 @@
 //! Commands on the elements of a list.
 //!
-//! The elements of a list have positions one behind another, the first one that of its key's row.
+//! Elements have consecutive positions. The key's row holds the first position.
 
 use std::ops::Range;
 
@@ -62,7 +62,7 @@ fn read(keys: &mut Keys<'_>, name: &[u8], list: &Entry, at: i64) -> Answer<Vec<u
     Ok(value.unwrap_or_default())
 }
 
-/// Fails where a program would have to look at too many elements.
+/// Fails where a key operation would have to look at too many elements.
 fn check_size(places: Range<i64>) -> Answer<()> {
     match places.end - places.start > ITEMS_MAX as i64 {
         true => Err(Halt::Large),
@@ -166,7 +166,7 @@ pub fn set(keys: &mut Keys<'_>, call: &Call) -> Answer {
     };
     let at = position(list.first + at);
     keys.put_item(call.word(1), list.id, &at, Some(call.word(3)))?;
-    // Whoever watches the key sees that it has changed.
+    // A client that watches the key sees that it has changed.
     keys.save(call.word(1), &list)?;
     Ok(OK)
 }

@@ -1,7 +1,7 @@
 //! RESP: the protocol of Redis, for commands on keys.
 //!
-//! A connection has one session. Requests are answered in their order. Those that are there already are taken
-//! together: neighbours that only read are read at one snapshot, neighbours that write are one commit on each core.
+//! A connection has one session. Requests are answered in their order. Pipelined requests are grouped:
+//! consecutive reads use one snapshot, and consecutive writes are one commit on each core.
 //! They share the snapshot or the commit with other clients ([`nodedb_control::write::batch`]).
 //!
 //! | file | holds |
@@ -9,15 +9,15 @@
 //! | [`request`], [`reply`] | what is on the wire |
 //! | [`command`] | the table of commands on keys |
 //! | [`keys`] | the tables behind them, as commands see them |
-//! | `strings`, `hashes`, `lists`, `sets`, `sorted`, `generic` | what these commands do, each as a program on a core |
+//! | `strings`, `hashes`, `lists`, `sets`, `sorted`, `generic` | what these commands do, each as a key operation on a core |
 //! | `items` | commands on all items of a value |
 //! | `large` | the same where there are many, and long lists |
 //! | `ranks` | the same for sorted sets, by an index |
 //! | `parts` | commands with many words |
-//! | `several`, `together` | commands on several keys that depend on one another |
+//! | `multi_key`, `together` | commands on several keys that depend on one another |
 //! | [`database`] | running them: tables, groups, `MULTI` |
 //! | `query` | the SQL statements behind large commands |
-//! | [`collect`] | deleting what is gone, in the background |
+//! | [`collect`] | background deletion of expired keys and orphaned items |
 //! | [`connection`] | commands about the connection and the server |
 
 pub mod collect;
@@ -81,7 +81,7 @@ pub async fn serve(stream: TcpStream, worker: Rc<Worker>) {
     };
     let opened = stream.open(worker.node.shared().tls.get(), Protocol::Resp);
     // reason: a client that says nothing holds a connection.
-    let opened = tokio::time::timeout(login::PATIENCE, opened);
+    let opened = tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, opened);
     let opened = worker.node.shutdown.unless_begun(opened, || true).await;
     if !matches!(opened, Some(Ok(Ok(())))) {
         return;
@@ -149,7 +149,7 @@ async fn run(
                 read = stream.read_buf(&mut buffer) => read,
                 () = client.terminated() => return,
                 // reason: a client that does not say who it is holds a connection.
-                () = async { tokio::time::sleep_until(begun + login::PATIENCE).await }, if is_opening => return,
+                () = async { tokio::time::sleep_until(begun + login::AUTHENTICATION_TIMEOUT).await }, if is_opening => return,
             };
             if !matches!(read, Ok(1..)) {
                 return;

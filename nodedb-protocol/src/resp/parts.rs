@@ -1,4 +1,4 @@
-//! Commands with many words, in parts: each part is a program that is short enough for a core. All of them are one
+//! Splits a command with many arguments into key operations that are short enough for a core. They run as one
 //! transaction.
 
 use bytes::Bytes;
@@ -23,7 +23,7 @@ enum Whole {
 }
 
 /// Where the items of a command begin, how many words each has, and what becomes of the answers. `None` for commands
-/// that are not divided. Those that only read several keys have a program for each key already.
+/// that are not divided. Those that only read several keys have a key operation for each key already.
 fn form(words: &[Bytes]) -> Option<(usize, usize, Whole)> {
     Some(match &words.first()?.to_ascii_lowercase()[..] {
         b"del" | b"unlink" => (1, 1, Whole::Sum),
@@ -50,7 +50,7 @@ fn end(words: &[Bytes], from: usize, size: usize) -> usize {
     from + fitting.map(<[Bytes]>::len).sum::<usize>()
 }
 
-/// Whether a command is too long for one program. `bytes`: of its words.
+/// Whether a command is too long for one key operation. `bytes`: of its words.
 pub fn is_long(words: &[Bytes], bytes: usize) -> bool {
     (words.len() > ITEMS_MAX || bytes > BYTES_MAX)
         && form(words).is_some_and(|(first, size, _)| {

@@ -1,7 +1,7 @@
-//! Sorted sets with many members, by the index over their scores: ranks and counts take logarithmic time, ranges as
-//! long as there are members in them.
+//! Large sorted sets, read through the index on their scores. Ranks and counts take logarithmic time, and a range takes
+//! time in proportion to its length.
 //!
-//! What a command is about is looked for by queries. The command itself then sees only these members.
+//! Queries find the members that a command needs. The command then runs on those members only.
 
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::{Float64Type, Int64Type};

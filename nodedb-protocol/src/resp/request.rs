@@ -1,7 +1,6 @@
-//! Requests: arrays of bulk strings, or words on a line as somebody types them.
+//! Parses requests: arrays of bulk strings, or inline commands.
 //!
-//! A request is parsed when all of it has arrived. Memory is taken for what has arrived, not for what a client
-//! announces.
+//! A request is parsed when it is complete. Memory is allocated for the bytes received, not for an announced length.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Commands that need several steps: they are a transaction, unless the client has one.
+//! Runs a command of several steps as a transaction, unless the client is in one already.
 
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;

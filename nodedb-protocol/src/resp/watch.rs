@@ -1,7 +1,7 @@
 //! `WATCH` of keys that do not exist.
 //!
 //! `EXEC` compares the versions of watched keys. A key that was created and deleted again has no version before and
-//! after, so such watches are registered with the node. A command on a registered key is wrapped in a program that notes
+//! after, so such watches are registered with the node. A command on a registered key is wrapped in a key operation that notes
 //! whether it writes the key. While nobody watches a missing key, a command pays one atomic load.
 
 use std::collections::HashMap;
@@ -51,22 +51,22 @@ impl Watches {
         }
     }
 
-    /// The program of a command on a key, so that those who watch the key learn of its writes.
+    /// The key operation of a command on a key, so that those who watch the key learn of its writes.
     pub(super) fn observed(
         &self,
         database: usize,
         key: &[u8],
-        program: Arc<dyn KeyOperation>,
+        operation: Arc<dyn KeyOperation>,
     ) -> Arc<dyn KeyOperation> {
         if self.count.load(Ordering::SeqCst) == 0 {
-            return program;
+            return operation;
         }
         match self.keys().get(&(database, Box::from(key))) {
             Some((_, writes)) => {
                 let writes = writes.clone();
-                Arc::new(Observed { program, writes })
+                Arc::new(Observed { operation, writes })
             }
-            None => program,
+            None => operation,
         }
     }
 }
@@ -90,7 +90,7 @@ impl Drop for MissingKey {
 
 #[derive(Debug)]
 struct Observed {
-    program: Arc<dyn KeyOperation>,
+    operation: Arc<dyn KeyOperation>,
     writes: Arc<AtomicU64>,
 }
 
@@ -100,14 +100,14 @@ impl KeyOperation for Observed {
             rows,
             is_written: false,
         };
-        let answer = self.program.run(&mut rows)?;
+        let answer = self.operation.run(&mut rows)?;
         let written = u64::from(rows.is_written);
         self.writes.fetch_add(written, Ordering::SeqCst);
         Ok(answer)
     }
 
     fn first_key(&self) -> Option<&[u8]> {
-        self.program.first_key()
+        self.operation.first_key()
     }
 }
 

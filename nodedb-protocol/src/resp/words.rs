@@ -1,4 +1,4 @@
-//! The words of a request, read as what commands take them for.
+//! Parses the arguments of a command: numbers, ranges and patterns.
 
 use std::cell::Cell;
 use std::sync::Arc;

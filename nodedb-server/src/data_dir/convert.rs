@@ -1,10 +1,9 @@
-//! A data directory of an older format becomes one of this format when a server opens it.
+//! Converts a data directory of the previous format when a server opens it.
 //!
-//! 1. The files of the shards are converted (`nodedb_data::shard::convert`). The log stays as it is.
-//! 2. The manifest is written in this format.
+//! 1. The files of the shards are converted (`nodedb_data::shard::convert`). The WAL stays as it is.
+//! 2. The manifest is written in the current format.
 //!
-//! Whenever that is cut off, the manifest has the older format, and the next start does it again:
-//! what is converted already stays.
+//! After a crash the manifest still has the old format, so the next start continues the conversion.
 
 use nodedb_data::core::run::IoChoice;
 use nodedb_data::shard::convert::convert as convert_store;
@@ -39,7 +38,7 @@ pub(crate) fn convert(dir: &mut DataDir) -> Result<()> {
         }
         // A full disk keeps no server from its start.
         Err(failure) if failure.code() == SqlState::DiskFull => {
-            tracing::warn!("the data directory is not converted to its end: {failure}");
+            tracing::warn!("could not finish converting the data directory: {failure}");
             Ok(())
         }
         Err(failure) => Err(failure),

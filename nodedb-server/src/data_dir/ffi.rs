@@ -1,4 +1,4 @@
-//! flock, which the standard library's stable part has no non-blocking word for.
+//! A non-blocking `flock`.
 
 use std::os::fd::RawFd;
 

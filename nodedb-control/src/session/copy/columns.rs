@@ -1,4 +1,4 @@
-//! From what a COPY receives to the values of its columns.
+//! Decodes the input of a COPY into column values.
 
 use std::borrow::Cow;
 use std::sync::Arc;

@@ -30,7 +30,7 @@ impl Session {
         }
         check_format(copy, path)?;
         let files = self.worker.node.files.get().cloned();
-        let files = files.ok_or_else(|| Failure::unsupported("COPY to a file of this node"))?;
+        let files = files.ok_or_else(|| Failure::unsupported("COPY to a file on this server"))?;
         let prepared = self.prepare_copy_query(copy, text).await?;
         let parameters = Arc::default();
         let run = Box::pin(self.run_counted(&prepared, &parameters, limits.clone()));
@@ -54,7 +54,7 @@ impl Session {
     }
 }
 
-/// Only Parquet is written: whoever wants text can send it to where it is needed.
+/// Only Parquet is written. For text formats, clients use `COPY … TO STDOUT`.
 fn check_format(copy: &CopyTo, path: &str) -> Result<()> {
     let mut is_parquet = path.to_lowercase().ends_with(".parquet");
     for (name, value) in &copy.options {
@@ -69,7 +69,7 @@ fn check_format(copy: &CopyTo, path: &str) -> Result<()> {
     match is_parquet {
         true => Ok(()),
         false => Err(
-            Failure::unsupported("COPY to a file of the server that is not Parquet")
+            Failure::unsupported("COPY to a server file in a format other than Parquet")
                 .with_hint("psql's \\copy command and COPY … TO STDOUT give text and CSV."),
         ),
     }
@@ -101,12 +101,12 @@ impl File {
                 // The statement has ended before its rows did.
                 Ok(())
             };
-            // Whoever wanted it may have gone.
+            // The statement may have ended.
             let _ = done.send(write());
         };
         let thread = std::thread::Builder::new().name("ndb-file".to_owned());
         thread.spawn(run).map_err(|error| {
-            let message = format!("there is no thread for the file: {error}");
+            let message = format!("could not start a thread to write the file: {error}");
             Failure::new(SqlState::InsufficientResources, message)
         })?;
         Ok(File { batches, outcome })

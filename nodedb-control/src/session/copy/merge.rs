@@ -1,14 +1,14 @@
-//! Rows that are merged with those that have their keys: values replace what is there, and NULLs keep it.
+//! Upserts for line protocol: new values replace stored ones, and NULLs keep them.
 //!
-//! 1. Rows with one key are merged in memory, in the order of their arrival.
-//! 2. The results are written as by `INSERT … ON CONFLICT DO UPDATE`, so constraints and row policies hold.
-//! 3. A row that would change nothing is not written. It is no event of a stream, and needs no `UPDATE` privilege
-//!    unless row policies hold.
+//! 1. Rows with the same key are merged in memory, in arrival order.
+//! 2. The results are written as by `INSERT … ON CONFLICT DO UPDATE`, so constraints and row policies apply.
+//! 3. A row that would change nothing is not written. It emits no CDC event, and needs no `UPDATE` privilege unless row
+//!    policies apply.
 //!
 //! Rows are written in the order of cores and keys, so two writers of the same rows do not deadlock.
 //!
-//! That is several times slower than a load. Rows that share keys only among themselves are therefore merged as bytes
-//! and then loaded ([`CopyIn::expect_duplicates`]).
+//! An upsert is several times slower than a load. If the duplicates are all within one request, they are merged as bytes
+//! and loaded instead ([`CopyIn::expect_duplicates`]).
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -60,7 +60,7 @@ impl Found {
     fn check_kept(&self, since: CommitTs) -> Result<()> {
         match self.history.first() {
             Some(oldest) if oldest.number > FIRST_NUMBER && since < oldest.commit_ts => {
-                let message = "the stream's events that far back are not kept any more";
+                let message = "the requested events are no longer retained";
                 Err(
                     Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
                         .with_detail(format!("The oldest position is {}.", oldest.commit_ts)),
@@ -78,10 +78,10 @@ impl Found {
         if let Some(since) = since {
             let newest = node.clock.now();
             if since.0 > newest.0.saturating_add(1) {
-                let message = format!("position {since} is ahead of everything committed");
+                let message = format!("position {since} is after the last commit");
                 return Err(
                     Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
-                        .with_detail(format!("the newest position is {newest}")),
+                        .with_detail(format!("The newest position is {newest}.")),
                 );
             }
             self.check_kept(since)?;

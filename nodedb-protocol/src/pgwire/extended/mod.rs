@@ -1,9 +1,8 @@
-//! The extended protocol: prepared statements, portals, and what waits for a Sync.
+//! The extended query protocol: prepared statements, portals and pipelining.
 //!
-//! Outside of a transaction a write runs when its Sync has arrived, because until then more may follow
-//! that are one transaction with it: then they run as one ([`Session::begin_implicit`]). What comes
-//! after the write waits behind it, so answers keep their order. After an error everything up to the
-//! next Sync is skipped.
+//! Outside of a transaction, a write is deferred until the next Sync. If more statements arrive first, they all run as
+//! one implicit transaction ([`Session::begin_implicit`]). Later messages queue behind the write, so replies keep their
+//! order. After an error, all messages up to the next Sync are skipped.
 
 mod run;
 
@@ -594,7 +593,7 @@ impl Extended {
             false => Err(Failure::new(
                 SqlState::ProgramLimitExceeded,
                 format!(
-                    "a session has at most {PREPARED_PER_SESSION_MAX} prepared statements and portals"
+                    "a session can have at most {PREPARED_PER_SESSION_MAX} prepared statements and portals"
                 ),
             )),
         }
