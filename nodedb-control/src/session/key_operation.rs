@@ -152,7 +152,7 @@ impl Session {
     }
 
     /// Runs writing operations that need not be atomic together. Returns the result of each.
-    pub async fn run_programs_apart(
+    pub async fn run_operations_apart(
         &self,
         tables: &Tables,
         operations: &[PlacedOperation],
@@ -180,7 +180,7 @@ impl Session {
     }
 
     /// Runs operations as one statement. `command`: what the log and `pg_stat_activity` show.
-    pub async fn run_programs(
+    pub async fn run_operations(
         &self,
         tables: &Tables,
         operations: &[PlacedOperation],

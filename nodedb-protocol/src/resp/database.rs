@@ -219,7 +219,7 @@ impl Databases {
                 .iter()
                 .map(|at| placed(session, database, &tables, steps[*at]));
             let operations: Vec<PlacedOperation> = operations.collect();
-            let run = session.run_programs_apart(&tables, &operations, command);
+            let run = session.run_operations_apart(&tables, &operations, command);
             let mut again = Vec::new();
             for (at, answer) in left.into_iter().zip(run.await) {
                 match answer {
@@ -263,7 +263,7 @@ impl Databases {
                 .map(|step| placed(session, database, &tables, step));
             let operations: Vec<PlacedOperation> = operations.collect();
             match session
-                .run_programs(&tables, &operations, command, writes)
+                .run_operations(&tables, &operations, command, writes)
                 .await
             {
                 // The schema has changed, unless a transaction of the client is in the way.
