@@ -21,6 +21,7 @@
 //! the runs. The quick level runs a fifth of the crash points. A failure prints the command that replays it.
 
 mod churn;
+mod columnar;
 mod crowd;
 mod disk;
 mod faults;
@@ -28,7 +29,6 @@ mod jobs;
 mod loads;
 mod machine;
 mod models;
-mod packed;
 mod script;
 mod streams;
 mod tasks;
