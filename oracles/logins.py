@@ -93,7 +93,7 @@ class Login:
 def fail(address, rate, seconds, refused):
     """Begins so many logins a second; counts those that were refused for their password.
 
-    Gives way to every other process: what is measured is the server's work, not this one's.
+    Runs at the lowest priority: what is measured is the server's work, not this one's.
     """
     os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
     host, port = address.rsplit(":", 1)

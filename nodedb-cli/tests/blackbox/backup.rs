@@ -1,4 +1,4 @@
-//! Backups of a server that works, restored to moments of its past.
+//! Online backups and point-in-time recovery.
 //!
 //! A change stream says what was committed when, so the rows at any commit are known. Beside the
 //! writers of that table, others move amounts between accounts in transactions, and make and drop
@@ -180,7 +180,7 @@ async fn round(server: &Server, target: &Path, seed: u64, backups: u64) -> Vec<u
     let client = server.connect().await;
     let mut moments = Vec::new();
     for _ in 0..backups {
-        for n in 0..STEPS {
+        for n in 0..by_level(STEPS / 4, STEPS) {
             let sql = format!(
                 "INSERT INTO c VALUES ({}, 'step') ON CONFLICT DO NOTHING",
                 1000 + n

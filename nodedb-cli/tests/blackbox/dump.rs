@@ -1,4 +1,4 @@
-//! `ndb dump` and `ndb load`: what one node has, another one gets, to the last byte.
+//! `ndb dump` and `ndb load`: a loaded dump equals its source.
 
 use std::path::Path;
 use std::process::{Command, Output};

@@ -7,6 +7,7 @@ use arrow::array::{
     ArrayRef, Float32Array, Int64Array, RecordBatch, StringArray, TimestampMillisecondArray,
 };
 use arrow::datatypes::Int32Type;
+use nodedb_testing::by_level;
 use parquet::arrow::ArrowWriter;
 
 use crate::load::rows;
@@ -180,7 +181,7 @@ async fn files_are_tables() {
         );
     }
 
-    // Whoever may not read the server's files may ask a view that does, if its owner may.
+    // A role that may not read the server's files may query a view that does, if its owner may.
     for sql in [
         "CREATE ROLE ada LOGIN PASSWORD 'x'",
         &format!("CREATE VIEW seen AS SELECT name FROM '{}'", at("a-1.csv")),
@@ -384,7 +385,7 @@ async fn a_damaged_parquet_file_is_no_internal_error() {
     );
     let whole = fs::read(&path).expect("the file");
     // The pages come first.
-    for at in 4..400 {
+    for at in (4..400).step_by(by_level(7, 1)) {
         let mut damaged = whole.clone();
         damaged[at] ^= 0x7f;
         fs::write(&path, damaged).expect("the file");

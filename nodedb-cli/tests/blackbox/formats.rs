@@ -10,6 +10,8 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
+use nodedb_testing::by_level;
+
 use crate::server::{Folder, Server};
 
 /// The formats that this release converts. The oldest has no answers to the questions behind a mark.
@@ -156,7 +158,7 @@ async fn a_data_directory_of_the_previous_format_is_converted() {
 
     // All that is left of the conversion is done again where only the manifest was not written.
     fs::write(data.join("manifest"), manifest).expect("the old manifest");
-    for cores in [1, 4, 2] {
+    for cores in by_level(vec![4], vec![1, 4, 2]) {
         let server = start(&data, cores, &log);
         assert_eq!(answers(&server), written, "{cores} cores");
         assert!(server.terminate().success());
@@ -180,7 +182,7 @@ fn a_data_directory_of_the_oldest_format_is_converted() {
 
 #[tokio::test]
 async fn a_conversion_that_was_killed_goes_on() {
-    for kill in 0..3 {
+    for kill in 0..by_level(1, 3) {
         let folder = written_in(PREVIOUS);
         let data = folder.path().join("data");
         // Behind them come that it is converted and that the server has started.

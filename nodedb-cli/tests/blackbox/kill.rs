@@ -49,7 +49,7 @@ async fn nothing_acknowledged_is_lost_by_kills() {
 }
 
 #[tokio::test]
-async fn nothing_is_lost_by_kills_while_rows_are_packed() {
+async fn nothing_is_lost_by_kills_while_rows_become_columns() {
     let folder = Folder::new("kill-packed");
     std::fs::write(folder.path().join("manifest"), SMALL_EXTENTS).expect("a manifest");
     kill_repeatedly(folder).await;

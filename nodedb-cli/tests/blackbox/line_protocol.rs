@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use nodedb_testing::by_level;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -134,8 +135,9 @@ async fn many_points_of_many_writers_are_all_there() {
         },
     );
     let server = &server;
+    let batches = by_level(1, 5);
     let writer = |number: usize| async move {
-        for batch in 0..5 {
+        for batch in 0..batches {
             let line = |row: usize| {
                 format!(
                     "m{},w=w{number} f{number}={row},v=1i {}\n",
@@ -153,7 +155,7 @@ async fn many_points_of_many_writers_are_all_there() {
                SELECT w, v FROM m1 UNION ALL SELECT w, v FROM m2) AS m";
     assert_eq!(
         rows(server, sql).await,
-        serde_json::json!([[60_000, 60_000, 4]])
+        serde_json::json!([[12_000 * batches, 12_000 * batches, 4]])
     );
 }
 
@@ -294,9 +296,11 @@ async fn rows_go_when_they_are_too_old() {
     let create = "CREATE TABLE log (at timestamptz NOT NULL, n int) \
                   WITH (engine = 'timeseries', time_column = 'at', retention = '1000 seconds')";
     rows(&server, create).await;
-    let insert = "INSERT INTO log SELECT now() - i * interval '1 second', i \
-                  FROM generate_series(0, 60000) i";
-    rows(&server, insert).await;
+    let oldest = by_level(3_000, 60_000);
+    let insert = format!(
+        "INSERT INTO log SELECT now() - i * interval '1 second', i FROM generate_series(0, {oldest}) i"
+    );
+    rows(&server, &insert).await;
     let begun = Instant::now();
     loop {
         let left = rows(&server, "SELECT count(*), max(n) < 1100 FROM log").await;
@@ -325,9 +329,12 @@ async fn rows_stay_until_their_whole_period_is_too_old() {
     let create = "CREATE TABLE log (at timestamptz, n int) \
                   WITH (engine = 'timeseries', time_column = 'at', period = '500 years', retention = '1 second')";
     rows(&server, create).await;
-    let insert = "INSERT INTO log SELECT timestamptz '2000-01-01 00:00Z' + i * interval '1 second', i \
-                  FROM generate_series(-21000, 99) i UNION ALL SELECT '0001-01-01', -1 UNION ALL SELECT NULL, 0";
-    rows(&server, insert).await;
+    let oldest = by_level(-2_000, -21_000);
+    let insert = format!(
+        "INSERT INTO log SELECT timestamptz '2000-01-01 00:00Z' + i * interval '1 second', i \
+         FROM generate_series({oldest}, 99) i UNION ALL SELECT '0001-01-01', -1 UNION ALL SELECT NULL, 0"
+    );
+    rows(&server, &insert).await;
     let begun = Instant::now();
     while rows(&server, "SELECT min(n) < 0 FROM log").await[0][0] == true {
         assert!(begun.elapsed() < Duration::from_secs(100));

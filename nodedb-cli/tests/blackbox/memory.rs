@@ -8,6 +8,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use nodedb_testing::is_full;
 use tokio_postgres::Client;
 
 use crate::server::{Folder, Server, address, serving};
@@ -78,6 +79,10 @@ async fn rows_outgrow_memory() {
 /// The vector index alone is larger than the memory of a core, and pushes the pages of the others out.
 #[tokio::test]
 async fn indexes_outgrow_memory() {
+    // It cannot be made smaller. The test above covers eviction at the quick level.
+    if !is_full() {
+        return;
+    }
     let folder = Folder::new("index-memory");
     let mut server = start(folder.path(), 1);
     let client = server.connect().await;
@@ -138,7 +143,6 @@ async fn indexes_outgrow_memory() {
     }
 }
 
-/// Rows with this `grp`.
 /// 24 clients of each protocol stop in the middle of a request: 560 MB, if the server kept it all.
 #[test]
 fn half_sent_requests_share_a_limit() {
@@ -172,6 +176,7 @@ fn half_sent_requests_share_a_limit() {
     }
 }
 
+/// Rows with this `grp`.
 fn in_group(grp: i64) -> i64 {
     (0..ROWS).filter(|id| id % 100 == grp).count() as i64
 }

@@ -1,4 +1,4 @@
-//! `Idempotency-Key`: a request that comes again is not run again.
+//! `Idempotency-Key`: a retried request is not executed again.
 
 use std::process::Command;
 use std::time::Duration;

@@ -4,6 +4,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use nodedb_testing::by_level;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
@@ -181,7 +182,7 @@ async fn commands_and_statements_count_together_through_kills() {
     {
         assert_eq!(client.ask(&format!("SET {key} 0")).await, text("OK"));
     }
-    for round in 0..4_u32 {
+    for round in 0..by_level(1, 4_u32) {
         let done = AtomicU64::new(0);
         let writers = known
             .iter()

@@ -1,7 +1,8 @@
-//! Sequences and `kill -9`: a value that anybody has seen does not come again.
+//! Sequences and `kill -9`: a returned value is never returned again.
 
 use std::collections::BTreeSet;
 
+use nodedb_testing::by_level;
 use tokio_postgres::Client;
 
 use crate::server::{Folder, Server, Start};
@@ -34,7 +35,7 @@ async fn no_value_comes_again_after_a_kill() {
         io: "auto",
     };
     let mut seen = BTreeSet::new();
-    for round in 0..KILLS {
+    for round in 0..by_level(2, KILLS) {
         let server = Server::start(folder.path(), start(round));
         let client = server.connect().await;
         if round == 0 {

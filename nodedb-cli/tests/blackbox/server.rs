@@ -190,7 +190,7 @@ pub async fn connect(address: SocketAddr) -> Client {
         .await
         .expect("the server lets clients in");
     tokio::spawn(async move {
-        // It ends with the client or with the server; whoever waits for an answer is told.
+        // It ends with the client or with the server; pending requests then fail.
         let _ = connection.await;
     });
     client

@@ -1,4 +1,4 @@
-//! `ndb` and `ndb sql` as scripts run them: exit codes, output that is not cut, slips of the pen.
+//! `ndb` and `ndb sql` as scripts run them: exit codes, complete output, mistyped commands.
 
 use std::io::Read;
 use std::process::{Command, Output, Stdio};

@@ -1,4 +1,4 @@
-//! SIGTERM: everybody is told, and the process is gone within seconds, whoever is connected.
+//! SIGTERM: all clients are notified, and the process exits within seconds.
 
 use std::time::{Duration, Instant};
 

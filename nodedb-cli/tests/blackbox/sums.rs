@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use nodedb_testing::by_level;
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
@@ -30,7 +31,7 @@ const QUERIES: [&str; 4] = [
 
 #[tokio::test]
 async fn a_reader_never_sees_half_of_a_statement() {
-    for cores in [2, 4] {
+    for cores in by_level(vec![2], vec![2, 4]) {
         moves_at(cores).await;
     }
 }
@@ -148,7 +149,7 @@ async fn an_upsert_never_fails_for_a_key_that_exists() {
             }
         }
     });
-    for _ in 0..400 {
+    for _ in 0..by_level(40, 400) {
         may_be_late(client.simple_query(UPSERT).await, UPSERT);
     }
     over.store(true, Ordering::SeqCst);

@@ -217,7 +217,7 @@ fn psql_encrypts_and_verifies() {
         let shown = String::from_utf8_lossy(&output.stdout);
         assert_eq!(shown, expected, "{settings}: {output:?}");
     }
-    // With a password the login is bound to the certificate, whoever has signed that.
+    // With a password the login is bound to the certificate, regardless of its issuer.
     let alter = "ALTER ROLE nodedb PASSWORD 'secret'";
     assert!(run("sslmode=disable", &folder, alter).status.success());
     for (settings, is_good) in [

@@ -239,7 +239,7 @@ async fn the_shell_knows_where_passwords_are() {
     let done = ask().output().expect("it runs");
     assert_eq!(text(&done.stdout), "n\n1\n", "{done:?}");
     assert!(server.terminate().success());
-    // Whoever has the files needs no password.
+    // An embedded node needs no password.
     let mut own = Command::new(env!("CARGO_BIN_EXE_ndb"));
     own.arg(folder.path().join("data"))
         .args(["--format", "csv", "-c", "SELECT current_user AS u"]);

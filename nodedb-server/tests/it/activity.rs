@@ -1,4 +1,4 @@
-//! `pg_stat_activity`, and ending what it shows.
+//! `pg_stat_activity`, and cancelling or terminating sessions.
 
 use tokio_postgres::Client;
 

@@ -1,4 +1,4 @@
-//! Advisory locks: who has one, who waits for it, and when it goes.
+//! Advisory locks: acquiring, waiting and releasing.
 
 use std::time::Duration;
 

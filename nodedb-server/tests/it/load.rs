@@ -1,4 +1,4 @@
-//! COPY of more rows than fit into memory, of which a node has little here.
+//! COPY of more rows than fit into the memory of a small node.
 
 use std::time::Duration;
 

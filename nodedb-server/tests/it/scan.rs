@@ -1,4 +1,4 @@
-//! What several cores do for one statement: their reports, and which of their failures counts.
+//! Scans on several cores: their reports, and which error is returned.
 
 use tokio_postgres::Client;
 
@@ -32,7 +32,7 @@ fn reports(lines: &[String]) -> Vec<(String, usize)> {
 }
 
 #[test]
-fn each_leaf_shows_its_own_reports() {
+fn each_scan_shows_its_own_reports() {
     let folder = Folder::new();
     let node = open(&folder, 2);
     block_on(async {

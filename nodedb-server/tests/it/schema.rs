@@ -121,7 +121,7 @@ fn changes_are_part_of_a_transaction() {
     node.stop().expect("stops");
 }
 
-/// Whoever changes a table waits for those that have changed or written it, and finds what they have left.
+/// A schema change waits for transactions that changed or wrote the table, and then sees their result.
 #[test]
 fn changes_of_one_table_follow_each_other() {
     const WIDEN: &str = "ALTER TABLE c ALTER n TYPE BIGINT";

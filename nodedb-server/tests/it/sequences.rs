@@ -1,4 +1,4 @@
-//! Sequences: no value twice, none left out, whoever asks and whatever ends.
+//! Sequences: no value is repeated or skipped, across sessions and restarts.
 
 use futures::SinkExt;
 use futures::future::join_all;

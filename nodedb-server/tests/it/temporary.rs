@@ -1,4 +1,4 @@
-//! Statements whose rows do not fit into memory go on in temporary files.
+//! Statements whose rows do not fit into memory spill to temporary files.
 
 use nodedb_server::{Config, Node};
 use tokio_postgres::{Client, NoTls};

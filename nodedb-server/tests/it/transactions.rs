@@ -1,4 +1,4 @@
-//! Transactions: what a client sees of its own and of others' work, and who waits for whom.
+//! Transactions: visibility, isolation levels, lock waits and deadlocks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio_postgres::{Client, SimpleQueryMessage};
 
 use crate::node::{Folder, block_on, code, connect, open};
 
-/// Long enough for whoever does not wait for a lock.
+/// Long enough for a statement that does not wait for a lock.
 pub const SOON: Duration = Duration::from_secs(20);
 /// A statement that has not ended after this waits.
 pub const WAITS: Duration = Duration::from_millis(150);
@@ -344,7 +344,7 @@ fn locks_are_waited_for_and_deadlocks_end() {
             )
         })
         .await
-        .expect("one of them gives way");
+        .expect("one of them is the victim");
         assert!(one.is_ok() != two.is_ok(), "{one:?} {two:?}");
         let (winner, loser, failed) = match one.is_ok() {
             true => (&a, &b, two),
@@ -410,12 +410,12 @@ fn a_deadlock_after_a_savepoint_ends_too_and_waits_can_be_cancelled() {
                 futures::join!(a.simple_query("UPDATE c SET n = 1 WHERE id = 2"), async {
                     let waits = b.simple_query("UPDATE c SET n = 2 WHERE id = 1");
                     let mut waits = std::pin::pin!(waits);
-                    // It goes on waiting when the other gives way.
+                    // It keeps waiting if the other one is the victim.
                     timeout(SOON / 20, &mut waits).await.ok()
                 },)
             })
             .await
-            .expect("one of them gives way");
+            .expect("one of them is the victim");
             if let Some(Err(_)) = two {
                 run(&b, "ROLLBACK").await;
                 run(&a, "COMMIT").await;

@@ -1,4 +1,4 @@
-//! Statements that write in several parts, beside each other.
+//! Concurrent writable CTEs and MERGE statements.
 
 use futures::future::join_all;
 use tokio_postgres::Client;

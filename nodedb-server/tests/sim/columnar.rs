@@ -1,4 +1,4 @@
-//! The fast ways through packed rows give the answers of the plain ones.
+//! The fast paths of columnar scans give the same answers as the plain ones.
 //!
 //! The table `fast` has columns, integers and numerics of a known scale. `plain` has the same values in rows, as
 //! open numerics: no join filters by those, no scan skips them, and they are computed value by value.
@@ -57,7 +57,7 @@ fn figure(server: &mut Server, name: &str, query: &str) -> u64 {
 }
 
 #[test]
-fn packed_rows_are_skipped_and_give_the_same_answers() {
+fn columnar_rows_are_skipped_and_give_the_same_answers() {
     let mut machine = Machine::new(1);
     machine.space = IdSpace {
         ids_per_range: 4096,

@@ -1,4 +1,4 @@
-//! Loads whose rows are applied and packed in runs, beside one another, deletions and an old snapshot, with crashes.
+//! Loads whose rows are applied and converted to columns in runs, beside one another, deletions and an old snapshot, with crashes.
 //!
 //! The model knows each table as a set of numbers. The other columns of a row follow from its number.
 

@@ -13,8 +13,8 @@
 //! | `disk` | the same script on a disk that fails or is full |
 //! | `churn` | rows that come and go until their ids return, with an index of each kind |
 //! | `loads` | loads of many rows beside one another, cut at random |
-//! | `packed` | the fast ways through packed rows against the plain ones |
 //! | `jobs` | background jobs on virtual time |
+//! | `columnar` | the fast paths of columnar scans against the plain ones |
 //! | `faults` | faults that are built in and must be noticed |
 //!
 //! `NODEDB_TEST_SEED` takes another seed, `NODEDB_TEST_CRASHES` and `NODEDB_TEST_ROUNDS` lengthen

@@ -1,4 +1,4 @@
-//! The roads to the server: SQL text in, rows of texts out.
+//! The protocols: SQL text in, rows of texts out.
 //!
 //! Both give values in PostgreSQL's text form, so that one file of expectations serves: what HTTP
 //! sends as JSON numbers, arrays and documents is written back here.
@@ -11,7 +11,7 @@ use tokio::runtime::Runtime;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Road {
+pub enum Protocol {
     Pgwire,
     Http,
 }
@@ -40,10 +40,10 @@ pub enum Channel {
     },
 }
 
-pub fn open(road: Road, pg: SocketAddr, http: SocketAddr) -> Channel {
-    match road {
-        Road::Http => Channel::Http { address: http },
-        Road::Pgwire => {
+pub fn open(protocol: Protocol, pg: SocketAddr, http: SocketAddr) -> Channel {
+    match protocol {
+        Protocol::Http => Channel::Http { address: http },
+        Protocol::Pgwire => {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()
@@ -73,10 +73,10 @@ async fn connect(address: SocketAddr) -> Client {
 }
 
 impl Channel {
-    pub fn road(&self) -> Road {
+    pub fn protocol(&self) -> Protocol {
         match self {
-            Channel::Pgwire { .. } => Road::Pgwire,
-            Channel::Http { .. } => Road::Http,
+            Channel::Pgwire { .. } => Protocol::Pgwire,
+            Channel::Http { .. } => Protocol::Http,
         }
     }
 

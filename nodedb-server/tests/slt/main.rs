@@ -1,7 +1,7 @@
 //! SQL tests as text: statements and the rows or errors that they must give.
 //!
 //! Every file of `sql/` runs through pgwire and through HTTP, each at 1, 2 and 4 cores, and must
-//! give the same answers on all of these roads. Those of `session/` set what only a session keeps, so they
+//! give the same answers in all of these ways. Those of `session/` set what only a session keeps, so they
 //! run through pgwire alone. The public suite of risinglight, where it is at
 //! hand, runs too, with a list of the statements that are known to be refused or to be answered as
 //! PostgreSQL does and risinglight does not (`risinglight.known`); a listed statement that gives
@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 
 use nodedb_testing::{is_full, skip};
 
-use channel::Road;
+use channel::Protocol;
 use run::{Known, Report};
 
 /// All `.slt` files right below a folder, by name.
@@ -38,11 +38,11 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 }
 
 /// Runs files on one node over one protocol, each file from an empty database.
-fn run_files(files: &[PathBuf], cores: u16, road: Road, known: &Known) -> Report {
+fn run_files(files: &[PathBuf], cores: u16, protocol: Protocol, known: &Known) -> Report {
     let node = node::Served::start(cores);
     let mut report = Report::default();
     for file in files {
-        let mut channel = channel::open(road, node.pg, node.http);
+        let mut channel = channel::open(protocol, node.pg, node.http);
         channel.drop_all();
         run::file(file, &mut channel, cores, known, &mut report);
     }
@@ -65,18 +65,18 @@ fn own_files_at_four_cores() {
 }
 
 fn own_files(cores: u16) {
-    for (folder, roads) in [
-        ("sql", &[Road::Pgwire, Road::Http][..]),
-        ("session", &[Road::Pgwire]),
+    for (folder, protocols) in [
+        ("sql", &[Protocol::Pgwire, Protocol::Http][..]),
+        ("session", &[Protocol::Pgwire]),
     ] {
         let own = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/slt");
         let files = files(&own.join(folder));
-        for (at, road) in roads.iter().enumerate() {
-            let files = match (cores, road) {
-                (2, Road::Pgwire) => files.clone(),
+        for (at, protocol) in protocols.iter().enumerate() {
+            let files = match (cores, protocol) {
+                (2, Protocol::Pgwire) => files.clone(),
                 _ => sample(&files, usize::from(cores) + 4 * at),
             };
-            run_files(&files, cores, *road, &Known::none()).assert_clean();
+            run_files(&files, cores, *protocol, &Known::none()).assert_clean();
         }
     }
 }
@@ -97,10 +97,10 @@ fn risinglight_files() {
     let known =
         Known::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/slt/risinglight.known"));
     let files = files(&folder);
-    let mut report = run_files(&files, 2, Road::Pgwire, &known);
+    let mut report = run_files(&files, 2, Protocol::Pgwire, &known);
     report.unused(&known, &files);
     report.assert_clean();
-    run_files(&sample(&files, 0), 4, Road::Http, &known).assert_clean();
+    run_files(&sample(&files, 0), 4, Protocol::Http, &known).assert_clean();
 }
 
 /// The folder of a public suite, or a noted skip where it is not at hand.

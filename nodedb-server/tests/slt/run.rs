@@ -99,7 +99,7 @@ pub fn file(path: &Path, channel: &mut Channel, cores: u16, known: &Known, repor
                 "{}:{} ({:?}, {cores} cores)\n  {}\n  {problem}",
                 record.file,
                 record.line,
-                channel.road(),
+                channel.protocol(),
                 record.sql.replace('\n', "\n  ")
             )),
             (None, true) => report.problems.push(format!(

@@ -171,7 +171,7 @@ impl Model {
         let holder = self.heads.iter().find(|(_, other)| **other == code);
         let holder = holder.map(|(holder, _)| *holder);
         let mut all = Vec::new();
-        // Whoever has the code makes room for it.
+        // The row that has this code must release it.
         if let Some(holder) = holder.filter(|holder| *holder != id) {
             after.heads.remove(&holder);
             after.lines.retain(|_, head| *head != holder);
