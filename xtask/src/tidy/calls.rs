@@ -135,7 +135,7 @@ fn check_file(path: &str, file: &File, ban: &Ban) -> Vec<Problem> {
 }
 
 /// A comment that starts with `reason:` on the line, or in the comment lines directly above it.
-fn has_reason(file: &File, at: usize) -> bool {
+pub(crate) fn has_reason(file: &File, at: usize) -> bool {
     let says = |i: usize| {
         let comment = file.lines[i].comment.trim_start_matches(['/', '!', ' ']);
         comment.starts_with("reason: ") && comment.len() > "reason: ".len() + 8

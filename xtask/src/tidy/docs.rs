@@ -1,8 +1,21 @@
-//! Links in Markdown: a relative link leads to a file of the repository, and its anchor to a
-//! heading of that file.
+//! Markdown: a relative link leads to a file of the repository, and its anchor to a heading of that
+//! file. The architecture page stays short.
 
 use super::Problem;
 use super::tree::Tree;
+
+const ARCHITECTURE: &str = "docs/ARCHITECTURE.md";
+/// A newcomer reads this in about ten minutes. Counted as `wc -w` does.
+const ARCHITECTURE_WORDS_MAX: usize = 2_500;
+
+/// Checks the length of the architecture page.
+pub(crate) fn length(tree: &Tree) -> Vec<Problem> {
+    let page = tree.get(ARCHITECTURE);
+    let words = page.map_or(0, |file| file.text.split_whitespace().count());
+    let what = format!("{words} words, at most {ARCHITECTURE_WORDS_MAX} are allowed");
+    let problem = Problem::new(ARCHITECTURE, 0, what, "move details to docs/internals/");
+    Vec::from_iter((words > ARCHITECTURE_WORDS_MAX).then_some(problem))
+}
 
 /// Checks every link of every Markdown file.
 pub(crate) fn check(tree: &Tree) -> Vec<Problem> {
@@ -96,6 +109,15 @@ fn anchor_of(line: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_architecture_page_is_short() {
+        let problems = |words| length(&Tree::of(&[(ARCHITECTURE, &"word ".repeat(words))])).len();
+        assert_eq!(
+            [ARCHITECTURE_WORDS_MAX, ARCHITECTURE_WORDS_MAX + 1].map(problems),
+            [0, 1]
+        );
+    }
 
     #[test]
     fn links_lead_to_files_and_headings() {

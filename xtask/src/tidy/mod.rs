@@ -1,4 +1,4 @@
-//! `cargo xtask tidy`: the laws and habits that a compiler does not check, as a test.
+//! `cargo xtask tidy`: the invariants and conventions that the compiler does not check.
 //!
 //! The workspace is read once into a [`Tree`]; each rule is a function from the tree to the
 //! [`Problem`]s it found, so a rule is tested on a tree of a few made-up lines. The crate graph
@@ -16,6 +16,7 @@ mod layers;
 mod lexer;
 mod modules;
 mod ratchets;
+mod sql_text;
 mod tree;
 mod unsafety;
 mod words;
@@ -58,11 +59,14 @@ const RULES: &[(&str, Rule)] = &[
     ("file names and sizes", modules::names_and_sizes),
     ("layers of control", layers::check),
     ("banned calls", calls::check),
+    ("SQL from text", sql_text::check),
     ("unsafe code", unsafety::check),
     ("ratchets", ratchets::check),
     ("assertions", assertions::check),
     ("words", words::check),
+    ("terms", words::terms),
     ("links", docs::check),
+    ("length of the map", docs::length),
 ];
 
 /// Runs every rule, prints what they found, and says whether the tree is tidy.

@@ -120,7 +120,7 @@ impl Ratchet {
 }
 
 /// The name after `keyword`. The type `fn(u8)` has none.
-fn declared<'a>(code: &'a str, keyword: &'a str) -> Option<&'a str> {
+pub(crate) fn declared<'a>(code: &'a str, keyword: &'a str) -> Option<&'a str> {
     let rest = code[find_word(code, keyword).next()? + keyword.len()..].trim_start();
     rest.split(|c| !is_word(c))
         .next()

@@ -1,11 +1,12 @@
-//! Words that must not stand in the project: paths of somebody's machine, private hosts, and
-//! promises of work to be done some other day.
+//! Banned words: paths of one machine, private hosts, promises of later work, and former names
+//! that have a standard term in `docs/reference/glossary.md`.
 //!
-//! The words are put together from parts here, so that this file does not contain them.
+//! Paths, hosts and promises are put together from parts here, so that this file does not contain them.
 
 use super::Problem;
 use super::lexer::{find_word, is_word};
-use super::tree::Tree;
+use super::ratchets::declared;
+use super::tree::{Tree, is_test_file};
 
 /// Absolute paths that exist on one machine only.
 const PATHS: &[&str] = &[
@@ -25,6 +26,106 @@ const PROMISES: &[&str] = &[
     concat!("FIX", "ME"),
     concat!("XX", "X:"),
 ];
+
+/// Phrases that make a sentence hard to read, and what to write instead.
+const PHRASES: &[(&str, &str)] = &[
+    (
+        "whoever",
+        "name the subject: the caller, a reader, a thread",
+    ),
+    ("gives way", "write yields, or is chosen as the victim"),
+    ("give way", "write yield, or be chosen as the victim"),
+    ("giving way", "write yielding"),
+    ("gave way", "write yielded, or was chosen as the victim"),
+];
+
+/// Former names of types and modules, and the term for each. Ordinary uses of these words are
+/// allowed: only declarations and file names are checked.
+#[rustfmt::skip]
+const FORMER_NAMES: &[(&[&str], &str)] = &[
+    (&["Claim", "Claims", "claim"], "write intent"),
+    (&["Leaves", "leaves", "leaf"], "page, or scan in a plan"),
+    (&["Residency", "residency"], "buffer pool"),
+    (&["Missing"], "page miss"),
+    (&["Shelf"], "pending-free list"),
+    (&["Cleaner", "cleaner", "clean"], "compaction"),
+    (&["Packed", "packed", "pack"], "columnar, or compressed"),
+    (&["Image", "image", "freeze", "thaw"], "index snapshot, save, load"),
+    (&["Grave"], "tombstone"),
+    (&["Upkeep", "upkeep"], "maintenance"),
+    (&["Latch", "latch"], "read-only flag"),
+    (&["Open", "Within", "coordinate"], "transaction"),
+    (&["Caller"], "statement context"),
+    (&["Decide", "Conclude", "conclude"], "commit decision, finish"),
+    (&["Dependents", "dependents"], "constraints"),
+    (&["Patience"], "lock timeouts"),
+    (&["Mine"], "session locks"),
+    (&["Facts"], "configuration"),
+    (&["Program", "program"], "key operation"),
+    (&["Lane", "Lanes", "lanes"], "per-core part, core channel"),
+    (&["breath"], "yield point"),
+    (&["Places", "place"], "spatial, or pushdown"),
+    (&["alike"], "equivalence"),
+    (&["held"], "expression index"),
+    (&["Several", "several"], "composite, writable CTE, multi-key"),
+    (&["Changer"], "DDL context"),
+    (&["Wrong", "Understood", "Left", "Said"], "parse error, parse result, next step, clauses"),
+];
+
+/// Files in which a former name has its ordinary meaning: a compiled expression is a program.
+const ORDINARY_USES: &[&str] = &[
+    "nodedb-query/src/executor/join/program.rs",
+    "nodedb-query/src/executor/window/program.rs",
+];
+
+/// Finds banned phrases in all text files, and former names in the product code.
+pub(crate) fn terms(tree: &Tree) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (path, file) in tree.files().filter(|(path, _)| *path != file!()) {
+        for (at, line) in file.text.to_lowercase().lines().enumerate() {
+            for (phrase, fix) in PHRASES
+                .iter()
+                .filter(|(p, _)| find_word(line, p).next().is_some())
+            {
+                problems.push(Problem::new(
+                    path,
+                    at + 1,
+                    format!("`{phrase}` is a banned phrase"),
+                    fix,
+                ));
+            }
+        }
+        if !path.contains("/src/") || is_test_file(path) || ORDINARY_USES.contains(&path) {
+            continue;
+        }
+        let modules = path
+            .trim_end_matches(".rs")
+            .split('/')
+            .map(|name| (0, name));
+        let types = (1..)
+            .zip(&file.lines)
+            .filter(|(_, line)| !line.test)
+            .filter_map(|(number, line)| {
+                let mut keywords = ["struct", "enum", "trait", "type"].into_iter();
+                Some((
+                    number,
+                    keywords.find_map(|keyword| declared(&line.code, keyword))?,
+                ))
+            });
+        for (line, name) in modules.chain(types) {
+            if let Some((_, term)) = FORMER_NAMES.iter().find(|(names, _)| names.contains(&name)) {
+                let fix = format!("name it with the standard term, such as: {term}");
+                problems.push(Problem::new(
+                    path,
+                    line,
+                    format!("`{name}` is a former name"),
+                    &fix,
+                ));
+            }
+        }
+    }
+    problems
+}
 
 /// Looks at every line of every text file; promises are looked for in code files only.
 pub(crate) fn check(tree: &Tree) -> Vec<Problem> {
@@ -118,6 +219,23 @@ mod tests {
             found("docs/a.md", concat!("docs/wo", "rk/x and ../wo", "rk/y")),
             NONE
         );
+    }
+
+    #[test]
+    fn former_names_and_phrases_are_refused() {
+        let tree = Tree::of(&[
+            (
+                "a/src/tree.rs",
+                "// A B-tree has leaves.\nstruct Grave;\nenum Side { Left }",
+            ),
+            ("a/src/upkeep.rs", ""),
+            (
+                "docs/a.md",
+                "Whoever waits\nGives way\nforgives wayward threads",
+            ),
+        ]);
+        let lines: Vec<usize> = terms(&tree).iter().map(|p| p.line).collect();
+        assert_eq!(lines, [2, 0, 1, 2]);
     }
 
     #[test]
