@@ -1,6 +1,6 @@
 //! The hash that chains the rows of the audit log.
 //!
-//! The hash of a row is SHA-256 over these bytes. Whoever exports the log can compute it again.
+//! The hash of a row is SHA-256 over these bytes. It can be recomputed from an export of the log.
 //!
 //! | bytes | what |
 //! |---|---|

@@ -56,10 +56,10 @@ type Token = [u8; 16];
 
 /// The open transactions by their tokens.
 #[derive(Default)]
-pub(super) struct Transactions(Mutex<Open>);
+pub(super) struct Transactions(Mutex<ByToken>);
 
 /// Each with the role that has begun it.
-type Open = HashMap<Token, (RoleId, mpsc::Sender<Job>)>;
+type ByToken = HashMap<Token, (RoleId, mpsc::Sender<Job>)>;
 
 /// A transaction's place among the open ones, until this is dropped.
 struct Entered {
@@ -92,7 +92,7 @@ fn read(text: &[u8]) -> Option<Token> {
 }
 
 impl Transactions {
-    fn lock(&self) -> MutexGuard<'_, Open> {
+    fn lock(&self) -> MutexGuard<'_, ByToken> {
         let Transactions(all) = self;
         all.lock().unwrap_or_else(PoisonError::into_inner)
     }

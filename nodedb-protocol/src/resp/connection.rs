@@ -96,7 +96,7 @@ const OTHERS: &[(&str, i32)] = &[
     ("watch", -2),
 ];
 
-fn several(name: &[u8]) -> Option<&'static multi_key::Several> {
+fn several(name: &[u8]) -> Option<&'static multi_key::MultiKeyCommand> {
     let mut all = multi_key::COMMANDS.iter();
     all.find(|(other, ..)| is(name, other))
 }

@@ -12,9 +12,9 @@ use super::together::Steps;
 use super::words::is;
 
 /// A command, its number of words, whether it writes, and what it does.
-pub type Several = (&'static str, i32, bool, Steps);
+pub type MultiKeyCommand = (&'static str, i32, bool, Steps);
 
-pub static COMMANDS: &[Several] = &[
+pub static COMMANDS: &[MultiKeyCommand] = &[
     ("copy", -3, true, |client, words| {
         copy(client, words).boxed_local()
     }),

@@ -23,10 +23,10 @@ const COUNT_MAX: i64 = 10_000;
 
 /// Where scans go on. A cursor is a number that any connection may bring.
 #[derive(Default)]
-pub struct Cursors(Mutex<Places>);
+pub struct Cursors(Mutex<Positions>);
 
 #[derive(Default)]
-struct Places {
+struct Positions {
     last: u64,
     by_cursor: HashMap<u64, Bytes>,
     oldest_first: VecDeque<u64>,

@@ -573,6 +573,7 @@ impl Binder<'_> {
                 SqlState::UndefinedObject,
                 format!("{name} needs a fulltext index on \"{table}\""),
             )
+            // reason: the hint is shown to the user and never parsed.
             .with_hint(format!(
                 "CREATE INDEX ON {table} USING fulltext ({})",
                 columns.join(", ")

@@ -198,6 +198,7 @@ pub fn index_definitions(catalog: &Arc<dyn Catalog>) -> Vec<(i64, Value)> {
     let mut definitions = Vec::new();
     for collection in catalog.collections() {
         if collection.has_primary_key() {
+            // reason: this is catalog text for clients, and the server never parses it.
             let text = format!(
                 "CREATE UNIQUE INDEX {} ON {} USING btree ({})",
                 quoted(&collection.key_name()),
@@ -238,6 +239,7 @@ pub fn index_definition(collection: &Collection, index: &Index) -> String {
             shown + words
         })
         .collect();
+    // reason: this is catalog text for clients, and the server never parses it.
     let mut text = format!(
         "CREATE {}INDEX {} ON {} USING {} ({})",
         if index.unique.is_some() {

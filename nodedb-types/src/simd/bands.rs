@@ -30,7 +30,7 @@ pub struct Table {
     pub widths: [[f64; 2]; BANDS],
 }
 
-type Decide = fn(&Table, &Points) -> (u64, u64);
+type BandKernel = fn(&Table, &Points) -> (u64, u64);
 
 impl Table {
     #[inline]
@@ -59,7 +59,7 @@ impl Table {
     /// [`Table::decide`] for a row of points: a bit for each that is surely inside, and for each
     /// that is surely outside, the lowest for the first.
     pub fn decide_row(&self, points: &Points) -> (u64, u64) {
-        static DECIDE: OnceLock<Decide> = OnceLock::new();
+        static DECIDE: OnceLock<BandKernel> = OnceLock::new();
         DECIDE.get_or_init(|| {
             #[cfg(target_arch = "x86_64")]
             {
@@ -89,14 +89,14 @@ fn portable(table: &Table, points: &Points) -> (u64, u64) {
 mod x86 {
     use std::arch::x86_64::*;
 
-    use super::{BANDS, Decide, Points, Table};
+    use super::{BANDS, BandKernel, Points, Table};
 
     /// To be taken only where its features were detected.
     // SAFETY: `decide_row` takes it only after it has detected the features.
-    pub(super) const AVX512: Decide = |table, points| unsafe { avx512(table, points) };
+    pub(super) const AVX512: BandKernel = |table, points| unsafe { avx512(table, points) };
     /// To be taken only where its feature was detected.
     // SAFETY: `decide_row` takes it only after it has detected the feature.
-    pub(super) const AVX2: Decide = |table, points| unsafe { avx2(table, points) };
+    pub(super) const AVX2: BandKernel = |table, points| unsafe { avx2(table, points) };
 
     #[target_feature(enable = "avx512f,avx2")]
     fn avx512(table: &Table, points: &Points) -> (u64, u64) {
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn every_instruction_set_decides_alike() {
-        let mut bodies: Vec<Decide> = vec![portable, Table::decide_row];
+        let mut bodies: Vec<BandKernel> = vec![portable, Table::decide_row];
         #[cfg(target_arch = "x86_64")]
         {
             if is_x86_feature_detected!("avx512f") && is_x86_feature_detected!("avx2") {
