@@ -4,8 +4,9 @@
 //! for what exceeds [`FREE_BYTES`]. So a small statement runs even when large ones have used up the
 //! pool. Accounts are charged on any thread and take no lock.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::thread::Thread;
 
 use nodedb_types::{Failure, Result, SqlState};
 
@@ -16,11 +17,21 @@ const PIECE_BYTES: usize = 64 << 10;
 /// Bytes that an account keeps when it gives memory back, so that it need not borrow at once again.
 const KEPT_BYTES: usize = 1 << 20;
 
+static AFTER_PEAK: OnceLock<Thread> = OnceLock::new();
+
+/// Unparks a thread each time that a pool's use falls from over a quarter of its limit to under an eighth. The allocator
+/// then holds much free memory that no account is charged with. Only the first call has an effect.
+pub fn unpark_after_peaks(thread: Thread) {
+    AFTER_PEAK.get_or_init(|| thread);
+}
+
 /// What all statements of a node may hold together.
 #[derive(Debug)]
 pub struct MemoryPool {
     used: AtomicUsize,
     limit: usize,
+    /// See [`unpark_after_peaks`].
+    is_at_peak: AtomicBool,
     /// The pool that this one is a part of.
     parent: Option<Arc<MemoryPool>>,
 }
@@ -30,6 +41,7 @@ impl MemoryPool {
         Arc::new(MemoryPool {
             used: AtomicUsize::new(0),
             limit,
+            is_at_peak: AtomicBool::new(false),
             parent: None,
         })
     }
@@ -39,6 +51,7 @@ impl MemoryPool {
         Arc::new(MemoryPool {
             used: AtomicUsize::new(0),
             limit,
+            is_at_peak: AtomicBool::new(false),
             parent: Some(self.clone()),
         })
     }
@@ -75,9 +88,19 @@ impl MemoryPool {
     }
 
     fn give(&self, bytes: usize) {
-        self.used.fetch_sub(bytes, Ordering::Relaxed);
+        let before = self.used.fetch_sub(bytes, Ordering::Relaxed);
         if let Some(parent) = &self.parent {
-            parent.give(bytes);
+            return parent.give(bytes);
+        }
+        if before > self.limit / 4 {
+            self.is_at_peak.store(true, Ordering::Relaxed);
+        }
+        if before - bytes < self.limit / 8
+            && self.is_at_peak.load(Ordering::Relaxed)
+            && self.is_at_peak.swap(false, Ordering::Relaxed)
+            && let Some(thread) = AFTER_PEAK.get()
+        {
+            thread.unpark();
         }
     }
 }

@@ -64,3 +64,29 @@ pub fn limit_free_memory() {
         }
     }
 }
+
+/// Starts a thread that returns glibc's free memory to the system after statements have used much. Without it, small
+/// free blocks stay in the arena of the thread that had them, while the next large statement grows another arena.
+pub fn trim_after_peaks() {
+    #[cfg(all(target_env = "gnu", not(feature = "jemalloc")))]
+    {
+        use std::thread;
+        /// A statement's account is released a moment before the last of its memory.
+        const DELAY: std::time::Duration = std::time::Duration::from_millis(10);
+        unsafe extern "C" {
+            fn malloc_trim(pad: usize) -> std::ffi::c_int;
+        }
+        let trim = || {
+            loop {
+                thread::park();
+                thread::sleep(DELAY);
+                // SAFETY: malloc_trim takes a number and may be called at any time.
+                unsafe { malloc_trim(0) };
+            }
+        };
+        // The server also works without it.
+        if let Ok(handle) = thread::Builder::new().name("trim".to_owned()).spawn(trim) {
+            nodedb_server::unpark_after_peaks(handle.thread().clone());
+        }
+    }
+}

@@ -21,7 +21,6 @@ use nodedb_types::{
 };
 
 pub use nodedb_types::name::similar;
-use sqlparser::ast;
 
 /// A snapshot of the catalog.
 pub trait Catalog: Send + Sync {
@@ -69,13 +68,6 @@ pub trait Catalog: Send + Sync {
 
     /// Every sequence, by name.
     fn sequences(&self) -> Vec<SequenceState>;
-
-    /// An expression that the catalog keeps as text: a default, a condition.
-    /// Positions in it count from the start of [`BEFORE_EXPRESSION`].
-    fn expression(&self, text: &str) -> Result<ast::Expr>;
-
-    /// The query of a view.
-    fn query(&self, text: &str) -> Result<ast::Query>;
 
     /// The session's settings, as `SHOW ALL` lists them.
     fn settings(&self) -> Vec<Setting>;

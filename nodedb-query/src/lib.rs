@@ -34,6 +34,7 @@ pub use bind::{
     check_transform, data_type, denied, is_default_volatile, literal_types, numeric_digits,
     policy_condition, reads_of, rows_seen, type_over, view_of, view_types,
 };
+pub use bind::{Rename, reads_in, renamed_condition, renamed_expression, renamed_view};
 pub use bind::{Resolution, policy_resolutions, view_resolutions};
 pub use executor::{
     Executor, ExecutorConfig, Outline, RelationalPlan, Reports, RowStream, RunContext, ScanItem,

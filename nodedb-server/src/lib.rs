@@ -13,6 +13,7 @@ pub mod time;
 
 pub use config::Config;
 pub use node::{Addresses, Node};
+pub use nodedb_bridge::account::unpark_after_peaks;
 pub use nodedb_bridge::schedule;
 pub use nodedb_query::catalog::{FileWriter, Files, Pieces, ResultColumn, VirtualTable};
 pub use nodedb_query::functions;

@@ -12,12 +12,26 @@
 //! assert!(query.statement().is_ok());
 //! ```
 
-use nodedb_types::{Failure, RelationName, Result};
-use sqlparser::ast::Expr;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use nodedb_types::{Failure, RelationName, Result, SqlState, budget};
+use sqlparser::ast::{self, Expr};
+use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use crate::parse::{self, Parsed};
+use crate::dialect::NodeDialect;
+use crate::grammar::{Grammar, ParseResult};
+use crate::parse::{self, Parsed, Source};
+use crate::print::{self, Print};
+use crate::statement::{self, Statement};
 use crate::tokens::tokenize;
+
+/// The text of a tree as its key in the plan cache. A comment has the tree's hash, for nodes that the printer omits.
+pub fn cache_key(tree: &(impl Print + Hash)) -> String {
+    let mut hasher = DefaultHasher::new();
+    tree.hash(&mut hasher);
+    format!("{} /* {:x} */", print::text(tree), hasher.finish())
+}
 
 /// Fills the `{}` of a template with parts, which are [`Sql`](crate::build::Sql) values or references to them.
 #[macro_export]
@@ -61,6 +75,15 @@ impl Sql {
         sql!("{}.{}", Sql::name(name.schema()), Sql::name(name))
     }
 
+    /// A name as a statement wrote it.
+    pub fn written(name: &ast::ObjectName) -> Sql {
+        let parts = name.0.iter().filter_map(ast::ObjectNamePart::as_ident);
+        Sql::join(
+            ".",
+            parts.map(|part| Sql::name(&crate::name::lowered(part))),
+        )
+    }
+
     /// A string literal.
     pub fn string(value: &str) -> Sql {
         Sql::token(Token::SingleQuotedString(value.to_owned()))
@@ -90,7 +113,9 @@ impl Sql {
 
     /// An expression. It is one operand, as if it were in parentheses.
     pub fn expression(expression: &Expr) -> Sql {
-        Sql(vec![Item::Tree(Box::new(expression.clone()))])
+        Sql(vec![Item::Tree(Box::new(Expr::Nested(Box::new(
+            expression.clone(),
+        ))))])
     }
 
     /// An expression that the catalog stores, such as a default or a check.
@@ -121,43 +146,50 @@ impl Sql {
         self.0.extend(part.0);
     }
 
-    /// The statement's tree. [`Parsed::text`] shows it to people and is its key in the plan cache.
+    /// The statement. [`Parsed::text`] is its printed tree, which is also its key in the plan cache.
     pub fn statement(&self) -> Result<Parsed> {
-        let (mut tokens, mut trees, mut text) = (Vec::new(), Vec::new(), String::new());
-        for item in &self.0 {
-            let token = match item {
-                Item::Token(token) => {
-                    text.push_str(&shown(token));
-                    token.clone()
-                }
-                Item::Tree(tree) => {
-                    text.push_str(&format!("{tree:?}"));
-                    trees.push(Expr::Nested(tree.clone()));
-                    Token::Placeholder(format!("{{{}}}", trees.len() - 1))
-                }
-            };
-            tokens.push(TokenWithSpan::wrap(token));
+        let (syntax, statement) = self.read(statement::statement)?;
+        let text = match &statement {
+            Statement::Sql(tree) => cache_key(&**tree),
+            other => print::text(other),
+        };
+        Ok(Parsed {
+            syntax,
+            ..Parsed::new(&text, statement)
+        })
+    }
+
+    /// The tree of a query or a write.
+    pub fn tree(&self) -> Result<ast::Statement> {
+        match self.read(statement::statement)? {
+            (_, Statement::Sql(tree)) => Ok(*tree),
+            _ => Err(Failure::internal("a template is no query and no write")),
         }
-        let statement = parse::built(tokens, trees);
-        let statement = statement.map_err(|failure| match failure.code() {
-            nodedb_types::SqlState::SyntaxError => Failure::internal(format!("{text}: {failure}")),
+    }
+
+    /// The tree of an expression.
+    pub fn expr(&self) -> Result<Expr> {
+        self.read(|parser| parser.expr())
+    }
+
+    fn read<T>(&self, rule: impl FnOnce(&mut Parser) -> ParseResult<T>) -> Result<T> {
+        let mut trees = Vec::new();
+        let tokens = self.0.iter().map(|item| match item {
+            Item::Token(token) => token.clone(),
+            Item::Tree(tree) => {
+                trees.push(Expr::clone(tree));
+                NodeDialect::hole(trees.len() - 1)
+            }
+        });
+        let tokens = tokens.map(TokenWithSpan::wrap).collect();
+        let read = budget::scope(|| Source::default().read(tokens, trees, rule));
+        read.map_err(|failure| match failure.code() {
+            SqlState::SyntaxError => Failure::internal(format!("a template: {failure}")),
             _ => failure,
-        })?;
-        Ok(Parsed::new(&text, statement))
+        })
     }
 
     fn token(token: Token) -> Sql {
         Sql(vec![Item::Token(token)])
-    }
-}
-
-/// A token as the log and the audit log show it. Quotes are always doubled, so different tokens never look alike.
-fn shown(token: &Token) -> String {
-    match token {
-        Token::Word(word) if word.quote_style.is_some() => {
-            format!("\"{}\"", word.value.replace('"', "\"\""))
-        }
-        Token::SingleQuotedString(value) => format!("'{}'", value.replace('\'', "''")),
-        other => other.to_string(),
     }
 }

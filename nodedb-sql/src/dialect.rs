@@ -24,15 +24,16 @@
 
 use std::any::TypeId;
 
-use sqlparser::ast::{BinaryOperator, CastKind, ColumnOption, Expr, UnaryOperator};
+use sqlparser::ast::{self, BinaryOperator, CastKind, Expr, UnaryOperator};
 use sqlparser::dialect::{Dialect, PostgreSqlDialect, Precedence};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
 
 use crate::backtracking::Backtracking;
-use crate::spelling::is_word;
-use crate::statement::sequence::identity;
+use crate::extension;
+use crate::grammar::{Grammar, is};
+use crate::object::object;
 
 const POSTGRES: PostgreSqlDialect = PostgreSqlDialect {};
 
@@ -41,15 +42,31 @@ const SIGN_PRECEDENCE: u8 = 125;
 
 /// The dialect that statements are parsed with.
 #[derive(Debug)]
-pub struct NodeDialect(Option<Box<Backtracking>>, pub(crate) Vec<Expr>);
+pub(crate) struct NodeDialect {
+    backtracking: Option<Box<Backtracking>>,
+    /// The operands that fill the holes of a template.
+    trees: Vec<Expr>,
+}
 
-/// For the tokenizer, and for tokens that have been parsed before.
-pub const DIALECT: &NodeDialect = &NodeDialect(None, Vec::new());
+/// For the tokenizer.
+pub(crate) const DIALECT: &NodeDialect = &NodeDialect {
+    backtracking: None,
+    trees: Vec::new(),
+};
 
 impl NodeDialect {
-    /// For one parser over so many tokens.
-    pub(super) fn limited(tokens: usize) -> NodeDialect {
-        NodeDialect(Some(Box::new(Backtracking::new(tokens))), Vec::new())
+    /// For one parser over so many tokens. `trees`: what the tokens of [`NodeDialect::hole`] stand for.
+    pub(crate) fn limited(tokens: usize, trees: Vec<Expr>) -> NodeDialect {
+        let backtracking = Some(Box::new(Backtracking::new(tokens)));
+        NodeDialect {
+            backtracking,
+            trees,
+        }
+    }
+
+    /// The token of the tree with this index. No text has it: a parameter begins with `$`.
+    pub(crate) fn hole(index: usize) -> Token {
+        Token::Placeholder(index.to_string())
     }
 }
 
@@ -66,7 +83,7 @@ impl Dialect for NodeDialect {
     /// The parser compares this with the dialects that it knows.
     fn dialect(&self) -> TypeId {
         // It asks at nearly every step, and in every recursion.
-        if let Some(backtracking) = &self.0 {
+        if let Some(backtracking) = &self.backtracking {
             backtracking.step();
         }
         POSTGRES.dialect()
@@ -130,7 +147,6 @@ impl Dialect for NodeDialect {
         supports_select_wildcard_with_alias
         supports_comma_separated_trim
         supports_xml_expressions
-        supports_comment_optimizer_hint
     }
 
     fn get_next_precedence(&self, parser: &Parser) -> Option<Result<u8, ParserError>> {
@@ -147,35 +163,32 @@ impl Dialect for NodeDialect {
             | Token::Ampersand
             | Token::Pipe => other(),
             Token::Word(word) if word.keyword == Keyword::OPERATOR => other(),
-            token if is_word(token, "isnull") => Some(Ok(self.prec_value(Precedence::Is))),
+            // It is a constraint of a column, and no operator.
+            _ if parser.sees("not null") => Some(Ok(self.prec_unknown())),
+            token if is(token, "isnull") => Some(Ok(self.prec_value(Precedence::Is))),
             _ => POSTGRES.get_next_precedence(parser),
         }
     }
 
-    /// Identity columns, whose options sqlparser reads in one order only. What is read here is kept as
-    /// tokens.
-    fn parse_column_option(
-        &self,
-        parser: &mut Parser,
-    ) -> Result<Option<Result<Option<ColumnOption>, ParserError>>, ParserError> {
-        let from = parser.index();
-        if identity(parser)?.is_none() {
-            return Ok(None);
-        }
-        let read = (from..parser.index()).map(|at| parser.token_at(at).token.clone());
-        let option = ColumnOption::DialectSpecific(read.collect());
-        Ok(Some(Ok(Some(option))))
+    /// These words end a select list.
+    fn is_column_alias(&self, keyword: &Keyword, parser: &mut Parser) -> bool {
+        let ends = [Keyword::ON, Keyword::FOR, Keyword::WINDOW];
+        !ends.contains(keyword) && POSTGRES.is_column_alias(keyword, parser)
     }
 
     fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
-        if let Some(operand) = self.0.as_ref().and_then(|known| known.operand(parser)) {
+        if let Some(operand) = self
+            .backtracking
+            .as_ref()
+            .and_then(|known| known.operand(parser))
+        {
             return Some(operand);
         }
         if let Token::Placeholder(hole) = &parser.peek_token_ref().token
-            && let Ok(at) = hole.trim_matches(['{', '}']).parse::<usize>()
+            && let Ok(at) = hole.parse::<usize>()
         {
             parser.advance_token();
-            return Some(Ok(self.1[at].clone()));
+            return Some(Ok(self.trees[at].clone()));
         }
         let other = self.prec_value(Precedence::PgOther);
         let (op, precedence) = match &parser.peek_token_ref().token {
@@ -185,7 +198,12 @@ impl Dialect for NodeDialect {
             Token::AtSign => (UnaryOperator::PGAbs, other),
             Token::PGSquareRoot => (UnaryOperator::PGSquareRoot, other),
             Token::PGCubeRoot => (UnaryOperator::PGCubeRoot, other),
-            token if is_word(token, "interval") => return rounded_interval(parser),
+            Token::LBrace => return Some(object(parser)),
+            token if is(token, "interval") => return rounded_interval(parser),
+            token if is(token, "trim") => return trim_blanks(parser),
+            Token::Word(word) if matches!(word.keyword, Keyword::NoKeyword | Keyword::NAME) => {
+                return typed_literal(parser);
+            }
             _ => return None,
         };
         parser.advance_token();
@@ -205,9 +223,20 @@ impl Dialect for NodeDialect {
         if level(left) == Some(precedence) {
             return Some(parser.expected_ref("no second such operator", parser.peek_token_ref()));
         }
-        if is_word(&parser.peek_token_ref().token, "isnull") {
+        if is(&parser.peek_token_ref().token, "isnull") {
             parser.advance_token();
             return Some(Ok(Expr::IsNull(Box::new(left.clone()))));
+        }
+        if parser.eat("collate") {
+            let expr = Box::new(left.clone());
+            return Some(
+                parser
+                    .parse_object_name(false)
+                    .map(|collation| Expr::Collate { expr, collation }),
+            );
+        }
+        if let Some(range) = symmetric_range(parser, left, precedence) {
+            return Some(range);
         }
         let same = if parser.parse_keywords(&[Keyword::IS, Keyword::DISTINCT, Keyword::FROM]) {
             Expr::IsDistinctFrom
@@ -261,6 +290,66 @@ fn level(e: &Expr) -> Option<u8> {
     Some(POSTGRES.prec_value(precedence))
 }
 
+/// `[NOT] BETWEEN SYMMETRIC` and `ASYMMETRIC`.
+fn symmetric_range(
+    parser: &mut Parser,
+    operand: &Expr,
+    precedence: u8,
+) -> Option<Result<Expr, ParserError>> {
+    let (negated, is_symmetric) = parser.choose(&[
+        ("between symmetric", (false, true)),
+        ("between asymmetric", (false, false)),
+        ("not between symmetric", (true, true)),
+        ("not between asymmetric", (true, false)),
+    ])?;
+    Some(parser.parse_subexpr(precedence).and_then(|low| {
+        parser.expect_keyword_is(Keyword::AND)?;
+        Ok(Expr::Between {
+            expr: Box::new(operand.clone()),
+            negated,
+            low: Box::new(if is_symmetric {
+                extension::symmetric(low)
+            } else {
+                low
+            }),
+            high: Box::new(parser.parse_subexpr(precedence)?),
+        })
+    }))
+}
+
+/// `TRIM([side] FROM text)`, which names no characters.
+fn trim_blanks(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+    let trim_where = parser.choose(&[
+        ("trim ( from", None),
+        ("trim ( both from", Some(ast::TrimWhereField::Both)),
+        ("trim ( leading from", Some(ast::TrimWhereField::Leading)),
+        ("trim ( trailing from", Some(ast::TrimWhereField::Trailing)),
+    ])?;
+    Some(parser.parse_expr().and_then(|text| {
+        parser.expect_token(&Token::RParen)?;
+        Ok(Expr::Trim {
+            trim_where,
+            trim_what: None,
+            expr: Box::new(text),
+            trim_characters: None,
+        })
+    }))
+}
+
+/// `type 'text'` for a type that is no keyword of sqlparser.
+fn typed_literal(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+    if !matches!(parser.ahead(1), Token::SingleQuotedString(_)) {
+        return None;
+    }
+    Some(parser.parse_object_name(false).and_then(|name| {
+        Ok(Expr::TypedString(ast::TypedString {
+            data_type: ast::DataType::Custom(name, Vec::new()),
+            value: parser.parse_value()?,
+            uses_odbc_syntax: false,
+        }))
+    }))
+}
+
 /// `INTERVAL (digits) 'text'` as a cast: sqlparser drops the digits.
 fn rounded_interval(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     let ahead = [1, 2, 3].map(|n| &parser.peek_nth_token_ref(n).token);
@@ -302,8 +391,8 @@ mod tests {
                 other => other.to_string(),
             }
         }
-        let parser = Parser::new(DIALECT);
-        let mut parser = parser.try_with_sql(text).expect(text);
+        let tokens = crate::tokens::tokenize(text).expect(text);
+        let mut parser = Parser::new(DIALECT).with_tokens_with_locations(tokens);
         let e = parser.parse_expr().expect(text);
         assert_eq!(parser.peek_token_ref().token, Token::EOF, "{text}");
         show(&e)
@@ -352,8 +441,8 @@ mod tests {
             "a IS NULL IS NULL",
             "a IN (1) IN (true)",
         ] {
-            let parser = Parser::new(DIALECT);
-            let mut parser = parser.try_with_sql(text).expect(text);
+            let tokens = crate::tokens::tokenize(text).expect(text);
+            let mut parser = Parser::new(DIALECT).with_tokens_with_locations(tokens);
             assert!(parser.parse_expr().is_err(), "{text}");
         }
         assert_eq!(grouped("(a = b) = c"), "((a = b) = c)");

@@ -1,50 +1,269 @@
-//! Names under which clauses that sqlparser lacks travel in its tree.
+//! Clauses of queries and writes for which sqlparser's tree has no field.
+//!
+//! Each is a typed value here. It is carried by a node of the tree, so that a copy of a subtree cannot lose it. That node
+//! is a [`Tag`]: it has a kind of quotes that the tokenizer does not know, so no text can produce it. Only this crate makes
+//! tags, and only this module reads them. The binder and the printer use the functions below.
+//!
+//! | clause | carried by | read with |
+//! |---|---|---|
+//! | `BETWEEN SYMMETRIC` | the lower bound | [`lower_bound`] |
+//! | `JOIN … USING (…) AS x` | the list of columns | [`using`] |
+//! | `ASOF [LEFT] JOIN` | the match condition | [`is_left_asof`] |
+//! | `FOR NO KEY UPDATE`, `FOR KEY SHARE`, `OF a, b` | the name after `OF` | [`row_lock`] |
+//! | `EXCLUDE` in a window frame | the window's base name | [`window_base`] |
+//! | `OVERRIDING … VALUE` | the list of columns | [`insert_columns`] |
+//! | `ON CONFLICT (expression) WHERE …` | the conflict target | [`arbiter`] |
+//! | `UNSET field` | the assigned value | [`is_unset`] |
 
-/// `UNSET field` comes as an assignment of this name, which users cannot write.
-pub const UNSET_FIELD: &str = "\0unset";
+use sqlparser::ast::{
+    ConflictTarget, Expr, FunctionArg, FunctionArgExpr, FunctionArgOperator, Ident, LockClause,
+    LockType, ObjectName, ObjectNamePart, ObjectNamePartFunction, WindowSpec,
+};
+use sqlparser::tokenizer::Token;
 
-/// Expressions come as names behind this one, which cannot be written.
-pub const ARBITER: &str = "\0arbiter";
+use crate::name::{ident, lowered};
 
-/// The last name is a condition where this one stands before it.
-pub const ARBITER_WHERE: &str = "\0where";
+const TAG_QUOTE: char = '`';
 
-/// `DO NOTHING` comes as an assignment to this column, or as its insertion; it cannot be written.
-pub const MERGE_NOTHING: &str = "\0nothing";
+/// Marks a node as the carrier of a clause.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tag {
+    Symmetric,
+    UsingAlias,
+    InnerAsOf,
+    LeftAsOf,
+    KeyLock,
+    Exclude(Exclusion),
+    Overriding(Overriding),
+    Arbiter,
+    Unset,
+}
 
-/// `INSERT DEFAULT VALUES` comes as the insertion of this column.
-pub const MERGE_DEFAULTS: &str = "\0defaults";
+impl Tag {
+    /// What sqlparser's own formatting shows in a message.
+    fn words(self) -> &'static str {
+        match self {
+            Tag::Symmetric => "SYMMETRIC",
+            Tag::UsingAlias => "AS",
+            Tag::InnerAsOf => "ASOF",
+            Tag::LeftAsOf => "ASOF LEFT",
+            Tag::KeyLock => "KEY",
+            Tag::Exclude(exclusion) => exclusion.words(),
+            Tag::Overriding(overriding) => overriding.words(),
+            Tag::Arbiter => "ON CONFLICT",
+            Tag::Unset => "UNSET",
+        }
+    }
 
-/// `OVERRIDING SYSTEM VALUE` comes as one more column of the INSERT; users cannot write such a name.
-pub const OVERRIDING_SYSTEM: &str = "\0overriding system";
+    pub(crate) fn token(self) -> Token {
+        Token::make_word(self.words(), Some(TAG_QUOTE))
+    }
 
-/// The same for `OVERRIDING USER VALUE`.
-pub const OVERRIDING_USER: &str = "\0overriding user";
+    pub(crate) fn ident(self) -> Ident {
+        Ident::with_quote(TAG_QUOTE, self.words())
+    }
 
-/// The prefix of a window's name that stands for `EXCLUDE` in its frame. The parser does not support
-/// `EXCLUDE`, so the name contains it: this prefix, one of [`EXCLUDED`], a NUL, and the base name, if
-/// there is one. Users cannot write NULs.
-pub const EXCLUDE: &str = "exclude\0";
+    pub(crate) fn expr(self) -> Expr {
+        Expr::Identifier(self.ident())
+    }
 
-/// The options of `EXCLUDE`.
-pub const EXCLUDED: [&str; 4] = ["no others", "current row", "group", "ties"];
+    fn is(self, node: &Ident) -> bool {
+        node.quote_style == Some(TAG_QUOTE) && node.value == self.words()
+    }
 
-/// First part of the names behind `OF` for `FOR NO KEY UPDATE` and `FOR KEY SHARE`, which the parser does
-/// not know; no relation is called so.
-pub const WEAKER_LOCK: &str = "for key";
+    fn is_expr(self, node: &Expr) -> bool {
+        matches!(node, Expr::Identifier(node) if self.is(node))
+    }
 
-/// The lower bound of `BETWEEN SYMMETRIC` comes as a call of this name, which cannot be written.
-pub const SYMMETRIC: &str = "between symmetric";
+    fn is_name(self, node: &ObjectName) -> bool {
+        matches!(&node.0[..], [ObjectNamePart::Identifier(node)] if self.is(node))
+    }
+}
 
-/// The alias of `USING (a, b) AS x` comes as one more column whose name begins with this, which
-/// cannot be written.
-pub const USING_ALIAS: &str = "using as ";
+pub(crate) fn symmetric(low: Expr) -> Expr {
+    Expr::Tuple(vec![Tag::Symmetric.expr(), low])
+}
 
-/// What the name of a column begins with that stands for a LIKE. The words of its options follow.
-pub const LIKE: &str = "\0like";
+/// The lower bound of a `BETWEEN`, and whether the range is `SYMMETRIC`.
+pub fn lower_bound(low: &Expr) -> (&Expr, bool) {
+    match low {
+        Expr::Tuple(pair) if pair.len() == 2 && Tag::Symmetric.is_expr(&pair[0]) => {
+            (&pair[1], true)
+        }
+        low => (low, false),
+    }
+}
 
-/// The value of an option that `RESET` names. No text has it.
-pub const RESET: &str = "........reset........";
+/// The columns of `USING`, and the alias that they get.
+pub fn using(list: &[ObjectName]) -> (&[ObjectName], Option<&ObjectName>) {
+    match list {
+        [columns @ .., tag, alias] if Tag::UsingAlias.is_name(tag) => (columns, Some(alias)),
+        columns => (columns, None),
+    }
+}
 
-/// What stands before an expression that is parsed alone.
-pub const BEFORE_EXPRESSION: &str = "SELECT ";
+/// Whether an `ASOF JOIN` keeps rows without a match. `None` for a `MATCH_CONDITION` that a user wrote.
+pub fn is_left_asof(match_condition: &Expr) -> Option<bool> {
+    let is_left = Tag::LeftAsOf.is_expr(match_condition);
+    (is_left || Tag::InnerAsOf.is_expr(match_condition)).then_some(is_left)
+}
+
+/// The strength of a row lock, from the strongest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LockStrength {
+    Update,
+    NoKeyUpdate,
+    Share,
+    KeyShare,
+}
+
+/// The strength of a locking clause, and the tables after its `OF`.
+pub fn row_lock(clause: &LockClause) -> (LockStrength, Vec<&Ident>) {
+    let parts = clause.of.iter().flat_map(|name| &name.0);
+    let mut tables = parts.filter_map(ObjectNamePart::as_ident).peekable();
+    let is_of_key = tables.next_if(|first| Tag::KeyLock.is(first)).is_some();
+    let strength = match (clause.lock_type, is_of_key) {
+        (LockType::Update, false) => LockStrength::Update,
+        (LockType::Update, true) => LockStrength::NoKeyUpdate,
+        (LockType::Share, false) => LockStrength::Share,
+        (LockType::Share, true) => LockStrength::KeyShare,
+    };
+    (strength, tables.collect())
+}
+
+/// The rows that a window frame leaves out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Exclusion {
+    NoOthers,
+    CurrentRow,
+    Group,
+    Ties,
+}
+
+impl Exclusion {
+    pub(crate) const ALL: [Exclusion; 4] =
+        [Self::NoOthers, Self::CurrentRow, Self::Group, Self::Ties];
+
+    pub(crate) fn words(self) -> &'static str {
+        match self {
+            Exclusion::NoOthers => "EXCLUDE NO OTHERS",
+            Exclusion::CurrentRow => "EXCLUDE CURRENT ROW",
+            Exclusion::Group => "EXCLUDE GROUP",
+            Exclusion::Ties => "EXCLUDE TIES",
+        }
+    }
+
+    /// The base name of a window with this exclusion.
+    pub(crate) fn with_base(self, base: Option<&Ident>) -> Token {
+        let base = base.map(lowered).unwrap_or_default();
+        Token::make_word(&format!("{}{base}", self.words()), Some(TAG_QUOTE))
+    }
+}
+
+/// The window that a window extends, and its `EXCLUDE` clause.
+pub fn window_base(window: &WindowSpec) -> (Option<Ident>, Option<Exclusion>) {
+    let name = window.window_name.as_ref();
+    let tag = name.filter(|name| name.quote_style == Some(TAG_QUOTE));
+    let found = tag.and_then(|tag| {
+        let with =
+            |exclusion: Exclusion| Some((tag.value.strip_prefix(exclusion.words())?, exclusion));
+        let (base, exclusion) = Exclusion::ALL.into_iter().find_map(with)?;
+        let base = (!base.is_empty()).then(|| Ident {
+            span: tag.span,
+            ..ident(base)
+        });
+        Some((base, Some(exclusion)))
+    });
+    found.unwrap_or((name.cloned(), None))
+}
+
+/// The `window_name` of a window that keeps its `EXCLUDE` clause and extends no other any more.
+pub fn without_base(window: &WindowSpec) -> Option<Ident> {
+    let (_, exclusion) = window_base(window);
+    exclusion.map(|exclusion| Tag::Exclude(exclusion).ident())
+}
+
+/// Which value an identity column gets when an `INSERT` gives one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Overriding {
+    /// The given one, even in a column that is `GENERATED ALWAYS`.
+    System,
+    /// The sequence's.
+    User,
+}
+
+impl Overriding {
+    pub(crate) fn words(self) -> &'static str {
+        match self {
+            Overriding::System => "OVERRIDING SYSTEM VALUE",
+            Overriding::User => "OVERRIDING USER VALUE",
+        }
+    }
+
+    /// Adds the clause to the columns of an `INSERT`.
+    pub fn add_to(self, columns: &mut Vec<ObjectName>) {
+        columns.push(Tag::Overriding(self).ident().into());
+    }
+}
+
+/// The columns of an `INSERT`, and its `OVERRIDING` clause.
+pub fn insert_columns(list: &[ObjectName]) -> (&[ObjectName], Option<Overriding>) {
+    let found = list.split_last().and_then(|(last, columns)| {
+        let mut both = [Overriding::System, Overriding::User].into_iter();
+        let overriding = both.find(|clause| Tag::Overriding(*clause).is_name(last))?;
+        Some((columns, Some(overriding)))
+    });
+    found.unwrap_or((list, None))
+}
+
+/// What stands between `ON CONFLICT` and `DO`.
+pub enum Arbiter<'a> {
+    Columns(&'a [Ident]),
+    /// The elements of an index, and a condition that implies the index's.
+    Index(Vec<&'a Expr>, Option<&'a Expr>),
+    Constraint(&'a ObjectName),
+}
+
+pub(crate) fn index_arbiter(elements: Vec<Expr>, condition: Option<Expr>) -> ConflictTarget {
+    let elements = elements.into_iter().map(FunctionArgExpr::Expr);
+    let condition = condition.map(|condition| FunctionArg::Named {
+        name: Ident::new("WHERE"),
+        arg: FunctionArgExpr::Expr(condition),
+        operator: FunctionArgOperator::RightArrow,
+    });
+    let node = ObjectNamePartFunction {
+        name: Tag::Arbiter.ident(),
+        args: elements
+            .map(FunctionArg::Unnamed)
+            .chain(condition)
+            .collect(),
+    };
+    ConflictTarget::OnConstraint(ObjectName(vec![ObjectNamePart::Function(node)]))
+}
+
+pub fn arbiter(target: &ConflictTarget) -> Arbiter<'_> {
+    let name = match target {
+        ConflictTarget::Columns(columns) => return Arbiter::Columns(columns),
+        ConflictTarget::OnConstraint(name) => name,
+    };
+    let [ObjectNamePart::Function(node)] = &name.0[..] else {
+        return Arbiter::Constraint(name);
+    };
+    let (mut elements, mut condition) = (Vec::new(), None);
+    for argument in &node.args {
+        match argument {
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(element)) => elements.push(element),
+            FunctionArg::Named {
+                arg: FunctionArgExpr::Expr(given),
+                ..
+            } => condition = Some(given),
+            _ => {}
+        }
+    }
+    Arbiter::Index(elements, condition)
+}
+
+/// Whether an assignment removes a field of a document.
+pub fn is_unset(value: &Expr) -> bool {
+    Tag::Unset.is_expr(value)
+}

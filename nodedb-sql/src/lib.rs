@@ -1,20 +1,29 @@
 //! SQL text to syntax trees, and back.
+//!
+//! 1. [`tokens`] cuts a text into tokens by PostgreSQL's rules, and [`limits`] caps their depth and number.
+//! 2. [`parse`] splits them into statements. The leading words select a row of [`statement::STATEMENTS`], which has the
+//!    statement's parser. That grammar is ours.
+//! 3. Queries and expressions are parsed by sqlparser. `dialect` adds operators and operands, `rewrite` adds clauses,
+//!    and [`extension`] holds what its tree has no field for.
+//! 4. [`print`] is the only way from a tree to text, and [`build`] the only way to an internal statement (law Q2).
+//!
+//! This crate knows no catalog. Names and types are resolved by `nodedb-query`.
 
-pub mod arbiter;
-pub mod asof;
-pub mod backtracking;
+mod backtracking;
 pub mod build;
-pub mod dialect;
-pub mod document;
-pub mod exclusion;
+mod dialect;
 pub mod extension;
-mod like;
+mod grammar;
 pub mod limits;
-pub mod merge;
 pub mod name;
+mod object;
 pub mod parse;
+pub mod print;
 pub mod query;
-mod reset;
-pub mod spelling;
+mod rewrite;
 pub mod statement;
-pub mod tokens;
+mod tokens;
+mod unsupported;
+
+#[cfg(test)]
+mod tests;

@@ -1,15 +1,29 @@
 //! Names as statements write them.
 
 use nodedb_types::limits::NAME_BYTES_MAX;
+use nodedb_types::quote::quoted;
 use nodedb_types::{Failure, RelationName, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
 
-/// A name as PostgreSQL folds it: lower case unless quoted; too long is refused, not cut.
-pub fn fold(ident: &Ident) -> Result<String> {
-    let name = match ident.quote_style {
+/// A name in lower case, unless it is quoted.
+pub fn lowered(ident: &Ident) -> String {
+    match ident.quote_style {
         Some(_) => ident.value.clone(),
         None => ident.value.to_lowercase(),
-    };
+    }
+}
+
+/// The identifier that means a name. It has quotes only if it needs them.
+pub fn ident(name: &str) -> Ident {
+    match quoted(name) == name {
+        true => Ident::new(name),
+        false => Ident::with_quote('"', name),
+    }
+}
+
+/// The name of an object, folded like [`lowered`]. Fails with 42601 if it is empty and with 54000 if it is too long.
+pub fn fold(ident: &Ident) -> Result<String> {
+    let name = lowered(ident);
     if name.is_empty() {
         return Err(Failure::new(
             SqlState::SyntaxError,

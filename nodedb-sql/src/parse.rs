@@ -1,43 +1,26 @@
 //! Text to statements.
 //!
-//! The text is tokenised ([`crate::tokens`]); the tokens are capped ([`crate::limits`]), cut at semicolons by
-//! the parser itself, and each statement keeps its slice of the text, which is its key in the plan
-//! cache and what positions of errors count from. What PostgreSQL's grammar does not have
-//! (`CREATE COLLECTION`, `CREATE CHANGE STREAM`, `BACKUP TO`, `CHECK COLLECTION`, `CHECK AUDIT`, `SHOW JOBS`) is
-//! parsed here from the same tokens, and so is what sqlparser knows other options of: reads of change streams in
-//! [`crate::statement::stream`], COPY in [`crate::statement::copy`], transactions in [`crate::statement::transaction`], sequences in
-//! [`crate::statement::sequence`]. All else is
-//! sqlparser's.
+//! The tokens of a text are capped and split at semicolons. Each statement keeps its slice of the text, which is its key
+//! in the plan cache. Syntax errors get PostgreSQL's message and position.
 
 use std::any::Any;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use crate::extension::BEFORE_EXPRESSION;
-use nodedb_types::budget;
 use nodedb_types::quote::quoted;
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{Failure, Result, SqlState, budget};
 use sqlparser::ast;
-use sqlparser::ast::helpers::stmt_create_table::CreateTableBuilder;
-use sqlparser::keywords::Keyword;
-use sqlparser::parser::{IsOptional, Parser, ParserError};
+use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{Location, Token, TokenWithSpan};
 
 use crate::dialect::NodeDialect;
-use crate::limits;
-use crate::spelling::{is_word, respell};
-use crate::statement::access_token::{TokenStatement, access_token};
-use crate::statement::comment::{Comment, comment};
-use crate::statement::copy::{CopyFrom, CopyTo, copy};
-use crate::statement::cursor::{CursorStatement, PreparedStatement, cursor, prepared};
-use crate::statement::grant::{GrantStatement, grant};
-use crate::statement::policy::{PolicyStatement, policy};
-use crate::statement::role::{RoleStatement, role};
-use crate::statement::sequence::{SequenceStatement, sequence};
-use crate::statement::setting::{SetConfig, set_config};
-use crate::statement::stream::{StreamRead, is_stream_read, read_stream};
-use crate::statement::transaction::{Control, control};
+use crate::grammar::{Grammar, ParseError, ParseResult, is};
+use crate::rewrite::rewrite;
+pub use crate::statement::Statement;
+use crate::statement::schema::SchemaStatement;
+use crate::statement::{self, Class, Syntax};
 use crate::tokens::{LineStarts, tokenize};
+use crate::{limits, query, unsupported};
 
 /// How deep the parser may recurse; a nested parenthesis takes several levels. The depth that
 /// users meet is `limits::STATEMENT_DEPTH_MAX`.
@@ -54,6 +37,8 @@ pub struct Parsed {
     /// Characters of the whole text before [`Parsed::text`].
     pub offset: u32,
     pub statement: Statement,
+    /// Its row in the table of statements.
+    pub syntax: &'static Syntax,
     /// Of the trees of a long text, shared by its statements.
     pub memory: Option<Arc<TreeMemory>>,
 }
@@ -66,157 +51,95 @@ pub struct TreeMemory {
 }
 
 impl Parsed {
-    /// A statement that is the whole of its text.
+    /// A query or a write that is the whole of its text.
     pub fn new(text: &str, statement: Statement) -> Parsed {
         Parsed {
             text: text.into(),
             offset: 0,
             statement,
+            syntax: statement::QUERY,
             memory: None,
         }
-    }
-}
-
-/// A statement as it is told apart by its grammar.
-#[derive(Debug, Clone)]
-pub enum Statement {
-    /// PostgreSQL's own grammar.
-    Sql(Box<ast::Statement>),
-    /// `CREATE CHANGE STREAM [IF NOT EXISTS] name ON collection [WITH (retention_bytes = n)]`.
-    CreateStream {
-        name: ast::Ident,
-        collection: ast::ObjectName,
-        if_not_exists: bool,
-        options: Vec<ast::SqlOption>,
-    },
-    /// `DROP CHANGE STREAM [IF EXISTS] name [, …]`.
-    DropStream {
-        names: Vec<ast::Ident>,
-        if_exists: bool,
-    },
-    /// `SELECT columns FROM STREAM name [SINCE ts] [LIMIT n]`.
-    ReadStream(Box<StreamRead>),
-    /// `COPY collection FROM STDIN`.
-    Copy(Box<CopyFrom>),
-    /// `COPY … TO STDOUT`.
-    CopyTo(Box<CopyTo>),
-    /// `CREATE SEQUENCE` and `ALTER SEQUENCE`.
-    Sequence(Box<SequenceStatement>),
-    /// `COMMENT ON … IS …`.
-    Comment(Box<Comment>),
-    /// `CREATE`, `ALTER` and `DROP` of roles.
-    Role(Box<RoleStatement>),
-    /// `GRANT`, `REVOKE` and what else is about owners and privileges.
-    Grant(Box<GrantStatement>),
-    /// `CREATE TOKEN`, `DROP TOKEN` and `SHOW TOKENS`.
-    AccessToken(Box<TokenStatement>),
-    /// `CREATE`, `ALTER` and `DROP POLICY`.
-    Policy(Box<PolicyStatement>),
-    /// `SELECT set_config(…)`.
-    SetConfig(Box<SetConfig>),
-    /// `DECLARE`, `FETCH`, `MOVE` and `CLOSE`.
-    Cursor(Box<CursorStatement>),
-    /// `PREPARE` and `EXECUTE`.
-    Prepared(Box<PreparedStatement>),
-    /// `BEGIN`, `COMMIT` and their like.
-    Transaction(Control),
-    /// `VACUUM` or `ANALYZE` of these tables; none stands for all.
-    Maintain {
-        is_vacuum: bool,
-        tables: Vec<ast::ObjectName>,
-    },
-    /// `BACKUP TO 'directory'`.
-    Backup { directory: String },
-    /// `CHECK COLLECTION name`.
-    Check { collection: ast::ObjectName },
-    /// `CHECK AUDIT`.
-    CheckAudit,
-    /// `SHOW JOBS`.
-    ShowJobs,
-    /// `SHOW COLLECTIONS`.
-    ShowCollections,
-    /// `SHOW [CHANGE] STREAMS`.
-    ShowStreams,
-    /// `DESCRIBE name`.
-    Describe { collection: ast::ObjectName },
-}
-
-impl Statement {
-    /// Whether it matters to it, or to others, which transaction it is part of: it writes, locks, or
-    /// begins or ends one.
-    pub fn acts(&self) -> bool {
-        let locks = matches!(
-            self,
-            Statement::Sql(statement)
-                if matches!(&**statement, ast::Statement::Query(query) if !query.locks.is_empty())
-        );
-        // What was prepared may write.
-        let is_prepared = matches!(self, Statement::Prepared(_));
-        locks || is_prepared || self.writes() || matches!(self, Statement::Transaction(_))
     }
 
     /// Whether it changes anything durable.
     pub fn writes(&self) -> bool {
-        match self {
-            Statement::Sql(statement) => match &**statement {
-                ast::Statement::Insert(_)
-                | ast::Statement::Update(_)
-                | ast::Statement::Delete(_)
-                | ast::Statement::Merge(_)
-                | ast::Statement::CreateTable(_)
-                | ast::Statement::CreateSchema { .. }
-                | ast::Statement::CreateIndex(_)
-                | ast::Statement::CreateView(_)
-                | ast::Statement::AlterTable(_)
-                | ast::Statement::AlterIndex { .. }
-                | ast::Statement::Truncate(_)
-                | ast::Statement::Lock(_)
-                | ast::Statement::Drop { .. } => true,
-                ast::Statement::Query(query) => crate::query::writes(query),
-                ast::Statement::Explain {
-                    statement, analyze, ..
-                } => match &**statement {
-                    ast::Statement::Query(query) => *analyze && crate::query::writes(query),
-                    // It is never run.
-                    ast::Statement::AlterTable(_) => false,
-                    _ => *analyze,
-                },
-                _ => false,
-            },
-            Statement::CreateStream { .. }
-            | Statement::DropStream { .. }
-            | Statement::Sequence(_)
-            | Statement::Comment(_)
-            | Statement::Role(_)
-            | Statement::Grant(_)
-            | Statement::Policy(_)
-            | Statement::Copy(_) => true,
-            Statement::AccessToken(token) => !matches!(**token, TokenStatement::Show),
-            Statement::ReadStream(_)
-            | Statement::SetConfig(_)
-            | Statement::CopyTo(_)
-            | Statement::Transaction(_)
-            | Statement::Cursor(_)
-            | Statement::Prepared(_)
-            | Statement::Maintain { .. }
-            | Statement::Backup { .. }
-            | Statement::Check { .. }
-            | Statement::CheckAudit
-            | Statement::ShowJobs
-            | Statement::ShowStreams
-            | Statement::ShowCollections
-            | Statement::Describe { .. } => false,
+        let writes = |statement: &ast::Statement| match statement {
+            ast::Statement::Query(query) => query::writes(query),
+            _ => true,
+        };
+        match &self.statement {
+            Statement::Sql(statement) => writes(statement),
+            Statement::Explain { analyze, statement } => *analyze && writes(statement),
+            Statement::Copy(_) => true,
+            _ => self.syntax.class == Class::Schema,
         }
+    }
+
+    /// Whether it matters which transaction it is part of: it writes, locks, or begins or ends one.
+    pub fn acts(&self) -> bool {
+        let locks = matches!(&self.statement, Statement::Sql(statement)
+            if matches!(&**statement, ast::Statement::Query(query) if !query.locks.is_empty()));
+        locks || self.writes() || matches!(self.syntax.class, Class::Transaction | Class::Prepared)
     }
 }
 
-/// Every statement of `text`; none when it is blank.
+/// Every statement of `text`; none if it is blank.
+///
+/// Fails with 42601 and a position for a syntax error, 0A000 for valid SQL that is not supported, and 54000 or 54001
+/// beyond the [`limits`].
 pub fn parse(text: &str) -> Result<Vec<Parsed>> {
     limits::check_length(text)?;
     budget::scope(|| statements(text))
 }
 
 fn statements(text: &str) -> Result<Vec<Parsed>> {
+    let mut starts = LineStarts::new(text);
+    let mut parsed = Vec::new();
+    // Bytes and characters before the last statement.
+    let (mut before, mut offset) = (0, 0);
+    let mut rest = tokens(text)?.into_iter();
+    while let Some(first) = rest.as_slice().first() {
+        let from = starts.byte(first.span.start);
+        let count = rest
+            .as_slice()
+            .iter()
+            .position(|token| token.token == Token::SemiColon);
+        let own: Vec<_> = match count {
+            Some(count) => rest.by_ref().take(count).collect(),
+            None => std::mem::take(&mut rest).collect(),
+        };
+        let end = rest.next();
+        let to = end
+            .as_ref()
+            .map_or(text.len(), |end| starts.byte(end.span.start));
+        if own.is_empty() {
+            continue;
+        }
+        let source = Source { text, end };
+        let (syntax, statement) = source.read(own, Vec::new(), statement::statement)?;
+        let own = text[from..to].trim_end();
+        offset += text[before..from].chars().count() as u32;
+        before = from;
+        parsed.push(Parsed {
+            // What runs is shown and logged.
+            text: match &statement {
+                Statement::Schema(change) if matches!(**change, SchemaStatement::Role(_)) => {
+                    without_secrets(own).into()
+                }
+                _ => own.into(),
+            },
+            offset,
+            statement,
+            syntax,
+            memory: None,
+        });
+    }
+    Ok(parsed)
+}
+
+/// The tokens of a text that is within the limits.
+fn tokens(text: &str) -> Result<Vec<TokenWithSpan>> {
     budget::spend(text.len());
     if text.contains('\0') {
         return Err(Failure::new(
@@ -228,69 +151,90 @@ fn statements(text: &str) -> Result<Vec<Parsed>> {
         tokenize(text).map_err(|e| syntax(text, &e.message, position(text, e.location), None))?;
     limits::check_shape(&tokens)?;
     check_numbers(text, &tokens)?;
-    let tokens = respell(tokens);
-    let mut starts = LineStarts::new(text);
-    let dialect = NodeDialect::limited(tokens.len());
-    let mut parser = Parser::new(&dialect)
-        .with_recursion_limit(PARSER_RECURSION_MAX)
-        .with_tokens_with_locations(tokens);
-    let mut parsed = Vec::new();
-    // Bytes and characters before the last statement.
-    let (mut before, mut offset) = (0, 0);
-    loop {
-        while parser.consume_token(&Token::SemiColon) {}
-        let first = parser.peek_token_ref().clone();
-        if first.token == Token::EOF {
-            return Ok(parsed);
-        }
-        let from = starts.byte(first.span.start);
-        let statement = parse_one(&mut parser).map_err(|wrong| match wrong {
-            ParseError::Grammar(error) => failure(text, &parser, error),
-            ParseError::Refused(failure) => failure,
-        })?;
-        let end = parser.peek_token_ref().clone();
-        if !matches!(end.token, Token::SemiColon | Token::EOF) {
-            return Err(near(text, &end));
-        }
-        let to = match end.token {
-            Token::EOF => text.len(),
-            _ => starts.byte(end.span.start),
-        };
-        let own = text[from..to].trim_end();
-        offset += text[before..from].chars().count() as u32;
-        before = from;
-        budget::tick();
-        parsed.push(Parsed {
-            // What runs is shown and logged.
-            text: match statement {
-                Statement::Role(_) => without_secrets(own).into(),
-                _ => own.into(),
-            },
-            offset,
-            statement,
-            memory: None,
-        });
-    }
+    Ok(tokens)
 }
 
-/// The statement of a template. `trees` fill the holes among its tokens.
-pub(crate) fn built(tokens: Vec<TokenWithSpan>, trees: Vec<ast::Expr>) -> Result<Statement> {
-    budget::scope(|| {
-        let tokens = respell(tokens);
-        let mut dialect = NodeDialect::limited(tokens.len());
-        dialect.1 = trees;
+/// Where some tokens came from, for errors.
+#[derive(Default)]
+pub(crate) struct Source<'a> {
+    text: &'a str,
+    /// The semicolon after them.
+    end: Option<TokenWithSpan>,
+}
+
+impl Source<'_> {
+    /// Reads all tokens with one rule of the grammar. `trees` fill the holes among them.
+    pub(crate) fn read<T>(
+        &self,
+        tokens: Vec<TokenWithSpan>,
+        trees: Vec<ast::Expr>,
+        rule: impl FnOnce(&mut Parser) -> ParseResult<T>,
+    ) -> Result<T> {
+        let tokens = rewrite(tokens);
+        let dialect = NodeDialect::limited(tokens.len(), trees);
         let mut parser = Parser::new(&dialect)
             .with_recursion_limit(PARSER_RECURSION_MAX)
             .with_tokens_with_locations(tokens);
-        let statement = parse_one(&mut parser).map_err(|error| match error {
-            ParseError::Grammar(error) => failure("", &parser, error),
-            ParseError::Refused(failure) => failure,
-        })?;
-        match &parser.peek_token_ref().token {
-            Token::EOF => Ok(statement),
-            _ => Err(near("", parser.peek_token_ref())),
+        let failure = match rule(&mut parser) {
+            Ok(tree) if parser.is_at_end() => return Ok(tree),
+            Ok(_) => self.near(parser.peek_token_ref()),
+            Err(ParseError::Grammar(error)) => self.failure(&parser, error),
+            Err(ParseError::Refused(failure)) => return Err(failure),
+        };
+        Err(match failure.code() {
+            SqlState::SyntaxError => unsupported::find(&parser.into_tokens()).unwrap_or(failure),
+            _ => failure,
+        })
+    }
+
+    fn near(&self, token: &TokenWithSpan) -> Failure {
+        match token.token {
+            Token::EOF => near(self.text, self.end.as_ref().unwrap_or(token)),
+            _ => near(self.text, token),
         }
-    })
+    }
+
+    /// A parser's error says where it is only in its text, as `… at Line: 1, Column: 8`; without that
+    /// it happened at the end or in front of the token that comes next.
+    fn failure(&self, parser: &Parser, error: ParserError) -> Failure {
+        let text = self.text;
+        let message = match error {
+            ParserError::RecursionLimitExceeded => {
+                return Failure::new(
+                    SqlState::StatementTooComplex,
+                    "the statement is nested too deeply",
+                );
+            }
+            ParserError::ParserError(message) | ParserError::TokenizerError(message) => message,
+        };
+        let location = message.rsplit_once(" at Line: ").and_then(|(_, place)| {
+            let (line, column) = place.split_once(", Column: ")?;
+            Some(Location {
+                line: line.parse().ok()?,
+                column: column.trim().parse().ok()?,
+            })
+        });
+        let expected = message
+            .strip_prefix("Expected: ")
+            .and_then(|m| m.split_once(", found: "))
+            .map(|(wanted, _)| format!("Expected {wanted}."));
+        let failure = match location {
+            Some(at) => {
+                let found = token_at(parser, at);
+                match found {
+                    Some(token) => near(text, &token),
+                    None => syntax(text, &message, position(text, at), None),
+                }
+            }
+            None if message.ends_with("found: EOF") => self.near(&TokenWithSpan::new_eof()),
+            None => self.near(parser.peek_token_ref()),
+        };
+        match expected {
+            Some(expected) => failure.with_detail(expected),
+            None if location.is_none() => failure.with_detail(message),
+            None => failure,
+        }
+    }
 }
 
 /// 42601 for a word that touches a number: `10k` would otherwise be read as `10 AS k`. A reserved word is no alias,
@@ -333,227 +277,37 @@ pub fn without_secrets(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// The one statement of a text that was made here.
-pub fn one(text: &str) -> Result<ast::Statement> {
-    match parse(text)?.pop().map(|parsed| parsed.statement) {
-        Some(Statement::Sql(statement)) => Ok(*statement),
-        _ => Err(Failure::internal("a statement parsed as something else")),
-    }
-}
-
-/// What stands behind the first `AS` of a statement that is in no parentheses, or behind another word.
-pub fn behind<'a>(text: &'a str, wanted: &str) -> Result<&'a str> {
+/// What follows the first `word` of a statement that is outside of parentheses.
+pub fn behind<'a>(text: &'a str, word: &str) -> Result<&'a str> {
     let tokens = budget::scope(|| Ok(tokenize(text).unwrap_or_default()))?;
     let (mut starts, mut depth) = (LineStarts::new(text), 0);
     for token in &tokens {
         match &token.token {
             Token::LParen => depth += 1,
             Token::RParen => depth -= 1,
-            word if depth == 0 && is_word(word, wanted) => {
+            other if depth == 0 && is(other, word) => {
                 return Ok(text[starts.byte(token.span.end)..].trim());
             }
             _ => {}
         }
     }
-    let message = format!("there is no {}", wanted.to_uppercase());
+    let message = format!("there is no {}", word.to_uppercase());
     Err(Failure::new(SqlState::SyntaxError, message))
 }
 
-/// An expression that stands alone.
+/// An expression that stands alone, such as a stored default.
 pub fn expression(text: &str) -> Result<ast::Expr> {
-    let parsed = parse(&format!("{BEFORE_EXPRESSION}{text}"))?;
-    let bad = || {
-        Failure::new(
-            SqlState::SyntaxError,
-            format!("\"{text}\" is no expression"),
-        )
-    };
-    let [one] = &parsed[..] else {
-        return Err(bad());
-    };
-    if let Statement::Sql(statement) = &one.statement
-        && let ast::Statement::Query(query) = &**statement
-        && let ast::SetExpr::Select(select) = &*query.body
-        && let [ast::SelectItem::UnnamedExpr(expression)] = &select.projection[..]
-    {
-        return Ok(expression.clone());
-    }
-    Err(bad())
+    part(text, |parser| parser.expr())
 }
 
-/// Why a statement was not understood.
-pub(super) enum ParseError {
-    Grammar(ParserError),
-    /// It was understood, and is not supported.
-    Refused(Failure),
+/// A query that stands alone, such as that of a view.
+pub fn query(text: &str) -> Result<ast::Query> {
+    part(text, |parser| Ok(*parser.parse_query()?))
 }
 
-impl From<ParserError> for ParseError {
-    fn from(error: ParserError) -> ParseError {
-        ParseError::Grammar(error)
-    }
-}
-
-pub(super) type ParseResult<T> = std::result::Result<T, ParseError>;
-
-/// True when the next tokens are these unquoted words; they are consumed then.
-pub(super) fn words(parser: &mut Parser, wanted: &[&str]) -> bool {
-    for (i, word) in wanted.iter().enumerate() {
-        if !is_word(&parser.peek_nth_token_ref(i).token, word) {
-            return false;
-        }
-    }
-    for _ in wanted {
-        parser.next_token();
-    }
-    true
-}
-
-pub(super) fn parse_one(parser: &mut Parser) -> ParseResult<Statement> {
-    if words(parser, &["create", "change", "stream"]) {
-        return create_stream(parser);
-    }
-    if words(parser, &["drop", "change", "stream"]) {
-        let if_exists = parser.parse_keywords(&[Keyword::IF, Keyword::EXISTS]);
-        let names = parser.parse_comma_separated(|p| p.parse_identifier())?;
-        return Ok(Statement::DropStream { names, if_exists });
-    }
-    if let Some(control) = control(parser)? {
-        return Ok(Statement::Transaction(control));
-    }
-    if let Some(grant) = grant(parser)? {
-        return Ok(Statement::Grant(Box::new(grant)));
-    }
-    if let Some(sequence) = sequence(parser)? {
-        return Ok(Statement::Sequence(Box::new(sequence)));
-    }
-    if let Some(comment) = comment(parser)? {
-        return Ok(Statement::Comment(Box::new(comment)));
-    }
-    if let Some(role) = role(parser)? {
-        return Ok(Statement::Role(Box::new(role)));
-    }
-    if let Some(token) = access_token(parser)? {
-        return Ok(Statement::AccessToken(Box::new(token)));
-    }
-    if let Some(policy) = policy(parser)? {
-        return Ok(Statement::Policy(Box::new(policy)));
-    }
-    if let Some(cursor) = cursor(parser)? {
-        return Ok(Statement::Cursor(Box::new(cursor)));
-    }
-    if let Some(prepared) = prepared(parser)? {
-        return Ok(Statement::Prepared(Box::new(prepared)));
-    }
-    if words(parser, &["copy"]) {
-        return copy(parser);
-    }
-    if words(parser, &["backup", "to"]) {
-        let directory = parser.parse_literal_string()?;
-        return Ok(Statement::Backup { directory });
-    }
-    if words(parser, &["check", "collection"]) || words(parser, &["check", "table"]) {
-        let collection = parser.parse_object_name(false)?;
-        return Ok(Statement::Check { collection });
-    }
-    if words(parser, &["check", "audit"]) {
-        return Ok(Statement::CheckAudit);
-    }
-    if words(parser, &["vacuum"]) {
-        return maintain(parser, true);
-    }
-    if words(parser, &["analyze"]) || words(parser, &["analyse"]) {
-        return maintain(parser, false);
-    }
-    if words(parser, &["show", "jobs"]) {
-        return Ok(Statement::ShowJobs);
-    }
-    if words(parser, &["show", "collections"]) {
-        return Ok(Statement::ShowCollections);
-    }
-    if words(parser, &["show", "streams"]) || words(parser, &["show", "change", "streams"]) {
-        return Ok(Statement::ShowStreams);
-    }
-    if words(parser, &["describe"]) || words(parser, &["desc"]) {
-        let _ = parser.parse_keyword(Keyword::TABLE) || words(parser, &["collection"]);
-        let collection = parser.parse_object_name(false)?;
-        return Ok(Statement::Describe { collection });
-    }
-    if is_stream_read(parser) {
-        return Ok(Statement::ReadStream(Box::new(read_stream(parser)?)));
-    }
-    let statement = into_table(parser.parse_statement()?);
-    if let Some(settings) = set_config(&statement) {
-        return Ok(Statement::SetConfig(Box::new(settings)));
-    }
-    Ok(Statement::Sql(Box::new(statement)))
-}
-
-/// `SELECT … INTO t` is `CREATE TABLE t AS SELECT …`.
-fn into_table(mut statement: ast::Statement) -> ast::Statement {
-    let ast::Statement::Query(query) = &mut statement else {
-        return statement;
-    };
-    // Of several queries the first one says it.
-    let mut first = &mut *query.body;
-    while let ast::SetExpr::SetOperation { left, .. } = first {
-        first = left;
-    }
-    let ast::SetExpr::Select(select) = first else {
-        return statement;
-    };
-    match select.into.take() {
-        Some(ast::SelectInto {
-            temporary, name, ..
-        }) => CreateTableBuilder::new(name)
-            .temporary(temporary)
-            .query(Some(query.clone()))
-            .build()
-            .into(),
-        None => statement,
-    }
-}
-
-/// What follows `VACUUM` or `ANALYZE`: options, then tables, each with columns or without.
-fn maintain(parser: &mut Parser, is_vacuum: bool) -> ParseResult<Statement> {
-    let mut tables = Vec::new();
-    let has_list = parser.consume_token(&Token::LParen);
-    if has_list {
-        // Each is a word, with a value or without.
-        while !parser.consume_token(&Token::RParen) {
-            let next = parser.next_token();
-            if !matches!(
-                next.token,
-                Token::Word(_) | Token::Number(..) | Token::Comma
-            ) {
-                return Ok(parser.expected("an option", next)?);
-            }
-        }
-    }
-    let old = ["full", "freeze", "verbose", "analyze", "analyse"];
-    while !has_list && old.iter().any(|word| words(parser, &[word])) {}
-    while matches!(parser.peek_token_ref().token, Token::Word(_)) {
-        tables.push(parser.parse_object_name(false)?);
-        parser.parse_parenthesized_column_list(IsOptional::Optional, false)?;
-        if !parser.consume_token(&Token::Comma) {
-            break;
-        }
-    }
-    Ok(Statement::Maintain { is_vacuum, tables })
-}
-
-fn create_stream(parser: &mut Parser) -> ParseResult<Statement> {
-    let if_not_exists = parser.parse_keywords(&[Keyword::IF, Keyword::NOT, Keyword::EXISTS]);
-    let name = parser.parse_identifier()?;
-    parser.expect_keyword(Keyword::ON)?;
-    let collection = parser.parse_object_name(false)?;
-    let options = parser.parse_options(Keyword::WITH)?;
-    Ok(Statement::CreateStream {
-        name,
-        collection,
-        if_not_exists,
-        options,
-    })
+fn part<T>(text: &str, rule: impl FnOnce(&mut Parser) -> ParseResult<T>) -> Result<T> {
+    limits::check_length(text)?;
+    budget::scope(|| Source { text, end: None }.read(tokens(text)?, Vec::new(), rule))
 }
 
 /// 1-based position in characters; `None` where the tokenizer knew none.
@@ -599,46 +353,6 @@ fn near(text: &str, token: &TokenWithSpan) -> Failure {
     }
 }
 
-/// A parser's error says where it is only in its text, as `… at Line: 1, Column: 8`; without that
-/// it happened at the end or in front of the token that comes next.
-fn failure(text: &str, parser: &Parser, error: ParserError) -> Failure {
-    let message = match error {
-        ParserError::RecursionLimitExceeded => {
-            return Failure::new(
-                SqlState::StatementTooComplex,
-                "the statement is nested too deeply",
-            );
-        }
-        ParserError::ParserError(message) | ParserError::TokenizerError(message) => message,
-    };
-    let location = message.rsplit_once(" at Line: ").and_then(|(_, place)| {
-        let (line, column) = place.split_once(", Column: ")?;
-        Some(Location {
-            line: line.parse().ok()?,
-            column: column.trim().parse().ok()?,
-        })
-    });
-    let expected = message
-        .strip_prefix("Expected: ")
-        .and_then(|m| m.split_once(", found: "))
-        .map(|(wanted, _)| format!("expected {wanted}"));
-    let failure = match location {
-        Some(at) => {
-            let found = token_at(parser, at);
-            match found {
-                Some(token) => near(text, &token),
-                None => syntax(text, &message, position(text, at), None),
-            }
-        }
-        None => near(text, parser.peek_token_ref()),
-    };
-    match expected {
-        Some(expected) => failure.with_detail(expected),
-        None if location.is_none() => failure.with_detail(message),
-        None => failure,
-    }
-}
-
 /// The token that starts at a location: the next one or one of the few read last.
 fn token_at(parser: &Parser, at: Location) -> Option<TokenWithSpan> {
     let index = parser.get_current_index();
@@ -647,81 +361,4 @@ fn token_at(parser: &Parser, at: Location) -> Option<TokenWithSpan> {
         .map(|i| parser.token_at(i))
         .find(|t| t.span.start == at)
         .cloned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn statements_keep_their_slices() {
-        let all = parse(" SELECT 1;;\n -- note\n CREATE COLLECTION t (a int) ; ").expect("parses");
-        assert_eq!(all.len(), 2);
-        assert_eq!(&*all[0].text, "SELECT 1");
-        assert_eq!(all[0].offset, 1);
-        assert_eq!(&*all[1].text, "CREATE COLLECTION t (a int)");
-        assert!(matches!(
-            &all[1].statement,
-            Statement::Sql(s) if matches!(**s, ast::Statement::CreateTable(_))
-        ));
-        assert!(parse(" ; -- nothing\n").expect("parses").is_empty());
-    }
-
-    #[test]
-    fn syntax_errors_say_where() {
-        let error = parse("SELECT 1 +").expect_err("incomplete");
-        assert_eq!(error.code(), SqlState::SyntaxError);
-        assert_eq!(error.position(), Some(11), "{error:?}");
-        let error = parse("SELECT\n 1 FROM ) t").expect_err("no table");
-        assert_eq!(error.message(), "syntax error at or near \")\"");
-        assert_eq!(error.position(), Some(16));
-        let error = parse("SELEC 1").expect_err("a slip");
-        assert_eq!(error.message(), "syntax error at or near \"SELEC\"");
-        assert_eq!(error.position(), Some(1));
-        let error = parse(&"x".repeat(10_000)).expect_err("no statement");
-        assert!(error.message().len() < 200, "{error}");
-        let error = parse("SELECT 'é' 'x").expect_err("unterminated");
-        assert_eq!(error.code(), SqlState::SyntaxError);
-    }
-
-    #[test]
-    fn our_own_statements_parse() {
-        let one = |text: &str| parse(text).expect(text).remove(0).statement;
-        assert!(matches!(
-            one("CREATE CHANGE STREAM IF NOT EXISTS s ON c WITH (retention_bytes = 5)"),
-            Statement::CreateStream { if_not_exists: true, options, .. } if options.len() == 1
-        ));
-        assert!(matches!(one("check collection c"), Statement::Check { .. }));
-        assert!(matches!(one("CHECK AUDIT"), Statement::CheckAudit));
-        assert!(matches!(
-            one("BACKUP TO '/var/backups/it''s'"),
-            Statement::Backup { directory } if directory == "/var/backups/it's"
-        ));
-        assert!(matches!(one("SHOW JOBS"), Statement::ShowJobs));
-        for streams in ["SHOW STREAMS", "show change streams"] {
-            assert!(matches!(one(streams), Statement::ShowStreams));
-        }
-        assert!(matches!(one("DESCRIBE t"), Statement::Describe { .. }));
-        assert!(matches!(
-            one("DROP CHANGE STREAM a, b"),
-            Statement::DropStream { names, if_exists: false } if names.len() == 2
-        ));
-    }
-
-    #[test]
-    fn deep_and_long_texts_are_refused_or_parsed_but_never_overflow() {
-        let run = || {
-            let deep = format!("SELECT {}1{}", "(".repeat(250), ")".repeat(250));
-            parse(&deep).expect("within the limit");
-            parse(&format!("SELECT {}", "(".repeat(100_000))).expect_err("too deep");
-            let long = vec!["1"; 10_000].join("+");
-            parse(&format!("SELECT {long}")).expect("within the limit");
-        };
-        std::thread::Builder::new()
-            .stack_size(256 << 20)
-            .spawn(run)
-            .expect("thread")
-            .join()
-            .expect("no overflow");
-    }
 }

@@ -1,6 +1,8 @@
-//! Properties of parsed queries.
+//! Properties of parsed queries, and constructors of their nodes.
 
-use sqlparser::ast;
+use sqlparser::ast::helpers::attached_token::AttachedToken;
+use sqlparser::ast::{self, Expr};
+use sqlparser::tokenizer::Span;
 
 /// The INSERT, UPDATE, DELETE or MERGE that a query is when it stands behind WITH, or in it.
 pub fn written_in(query: &ast::Query) -> Option<&ast::Statement> {
@@ -17,4 +19,72 @@ pub fn written_in(query: &ast::Query) -> Option<&ast::Statement> {
 pub fn writes(query: &ast::Query) -> bool {
     let tables = query.with.iter().flat_map(|with| &with.cte_tables);
     written_in(query).is_some() || tables.into_iter().any(|t| written_in(&t.query).is_some())
+}
+
+/// Whether a query is a select list and nothing else.
+pub(crate) fn is_bare_select(query: &ast::Query) -> bool {
+    let ast::SetExpr::Select(select) = &*query.body else {
+        return false;
+    };
+    let mut list = String::from("SELECT ");
+    list.push_str(&crate::print::text(&select.projection));
+    crate::print::text(query) == list
+}
+
+/// A query without clauses around its body.
+pub fn of_body(body: ast::SetExpr) -> Box<ast::Query> {
+    Box::new(ast::Query {
+        with: None,
+        body: Box::new(body),
+        order_by: None,
+        limit_clause: None,
+        fetch: None,
+        locks: Vec::new(),
+        for_clause: None,
+        settings: None,
+        format_clause: None,
+        pipe_operators: Vec::new(),
+    })
+}
+
+/// A row of `VALUES`.
+pub(crate) fn parenthesized(content: Vec<Expr>) -> ast::Parens<Vec<Expr>> {
+    ast::Parens {
+        opening_token: AttachedToken::empty(),
+        content,
+        closing_token: AttachedToken::empty(),
+    }
+}
+
+/// A plain call of a function.
+pub(crate) fn call(function: &str, span: Span, arguments: impl Iterator<Item = Expr>) -> Expr {
+    let arguments = arguments.map(|e| ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(e)));
+    Expr::Function(ast::Function {
+        name: ast::Ident::with_span(span, function).into(),
+        uses_odbc_syntax: false,
+        parameters: ast::FunctionArguments::None,
+        args: ast::FunctionArguments::List(ast::FunctionArgumentList {
+            duplicate_treatment: None,
+            args: arguments.collect(),
+            clauses: Vec::new(),
+        }),
+        filter: None,
+        null_treatment: None,
+        over: None,
+        within_group: Vec::new(),
+    })
+}
+
+/// The identifiers in an expression, folded: those that can name columns.
+pub fn names_in(expression: &Expr) -> Vec<String> {
+    let mut names = Vec::new();
+    crate::print::Edits::default().text_with(expression, &mut |part| {
+        match part {
+            Expr::Identifier(name) => names.push(crate::name::lowered(name)),
+            Expr::CompoundIdentifier(parts) => names.extend(parts.iter().map(crate::name::lowered)),
+            _ => {}
+        }
+        None
+    });
+    names
 }

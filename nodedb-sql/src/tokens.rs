@@ -8,12 +8,17 @@
 //!
 //! Between braces a text in double quotes is a JSON string, which `\"` does not end. Such a string is
 //! read here, and the text behind it is read again in the same way.
+//!
+//! The parsers get the tokens in a normal form: without white space, with one kind of string literal, and with
+//! operators cut as PostgreSQL cuts them.
 
-use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan, Tokenizer, TokenizerError};
+use sqlparser::tokenizer::{
+    Location, Span, Token, TokenWithSpan, Tokenizer, TokenizerError, Whitespace,
+};
 
 use nodedb_types::budget;
 
-pub use crate::dialect::DIALECT;
+use crate::dialect::DIALECT;
 
 /// Bytes of the first piece that is read behind a cut operator.
 const PIECE_BYTES: usize = 64;
@@ -21,8 +26,83 @@ const PIECE_BYTES: usize = 64;
 /// Work of reading one token, in the units of [`budget`].
 const TOKEN_UNITS: usize = 8;
 
-/// The tokens of `text`, each where it stands in it.
-pub fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError> {
+/// The tokens of `text` in their normal form, each with its position.
+pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError> {
+    let read = read_all(text)?;
+    budget::reserve(size_of_val(&read[..]));
+    let mut tokens: Vec<TokenWithSpan> = Vec::with_capacity(read.len());
+    let mut is_new_line = false;
+    for TokenWithSpan { token, span } in budget::ticking(read) {
+        let operator = |symbol: &str| Token::CustomBinaryOperator(symbol.to_owned());
+        let token = match (token, &mut tokens[..]) {
+            (Token::Whitespace(space), _) => {
+                is_new_line |= matches!(
+                    space,
+                    Whitespace::Newline | Whitespace::SingleLineComment { .. }
+                );
+                continue;
+            }
+            // A literal goes on in the next line.
+            (
+                Token::SingleQuotedString(more),
+                [
+                    ..,
+                    TokenWithSpan {
+                        token: Token::SingleQuotedString(text),
+                        ..
+                    },
+                ],
+            ) if is_new_line => {
+                text.push_str(&more);
+                is_new_line = false;
+                continue;
+            }
+            (
+                Token::EscapedStringLiteral(text)
+                | Token::UnicodeStringLiteral(text)
+                | Token::NationalStringLiteral(text),
+                _,
+            ) => Token::SingleQuotedString(text),
+            (Token::DollarQuotedString(text), _) => Token::SingleQuotedString(text.value),
+            // pgvector's `<=>` would be another dialect's comparison, which binds less tightly.
+            (Token::Spaceship, _) => operator("<=>"),
+            // Its `<+>` comes as three tokens.
+            (Token::Gt, [.., less, plus])
+                if less.token == Token::Lt && plus.token == Token::Plus =>
+            {
+                less.token = operator("<+>");
+                tokens.pop();
+                continue;
+            }
+            // The older form of `f(a => 1)`.
+            (Token::Assignment, _) => Token::RArrow,
+            (Token::CustomBinaryOperator(symbol), _) if signs_begin(&symbol) < symbol.len() => {
+                let length = signs_begin(&symbol);
+                tokens.extend(operators(&symbol[..length], span.start));
+                for at in length..symbol.len() {
+                    tokens.extend(operators(&symbol[at..=at], behind(span.start, at)));
+                }
+                continue;
+            }
+            (token, _) => token,
+        };
+        is_new_line = false;
+        tokens.push(TokenWithSpan::new(token, span));
+    }
+    Ok(tokens)
+}
+
+/// Where the signs at the end of an operator begin that are not part of it: in `a>-1` and `j->-1` the sign belongs to
+/// the number. As in PostgreSQL, an operator with one of the rarer characters keeps its signs.
+fn signs_begin(operator: &str) -> usize {
+    match operator.contains(['~', '!', '@', '#', '%', '^', '&', '|', '`', '?']) {
+        true => operator.len(),
+        false => operator.trim_end_matches(['+', '-']).len().max(1),
+    }
+}
+
+/// All tokens, white space included.
+fn read_all(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError> {
     let mut tokens = Vec::new();
     let mut from = Location::new(1, 1);
     let mut rest = text;
@@ -145,7 +225,7 @@ fn commented(tokens: &[TokenWithSpan]) -> Option<(usize, usize)> {
 }
 
 /// The tokens of an operator's text at a place.
-pub(super) fn operators(text: &str, at: Location) -> Vec<TokenWithSpan> {
+fn operators(text: &str, at: Location) -> Vec<TokenWithSpan> {
     match Tokenizer::new(DIALECT, text).tokenize_with_location() {
         Ok(tokens) => tokens
             .into_iter()
@@ -161,7 +241,7 @@ pub(super) fn operators(text: &str, at: Location) -> Vec<TokenWithSpan> {
 }
 
 /// A place some characters further in the same line.
-pub(super) fn behind(at: Location, length: usize) -> Location {
+fn behind(at: Location, length: usize) -> Location {
     Location::new(at.line, at.column + length as u64)
 }
 
@@ -179,7 +259,7 @@ fn moved(at: Location, from: Location) -> Location {
 }
 
 /// Byte offsets of the lines' starts, to turn the tokenizer's locations into offsets.
-pub struct LineStarts<'a> {
+pub(crate) struct LineStarts<'a> {
     text: &'a str,
     line: u64,
     start: usize,
@@ -188,7 +268,7 @@ pub struct LineStarts<'a> {
 }
 
 impl<'a> LineStarts<'a> {
-    pub fn new(text: &'a str) -> LineStarts<'a> {
+    pub(crate) fn new(text: &'a str) -> LineStarts<'a> {
         LineStarts {
             text,
             line: 1,
@@ -198,7 +278,7 @@ impl<'a> LineStarts<'a> {
     }
 
     /// Locations must not go back in lines between calls, which the order of statements gives.
-    pub fn byte(&mut self, at: Location) -> usize {
+    pub(crate) fn byte(&mut self, at: Location) -> usize {
         while self.line < at.line {
             match self.text[self.start..].find('\n') {
                 Some(n) => self.start += n + 1,
@@ -225,7 +305,7 @@ mod tests {
 
     /// The visible tokens and where they begin.
     fn read(text: &str) -> Vec<(String, u64, u64)> {
-        tokenize(text)
+        read_all(text)
             .unwrap()
             .into_iter()
             .filter(|t| !matches!(t.token, Token::Whitespace(_)))

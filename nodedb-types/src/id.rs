@@ -25,6 +25,8 @@ id!(/// A change stream; unique in the database.
     StreamId(u32));
 id!(/// A sequence; unique in the database.
     SequenceId(u32));
+id!(/// A database. A node has only [`DatabaseId::DEFAULT`] so far.
+    DatabaseId(u32));
 id!(/// A role; unique in the database.
     RoleId(u32));
 id!(/// A schema that a user has created; unique in the database.
@@ -56,6 +58,10 @@ impl CollectionId {
     pub fn is_system(self) -> bool {
         self < Self::FIRST_USER
     }
+}
+
+impl DatabaseId {
+    pub const DEFAULT: DatabaseId = DatabaseId(1);
 }
 
 impl NamespaceId {

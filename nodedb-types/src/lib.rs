@@ -38,8 +38,8 @@ pub mod yield_point;
 
 pub use failure::{Failure, Result};
 pub use id::{
-    ActorId, CollectionId, CommitTs, CoreId, IndexId, Lsn, NamespaceId, RoleId, SchemaVersion,
-    SequenceId, SessionId, ShardId, StreamId, Surrogate, TraceId, TxnId,
+    ActorId, CollectionId, CommitTs, CoreId, DatabaseId, IndexId, Lsn, NamespaceId, RoleId,
+    SchemaVersion, SequenceId, SessionId, ShardId, StreamId, Surrogate, TraceId, TxnId,
 };
 pub use name::RelationName;
 pub use schema::{Collection, Column, Engine, Index};

@@ -13,13 +13,3 @@ To add a feature, write one function and add one line to a table:
     a type            TYPES in schema.py
     an attack         PLACES or PAYLOADS in attacks.py (a line alone)
 """
-
-# What the generator avoids on purpose. Each entry is a known gap: remove it with the fix, and generate the case.
-LEFT_OUT = [
-    "CREATE OR REPLACE VIEW over a view that was created later: the dump has them in the wrong order",
-    "syntax that is parsed by rewriting tokens (BETWEEN SYMMETRIC and the like) in checks, defaults and indexes: "
-    "the dump shows the markers",
-    "valid SQL that the parser rejects with 42601",
-    "the dump of a view or policy in which a later column captures a name: it must fail, and is not compared",
-    "renaming a table or column that a view or another table's policy reads: it is refused",
-]

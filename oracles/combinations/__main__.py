@@ -21,8 +21,7 @@ from .schema import MODEL, RELATIONS
 
 
 def parse_arguments():
-    left_out = "Left out:\n" + "\n".join(f"  * {entry}" for entry in combinations.LEFT_OUT)
-    parser = argparse.ArgumentParser(prog="python -m combinations", description=combinations.__doc__, epilog=left_out,
+    parser = argparse.ArgumentParser(prog="python -m combinations", description=combinations.__doc__,
                                      formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--ndb", required=True, type=os.path.abspath, help="the binary")
     parser.add_argument("--ref", required=True, help="a superuser's connection string for PostgreSQL 15, locale C.UTF-8")

@@ -108,10 +108,7 @@ def same_after_dump(round_):
     node, file = round_.node, f"{round_.node.directory}.sql"
     fingerprint = round_.fingerprint()
     if error := node.command("dump", file, "--url", node.url):
-        if "a column that was added later" not in error:
-            raise Difference(f"ndb dump fails: {error}")
-        round_.refusals["ndb dump: a later column captures a name"] += 1
-        return
+        raise Difference(f"ndb dump fails: {error}")
     with Node(node.ndb, f"{node.directory}-loaded", round_.draw.randint(1, 3)) as copy:
         copy.connection.must(ROLES)
         if error := node.command("load", file, "--url", copy.url):

@@ -172,8 +172,13 @@ def add_key(draw):
     return add_constraint(draw, table, f"{draw.choice(['UNIQUE', 'UNIQUE', 'PRIMARY KEY'])} ({listed(columns)})")
 
 
+def unforced_table(draw):
+    """PostgreSQL validates a new foreign key only against the rows that forced policies show. NodeDB checks all."""
+    return draw.pick(table for table in draw.schema.tables if not table.is_forced)
+
+
 def add_foreign_key(draw):
-    table, parent = draw.table(), draw.table()
+    table, parent = unforced_table(draw), unforced_table(draw)
     key = draw.pick(parent.keys())
     columns = [draw.matching(column, table) for column in key]
     timing = draw.choice(["", "", " DEFERRABLE", " DEFERRABLE INITIALLY DEFERRED"])
@@ -249,8 +254,24 @@ def create_join_view(draw):
     return f"CREATE VIEW {view.sql} AS SELECT {shown} FROM {left.sql} l {draw.maybe('LEFT ')}JOIN {right.sql} r ON {on}"
 
 
+def create_clause_view(draw):
+    """A view with a clause that sqlparser's tree has no field for."""
+    view, left, right = draw.new_relation("view"), draw.table(), draw.table()
+    key = draw.column(left, fields=False, ordered=True)
+    other = f"(SELECT {draw.matching(key, right).sql} AS {key.sql} FROM {right.sql}) r"
+    frame = f"ORDER BY {key.sql} RANGE UNBOUNDED PRECEDING EXCLUDE {draw.choice(['GROUP', 'TIES', 'CURRENT ROW'])}"
+    return f"CREATE VIEW {view.sql} AS " + draw.choice([
+        f"SELECT j.{key.sql} FROM {left.sql} l JOIN {other} USING ({key.sql}) AS j",
+        f"SELECT {key.sql} FROM (SELECT {key.sql} FROM ONLY {left.sql}) l NATURAL JOIN {other}",
+        f"SELECT l.{key.sql} FROM {left.sql} l JOIN {other} JOIN (VALUES (1)) v ON true ON l.{key.sql} = r.{key.sql}",
+        f"SELECT {key.sql}, (count(*) OVER ({frame}))::integer AS other FROM {left.sql}",
+    ])
+
+
 def replace_view(draw):
-    view, source = draw.pick(draw.schema.views), draw.table()
+    """The source may be a younger view. Views are never made recursive: PostgreSQL accepts that until they are read."""
+    view = draw.pick(draw.schema.views)
+    source = draw.pick(draw.schema.tables + [v for v in draw.schema.views if v is not view and not v.reads_view] * 3)
     columns = ", ".join(f"{draw.matching(column, source).sql} AS {column.sql}" for column in view.columns)
     return f"CREATE OR REPLACE VIEW {view.sql} AS SELECT {columns} FROM {source.sql} WHERE {draw.condition(source)}"
 

@@ -105,6 +105,9 @@ class Draw(random.Random):
             name = function.format(name)
         if self.chance(0.15):
             return f"{name} IN ({self.value(column, 0)}, {self.value(column, 0)})"
+        if self.chance(0.1):
+            between = f"{self.maybe('NOT ', 0.2)}BETWEEN{self.maybe(' SYMMETRIC', 0.7)}"
+            return f"{name} {between} {self.value(column, 0)} AND {self.value(column, 0)}"
         return f"{name} {self.choice(['=', '=', '<>', '<', '>='])} {self.value(column, 0)}"
 
     def condition(self, relation, prefix="", **wanted):

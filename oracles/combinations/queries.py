@@ -36,6 +36,12 @@ def counted(draw):
     return f"SELECT count(*) FROM {table.sql} WHERE {draw.condition(table)}"
 
 
+def locked(draw):
+    table = draw.table()
+    strength = draw.choice(["UPDATE", "NO KEY UPDATE", "SHARE", "KEY SHARE"])
+    return f"{shown(draw, table)} WHERE {draw.condition(table)} FOR {strength} OF {quote(table.name)}"
+
+
 def first_rows(draw):
     table = draw.table()
     column = draw.column(table, ordered=True)
@@ -75,7 +81,7 @@ def nearest(draw):
     return Statement(f"SELECT {distance} FROM {table.sql} ORDER BY {distance} LIMIT 2", "")
 
 
-QUERIES = [filtered, *[by_index] * 4, counted, first_rows, grouped, text_search, within_distance, nearest]
+QUERIES = [filtered, *[by_index] * 4, counted, locked, first_rows, grouped, text_search, within_distance, nearest]
 
 
 def query(draw):

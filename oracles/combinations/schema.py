@@ -118,6 +118,9 @@ class Relation:
     constraints: list = field(default_factory=list)
     indexes: list = field(default_factory=list)
     policies: list = field(default_factory=list)
+    # Its policies apply to its owner too.
+    is_forced: bool = False
+    reads_view: bool = False
 
     @property
     def sql(self):
@@ -154,7 +157,10 @@ RELATIONS = """
                   pg_get_expr(indpred, indrelid))
               FROM pg_index JOIN pg_class i ON i.oid = indexrelid WHERE indrelid = c.oid
                   AND NOT EXISTS (SELECT FROM pg_constraint WHERE conindid = i.oid AND contype <> 'f') ORDER BY i.relname),
-        array(SELECT polname FROM pg_policy WHERE polrelid = c.oid ORDER BY 1))
+        array(SELECT polname FROM pg_policy WHERE polrelid = c.oid ORDER BY 1),
+        c.relforcerowsecurity,
+        EXISTS (SELECT FROM pg_rewrite r JOIN pg_depend d ON d.objid = r.oid JOIN pg_class v ON v.oid = d.refobjid
+                WHERE r.ev_class = c.oid AND v.oid <> c.oid AND v.relkind = 'v'))
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
     WHERE c.oid >= 16384 AND (c.relkind IN ('r', 'v') OR c.relkind = 'S' AND c.relname LIKE 'sequence %')
     ORDER BY n.nspname, c.relname
@@ -167,9 +173,9 @@ class Schema:
     def __init__(self, reference, node):
         relations = []
         for (row,) in reference.must("EXECUTE relations", ANY_ROLE):
-            schema, name, kind, columns, constraints, indexes, policies = json.loads(row)
+            schema, name, kind, columns, constraints, indexes, *rest = json.loads(row)
             columns, indexes = [Column(*column) for column in columns], [Index(*index) for index in indexes]
-            relations.append(Relation(schema, name, kind, columns, constraints, indexes, policies))
+            relations.append(Relation(schema, name, kind, columns, constraints, indexes, *rest))
         self.tables = [r for r in relations if r.kind in ENGINES]
         self.views = [r for r in relations if r.kind == "view"]
         self.sequences = [r for r in relations if r.kind == "sequence"]

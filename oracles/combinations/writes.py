@@ -47,7 +47,10 @@ def insert_select(draw):
     table, source = draw.table(), draw.pick(draw.schema.tables + draw.schema.views)
     columns = draw.some(draw.columns(table, fields=False, ordered=True, written=True), 2)
     values = [draw.matching(column, source) for column in columns]
-    return f"INSERT INTO {table.sql} ({listed(columns)}) SELECT {listed(values)} FROM {source.sql} WHERE {draw.condition(source)}"
+    start = f"INSERT INTO {table.sql} ({listed(columns)}) SELECT"
+    if draw.chance(0.2):
+        return f"{start} {', '.join(draw.value(column) for column in columns)} ON CONFLICT DO NOTHING"
+    return f"{start} {listed(values)} FROM {source.sql} WHERE {draw.condition(source)}"
 
 
 def upsert(draw):

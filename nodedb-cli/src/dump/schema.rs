@@ -1,6 +1,6 @@
 //! Everything of a database but its rows, as SQL made from `pg_catalog`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use anyhow::{Result, bail};
@@ -76,10 +76,11 @@ const COLUMNS: &str = "SELECT a.attrelid, a.attnum, quote_ident(a.attname), \
      LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum \
      WHERE c.relkind = 'r' ORDER BY a.attrelid, a.attnum";
 const VIEWS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), \
-     quote_ident(a.attname), pg_get_viewdef(c.oid), c.relname \
+     quote_ident(a.attname), pg_get_viewdef(c.oid), c.relname, c.oid \
      FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid \
      JOIN pg_namespace n ON n.oid = c.relnamespace \
      WHERE c.relkind = 'v' AND c.relpersistence = 'p' ORDER BY c.oid, a.attnum";
+const VIEW_DEPENDENCIES: &str = "SELECT relid, refrelid FROM pg_catalog.ndb_view_dependencies";
 /// Kind, name, and the view or the policy's table.
 const SHADOWED: &str = "SELECT s.kind, quote_ident(s.name), quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
      FROM pg_catalog.ndb_shadowed_definitions s JOIN pg_class c ON c.oid = s.relid \
@@ -129,6 +130,7 @@ impl Schema {
             comments: ask(client, COMMENTS).await?,
             is_for_postgres: dump.postgres,
         };
+        sort_views(&mut all.views, &ask(client, VIEW_DEPENDENCIES).await?);
         if dump.postgres {
             all.leave_out_foreign();
         }
@@ -423,6 +425,25 @@ impl Definitions {
         }
         Ok(())
     }
+}
+
+/// Puts each view after those that it reads. `CREATE OR REPLACE VIEW` can make a view read a younger one.
+fn sort_views(columns: &mut [Row], dependencies: &[Row]) {
+    // The length of the longest chain of views below each. The graph has no cycle.
+    let mut depths: BTreeMap<&str, usize> = BTreeMap::new();
+    for _ in dependencies {
+        let mut is_changed = false;
+        for edge in dependencies {
+            let below = depths.get(edge.text(1)).map_or(0, |depth| *depth);
+            let depth = depths.entry(edge.text(0)).or_default();
+            is_changed |= *depth <= below;
+            *depth = (*depth).max(below + 1);
+        }
+        if !is_changed {
+            break;
+        }
+    }
+    columns.sort_by_key(|column| depths.get(column.text(4)).copied());
 }
 
 /// A constraint without the second pair of parentheses that `pg_get_constraintdef` puts around every

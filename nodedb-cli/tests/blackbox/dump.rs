@@ -238,8 +238,8 @@ async fn owners_and_privileges_are_dumped() {
 }
 
 #[tokio::test]
-async fn a_definition_that_would_change_its_meaning_is_not_dumped() {
-    let folder = Folder::new("dump-shadowed");
+async fn definitions_are_loaded_with_their_meaning() {
+    let folder = Folder::new("dump-meaning");
     let start = Start {
         cores: 1,
         io: "auto",
@@ -252,15 +252,21 @@ async fn a_definition_that_would_change_its_meaning_is_not_dumped() {
          CREATE VIEW exact AS SELECT id FROM pages p WHERE EXISTS (SELECT FROM members WHERE of_team = p.team); \
          CREATE VIEW joined AS SELECT id FROM pages NATURAL JOIN members; \
          CREATE POLICY own ON pages USING (EXISTS (SELECT FROM members WHERE of_team = team)); \
-         ALTER TABLE members ADD since DATE";
+         CREATE VIEW older AS SELECT 0 AS id; CREATE VIEW younger AS TABLE bare; \
+         CREATE OR REPLACE VIEW older AS TABLE younger; \
+         INSERT INTO pages VALUES (1, 7), (2, 8); INSERT INTO members VALUES (7); \
+         ALTER TABLE members ADD team INT; ALTER TABLE pages RENAME TO sheets";
     client.simple_query(schema).await.expect(schema);
     assert!(ndb(&server, "dump", &file).status.success());
-    let capture = "ALTER TABLE members ADD team INT";
-    client.simple_query(capture).await.expect(capture);
-    let done = ndb(&server, "dump", &file);
-    let said = text(&done.stderr);
-    let names = "cannot dump policy own on public.pages, view public.bare, view public.joined:";
-    assert!(!done.status.success() && said.contains(names), "{said}");
+    let other = Server::start(&folder.path().join("other"), start);
+    let done = ndb(&other, "load", &file);
+    assert!(done.status.success(), "{}", text(&done.stderr));
+    let loaded = other.connect().await;
+    for (view, sum) in [("bare", 1), ("exact", 1), ("older", 1), ("joined", 3)] {
+        let query = format!("SELECT sum(id) FROM {view}");
+        let row = loaded.query_one(&query, &[]).await.expect(view);
+        assert_eq!(row.get::<_, i64>(0), sum, "{view}");
+    }
 }
 
 fn first_difference(one: &str, two: &str) -> Option<(String, String)> {

@@ -6,7 +6,9 @@
 //! |---|---|
 //! | [`snapshot`] | one immutable version of the catalog, and the cell that publishes the newest |
 //! | [`pending`] | the uncommitted schema changes of a transaction |
-//! | [`system`] | the system collections, and the rows of tables, indexes, streams and views |
+//! | [`system`] | the system collections, and the rows of tables, indexes and streams |
+//! | [`object`] | the rows of `sys.objects`: views, and any other kind that is only a definition |
+//! | [`dependency`] | what depends on an object |
 //! | [`role`], [`namespace`], [`sequence`], `access`, `comment` | the rows of other objects, and their parts |
 //! | [`serial`], [`key_value`] | defaults that call sequences, and the options of key-value tables |
 //! | [`stream_history`] | the schema changes that readers of a change stream must know |
@@ -15,8 +17,10 @@
 pub(crate) mod access;
 pub mod audit;
 pub(crate) mod comment;
+pub mod dependency;
 pub mod key_value;
 pub mod namespace;
+pub mod object;
 pub mod pending;
 pub mod role;
 pub mod sequence;

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use nodedb_bridge::clock::Clock;
 use nodedb_bridge::plan::{CommandNumber, SchemaStep};
 use nodedb_types::role::Role;
-use nodedb_types::schema::{Namespace, View};
-use nodedb_types::{Collection, CollectionId, CommitTs, Index, IndexId, RelationName};
+use nodedb_types::schema::Namespace;
+use nodedb_types::{Collection, CollectionId, CommitTs, Index, IndexId};
 
+use super::object::Object;
 use super::sequence::Values;
 use super::snapshot::NodeSequence;
 use super::stream_history::{self, PendingEvent};
@@ -41,9 +42,9 @@ pub enum Change {
         new: NodeSequence,
     },
     DropSequence(NodeSequence),
-    /// Also another query for one.
-    MakeView(Arc<View>),
-    DropView(RelationName),
+    /// A new object, or another definition of one.
+    PutObject(Object),
+    DropObject(Object),
     MakeNamespace(Arc<Namespace>),
     DropNamespace(Arc<str>),
     /// Also another definition of one.
@@ -75,8 +76,8 @@ impl Change {
                 to.with_sequence(new.clone())
             }
             Change::DropSequence(old) => to.without_sequence(old.definition.id),
-            Change::MakeView(view) => to.with_view(view.clone()),
-            Change::DropView(name) => to.without_view(name),
+            Change::PutObject(object) => to.with_object(object.clone()),
+            Change::DropObject(object) => to.without_object(object),
             Change::MakeNamespace(made) => to.with_namespace(made.clone()),
             Change::DropNamespace(name) => to.without_namespace(name),
             Change::MakeRole(role) => to.with_role(role.clone()),

@@ -1,12 +1,13 @@
 //! Sequences as column defaults name them, and the definition of a sequence without options.
 
 use nodedb_query::catalog::{qualified, quoted};
-use nodedb_sql::spelling::is_word;
-use nodedb_sql::tokens::{LineStarts, tokenize};
+use nodedb_sql::build::Sql;
+use nodedb_sql::print::Edits;
+use nodedb_sql::{name, parse, sql};
 use nodedb_types::name::PUBLIC;
 use nodedb_types::sequence::Sequence;
 use nodedb_types::{DataType, RelationName, SequenceId};
-use sqlparser::tokenizer::Token;
+use sqlparser::ast::{self, Expr, FunctionArg, FunctionArgExpr, FunctionArguments};
 
 /// A sequence as it is without options.
 pub fn new(name: RelationName) -> Sequence {
@@ -29,12 +30,12 @@ pub fn new(name: RelationName) -> Sequence {
 }
 
 /// A sequence as a default names it: what is kept means the same to every session.
-pub(crate) fn literal(name: &RelationName) -> String {
+pub(crate) fn literal(name: &RelationName) -> Sql {
     let shown = match name.schema() {
         PUBLIC => quoted(name),
         _ => qualified(name),
     };
-    format!("'{}'::regclass", shown.replace('\'', "''"))
+    sql!("{}::regclass", Sql::string(&shown))
 }
 
 /// The relation that a name in a default means which the catalog keeps.
@@ -48,33 +49,53 @@ pub fn called(
     default: &str,
     meant: impl Fn(Option<&str>, &str) -> RelationName,
 ) -> (Vec<RelationName>, String) {
-    let Ok(tokens) = tokenize(default) else {
+    let Ok(tree) = parse::expression(default) else {
         return (Vec::new(), default.to_owned());
     };
-    let places: Vec<usize> = (0..tokens.len())
-        .filter(|&i| !matches!(tokens[i].token, Token::Whitespace(_)))
-        .collect();
-    let token = |n: usize| places.get(n).map_or(&Token::EOF, |&i| &tokens[i].token);
-    let mut starts = LineStarts::new(default);
-    let (mut names, mut text, mut kept) = (Vec::new(), String::new(), 0);
-    for n in 0..places.len() {
-        let calls = ["nextval", "currval", "setval"];
-        let is_call = calls.iter().any(|name| is_word(token(n), name));
-        if let (true, Token::LParen, Token::SingleQuotedString(name)) =
-            (is_call, token(n + 1), token(n + 2))
-            && let Ok((schema, name)) = nodedb_query::catalog::relation_name(name)
-        {
-            let name = meant(schema.as_deref(), &name);
-            let is_cast = *token(n + 3) == Token::DoubleColon && is_word(token(n + 4), "regclass");
-            let last = places[if is_cast { n + 4 } else { n + 2 }];
-            text.push_str(&default[kept..starts.byte(tokens[places[n + 2]].span.start)]);
-            text.push_str(&literal(&name));
-            kept = starts.byte(tokens[last].span.end);
-            names.push(name);
-        }
-    }
-    text.push_str(&default[kept..]);
+    let mut names = Vec::new();
+    let text = Edits::default().text_with(&tree, &mut |part| {
+        let mut call = sequence_call(part)?.clone();
+        let FunctionArguments::List(list) = &mut call.args else {
+            return None;
+        };
+        let FunctionArg::Unnamed(FunctionArgExpr::Expr(first)) = list.args.first_mut()? else {
+            return None;
+        };
+        let (schema, name) = nodedb_query::catalog::relation_name(sequence_text(first)?).ok()?;
+        let name = meant(schema.as_deref(), &name);
+        *first = literal(&name).expr().ok()?;
+        names.push(name);
+        Some(Expr::Function(call))
+    });
     (names, text)
+}
+
+/// The expression, if it calls a function of sequences.
+fn sequence_call(part: &Expr) -> Option<&ast::Function> {
+    let Expr::Function(call) = part else {
+        return None;
+    };
+    let function = name::lowered(call.name.0.last()?.as_ident()?);
+    ["nextval", "currval", "setval"]
+        .contains(&&*function)
+        .then_some(call)
+}
+
+/// The name in `'name'` or `'name'::regclass`.
+fn sequence_text(argument: &Expr) -> Option<&str> {
+    match argument {
+        Expr::Value(ast::ValueWithSpan {
+            value: ast::Value::SingleQuotedString(text),
+            ..
+        }) => Some(text),
+        Expr::Cast {
+            expr,
+            data_type: ast::DataType::Regclass | ast::DataType::Text,
+            ..
+        }
+        | Expr::Nested(expr) => sequence_text(expr),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

@@ -7,21 +7,22 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use nodedb_query::catalog::{Catalog, Files, SequenceState, Setting, SystemTable, VirtualTable};
 use nodedb_query::denied;
-use nodedb_sql::{name, parse};
+use nodedb_sql::name;
 use nodedb_types::access::{Access, Authority, ObjectKind, Privilege};
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC, SearchPath};
 use nodedb_types::role::{OWNER, Right, Role};
 use nodedb_types::schema::{Namespace, Reference, Stream, View};
 use nodedb_types::sequence::Sequence;
 use nodedb_types::{
-    Collection, CollectionId, CommitTs, Failure, Index, IndexId, NamespaceId, RelationName, Result,
-    RoleId, SequenceId, SqlState, StreamId,
+    Collection, CollectionId, CommitTs, DatabaseId, Failure, Index, IndexId, NamespaceId,
+    RelationName, Result, RoleId, SequenceId, SqlState, StreamId,
 };
 use sqlparser::ast;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use super::audit;
+use super::object::{Kind, Object};
 use super::sequence::Values;
 use super::stream_history::History;
 
@@ -72,7 +73,8 @@ pub struct Objects {
     histories: BTreeMap<StreamId, History>,
     sequences: BTreeMap<RelationName, NodeSequence>,
     sequence_names: HashMap<SequenceId, RelationName>,
-    views: BTreeMap<RelationName, Arc<View>>,
+    /// Those of `sys.objects`.
+    by_kind: BTreeMap<Kind, BTreeMap<RelationName, Object>>,
     /// Collections with foreign keys.
     referring: BTreeSet<CollectionId>,
     /// Collections that got their rows beside the transaction that made them, and when that committed.
@@ -330,7 +332,10 @@ impl Snapshot {
     /// The schemas that were made, and those of temporary tables.
     pub fn all_namespaces(&self) -> Vec<Arc<Namespace>> {
         let mut all: Vec<Arc<Namespace>> = self.namespaces.values().cloned().collect();
-        let collections = self.collections.keys().chain(self.views.keys());
+        let collections = self
+            .collections
+            .keys()
+            .chain(self.all_objects().map(|o| o.header().name));
         let names = collections.chain(self.sequences.keys());
         for name in names.filter(|name| name.is_temporary()) {
             if !all.iter().any(|known| &*known.name == name.schema()) {
@@ -467,27 +472,43 @@ impl Snapshot {
         next
     }
 
-    /// With a new view, or another definition of one.
+    /// The database that this catalog describes.
+    pub fn database_id(&self) -> DatabaseId {
+        DatabaseId::DEFAULT
+    }
+
+    /// With a new object, or another definition of one.
     #[must_use]
-    pub fn with_view(&self, view: Arc<View>) -> Snapshot {
+    pub fn with_object(&self, object: Object) -> Snapshot {
         let mut next = self.next();
-        next.views.insert(view.name.clone(), view);
+        let (kind, name) = (object.header().kind, object.header().name.clone());
+        next.by_kind.entry(kind).or_default().insert(name, object);
         next
     }
 
     #[must_use]
-    pub fn without_view(&self, name: &RelationName) -> Snapshot {
+    pub fn without_object(&self, object: &Object) -> Snapshot {
         let mut next = self.next();
-        next.views.remove(name);
+        if let Some(of_kind) = next.by_kind.get_mut(&object.header().kind) {
+            of_kind.remove(object.header().name);
+        }
         next
+    }
+
+    pub fn object(&self, kind: Kind, name: &RelationName) -> Option<&Object> {
+        self.by_kind.get(&kind)?.get(name)
+    }
+
+    pub fn all_objects(&self) -> impl Iterator<Item = &Object> {
+        self.by_kind.values().flat_map(BTreeMap::values)
     }
 
     pub fn view(&self, name: &RelationName) -> Option<&Arc<View>> {
-        self.views.get(name)
+        self.object(Kind::View, name)?.as_view()
     }
 
     pub fn all_views(&self) -> impl Iterator<Item = &Arc<View>> {
-        self.views.values()
+        self.all_objects().filter_map(Object::as_view)
     }
 
     pub fn sequence(&self, name: &RelationName) -> Option<&NodeSequence> {
@@ -519,7 +540,7 @@ impl Snapshot {
             ("an index", "INDEX")
         } else if self.sequences.contains_key(name) {
             ("a sequence", "SEQUENCE")
-        } else if self.views.contains_key(name) {
+        } else if self.view(name).is_some() {
             ("a view", "VIEW")
         } else {
             return None;
@@ -541,7 +562,7 @@ impl Snapshot {
     /// The collection, or 42P01 with the closest name as hint.
     pub fn require(&self, name: &RelationName) -> Result<&Arc<Collection>> {
         self.collection(name).ok_or_else(|| {
-            if self.sequences.contains_key(name) || self.views.contains_key(name) {
+            if self.sequences.contains_key(name) || self.view(name).is_some() {
                 let message = format!("\"{name}\" is not a table");
                 return Failure::new(SqlState::WrongObjectType, message);
             }
@@ -606,7 +627,7 @@ impl Snapshot {
         self.collections.contains_key(name)
             || self.indexes.contains_key(name)
             || self.sequences.contains_key(name)
-            || self.views.contains_key(name)
+            || self.view(name).is_some()
             || self.key_names.contains(name)
     }
 }
@@ -730,17 +751,6 @@ impl Catalog for SessionCatalog {
             reserved: sequence.values.reserved(),
         };
         self.snapshot.all_sequences().map(state).collect()
-    }
-
-    fn expression(&self, text: &str) -> Result<ast::Expr> {
-        parse::expression(text)
-    }
-
-    fn query(&self, text: &str) -> Result<ast::Query> {
-        match parse::one(text)? {
-            ast::Statement::Query(query) => Ok(*query),
-            _ => Err(Failure::unsupported("SELECT INTO in a view")),
-        }
     }
 
     fn settings(&self) -> Vec<Setting> {

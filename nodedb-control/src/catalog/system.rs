@@ -9,7 +9,7 @@
 //! | 5 | sys.names | name of a relation | id of the collection, index or sequence |
 //! | 6 | sys.sequences | id | name, definition as jsonb ([`super::sequence`]) |
 //! | 7 | sys.sequence_values | as the definition names it | position that no value given so far is behind |
-//! | 8 | sys.views | id | name, query, columns and what it reads as jsonb |
+//! | 8 | sys.objects | id | name, source, definition as jsonb ([`super::object`]) |
 //! | 9 | sys.schemas | id | name, definition as jsonb ([`super::namespace`]) |
 //! | 10 | sys.roles | name | id, definition as jsonb ([`super::role`]) |
 //! | 11 | sys.audit | number | who has changed what, and the hash that chains the rows ([`super::audit`]) |
@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use nodedb_types::schema::{
     Check, ColumnOrder, Identity, IndexState, Reference, ReferenceAction, ReferenceTiming, Stream,
-    Unique, View,
+    Unique,
 };
 use nodedb_types::{
     Collection, CollectionId, Column, CommitTs, DataType, Engine, Failure, Index, IndexId,
@@ -43,7 +43,7 @@ pub const SEQUENCES: CollectionId = CollectionId(6);
 /// Written outside of transactions, so that nobody waits for one to get a value.
 pub const SEQUENCE_VALUES: CollectionId = CollectionId(7);
 
-pub const VIEWS: CollectionId = CollectionId(8);
+pub const OBJECTS: CollectionId = CollectionId(8);
 pub const NAMESPACES: CollectionId = CollectionId(9);
 pub const ROLES: CollectionId = CollectionId(10);
 pub const AUDIT: CollectionId = CollectionId(11);
@@ -148,12 +148,12 @@ pub fn all() -> Vec<Arc<Collection>> {
             ],
         ),
         table(
-            VIEWS,
-            "sys.views",
+            OBJECTS,
+            "sys.objects",
             &[
                 ("id", Int8, true),
                 ("name", text, true),
-                ("query", text, true),
+                ("source", text, true),
                 ("definition", Jsonb, true),
             ],
         ),
@@ -570,53 +570,6 @@ pub fn read_index(row: &[Value]) -> Result<Index> {
     })
 }
 
-pub fn view_row(view: &View) -> Result<Vec<Value>> {
-    let columns = view.columns.iter();
-    let columns: Vec<Json> = columns
-        .map(|(name, data_type)| json!([name, data_type.spelling()]))
-        .collect();
-    let mut definition = serde_json::Map::new();
-    definition.insert("columns".to_owned(), json!(columns));
-    definition.insert("reads".to_owned(), access::put_reads(&view.reads));
-    definition.insert("comments".to_owned(), comment::json(&view.comments));
-    access::put(&mut definition, &view.access);
-    Ok(vec![
-        Value::Int8(i64::from(view.id.0)),
-        Value::Text(view.name.spelling()),
-        Value::Text(view.query.clone()),
-        jsonb(Json::Object(definition))?,
-    ])
-}
-
-pub fn read_view(row: &[Value]) -> Result<View> {
-    let bad = || corrupt("sys.views");
-    let [id, name, query, definition] = row else {
-        return Err(bad());
-    };
-    let definition = json_of(definition)?;
-    let pairs = |member: &str| {
-        let pairs = definition.get(member).and_then(Json::as_array);
-        let pairs = pairs.into_iter().flatten();
-        pairs.map(|pair| Some((pair.get(0)?.as_str()?.to_owned(), pair.get(1)?)))
-    };
-    let column = |pair: Option<(String, &Json)>| {
-        let (name, data_type) = pair?;
-        Some((name, DataType::from_spelling(data_type.as_str()?)?))
-    };
-    Ok(View {
-        id: CollectionId(integer(id)? as u32),
-        name: RelationName::from_spelling(text(name)?),
-        query: text(query)?.to_owned(),
-        columns: pairs("columns")
-            .map(column)
-            .collect::<Option<_>>()
-            .ok_or_else(bad)?,
-        reads: access::reads(&definition).ok_or_else(bad)?,
-        comments: comment::member(&definition).ok_or_else(bad)?,
-        access: access::member(&definition).ok_or_else(bad)?,
-    })
-}
-
 pub fn stream_row(s: &Stream) -> Vec<Value> {
     vec![
         Value::Int8(i64::from(s.id.0)),
@@ -809,17 +762,6 @@ mod tests {
         };
         let row = index_row(&sorted).expect("a row");
         assert_eq!(read_index(&row).expect("reads"), sorted);
-        let view = View {
-            id: CollectionId(1040),
-            name: "v".into(),
-            query: "SELECT 1 AS a".into(),
-            columns: vec![("a".into(), DataType::Vector(Some(3)))],
-            reads: vec![("t".into(), 3), (RelationName::new("s", "t"), 1)],
-            comments: described.clone(),
-            access: Default::default(),
-        };
-        let row = view_row(&view).expect("a row");
-        assert_eq!(read_view(&row).expect("reads"), view);
         let stream = Stream {
             id: StreamId(2),
             name: "s".into(),

@@ -27,7 +27,7 @@ use nodedb_types::{
 use super::index::computed;
 use super::index::entries::fill;
 use super::stop::Stop;
-use super::{namespace, sequence, stream_history, view};
+use super::{namespace, sequence, stream_history};
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, key_value, system};
 use crate::dispatch::collect::{broken_off, unexpected};
@@ -56,6 +56,14 @@ impl Outcome {
         match notices.is_empty() {
             true => Outcome::Done,
             false => Outcome::Noted(notices),
+        }
+    }
+
+    pub fn into_notices(self) -> Vec<Failure> {
+        match self {
+            Outcome::Done => Vec::new(),
+            Outcome::Noted(notices) => notices,
+            Outcome::Skipped(notice) => vec![notice],
         }
     }
 }
@@ -141,7 +149,6 @@ impl DdlContext {
     pub(super) async fn name(&self, names: Vec<RelationName>, stop: &mut Stop) -> Result<()> {
         self.keep_role(self.caller.info.role, stop).await?;
         for name in &names {
-            super::table::create::check_printable(&name.spelling())?;
             self.may_create_in(name.schema())?;
             namespace::share(self, name.schema(), stop).await?;
         }
@@ -157,19 +164,6 @@ impl DdlContext {
                 Err(duplicate(SqlState::DuplicateTable, "relation", &names[0]))
             }
             taken => taken.map(drop),
-        }
-    }
-
-    /// Takes from a collection the foreign keys that refer to another.
-    async fn unrefer(&self, of: CollectionId, to: CollectionId, stop: &mut Stop) -> Result<()> {
-        let Some(of) = self.lock_exclusive(of, stop).await? else {
-            return Ok(());
-        };
-        let mut changed = Collection::clone(&of);
-        changed.references.retain(|reference| reference.to != to);
-        match changed == *of {
-            true => Ok(()),
-            false => self.replace(changed).await,
         }
     }
 
@@ -300,77 +294,37 @@ pub async fn create_collection(
     Ok(Outcome::Done)
 }
 
-/// The 2BP01 of what another object needs; both as in `table t`.
-pub(super) fn needed(what: &str, by: &str) -> Failure {
-    Failure::new(
-        SqlState::DependentObjectsStillExist,
-        format!("cannot drop {what} because other objects depend on it"),
-    )
-    .with_detail(format!("{by} depends on {what}"))
-    .with_hint("Use DROP ... CASCADE to drop the dependent objects too.")
-}
-
-/// Has tables alone that are to be dropped together, and drops the foreign keys between them.
-pub async fn begin_drop(ddl: &DdlContext, names: &[RelationName], stop: &mut Stop) -> Result<()> {
-    let mut tables = Vec::new();
-    for name in names {
-        let may = |_: &Collection| ddl.may_drop(name);
-        match ddl.table(name, may, stop).await {
-            // Whoever drops it says so.
-            Err(failure) if failure.code() == SqlState::UndefinedTable => {}
-            table => tables.push(table?.id),
-        }
-    }
-    for to in &tables {
-        for of in tables.iter().filter(|of| *of != to) {
-            ddl.unrefer(*of, *to, stop).await?;
-        }
-    }
-    Ok(())
-}
-
-async fn drop_collection(
+/// Locks a table and its sequences for dropping them. False if it does not exist.
+pub(super) async fn lock_to_drop(
     ddl: &DdlContext,
     name: &RelationName,
-    if_exists: bool,
-    cascade: bool,
     stop: &mut Stop,
-) -> Result<Outcome> {
-    let worker = ddl.worker();
-    let lock = stop.unless(worker.node.changes.lock()).await?;
-    let now = ddl.catalog();
-    let Some(collection) = now.collection(name).cloned() else {
-        if let Some(other) = now.of_other_kind(name, "table") {
-            return Err(other);
-        }
-        return missing(SqlState::UndefinedTable, "table", name, if_exists);
+) -> Result<bool> {
+    let table = match ddl.table(name, |_| ddl.may_drop(name), stop).await {
+        Err(failure) if failure.code() == SqlState::UndefinedTable => return Ok(false),
+        Err(failure) if failure.code() == SqlState::WrongObjectType => return Ok(false),
+        table => table?,
     };
-    let what = format!("table {name}");
-    if let Some(stream) = now.streams_of(collection.id).next()
-        && !cascade
-    {
-        return Err(needed(&what, &format!("change stream {}", stream.name)));
+    // A change stream that is being created is published under this lock.
+    drop(stop.unless(ddl.worker().node.changes.lock()).await?);
+    for owned in ddl.catalog().sequences_of(table.id) {
+        sequence::lock_named(ddl, &owned.definition.name).await?;
     }
-    // Foreign keys of others, by the collection that has them.
-    let others = now.references_to(collection.id);
-    let others = others.filter(|(of, _)| of.id != collection.id);
-    let others: Vec<_> = others.map(|(of, r)| (of.clone(), r.name.clone())).collect();
-    if let Some((of, reference)) = others.first()
-        && !cascade
-    {
-        let by = format!("constraint {reference} on table {}", of.name);
-        return Err(needed(&what, &by));
-    }
-    drop(lock);
-    let notices = view::drop_readers(ddl, name, &what, cascade).await?;
-    for (of, _) in others {
-        ddl.unrefer(of.id, collection.id, stop).await?;
+    Ok(true)
+}
+
+/// Deletes a locked table that has no dependents, with its indexes and sequences.
+pub(super) async fn delete_table(ddl: &DdlContext, name: &RelationName) -> Result<()> {
+    let (worker, now) = (ddl.worker(), ddl.catalog());
+    let Some(collection) = now.collection(name) else {
+        return Ok(());
+    };
+    for owned in now.sequences_of(collection.id) {
+        sequence::delete(ddl, &owned.definition.name).await?;
     }
     let key = |id: u32| Value::Int8(i64::from(id));
-    let id = key(collection.id.0);
-    if ddl.delete(system::COLLECTIONS, id).await? == 0 {
-        return missing(SqlState::UndefinedTable, "table", name, if_exists);
-    }
+    ddl.delete(system::COLLECTIONS, key(collection.id.0))
+        .await?;
     let mut names = collection.relation_names();
     // Its row is locked now, so no other transaction makes another index. One that was made while this
     // waited may not be published yet.
@@ -393,32 +347,9 @@ async fn drop_collection(
         }
         names.push(index.name);
     }
-    // The rows of its streams are left to the next start: streams are made and dropped outside of
-    // transactions, which must not wait for this one.
     ddl.unname(names).await?;
     ddl.note(Change::DropCollection(collection.id));
-    Ok(Outcome::noted(notices))
-}
-
-/// Drops a table that the transaction has alone, with the sequences of its columns.
-pub async fn drop_table(
-    ddl: &DdlContext,
-    name: &RelationName,
-    if_exists: bool,
-    cascade: bool,
-    stop: &mut Stop,
-) -> Result<Outcome> {
-    let owned = sequence::drop_owned(ddl, name, None, cascade).await?;
-    match drop_collection(ddl, name, if_exists, cascade, stop).await? {
-        Outcome::Done => Ok(owned),
-        Outcome::Noted(mut notices) => {
-            if let Outcome::Noted(more) = owned {
-                notices.extend(more);
-            }
-            Ok(Outcome::Noted(notices))
-        }
-        other => Ok(other),
-    }
+    Ok(())
 }
 
 /// `index` without its id, which is drawn here. Rows that are there already are added while writes

@@ -6,12 +6,11 @@ use nodedb_sql::name::{fold, relation};
 use nodedb_sql::statement::comment::{Comment, Subject};
 use nodedb_types::comment::{Comments, Described};
 use nodedb_types::schema::View;
-use nodedb_types::{
-    Collection, CollectionId, Failure, Index, RelationName, Result, SqlState, Value,
-};
+use nodedb_types::{Collection, CollectionId, Failure, Index, RelationName, Result, SqlState};
 use sqlparser::ast::ObjectName;
 
 use super::change::{DdlContext, Outcome};
+use super::object::view;
 use super::stop::Stop;
 use super::{locks, namespace, sequence};
 use crate::catalog::pending::Change;
@@ -254,7 +253,7 @@ async fn view(
     ddl.owns(&view.access, "view", name)?;
     let mut changed = View::clone(&view);
     set(&mut changed.comments, what, text);
-    replace_view(ddl, changed).await
+    view::replace(ddl, changed).await
 }
 
 /// A view that nobody else changes until the transaction ends.
@@ -263,21 +262,6 @@ pub(super) async fn held_view(
     name: &RelationName,
     stop: &mut Stop,
 ) -> Result<Arc<View>> {
-    let found = |catalog: &Snapshot| {
-        let view = catalog.view(name).cloned();
-        view.ok_or_else(|| absent(catalog, name, "view"))
-    };
-    let id = found(&ddl.catalog())?.id;
-    let row = store::row_touch(&Value::Int8(i64::from(id.0)))?;
-    stop.unless(ddl.write(system::VIEWS, vec![row])).await??;
-    ddl.take(locks::relation(id), stop).await?;
-    found(&ddl.catalog())
-}
-
-/// Another definition of a view that is held.
-pub(super) async fn replace_view(ddl: &DdlContext, changed: View) -> Result<()> {
-    let row = store::row_replace(system::VIEWS, &system::view_row(&changed)?)?;
-    ddl.write(system::VIEWS, vec![row]).await?;
-    ddl.note(Change::MakeView(Arc::new(changed)));
-    Ok(())
+    let locked = view::lock(ddl, name, stop).await?;
+    locked.ok_or_else(|| absent(&ddl.catalog(), name, "view"))
 }

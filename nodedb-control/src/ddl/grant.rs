@@ -13,6 +13,7 @@ use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::Ident;
 
 use super::change::{DdlContext, Outcome};
+use super::object::view;
 use super::stop::Stop;
 use super::{comment, namespace, owner, role, sequence};
 use crate::catalog::DATABASE;
@@ -243,7 +244,7 @@ pub(super) async fn change<T>(
             let held = comment::held_view(ddl, name, stop).await?;
             let mut changed = nodedb_types::schema::View::clone(&held);
             let done = change(&mut changed.access)?;
-            comment::replace_view(ddl, changed).await?;
+            view::replace(ddl, changed).await?;
             Ok(done)
         }
         Object::Sequence(name) => {

@@ -1,17 +1,20 @@
 //! Schema changes: one module for each kind of object. All run in a transaction through [`change`].
 
 pub mod access_token;
+pub mod cascade;
 pub mod change;
 pub mod comment;
+pub mod drop;
 pub mod grant;
 pub mod index;
 pub mod locks;
 pub mod namespace;
+pub mod object;
 pub mod owner;
 pub mod policy;
 pub mod role;
 pub mod sequence;
+pub mod statement;
 pub mod stop;
 pub mod stream_history;
 pub mod table;
-pub mod view;

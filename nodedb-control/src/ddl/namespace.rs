@@ -12,12 +12,12 @@ use nodedb_types::name::PUBLIC;
 use nodedb_types::schema::Namespace;
 use nodedb_types::{CollectionId, Failure, NamespaceId, RelationName, Result, SqlState, Value};
 
-use super::change::{DdlContext, Outcome, begin_drop, drop_table, duplicate, exists, missing};
+use super::change::{DdlContext, Outcome, duplicate, exists};
 use super::stop::Stop;
-use super::{comment, locks, sequence, view};
+use super::{comment, locks};
 use crate::catalog::namespace::row;
 use crate::catalog::pending::Change;
-use crate::catalog::{DATABASE, Snapshot, system};
+use crate::catalog::{DATABASE, system};
 use crate::persist::{boot, store};
 use crate::transaction::locks::table;
 
@@ -96,94 +96,28 @@ pub async fn create(
     Ok(Outcome::Done)
 }
 
-/// What is in a schema, by kind, as `DROP` names it. Indexes and sequences of columns go with their tables.
-fn contents(catalog: &Snapshot, schema: &str) -> Vec<(&'static str, RelationName)> {
-    let is_free = |sequence: &&crate::catalog::snapshot::NodeSequence| {
-        let owner = sequence.definition.owner;
-        owner.is_none_or(|owner| {
-            let of = catalog.collection_by_id(owner.collection);
-            of.is_none_or(|of| of.name.schema() != schema)
-        })
-    };
-    let views = catalog.all_views().map(|view| ("view", &view.name));
-    let tables = catalog
-        .all_collections()
-        .map(|table| ("table", &table.name));
-    let sequences = catalog.all_sequences().filter(is_free);
-    let sequences = sequences.map(|sequence| ("sequence", &sequence.definition.name));
-    let all = views.chain(tables).chain(sequences);
-    let own = all.filter(|(_, name)| name.schema() == schema);
-    own.map(|(kind, name)| (kind, name.clone())).collect()
-}
-
-/// Drops everything in a schema; gives what that was.
-pub async fn clear(
-    ddl: &DdlContext,
-    schema: &str,
-    stop: &mut Stop,
-) -> Result<Vec<(&'static str, RelationName)>> {
-    let all = contents(&ddl.catalog(), schema);
-    let tables = all.iter().filter(|(kind, _)| *kind == "table");
-    let tables: Vec<RelationName> = tables.map(|(_, name)| name.clone()).collect();
-    begin_drop(ddl, &tables, stop).await?;
-    for (kind, name) in &all {
-        // Some go with others.
-        match *kind {
-            "view" => view::drop_view(ddl, name, true, true).await?,
-            "table" => drop_table(ddl, name, true, true, stop).await?,
-            _ => sequence::drop(ddl, name, true, true).await?,
-        };
-    }
-    Ok(all)
-}
-
-pub async fn drop_namespace(
-    ddl: &DdlContext,
-    name: &str,
-    if_exists: bool,
-    cascade: bool,
-    stop: &mut Stop,
-) -> Result<Outcome> {
-    if name == PUBLIC {
-        return Err(Failure::unsupported("dropping the schema \"public\""));
-    }
+/// Locks a schema until the transaction ends, so that nothing is created in it. False if it does not exist.
+pub(super) async fn lock(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Result<bool> {
     let Some(namespace) = ddl.catalog().namespace(name).cloned() else {
-        return missing(SqlState::InvalidSchemaName, "schema", name, if_exists);
+        return Ok(false);
     };
-    ddl.owns(&namespace.access, "schema", name)?;
-    let taken = table::take(&ddl.caller, &ddl.command, lock_id(&namespace));
-    stop.unless(taken).await??;
-    let all = contents(&ddl.catalog(), name);
-    if !cascade && !all.is_empty() {
-        let lines = all
-            .iter()
-            .map(|(kind, of)| format!("{kind} {} depends on schema {name}", of.wanted()));
-        return Err(Failure::new(
-            SqlState::DependentObjectsStillExist,
-            format!("cannot drop schema {name} because other objects depend on it"),
-        )
-        .with_detail(lines.collect::<Vec<_>>().join("\n"))
-        .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
-    }
-    let all = clear(ddl, name, stop).await?;
+    ddl.take(lock_id(&namespace), stop).await?;
+    Ok(ddl
+        .catalog()
+        .namespace(name)
+        .is_some_and(|now| now.id == namespace.id))
+}
+
+/// Deletes a locked schema that is empty.
+pub(super) async fn delete(ddl: &DdlContext, name: &str) -> Result<()> {
+    let Some(namespace) = ddl.catalog().namespace(name).cloned() else {
+        return Ok(());
+    };
     let id = Value::Int8(i64::from(namespace.id.0));
-    if ddl.delete(system::NAMESPACES, id).await? == 0 {
-        return missing(SqlState::InvalidSchemaName, "schema", name, if_exists);
-    }
+    ddl.delete(system::NAMESPACES, id).await?;
     ddl.unname(vec![RelationName::new(name, "")]).await?;
     ddl.note(Change::DropNamespace(name.into()));
-    let notice = |text: String| Failure::new(SqlState::SuccessfulCompletion, text);
-    let lines = all.iter();
-    let lines = lines.map(|(kind, of)| format!("drop cascades to {kind} {}", of.wanted()));
-    let lines: Vec<String> = lines.collect();
-    Ok(match &lines[..] {
-        [] => Outcome::Done,
-        [one] => Outcome::Noted(vec![notice(one.clone())]),
-        several => {
-            let text = format!("drop cascades to {} other objects", several.len());
-            Outcome::Noted(vec![notice(text).with_detail(several.join("\n"))])
-        }
-    })
+    Ok(())
 }
 
 /// `COMMENT ON SCHEMA`.

@@ -8,12 +8,15 @@ use nodedb_types::role::Role;
 use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::Ident;
 
-use super::change::{DdlContext, Outcome, begin_drop, drop_table};
+use super::change::{DdlContext, Outcome};
 use super::grant::{Object, access_of, change, database, relation, schema, settle};
 use super::stop::Stop;
-use super::{namespace, role, sequence, view};
+use super::{cascade, role};
 use crate::catalog::DATABASE;
+use crate::catalog::dependency::Address;
+use crate::catalog::object::Kind;
 use nodedb_sql::statement::grant::Owned;
+use nodedb_types::name::PUBLIC;
 
 /// Fails with 42501 where somebody gives an object to a role that could not have made it.
 fn may_own(ddl: &DdlContext, object: &Object, who: &Authority, to: RoleId) -> Result<()> {
@@ -203,38 +206,19 @@ pub(super) async fn drop_owned(
         return Err(Failure::new(SqlState::InsufficientPrivilege, message));
     }
     let all = all_objects(&catalog);
-    let owned = all.iter().filter(|(_, access)| access.owner == role);
-    let owned: Vec<&Object> = owned.map(|(object, _)| object).collect();
-    let tables = owned.iter().filter_map(|object| match object {
-        Object::Table(name) => Some(name.clone()),
-        _ => None,
+    let owned = all.into_iter().filter(|(_, access)| access.owner == role);
+    let owned = owned.filter_map(|(object, _)| match object {
+        Object::Table(name) => Some(Address::Table(name)),
+        Object::View(name) => Some(Address::Object(Kind::View, name)),
+        Object::Sequence(name) => Some(Address::Sequence(name)),
+        Object::Schema(name) => Some(Address::Schema(name)),
+        Object::Database => None,
     });
-    begin_drop(ddl, &tables.collect::<Vec<_>>(), stop).await?;
-    let (mut notices, broken) = (Vec::new(), ddl.broken_policies());
-    // Views go before what they read, schemas last.
-    let order = |object: &&Object| match object {
-        Object::View(_) => 0,
-        Object::Table(_) => 1,
-        Object::Sequence(_) => 2,
-        Object::Schema(_) | Object::Database => 3,
-    };
-    let mut sorted = owned;
-    sorted.sort_by_key(order);
-    for object in sorted {
-        let dropped = match object {
-            Object::View(name) => view::drop_view(ddl, name, true, cascade).await?,
-            Object::Table(name) => drop_table(ddl, name, true, cascade, stop).await?,
-            Object::Sequence(name) => sequence::drop(ddl, name, true, cascade).await?,
-            Object::Schema(name) => {
-                namespace::drop_namespace(ddl, name, true, cascade, stop).await?
-            }
-            Object::Database => Outcome::Done,
-        };
-        if let Outcome::Noted(more) = dropped {
-            notices.extend(more);
-        }
+    let owned: Vec<Address> = owned.collect();
+    if owned.contains(&Address::Schema(PUBLIC.to_owned())) {
+        return Err(Failure::unsupported("dropping the schema \"public\""));
     }
-    notices.extend(ddl.settle_policies(&broken, cascade, stop).await?);
+    let notices = cascade::drop_all(ddl, &owned, cascade, stop).await?;
     for (object, access) in all_objects(&ddl.catalog()) {
         if access.roles().all(|named| named != role) {
             continue;

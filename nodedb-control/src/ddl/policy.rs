@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use nodedb_types::access::{Policies, Policy, PolicyCommand};
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
-use sqlparser::ast::Ident;
+use sqlparser::ast::{Expr, Ident};
 
+use super::cascade;
 use super::change::{DdlContext, Outcome};
 use super::comment;
 use super::stop::Stop;
-use super::table::create::kept;
+use crate::catalog::dependency::{Address, Part};
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::policy::{Action, PolicyClauses, PolicyStatement};
 
@@ -43,9 +44,9 @@ impl DdlContext {
         broken
     }
 
-    /// Looks after the policies when tables have changed or gone. `before`: those that were broken until then. Drops
+    /// Checks the policies after tables have changed or gone. `before`: those that were broken until then. Drops
     /// what is broken now if `cascade`; else fails with 2BP01.
-    pub async fn settle_policies(
+    pub async fn revalidate_policies(
         &self,
         before: &[(RelationName, String)],
         cascade: bool,
@@ -65,17 +66,14 @@ impl DdlContext {
     ) -> Result<Vec<Failure>> {
         let mut notices = Vec::new();
         for (table, policy) in policies {
-            let what = format!("policy {policy} on table {table}");
+            let what = Address::part(&table, Part::Policy, &policy);
             if !cascade {
                 let message = "cannot do this because other objects depend on it";
                 return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
                     .with_detail(format!("{what} would lose its meaning."))
                     .with_hint("Drop the policy first, and make it again afterwards."));
             }
-            let held = comment::held(self, &table, "table", stop).await?;
-            let mut changed = Collection::clone(&held);
-            changed.policies.all.retain(|known| known.name != policy);
-            self.replace(changed).await?;
+            cascade::delete_part(self, &table, Part::Policy, &policy, stop).await?;
             let notice = format!("drop cascades to {what}");
             notices.push(Failure::new(SqlState::SuccessfulCompletion, notice));
         }
@@ -87,17 +85,17 @@ fn roles(ddl: &DdlContext, names: &[Ident]) -> Result<Vec<RoleId>> {
     names.iter().map(|role| ddl.grantee(role)).collect()
 }
 
-fn say(
+fn apply(
     ddl: &DdlContext,
     of: &Arc<Collection>,
     policy: &mut Policy,
-    said: PolicyClauses,
+    clauses: PolicyClauses,
 ) -> Result<()> {
-    if let Some(named) = &said.roles {
+    if let Some(named) = &clauses.roles {
         policy.roles = roles(ddl, named)?;
     }
     let is_new = policy.command == PolicyCommand::Insert;
-    if said.using.is_some() && is_new {
+    if clauses.using.is_some() && is_new {
         let message = "only WITH CHECK expression allowed for INSERT";
         return Err(Failure::new(SqlState::SyntaxError, message));
     }
@@ -105,23 +103,23 @@ fn say(
         policy.command,
         PolicyCommand::Select | PolicyCommand::Delete
     );
-    if said.check.is_some() && is_old {
+    if clauses.check.is_some() && is_old {
         let message = "WITH CHECK cannot be applied to SELECT or DELETE";
         return Err(Failure::new(SqlState::SyntaxError, message));
     }
-    let condition = |text: String| {
-        let condition = ddl.bind(|context| nodedb_query::policy_condition(of, &text, context))?;
+    let condition = |written: &Expr| {
+        let condition = ddl.bind(|context| nodedb_query::policy_condition(of, written, context))?;
         // A view over the table does not check these schemas again.
         for (read, _) in &condition.reads {
             ddl.catalog().check_uses(Some(read.schema()))?;
         }
         Ok::<_, Failure>(condition)
     };
-    if let Some(using) = &said.using {
-        policy.using = Some(condition(kept(using)?)?);
+    if let Some(using) = &clauses.using {
+        policy.using = Some(condition(using)?);
     }
-    if let Some(check) = &said.check {
-        policy.check = Some(condition(kept(check)?)?);
+    if let Some(check) = &clauses.check {
+        policy.check = Some(condition(check)?);
     }
     Ok(())
 }
@@ -134,10 +132,10 @@ fn taken(name: &str, table: &RelationName) -> Failure {
 pub async fn run(ddl: &DdlContext, statement: PolicyStatement, stop: &mut Stop) -> Result<Outcome> {
     let table = ddl.catalog().relation(&statement.table)?;
     let name = fold(&statement.name)?;
-    // Whoever may not keeps nobody waiting.
+    // A role without the right must not wait for locks.
     ddl.owns(&ddl.catalog().require(&table)?.access, "table", &table)?;
-    if let Action::Create { said, .. } | Action::Alter(said) = &statement.action {
-        for role in roles(ddl, said.roles.as_deref().unwrap_or_default())? {
+    if let Action::Create { clauses, .. } | Action::Alter(clauses) = &statement.action {
+        for role in roles(ddl, clauses.roles.as_deref().unwrap_or_default())? {
             ddl.keep_role(role, stop).await?;
         }
     }
@@ -155,7 +153,7 @@ pub async fn run(ddl: &DdlContext, statement: PolicyStatement, stop: &mut Stop) 
         Action::Create {
             is_permissive,
             command,
-            said,
+            clauses,
         } => {
             let mut policy = Policy {
                 name: name.clone(),
@@ -165,12 +163,12 @@ pub async fn run(ddl: &DdlContext, statement: PolicyStatement, stop: &mut Stop) 
                 using: None,
                 check: None,
             };
-            say(ddl, &held, &mut policy, said)?;
+            apply(ddl, &held, &mut policy, clauses)?;
             all.push(policy);
         }
-        Action::Alter(said) => {
+        Action::Alter(clauses) => {
             let at = found.ok_or_else(missing)?;
-            say(ddl, &held, &mut all[at], said)?;
+            apply(ddl, &held, &mut all[at], clauses)?;
         }
         Action::Rename(to) => {
             let (at, to) = (found.ok_or_else(missing)?, fold(&to)?);
@@ -192,6 +190,25 @@ pub async fn run(ddl: &DdlContext, statement: PolicyStatement, stop: &mut Stop) 
         },
     }
     all.sort_by(|a, b| a.name.cmp(&b.name));
+    // What the policy reads must not be dropped or renamed meanwhile.
+    let own = changed
+        .policies
+        .all
+        .iter()
+        .filter(|policy| policy.name == name);
+    for (read, _) in own
+        .flat_map(|p| [&p.using, &p.check])
+        .flatten()
+        .flat_map(|c| &c.reads)
+    {
+        if let Some(other) = ddl
+            .catalog()
+            .collection(read)
+            .filter(|other| other.id != changed.id)
+        {
+            ddl.hold(other.id, stop).await?;
+        }
+    }
     ddl.check_policies(&changed)?;
     ddl.replace(changed).await?;
     Ok(Outcome::Done)

@@ -19,6 +19,7 @@ use super::change::{DdlContext, Outcome, duplicate, exists, missing};
 use super::stop::Stop;
 use super::table::serial;
 use super::{comment, locks};
+use crate::catalog::dependency::{Address, Part};
 use crate::catalog::pending::Change;
 use crate::catalog::sequence::{read_sequence, sequence_row};
 use crate::catalog::snapshot::NodeSequence;
@@ -374,148 +375,72 @@ pub(super) async fn restart_owned(
     Ok(())
 }
 
-/// Columns whose defaults call one of the sequences, but those of the collection that is dropped with
-/// them.
-fn dependents(
-    catalog: &Snapshot,
-    sequences: &[NodeSequence],
-    dropped: Option<CollectionId>,
-) -> Vec<(Arc<Collection>, usize, RelationName)> {
-    let mut found = Vec::new();
-    for collection in catalog.all_collections() {
-        for (at, column) in collection.columns.iter().enumerate() {
-            let called = column
-                .default
-                .as_deref()
-                .map(|text| serial::called(text, serial::kept).0);
-            let mut called = called.into_iter().flatten();
-            let named = called.find(|name| sequences.iter().any(|s| s.definition.name == *name));
-            if let Some(name) = named.filter(|_| Some(collection.id) != dropped) {
-                found.push((collection.clone(), at, name));
-            }
-        }
+/// Locks the sequence of this name. False if there is none.
+pub(super) async fn lock_named(ddl: &DdlContext, name: &RelationName) -> Result<bool> {
+    match ddl.catalog().sequence(name) {
+        Some(sequence) => lock(ddl, &sequence.definition).await,
+        None => Ok(false),
     }
-    found
 }
 
-/// Drops sequences, and the defaults that call them if `cascade`. `what`: the object that is dropped, as
-/// messages name it.
-async fn drop_all(
-    ddl: &DdlContext,
-    what: &str,
-    sequences: Vec<NodeSequence>,
-    dropped: Option<CollectionId>,
-    cascade: bool,
-) -> Result<Outcome> {
-    let dependents = dependents(&ddl.catalog(), &sequences, dropped);
-    let default = |(collection, at, _): &(Arc<Collection>, usize, RelationName)| {
-        let (column, table) = (&collection.columns[*at].name, &collection.name);
-        format!("default value for column {column} of table {table}")
-    };
-    if !cascade && !dependents.is_empty() {
-        let lines = dependents.iter();
-        let lines = lines.map(|d| format!("{} depends on sequence {}", default(d), d.2));
-        return Err(Failure::new(
-            SqlState::DependentObjectsStillExist,
-            format!("cannot drop {what} because other objects depend on it"),
-        )
-        .with_detail(lines.collect::<Vec<_>>().join("\n"))
-        .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
-    }
-    for (collection, at, _) in &dependents {
-        hold_collection(ddl, collection.id).await?;
-        // Another of its defaults may be gone already.
-        let catalog = ddl.catalog();
-        let Some(now) = catalog.collection_by_id(collection.id) else {
-            continue;
-        };
-        let mut without = Collection::clone(now);
-        without.columns[*at].default = None;
-        let row = store::row_replace(system::COLLECTIONS, &system::collection_row(&without)?)?;
-        ddl.write(system::COLLECTIONS, vec![row]).await?;
-        ddl.note(Change::ChangeCollection(Arc::new(without)));
-    }
-    for sequence in sequences {
-        let definition = &sequence.definition;
-        ddl.delete(system::SEQUENCES, key(definition.id)).await?;
-        ddl.unname(vec![definition.name.clone()]).await?;
-        ddl.note(Change::DropSequence(sequence));
-    }
-    Ok(match &dependents[..] {
-        [] => Outcome::Done,
-        [one] => Outcome::Noted(vec![cascades(format!("drop cascades to {}", default(one)))]),
-        many => {
-            let lines = many
-                .iter()
-                .map(|d| format!("drop cascades to {}", default(d)));
-            let notice = cascades(format!("drop cascades to {} other objects", many.len()));
-            Outcome::Noted(vec![
-                notice.with_detail(lines.collect::<Vec<_>>().join("\n")),
-            ])
-        }
-    })
-}
-
-fn cascades(message: String) -> Failure {
-    Failure::new(SqlState::SuccessfulCompletion, message)
-}
-
-pub async fn drop(
-    ddl: &DdlContext,
-    name: &RelationName,
-    if_exists: bool,
-    cascade: bool,
-) -> Result<Outcome> {
-    let catalog = ddl.catalog();
-    let sequence = match find(&catalog, name) {
-        Ok(found) => found,
-        Err(Some(other)) => return Err(other),
-        Err(None) => return missing(SqlState::UndefinedTable, "sequence", name, if_exists),
-    };
-    if let Some(owner) = sequence.definition.owner.filter(|owner| owner.is_identity)
+/// Fails with 2BP01 for the sequence of an identity column, which is dropped only with that column.
+pub(super) fn refuse_identity(catalog: &Snapshot, name: &RelationName) -> Result<()> {
+    let owner = catalog.sequence(name).and_then(|s| s.definition.owner);
+    if let Some(owner) = owner.filter(|owner| owner.is_identity)
         && let Some(table) = catalog.collection_by_id(owner.collection)
     {
-        let (column, table) = (&table.columns[owner.column].name, &table.name);
-        return Err(Failure::new(
-            SqlState::DependentObjectsStillExist,
-            format!(
-                "cannot drop sequence {name} because column {column} of table {table} requires it"
-            ),
-        )
-        .with_hint(format!(
-            "You can drop column {column} of table {table} instead."
-        )));
+        let column = Address::part(&table.name, Part::Column, &table.columns[owner.column].name);
+        let message = format!("cannot drop sequence {name} because {column} requires it");
+        return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
+            .with_hint(format!("You can drop {column} instead.")));
     }
-    if !lock(ddl, &sequence.definition).await? {
-        return missing(SqlState::UndefinedTable, "sequence", name, if_exists);
-    }
-    let what = format!("sequence {name}");
-    drop_all(ddl, &what, vec![sequence], None, cascade).await
+    Ok(())
 }
 
-/// Drops the sequences of a collection that is about to be dropped, or of a column of it.
-pub async fn drop_owned(
+/// Deletes a locked sequence.
+pub(super) async fn delete(ddl: &DdlContext, name: &RelationName) -> Result<()> {
+    let Some(sequence) = ddl.catalog().sequence(name).cloned() else {
+        return Ok(());
+    };
+    ddl.delete(system::SEQUENCES, key(sequence.definition.id))
+        .await?;
+    ddl.unname(vec![name.clone()]).await?;
+    ddl.note(Change::DropSequence(sequence));
+    Ok(())
+}
+
+/// Removes a default that calls a dropped sequence. Writers of the table are not blocked.
+pub(super) async fn delete_default(
     ddl: &DdlContext,
-    name: &RelationName,
-    column: Option<usize>,
-    cascade: bool,
-) -> Result<Outcome> {
+    table: CollectionId,
+    column: &str,
+) -> Result<()> {
+    hold_collection(ddl, table).await?;
     let catalog = ddl.catalog();
-    let Some(collection) = catalog.collection(name) else {
-        return Ok(Outcome::Done);
+    let found = catalog.collection_by_id(table);
+    let Some((now, at)) = found.and_then(|now| Some((now, now.column(column)?))) else {
+        return Ok(());
     };
-    let is_its = |sequence: &&NodeSequence| {
-        let own = sequence.definition.owner.map(|owner| owner.column);
-        column.is_none() || own == column
-    };
-    let owned = catalog.sequences_of(collection.id).filter(is_its);
-    let owned: Vec<NodeSequence> = owned.cloned().collect();
-    if owned.is_empty() {
-        return Ok(Outcome::Done);
+    let mut without = Collection::clone(now);
+    without.columns[at].default = None;
+    let row = store::row_replace(system::COLLECTIONS, &system::collection_row(&without)?)?;
+    ddl.write(system::COLLECTIONS, vec![row]).await?;
+    ddl.note(Change::ChangeCollection(Arc::new(without)));
+    Ok(())
+}
+
+/// Locks the sequences that belong to a column, and returns their names.
+pub(super) async fn lock_owned(
+    ddl: &DdlContext,
+    table: CollectionId,
+    column: usize,
+) -> Result<Vec<RelationName>> {
+    let mut names = Vec::new();
+    for sequence in ddl.catalog().sequences_of(table).map(|s| &s.definition) {
+        if sequence.owner.is_some_and(|owner| owner.column == column) && lock(ddl, sequence).await?
+        {
+            names.push(sequence.name.clone());
+        }
     }
-    for sequence in &owned {
-        lock(ddl, &sequence.definition).await?;
-    }
-    let what = format!("table {name}");
-    drop_all(ddl, &what, owned, Some(collection.id), cascade).await
+    Ok(names)
 }

@@ -14,7 +14,7 @@ use nodedb_query::catalog::SessionInfo;
 use nodedb_query::plan::{Environment, Plan, WritePlan};
 use nodedb_query::{BindContext, Bound};
 use nodedb_sql::build::Sql;
-use nodedb_sql::parse::{self, Parsed, Statement};
+use nodedb_sql::parse::Statement;
 use nodedb_types::access::Authority;
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, RoleId, SqlState, Value};
 use sqlparser::ast;
@@ -39,32 +39,6 @@ pub(crate) trait Writer {
         first: WritePlan,
         again: impl AsyncFn() -> Result<WritePlan>,
     ) -> Result<()>;
-}
-
-/// A statement that can be nested.
-pub(crate) trait Nestable {
-    fn parsed(&self) -> Result<Parsed>;
-}
-
-impl Nestable for Sql {
-    fn parsed(&self) -> Result<Parsed> {
-        self.statement()
-    }
-}
-
-impl Nestable for str {
-    fn parsed(&self) -> Result<Parsed> {
-        Ok(Parsed::new(
-            self,
-            Statement::Sql(Box::new(parse::one(self)?)),
-        ))
-    }
-}
-
-impl Nestable for String {
-    fn parsed(&self) -> Result<Parsed> {
-        self.as_str().parsed()
-    }
 }
 
 /// The rights of a nested statement.
@@ -113,7 +87,7 @@ impl RunAs {
     pub async fn first_row(
         &self,
         caller: &StatementContext,
-        query: &(impl Nestable + ?Sized),
+        query: &Sql,
     ) -> Result<Option<RecordBatch>> {
         let batches = self.query(caller, query, Vec::new()).await?;
         Ok(batches.into_iter().find(|batch| batch.num_rows() > 0))
@@ -123,7 +97,7 @@ impl RunAs {
     pub async fn query(
         &self,
         caller: &StatementContext,
-        query: &(impl Nestable + ?Sized),
+        query: &Sql,
         parameters: Vec<Value>,
     ) -> Result<Vec<RecordBatch>> {
         let mut caller = caller.clone();
@@ -155,12 +129,12 @@ impl RunAs {
     pub fn plan(
         &self,
         caller: &mut StatementContext,
-        statement: &(impl Nestable + ?Sized),
+        statement: &Sql,
         parameters: Vec<Value>,
     ) -> Result<Plan> {
         let transaction = &caller.require_command()?.open;
         let (catalog, is_published) = (transaction.catalog(), transaction.schema.is_empty());
-        let parsed = statement.parsed()?;
+        let parsed = statement.statement()?;
         let info = self.session_info(&catalog, caller);
         let (cache, rights) = (&caller.worker.nested_plans, self.cache_key());
         let hints = hints(&parameters);

@@ -102,7 +102,7 @@ impl Prepared {
 
     /// Whether running it changes anything durable.
     pub fn writes(&self) -> bool {
-        self.parsed.statement.writes()
+        self.parsed.writes()
     }
 
     /// Whether it receives rows from the client while it runs.

@@ -16,6 +16,7 @@ use nodedb_types::{CollectionId, CoreId, Failure, IndexId, RelationName, Result,
 
 use super::cores::{emit_step, sweep};
 use super::{audit, sequence, store, stream_history};
+use crate::catalog::object::Object;
 use crate::catalog::snapshot::Snapshot;
 use crate::catalog::{namespace, role, serial, system};
 use crate::node::Worker;
@@ -108,11 +109,12 @@ async fn read(worker: &Worker) -> Result<Snapshot> {
     let sequences = sequence::read(worker, exists).await?;
     let mut catalog = Snapshot::new(collections, indexes, streams);
     catalog = stream_history::load(worker, catalog).await?;
-    for row in store::scan(worker, system::VIEWS).await? {
-        let view = system::read_view(&row)?;
-        match view.name.is_temporary() {
-            false => catalog = catalog.with_view(Arc::new(view)),
-            true => forget(worker, system::VIEWS, &row[0]).await?,
+    for row in store::scan(worker, system::OBJECTS).await? {
+        let (database, object) = Object::from_row(&row)?;
+        if object.header().name.is_temporary() {
+            forget(worker, system::OBJECTS, &row[0]).await?;
+        } else if database == catalog.database_id() {
+            catalog = catalog.with_object(object);
         }
     }
     for row in store::scan(worker, system::NAMESPACES).await? {
@@ -226,8 +228,10 @@ async fn reconcile_names(worker: &Worker, catalog: &Snapshot) -> Result<()> {
     for namespace in catalog.all_namespaces() {
         wanted.insert(RelationName::new(&namespace.name, ""), namespace.id.0);
     }
-    for view in catalog.all_views() {
-        wanted.insert(view.name.clone(), view.id.0);
+    for object in catalog.all_objects().map(Object::header) {
+        if object.kind.is_relation() {
+            wanted.insert(object.name.clone(), object.id.0);
+        }
     }
     for sequence in catalog.all_sequences() {
         let definition = &sequence.definition;

@@ -15,10 +15,10 @@ use sqlparser::ast::Ident;
 
 use super::Session;
 use super::execution::{Execution, Tag};
-use super::schema::role_name;
 use super::utility::{self, TEXT, rows, text};
 use crate::ddl::access_token;
 use crate::ddl::change::Outcome;
+use crate::ddl::statement::role_name;
 use crate::node::cancel::Deadline;
 use nodedb_sql::statement::access_token::TokenStatement;
 

@@ -8,11 +8,15 @@ use std::sync::Arc;
 use nodedb_bridge::expression::RowTest;
 use nodedb_query::{BindContext, denied};
 use nodedb_sql::name;
+use nodedb_sql::parse::Parsed;
+use nodedb_sql::statement::Class;
+use nodedb_sql::statement::maintenance::Maintenance;
+use nodedb_sql::statement::stream::StreamStatement;
+use nodedb_sql::statement::transaction::LockMode;
 use nodedb_types::access::{Authority, ObjectKind, Privilege, Privileges};
 use nodedb_types::limits::RETENTION_LOCK_WAIT_MS;
 use nodedb_types::role::Role;
 use nodedb_types::{ActorId, Collection, Failure, RelationName, Result, RoleId, SqlState};
-use sqlparser::ast::{self, LockTableMode};
 
 use super::Session;
 use crate::catalog::DATABASE;
@@ -173,7 +177,7 @@ impl Session {
     }
 
     /// Fails with 42501 for what concerns others than the session's role.
-    pub(super) fn may_run(&self, statement: &Statement) -> Result<()> {
+    pub(super) fn may_run(&self, parsed: &Parsed) -> Result<()> {
         let who = self.who();
         if who.is_superuser {
             return Ok(());
@@ -183,62 +187,41 @@ impl Session {
             true => Ok(()),
             false => Err(not_owner("table", &of.name)),
         };
-        match statement {
-            // Whatever they name is checked where it is found.
-            Statement::Sql(_)
-            | Statement::Copy(_)
-            | Statement::CopyTo(_)
-            | Statement::ReadStream(_)
-            | Statement::Sequence(_)
-            | Statement::Comment(_)
-            | Statement::Role(_)
-            | Statement::AccessToken(_)
-            | Statement::Grant(_)
-            | Statement::Policy(_)
-            | Statement::Cursor(_)
-            | Statement::Prepared(_) => Ok(()),
-            // They are about the session, or say what the catalog says to everybody.
-            Statement::SetConfig(_)
-            | Statement::Transaction(_)
-            | Statement::Maintain { .. }
-            | Statement::ShowJobs
-            | Statement::ShowCollections
-            | Statement::ShowStreams
-            | Statement::Describe { .. } => Ok(()),
-            Statement::Backup { .. } => Err(Failure::new(
-                SqlState::InsufficientPrivilege,
-                "must be superuser to make a backup",
-            )),
-            Statement::CheckAudit => Err(Failure::new(
-                SqlState::InsufficientPrivilege,
-                "must be superuser to check the audit log",
-            )),
-            Statement::Check { collection } | Statement::CreateStream { collection, .. } => {
-                owns(catalog.require(&catalog.relation(collection)?)?)
-            }
-            Statement::DropStream { names, .. } => {
-                for name in names {
+        if parsed.syntax.class == Class::Superuser {
+            let message = format!("must be superuser to run {}", parsed.syntax.tag);
+            return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+        }
+        let owns_named = |table| owns(catalog.require(&catalog.relation(table)?)?);
+        // Other statements check their objects where they find them.
+        match &parsed.statement {
+            Statement::Maintenance(statement) => match &**statement {
+                Maintenance::Check(table) => owns_named(table),
+                _ => Ok(()),
+            },
+            Statement::Stream(statement) => match &**statement {
+                StreamStatement::Create { table, .. } => owns_named(table),
+                StreamStatement::Drop { names, .. } => names.iter().try_for_each(|name| {
                     let stream = catalog.stream(&name::fold(name)?);
                     let of = stream.and_then(|s| catalog.collection_by_id(s.collection));
-                    of.map_or(Ok(()), |of| owns(of))?;
-                }
-                Ok(())
-            }
+                    of.map_or(Ok(()), |of| owns(of))
+                }),
+            },
+            _ => Ok(()),
         }
     }
 
     /// Fails with 42501 unless the role may lock a table in this mode.
-    pub(super) fn may_lock(&self, name: &RelationName, mode: Option<&LockTableMode>) -> Result<()> {
+    pub(super) fn may_lock(&self, name: &RelationName, mode: LockMode) -> Result<()> {
         let (catalog, who) = (self.catalog(), self.who());
         let table = catalog.require(name)?;
         let writes = [Privilege::Update, Privilege::Delete, Privilege::Truncate];
         let writes = writes.into_iter().map(Privileges::of);
         let mut enough = writes.fold(Privileges::NONE, Privileges::and);
         match mode {
-            Some(ast::LockTableMode::AccessShare) => {
+            LockMode::AccessShare => {
                 enough = enough.with(Privilege::Select);
             }
-            Some(ast::LockTableMode::RowShare | ast::LockTableMode::RowExclusive) => {
+            LockMode::RowShare | LockMode::RowExclusive => {
                 enough = enough.with(Privilege::Insert);
             }
             _ => {}

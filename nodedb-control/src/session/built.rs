@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use nodedb_sql::build::Sql;
-use nodedb_sql::parse::Statement;
-use nodedb_types::{Failure, Result, Value};
-use sqlparser::ast;
+use nodedb_types::{Result, Value};
 
 use super::Session;
 use super::execution::Execution;
@@ -18,13 +16,5 @@ impl Session {
             .prepare(&Arc::new(statement.statement()?), &types)
             .await?;
         self.run(&prepared, &parameters.into()).await
-    }
-}
-
-/// The tree of a built query or write, for the binder.
-pub(super) fn tree(statement: &Sql) -> Result<ast::Statement> {
-    match statement.statement()?.statement {
-        Statement::Sql(tree) => Ok(*tree),
-        _ => Err(Failure::internal("a template is not a query or a write")),
     }
 }

@@ -35,18 +35,8 @@ pub(super) struct Offloaded {
 
 /// The statement whose tree is bound when `statement` is prepared.
 fn bindable(statement: &Statement) -> Option<&ast::Statement> {
-    use ast::Statement as Sql;
-    let is_bound = |statement: &&Sql| {
-        matches!(
-            statement,
-            Sql::Query(_) | Sql::Insert(_) | Sql::Update(_) | Sql::Delete(_) | Sql::Merge(_)
-        )
-    };
     match statement {
-        Statement::Sql(statement) => match &**statement {
-            Sql::Explain { statement, .. } => Some(&**statement).filter(is_bound),
-            statement => Some(statement).filter(is_bound),
-        },
+        Statement::Sql(statement) | Statement::Explain { statement, .. } => Some(statement),
         Statement::SetConfig(set) => Some(&set.arguments),
         Statement::Cursor(cursor) => match &**cursor {
             CursorStatement::Declare { query, .. } => Some(query),

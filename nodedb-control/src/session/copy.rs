@@ -28,9 +28,9 @@ use nodedb_types::schema::AtCommit;
 use nodedb_types::{Collection, DataType, Failure, Result, ShardId, SqlState, Value};
 use sqlparser::ast;
 
+use super::Session;
 use super::authority::redacted;
 use super::execution::{Execution, Tag};
-use super::{Session, built};
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::node::Worker;
@@ -164,11 +164,7 @@ impl Session {
         };
         let columns = positions(table, &[])?.into_iter();
         let columns = Sql::list(columns.map(|at| Sql::name(&table.columns[at].name)));
-        built::tree(&sql!(
-            "SELECT {} FROM {}",
-            columns,
-            Sql::relation(&table.name)
-        ))
+        sql!("SELECT {} FROM {}", columns, Sql::relation(&table.name)).tree()
     }
 
     /// Begins `COPY … FROM STDIN`; `None` when the statement is something else. `read_binary`: reads a field
@@ -290,7 +286,7 @@ fn bind_insert(
         Sql::relation(&collection.name),
         on_conflict.unwrap_or_default(),
     );
-    let statement = built::tree(&sql!("INSERT INTO {} {} {}", table, rows, on_conflict))?;
+    let statement = sql!("INSERT INTO {} {} {}", table, rows, on_conflict).tree()?;
     let context = BindContext {
         catalog: Arc::new(SessionCatalog {
             snapshot,

@@ -6,7 +6,7 @@ use nodedb_types::Result;
 use nodedb_types::schema::DOCUMENT;
 use sqlparser::ast;
 
-use super::{Session, built};
+use super::Session;
 
 impl Session {
     pub(super) fn holds_documents(&self, name: &ast::ObjectName) -> Result<bool> {
@@ -38,13 +38,14 @@ impl Session {
             from,
             Sql::name(DOCUMENT),
         );
-        built::tree(&sql!(
+        sql!(
             "SELECT field, type, is_column AS column, documents, \
              round(100.0 * documents / greatest((SELECT count(*) FROM {}), 1), 1) AS percent \
              FROM ({}) AS all_fields (place, field, type, is_column, documents) \
              ORDER BY place, field, type",
             from,
             Sql::join(" UNION ALL ", columns.chain([fields])),
-        ))
+        )
+        .tree()
     }
 }

@@ -10,7 +10,6 @@ use nodedb_query::plan::{Environment, Plan, RelationalPlan, SetPlan};
 use nodedb_query::{Analyzed, Bound, Reports, ScanRun};
 use nodedb_types::budget;
 use nodedb_types::{Failure, Result, Value};
-use sqlparser::ast;
 
 use super::execution::{Execution, Tag};
 use super::{Session, utility};
@@ -25,6 +24,7 @@ use crate::transaction::StatementContext;
 use crate::transaction::Transaction;
 use crate::write;
 use crate::write::word;
+use nodedb_sql::statement::alter_table::AlterTable;
 use nodedb_sql::statement::transaction::Isolation;
 
 impl Session {
@@ -129,7 +129,7 @@ impl Session {
     /// `EXPLAIN ALTER TABLE`.
     pub(super) async fn explain_alter(
         &self,
-        altered: &ast::AlterTable,
+        altered: &AlterTable,
         limits: &Deadline,
     ) -> Result<Execution> {
         let mut caller = self.caller([].into(), limits);

@@ -59,6 +59,7 @@ use nodedb_query::plan::{self, Environment, Plan, WritePlan};
 use nodedb_query::{BindContext, Bound};
 use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::statement::cursor::CursorStatement;
+use nodedb_sql::statement::maintenance::Maintenance;
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::limits::STATEMENT_RETRIES_MAX;
 use nodedb_types::name::SearchPath;
@@ -310,40 +311,29 @@ impl Session {
             known.clone().map_or_else(bind, Ok)
         };
         Ok(Rc::new(match &parsed.statement {
-            Statement::Sql(statement) => match &**statement {
-                ast::Statement::Query(_)
-                | ast::Statement::Insert(_)
-                | ast::Statement::Update(_)
-                | ast::Statement::Delete(_)
-                | ast::Statement::Merge(_) => {
-                    let bound = bound(statement)?;
-                    let columns = (!bound.columns().is_empty()
-                        || bound.command() == plan::Command::Select)
-                        .then(|| bound.columns().into());
-                    prepared(
-                        Kind::Bound(bound.clone()),
-                        bound.parameters().to_vec(),
-                        columns,
-                    )
-                }
-                ast::Statement::Explain { statement, .. }
-                    if matches!(**statement, ast::Statement::AlterTable(_)) =>
-                {
-                    let columns = Some(utility::explain_columns());
-                    prepared(Kind::Utility, Vec::new(), columns)
-                }
-                ast::Statement::Explain { statement, .. } => {
-                    let analyze = utility::explain_options(&parsed.statement)?;
-                    let bound = bound(statement)?;
-                    let kind = Kind::Explain {
-                        bound: bound.clone(),
-                        analyze,
-                    };
-                    let columns = Some(utility::explain_columns());
-                    prepared(kind, bound.parameters().to_vec(), columns)
-                }
-                _ => prepared(Kind::Utility, Vec::new(), self.utility_columns(&parsed)?),
-            },
+            Statement::Sql(statement) => {
+                let bound = bound(statement)?;
+                let columns = (!bound.columns().is_empty()
+                    || bound.command() == plan::Command::Select)
+                    .then(|| bound.columns().into());
+                prepared(
+                    Kind::Bound(bound.clone()),
+                    bound.parameters().to_vec(),
+                    columns,
+                )
+            }
+            Statement::Explain { analyze, statement } => {
+                let bound = bound(statement)?;
+                let kind = Kind::Explain {
+                    bound: bound.clone(),
+                    analyze: *analyze,
+                };
+                prepared(
+                    kind,
+                    bound.parameters().to_vec(),
+                    Some(utility::explain_columns()),
+                )
+            }
             Statement::SetConfig(set) => {
                 let parameters = bound(&set.arguments)?.parameters().to_vec();
                 prepared(Kind::Utility, parameters, self.utility_columns(&parsed)?)
@@ -359,7 +349,10 @@ impl Session {
                 }
                 prepared(Kind::Utility, parameters, self.utility_columns(&parsed)?)
             }
-            Statement::Describe { collection } if self.holds_documents(collection)? => {
+            Statement::Maintenance(statement)
+                if let Maintenance::Describe(collection) = &**statement
+                    && self.holds_documents(collection)? =>
+            {
                 let bound = bound(&self.fields_of(collection)?)?;
                 let columns = Some(bound.columns().into());
                 prepared(Kind::Bound(bound), Vec::new(), columns)

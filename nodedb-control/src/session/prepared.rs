@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_query::catalog::ResultColumn;
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Ident};
@@ -43,7 +45,7 @@ impl Session {
         statement: &PreparedStatement,
     ) -> Result<Option<Arc<[ResultColumn]>>> {
         match statement {
-            PreparedStatement::Prepare { .. } => Ok(None),
+            PreparedStatement::Prepare { .. } | PreparedStatement::Deallocate { .. } => Ok(None),
             PreparedStatement::Execute { name, .. } => Ok(self.named_statement(name)?.columns()),
         }
     }
@@ -79,6 +81,14 @@ impl Session {
                 self.named.statements.insert(name, kept);
                 Ok(Execution::done(Tag::Plain("PREPARE")))
             }
+            // A listener that keeps statements by name has forgotten its own by now.
+            PreparedStatement::Deallocate { name } => {
+                match name {
+                    None => self.named.statements.clear(),
+                    Some(name) => drop(self.named.statements.remove(&fold(name)?)),
+                }
+                Ok(Execution::done(Tag::Plain("DEALLOCATE")))
+            }
             PreparedStatement::Execute { name, arguments } => {
                 let prepared = self.restore(self.named_statement(name)?).await?;
                 let (wanted, given) = (prepared.parameters.len(), arguments.len());
@@ -108,21 +118,18 @@ impl Session {
             return Ok(Arc::default());
         }
         let types = &prepared.parameters;
-        // The arguments are put into the tree, because their printed text can have another meaning.
-        let casts = types.iter().map(|t| format!("CAST(NULL AS {})", t.name()));
-        let mut query = parse::one(&format!("SELECT {}", casts.collect::<Vec<_>>().join(", ")))?;
-        if let ast::Statement::Query(query) = &mut query
-            && let ast::SetExpr::Select(select) = &mut *query.body
-        {
-            for (item, argument) in select.projection.iter_mut().zip(arguments) {
-                if let ast::SelectItem::UnnamedExpr(ast::Expr::Cast { expr, .. }) = item {
-                    **expr = ast::Expr::Nested(Box::new(argument.clone()));
-                }
-            }
-        }
-        let query = self
-            .prepare_tree(crate::ddl::table::create::cache_key(&query), query, &[])
-            .await?;
+        let cast = |(argument, to)| {
+            sql!(
+                "CAST({} AS {})",
+                Sql::expression(argument),
+                Sql::data_type(to)
+            )
+        };
+        let query = sql!(
+            "SELECT {}",
+            Sql::list(arguments.iter().zip(types).map(cast))
+        );
+        let query = self.prepare(&Arc::new(query.statement()?), &[]).await?;
         let none = Arc::default();
         let run = Box::pin(self.run_counted(&query, &none, limits.clone()));
         let rows = run.await?.collect().await?;
@@ -131,15 +138,5 @@ impl Session {
         let values = types.iter().enumerate();
         let values = values.map(|(at, data_type)| value_at(row.column(at), 0, data_type));
         Ok(values.collect::<Result<Vec<_>>>()?.into())
-    }
-
-    /// `DEALLOCATE`; the listener has done what it knows of.
-    pub(super) fn deallocate(&mut self, name: &Ident) -> Result<()> {
-        let is_all = name.quote_style.is_none() && name.value.eq_ignore_ascii_case("all");
-        match is_all {
-            true => self.named.statements.clear(),
-            false => drop(self.named.statements.remove(&fold(name)?)),
-        }
-        Ok(())
     }
 }

@@ -19,7 +19,7 @@ impl Session {
         parameters: &Arc<[Value]>,
         limits: &Deadline,
     ) -> Result<Execution> {
-        let shape = crate::ddl::table::create::cache_key(&set.arguments);
+        let shape = nodedb_sql::build::cache_key(&set.arguments);
         let query = self.prepare_tree(shape, set.arguments.clone(), &[]).await?;
         let given = Box::pin(self.run_counted(&query, parameters, limits.clone()));
         let given = given.await?.collect().await?;

@@ -20,7 +20,6 @@ use sqlparser::ast;
 
 use super::execution::{Execution, Tag};
 use super::{Session, utility};
-use crate::ddl::table::create;
 use crate::node::Node;
 use crate::node::cancel::Deadline;
 use nodedb_sql::statement::stream::StreamRead;
@@ -188,7 +187,10 @@ fn number(written: &ast::Expr, parameters: &[Value], clause: &str) -> Result<Opt
     };
     let Some(at) = placeholder(written) else {
         let text = match written {
-            ast::Expr::Value(_) => create::constant(written)?,
+            ast::Expr::Value(value) => match &value.value {
+                ast::Value::SingleQuotedString(text) => text.clone(),
+                other => other.to_string(),
+            },
             other => return Err(invalid(&other.to_string())),
         };
         return text.parse().map(Some).map_err(|_| invalid(&text));

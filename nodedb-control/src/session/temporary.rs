@@ -7,17 +7,20 @@
 use std::sync::Arc;
 
 use nodedb_sql::build::Sql;
+use nodedb_sql::statement::schema::SchemaStatement;
+use nodedb_sql::statement::sequence::{Action, SequenceStatement};
 use nodedb_sql::statement::transaction::Isolation;
 use nodedb_sql::{name, sql};
 use nodedb_types::name::{OWN_TEMPORARY, temporary_schema};
 use nodedb_types::schema::AtCommit;
 use nodedb_types::{Failure, RelationName, Result, SqlState};
-use sqlparser::ast::{self, Ident, ObjectName, ObjectNamePart};
+use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
 
 use super::Session;
-use crate::ddl::change::{self, DdlContext};
+use crate::catalog::dependency::{Address, contents};
+use crate::ddl::change::DdlContext;
 use crate::ddl::table::rewrite;
-use crate::ddl::{namespace, stop};
+use crate::ddl::{cascade, stop};
 use crate::execute::nested::RunAs;
 use crate::node::cancel::{Cancel, Deadline};
 use crate::transaction::{LockTimeouts, Transaction};
@@ -46,40 +49,27 @@ fn own(name: &ObjectName) -> Result<ObjectName> {
 }
 
 impl Session {
-    /// A statement that makes something temporary, with its name in the session's own schema. `None` for all
-    /// others.
-    pub(super) fn as_temporary(
+    /// Puts the name of a new temporary relation into the session's own schema.
+    pub(super) fn with_temporary_name(
         &mut self,
-        statement: &ast::Statement,
-    ) -> Result<Option<ast::Statement>> {
-        let is_temporary = match statement {
-            ast::Statement::CreateTable(create) => create.temporary,
-            ast::Statement::CreateView(create) => create.temporary,
-            _ => false,
+        mut statement: SchemaStatement,
+    ) -> Result<SchemaStatement> {
+        let name = match &mut statement {
+            SchemaStatement::CreateTable(table) if table.is_temporary => &mut table.name,
+            SchemaStatement::CreateView(view) if view.is_temporary => &mut view.name,
+            SchemaStatement::Sequence(SequenceStatement {
+                name,
+                action:
+                    Action::Create {
+                        is_temporary: true, ..
+                    },
+                ..
+            }) => name,
+            _ => return Ok(statement),
         };
-        if !is_temporary {
-            return Ok(None);
-        }
-        let mut statement = statement.clone();
-        match &mut statement {
-            ast::Statement::CreateTable(create) => {
-                create.name = own(&create.name)?;
-                (create.temporary, create.global) = (false, None);
-            }
-            ast::Statement::CreateView(create) => {
-                create.name = own(&create.name)?;
-                create.temporary = false;
-            }
-            _ => {}
-        }
+        *name = own(name)?;
         self.begin_temporary();
-        Ok(Some(statement))
-    }
-
-    /// The name of a temporary sequence.
-    pub(super) fn temporary_name(&mut self, name: &ObjectName) -> Result<ObjectName> {
-        self.begin_temporary();
-        own(name)
+        Ok(statement)
     }
 
     fn begin_temporary(&mut self) {
@@ -139,10 +129,8 @@ impl Session {
         if together {
             rewrite::truncate(&ddl, emptied, false, false, &mut stop).await?;
         }
-        change::begin_drop(&ddl, &dropped, &mut stop).await?;
-        for name in &dropped {
-            change::drop_table(&ddl, name, true, true, &mut stop).await?;
-        }
+        let dropped: Vec<Address> = dropped.into_iter().map(Address::Table).collect();
+        cascade::drop_all(&ddl, &dropped, true, &mut stop).await?;
         Ok(())
     }
 
@@ -165,7 +153,8 @@ impl Session {
                 caller: caller.clone(),
             };
             let (_stopper, mut stop) = stop::pair();
-            let cleared = match namespace::clear(&ddl, &schema, &mut stop).await {
+            let all = contents(&ddl.catalog(), &schema);
+            let cleared = match cascade::drop_all(&ddl, &all, true, &mut stop).await {
                 Ok(_) => open.commit(&caller).await,
                 Err(failure) => Err(failure),
             };

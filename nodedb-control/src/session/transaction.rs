@@ -99,7 +99,7 @@ impl Session {
     /// Whether the statements of a text are to be one transaction: there are several, and one of them
     /// writes, locks, or says itself where transactions begin and end.
     pub fn are_together(all: &[std::sync::Arc<Parsed>]) -> bool {
-        all.len() > 1 && all.iter().any(|p| p.statement.acts())
+        all.len() > 1 && all.iter().any(|p| p.acts())
     }
 
     /// Begins a transaction that ends with the message, unless there is one.

@@ -374,8 +374,12 @@ impl Transaction {
             .retain(|(taken, _)| *taken < from);
         let leftovers = self.schema.undo(from);
         for leftover in &leftovers {
-            if let Leftover::OfCores(SchemaStep::DropCollection(id)) = leftover {
-                self.reads.forget(*id);
+            match leftover {
+                Leftover::OfCores(SchemaStep::DropCollection(id)) => self.reads.forget(*id),
+                Leftover::OfCores(SchemaStep::DropIndex(id)) => {
+                    self.reads.widen_without(|index| index == *id)
+                }
+                _ => {}
             }
         }
         sweep(&self.worker, leftovers).await;

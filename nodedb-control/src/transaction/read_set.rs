@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{KeyList, SetExpr, SetQuery, Source};
-use nodedb_types::{CollectionId, ShardId};
+use nodedb_types::{CollectionId, IndexId, ShardId};
 
 /// A row's shard and key.
 type RowKey = (ShardId, Box<[u8]>);
@@ -81,6 +81,17 @@ impl Reads {
         all.keys.remove(&collection);
         all.whole.remove(&collection);
         all.sets.retain(|query| query.collection != collection);
+    }
+
+    /// Counts a whole collection as read in place of each query that used an index which no longer exists.
+    pub fn widen_without(&self, is_gone: impl Fn(IndexId) -> bool) {
+        let all = &mut *self.0.borrow_mut();
+        let is_lost =
+            |source: &Source| matches!(source, Source::Index { index, .. } if is_gone(*index));
+        let lost = all
+            .sets
+            .extract_if(.., |query| query.sources.iter().any(is_lost));
+        all.whole.extend(lost.map(|query| query.collection));
     }
 
     /// All of it as sets of rows. `shards`: of the data directory.

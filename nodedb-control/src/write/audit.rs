@@ -164,8 +164,9 @@ fn object(change: &Change, before: &Snapshot) -> Option<String> {
         Change::MakeSequence(sequence)
         | Change::AlterSequence { new: sequence, .. }
         | Change::DropSequence(sequence) => named("sequence", &sequence.definition.name),
-        Change::MakeView(view) => named("view", &view.name),
-        Change::DropView(name) => named("view", name),
+        Change::PutObject(object) | Change::DropObject(object) => {
+            named(object.header().kind.name(), object.header().name)
+        }
         Change::MakeNamespace(made) if made.id == NamespaceId::DATABASE => {
             format!("database {}", crate::catalog::DATABASE)
         }

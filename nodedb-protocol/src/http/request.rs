@@ -4,11 +4,11 @@
 
 use axum::http::{HeaderMap, StatusCode, header};
 use nodedb_query::catalog::similar;
+use nodedb_sql::statement::setting::SettingStatement;
 use nodedb_types::value::Array;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value as Json;
-use sqlparser::ast;
 
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
@@ -164,7 +164,7 @@ fn check_charset(parameters: &str) -> std::result::Result<(), Refused> {
 /// it wants them.
 fn check_alone(statement: &Statement) -> Result<()> {
     match statement {
-        Statement::Sql(statement) if matches!(**statement, ast::Statement::Set(_)) => Err(
+        Statement::Setting(statement) if matches!(**statement, SettingStatement::Set { .. } | SettingStatement::SetZoneOffset { .. }) => Err(
             Failure::unsupported("SET as the only statement of an HTTP request").with_hint(
                 "Each request has its own session. Use timeout_ms to limit a request. Other settings need a \
                  transaction, or a session over PostgreSQL's protocol.",

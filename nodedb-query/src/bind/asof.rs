@@ -21,12 +21,11 @@ use crate::rel::{
 
 /// What the parser is given as MATCH_CONDITION: whether left rows without a match stay.
 pub(super) fn kind(condition: &ast::Expr) -> Result<JoinKind> {
-    if let ast::Expr::Value(value) = condition
-        && let ast::Value::Boolean(is_outer) = value.value
-    {
-        return Ok(match is_outer {
-            true => JoinKind::Left,
-            false => JoinKind::Inner,
+    if let Some(is_left) = nodedb_sql::extension::is_left_asof(condition) {
+        return Ok(if is_left {
+            JoinKind::Left
+        } else {
+            JoinKind::Inner
         });
     }
     Err(Failure::unsupported("MATCH_CONDITION")

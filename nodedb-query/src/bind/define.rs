@@ -4,20 +4,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::resolution::policy_resolutions;
+use super::resolve::Resolver;
+use nodedb_sql::{parse, print};
 use nodedb_types::access::Condition;
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::text::parse_in;
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState, Value};
+use sqlparser::ast;
 
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, Scope};
-use super::view::said_exactly;
 use super::{BindContext, Binder};
 use crate::catalog::SessionInfo;
 use crate::expr::Expr;
 use crate::function::Volatility;
 use crate::rel::{ColumnId, Rel, Scan};
-use nodedb_sql::extension::BEFORE_EXPRESSION;
 
 /// Checks the expressions of a new collection.
 /// Fails with the SQLSTATE that PostgreSQL gives for one that cannot stand there.
@@ -54,40 +56,52 @@ pub fn check_policy(
     Ok(())
 }
 
-/// The condition of a new row policy.
+/// The condition of a new row policy, with its names resolved.
 /// Fails with the SQLSTATE that PostgreSQL gives for one that cannot stand there.
 pub fn policy_condition(
     collection: &Arc<Collection>,
-    text: &str,
+    written: &ast::Expr,
     context: &BindContext<'_>,
 ) -> Result<Condition> {
-    let mut binder = Binder::new(context, &[]);
-    let (scan, _) = binder.scan_of(collection)?;
-    binder.reads.clear();
-    let bound = binder.new_policy(collection, &scan.columns, text)?;
-    let is_passing = |(name, _): &(RelationName, usize)| name.is_temporary();
-    if !collection.name.is_temporary() && binder.reads.iter().any(is_passing) {
-        return Err(Failure::unsupported(
-            "a temporary table in a row policy of a permanent table",
-        ));
-    }
-    match binder.parameters.is_empty() {
-        true if bound.sequence_calls() > 0 => {
-            Err(Failure::unsupported("a sequence function in a row policy"))
+    print::stored_expression(written)?;
+    // The table's own columns need their table's name only in subqueries.
+    for qualifies_from in [Some(2), None] {
+        let mut binder = Binder::new(context, &[]);
+        let (scan, _) = binder.scan_of(collection)?;
+        binder.reads.clear();
+        binder.resolver = Some(Resolver::qualifying(qualifies_from));
+        let bound = binder.new_policy(collection, &scan.columns, written)?;
+        let is_temporary = |(name, _): &(RelationName, usize)| name.is_temporary();
+        if !collection.name.is_temporary() && binder.reads.iter().any(is_temporary) {
+            return Err(Failure::unsupported(
+                "a temporary table in a policy of a permanent table",
+            ));
         }
-        true => {
-            let parsed = format!("{BEFORE_EXPRESSION}{text}");
-            let exact = said_exactly(&parsed, &binder.exact);
-            Ok(Condition {
-                text: exact[BEFORE_EXPRESSION.len()..].to_owned(),
-                reads: binder.reads,
-            })
+        if !binder.parameters.is_empty() {
+            return Err(Failure::new(
+                SqlState::UndefinedParameter,
+                "there is no parameter $1",
+            ));
         }
-        false => Err(Failure::new(
-            SqlState::UndefinedParameter,
-            "there is no parameter $1",
-        )),
+        if bound.sequence_calls() > 0 {
+            return Err(Failure::unsupported(
+                "calling a sequence function in a policy",
+            ));
+        }
+        let condition = Condition {
+            text: binder.resolver.unwrap_or_default().edits.text(written),
+            reads: binder.reads,
+        };
+        let mut binder = Binder::recording(context);
+        let (scan, _) = binder.scan_of(collection)?;
+        binder.new_policy(collection, &scan.columns, written)?;
+        if policy_resolutions(collection, &condition, context).ok() == binder.resolutions {
+            return Ok(condition);
+        }
     }
+    Err(Failure::unsupported(
+        "a policy whose names cannot be stored unambiguously",
+    ))
 }
 
 /// Checks an expression that gives a column of each row its new value.
@@ -130,8 +144,10 @@ pub fn reads_of(collection: &Arc<Collection>, context: &BindContext<'_>) -> Resu
 
 /// The types of the literals in a collection's checks, and of those in its generated columns and indexes, in their
 /// order. A quoted literal takes the type of the column beside it, so the answer can change with that column's type.
+/// `conditions`: those of the collection's partial indexes.
 pub fn literal_types(
     collection: &Arc<Collection>,
+    conditions: &[String],
     context: &BindContext<'_>,
 ) -> Result<[Vec<DataType>; 2]> {
     fn types<T>(expressions: Vec<(T, Expr)>) -> Vec<DataType> {
@@ -147,7 +163,25 @@ pub fn literal_types(
     let mut binder = Binder::new(context, &[]);
     let (_, relation) = binder.scan_of(collection)?;
     let checks = types(binder.checks_of(collection, &relation)?);
-    Ok([checks, types(binder.generated_of(collection, &relation)?)])
+    let mut indexed = binder.generated_of(collection, &relation)?;
+    for condition in conditions {
+        indexed.push((0, binder.over(collection, &relation, condition)?));
+    }
+    Ok([checks, types(indexed)])
+}
+
+/// The columns that an expression over the rows of a collection reads.
+pub fn reads_in(
+    collection: &Arc<Collection>,
+    expression: &str,
+    context: &BindContext<'_>,
+) -> Result<BTreeSet<usize>> {
+    let mut binder = Binder::new(context, &[]);
+    let (scan, relation) = binder.scan_of(collection)?;
+    Ok(read_by(
+        &binder.over(collection, &relation, expression)?,
+        &scan,
+    ))
 }
 
 fn read_by(e: &Expr, scan: &Scan) -> BTreeSet<usize> {
@@ -302,7 +336,7 @@ impl Binder<'_> {
         if let Some(known) = self.defaults.get(&(collection.id, target)) {
             return Ok(known.clone());
         }
-        let written = self.context.catalog.expression(text)?;
+        let written = parse::expression(text)?;
         self.scopes.push(Scope::default());
         // It is kept with names that do not depend on who reads them.
         let path = std::mem::take(&mut self.path);
@@ -339,9 +373,19 @@ impl Binder<'_> {
         relation: &NamedRelation,
         text: &str,
     ) -> Result<Expr> {
-        let written = self.context.catalog.expression(text)?;
+        let written = parse::expression(text)?;
+        self.unresolved(|binder| binder.over_tree(collection, relation, &written))
+    }
+
+    /// The same for an expression that is parsed already.
+    pub(super) fn over_tree(
+        &mut self,
+        collection: &Collection,
+        relation: &NamedRelation,
+        written: &ast::Expr,
+    ) -> Result<Expr> {
         self.scopes.push(own_scope(collection, relation));
-        let bound = self.defining(relation, |binder| binder.expr(&written));
+        let bound = self.defining(relation, |binder| binder.expr(written));
         self.scopes.pop();
         bound
     }
@@ -393,7 +437,7 @@ impl Binder<'_> {
     ) -> Result<Vec<(String, Expr)>> {
         let mut conditions = Vec::with_capacity(collection.checks.len());
         for check in &collection.checks {
-            let written = self.context.catalog.expression(&check.condition)?;
+            let written = parse::expression(&check.condition)?;
             self.scopes.push(own_scope(collection, relation));
             let bound = self.defining(relation, |binder| {
                 binder.clause_condition(&written, "CHECK", "check constraints")
@@ -405,7 +449,7 @@ impl Binder<'_> {
             }
             if bound.sequence_calls() > 0 {
                 return Err(Failure::unsupported(
-                    "a sequence function in a check constraint",
+                    "calling a sequence function in a check constraint",
                 ));
             }
             debug_assert_eq!(bound.data_type(), DataType::Bool);

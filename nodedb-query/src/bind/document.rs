@@ -133,9 +133,10 @@ impl Binder<'_> {
         &mut self,
         scope: &Scope,
         depth: usize,
-        parts: &[Ident],
+        written: &[Ident],
     ) -> Result<Option<Expr>> {
-        let parts: Vec<String> = parts.iter().map(fold_case).collect();
+        let mut qualifiers = 0;
+        let parts: Vec<String> = written.iter().map(fold_case).collect();
         let is_named = |r: &&NamedRelation| parts.len() > 1 && r.is_called(None, &parts[0]);
         let is_elsewhere = || {
             let mut relations = self.scopes.iter().flat_map(|scope| &scope.relations);
@@ -144,8 +145,10 @@ impl Binder<'_> {
         let has_schema =
             |r: &&NamedRelation| parts.len() > 2 && r.is_called(Some(&parts[0]), &parts[1]);
         let found = if let Some(relation) = scope.relations.iter().find(is_named) {
+            qualifiers = 1;
             within(relation, &parts[1..])
         } else if let Some(relation) = scope.relations.iter().find(has_schema) {
+            qualifiers = 2;
             within(relation, &parts[2..])
         } else if is_elsewhere() {
             None
@@ -165,6 +168,7 @@ impl Binder<'_> {
         };
         self.names(found.column);
         self.record_column(depth, found.column, found.steps.first());
+        self.note_column(written, qualifiers, depth, found.column);
         let of = Expr::Column {
             id: found.column,
             data_type: DataType::Jsonb,

@@ -1,7 +1,6 @@
 //! Binds window frames.
 
-use nodedb_sql::extension::EXCLUDE;
-use nodedb_sql::extension::EXCLUDED;
+use nodedb_sql::extension::{self, Exclusion};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
@@ -13,34 +12,14 @@ use crate::expr::eval::evaluate;
 use crate::expr::types::{casts_implicitly, casts_on_assignment, plain};
 use crate::rel::{ColumnId, Exclude, Frame, FrameBound, FrameUnits, SortKey};
 
-/// Splits a window's name into its `EXCLUDE` option and its base name.
-pub(super) fn exclusion(name: Option<&ast::Ident>) -> (Exclude, Option<ast::Ident>) {
-    let marked = name.and_then(|name| name.value.strip_prefix(EXCLUDE));
-    let Some((excluded, base)) = marked.and_then(|text| text.split_once('\0')) else {
-        return (Exclude::NoOthers, name.cloned());
-    };
-    let exclude = match EXCLUDED.iter().position(|known| *known == excluded) {
-        Some(1) => Exclude::CurrentRow,
-        Some(2) => Exclude::Group,
-        Some(3) => Exclude::Ties,
-        _ => Exclude::NoOthers,
-    };
-    let base = name.filter(|_| !base.is_empty()).map(|name| ast::Ident {
-        value: base.to_owned(),
-        ..name.clone()
-    });
-    (exclude, base)
-}
-
-/// A window's name without its base name. `None` if it has no `EXCLUDE` option.
-pub(super) fn without_base(name: Option<&ast::Ident>) -> Option<ast::Ident> {
-    let name = name?;
-    let rest = name.value.strip_prefix(EXCLUDE)?;
-    let (excluded, _) = rest.split_once('\0')?;
-    Some(ast::Ident {
-        value: format!("{EXCLUDE}{excluded}\0"),
-        ..name.clone()
-    })
+/// The rows that a window's frame leaves out.
+pub(super) fn exclusion(window: &ast::WindowSpec) -> Exclude {
+    match extension::window_base(window).1 {
+        None | Some(Exclusion::NoOthers) => Exclude::NoOthers,
+        Some(Exclusion::CurrentRow) => Exclude::CurrentRow,
+        Some(Exclusion::Group) => Exclude::Group,
+        Some(Exclusion::Ties) => Exclude::Ties,
+    }
 }
 
 /// What messages call the offsets of a frame: the clause alone, and with its window.

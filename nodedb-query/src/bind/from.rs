@@ -1,5 +1,6 @@
 //! FROM: relations, joins, subqueries, common table expressions and set-returning functions.
 
+use nodedb_sql::extension;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 use std::sync::Arc;
@@ -10,7 +11,6 @@ use crate::catalog::ResultColumn;
 use crate::expr::types::{casts_implicitly, common_type, plain};
 use crate::expr::{CompareOp, Expr};
 use crate::rel::{ColumnId, JoinKind, Rel, Scan, SetKind, SortKey};
-use nodedb_sql::extension::USING_ALIAS;
 
 /// A common table expression: bound anew wherever it is named.
 #[derive(Clone)]
@@ -113,13 +113,14 @@ impl Binder<'_> {
         if matches!(kind, JoinKind::Right | JoinKind::Full) {
             refuse_dependent(&left_scope, &right)?;
         }
+        let mut alias = None;
         let using = match constraint {
-            ast::JoinConstraint::Using(names) => Some(
-                names
-                    .iter()
-                    .map(|n| schema_and_name(n).map(|(_, name, _)| name))
-                    .collect::<Result<Vec<_>>>()?,
-            ),
+            ast::JoinConstraint::Using(list) => {
+                let name = |name| schema_and_name(name).map(|(_, name, _)| name);
+                let (columns, given) = extension::using(list);
+                alias = given.map(name).transpose()?;
+                Some(columns.iter().map(name).collect::<Result<Vec<_>>>()?)
+            }
             ast::JoinConstraint::Natural => {
                 let right: Vec<NamedColumn> = right_scope.star();
                 Some(
@@ -133,12 +134,8 @@ impl Binder<'_> {
             }
             ast::JoinConstraint::On(_) | ast::JoinConstraint::None => None,
         };
-        if let Some(mut names) = using {
-            let last = names.last().and_then(|name| name.strip_prefix(USING_ALIAS));
-            let alias = last.map(str::to_owned);
-            if alias.is_some() {
-                names.pop();
-            }
+        if let Some(names) = using {
+            self.note_join(join, [&left_scope, &right_scope], &names);
             let sides = ((left, left_scope), (right, right_scope));
             let (rel, mut scope) = self.join_using(kind, sides.0, sides.1, &names)?;
             if let Some(alias) = alias {
@@ -180,7 +177,9 @@ impl Binder<'_> {
         (right, right_scope): (Rel, Scope),
         names: &[String],
     ) -> Result<(Rel, Scope)> {
-        self.record_join(names.len());
+        if !names.is_empty() {
+            self.record_join(names.len());
+        }
         let mut terms = Vec::new();
         let mut merged = Vec::new();
         let mut hidden = Vec::new();
@@ -662,6 +661,7 @@ pub(super) fn named(
         scan: None,
         scalar: false,
         document: None,
+        renamed: Default::default(),
     })
 }
 

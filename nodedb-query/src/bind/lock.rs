@@ -5,7 +5,7 @@
 //! ([`LockPlan`]).
 
 use nodedb_bridge::plan::{Lock, LockWaiting};
-use nodedb_sql::extension::WEAKER_LOCK;
+use nodedb_sql::extension::{self, LockStrength};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 
@@ -46,16 +46,8 @@ impl Binder<'_> {
         self.locks_rows = true;
         let mut query = self.query(&plain)?;
         self.locks_rows = false;
-        let mut names: Vec<String> = Vec::new();
-        for part in clause.of.iter().flat_map(|name| &name.0) {
-            if let ast::ObjectNamePart::Identifier(ident) = part {
-                names.push(fold_case(ident));
-            }
-        }
-        let is_weaker = names.first().is_some_and(|name| name == WEAKER_LOCK);
-        if is_weaker {
-            names.remove(0);
-        }
+        let (strength, names) = extension::row_lock(clause);
+        let names: Vec<String> = names.into_iter().map(fold_case).collect();
         let (mut limit, mut offset) = (None, None);
         if let Rel::Limit {
             input,
@@ -98,11 +90,11 @@ impl Binder<'_> {
             }
         }
         self.attach_extras(&mut query.rel);
-        let lock = match (clause.lock_type, is_weaker) {
-            (ast::LockType::Update, false) => Lock::Update,
-            (ast::LockType::Update, true) => Lock::NoKeyUpdate,
-            (ast::LockType::Share, false) => Lock::Share,
-            (ast::LockType::Share, true) => Lock::KeyShare,
+        let lock = match strength {
+            LockStrength::Update => Lock::Update,
+            LockStrength::NoKeyUpdate => Lock::NoKeyUpdate,
+            LockStrength::Share => Lock::Share,
+            LockStrength::KeyShare => Lock::KeyShare,
         };
         let waiting = match clause.nonblock {
             None => LockWaiting::Wait,

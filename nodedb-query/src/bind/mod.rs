@@ -28,6 +28,7 @@ mod policy;
 mod registry;
 mod relation;
 mod resolution;
+mod resolve;
 mod row;
 mod select;
 mod sequence;
@@ -72,7 +73,7 @@ use aggregate::Grouping;
 pub(crate) use array::of as array_type;
 pub use define::{
     Reads, check_definitions, check_policy, check_transform, is_default_volatile, literal_types,
-    policy_condition, reads_of, type_over,
+    policy_condition, reads_in, reads_of, type_over,
 };
 use name::Scope;
 use permit::Permitted;
@@ -81,6 +82,7 @@ pub(crate) use policy::RowCheck;
 pub use policy::rows_seen;
 pub use resolution::{Resolution, policy_resolutions, view_resolutions};
 pub(crate) use resolution::{is_policy_shadowed, is_view_shadowed};
+pub use resolve::{Rename, renamed_condition, renamed_expression, renamed_view};
 pub use special::{data_type, digits as numeric_digits};
 pub use trial::Trial;
 pub use view::{view_of, view_types};
@@ -426,7 +428,7 @@ pub(crate) struct Binder<'a> {
     /// Some expression calls a function of advisory locks.
     takes_locks: bool,
     /// Of the INSERT that is bound.
-    overriding: Option<sequence::Overriding>,
+    overriding: Option<nodedb_sql::extension::Overriding>,
     /// Whose query is bound.
     view: Option<Arc<View>>,
     /// What the statement, or that view, names in FROM, with the number of columns.
@@ -435,7 +437,8 @@ pub(crate) struct Binder<'a> {
     policy_reads: Option<Vec<(RelationName, usize)>>,
     /// Where names without a schema are looked up.
     path: Arc<SearchPath>,
-    exact: view::Exact,
+    /// Set while a definition gets its resolved names.
+    resolver: Option<Box<resolve::Resolver>>,
     /// What each name has resolved to, if the caller asks for that.
     resolutions: Option<Vec<Resolution>>,
     /// What is bound becomes the text of a view.
@@ -491,7 +494,7 @@ impl<'a> Binder<'a> {
             policy_reads: None,
             reads: Vec::new(),
             path: context.session.path.clone(),
-            exact: view::Exact::new(),
+            resolver: None,
             resolutions: None,
             defines_view: false,
             depth: 0,

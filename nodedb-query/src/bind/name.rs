@@ -1,5 +1,6 @@
 //! Names in scope: relations of a FROM clause and their columns.
 
+pub(super) use nodedb_sql::name::lowered as fold_case;
 use nodedb_types::name::OWN_TEMPORARY;
 use nodedb_types::schema::POINT_ID;
 use nodedb_types::{DataType, Failure, Result, SqlState};
@@ -8,7 +9,8 @@ use sqlparser::tokenizer::Span;
 use std::sync::Arc;
 
 use super::Binder;
-use crate::catalog::{quoted, similar};
+use super::resolve::Renamed;
+use crate::catalog::similar;
 use crate::expr::Expr;
 use crate::rel::{ColumnId, Scan};
 
@@ -35,6 +37,7 @@ pub(super) struct NamedRelation {
     pub scalar: bool,
     /// The column of its documents' fields: a name that is no column is one of them.
     pub document: Option<ColumnId>,
+    pub renamed: Renamed,
 }
 
 /// What a query's own FROM clause brings.
@@ -51,15 +54,6 @@ pub(super) struct MergedColumn {
     pub column: NamedColumn,
     /// The position of the join's first relation in the scope: `*` shows the column before it.
     pub before: usize,
-}
-
-/// An identifier as PostgreSQL reads it: lower case unless quoted.
-pub(super) fn fold_case(ident: &Ident) -> String {
-    if ident.quote_style.is_some() {
-        ident.value.clone()
-    } else {
-        ident.value.to_lowercase()
-    }
 }
 
 /// The parts of a name.
@@ -97,15 +91,6 @@ impl NamedRelation {
     pub fn is_confused_with(&self, other: &NamedRelation) -> bool {
         let have_schemas = self.schema.is_some() && other.schema.is_some();
         self.name == other.name && (!have_schemas || self.schema == other.schema)
-    }
-
-    /// As it stands before its columns, next to others.
-    pub fn shown_beside(&self, others: &[NamedRelation]) -> String {
-        let is_alone = others.iter().filter(|r| r.name == self.name).count() < 2;
-        match self.schema.as_ref().filter(|_| !is_alone) {
-            Some(schema) => format!("{}.{}", quoted(schema), quoted(&self.name)),
-            None => quoted(&self.name),
-        }
     }
 }
 
@@ -181,6 +166,7 @@ impl Scope {
             scan: None,
             scalar: false,
             document: None,
+            renamed: Renamed::default(),
         });
         Ok(())
     }
@@ -259,6 +245,7 @@ impl Binder<'_> {
                     let id = column.id;
                     self.names(id);
                     self.record_column(depth, id, None);
+                    self.note_column(parts, parts.len() - 1, depth, id);
                     return Ok(found);
                 }
                 _ => {

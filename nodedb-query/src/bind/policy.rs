@@ -11,7 +11,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use nodedb_bridge::clock::TimeSource;
 use nodedb_bridge::expression::RowTest;
 use nodedb_types::access::{Condition, Policy, PolicyCommand};
-use nodedb_types::schema::EXPIRES_AT;
 use nodedb_types::{Collection, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
@@ -25,6 +24,9 @@ use crate::expr::fold::Given;
 use crate::expr::rewrite::Change;
 use crate::plan::Environment;
 use crate::rel::{ColumnId, Rel, Scan};
+
+/// The rows of a key-value collection that statements see.
+const NOT_EXPIRED: &str = "expires_at IS NULL OR expires_at > now()";
 
 /// A condition of new rows, and the restrictive policy that has it.
 pub(crate) type RowCheck = (Option<String>, Expr);
@@ -65,9 +67,11 @@ impl Binder<'_> {
         if collection.expiry().is_none() || self.defines_view {
             return Ok(Vec::new());
         }
-        let condition = format!("{EXPIRES_AT} IS NULL OR {EXPIRES_AT} > now()");
-        let condition = self.policy(collection, &scan.columns, &Condition::of(&condition))?;
-        Ok(vec![condition])
+        Ok(vec![self.policy(
+            collection,
+            &scan.columns,
+            &Condition::of(NOT_EXPIRED),
+        )?])
     }
 
     /// The condition of rows that are there.
@@ -169,15 +173,14 @@ impl Binder<'_> {
         columns: &[ColumnId],
         condition: &Condition,
     ) -> Result<Expr> {
+        let written = nodedb_sql::parse::expression(&condition.text)?;
         let reads = std::mem::take(&mut self.reads);
-        let exact = std::mem::take(&mut self.exact);
         // It is kept with names that do not depend on who reads them.
         let path = std::mem::take(&mut self.path);
         let policy_reads = self.policy_reads.replace(condition.reads.clone());
-        let bound = self.new_policy(collection, columns, &condition.text);
+        let bound = self.unresolved(|binder| binder.new_policy(collection, columns, &written));
         self.policy_reads = policy_reads;
         self.path = path;
-        self.exact = exact;
         self.reads = reads;
         bound
     }
@@ -187,9 +190,8 @@ impl Binder<'_> {
         &mut self,
         collection: &Collection,
         columns: &[ColumnId],
-        text: &str,
+        written: &ast::Expr,
     ) -> Result<Expr> {
-        let written = self.context.catalog.expression(text)?;
         let named = collection.shown().map(|(at, column)| NamedColumn {
             name: column.name.clone(),
             id: columns[at],
@@ -203,6 +205,7 @@ impl Binder<'_> {
             merged: Vec::new(),
             scan: None,
             scalar: false,
+            renamed: self.renamed_own(collection, columns),
             document: collection.document().map(|at| columns[at]),
         };
         let ctes = std::mem::take(&mut self.ctes);
@@ -215,7 +218,7 @@ impl Binder<'_> {
                 merged: Vec::new(),
             });
             let bound = binder.defining(&own, |binder| {
-                binder.clause_condition(&written, "POLICY", "policy expressions")
+                binder.clause_condition(written, "POLICY", "policy expressions")
             });
             binder.scopes.pop();
             bound

@@ -43,11 +43,9 @@ impl Binder<'_> {
         if let Some(schema) = &schema {
             self.may_use(schema).map_err(|f| self.at(f, span))?;
         }
-        if schema.is_none() && self.context.catalog.has_relation(&relation) {
-            self.note_relation(span, &relation);
-        }
         if let Some(collection) = self.context.catalog.collection(&relation) {
-            let (rel, relation) = self.collection(collection.clone(), alias)?;
+            let (rel, mut relation) = self.collection(collection.clone(), alias)?;
+            self.note_relation((name, alias), &collection.name, &mut relation)?;
             if let Some(scan) = &relation.scan {
                 self.reads(Relation::Table(collection), &scan.columns, false);
             }
@@ -63,7 +61,8 @@ impl Binder<'_> {
             return Ok((rel, relation));
         }
         if let Some(view) = self.context.catalog.view(&relation) {
-            let (rel, relation) = self.view(&view, alias)?;
+            let (rel, mut relation) = self.view(&view, alias)?;
+            self.note_relation((name, alias), &view.name, &mut relation)?;
             let columns: Vec<ColumnId> = relation.columns.iter().map(|c| c.id).collect();
             self.reads(Relation::View(view), &columns, false);
             return Ok((rel, relation));

@@ -1,8 +1,7 @@
 //! What the names in the text of a view or a row policy resolve to.
 //!
-//! Both are stored as text and bound again for each use, so a schema change can give a name another meaning without
-//! making the text invalid. Binding the text before and after the change, and comparing the lists of resolutions,
-//! detects that.
+//! Two texts with equal lists of resolutions mean the same. That verifies what [`resolve`](super::resolve) stores, and it
+//! tells which definitions a schema change affects: they are bound before and after it.
 
 use std::sync::Arc;
 
@@ -10,7 +9,7 @@ use nodedb_types::access::Condition;
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, RelationName, Result};
 
-use super::name::Scope;
+use super::name::{NamedColumn, Scope};
 use super::{BindContext, Binder};
 use crate::rel::ColumnId;
 
@@ -82,7 +81,7 @@ pub(crate) fn is_policy_shadowed(
 }
 
 impl<'a> Binder<'a> {
-    fn recording(context: &'a BindContext<'a>) -> Binder<'a> {
+    pub(super) fn recording(context: &'a BindContext<'a>) -> Binder<'a> {
         let mut binder = Binder::new(context, &[]);
         // The conditions that policies and expiry add to a scan are not part of the text.
         binder.defines_view = true;
@@ -95,6 +94,24 @@ impl<'a> Binder<'a> {
         if let Some(resolutions) = &mut self.resolutions {
             let scope = &self.scopes[self.scopes.len() - 1 - depth];
             resolutions.push(resolution(scope, depth, column, field));
+        }
+    }
+
+    /// Records the columns of a `*` as if they were named one by one.
+    pub(super) fn record_star(&mut self, columns: &[NamedColumn]) {
+        if self.resolutions.is_none() {
+            return;
+        }
+        for column in columns {
+            let has_it = |scope: &Scope| {
+                let own = scope
+                    .relations
+                    .iter()
+                    .flat_map(|relation| &relation.columns);
+                own.chain(scope.merged_columns()).any(|c| c.id == column.id)
+            };
+            let depth = self.scopes.iter().rev().position(has_it);
+            self.record_column(depth.unwrap_or(0), column.id, None);
         }
     }
 

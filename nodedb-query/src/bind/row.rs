@@ -3,7 +3,7 @@
 //! There is no composite type. A row can only be compared, tested for NULL or searched in a list or a
 //! subquery, and is split into its columns there.
 
-use nodedb_sql::extension::SYMMETRIC;
+use nodedb_sql::extension::lower_bound;
 use nodedb_types::budget;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
@@ -205,10 +205,7 @@ impl Binder<'_> {
         low: &ast::Expr,
         high: &ast::Expr,
     ) -> Result<Expr> {
-        let (low, symmetric) = match symmetric_bound(low) {
-            Some(low) => (low, true),
-            None => (low, false),
-        };
+        let (low, symmetric) = lower_bound(low);
         // PostgreSQL evaluates it for each bound.
         let operand = self.operand(e)?.repeating_volatile();
         let within = |binder: &mut Self, low, high| -> Result<Expr> {
@@ -221,22 +218,6 @@ impl Binder<'_> {
             range = Expr::Or(vec![range, within(self, high, low)?]);
         }
         Ok(operand.around(range))
-    }
-}
-
-fn symmetric_bound(low: &ast::Expr) -> Option<&ast::Expr> {
-    let ast::Expr::Function(call) = low else {
-        return None;
-    };
-    let [ast::ObjectNamePart::Identifier(name)] = &call.name.0[..] else {
-        return None;
-    };
-    match &call.args {
-        ast::FunctionArguments::List(list) if name.value == SYMMETRIC => match &list.args[..] {
-            [ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(e))] => Some(e),
-            _ => None,
-        },
-        _ => None,
     }
 }
 

@@ -503,7 +503,11 @@ impl Binder<'_> {
             match item {
                 ast::SelectItem::UnnamedExpr(e) => {
                     let name = output_name(e);
-                    list.push((name, self.typed_into(e, into.get(list.len()))?));
+                    let place = into.get(list.len());
+                    list.push((
+                        name,
+                        self.keeping_label(e, |binder| binder.typed_into(e, place))?,
+                    ));
                 }
                 ast::SelectItem::ExprWithAlias { expr, alias } => {
                     let e = self.typed_into(expr, into.get(list.len()))?;
@@ -519,7 +523,8 @@ impl Binder<'_> {
                         ));
                     }
                     let columns = scope.star();
-                    self.note_star(options.wildcard_token.0.span, &scope, &columns);
+                    self.note_star(options.wildcard_token.0.span, None, &columns);
+                    self.record_star(&columns);
                     self.names_all(&columns);
                     for c in columns {
                         list.push((c.name.clone(), self.value_of(&c, false)));
@@ -551,17 +556,10 @@ impl Binder<'_> {
                     for c in &found.columns {
                         list.push((c.name.clone(), self.value_of(c, called == 0)));
                     }
-                    let whole = span.union(&options.wildcard_token.0.span);
-                    let columns = found.columns.clone();
-                    let mut relations = vec![found.clone()];
-                    let around = self.scopes.last().into_iter().flat_map(|s| &s.relations);
-                    relations.extend(around.filter(|r| r.schema != found.schema).cloned());
-                    let scope = Scope {
-                        relations,
-                        merged: Vec::new(),
-                    };
-                    self.note_star(whole, &scope, &columns);
-                    self.names_all(&columns);
+                    let found = found.clone();
+                    self.note_star(options.wildcard_token.0.span, Some(&found), &found.columns);
+                    self.record_star(&found.columns);
+                    self.names_all(&found.columns);
                 }
                 other => {
                     return Err(Failure::unsupported(format!("the select item \"{other}\"")));

@@ -1,55 +1,15 @@
 //! Sequences in statements: how functions name them, and who may give a value to an identity column.
 
-use std::borrow::Cow;
-
-use nodedb_sql::extension::OVERRIDING_SYSTEM;
-use nodedb_sql::extension::OVERRIDING_USER;
+use nodedb_sql::extension::Overriding;
 use nodedb_types::schema::Identity;
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
-use super::name::name_parts;
 use super::{Binder, Query};
 use crate::catalog_tables as tables;
 use crate::expr::{Expr, Unknown};
 use crate::rel::{ColumnId, Rel};
-
-/// What an INSERT says of values that it gives for identity columns.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Overriding {
-    /// They count, also where the column is always generated.
-    System,
-    /// They are ignored.
-    User,
-}
-
-impl Overriding {
-    /// The clause that a name in a list of columns stands for.
-    pub(super) fn of(name: &str) -> Option<Overriding> {
-        match name {
-            OVERRIDING_SYSTEM => Some(Overriding::System),
-            OVERRIDING_USER => Some(Overriding::User),
-            _ => None,
-        }
-    }
-}
-
-/// An INSERT without the column that stands for its `OVERRIDING` clause, and that clause.
-pub(super) fn overriding(insert: &ast::Insert) -> (Cow<'_, ast::Insert>, Option<Overriding>) {
-    let clause = insert.columns.last().and_then(|name| {
-        let [name] = name_parts(name).ok()?[..] else {
-            return None;
-        };
-        Overriding::of(&name.value)
-    });
-    if clause.is_none() {
-        return (Cow::Borrowed(insert), None);
-    }
-    let mut insert = insert.clone();
-    insert.columns.pop();
-    (Cow::Owned(insert), clause)
-}
 
 pub(super) fn is_default(e: &ast::Expr) -> bool {
     matches!(e, ast::Expr::Identifier(ident)

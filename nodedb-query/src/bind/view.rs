@@ -1,31 +1,57 @@
 //! Views: queries that are bound wherever they are named.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use nodedb_types::name::PUBLIC;
+use super::resolution::view_resolutions;
+use super::resolve::Resolver;
+use nodedb_sql::{parse, print};
 use nodedb_types::schema::View;
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState};
 use sqlparser::ast;
-use sqlparser::tokenizer::{Location, Span};
 
 use super::from::named;
-use super::name::{NamedColumn, NamedRelation, Scope};
+use super::name::{NamedColumn, NamedRelation};
 use super::{BindContext, Binder, Query};
-use crate::catalog_tables::{PG_CATALOG, qualified, quoted};
+use crate::catalog_tables::PG_CATALOG;
 use crate::rel::Rel;
 
-/// A view of a query; its id is still to be drawn. `names`: those given for its first columns.
+/// A view of a query, with its names resolved. Its id is not set yet. `names`: those given for its first columns.
 /// Fails with 42701 when two columns have one name.
 pub fn view_of(
     name: RelationName,
-    query: &str,
+    query: &ast::Query,
     names: &[String],
     context: &BindContext<'_>,
 ) -> Result<View> {
-    let mut binder = Binder::new(context, &[]);
-    binder.defines_view = true;
-    let bound = binder.query(&context.catalog.query(query)?)?;
+    for qualifies_from in [Some(1), None] {
+        let mut binder = Binder::recording(context);
+        binder.resolver = Some(Resolver::qualifying(qualifies_from));
+        let columns = columns_of(&mut binder, query, names)?;
+        print::stored_query(query)?;
+        let view = Arc::new(View {
+            id: CollectionId(0),
+            name: name.clone(),
+            query: binder.resolver.unwrap_or_default().edits.text(query),
+            columns,
+            reads: binder.reads,
+            comments: Default::default(),
+            access: Default::default(),
+        });
+        if view_resolutions(&view, context).ok() == binder.resolutions {
+            return Ok(Arc::unwrap_or_clone(view));
+        }
+    }
+    // A `*` is stored as a list of names, so each of them must name one column.
+    let what = "a view whose * stands for several columns of one name";
+    Err(Failure::unsupported(what).with_hint("Give these columns different names."))
+}
+
+fn columns_of(
+    binder: &mut Binder<'_>,
+    query: &ast::Query,
+    names: &[String],
+) -> Result<Vec<(String, DataType)>> {
+    let bound = binder.query(query)?;
     let bound = binder.show_names(bound)?;
     if !binder.parameters.is_empty() {
         let message = "there is no parameter $1";
@@ -44,51 +70,7 @@ pub fn view_of(
         }
         columns.push((name.clone(), column.data_type));
     }
-    let exact = said_exactly(query, &binder.exact);
-    // A `*` is stored as a list of names, so each of them must name one column.
-    let mut again = Binder::new(context, &[]);
-    again.defines_view = true;
-    if let Err(failure) = again.query(&context.catalog.query(&exact)?)
-        && failure.code() == SqlState::AmbiguousColumn
-    {
-        let what = "a view whose * stands for several columns of one name";
-        return Err(Failure::unsupported(what).with_hint("Give these columns different names."));
-    }
-    Ok(View {
-        id: CollectionId(0),
-        name,
-        query: exact,
-        columns,
-        reads: binder.reads,
-        comments: Default::default(),
-        access: Default::default(),
-    })
-}
-
-/// What a view's text says more exactly than the statement did, by where that stood: the columns that a `*` is,
-/// and the schemas of relations.
-pub(super) type Exact = BTreeMap<Location, (Location, String)>;
-
-/// A text that means the same for every reader, and whatever columns are added.
-pub(super) fn said_exactly(text: &str, exact: &Exact) -> String {
-    let byte = |at: &Location| -> usize {
-        let before = text.split_inclusive('\n').take(at.line as usize - 1);
-        let line = before.map(str::len).sum::<usize>();
-        let characters = text[line..].chars().take(at.column as usize - 1);
-        line + characters.map(char::len_utf8).sum::<usize>()
-    };
-    let (mut written, mut kept) = (String::new(), 0);
-    for (from, (to, exact)) in exact {
-        let (from, to) = (byte(from), byte(to));
-        written.push_str(&text[kept..from]);
-        // `TABLE t` is parsed as a query with a star.
-        match text[from..to].eq_ignore_ascii_case("table") {
-            true => written.push_str(&format!("SELECT {exact} FROM")),
-            false => written.push_str(exact),
-        }
-        kept = to;
-    }
-    written + &text[kept..]
+    Ok(columns)
 }
 
 /// The types that a view's query gives now.
@@ -101,43 +83,16 @@ pub fn view_types(view: &Arc<View>, context: &BindContext<'_>) -> Result<Vec<Dat
 }
 
 impl Binder<'_> {
-    /// Remembers what a `*` stands for, so that a view has the same columns for good.
-    pub(super) fn note_star(&mut self, span: Span, scope: &Scope, columns: &[NamedColumn]) {
-        if self.view.is_some() || span.start.line == 0 {
-            return;
-        }
-        let shown = columns.iter().map(|column| {
-            let is_merged = scope.merged_columns().any(|merged| merged.id == column.id);
-            let has = |r: &&NamedRelation| r.columns.iter().any(|c| c.id == column.id);
-            let of = scope.relations.iter().find(has).filter(|_| !is_merged);
-            match of.filter(|relation| !relation.name.is_empty()) {
-                Some(of) => {
-                    let relation = of.shown_beside(&scope.relations);
-                    format!("{relation}.{}", quoted(&column.name))
-                }
-                None => quoted(&column.name),
-            }
-        });
-        let shown: Vec<String> = shown.collect();
-        self.exact.insert(span.start, (span.end, shown.join(", ")));
-    }
-
-    /// Remembers the schema of a relation that is named without one.
-    pub(super) fn note_relation(&mut self, span: Span, name: &RelationName) {
-        if self.view.is_none() && span.start.line > 0 && name.schema() != PUBLIC {
-            self.exact.insert(span.start, (span.end, qualified(name)));
-        }
-    }
-
     /// A view's query sees nothing of the statement that names the view.
     pub(super) fn query_of_view(&mut self, view: &Arc<View>) -> Result<Query> {
-        let query = self.context.catalog.query(&view.query)?;
+        let query = parse::query(&view.query)?;
         let ctes = std::mem::take(&mut self.ctes);
         let reads = std::mem::take(&mut self.reads);
         let path = std::mem::take(&mut self.path);
         let policy_reads = self.policy_reads.take();
         let around = self.view.replace(view.clone());
-        let bound = self.nested(|binder| binder.seeing(0, |binder| binder.query(&query)));
+        let bind = |binder: &mut Self| binder.seeing(0, |binder| binder.query(&query));
+        let bound = self.unresolved(|binder| binder.nested(bind));
         self.view = around;
         self.policy_reads = policy_reads;
         self.path = path;

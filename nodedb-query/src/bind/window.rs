@@ -1,9 +1,10 @@
 //! Window functions: calls with OVER.
 
+use nodedb_sql::extension::{window_base, without_base};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast::{self, Spanned};
 
-use super::frame::{exclusion, without_base};
+use super::frame::exclusion;
 use super::name::fold_case;
 use super::select::sort_key;
 use super::{Binder, Clause, common_type_of, type_of};
@@ -92,7 +93,7 @@ impl Binder<'_> {
     /// Copies PARTITION BY and ORDER BY from the named window that a window refers to. The result's name
     /// has only the `EXCLUDE` option.
     fn complete(&self, spec: &ast::WindowSpec) -> Result<ast::WindowSpec> {
-        let (_, Some(name)) = exclusion(spec.window_name.as_ref()) else {
+        let (Some(name), _) = window_base(spec) else {
             return Ok(spec.clone());
         };
         let base = self.named_window(&name)?;
@@ -118,7 +119,7 @@ impl Binder<'_> {
             false => spec.order_by.clone(),
         };
         Ok(ast::WindowSpec {
-            window_name: without_base(spec.window_name.as_ref()),
+            window_name: without_base(spec),
             partition_by: base.partition_by.clone(),
             order_by,
             window_frame: spec.window_frame.clone(),
@@ -192,7 +193,7 @@ impl Binder<'_> {
             let e = self.typed(&item.expr)?;
             order.push(sort_key(e, item)?);
         }
-        let (exclude, _) = exclusion(spec.window_name.as_ref());
+        let exclude = exclusion(&spec);
         let frame = match &spec.window_frame {
             Some(frame) => Some(self.frame(frame, exclude, &mut order)?),
             None => None,

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::expression::RowRewrite;
 use nodedb_bridge::plan::{OnConflict, RowAction, RowWrite};
+use nodedb_sql::extension;
 use nodedb_types::access::{PolicyCommand, Privilege};
 use nodedb_types::limits::COLUMNS_MAX;
 use nodedb_types::schema::DOCUMENT;
@@ -27,7 +28,7 @@ use super::name::{NamedRelation, Scope, fold_case, schema_and_name};
 use super::permit::Relation;
 use super::policy::RowCheck;
 use super::select::exact;
-use super::sequence::{is_default, overriding};
+use super::sequence::is_default;
 use super::{Binder, Query, Template, type_of};
 use crate::catalog::ResultColumn;
 use crate::expr::checks::Checks;
@@ -102,8 +103,7 @@ type BoundWrite = (Command, Template, Vec<ResultColumn>);
 
 impl Binder<'_> {
     pub(super) fn insert(&mut self, insert: &ast::Insert) -> Result<BoundWrite> {
-        let (insert, overriding) = overriding(insert);
-        let insert = &*insert;
+        let (columns, overriding) = extension::insert_columns(&insert.columns);
         self.overriding = overriding;
         refuse_insert_clauses(insert)?;
         let ast::TableObject::TableName(name) = &insert.table else {
@@ -114,7 +114,7 @@ impl Binder<'_> {
         let alias = insert.table_alias.as_ref().map(|a| fold_case(&a.alias));
         let (scan, relation) = self.target(name, alias)?;
         let collection = scan.collection.clone();
-        let (mut targets, fields) = self.insert_columns(insert, &collection)?;
+        let (mut targets, fields) = self.insert_columns(columns, &collection)?;
         let source = match &insert.source {
             // DEFAULT VALUES.
             None => {
@@ -123,7 +123,7 @@ impl Binder<'_> {
             }
             Some(query) => self.insert_source(query, &collection, (&targets, &fields))?,
         };
-        if insert.columns.is_empty() {
+        if columns.is_empty() {
             // Columns that nothing is given for have their defaults where none are named.
             let width = match &source {
                 Source::Rows(rows) => rows.first().map_or(0, Vec::len),
@@ -300,14 +300,14 @@ impl Binder<'_> {
 
     fn insert_columns(
         &mut self,
-        insert: &ast::Insert,
+        columns: &[ast::ObjectName],
         collection: &Collection,
     ) -> Result<(Vec<usize>, Fields)> {
         let (mut targets, mut fields) = (Vec::new(), Fields::new());
-        if insert.columns.is_empty() {
+        if columns.is_empty() {
             targets.extend(collection.shown().map(|(at, _)| at));
         }
-        for column in &insert.columns {
+        for column in columns {
             let (_, name, span) = schema_and_name(column)?;
             let field = collection
                 .document()

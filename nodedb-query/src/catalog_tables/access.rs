@@ -191,7 +191,7 @@ fn defaults(snapshot: &Snapshot) -> Vec<Row> {
 }
 
 /// A condition with the parentheses that PostgreSQL puts around operators.
-fn condition(snapshot: &Snapshot, kept: Option<&String>) -> Value {
+fn condition(kept: Option<&String>) -> Value {
     let Some(kept) = kept else {
         return NULL;
     };
@@ -207,7 +207,7 @@ fn condition(snapshot: &Snapshot, kept: Option<&String>) -> Value {
                 | ast::Expr::Cast { .. }
         )
     };
-    match snapshot.catalog.expression(kept) {
+    match nodedb_sql::parse::expression(kept) {
         Ok(e) if !is_plain(&e) => text(format!("({kept})")),
         _ => text(kept),
     }
@@ -242,8 +242,8 @@ fn policies(snapshot: &Snapshot) -> Vec<Row> {
             }),
             Value::Bool(policy.is_permissive),
             roles.collect::<Vec<i64>>().into(),
-            condition(snapshot, policy.using.as_ref().map(|c| &c.text)),
-            condition(snapshot, policy.check.as_ref().map(|c| &c.text)),
+            condition(policy.using.as_ref().map(|c| &c.text)),
+            condition(policy.check.as_ref().map(|c| &c.text)),
         ]
     })
 }
@@ -267,8 +267,8 @@ fn policy_view(snapshot: &Snapshot) -> Vec<Row> {
             }),
             roles.into(),
             text(policy.command.word()),
-            condition(snapshot, policy.using.as_ref().map(|c| &c.text)),
-            condition(snapshot, policy.check.as_ref().map(|c| &c.text)),
+            condition(policy.using.as_ref().map(|c| &c.text)),
+            condition(policy.check.as_ref().map(|c| &c.text)),
         ]
     })
 }

@@ -10,6 +10,7 @@ use nodedb_types::{
     Collection, CollectionId, DataType, Failure, Index, NamespaceId, RelationName, Result,
     SqlState, Value,
 };
+use sqlparser::ast;
 
 use super::sequence::sequence_oid;
 use crate::catalog::Catalog;
@@ -223,7 +224,7 @@ pub fn index_definition(collection: &Collection, index: &Index) -> String {
         .map(|(at, c)| {
             let column = &collection.columns[*c];
             let mut shown = match column.is_hidden {
-                true => column.name.clone(),
+                true => shown_expression(collection, &column.name),
                 false => quoted(&column.name),
             };
             if let Some(class) = &index.operator_class {
@@ -268,6 +269,21 @@ pub fn index_definition(collection: &Collection, index: &Index) -> String {
         text.push_str(&format!(" WHERE ({condition})"));
     }
     text
+}
+
+/// An indexed expression. A field that has become a column is shown as any other column.
+fn shown_expression(collection: &Collection, expression: &str) -> String {
+    let column = match nodedb_sql::parse::expression(expression) {
+        Ok(ast::Expr::Nested(inner)) => match *inner {
+            ast::Expr::Identifier(name) => nodedb_sql::name::fold(&name).ok(),
+            _ => None,
+        },
+        _ => None,
+    };
+    match column.filter(|name| collection.column(name).is_some()) {
+        Some(name) => quoted(&name),
+        None => expression.to_owned(),
+    }
 }
 
 /// (index, number of the column in it, name).

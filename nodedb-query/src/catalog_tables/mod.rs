@@ -8,6 +8,7 @@
 //! sequence's, and those of a primary key's index and constraint lie in ranges of their own.
 
 mod access;
+mod definitions;
 mod description;
 mod granted;
 mod lookup;
@@ -16,7 +17,6 @@ mod pg_other;
 mod privilege;
 mod schema;
 mod sequence;
-mod shadowed;
 
 use std::sync::Arc;
 
@@ -84,7 +84,7 @@ static TABLES: &[&[Table]] = &[
     schema::TABLES,
     granted::TABLES,
     sequence::TABLES,
-    shadowed::TABLES,
+    definitions::TABLES,
 ];
 
 impl Table {

@@ -75,21 +75,12 @@ impl Catalog for Fake {
     fn views(&self) -> Vec<Arc<nodedb_types::schema::View>> {
         Vec::new()
     }
-    fn query(&self, text: &str) -> Result<sqlparser::ast::Query> {
-        Err(Failure::internal(text.to_owned()))
-    }
     fn streams(&self) -> Vec<Arc<Stream>> {
         Vec::new()
     }
     fn sequences(&self) -> Vec<crate::catalog::SequenceState> {
         Vec::new()
     }
-    fn expression(&self, text: &str) -> Result<sqlparser::ast::Expr> {
-        let dialect = sqlparser::dialect::PostgreSqlDialect {};
-        let parser = sqlparser::parser::Parser::new(&dialect).try_with_sql(text);
-        Ok(parser.unwrap().parse_expr().unwrap())
-    }
-
     fn settings(&self) -> Vec<Setting> {
         Vec::new()
     }

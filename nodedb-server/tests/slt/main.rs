@@ -11,9 +11,11 @@
 //! ways. `NODEDB_TEST_FILE` selects files by a part of their name, and runs them in all ways.
 //!
 //! `script` reads the files, `channel` runs one statement, `run` compares, `node` starts a node.
+//! `printing` checks the SQL printer with the statements of all files.
 
 mod channel;
 mod node;
+mod printing;
 mod run;
 mod script;
 

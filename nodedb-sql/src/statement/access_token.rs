@@ -1,13 +1,14 @@
 //! `CREATE TOKEN`, `DROP TOKEN` and `SHOW TOKENS`.
 
 use sqlparser::ast::Ident;
-use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 
-use crate::parse::{ParseResult, words};
+use super::Statement;
+use crate::grammar::{Grammar, ParseResult};
+use crate::print::{Literal, Print, Printer, clause, when};
 
 /// A statement about access tokens. Without a role it means the session's own.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum TokenStatement {
     /// `CREATE TOKEN name [FOR role] VALID FOR 'interval'`.
     Create {
@@ -25,96 +26,69 @@ pub enum TokenStatement {
     Show,
 }
 
-/// Reads a statement about access tokens; `None` where another one stands.
-pub(crate) fn access_token(parser: &mut Parser) -> ParseResult<Option<TokenStatement>> {
-    if words(parser, &["create", "token"]) {
-        let name = parser.parse_identifier()?;
-        let role = role(parser)?;
-        if !words(parser, &["valid", "for"]) {
-            let next = parser.peek_token();
-            return Ok(parser.expected("VALID FOR", next)?);
-        }
-        let valid_for = parser.parse_literal_string()?;
-        return Ok(Some(TokenStatement::Create {
-            name,
-            role,
-            valid_for,
-        }));
+impl From<TokenStatement> for Statement {
+    fn from(statement: TokenStatement) -> Statement {
+        Statement::AccessToken(Box::new(statement))
     }
-    if words(parser, &["drop", "token"]) {
-        let if_exists = parser.parse_keywords(&[Keyword::IF, Keyword::EXISTS]);
-        let name = parser.parse_identifier()?;
-        let role = role(parser)?;
-        return Ok(Some(TokenStatement::Drop {
-            name,
-            role,
-            if_exists,
-        }));
-    }
-    Ok(words(parser, &["show", "tokens"]).then_some(TokenStatement::Show))
 }
 
-fn role(parser: &mut Parser) -> ParseResult<Option<Ident>> {
-    Ok(match words(parser, &["for"]) {
-        true => Some(parser.parse_identifier()?),
-        false => None,
-    })
+pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("create token")?;
+    let (name, role) = (parser.name()?, parser.after("for", Grammar::name)?);
+    parser.need("valid for")?;
+    Ok(TokenStatement::Create {
+        name,
+        role,
+        valid_for: parser.string()?,
+    }
+    .into())
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::parse::{Statement, parse};
-
-    fn one(text: &str) -> TokenStatement {
-        match parse(text).expect(text).remove(0).statement {
-            Statement::AccessToken(statement) => *statement,
-            other => panic!("{text}: {other:?}"),
-        }
+pub(super) fn drop(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("drop token")?;
+    let (if_exists, name) = (parser.eat("if exists"), parser.name()?);
+    Ok(TokenStatement::Drop {
+        name,
+        role: parser.after("for", Grammar::name)?,
+        if_exists,
     }
+    .into())
+}
 
-    #[test]
-    fn statements_about_tokens() {
-        assert!(matches!(
-            one("CREATE TOKEN ci VALID FOR '30 days'"),
-            TokenStatement::Create { name, role: None, valid_for }
-                if name.value == "ci" && valid_for == "30 days"
-        ));
-        assert!(matches!(
-            one("create token \"CI 2\" for ada valid for '1 year'"),
-            TokenStatement::Create { name, role: Some(role), .. }
-                if name.value == "CI 2" && role.value == "ada"
-        ));
-        assert!(matches!(
-            one("DROP TOKEN ci"),
-            TokenStatement::Drop {
-                role: None,
-                if_exists: false,
-                ..
-            }
-        ));
-        assert!(matches!(
-            one("DROP TOKEN IF EXISTS ci FOR ada"),
-            TokenStatement::Drop {
-                role: Some(_),
-                if_exists: true,
-                ..
-            }
-        ));
-        assert!(matches!(one("SHOW TOKENS"), TokenStatement::Show));
-    }
+pub(super) fn show(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("show tokens")?;
+    Ok(TokenStatement::Show.into())
+}
 
-    #[test]
-    fn a_token_needs_an_end() {
-        for text in [
-            "CREATE TOKEN",
-            "CREATE TOKEN ci",
-            "CREATE TOKEN ci FOR ada",
-            "CREATE TOKEN ci VALID FOR",
-            "CREATE TOKEN ci VALID FOR 30",
-            "CREATE TOKEN ci VALID FOR '30 days' FOR ada",
-        ] {
-            parse(text).expect_err(text);
+impl Print for TokenStatement {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self {
+            TokenStatement::Create {
+                name,
+                role,
+                valid_for,
+            } => {
+                out.put((
+                    "CREATE TOKEN ",
+                    name,
+                    clause(" FOR ", role),
+                    " VALID FOR ",
+                    Literal(valid_for),
+                ));
+            }
+            TokenStatement::Drop {
+                name,
+                role,
+                if_exists,
+            } => {
+                out.put((
+                    "DROP TOKEN ",
+                    when(*if_exists, "IF EXISTS "),
+                    name,
+                    clause(" FOR ", role),
+                ));
+            }
+            TokenStatement::Show => out.put("SHOW TOKENS"),
         }
     }
 }

@@ -1,15 +1,16 @@
 //! `COMMENT ON … IS …`.
 
-use nodedb_types::Failure;
 use sqlparser::ast::{Ident, ObjectName};
-use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
-use crate::parse::{ParseError, ParseResult, words};
+use super::Statement;
+use super::schema::SchemaStatement;
+use crate::grammar::{Grammar, ParseResult, unsupported};
+use crate::print::{Literal, Print, Printer};
 
 /// What a comment is about.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum Subject {
     Table(ObjectName),
     View(ObjectName),
@@ -24,45 +25,61 @@ pub enum Subject {
     },
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Comment {
     pub subject: Subject,
-    /// `None` takes away what was said.
+    /// `None` removes the comment.
     pub text: Option<String>,
 }
 
-/// Reads a COMMENT; `None` where another statement stands.
-pub(crate) fn comment(parser: &mut Parser) -> ParseResult<Option<Comment>> {
-    if !words(parser, &["comment", "on"]) {
-        return Ok(None);
-    }
+pub(super) fn comment(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("comment on")?;
     let kind = parser.next_token();
     let Token::Word(word) = &kind.token else {
         return Ok(parser.expected("a kind of object", kind)?);
     };
     let subject = match word.value.to_lowercase().as_str() {
-        "table" | "collection" => Subject::Table(parser.parse_object_name(false)?),
-        "view" => Subject::View(parser.parse_object_name(false)?),
-        "index" => Subject::Index(parser.parse_object_name(false)?),
-        "sequence" => Subject::Sequence(parser.parse_object_name(false)?),
-        "schema" => Subject::Schema(parser.parse_identifier()?),
-        "column" => Subject::Column(parser.parse_object_name(false)?),
+        "table" | "collection" => Subject::Table(parser.qualified_name()?),
+        "view" => Subject::View(parser.qualified_name()?),
+        "index" => Subject::Index(parser.qualified_name()?),
+        "sequence" => Subject::Sequence(parser.qualified_name()?),
+        "schema" => Subject::Schema(parser.name()?),
+        "column" => Subject::Column(parser.qualified_name()?),
         "constraint" => {
-            let name = parser.parse_identifier()?;
-            parser.expect_keyword(Keyword::ON)?;
-            let table = parser.parse_object_name(false)?;
+            let name = parser.name()?;
+            parser.need("on")?;
+            if matches!(parser.ahead(1), Token::Word(_)) && !parser.sees("domain is") {
+                parser.refuse(&["domain"], "")?;
+            }
+            let table = parser.qualified_name()?;
             Subject::Constraint { name, table }
         }
         other => {
             let what = format!("COMMENT ON {}", other.to_uppercase());
-            return Err(ParseError::Refused(Failure::unsupported(what)));
+            return unsupported(what);
         }
     };
-    parser.expect_keyword(Keyword::IS)?;
-    let text = match parser.parse_keyword(Keyword::NULL) {
+    parser.need("is")?;
+    let text = match parser.eat("null") {
         true => None,
-        false => Some(parser.parse_literal_string()?),
+        false => Some(parser.string()?),
     };
     let text = text.filter(|text| !text.is_empty());
-    Ok(Some(Comment { subject, text }))
+    Ok(SchemaStatement::Comment(Comment { subject, text }).into())
+}
+
+impl Print for Comment {
+    fn print(&self, out: &mut Printer<'_>) {
+        out.put("COMMENT ON ");
+        match &self.subject {
+            Subject::Table(name) => out.put(("TABLE ", name)),
+            Subject::View(name) => out.put(("VIEW ", name)),
+            Subject::Index(name) => out.put(("INDEX ", name)),
+            Subject::Sequence(name) => out.put(("SEQUENCE ", name)),
+            Subject::Schema(name) => out.put(("SCHEMA ", name)),
+            Subject::Column(name) => out.put(("COLUMN ", name)),
+            Subject::Constraint { name, table } => out.put(("CONSTRAINT ", name, " ON ", table)),
+        }
+        out.put((" IS ", Literal(self.text.as_deref().unwrap_or_default())));
+    }
 }

@@ -3,16 +3,17 @@
 //! Either way the options become one list of names and values, which `session::copy` understands.
 
 use sqlparser::ast;
-use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
-use nodedb_types::Failure;
-
-use crate::parse::{ParseError, ParseResult, Statement, parse, words};
+use super::Statement;
+use crate::build::Sql;
+use crate::grammar::{Grammar, ParseResult, unsupported};
+use crate::print::{Literal, Name, Print, Printer, items};
+use crate::sql;
 
 /// `COPY relation [(columns)] FROM STDIN [options]`.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct CopyFrom {
     pub relation: ast::ObjectName,
     pub columns: Vec<ast::Ident>,
@@ -29,7 +30,7 @@ pub enum CopyValue {
 }
 
 /// `COPY relation [(columns)] TO { STDOUT | 'file' } [options]`, and the same of a query.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct CopyTo {
     /// What is sent if it is a whole table.
     pub table: Option<ast::ObjectName>,
@@ -40,39 +41,37 @@ pub struct CopyTo {
     pub options: Vec<(String, CopyValue)>,
 }
 
-/// Reads what follows the word COPY.
-pub(crate) fn copy(parser: &mut Parser) -> ParseResult<Statement> {
-    let refused = |what: &str| ParseError::Refused(Failure::unsupported(what));
-    if parser.consume_token(&Token::LParen) {
-        let query = ast::Statement::Query(parser.parse_query()?);
-        parser.expect_token(&Token::RParen)?;
-        parser.expect_keyword(Keyword::TO)?;
+pub(super) fn copy(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("copy")?;
+    if parser.sees("(") {
+        let query = parser.in_parentheses(super::data::data)?;
+        if !matches!(&query, ast::Statement::Query(query) if !crate::query::writes(query)) {
+            return unsupported("COPY of a statement that writes");
+        }
+        parser.need("to")?;
         return copy_to(parser, None, query);
     }
-    let relation = parser.parse_object_name(false)?;
-    let columns =
-        parser.parse_parenthesized_column_list(sqlparser::parser::IsOptional::Optional, false)?;
-    if parser.parse_keyword(Keyword::TO) {
-        let table = columns.is_empty().then(|| relation.clone());
-        let columns = columns.iter().map(ToString::to_string);
-        let columns = match columns.len() {
-            0 => "*".to_owned(),
-            _ => columns.collect::<Vec<_>>().join(", "),
+    parser.refuse(&["binary"], " before the table of COPY")?;
+    let (relation, columns) = (parser.qualified_name()?, parser.optional_names()?);
+    if parser.eat("to") {
+        let list = match columns.is_empty() {
+            true => sql!("*"),
+            false => Sql::list(
+                columns
+                    .iter()
+                    .map(|name| Sql::name(&crate::name::lowered(name))),
+            ),
         };
-        let text = format!("SELECT {columns} FROM {relation}");
-        let parsed = parse(&text).map_err(ParseError::Refused)?.remove(0);
-        let Statement::Sql(query) = parsed.statement else {
-            return Err(refused("COPY of this relation"));
-        };
-        return copy_to(parser, table, *query);
+        let query = sql!("SELECT {} FROM {}", list, Sql::written(&relation)).tree()?;
+        return copy_to(parser, columns.is_empty().then_some(relation), query);
     }
-    parser.expect_keyword(Keyword::FROM)?;
-    if !parser.parse_keyword(Keyword::STDIN) {
-        return Err(refused("COPY from anything but STDIN"));
+    parser.need("from")?;
+    if !parser.eat("stdin") {
+        return unsupported("COPY from anything but STDIN");
     }
     let options = options(parser)?;
-    if parser.parse_keyword(Keyword::WHERE) {
-        return Err(refused("WHERE in COPY"));
+    if parser.eat("where") {
+        return unsupported("WHERE in COPY");
     }
     Ok(Statement::Copy(Box::new(CopyFrom {
         relation,
@@ -86,14 +85,12 @@ fn copy_to(
     table: Option<ast::ObjectName>,
     query: ast::Statement,
 ) -> ParseResult<Statement> {
-    let file = match parser.parse_keyword(Keyword::STDOUT) {
+    let file = match parser.eat("stdout") {
         true => None,
-        false if parser.parse_keyword(Keyword::PROGRAM) => {
-            return Err(ParseError::Refused(Failure::unsupported(
-                "COPY to a program",
-            )));
+        false if parser.eat("program") => {
+            return unsupported("COPY to a program");
         }
-        false => Some(parser.parse_literal_string()?),
+        false => Some(parser.string()?),
     };
     let options = options(parser)?;
     Ok(Statement::CopyTo(Box::new(CopyTo {
@@ -105,15 +102,15 @@ fn copy_to(
 }
 
 fn options(parser: &mut Parser) -> ParseResult<Vec<(String, CopyValue)>> {
-    let with = parser.parse_keyword(Keyword::WITH);
-    if !parser.consume_token(&Token::LParen) {
+    let with = parser.eat("with");
+    if !parser.eat("(") {
         return old_options(parser, with);
     }
     let mut options = vec![option(parser)?];
-    while parser.consume_token(&Token::Comma) {
+    while parser.eat(",") {
         options.push(option(parser)?);
     }
-    parser.expect_token(&Token::RParen)?;
+    parser.need(")")?;
     Ok(options)
 }
 
@@ -123,13 +120,11 @@ fn is_end(token: &Token) -> bool {
 
 /// `name`, `name value` or `name (columns)`.
 fn option(parser: &mut Parser) -> ParseResult<(String, CopyValue)> {
-    let name = parser.parse_identifier()?.value.to_lowercase();
+    let name = parser.name()?.value.to_lowercase();
     let value = match parser.peek_token_ref().token {
         ref token if is_end(token) => CopyValue::None,
-        Token::LParen => CopyValue::Columns(
-            parser
-                .parse_parenthesized_column_list(sqlparser::parser::IsOptional::Mandatory, false)?,
-        ),
+        Token::LParen => CopyValue::Columns(parser.names()?),
+        Token::Mul => return unsupported("* in an option of COPY"),
         _ => CopyValue::Text(text(parser)?),
     };
     Ok((name, value))
@@ -139,7 +134,7 @@ fn option(parser: &mut Parser) -> ParseResult<(String, CopyValue)> {
 fn text(parser: &mut Parser) -> ParseResult<String> {
     let next = parser.next_token();
     match next.token {
-        Token::SingleQuotedString(text) | Token::EscapedStringLiteral(text) => Ok(text),
+        Token::SingleQuotedString(text) => Ok(text),
         Token::Number(number, _) => Ok(number),
         Token::Word(word) => Ok(match word.quote_style {
             Some(_) => word.value,
@@ -156,35 +151,76 @@ fn old_options(parser: &mut Parser, with: bool) -> ParseResult<Vec<(String, Copy
     let word = |word: &str| CopyValue::Text(word.to_owned());
     loop {
         let list = |parser: &mut Parser| -> ParseResult<CopyValue> {
-            let columns = parser.parse_comma_separated(|p| p.parse_identifier())?;
+            let columns = parser.list(Grammar::name)?;
             Ok(CopyValue::Columns(columns))
         };
-        if words(parser, &["csv"]) {
+        if parser.eat("csv") {
             add("format", word("csv"));
-        } else if words(parser, &["binary"]) {
+        } else if parser.eat("binary") {
             add("format", word("binary"));
-        } else if words(parser, &["header"]) {
+        } else if parser.eat("header") {
             add("header", word("true"));
-        } else if words(parser, &["freeze"]) {
+        } else if parser.eat("freeze") {
             add("freeze", word("true"));
-        } else if words(parser, &["force", "not", "null"]) {
+        } else if parser.eat("force not null") {
             add("force_not_null", list(parser)?);
-        } else if words(parser, &["force", "null"]) {
+        } else if parser.eat("force null") {
             add("force_null", list(parser)?);
-        } else if words(parser, &["force", "quote"]) {
+        } else if parser.eat("force quote") {
+            parser.refuse(&["*"], " in an option of COPY")?;
             add("force_quote", list(parser)?);
         } else {
             let names = ["delimiter", "null", "quote", "escape", "encoding"];
-            let Some(name) = names.into_iter().find(|name| words(parser, &[name])) else {
+            let Some(name) = names.into_iter().find(|name| parser.eat(name)) else {
                 break;
             };
-            let _ = parser.parse_keyword(Keyword::AS);
+            parser.eat("as");
             add(name, CopyValue::Text(text(parser)?));
         }
     }
     if options.is_empty() && with {
-        let next = parser.peek_token();
-        return Ok(parser.expected("an option", next)?);
+        return parser.unexpected("an option");
     }
     Ok(options)
+}
+
+fn put_options(options: &[(String, CopyValue)], out: &mut Printer<'_>) {
+    let options = options.iter().map(|(name, value)| (Name(name), value));
+    out.put(items(" (", &options.collect::<Vec<_>>(), ")"));
+}
+
+impl Print for CopyValue {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self {
+            CopyValue::None => {}
+            CopyValue::Text(text) => out.put((" ", Literal(text))),
+            CopyValue::Columns(columns) => out.put((" (", columns, ")")),
+        }
+    }
+}
+
+impl Print for CopyFrom {
+    fn print(&self, out: &mut Printer<'_>) {
+        out.put((
+            "COPY ",
+            &self.relation,
+            items(" (", &self.columns, ")"),
+            " FROM STDIN",
+        ));
+        put_options(&self.options, out);
+    }
+}
+
+impl Print for CopyTo {
+    fn print(&self, out: &mut Printer<'_>) {
+        match &self.table {
+            Some(table) => out.put(("COPY ", table, " TO ")),
+            None => out.put(("COPY (", &self.query, ") TO ")),
+        }
+        match &self.file {
+            Some(file) => out.put(Literal(file)),
+            None => out.put("STDOUT"),
+        }
+        put_options(&self.options, out);
+    }
 }

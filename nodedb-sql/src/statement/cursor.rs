@@ -1,12 +1,12 @@
 //! `DECLARE`, `FETCH`, `MOVE` and `CLOSE`, and statements that clients prepare in SQL.
 
 use sqlparser::ast::{self, Ident};
-use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
-use crate::parse::{ParseResult, Statement, parse_one, words};
-use crate::spelling::is_word;
+use super::Statement;
+use crate::grammar::{Grammar, ParseResult, invalid, unsupported};
+use crate::print::{Print, Printer, Words, items, when};
 
 /// Where a cursor goes from where it is. A count of `None` stands for all rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub enum Direction {
     Relative(i64),
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum CursorStatement {
     Declare {
         name: Ident,
@@ -37,78 +37,67 @@ pub enum CursorStatement {
     Close { name: Option<Ident> },
 }
 
-/// Reads one of these; `None` where another statement stands.
-pub(crate) fn cursor(parser: &mut Parser) -> ParseResult<Option<CursorStatement>> {
-    if words(parser, &["declare"]) {
-        return declare(parser).map(Some);
-    }
-    let moves = words(parser, &["move"]);
-    if moves || words(parser, &["fetch"]) {
-        let direction = direction(parser)?;
-        let _ = parser.parse_keyword(Keyword::FROM) || parser.parse_keyword(Keyword::IN);
-        let name = parser.parse_identifier()?;
-        return Ok(Some(CursorStatement::Fetch {
-            name,
-            direction,
-            moves,
-        }));
-    }
-    if words(parser, &["close"]) {
-        let name = match words(parser, &["all"]) {
-            true => None,
-            false => Some(parser.parse_identifier()?),
-        };
-        return Ok(Some(CursorStatement::Close { name }));
-    }
-    Ok(None)
+pub(super) fn fetch(parser: &mut Parser) -> ParseResult<Statement> {
+    let moves = parser.sees("move");
+    parser.skip();
+    let direction = direction(parser)?;
+    let _ = parser.eat("from") || parser.eat("in");
+    let name = parser.name()?;
+    Ok(Statement::Cursor(Box::new(CursorStatement::Fetch {
+        name,
+        direction,
+        moves,
+    })))
 }
 
-fn declare(parser: &mut Parser) -> ParseResult<CursorStatement> {
-    let name = parser.parse_identifier()?;
+pub(super) fn close(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("close")?;
+    let name = name_or_all(parser)?;
+    Ok(Statement::Cursor(Box::new(CursorStatement::Close { name })))
+}
+
+fn name_or_all(parser: &mut Parser) -> ParseResult<Option<Ident>> {
+    (!parser.eat("all")).then(|| parser.name()).transpose()
+}
+
+pub(super) fn declare(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("declare")?;
+    let name = parser.name()?;
     let mut scrolls = false;
-    // What a cursor reads does not change while it is open, whatever is said of that.
+    // What a cursor reads does not change while it is open, so these words have no effect.
     loop {
-        if words(parser, &["no", "scroll"]) {
+        if parser.eat("no scroll") {
             scrolls = false;
-        } else if words(parser, &["scroll"]) {
+        } else if parser.eat("scroll") {
             scrolls = true;
         } else if !["binary", "insensitive", "asensitive"]
             .iter()
-            .any(|word| words(parser, &[word]))
+            .any(|word| parser.eat(word))
         {
             break;
         }
     }
-    if !words(parser, &["cursor"]) {
-        return Ok(parser.expected_ref("CURSOR", parser.peek_token_ref())?);
+    if !parser.eat("cursor") {
+        return parser.unexpected("CURSOR");
     }
-    let is_held = words(parser, &["with", "hold"]);
-    words(parser, &["without", "hold"]);
-    parser.expect_keyword(Keyword::FOR)?;
+    let is_held = parser.eat("with hold");
+    parser.eat("without hold");
+    parser.need("for")?;
     let query = Box::new(ast::Statement::Query(parser.parse_query()?));
-    Ok(CursorStatement::Declare {
+    Ok(Statement::Cursor(Box::new(CursorStatement::Declare {
         name,
         scrolls,
         is_held,
         query,
-    })
+    })))
 }
 
 /// A number with its sign; `None` where something else stands.
 fn number(parser: &mut Parser) -> ParseResult<Option<i64>> {
-    let is_negative = parser.consume_token(&Token::Minus);
-    let _ = !is_negative && parser.consume_token(&Token::Plus);
-    let Token::Number(digits, _) = &parser.peek_token_ref().token else {
-        return match is_negative {
-            true => Ok(parser.expected_ref("a number", parser.peek_token_ref())?),
-            false => Ok(None),
-        };
-    };
-    let Ok(number) = digits.parse::<i64>() else {
-        return Ok(parser.expected_ref("a number", parser.peek_token_ref())?);
-    };
-    parser.next_token();
-    Ok(Some(if is_negative { -number } else { number }))
+    match parser.number().map(|number| number.parse()) {
+        Some(Err(_)) => invalid("the count of a cursor must be an integer"),
+        number => Ok(number.and_then(Result::ok)),
+    }
 }
 
 fn direction(parser: &mut Parser) -> ParseResult<Direction> {
@@ -125,7 +114,7 @@ fn direction(parser: &mut Parser) -> ParseResult<Direction> {
         return Ok(Direction::Forward(Some(1)));
     }
     let first = parser.peek_token_ref().token.clone();
-    let is = |word| is_word(&first, word);
+    let is = |word| crate::grammar::is(&first, word);
     let found = match () {
         () if is("next") => Direction::Forward(Some(1)),
         () if is("prior") => Direction::Backward(Some(1)),
@@ -135,7 +124,7 @@ fn direction(parser: &mut Parser) -> ParseResult<Direction> {
         () if is("absolute") || is("relative") => {
             parser.next_token();
             let Some(count) = number(parser)? else {
-                return Ok(parser.expected_ref("a number", parser.peek_token_ref())?);
+                return parser.unexpected("a number");
             };
             return Ok(match is("absolute") {
                 true => Direction::Absolute(count),
@@ -144,7 +133,7 @@ fn direction(parser: &mut Parser) -> ParseResult<Direction> {
         }
         () if is("forward") || is("backward") => {
             parser.next_token();
-            let count = match words(parser, &["all"]) {
+            let count = match parser.eat("all") {
                 true => None,
                 false => Some(number(parser)?.unwrap_or(1)),
             };
@@ -162,7 +151,7 @@ fn direction(parser: &mut Parser) -> ParseResult<Direction> {
 }
 
 /// A statement that a client gives a name.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum PreparedStatement {
     Prepare {
         name: Ident,
@@ -173,76 +162,126 @@ pub enum PreparedStatement {
         name: Ident,
         arguments: Vec<ast::Expr>,
     },
+    /// `None`: all of them.
+    Deallocate { name: Option<Ident> },
 }
 
-/// Reads `PREPARE` or `EXECUTE`; `None` where another statement stands.
-pub(crate) fn prepared(parser: &mut Parser) -> ParseResult<Option<PreparedStatement>> {
-    if words(parser, &["execute"]) {
-        let name = parser.parse_identifier()?;
-        let mut arguments = Vec::new();
-        if parser.consume_token(&Token::LParen) {
-            arguments = parser.parse_comma_separated(|p| p.parse_expr())?;
-            parser.expect_token(&Token::RParen)?;
-        }
-        return Ok(Some(PreparedStatement::Execute { name, arguments }));
+impl From<PreparedStatement> for Statement {
+    fn from(statement: PreparedStatement) -> Statement {
+        Statement::Prepared(Box::new(statement))
     }
-    let is_of_transaction = is_word(&parser.peek_nth_token_ref(1).token, "transaction");
-    if is_of_transaction || !words(parser, &["prepare"]) {
-        return Ok(None);
+}
+
+pub(super) fn prepare(parser: &mut Parser) -> ParseResult<Statement> {
+    if matches!(parser.ahead(2), Token::SingleQuotedString(_)) {
+        parser.refuse(&["prepare transaction"], "")?;
     }
-    let name = parser.parse_identifier()?;
-    let mut types = Vec::new();
-    if parser.consume_token(&Token::LParen) {
-        types = parser.parse_comma_separated(|p| p.parse_data_type())?;
-        parser.expect_token(&Token::RParen)?;
+    parser.need("prepare")?;
+    let name = parser.name()?;
+    let types = optional_list(parser, super::table::data_type)?;
+    parser.need("as")?;
+    if super::find(parser)?.class != super::Class::Data || parser.sees("explain") {
+        return unsupported("PREPARE of this kind of statement");
     }
-    parser.expect_keyword(Keyword::AS)?;
-    let statement = parse_one(parser)?;
-    Ok(Some(PreparedStatement::Prepare {
+    let (_, statement) = super::statement(parser)?;
+    Ok(PreparedStatement::Prepare {
         name,
         types,
         statement,
-    }))
+    }
+    .into())
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::parse::parse;
+pub(super) fn execute(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("execute")?;
+    let (name, arguments) = (parser.name()?, optional_list(parser, Grammar::expr)?);
+    Ok(PreparedStatement::Execute { name, arguments }.into())
+}
 
-    fn fetched(text: &str) -> (String, Direction) {
-        match parse(text).expect(text).remove(0).statement {
-            Statement::Cursor(cursor) => match *cursor {
-                CursorStatement::Fetch {
-                    name, direction, ..
-                } => (name.value, direction),
-                other => panic!("{other:?}"),
-            },
-            other => panic!("{other:?}"),
+pub(super) fn deallocate(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("deallocate")?;
+    if *parser.ahead(1) != Token::EOF {
+        parser.eat("prepare");
+    }
+    Ok(PreparedStatement::Deallocate {
+        name: name_or_all(parser)?,
+    }
+    .into())
+}
+
+fn optional_list<'a, T>(
+    parser: &mut Parser<'a>,
+    item: fn(&mut Parser<'a>) -> ParseResult<T>,
+) -> ParseResult<Vec<T>> {
+    match parser.sees("(") {
+        true => parser.in_parentheses(|parser| parser.list(item)),
+        false => Ok(Vec::new()),
+    }
+}
+
+impl Print for CursorStatement {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self {
+            CursorStatement::Declare {
+                name,
+                scrolls,
+                is_held,
+                query,
+            } => {
+                let kind = (
+                    when(*scrolls, " SCROLL"),
+                    " CURSOR",
+                    when(*is_held, " WITH HOLD"),
+                );
+                out.put(("DECLARE ", name, kind, " FOR ", query));
+            }
+            CursorStatement::Fetch {
+                name,
+                direction,
+                moves,
+            } => {
+                out.put((
+                    if *moves { "MOVE " } else { "FETCH " },
+                    direction,
+                    " FROM ",
+                    name,
+                ));
+            }
+            CursorStatement::Close { name } => {
+                out.put(("CLOSE ", name, when(name.is_none(), "ALL")))
+            }
         }
     }
+}
 
-    #[test]
-    fn directions_are_postgresqls() {
-        use Direction::{Absolute, Backward, Forward, Relative};
-        for (text, expected) in [
-            ("FETCH c", Forward(Some(1))),
-            ("FETCH FROM c", Forward(Some(1))),
-            ("FETCH NEXT FROM c", Forward(Some(1))),
-            ("FETCH 20 c", Forward(Some(20))),
-            ("FETCH -2 IN c", Backward(Some(2))),
-            ("FETCH ALL c", Forward(None)),
-            ("FETCH FORWARD 5 FROM c", Forward(Some(5))),
-            ("FETCH FORWARD ALL FROM c", Forward(None)),
-            ("FETCH BACKWARD c", Backward(Some(1))),
-            ("FETCH BACKWARD ALL c", Backward(None)),
-            ("MOVE ABSOLUTE -3 c", Absolute(-3)),
-            ("MOVE RELATIVE 0 FROM c", Relative(0)),
-            ("MOVE LAST c", Absolute(-1)),
-        ] {
-            assert_eq!(fetched(text), ("c".to_owned(), expected), "{text}");
+impl Print for Direction {
+    fn print(&self, out: &mut Printer<'_>) {
+        let count = |count: &Option<u64>| (count.map(Words), when(count.is_none(), "ALL"));
+        match self {
+            Direction::Forward(rows) => out.put(("FORWARD ", count(rows))),
+            Direction::Backward(rows) => out.put(("BACKWARD ", count(rows))),
+            Direction::Absolute(row) => out.put(("ABSOLUTE ", Words(row))),
+            Direction::Relative(rows) => out.put(("RELATIVE ", Words(rows))),
         }
-        assert_eq!(fetched("FETCH next"), ("next".to_owned(), Forward(Some(1))));
-        parse("FETCH 5").expect_err("no cursor");
+    }
+}
+
+impl Print for PreparedStatement {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self {
+            PreparedStatement::Prepare {
+                name,
+                types,
+                statement,
+            } => {
+                out.put(("PREPARE ", name, items(" (", types, ")"), " AS ", statement));
+            }
+            PreparedStatement::Execute { name, arguments } => {
+                out.put(("EXECUTE ", name, items(" (", arguments, ")")));
+            }
+            PreparedStatement::Deallocate { name } => {
+                out.put(("DEALLOCATE ", name, when(name.is_none(), "ALL")));
+            }
+        }
     }
 }

@@ -3,14 +3,16 @@
 use nodedb_types::access::{ObjectKind, Privilege, Privileges};
 use nodedb_types::{Failure, SqlState};
 use sqlparser::ast::{Ident, ObjectName};
-use sqlparser::keywords::Keyword;
-use sqlparser::parser::{Parser, ParserError};
+use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
-use crate::parse::{ParseError, ParseResult, words};
-use crate::spelling::is_word;
+use super::Statement;
+use super::schema::SchemaStatement;
+use super::table::phrase_of;
+use crate::grammar::{Grammar, ParseResult, invalid, is, is_any, unsupported};
+use crate::print::{Print, Printer, items, when};
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum GrantStatement {
     /// Privileges on objects.
     Privileges {
@@ -18,14 +20,14 @@ pub enum GrantStatement {
         on: Objects,
         change: Passing,
     },
-    /// Roles belong to others, or do so no more.
+    /// Membership of roles.
     Roles {
         roles: Vec<Ident>,
         change: Passing,
     },
     /// Privileges on objects that will be made.
     Defaults {
-        /// By whom; none stands for the current role.
+        /// Their creators; none stands for the current role.
         by: Vec<Ident>,
         /// Where; none stands for everywhere.
         schemas: Vec<Ident>,
@@ -50,15 +52,15 @@ pub enum GrantStatement {
 }
 
 /// A privilege, or several, on the whole or on columns.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Wanted {
     /// `None` is all that there are.
     pub privilege: Option<Privilege>,
     pub columns: Vec<Ident>,
 }
 
-/// To whom, or from whom.
-#[derive(Debug, Clone)]
+/// The roles that get or lose something.
+#[derive(Debug, Clone, PartialEq)]
 pub struct Passing {
     pub is_grant: bool,
     pub roles: Vec<Ident>,
@@ -67,7 +69,7 @@ pub struct Passing {
     pub cascade: bool,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum Objects {
     Tables(Vec<ObjectName>),
     Sequences(Vec<ObjectName>),
@@ -80,8 +82,8 @@ pub enum Objects {
     Nothing,
 }
 
-/// What `ALTER … OWNER TO` gives away.
-#[derive(Debug, Clone)]
+/// The object of `ALTER … OWNER TO`.
+#[derive(Debug, Clone, PartialEq)]
 pub enum Owned {
     /// With the command's tag.
     Relation(ObjectName, &'static str),
@@ -89,156 +91,147 @@ pub enum Owned {
     Database(Ident),
 }
 
-/// Reads such a statement; `None` where another one stands.
-pub(crate) fn grant(parser: &mut Parser) -> ParseResult<Option<GrantStatement>> {
-    if words(parser, &["grant"]) {
-        return granting(parser, true).map(Some);
+impl From<GrantStatement> for Statement {
+    fn from(statement: GrantStatement) -> Statement {
+        SchemaStatement::Grant(statement).into()
     }
-    if words(parser, &["revoke"]) {
-        return granting(parser, false).map(Some);
-    }
-    if words(parser, &["alter", "default", "privileges"]) {
-        return defaults(parser).map(Some);
-    }
-    if words(parser, &["reassign", "owned", "by"]) {
-        let from = parser.parse_comma_separated(|p| p.parse_identifier())?;
-        parser.expect_keyword(Keyword::TO)?;
-        let to = parser.parse_identifier()?;
-        return Ok(Some(GrantStatement::Reassign { from, to }));
-    }
-    if words(parser, &["drop", "owned", "by"]) {
-        let by = parser.parse_comma_separated(|p| p.parse_identifier())?;
-        let cascade = behavior(parser);
-        return Ok(Some(GrantStatement::DropOwned { by, cascade }));
-    }
-    Ok(parser.maybe_parse(owner)?)
 }
 
-/// `ALTER kind name OWNER TO role`; all other changes are read elsewhere.
-fn owner(parser: &mut Parser) -> Result<GrantStatement, ParserError> {
-    let other = || ParserError::ParserError("another statement".to_owned());
-    if !words(parser, &["alter"]) {
-        return Err(other());
+pub(super) fn grant(parser: &mut Parser) -> ParseResult<Statement> {
+    let is_grant = parser.sees("grant");
+    parser.skip();
+    Ok(granting(parser, is_grant)?.into())
+}
+
+pub(super) fn reassign(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("reassign owned by")?;
+    let from = parser.list(Grammar::name)?;
+    parser.need("to")?;
+    Ok(GrantStatement::Reassign {
+        from,
+        to: parser.name()?,
     }
-    let kinds = ["table", "view", "sequence", "schema", "database"];
-    let kind = kinds.into_iter().find(|kind| words(parser, &[kind]));
-    let kind = kind.ok_or_else(other)?;
-    let if_exists = parser.parse_keywords(&[Keyword::IF, Keyword::EXISTS]);
+    .into())
+}
+
+pub(super) fn drop_owned(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("drop owned by")?;
+    let by = parser.list(Grammar::name)?;
+    Ok(GrantStatement::DropOwned {
+        by,
+        cascade: parser.cascade(),
+    }
+    .into())
+}
+
+/// `ALTER VIEW`, `ALTER SCHEMA` and `ALTER DATABASE`, which can only change the owner.
+pub(super) fn owner(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("alter")?;
+    let kind = parser.choose(&[
+        ("view", "ALTER VIEW"),
+        ("schema", "ALTER SCHEMA"),
+        ("database", "ALTER DATABASE"),
+    ]);
+    let (kind, if_exists) = (kind.unwrap_or_default(), parser.eat("if exists"));
     let object = match kind {
-        "schema" => Owned::Schema(parser.parse_identifier()?),
-        "database" => Owned::Database(parser.parse_identifier()?),
-        _ => {
-            words(parser, &["only"]);
-            let tag = match kind {
-                "view" => "ALTER VIEW",
-                "sequence" => "ALTER SEQUENCE",
-                _ => "ALTER TABLE",
-            };
-            Owned::Relation(parser.parse_object_name(false)?, tag)
-        }
+        "ALTER SCHEMA" => Owned::Schema(parser.name()?),
+        "ALTER DATABASE" => Owned::Database(parser.name()?),
+        _ => Owned::Relation(parser.qualified_name()?, kind),
     };
-    if !words(parser, &["owner", "to"]) {
-        return Err(other());
+    if !parser.sees("owner") && matches!(parser.ahead(0), Token::Word(_)) {
+        return unsupported(format!("{kind} without OWNER TO"));
     }
-    let to = parser.parse_identifier()?;
+    parser.need("owner to")?;
     Ok(GrantStatement::Owner {
         object,
-        to,
+        to: parser.name()?,
         if_exists,
-    })
+    }
+    .into())
 }
 
 /// What follows `GRANT` or `REVOKE`.
 fn granting(parser: &mut Parser, is_grant: bool) -> ParseResult<GrantStatement> {
-    let only_option = !is_grant
-        && (words(parser, &["grant", "option", "for"])
-            || words(parser, &["admin", "option", "for"]));
-    let mut names = Vec::new();
-    let what = parser.maybe_parse(|parser| {
-        let what = parser.parse_comma_separated(wanted)?;
-        parser.expect_keyword(Keyword::ON)?;
-        Ok(what)
-    })?;
-    if what.is_none() {
-        names = parser.parse_comma_separated(|p| p.parse_identifier())?;
-        if parser.parse_keyword(Keyword::ON) {
-            let message = format!("unrecognized privilege type \"{}\"", names[0].value);
-            return Err(ParseError::Refused(Failure::new(
-                SqlState::SyntaxError,
-                message,
-            )));
-        }
+    let only_option =
+        !is_grant && (parser.eat("grant option for") || parser.eat("admin option for"));
+    let rest = (0..).map(|at| parser.ahead(at));
+    let mut rest = rest.take_while(|token| **token != Token::EOF && !is_any(token, "to from"));
+    if !rest.any(|token| is(token, "on")) {
+        let roles = parser.list(Grammar::name)?;
+        return Ok(GrantStatement::Roles {
+            roles,
+            change: passing(parser, is_grant, only_option)?,
+        });
     }
-    let on = what.as_ref().map(|_| objects(parser)).transpose()?;
-    let change = passing(parser, is_grant, only_option)?;
-    Ok(match (what, on) {
-        (Some(what), Some(on)) => GrantStatement::Privileges { what, on, change },
-        _ => GrantStatement::Roles {
-            roles: names,
-            change,
-        },
+    let what = parser.list(wanted)?;
+    parser.need("on")?;
+    let on = objects(parser)?;
+    Ok(GrantStatement::Privileges {
+        what,
+        on,
+        change: passing(parser, is_grant, only_option)?,
     })
 }
 
-fn wanted(parser: &mut Parser) -> Result<Wanted, ParserError> {
-    let token = parser.next_token();
-    let Token::Word(word) = &token.token else {
-        return parser.expected("a privilege", token);
-    };
-    let privilege = match word.value.eq_ignore_ascii_case("all") {
-        true => {
-            words(parser, &["privileges"]);
-            None
+fn wanted(parser: &mut Parser) -> ParseResult<Wanted> {
+    parser.refuse(&["alter system", "set"], " as a privilege")?;
+    // There are no functions, so all privileges on them are none.
+    let privilege = match parser.eat("all privileges") || parser.eat("all") || parser.eat("execute")
+    {
+        true => None,
+        false => {
+            let name = parser.name()?.value;
+            match Privilege::named(&name) {
+                None => return invalid(format!("unrecognized privilege type \"{name}\"")),
+                known => known,
+            }
         }
-        false => match Privilege::named(&word.value) {
-            Some(privilege) => Some(privilege),
-            // Of functions, which nobody has made.
-            None if word.value.eq_ignore_ascii_case("execute") => None,
-            None => return parser.expected("a privilege", token),
-        },
     };
-    let mut columns = Vec::new();
-    if parser.consume_token(&Token::LParen) {
-        columns = parser.parse_comma_separated(|p| p.parse_identifier())?;
-        parser.expect_token(&Token::RParen)?;
-    }
-    Ok(Wanted { privilege, columns })
+    Ok(Wanted {
+        privilege,
+        columns: parser.optional_names()?,
+    })
 }
 
+/// The kinds of objects in `ALL … IN SCHEMA` and in default privileges. `None` where there are no such objects.
+const PLURALS: [(&str, Option<ObjectKind>); 7] = [
+    ("TABLES", Some(ObjectKind::Table)),
+    ("SEQUENCES", Some(ObjectKind::Sequence)),
+    ("SCHEMAS", Some(ObjectKind::Schema)),
+    ("FUNCTIONS", None),
+    ("PROCEDURES", None),
+    ("ROUTINES", None),
+    ("TYPES", None),
+];
+
 fn objects(parser: &mut Parser) -> ParseResult<Objects> {
-    let names = |parser: &mut Parser| parser.parse_comma_separated(|p| p.parse_object_name(false));
-    let idents = |parser: &mut Parser| parser.parse_comma_separated(|p| p.parse_identifier());
-    if words(parser, &["all"]) {
-        let kinds = [
-            ("tables", Some(ObjectKind::Table)),
-            ("sequences", Some(ObjectKind::Sequence)),
-            ("functions", None),
-            ("procedures", None),
-            ("routines", None),
-        ];
-        let found = kinds.iter().find(|(word, _)| words(parser, &[word]));
-        let Some((_, kind)) = found else {
-            let next = parser.next_token();
-            return Ok(parser.expected("TABLES or SEQUENCES", next)?);
+    let names = |parser: &mut Parser| parser.list(Grammar::qualified_name);
+    let idents = |parser: &mut Parser| parser.list(Grammar::name);
+    if parser.eat("all") {
+        let Some(kind) = parser
+            .choose(&PLURALS)
+            .filter(|kind| *kind != Some(ObjectKind::Schema))
+        else {
+            return parser.unexpected("TABLES or SEQUENCES");
         };
-        parser.expect_keyword(Keyword::IN)?;
-        parser.expect_keyword(Keyword::SCHEMA)?;
+        parser.need("in")?;
+        parser.need("schema")?;
         let schemas = idents(parser)?;
         return Ok(match kind {
-            Some(kind) => Objects::AllIn(*kind, schemas),
+            Some(kind) => Objects::AllIn(kind, schemas),
             None => Objects::Nothing,
         });
     }
-    if words(parser, &["sequence"]) {
+    if parser.eat("sequence") {
         return Ok(Objects::Sequences(names(parser)?));
     }
-    if words(parser, &["schema"]) {
+    if parser.eat("schema") {
         return Ok(Objects::Schemas(idents(parser)?));
     }
-    if words(parser, &["database"]) {
+    if parser.eat("database") {
         return Ok(Objects::Databases(idents(parser)?));
     }
-    if words(parser, &["change", "stream"]) || words(parser, &["stream"]) {
+    if parser.eat("change stream") || parser.eat("stream") {
         return Ok(Objects::Streams(idents(parser)?));
     }
     for other in [
@@ -249,38 +242,39 @@ fn objects(parser: &mut Parser) -> ParseResult<Objects> {
         "domain",
         "language",
         "large",
+        "foreign",
+        "tablespace",
+        "parameter",
     ] {
         // A table may have such a name.
         let next = &parser.peek_nth_token_ref(1).token;
-        let is_kind =
-            matches!(next, Token::Word(_)) && !is_word(next, "to") && !is_word(next, "from");
-        if is_kind && words(parser, &[other]) {
+        let is_kind = matches!(next, Token::Word(_)) && !is(next, "to") && !is(next, "from");
+        if is_kind && parser.eat(other) {
             let what = format!("a privilege on a {other}");
-            return Err(ParseError::Refused(Failure::unsupported(what)));
+            return unsupported(what);
         }
     }
-    let _ = words(parser, &["table"]) || words(parser, &["collection"]);
+    let _ = parser.eat("table") || parser.eat("collection");
     Ok(Objects::Tables(names(parser)?))
 }
 
 /// What follows the objects, or the roles that are granted.
 fn passing(parser: &mut Parser, is_grant: bool, only_option: bool) -> ParseResult<Passing> {
-    parser.expect_keyword(if is_grant { Keyword::TO } else { Keyword::FROM })?;
+    parser.need(if is_grant { "to" } else { "from" })?;
     let role = |parser: &mut Parser| {
-        words(parser, &["group"]);
-        parser.parse_identifier()
+        parser.eat("group");
+        parser.name()
     };
-    let roles = parser.parse_comma_separated(role)?;
+    let roles = parser.list(role)?;
     let mut option = only_option;
     if is_grant {
-        option = words(parser, &["with", "grant", "option"])
-            || words(parser, &["with", "admin", "option"]);
+        option = parser.eat("with grant option") || parser.eat("with admin option");
     }
-    if words(parser, &["granted", "by"]) {
-        parser.parse_identifier()?;
-        return Err(ParseError::Refused(Failure::unsupported("GRANTED BY")));
+    if parser.eat("granted by") {
+        parser.name()?;
+        return unsupported("GRANTED BY");
     }
-    let cascade = !is_grant && behavior(parser);
+    let cascade = !is_grant && parser.cascade();
     Ok(Passing {
         is_grant,
         roles,
@@ -289,56 +283,38 @@ fn passing(parser: &mut Parser, is_grant: bool, only_option: bool) -> ParseResul
     })
 }
 
-/// `CASCADE`, or not.
-fn behavior(parser: &mut Parser) -> bool {
-    let cascade = parser.parse_keyword(Keyword::CASCADE);
-    if !cascade {
-        let _ = parser.parse_keyword(Keyword::RESTRICT);
-    }
-    cascade
-}
-
-fn defaults(parser: &mut Parser) -> ParseResult<GrantStatement> {
-    let idents = |parser: &mut Parser| parser.parse_comma_separated(|p| p.parse_identifier());
+pub(super) fn defaults(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("alter default privileges")?;
+    let idents = |parser: &mut Parser| parser.list(Grammar::name);
     let (mut by, mut schemas) = (Vec::new(), Vec::new());
     loop {
-        if words(parser, &["for", "role"]) || words(parser, &["for", "user"]) {
+        if parser.eat("for role") || parser.eat("for user") {
             by = idents(parser)?;
-        } else if words(parser, &["in", "schema"]) {
+        } else if parser.eat("in schema") {
             schemas = idents(parser)?;
         } else {
             break;
         }
     }
-    let is_grant = words(parser, &["grant"]);
-    if !is_grant && !words(parser, &["revoke"]) {
-        let next = parser.next_token();
-        return Ok(parser.expected("GRANT or REVOKE", next)?);
+    let is_grant = parser.eat("grant");
+    if !is_grant && !parser.eat("revoke") {
+        return parser.unexpected("GRANT or REVOKE");
     }
-    let only_option = !is_grant && words(parser, &["grant", "option", "for"]);
-    let what = parser.parse_comma_separated(wanted)?;
-    parser.expect_keyword(Keyword::ON)?;
-    let kinds = [
-        ("tables", Some(ObjectKind::Table)),
-        ("sequences", Some(ObjectKind::Sequence)),
-        ("schemas", Some(ObjectKind::Schema)),
-        ("functions", None),
-        ("routines", None),
-        ("types", None),
-    ];
-    let found = kinds.iter().find(|(word, _)| words(parser, &[word]));
-    let Some((_, on)) = found else {
-        let next = parser.next_token();
-        return Ok(parser.expected("a kind of objects", next)?);
+    let only_option = !is_grant && parser.eat("grant option for");
+    let what = parser.list(wanted)?;
+    parser.need("on")?;
+    let Some(on) = parser.choose(&PLURALS) else {
+        return parser.unexpected("a kind of objects");
     };
     let change = passing(parser, is_grant, only_option)?;
     Ok(GrantStatement::Defaults {
         by,
         schemas,
         what,
-        on: *on,
+        on,
         change,
-    })
+    }
+    .into())
 }
 
 /// What is wanted of an object of this kind as a whole, and of columns. 0LP01 for what such objects do not have.
@@ -378,59 +354,101 @@ pub fn privileges(
     Ok((whole, columns))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::parse::{Statement, parse};
-
-    fn read(text: &str) -> GrantStatement {
-        match parse(text).expect(text).remove(0).statement {
-            Statement::Grant(grant) => *grant,
-            other => panic!("{text} is {other:?}"),
+impl Print for GrantStatement {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self {
+            GrantStatement::Privileges { what, on, change } => {
+                change.put((what, " ON ", on), "GRANT", out)
+            }
+            GrantStatement::Roles { roles, change } => change.put(roles, "ADMIN", out),
+            GrantStatement::Defaults {
+                by,
+                schemas,
+                what,
+                on,
+                change,
+            } => {
+                let scope = (
+                    items("FOR ROLE ", by, " "),
+                    items("IN SCHEMA ", schemas, " "),
+                );
+                out.put(("ALTER DEFAULT PRIVILEGES ", scope));
+                change.put((what, " ON ", phrase_of(&PLURALS, on)), "GRANT", out);
+            }
+            GrantStatement::Owner {
+                object,
+                to,
+                if_exists,
+            } => {
+                let (kind, name): (_, &dyn Print) = match object {
+                    Owned::Relation(name, tag) => (*tag, name),
+                    Owned::Schema(name) => ("ALTER SCHEMA", name),
+                    Owned::Database(name) => ("ALTER DATABASE", name),
+                };
+                out.put((
+                    kind,
+                    when(*if_exists, " IF EXISTS"),
+                    " ",
+                    name,
+                    " OWNER TO ",
+                    to,
+                ));
+            }
+            GrantStatement::Reassign { from, to } => {
+                out.put(("REASSIGN OWNED BY ", from, " TO ", to))
+            }
+            GrantStatement::DropOwned { by, cascade } => {
+                out.put(("DROP OWNED BY ", by, when(*cascade, " CASCADE")));
+            }
         }
     }
+}
 
-    #[test]
-    fn statements_are_told_apart() {
-        assert!(matches!(
-            read("GRANT SELECT (a, b), INSERT ON TABLE s.t TO ada, public WITH GRANT OPTION"),
-            GrantStatement::Privileges { what, on: Objects::Tables(_), change }
-                if what.len() == 2 && what[0].columns.len() == 2 && change.option
-                    && change.roles.len() == 2
-        ));
-        assert!(matches!(
-            read("REVOKE GRANT OPTION FOR ALL ON ALL TABLES IN SCHEMA public FROM ada CASCADE"),
-            GrantStatement::Privileges { on: Objects::AllIn(ObjectKind::Table, _), change, .. }
-                if change.option && change.cascade && !change.is_grant
-        ));
-        assert!(matches!(
-            read("GRANT staff, select_only TO ada WITH ADMIN OPTION"),
-            GrantStatement::Roles { roles, change } if roles.len() == 2 && change.option
-        ));
-        assert!(matches!(
-            read("ALTER DEFAULT PRIVILEGES FOR ROLE ada IN SCHEMA s GRANT SELECT ON TABLES TO bob"),
-            GrantStatement::Defaults {
-                on: Some(ObjectKind::Table),
-                ..
-            }
-        ));
-        for owned in [
-            "TABLE t",
-            "VIEW s.v",
-            "SEQUENCE q",
-            "SCHEMA s",
-            "TABLE ONLY public.t",
-        ] {
-            assert!(matches!(
-                read(&format!("ALTER {owned} OWNER TO ada")),
-                GrantStatement::Owner { .. }
+impl Passing {
+    /// Prints the whole `GRANT` or `REVOKE`. `option`: the word before `OPTION`.
+    fn put(&self, what: impl Print, option: &str, out: &mut Printer<'_>) {
+        let option = self.option.then_some(option);
+        if self.is_grant {
+            out.put((
+                "GRANT ",
+                what,
+                " TO ",
+                &self.roles,
+                option.map(|word| (" WITH ", word, " OPTION")),
             ));
+        } else {
+            out.put(("REVOKE ", option.map(|word| (word, " OPTION FOR ")), what));
+            out.put((" FROM ", &self.roles, when(self.cascade, " CASCADE")));
         }
-        for other in ["ALTER TABLE t ADD COLUMN a INT", "ALTER SEQUENCE s RESTART"] {
-            let statement = parse(other).expect(other).remove(0).statement;
-            assert!(!matches!(statement, Statement::Grant(_)), "{other}");
+    }
+}
+
+impl Print for Wanted {
+    fn print(&self, out: &mut Printer<'_>) {
+        out.put((
+            self.privilege.map_or("ALL", Privilege::word),
+            items(" (", &self.columns, ")"),
+        ));
+    }
+}
+
+impl Print for Objects {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self {
+            Objects::Tables(names) => out.put(("TABLE ", names)),
+            Objects::Sequences(names) => out.put(("SEQUENCE ", names)),
+            Objects::Schemas(names) => out.put(("SCHEMA ", names)),
+            Objects::Databases(names) => out.put(("DATABASE ", names)),
+            Objects::Streams(names) => out.put(("CHANGE STREAM ", names)),
+            Objects::AllIn(kind, schemas) => {
+                out.put((
+                    "ALL ",
+                    phrase_of(&PLURALS, &Some(*kind)),
+                    " IN SCHEMA ",
+                    schemas,
+                ));
+            }
+            Objects::Nothing => out.put("ALL FUNCTIONS IN SCHEMA public"),
         }
-        parse("GRANT nothing_known ON t TO ada").expect_err("no such privilege");
-        parse("GRANT SELECT ON FUNCTION f() TO ada").expect_err("no functions");
     }
 }

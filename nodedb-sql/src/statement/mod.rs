@@ -1,13 +1,84 @@
 //! The grammar of statements.
+//!
+//! [`STATEMENTS`] has a row for each statement of PostgreSQL and for each of our own. The row names a parser, which reads
+//! the statement from its first word into a [`Statement`]. Each module has the trees, the parsers and the printing of one
+//! family of statements.
 
 pub mod access_token;
+pub mod alter_table;
 pub mod comment;
 pub mod copy;
 pub mod cursor;
+mod data;
 pub mod grant;
+pub mod index;
+pub mod maintenance;
 pub mod policy;
 pub mod role;
+pub mod schema;
 pub mod sequence;
 pub mod setting;
 pub mod stream;
+mod syntax;
+pub mod table;
 pub mod transaction;
+
+use sqlparser::ast;
+
+use crate::print::{Print, Printer, when};
+pub use syntax::{Class, STATEMENTS, Syntax, UNSUPPORTED, UNSUPPORTED_OBJECTS};
+pub(crate) use syntax::{QUERY, find, statement};
+
+/// A statement's tree.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Statement {
+    /// A query, `INSERT`, `UPDATE`, `DELETE` or `MERGE`.
+    Sql(Box<ast::Statement>),
+    /// `EXPLAIN` of such a statement.
+    Explain {
+        analyze: bool,
+        statement: Box<ast::Statement>,
+    },
+    ExplainAlter(Box<alter_table::AlterTable>),
+    /// `SELECT columns FROM STREAM name [SINCE ts] [LIMIT n]`.
+    ReadStream(Box<stream::StreamRead>),
+    /// `SELECT set_config(…)`.
+    SetConfig(Box<setting::SetConfig>),
+    Copy(Box<copy::CopyFrom>),
+    CopyTo(Box<copy::CopyTo>),
+    /// A change of the catalog that is part of a transaction.
+    Schema(Box<schema::SchemaStatement>),
+    Stream(Box<stream::StreamStatement>),
+    AccessToken(Box<access_token::TokenStatement>),
+    Setting(Box<setting::SettingStatement>),
+    Cursor(Box<cursor::CursorStatement>),
+    Prepared(Box<cursor::PreparedStatement>),
+    Transaction(transaction::Control),
+    Lock(Box<transaction::Lock>),
+    Maintenance(Box<maintenance::Maintenance>),
+}
+
+impl Print for Statement {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self {
+            Statement::Sql(statement) => out.put(statement),
+            Statement::Explain { analyze, statement } => {
+                out.put(("EXPLAIN ", when(*analyze, "ANALYZE "), statement));
+            }
+            Statement::ExplainAlter(statement) => out.put(("EXPLAIN ", statement)),
+            Statement::ReadStream(statement) => out.put(statement),
+            Statement::SetConfig(statement) => out.put(&statement.query),
+            Statement::Copy(statement) => out.put(statement),
+            Statement::CopyTo(statement) => out.put(statement),
+            Statement::Schema(statement) => out.put(statement),
+            Statement::Stream(statement) => out.put(statement),
+            Statement::AccessToken(statement) => out.put(statement),
+            Statement::Setting(statement) => out.put(statement),
+            Statement::Cursor(statement) => out.put(statement),
+            Statement::Prepared(statement) => out.put(statement),
+            Statement::Transaction(statement) => out.put(statement),
+            Statement::Lock(statement) => out.put(statement),
+            Statement::Maintenance(statement) => out.put(statement),
+        }
+    }
+}

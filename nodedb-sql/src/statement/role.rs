@@ -5,13 +5,15 @@ use std::fmt;
 use nodedb_types::role::Right;
 use nodedb_types::{Failure, SqlState};
 use sqlparser::ast::Ident;
-use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
-use crate::parse::{ParseError, ParseResult, words};
+use super::Statement;
+use super::schema::SchemaStatement;
+use crate::grammar::{Grammar, ParseResult, invalid, is_any, unsupported};
+use crate::print::{Literal, Print, Printer, Words, items, when};
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum RoleStatement {
     Create { name: Ident, options: Options },
     Alter { name: Ident, options: Options },
@@ -19,8 +21,8 @@ pub enum RoleStatement {
     Drop { names: Vec<Ident>, if_exists: bool },
 }
 
-/// What a statement says of a role; the rest stays as it is.
-#[derive(Debug, Clone, Default)]
+/// The attributes that a statement gives. What it omits stays as it is.
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct Options {
     pub rights: Vec<(Right, bool)>,
     /// `None` is no limit.
@@ -33,7 +35,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Whether nothing else is said than a password.
+    /// Whether a password is the only attribute.
     pub fn is_password_only(&self) -> bool {
         self.rights.is_empty()
             && self.connections_max.is_none()
@@ -44,7 +46,7 @@ impl Options {
 }
 
 /// A text that is never shown.
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub struct Secret(pub String);
 
 impl fmt::Debug for Secret {
@@ -53,67 +55,59 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Reads a statement about roles; `None` where another one stands.
-pub(crate) fn role(parser: &mut Parser) -> ParseResult<Option<RoleStatement>> {
-    if let Some(kind) = begins(parser, "create") {
-        let name = parser.parse_identifier()?;
-        if kind == "user"
-            && name.quote_style.is_none()
-            && name.value.eq_ignore_ascii_case("mapping")
-        {
-            return Err(ParseError::Refused(Failure::unsupported(
-                "CREATE USER MAPPING",
-            )));
-        }
-        let mut options = options(parser)?;
-        let says_login = options
-            .rights
-            .iter()
-            .any(|(right, _)| *right == Right::Login);
-        if kind == "user" && !says_login {
-            options.rights.push((Right::Login, true));
-        }
-        return Ok(Some(RoleStatement::Create { name, options }));
+/// Consumes the verb and `ROLE`, `USER` or `GROUP`.
+fn begin(parser: &mut Parser) -> ParseResult<()> {
+    parser.skip();
+    if is_any(parser.ahead(2), "for if") {
+        parser.refuse(&["user mapping"], "")?;
     }
-    if begins(parser, "alter").is_some() {
-        let name = parser.parse_identifier()?;
-        if words(parser, &["rename", "to"]) {
-            let to = parser.parse_identifier()?;
-            return Ok(Some(RoleStatement::Rename { name, to }));
-        }
-        for refused in ["set", "reset", "in database", "add", "drop"] {
-            let named: Vec<&str> = refused.split(' ').collect();
-            if words(parser, &named) {
-                let what = format!("ALTER ROLE … {}", refused.to_uppercase());
-                return Err(ParseError::Refused(Failure::unsupported(what)));
-            }
-        }
-        let options = options(parser)?;
-        if !options.in_roles.is_empty() {
-            return Err(refused(
-                SqlState::SyntaxError,
-                "syntax error at or near \"IN\"",
-            ));
-        }
-        return Ok(Some(RoleStatement::Alter { name, options }));
+    match parser.eat("user") || parser.eat("group") {
+        true => Ok(()),
+        false => parser.need("role"),
     }
-    if begins(parser, "drop").is_some() {
-        let if_exists = parser.parse_keywords(&[Keyword::IF, Keyword::EXISTS]);
-        let names = parser.parse_comma_separated(|p| p.parse_identifier())?;
-        return Ok(Some(RoleStatement::Drop { names, if_exists }));
-    }
-    Ok(None)
 }
 
-/// What a statement is about that begins with this verb.
-fn begins(parser: &mut Parser, verb: &str) -> Option<&'static str> {
-    let kinds = ["role", "user", "group"];
-    kinds.into_iter().find(|kind| words(parser, &[verb, kind]))
+pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
+    let is_user = parser.sees("create user");
+    begin(parser)?;
+    let (name, mut options) = (parser.name()?, options(parser)?);
+    if is_user
+        && options
+            .rights
+            .iter()
+            .all(|(right, _)| *right != Right::Login)
+    {
+        options.rights.push((Right::Login, true));
+    }
+    Ok(SchemaStatement::Role(RoleStatement::Create { name, options }).into())
+}
+
+pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
+    begin(parser)?;
+    let name = parser.name()?;
+    if let Some(to) = parser.after("rename to", Grammar::name)? {
+        return Ok(SchemaStatement::Role(RoleStatement::Rename { name, to }).into());
+    }
+    parser.refuse(
+        &["set", "reset", "in database", "add", "drop"],
+        " in ALTER ROLE",
+    )?;
+    let options = options(parser)?;
+    if !options.in_roles.is_empty() {
+        return invalid("syntax error at or near \"IN\"");
+    }
+    Ok(SchemaStatement::Role(RoleStatement::Alter { name, options }).into())
+}
+
+pub(super) fn drop(parser: &mut Parser) -> ParseResult<Statement> {
+    begin(parser)?;
+    let (if_exists, names) = (parser.eat("if exists"), parser.list(Grammar::name)?);
+    Ok(SchemaStatement::Role(RoleStatement::Drop { names, if_exists }).into())
 }
 
 fn options(parser: &mut Parser) -> ParseResult<Options> {
     let mut options = Options::default();
-    words(parser, &["with"]);
+    parser.eat("with");
     loop {
         let next = match &parser.peek_token_ref().token {
             Token::Word(word) if word.quote_style.is_none() => word.value.to_lowercase(),
@@ -125,56 +119,72 @@ fn options(parser: &mut Parser) -> ParseResult<Options> {
             parser.next_token();
             once(options.rights.iter().all(|(known, _)| known != right))?;
             options.rights.push((*right, next == right.word()));
-        } else if words(parser, &["connection", "limit"]) {
+        } else if parser.eat("connection limit") {
             once(options.connections_max.is_none())?;
             let is_unlimited = parser.consume_token(&Token::Minus);
             let most = u32::try_from(parser.parse_literal_uint()?);
             let most =
-                most.map_err(|_| refused(SqlState::NumericOutOfRange, "value out of range"))?;
+                most.map_err(|_| Failure::new(SqlState::NumericOutOfRange, "value out of range"))?;
             options.connections_max = Some((!is_unlimited).then_some(most));
-        } else if words(parser, &["encrypted", "password"]) || words(parser, &["password"]) {
+        } else if parser.eat("encrypted password") || parser.eat("password") {
             once(options.password.is_none())?;
-            options.password = Some(match parser.parse_keyword(Keyword::NULL) {
+            options.password = Some(match parser.eat("null") {
                 true => None,
-                false => Some(Secret(password(parser)?)),
+                false => Some(Secret(parser.string()?)),
             });
-        } else if words(parser, &["valid", "until"]) {
+        } else if parser.eat("valid until") {
             once(options.valid_until.is_none())?;
-            options.valid_until = Some(parser.parse_literal_string()?);
-        } else if words(parser, &["in", "role"]) || words(parser, &["in", "group"]) {
+            options.valid_until = Some(parser.string()?);
+        } else if parser.eat("in role") || parser.eat("in group") {
             once(options.in_roles.is_empty())?;
-            options.in_roles = parser.parse_comma_separated(|p| p.parse_identifier())?;
+            options.in_roles = parser.list(Grammar::name)?;
         } else if ["in", "role", "admin", "user", "sysid"].contains(&&*next) {
             let what = format!("{} in a statement about a role", next.to_uppercase());
-            return Err(ParseError::Refused(Failure::unsupported(what)));
+            return unsupported(what);
         } else {
             return Ok(options);
         }
     }
 }
 
-/// A text in quotes: a word may be the next option.
-fn password(parser: &mut Parser) -> ParseResult<String> {
-    let next = parser.next_token();
-    match next.token {
-        Token::SingleQuotedString(text)
-        | Token::EscapedStringLiteral(text)
-        | Token::UnicodeStringLiteral(text) => Ok(text),
-        Token::DollarQuotedString(text) => Ok(text.value),
-        _ => Ok(parser.expected("a password in quotes", next)?),
-    }
-}
-
-fn refused(code: SqlState, message: &str) -> ParseError {
-    ParseError::Refused(Failure::new(code, message))
-}
-
 fn once(is_first: bool) -> ParseResult<()> {
     match is_first {
         true => Ok(()),
-        false => Err(refused(
-            SqlState::SyntaxError,
-            "conflicting or redundant options",
-        )),
+        false => invalid("conflicting or redundant options"),
+    }
+}
+
+/// The text has the password. Logs and `pg_stat_activity` show [`Parsed::text`](crate::parse::Parsed::text), which does not.
+impl Print for RoleStatement {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self {
+            RoleStatement::Create { name, options } => out.put(("CREATE ROLE ", name, options)),
+            RoleStatement::Alter { name, options } => out.put(("ALTER ROLE ", name, options)),
+            RoleStatement::Rename { name, to } => out.put(("ALTER ROLE ", name, " RENAME TO ", to)),
+            RoleStatement::Drop { names, if_exists } => {
+                out.put(("DROP ROLE ", when(*if_exists, "IF EXISTS "), names));
+            }
+        }
+    }
+}
+
+impl Print for Options {
+    fn print(&self, out: &mut Printer<'_>) {
+        for (right, is_given) in &self.rights {
+            out.put((" ", when(!is_given, "no"), right.word()));
+        }
+        let limit = |most: Option<u32>| (" CONNECTION LIMIT ", Words(most.map_or(-1, i64::from)));
+        out.put(self.connections_max.map(limit));
+        match &self.password {
+            Some(Some(Secret(password))) => out.put((" PASSWORD ", Literal(password))),
+            Some(None) => out.put(" PASSWORD NULL"),
+            None => {}
+        }
+        out.put(
+            self.valid_until
+                .as_ref()
+                .map(|time| (" VALID UNTIL ", Literal(time))),
+        );
+        out.put(items(" IN ROLE ", &self.in_roles, ""));
     }
 }

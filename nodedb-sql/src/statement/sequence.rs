@@ -1,19 +1,21 @@
 //! `CREATE SEQUENCE` and `ALTER SEQUENCE`, and the options of both, which identity columns have too.
 //!
-//! sqlparser reads some of the options, in one order. Here they are read in any, as PostgreSQL does, and
-//! [`Options::define`] applies them by the rules of its `init_params`.
+//! The options may stand in any order. [`Options::define`] applies them as PostgreSQL does.
 
 use nodedb_types::sequence::{Position, Sequence};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast::{self, ObjectName};
-use sqlparser::keywords::Keyword;
-use sqlparser::parser::{Parser, ParserError};
+use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
-use crate::parse::words;
+use super::Statement;
+use super::grant::{GrantStatement, Owned};
+use super::schema::SchemaStatement;
+use crate::grammar::{Grammar, ParseResult};
+use crate::print::{Print, Printer, Spaced, Words, clause, when};
 
 /// A statement about one sequence; `DROP SEQUENCE` is like any other DROP.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct SequenceStatement {
     pub name: ObjectName,
     pub options: Options,
@@ -52,40 +54,52 @@ pub enum SequenceOption {
 
 /// The options of one statement, each at most once.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Options(Vec<SequenceOption>);
+pub struct Options(pub Vec<SequenceOption>);
 
-/// Reads `CREATE SEQUENCE` or `ALTER SEQUENCE`; `None` when the statement is another one.
-pub(crate) fn sequence(
-    parser: &mut Parser,
-) -> std::result::Result<Option<SequenceStatement>, ParserError> {
-    let is_temporary = words(parser, &["create", "temporary", "sequence"])
-        || words(parser, &["create", "temp", "sequence"]);
-    let action = if is_temporary || words(parser, &["create", "sequence"]) {
-        Action::Create {
-            is_temporary,
-            if_not_exists: words(parser, &["if", "not", "exists"]),
-        }
-    } else if words(parser, &["alter", "sequence"]) {
-        Action::Alter {
-            if_exists: words(parser, &["if", "exists"]),
-        }
-    } else {
-        return Ok(None);
+pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("create")?;
+    let is_temporary = super::table::persistence(parser)?;
+    parser.need("sequence")?;
+    let action = Action::Create {
+        is_temporary,
+        if_not_exists: parser.eat("if not exists"),
     };
-    let name = parser.parse_object_name(false)?;
-    let options = options(parser)?;
-    if options.0.is_empty() && matches!(action, Action::Alter { .. }) {
-        return parser.expected_ref("an option", parser.peek_token_ref());
-    }
-    Ok(Some(SequenceStatement {
+    let (name, options) = (parser.qualified_name()?, options(parser)?);
+    Ok(SchemaStatement::Sequence(SequenceStatement {
         name,
         options,
         action,
-    }))
+    })
+    .into())
+}
+
+pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("alter sequence")?;
+    let (if_exists, name) = (parser.eat("if exists"), parser.qualified_name()?);
+    parser.refuse(&["rename to", "set"], " in ALTER SEQUENCE")?;
+    if let Some(to) = parser.after("owner to", Grammar::name)? {
+        let object = Owned::Relation(name, "ALTER SEQUENCE");
+        return Ok(GrantStatement::Owner {
+            object,
+            to,
+            if_exists,
+        }
+        .into());
+    }
+    let (options, action) = (options(parser)?, Action::Alter { if_exists });
+    if options.0.is_empty() {
+        return parser.unexpected("an option");
+    }
+    Ok(SchemaStatement::Sequence(SequenceStatement {
+        name,
+        options,
+        action,
+    })
+    .into())
 }
 
 /// Reads options up to the first word that is none.
-pub(super) fn options(parser: &mut Parser) -> std::result::Result<Options, ParserError> {
+pub(super) fn options(parser: &mut Parser) -> ParseResult<Options> {
     let mut options = Vec::new();
     while let Some(option) = option(parser)? {
         options.push(option);
@@ -93,78 +107,52 @@ pub(super) fn options(parser: &mut Parser) -> std::result::Result<Options, Parse
     Ok(Options(options))
 }
 
-fn option(parser: &mut Parser) -> std::result::Result<Option<SequenceOption>, ParserError> {
+fn option(parser: &mut Parser) -> ParseResult<Option<SequenceOption>> {
     use SequenceOption as O;
     let is_number = |parser: &Parser| {
         let token = &parser.peek_token_ref().token;
         matches!(token, Token::Number(..) | Token::Plus | Token::Minus)
     };
-    Ok(Some(if words(parser, &["as"]) {
+    Ok(Some(if parser.eat("as") {
         O::As(parser.parse_data_type()?)
-    } else if words(parser, &["increment"]) {
-        words(parser, &["by"]);
+    } else if parser.eat("increment") {
+        parser.eat("by");
         O::Increment(number(parser)?)
-    } else if words(parser, &["no", "minvalue"]) {
+    } else if parser.eat("no minvalue") {
         O::Min(None)
-    } else if words(parser, &["minvalue"]) {
+    } else if parser.eat("minvalue") {
         O::Min(Some(number(parser)?))
-    } else if words(parser, &["no", "maxvalue"]) {
+    } else if parser.eat("no maxvalue") {
         O::Max(None)
-    } else if words(parser, &["maxvalue"]) {
+    } else if parser.eat("maxvalue") {
         O::Max(Some(number(parser)?))
-    } else if words(parser, &["start"]) {
-        words(parser, &["with"]);
+    } else if parser.eat("start") {
+        parser.eat("with");
         O::Start(number(parser)?)
-    } else if words(parser, &["restart"]) {
-        let is_given = words(parser, &["with"]) || is_number(parser);
+    } else if parser.eat("restart") {
+        let is_given = parser.eat("with") || is_number(parser);
         O::Restart(is_given.then(|| number(parser)).transpose()?)
-    } else if words(parser, &["cache"]) {
+    } else if parser.eat("cache") {
         O::Cache(number(parser)?)
-    } else if words(parser, &["no", "cycle"]) {
+    } else if parser.eat("no cycle") {
         O::Cycle(false)
-    } else if words(parser, &["cycle"]) {
+    } else if parser.eat("cycle") {
         O::Cycle(true)
-    } else if words(parser, &["owned", "by", "none"]) {
+    } else if parser.eat("owned by none") {
         O::OwnedBy(None)
-    } else if words(parser, &["owned", "by"]) {
-        O::OwnedBy(Some(parser.parse_object_name(false)?))
-    } else if words(parser, &["sequence", "name"]) {
-        O::Name(parser.parse_object_name(false)?)
+    } else if parser.eat("owned by") {
+        O::OwnedBy(Some(parser.qualified_name()?))
+    } else if parser.eat("sequence name") {
+        O::Name(parser.qualified_name()?)
     } else {
         return Ok(None);
     }))
 }
 
-fn number(parser: &mut Parser) -> std::result::Result<String, ParserError> {
-    let sign = if parser.consume_token(&Token::Minus) {
-        "-"
-    } else {
-        let _ = parser.consume_token(&Token::Plus);
-        ""
-    };
-    match &parser.peek_token_ref().token {
-        Token::Number(digits, _) => {
-            let number = format!("{sign}{digits}");
-            parser.next_token();
-            Ok(number)
-        }
-        _ => parser.expected_ref("a number", parser.peek_token_ref()),
-    }
-}
-
-/// Reads `GENERATED { ALWAYS | BY DEFAULT } AS IDENTITY [ ( options ) ]`; `None` when a column's option
-/// is another one.
-pub fn identity(parser: &mut Parser) -> std::result::Result<Option<(bool, Options)>, ParserError> {
-    let always = words(parser, &["generated", "always", "as", "identity"]);
-    if !always && !words(parser, &["generated", "by", "default", "as", "identity"]) {
-        return Ok(None);
-    }
-    let mut all = Options::default();
-    if parser.consume_token(&Token::LParen) {
-        all = options(parser)?;
-        parser.expect_token(&Token::RParen)?;
-    }
-    Ok(Some((always, all)))
+fn number(parser: &mut Parser) -> ParseResult<String> {
+    parser
+        .number()
+        .map_or_else(|| parser.unexpected("a number"), Ok)
 }
 
 fn int8(text: &str) -> Result<i64> {
@@ -355,50 +343,52 @@ impl Options {
     }
 }
 
-/// Puts `OVERRIDING { SYSTEM | USER } VALUE`, which the parser does not know, into the list of columns.
-pub(crate) fn overriding(
-    mut tokens: Vec<sqlparser::tokenizer::TokenWithSpan>,
-) -> Vec<sqlparser::tokenizer::TokenWithSpan> {
-    use crate::extension::{OVERRIDING_SYSTEM, OVERRIDING_USER};
-    use crate::spelling::is_word;
-    use sqlparser::tokenizer::{TokenWithSpan, Word};
-    if !tokens.iter().any(|t| is_word(&t.token, "overriding")) {
-        return tokens;
-    }
-    let places: Vec<usize> = (0..tokens.len())
-        .filter(|&i| !matches!(tokens[i].token, Token::Whitespace(_)))
-        .collect();
-    // From behind, so that the places before stay.
-    for at in (1..places.len()).rev() {
-        let word = |n: usize, text: &str| {
-            let token = places.get(at + n).map(|&i| &tokens[i].token);
-            token.is_some_and(|token| is_word(token, text))
-        };
-        let clause = match () {
-            () if !word(0, "overriding") || !word(2, "value") => continue,
-            () if word(1, "system") => OVERRIDING_SYSTEM,
-            () if word(1, "user") => OVERRIDING_USER,
-            () => continue,
-        };
-        let span = tokens[places[at]].span;
-        let marker = Token::Word(Word {
-            value: clause.to_owned(),
-            quote_style: Some('"'),
-            keyword: Keyword::NoKeyword,
-        });
-        tokens.drain(places[at]..=places[at + 2]);
-        let before = places[at - 1];
-        let has_columns = tokens[before].token == Token::RParen;
-        let (place, first) = match has_columns {
-            true => (before, Token::Comma),
-            false => (before + 1, Token::LParen),
-        };
-        let mut new = vec![first, marker];
-        if !has_columns {
-            new.push(Token::RParen);
+impl Print for SequenceStatement {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self.action {
+            Action::Create {
+                is_temporary,
+                if_not_exists,
+            } => {
+                let condition = when(if_not_exists, "IF NOT EXISTS ");
+                out.put((
+                    "CREATE ",
+                    when(is_temporary, "TEMPORARY "),
+                    "SEQUENCE ",
+                    condition,
+                ));
+            }
+            Action::Alter { if_exists } => {
+                out.put(("ALTER SEQUENCE ", when(if_exists, "IF EXISTS ")))
+            }
         }
-        let new = new.into_iter().map(|token| TokenWithSpan::new(token, span));
-        tokens.splice(place..place, new);
+        out.put((&self.name, &self.options));
     }
-    tokens
+}
+
+/// With a blank before each.
+impl Print for Options {
+    fn print(&self, out: &mut Printer<'_>) {
+        out.put(Spaced(&self.0));
+    }
+}
+
+impl Print for SequenceOption {
+    fn print(&self, out: &mut Printer<'_>) {
+        use SequenceOption as O;
+        match self {
+            O::As(data_type) => out.put(("AS ", data_type)),
+            O::Increment(step) => out.put(("INCREMENT BY ", Words(step))),
+            O::Min(Some(bound)) => out.put(("MINVALUE ", Words(bound))),
+            O::Min(None) => out.put("NO MINVALUE"),
+            O::Max(Some(bound)) => out.put(("MAXVALUE ", Words(bound))),
+            O::Max(None) => out.put("NO MAXVALUE"),
+            O::Start(value) => out.put(("START WITH ", Words(value))),
+            O::Restart(value) => out.put(("RESTART", clause(" WITH ", &value.as_ref().map(Words)))),
+            O::Cache(values) => out.put(("CACHE ", Words(values))),
+            O::Cycle(is_cycle) => out.put((when(!is_cycle, "NO "), "CYCLE")),
+            O::OwnedBy(column) => out.put(("OWNED BY ", column, when(column.is_none(), "NONE"))),
+            O::Name(name) => out.put(("SEQUENCE NAME ", name)),
+        }
+    }
 }

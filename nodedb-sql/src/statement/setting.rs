@@ -1,12 +1,21 @@
-//! `SELECT set_config(name, value, is_local)`: a query by its form, a statement about settings by what it does.
+//! Statements about a session's state: `SET`, `RESET`, `SHOW`, `DISCARD`, and `SELECT set_config(…)`.
 
 use sqlparser::ast::{self, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, SelectItem};
 
-use crate::name::fold;
+use super::Statement;
+use super::table::{option_name, phrase_of};
+use crate::grammar::{Grammar, ParseResult, is_any};
+use crate::name::{fold, lowered};
+use crate::print::{Literal, Name, Print, Printer, when};
+use nodedb_types::quote::quoted;
+use sqlparser::parser::Parser;
+use sqlparser::tokenizer::Token;
 
 /// A query of only `set_config` calls, optionally after `current_setting` calls.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct SetConfig {
+    /// As it is written.
+    pub query: Box<ast::Query>,
     /// What the columns are called, one for each call.
     pub names: Vec<String>,
     /// The number of `current_setting` calls.
@@ -32,10 +41,7 @@ pub(crate) fn set_config(statement: &ast::Statement) -> Option<SetConfig> {
     if calls.is_empty() {
         return None;
     }
-    // The same calls with nothing around them.
-    let plain = select.projection.iter().map(ToString::to_string);
-    let plain = format!("SELECT {}", plain.collect::<Vec<_>>().join(", "));
-    if query.to_string() != plain {
+    if !crate::query::is_bare_select(query) {
         return None;
     }
     let mut values: Vec<Expr> = reads.iter().map(|read| read.whole.clone()).collect();
@@ -59,6 +65,7 @@ pub(crate) fn set_config(statement: &ast::Statement) -> Option<SetConfig> {
     select.projection = values.into_iter().map(SelectItem::UnnamedExpr).collect();
     *arguments.body = ast::SetExpr::Select(select);
     Some(SetConfig {
+        query: query.clone(),
         reads: reads.len(),
         names: reads
             .into_iter()
@@ -104,32 +111,188 @@ fn call<'a>(item: &'a SelectItem, of: &str) -> Option<Call<'a>> {
     })
 }
 
-#[cfg(test)]
-mod tests {
-    use crate::parse;
+#[derive(Debug, Clone, PartialEq)]
+pub enum SettingStatement {
+    /// `value` is `None` for `DEFAULT`. The items of a list are joined by commas.
+    Set {
+        name: String,
+        value: Option<String>,
+        is_local: bool,
+    },
+    /// `SET TIME ZONE INTERVAL '…'`.
+    SetZoneOffset {
+        interval: String,
+        is_local: bool,
+    },
+    /// `None`: all settings.
+    Reset(Option<String>),
+    Show(Option<String>),
+    Discard(Discard),
+    Unlisten,
+}
 
-    #[test]
-    fn only_calls_that_stand_alone_are_read() {
-        let names = |text: &str| match parse::parse(text).expect(text).remove(0).statement {
-            parse::Statement::SetConfig(set) => Some(set.names),
-            _ => None,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Discard {
+    All,
+    Plans,
+    Sequences,
+    Temporary,
+}
+
+const DISCARDS: [(&str, Discard); 5] = [
+    ("DISCARD ALL", Discard::All),
+    ("DISCARD PLANS", Discard::Plans),
+    ("DISCARD SEQUENCES", Discard::Sequences),
+    ("DISCARD TEMP", Discard::Temporary),
+    ("DISCARD TEMPORARY", Discard::Temporary),
+];
+
+impl Discard {
+    pub fn tag(self) -> &'static str {
+        phrase_of(&DISCARDS, &self)
+    }
+}
+
+impl From<SettingStatement> for Statement {
+    fn from(statement: SettingStatement) -> Statement {
+        Statement::Setting(Box::new(statement))
+    }
+}
+
+/// The setting whose value is a list of names.
+const SEARCH_PATH: &str = "search_path";
+
+pub(super) fn set(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("set")?;
+    let is_named = |parser: &Parser| is_any(parser.ahead(1), "= to .");
+    let mut is_local = false;
+    if !is_named(parser) && !parser.sees("session authorization") {
+        is_local = parser.choose(&[("local", true), ("session", false)]) == Some(true);
+    }
+    parser.refuse(&["session authorization", "xml option"], " in SET")?;
+    // Settings with words of their own, and the word that means their default.
+    let special = [
+        ("time zone", ("timezone", "local")),
+        ("names", ("client_encoding", "default")),
+        ("role", ("role", "none")),
+        ("schema", (SEARCH_PATH, "default")),
+    ];
+    let (name, default) = match (!is_named(parser))
+        .then(|| parser.choose(&special))
+        .flatten()
+    {
+        Some(("timezone", _)) if parser.eat("interval") => {
+            let interval = parser.string()?;
+            let _ = parser.eat("hour to minute") || parser.eat("hour");
+            return Ok(SettingStatement::SetZoneOffset { interval, is_local }.into());
+        }
+        Some((name, default)) => (name.to_owned(), default),
+        None => {
+            let name = option_name(parser)?;
+            parser.refuse(&["from current"], " in SET")?;
+            if !parser.eat("=") {
+                parser.need("to")?;
+            }
+            (name, "default")
+        }
+    };
+    let value = match parser.eat("default") || parser.eat(default) {
+        true => None,
+        false => Some(
+            parser
+                .list(|parser| value(parser, name == SEARCH_PATH))?
+                .join(", "),
+        ),
+    };
+    Ok(SettingStatement::Set {
+        name,
+        value,
+        is_local,
+    }
+    .into())
+}
+
+/// `is_name`: the value is quoted where a list of names needs that.
+fn value(parser: &mut Parser, is_name: bool) -> ParseResult<String> {
+    let mut value = match parser.number() {
+        Some(number) => number,
+        None if matches!(parser.ahead(0), Token::Word(_)) => lowered(&parser.name()?),
+        None => parser.string()?,
+    };
+    while parser.eat(".") {
+        value = format!("{value}.{}", lowered(&parser.name()?));
+    }
+    Ok(if is_name { quoted(&value) } else { value })
+}
+
+/// The setting of `SHOW` or `RESET`; `None` for `ALL`.
+fn named(parser: &mut Parser) -> ParseResult<Option<String>> {
+    let special = parser.choose(&[
+        ("all", None),
+        ("time zone", Some("timezone")),
+        ("transaction isolation level", Some("transaction_isolation")),
+        ("session authorization", Some("session_authorization")),
+    ]);
+    match special {
+        Some(name) => Ok(name.map(str::to_owned)),
+        None => option_name(parser).map(Some),
+    }
+}
+
+pub(super) fn reset(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.refuse(&["reset session authorization"], "")?;
+    parser.need("reset")?;
+    Ok(SettingStatement::Reset(named(parser)?).into())
+}
+
+pub(super) fn show(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("show")?;
+    Ok(SettingStatement::Show(named(parser)?).into())
+}
+
+pub(super) fn discard(parser: &mut Parser) -> ParseResult<Statement> {
+    let Some(what) = parser.choose(&DISCARDS) else {
+        parser.skip();
+        return parser.unexpected("ALL, PLANS, SEQUENCES or TEMP");
+    };
+    Ok(SettingStatement::Discard(what).into())
+}
+
+pub(super) fn unlisten(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("unlisten")?;
+    if !parser.eat("*") {
+        parser.name()?;
+    }
+    Ok(SettingStatement::Unlisten.into())
+}
+
+impl Print for SettingStatement {
+    fn print(&self, out: &mut Printer<'_>) {
+        let set = |is_local: &bool| ("SET ", when(*is_local, "LOCAL "));
+        let mut about = |verb, name: &Option<String>| {
+            out.put((verb, name.as_deref().map(Name), when(name.is_none(), "ALL")));
         };
-        let two =
-            "SELECT set_config('a.b', $1, true) AS Own, pg_catalog.set_config('c', 'd', false);";
-        assert_eq!(
-            names(two),
-            Some(vec!["own".to_owned(), "set_config".to_owned()])
-        );
-        for text in [
-            "SELECT set_config('a.b', 'c')",
-            "SELECT set_config('a.b', 'c', false) || 'd'",
-            "SELECT set_config('a.b', 'c', false) FROM t",
-            "SELECT set_config('a.b', 'c', false) LIMIT 1",
-            "SELECT 1, set_config('a.b', 'c', false)",
-            "SELECT set_config('a.b', 'c', false), current_setting('a.b')",
-            "SELECT current_setting('a.b')",
-        ] {
-            assert_eq!(names(text), None, "{text}");
+        match self {
+            SettingStatement::Reset(name) => about("RESET ", name),
+            SettingStatement::Show(name) => about("SHOW ", name),
+            SettingStatement::Set {
+                name,
+                value,
+                is_local,
+            } => {
+                out.put((set(is_local), Name(name), " TO "));
+                match value {
+                    None => out.put("DEFAULT"),
+                    // `value` has quoted each of its names.
+                    Some(names) if name == SEARCH_PATH => out.put(names.as_str()),
+                    Some(value) => out.put(Literal(value)),
+                }
+            }
+            SettingStatement::SetZoneOffset { interval, is_local } => {
+                out.put((set(is_local), "TIME ZONE INTERVAL ", Literal(interval)));
+            }
+            SettingStatement::Discard(what) => out.put(what.tag()),
+            SettingStatement::Unlisten => out.put("UNLISTEN *"),
         }
     }
 }

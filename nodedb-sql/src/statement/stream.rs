@@ -1,4 +1,4 @@
-//! `SELECT columns FROM STREAM name [SINCE ts] [LIMIT n]`, parsed from a statement's tokens.
+//! Change streams: `CREATE`, `DROP`, and `SELECT columns FROM STREAM name [SINCE ts] [LIMIT n]`.
 //!
 //! The word after `FROM` tells it from a query: a collection may be called `stream`, so the name of
 //! a change stream must follow that is not the beginning of another clause. The columns are names
@@ -6,15 +6,18 @@
 
 use nodedb_types::Failure;
 use sqlparser::ast;
-use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
-use crate::parse::{ParseError, ParseResult, words};
-use crate::spelling::{is_keyword, is_word};
+use super::Statement;
+use super::table::{Options, options, put_options};
+use crate::grammar::ParseError;
+use crate::grammar::{Grammar, ParseResult, is};
+use crate::print::{Print, Printer, clause, when};
+use sqlparser::keywords::Keyword;
 
 /// A read of a change stream as it is written.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct StreamRead {
     /// As they are asked for; `None`: all.
     pub columns: Option<Vec<ast::Ident>>,
@@ -49,45 +52,40 @@ const CLAUSES: [Keyword; 20] = [
 
 /// Whether the next tokens read a change stream: `SELECT`, anything outside of parentheses up to
 /// `FROM`, `STREAM`, a name.
-pub(crate) fn is_stream_read(parser: &Parser) -> bool {
-    if !is_keyword(&parser.peek_token_ref().token, Keyword::SELECT) {
+pub(super) fn is_read(parser: &Parser) -> bool {
+    if !parser.sees("select") {
         return false;
     }
-    // The last token that was consumed, or the first of all.
-    let tokens = (parser.get_current_index()..).map(|i| &parser.token_at(i).token);
-    let mut tokens = tokens
-        .filter(|token| !matches!(token, Token::Whitespace(_)))
-        .skip_while(|token| !is_keyword(token, Keyword::SELECT));
+    let mut tokens = (1..).map(|at| parser.ahead(at));
     let mut depth = 0u32;
     for token in &mut tokens {
         match token {
-            Token::EOF | Token::SemiColon => return false,
+            Token::EOF => return false,
             Token::LParen => depth += 1,
             Token::RParen => depth = depth.saturating_sub(1),
-            token if depth == 0 && is_keyword(token, Keyword::FROM) => break,
+            token if depth == 0 && is(token, "from") => break,
             _ => {}
         }
     }
-    tokens.next().is_some_and(|token| is_word(token, "stream"))
+    tokens.next().is_some_and(|token| is(token, "stream"))
         && tokens.next().is_some_and(|token| match token {
             Token::Word(w) => w.quote_style.is_some() || !CLAUSES.contains(&w.keyword),
             _ => false,
         })
 }
 
-pub(crate) fn read_stream(parser: &mut Parser) -> ParseResult<StreamRead> {
-    parser.expect_keyword(Keyword::SELECT)?;
+pub(super) fn read(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("select")?;
     let columns = columns(parser)?;
-    parser.expect_keyword(Keyword::FROM)?;
-    // STREAM
-    parser.next_token();
-    let name = parser.parse_identifier()?;
-    let since = match words(parser, &["since"]) {
-        true => Some(parser.parse_expr()?),
+    parser.need("from")?;
+    parser.need("stream")?;
+    let name = parser.name()?;
+    let since = match parser.eat("since") {
+        true => Some(parser.expr()?),
         false => None,
     };
-    let limit = match parser.parse_keyword(Keyword::LIMIT) {
-        true => Some(parser.parse_expr()?),
+    let limit = match parser.eat("limit") {
+        true => Some(parser.expr()?),
         false => None,
     };
     let more = match &parser.peek_token_ref().token {
@@ -97,19 +95,19 @@ pub(crate) fn read_stream(parser: &mut Parser) -> ParseResult<StreamRead> {
     };
     match more {
         Some(clause) => Err(refused(&format!("{clause} behind a change stream"))),
-        None => Ok(StreamRead {
+        None => Ok(Statement::ReadStream(Box::new(StreamRead {
             columns,
             name,
             since,
             limit,
-        }),
+        }))),
     }
 }
 
 /// `*`, or names.
 fn columns(parser: &mut Parser) -> ParseResult<Option<Vec<ast::Ident>>> {
     if parser.consume_token(&Token::Mul) {
-        return match is_keyword(&parser.peek_token_ref().token, Keyword::FROM) {
+        return match is(&parser.peek_token_ref().token, "from") {
             true => Ok(None),
             false => Err(refused("more than * or columns of a change stream")),
         };
@@ -117,77 +115,96 @@ fn columns(parser: &mut Parser) -> ParseResult<Option<Vec<ast::Ident>>> {
     let mut columns = Vec::new();
     loop {
         let is_name = matches!(&parser.peek_nth_token_ref(0).token, Token::Word(_));
-        let ends = |token: &Token| *token == Token::Comma || is_keyword(token, Keyword::FROM);
+        let ends = |token: &Token| *token == Token::Comma || is(token, "from");
         if !is_name || !ends(&parser.peek_nth_token_ref(1).token) {
             return Err(refused("more than * or columns of a change stream"));
         }
-        columns.push(parser.parse_identifier()?);
-        if !parser.consume_token(&Token::Comma) {
+        columns.push(parser.name()?);
+        if !parser.eat(",") {
             return Ok(Some(columns));
         }
     }
 }
 
 fn refused(what: &str) -> ParseError {
-    let hint = "SELECT * or columns FROM STREAM name [SINCE ts] [LIMIT n] is all there is";
+    let hint = "SELECT * or columns FROM STREAM name [SINCE ts] [LIMIT n] is the only form.";
     ParseError::Refused(Failure::unsupported(what).with_hint(hint))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::parse::{Statement, parse};
+#[derive(Debug, Clone, PartialEq)]
+pub enum StreamStatement {
+    Create {
+        name: ast::Ident,
+        table: ast::ObjectName,
+        if_not_exists: bool,
+        options: Options,
+    },
+    Drop {
+        names: Vec<ast::Ident>,
+        if_exists: bool,
+    },
+}
 
-    fn read(text: &str) -> StreamRead {
-        match parse(text).expect(text).remove(0).statement {
-            Statement::ReadStream(read) => *read,
-            other => panic!("{text}: {other:?}"),
+pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("create change stream")?;
+    let (if_not_exists, name) = (parser.eat("if not exists"), parser.name()?);
+    parser.need("on")?;
+    let table = parser.qualified_name()?;
+    let options = parser.after("with", options)?.unwrap_or_default();
+    Ok(Statement::Stream(Box::new(StreamStatement::Create {
+        name,
+        table,
+        if_not_exists,
+        options,
+    })))
+}
+
+pub(super) fn drop(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("drop change stream")?;
+    let (if_exists, names) = (parser.eat("if exists"), parser.list(Grammar::name)?);
+    Ok(Statement::Stream(Box::new(StreamStatement::Drop {
+        names,
+        if_exists,
+    })))
+}
+
+impl Print for StreamStatement {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self {
+            StreamStatement::Create {
+                name,
+                table,
+                if_not_exists,
+                options,
+            } => {
+                out.put((
+                    "CREATE CHANGE STREAM ",
+                    when(*if_not_exists, "IF NOT EXISTS "),
+                    name,
+                    " ON ",
+                    table,
+                ));
+                put_options(" WITH (", options, out);
+            }
+            StreamStatement::Drop { names, if_exists } => {
+                out.put(("DROP CHANGE STREAM ", when(*if_exists, "IF EXISTS "), names));
+            }
         }
     }
+}
 
-    #[test]
-    fn reads_of_streams_are_told_from_queries() {
-        let all = read("select * from stream s since 12 limit 3");
-        assert!(all.columns.is_none() && all.since.is_some() && all.limit.is_some());
-        let some = read("SELECT after, \"key\" FROM STREAM s SINCE $1");
-        let names: Vec<_> = some
-            .columns
-            .expect("names")
-            .into_iter()
-            .map(|c| c.value)
-            .collect();
-        assert_eq!(names, ["after", "key"]);
-        for query in [
-            "SELECT * FROM stream",
-            "SELECT * FROM stream WHERE a = 1",
-            "SELECT a FROM stream AS s WHERE a = 1",
-            "SELECT a FROM \"stream\" s",
-            "SELECT (SELECT 1 FROM stream) FROM t",
-            "SELECT 1",
-        ] {
-            let statement = parse(query).expect(query).remove(0).statement;
-            assert!(matches!(statement, Statement::Sql(_)), "{query}");
-        }
-    }
-
-    #[test]
-    fn what_a_stream_does_not_have_is_refused() {
-        for text in [
-            "SELECT * FROM STREAM s WHERE op = 'insert'",
-            "SELECT * FROM STREAM s ORDER BY commit_ts",
-            "SELECT * FROM STREAM s SINCE 1 LIMIT 2 OFFSET 3",
-            "SELECT * FROM STREAM s, t",
-            "SELECT *, 1 FROM STREAM s",
-            "SELECT count(*) FROM STREAM s",
-            "SELECT key AS k FROM STREAM s",
-            "SELECT DISTINCT op FROM STREAM s",
-            "SELECT s.key FROM STREAM s",
-            "SELECT after->>'id' FROM STREAM s",
-        ] {
-            let failure = parse(text).expect_err(text);
-            assert_eq!(failure.code().code(), "0A000", "{text}: {failure}");
-        }
-        let failure = parse("SELECT * FROM STREAM s SINS 3").expect_err("a slip");
-        assert_eq!(failure.code().code(), "42601");
+impl Print for StreamRead {
+    fn print(&self, out: &mut Printer<'_>) {
+        out.put((
+            "SELECT ",
+            &self.columns,
+            when(self.columns.is_none(), "*"),
+            " FROM STREAM ",
+            &self.name,
+        ));
+        out.put((
+            clause(" SINCE ", &self.since),
+            clause(" LIMIT ", &self.limit),
+        ));
     }
 }

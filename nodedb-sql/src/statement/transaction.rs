@@ -1,10 +1,12 @@
 //! The statements that begin, end and shape transactions, with all that PostgreSQL's grammar has.
 
-use nodedb_types::Failure;
 use sqlparser::parser::Parser;
-use sqlparser::tokenizer::Token;
 
-use crate::parse::{ParseError, ParseResult, words};
+use super::Statement;
+use super::table::phrase_of;
+use crate::grammar::{Grammar, ParseResult};
+use crate::print::{Name, Print, Printer, when};
+use sqlparser::ast::ObjectName;
 
 /// How much of others' work a transaction sees while it runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -72,210 +74,231 @@ pub enum Control {
     },
 }
 
-/// Parses one of these statements; `None`, and nothing consumed, when the next is another.
-pub(crate) fn control(parser: &mut Parser) -> ParseResult<Option<Control>> {
-    if words(parser, &["begin"]) {
-        work(parser);
-        let modes = modes(parser)?;
-        return Ok(Some(Control::Begin {
-            tag: "BEGIN",
-            modes,
-        }));
-    }
-    if words(parser, &["start", "transaction"]) {
-        let modes = modes(parser)?;
-        return Ok(Some(Control::Begin {
-            tag: "START TRANSACTION",
-            modes,
-        }));
-    }
-    if words(parser, &["commit", "prepared"]) || words(parser, &["rollback", "prepared"]) {
-        return Err(refused("two-phase commit by statements"));
-    }
-    if words(parser, &["prepare", "transaction"]) {
-        return Err(refused("PREPARE TRANSACTION"));
-    }
-    if words(parser, &["commit"]) || words(parser, &["end"]) {
-        work(parser);
-        let chain = chain(parser)?;
-        return Ok(Some(Control::Commit { chain }));
-    }
-    if words(parser, &["rollback"]) || words(parser, &["abort"]) {
-        work(parser);
-        if words(parser, &["to"]) {
-            let _ = words(parser, &["savepoint"]);
-            return Ok(Some(Control::RollbackTo(name(parser)?)));
-        }
-        let chain = chain(parser)?;
-        return Ok(Some(Control::Rollback { chain }));
-    }
-    if words(parser, &["savepoint"]) {
-        return Ok(Some(Control::Savepoint(name(parser)?)));
-    }
-    if words(parser, &["release"]) {
-        let _ = words(parser, &["savepoint"]);
-        return Ok(Some(Control::Release(name(parser)?)));
-    }
-    if words(parser, &["set", "transaction", "snapshot"]) {
-        return Err(refused("SET TRANSACTION SNAPSHOT"));
-    }
-    if words(parser, &["set", "transaction"]) || words(parser, &["set", "local", "transaction"]) {
-        return Ok(Some(Control::Set(some_modes(parser)?)));
-    }
-    if words(
-        parser,
-        &["set", "session", "characteristics", "as", "transaction"],
-    ) {
-        return Ok(Some(Control::SetSession(some_modes(parser)?)));
-    }
-    if words(parser, &["set", "constraints"]) {
-        let mut names = Vec::new();
-        if !words(parser, &["all"]) {
-            names = parser
-                .parse_comma_separated(|parser| parser.parse_object_name(false))?
-                .iter()
-                .map(|name| crate::name::relation(name).map(|(_, name)| name))
-                .collect::<Result<_, _>>()
-                .map_err(ParseError::Refused)?;
-        }
-        let are_deferred = words(parser, &["deferred"]);
-        if !are_deferred && !words(parser, &["immediate"]) {
-            parser.expect_token(&Token::make_keyword("IMMEDIATE"))?;
-        }
-        return Ok(Some(Control::SetConstraints {
-            names,
-            are_deferred,
-        }));
-    }
-    Ok(None)
+/// `LOCK TABLE`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Lock {
+    pub tables: Vec<ObjectName>,
+    pub mode: LockMode,
+    pub nowait: bool,
 }
 
-fn refused(what: &str) -> ParseError {
-    ParseError::Refused(Failure::unsupported(what))
+/// The modes of table locks, from the weakest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LockMode {
+    AccessShare,
+    RowShare,
+    RowExclusive,
+    ShareUpdateExclusive,
+    Share,
+    ShareRowExclusive,
+    Exclusive,
+    AccessExclusive,
+}
+
+const LOCK_MODES: [(&str, LockMode); 8] = [
+    ("IN ACCESS SHARE MODE", LockMode::AccessShare),
+    ("IN ROW SHARE MODE", LockMode::RowShare),
+    ("IN ROW EXCLUSIVE MODE", LockMode::RowExclusive),
+    (
+        "IN SHARE UPDATE EXCLUSIVE MODE",
+        LockMode::ShareUpdateExclusive,
+    ),
+    ("IN SHARE MODE", LockMode::Share),
+    ("IN SHARE ROW EXCLUSIVE MODE", LockMode::ShareRowExclusive),
+    ("IN EXCLUSIVE MODE", LockMode::Exclusive),
+    ("IN ACCESS EXCLUSIVE MODE", LockMode::AccessExclusive),
+];
+
+pub(super) fn lock(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("lock")?;
+    parser.eat("table");
+    Ok(Statement::Lock(Box::new(Lock {
+        tables: parser.list(Grammar::table_name)?,
+        mode: parser
+            .choose(&LOCK_MODES)
+            .unwrap_or(LockMode::AccessExclusive),
+        nowait: parser.eat("nowait"),
+    })))
+}
+
+pub(super) fn begin(parser: &mut Parser) -> ParseResult<Statement> {
+    let tag = if parser.sees("begin") {
+        "BEGIN"
+    } else {
+        "START TRANSACTION"
+    };
+    parser.skip();
+    work(parser);
+    Ok(Statement::Transaction(Control::Begin {
+        tag,
+        modes: modes(parser)?,
+    }))
+}
+
+pub(super) fn commit(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.refuse(&["commit prepared"], "")?;
+    parser.skip();
+    work(parser);
+    Ok(Statement::Transaction(Control::Commit {
+        chain: chain(parser),
+    }))
+}
+
+pub(super) fn rollback(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.refuse(&["rollback prepared"], "")?;
+    parser.skip();
+    work(parser);
+    Ok(Statement::Transaction(match parser.after("to", name)? {
+        Some(savepoint) => Control::RollbackTo(savepoint),
+        None => Control::Rollback {
+            chain: chain(parser),
+        },
+    }))
+}
+
+pub(super) fn savepoint(parser: &mut Parser) -> ParseResult<Statement> {
+    let control = if parser.eat("release") {
+        Control::Release
+    } else {
+        Control::Savepoint
+    };
+    Ok(Statement::Transaction(control(name(parser)?)))
+}
+
+pub(super) fn set(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.refuse(&["set transaction snapshot"], "")?;
+    parser.need("set")?;
+    parser.eat("local");
+    let control = if parser.eat("session characteristics as") {
+        Control::SetSession
+    } else {
+        Control::Set
+    };
+    parser.need("transaction")?;
+    if parser.is_at_end() {
+        return parser.unexpected("a transaction mode");
+    }
+    Ok(Statement::Transaction(control(modes(parser)?)))
+}
+
+pub(super) fn constraints(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("set constraints")?;
+    let names = match parser.eat("all") {
+        true => Vec::new(),
+        false => parser.list(|parser| Ok(crate::name::relation(&parser.qualified_name()?)?.1))?,
+    };
+    match parser.choose(&[("deferred", true), ("immediate", false)]) {
+        Some(are_deferred) => Ok(Statement::Transaction(Control::SetConstraints {
+            names,
+            are_deferred,
+        })),
+        None => parser.unexpected("DEFERRED or IMMEDIATE"),
+    }
 }
 
 /// Words without a meaning.
 fn work(parser: &mut Parser) {
-    let _ = words(parser, &["work"]) || words(parser, &["transaction"]);
+    let _ = parser.eat("work") || parser.eat("transaction");
 }
 
+/// `[SAVEPOINT] name`.
 fn name(parser: &mut Parser) -> ParseResult<String> {
-    let ident = parser.parse_identifier()?;
-    crate::name::fold(&ident).map_err(ParseError::Refused)
+    parser.eat("savepoint");
+    Ok(crate::name::fold(&parser.name()?)?)
 }
 
 /// `AND [NO] CHAIN`.
-fn chain(parser: &mut Parser) -> ParseResult<bool> {
-    if words(parser, &["and", "no", "chain"]) {
-        return Ok(false);
-    }
-    Ok(words(parser, &["and", "chain"]))
-}
-
-fn some_modes(parser: &mut Parser) -> ParseResult<Modes> {
-    let found = modes(parser)?;
-    if found == Modes::default() && matches!(parser.peek_token_ref().token, Token::EOF) {
-        // As the parser says it where a mode is missing.
-        parser.expect_token(&Token::make_keyword("ISOLATION"))?;
-    }
-    Ok(found)
+fn chain(parser: &mut Parser) -> bool {
+    !parser.eat("and no chain") && parser.eat("and chain")
 }
 
 /// Modes with or without commas between them.
 fn modes(parser: &mut Parser) -> ParseResult<Modes> {
     let mut modes = Modes::default();
     loop {
-        if words(parser, &["isolation", "level"]) {
+        if parser.eat("isolation level") {
             modes.isolation = Some(isolation(parser)?);
-        } else if words(parser, &["read", "only"]) {
+        } else if parser.eat("read only") {
             modes.is_read_only = Some(true);
-        } else if words(parser, &["read", "write"]) {
+        } else if parser.eat("read write") {
             modes.is_read_only = Some(false);
-        } else if words(parser, &["not", "deferrable"]) || words(parser, &["deferrable"]) {
+        } else if parser.eat("not deferrable") || parser.eat("deferrable") {
             // A read-only transaction never waits for a snapshot, nor fails at one.
         } else {
             return Ok(modes);
         }
-        let _ = parser.consume_token(&Token::Comma);
+        let _ = parser.eat(",");
     }
 }
 
 fn isolation(parser: &mut Parser) -> ParseResult<Isolation> {
-    let levels: [(&[&str], Isolation); 4] = [
-        (&["read", "uncommitted"], Isolation::ReadCommitted),
-        (&["read", "committed"], Isolation::ReadCommitted),
-        (&["repeatable", "read"], Isolation::RepeatableRead),
-        (&["serializable"], Isolation::Serializable),
-    ];
-    let found = levels.into_iter().find(|(level, _)| words(parser, level));
-    match found {
-        Some((_, isolation)) => Ok(isolation),
-        None => Err(parser
-            .expect_token(&Token::make_keyword("SERIALIZABLE"))
-            .map_or_else(ParseError::Grammar, |_| refused("this isolation level"))),
+    let level = parser.choose(&[
+        ("read uncommitted", Isolation::ReadCommitted),
+        ("read committed", Isolation::ReadCommitted),
+        ("repeatable read", Isolation::RepeatableRead),
+        ("serializable", Isolation::Serializable),
+    ]);
+    level.map_or_else(|| parser.unexpected("an isolation level"), Ok)
+}
+
+impl Print for Lock {
+    fn print(&self, out: &mut Printer<'_>) {
+        let mode = phrase_of(&LOCK_MODES, &self.mode);
+        out.put((
+            "LOCK TABLE ",
+            &self.tables,
+            " ",
+            mode,
+            when(self.nowait, " NOWAIT"),
+        ));
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::parse::{Statement, parse};
-
-    fn one(text: &str) -> Control {
-        match parse(text).expect(text).remove(0).statement {
-            Statement::Transaction(control) => control,
-            other => panic!("{text}: {other:?}"),
+impl Print for Control {
+    fn print(&self, out: &mut Printer<'_>) {
+        // A list of modes is not empty, and this one has no effect.
+        let some = |modes: &Modes| (*modes, when(*modes == Modes::default(), " NOT DEFERRABLE"));
+        match self {
+            Control::Begin { tag, modes } => out.put((tag, modes)),
+            Control::Commit { chain } => out.put(("COMMIT", when(*chain, " AND CHAIN"))),
+            Control::Rollback { chain } => out.put(("ROLLBACK", when(*chain, " AND CHAIN"))),
+            Control::Savepoint(name) => out.put(("SAVEPOINT ", Name(name))),
+            Control::Release(name) => out.put(("RELEASE SAVEPOINT ", Name(name))),
+            Control::RollbackTo(name) => out.put(("ROLLBACK TO SAVEPOINT ", Name(name))),
+            Control::Set(modes) => out.put(("SET TRANSACTION", some(modes))),
+            Control::SetSession(modes) => {
+                out.put(("SET SESSION CHARACTERISTICS AS TRANSACTION", some(modes)))
+            }
+            Control::SetConstraints {
+                names,
+                are_deferred,
+            } => {
+                let names: Vec<_> = names.iter().map(|name| Name(name)).collect();
+                let timing = if *are_deferred {
+                    " DEFERRED"
+                } else {
+                    " IMMEDIATE"
+                };
+                out.put((
+                    "SET CONSTRAINTS ",
+                    &names,
+                    when(names.is_empty(), "ALL"),
+                    timing,
+                ));
+            }
         }
     }
+}
 
-    #[test]
-    fn every_form_is_understood() {
-        let none = Modes::default();
-        let begin = |modes| Control::Begin {
-            tag: "BEGIN",
-            modes,
-        };
-        assert_eq!(one("begin"), begin(none));
-        assert_eq!(one("BEGIN WORK"), begin(none));
-        let modes = Modes {
-            isolation: Some(Isolation::Serializable),
-            is_read_only: Some(true),
-        };
-        let text = "BEGIN TRANSACTION ISOLATION LEVEL SERIALIZABLE, READ ONLY, NOT DEFERRABLE";
-        assert_eq!(one(text), begin(modes));
-        assert_eq!(
-            one("begin isolation level serializable read only"),
-            begin(modes)
+impl Print for Modes {
+    fn print(&self, out: &mut Printer<'_>) {
+        out.put(
+            self.isolation
+                .map(|level| (" ISOLATION LEVEL ", level.name())),
         );
-        assert_eq!(one("END"), Control::Commit { chain: false });
-        assert_eq!(one("COMMIT AND CHAIN"), Control::Commit { chain: true });
-        assert_eq!(
-            one("ABORT WORK AND NO CHAIN"),
-            Control::Rollback { chain: false }
+        out.put(
+            self.is_read_only
+                .map(|is| if is { " READ ONLY" } else { " READ WRITE" }),
         );
-        let a = || "a".to_owned();
-        assert_eq!(one("ROLLBACK TO SAVEPOINT A"), Control::RollbackTo(a()));
-        assert_eq!(one("rollback work to a"), Control::RollbackTo(a()));
-        assert_eq!(one("SAVEPOINT a"), Control::Savepoint(a()));
-        assert_eq!(one("RELEASE a"), Control::Release(a()));
-        let level = Modes {
-            isolation: Some(Isolation::RepeatableRead),
-            is_read_only: None,
-        };
-        assert_eq!(
-            one("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ"),
-            Control::Set(level)
-        );
-        assert_eq!(
-            one("SET CONSTRAINTS ALL DEFERRED"),
-            Control::SetConstraints {
-                names: Vec::new(),
-                are_deferred: true
-            }
-        );
-        parse("SET CONSTRAINTS a").expect_err("no timing");
-        parse("BEGIN ISOLATION LEVEL chaos").expect_err("no such level");
-        parse("BEGIN nonsense").expect_err("no such mode");
-        parse("SET TRANSACTION").expect_err("no mode");
     }
 }

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
+use nodedb_sql::statement::index::CreateIndex;
 use nodedb_types::comment::Comments;
 use nodedb_types::{Collection, Index, Result, SqlState};
-use sqlparser::ast::CreateIndex;
 
 use super::index;
 use crate::catalog::Snapshot;
@@ -13,14 +13,14 @@ use crate::ddl::change::{self, DdlContext, Outcome, duplicate, exists};
 use crate::ddl::stop::Stop;
 use crate::ddl::table::{columns, rewrite};
 
-/// `CREATE INDEX`. `comments`: what is said of it.
+/// `CREATE INDEX`. `comments`: those that it gets.
 pub async fn create_index(
     ddl: &DdlContext,
     create: &CreateIndex,
     comments: Comments,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let name = ddl.catalog().relation(&create.table_name)?;
+    let name = ddl.catalog().relation(&create.table)?;
     if let Some(table) = ddl.catalog().collection(&name) {
         ddl.owns(&table.access, "table", &name)?;
     }
@@ -55,7 +55,7 @@ async fn try_create(
         }
         ddl.lock_exclusive(new.index.collection, stop).await?;
         ddl.command.open.check_settled(new.index.collection)?;
-        // Whoever had it before may have changed it.
+        // The previous holder of the lock may have changed the table.
         let catalog = ddl.catalog();
         new = index(create, &catalog, &typed)?;
         if let Some(changed) = new.collection {

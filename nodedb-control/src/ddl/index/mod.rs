@@ -7,16 +7,19 @@
 pub mod computed;
 pub mod entries;
 
+use super::table::create::{check_width, refuse};
 use nodedb_bridge::op;
+use nodedb_sql::print::stored_expression;
+use nodedb_sql::statement::index::CreateIndex;
 use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::schema::{ColumnOrder, IndexState, Unique};
 use nodedb_types::{
     Collection, CollectionId, Column, DataType, Failure, Index, IndexId, RelationName, Result,
     SqlState,
 };
-use sqlparser::ast::{BinaryOperator, CreateIndex, Expr, IndexType};
+use sqlparser::ast::helpers::attached_token::AttachedToken;
+use sqlparser::ast::{CaseWhen, Expr, Value};
 
-use super::table::create::{bad_option, check_width, constant, kept, refuse};
 use crate::catalog::Snapshot;
 use nodedb_sql::name::{fold, relation};
 
@@ -34,16 +37,11 @@ pub type Typed<'a> = &'a dyn Fn(&Collection, &str) -> Result<DataType>;
 
 /// A `CREATE INDEX`, checked by its engine's contract.
 pub fn index(create: &CreateIndex, catalog: &Snapshot, typed: Typed<'_>) -> Result<NewIndex> {
-    refuse(create.nulls_distinct == Some(false), "NULLS NOT DISTINCT")?;
-    refuse(!create.alter_options.is_empty(), "ALGORITHM and LOCK")?;
-    refuse(!create.index_options.is_empty(), "this index option")?;
-    // CONCURRENTLY asks that writes go on meanwhile, which they always do.
-    let collection = catalog.require(&catalog.relation(&create.table_name)?)?;
-    let method = match &create.using {
-        None => "btree".to_owned(),
-        Some(IndexType::Custom(name)) => fold(name)?,
-        Some(other) => other.to_string().to_lowercase(),
-    };
+    let collection = catalog.require(&catalog.relation(&create.table)?)?;
+    let method = create
+        .method
+        .as_ref()
+        .map_or(Ok("btree".to_owned()), fold)?;
     let contract = op::contract(&method).ok_or_else(|| {
         let failure = Failure::new(
             SqlState::UndefinedObject,
@@ -54,44 +52,26 @@ pub fn index(create: &CreateIndex, catalog: &Snapshot, typed: Typed<'_>) -> Resu
     })?;
     let old = collection;
     let mut changed = Collection::clone(old);
-    let condition = create.predicate.as_ref().map(bare);
-    let condition = condition.map(kept).transpose()?;
+    let predicate = create.condition.as_ref().map(bare);
+    let condition = predicate.map(stored_expression).transpose()?;
     if let Some(condition) = &condition {
-        let found = typed(&changed, condition)?;
-        if found != DataType::Bool {
-            let found = found.plain_name();
-            return Err(Failure::new(
-                SqlState::DatatypeMismatch,
-                format!("argument of WHERE must be type boolean, not type {found}"),
-            ));
-        }
+        check_is_condition(typed(&changed, condition)?)?;
     }
-    let (columns, operator_class) =
-        index_columns(create, &mut changed, condition.as_deref(), typed)?;
+    let (columns, operator_class) = index_columns(create, &mut changed, predicate, typed)?;
     let mut guard = None;
-    if let Some(condition) = condition.as_ref().filter(|_| create.unique) {
-        let text = where_true(condition, "true");
+    if let Some(condition) = predicate.filter(|_| create.is_unique) {
+        let text = stored_expression(&where_true(condition, &Expr::value(Value::Boolean(true))))?;
         guard = Some(computed(&mut changed, text.clone(), text, DataType::Bool)?);
     }
     let mut included = Vec::new();
-    for column in &create.include {
+    for column in &create.included {
         included.push(named_column(old, &fold(column)?)?);
     }
     let collection = &changed;
     let orders = column_orders(create, contract)?;
-    let options = create
-        .with
-        .iter()
-        .map(index_option)
-        .collect::<Result<Vec<_>>>()?;
+    let options = create.options.clone();
     let name = match &create.name {
-        Some(name) => match relation(name)? {
-            (None, name) => old.name.beside(name),
-            (Some(_), _) => {
-                let message = "an index is in the schema of its table";
-                return Err(Failure::new(SqlState::SyntaxError, message));
-            }
-        },
+        Some(name) => old.name.beside(fold(name)?),
         None => {
             let all = columns.iter().chain(&included).copied();
             free_name(collection, &all.collect::<Vec<_>>(), catalog)
@@ -113,7 +93,7 @@ pub fn index(create: &CreateIndex, catalog: &Snapshot, typed: Typed<'_>) -> Resu
         comments: Default::default(),
     };
     index.options = (contract.check_index)(collection, &index)?;
-    if create.unique {
+    if create.is_unique {
         if index.method != "btree" {
             return Err(Failure::unsupported(format!(
                 "access method \"{}\" for unique indexes",
@@ -131,6 +111,16 @@ pub fn index(create: &CreateIndex, catalog: &Snapshot, typed: Typed<'_>) -> Resu
         index,
         collection: is_changed.then_some(changed),
     })
+}
+
+/// Fails with 42804 unless the type of a partial index's condition is boolean.
+pub fn check_is_condition(found: DataType) -> Result<()> {
+    if found == DataType::Bool {
+        return Ok(());
+    }
+    let found = found.plain_name();
+    let message = format!("argument of WHERE must be type boolean, not type {found}");
+    Err(Failure::new(SqlState::DatatypeMismatch, message))
 }
 
 fn named_column(collection: &Collection, name: &str) -> Result<usize> {
@@ -164,8 +154,17 @@ fn computed(
 }
 
 /// An expression that has a value only in the rows that satisfy a condition.
-fn where_true(condition: &str, expression: &str) -> String {
-    format!("CASE WHEN {condition} THEN {expression} END")
+fn where_true(condition: &Expr, expression: &Expr) -> Expr {
+    Expr::Case {
+        case_token: AttachedToken::empty(),
+        end_token: AttachedToken::empty(),
+        operand: None,
+        conditions: vec![CaseWhen {
+            condition: condition.clone(),
+            result: expression.clone(),
+        }],
+        else_result: None,
+    }
 }
 
 /// An expression without the parentheses around it.
@@ -177,23 +176,23 @@ fn bare(mut expression: &Expr) -> &Expr {
 }
 
 /// An expression as an index's definition shows it.
-pub fn shown_in_index(expression: &Expr, text: &str) -> String {
+fn shown_in_index(expression: &Expr) -> Result<String> {
     match expression {
-        Expr::Function(_) => text.to_owned(),
-        _ => format!("({text})"),
+        Expr::Function(_) => stored_expression(expression),
+        _ => stored_expression(&Expr::Nested(Box::new(expression.clone()))),
     }
 }
 
 fn index_columns(
     create: &CreateIndex,
     collection: &mut Collection,
-    condition: Option<&str>,
+    condition: Option<&Expr>,
     typed: Typed<'_>,
 ) -> Result<(Vec<usize>, Option<String>)> {
     let mut columns = Vec::new();
     let mut class = None;
-    for column in &create.columns {
-        let position = match bare(&column.column.expr) {
+    for column in &create.elements {
+        let position = match bare(&column.value) {
             Expr::Identifier(ident)
                 if collection.document().is_none()
                     || collection.column(&fold(ident)?).is_some() =>
@@ -201,11 +200,10 @@ fn index_columns(
                 named_column(collection, &fold(ident)?)?
             }
             expression => {
-                let text = kept(expression)?;
-                let name = shown_in_index(expression, &text);
+                let name = shown_in_index(expression)?;
                 let text = match condition {
-                    Some(condition) => where_true(condition, &text),
-                    None => text,
+                    Some(condition) => stored_expression(&where_true(condition, expression))?,
+                    None => stored_expression(expression)?,
                 };
                 let data_type = typed(collection, &text)?;
                 computed(collection, name, text, data_type)?
@@ -221,7 +219,7 @@ fn index_columns(
         columns.push(position);
         if let Some(given) = &column.operator_class {
             refuse(
-                create.columns.len() > 1,
+                create.elements.len() > 1,
                 "operator classes of several columns",
             )?;
             class = Some(relation(given)?.1);
@@ -232,12 +230,11 @@ fn index_columns(
 
 /// How the columns are to be sorted; empty when all are as they are without a word about it.
 fn column_orders(create: &CreateIndex, contract: &op::Contract) -> Result<Vec<ColumnOrder>> {
-    let mut orders = Vec::with_capacity(create.columns.len());
-    for column in &create.columns {
-        let options = &column.column.options;
+    let mut orders = Vec::with_capacity(create.elements.len());
+    for column in &create.elements {
         let said = [
-            (options.asc.is_some(), "ASC/DESC"),
-            (options.nulls_first.is_some(), "NULLS FIRST/LAST"),
+            (column.is_descending.is_some(), "ASC/DESC"),
+            (column.are_nulls_first.is_some(), "NULLS FIRST/LAST"),
         ];
         if let Some((_, what)) = said.iter().find(|(is_said, _)| *is_said && !contract.sorts) {
             return Err(Failure::new(
@@ -248,30 +245,16 @@ fn column_orders(create: &CreateIndex, contract: &op::Contract) -> Result<Vec<Co
                 ),
             ));
         }
-        let descending = options.asc == Some(false);
+        let descending = column.is_descending == Some(true);
         orders.push(ColumnOrder {
             descending,
-            nulls_first: options.nulls_first.unwrap_or(descending),
+            nulls_first: column.are_nulls_first.unwrap_or(descending),
         });
     }
     if orders.iter().all(|order| *order == ColumnOrder::default()) {
         orders.clear();
     }
     Ok(orders)
-}
-
-fn index_option(option: &Expr) -> Result<(String, String)> {
-    match option {
-        Expr::BinaryOp {
-            left,
-            op: BinaryOperator::Eq,
-            right,
-        } => match &**left {
-            Expr::Identifier(name) => Ok((fold(name)?, constant(right)?)),
-            other => Err(bad_option(other)),
-        },
-        other => Err(bad_option(other)),
-    }
 }
 
 /// What an index over a field of a document is called by: `(address.city)` is `address_city`.
@@ -311,34 +294,23 @@ fn free_name(collection: &Collection, columns: &[usize], catalog: &Snapshot) -> 
 
 #[cfg(test)]
 mod tests {
-    use sqlparser::ast::Statement as Ast;
+    use nodedb_sql::statement::schema::SchemaStatement;
 
     use super::*;
-    use crate::ddl::table::create::collection;
-    use nodedb_sql::parse::{Statement, parse};
-
-    fn ast(text: &str) -> Ast {
-        match parse(text).expect(text).remove(0).statement {
-            Statement::Sql(ast) => *ast,
-            other => panic!("{other:?}"),
-        }
-    }
+    use crate::ddl::table::create::tests::{create, parsed};
 
     #[test]
     fn indexes_are_checked_by_their_contracts() {
-        let table = "CREATE TABLE t (a int, v vector(3), s text, p geography(point))";
-        let Ast::CreateTable(create) = ast(table) else {
-            panic!("{table}");
-        };
-        let mut table = collection(&create, &Snapshot::default()).expect("a table");
+        let table = create("CREATE TABLE t (a int, v vector(3), s text, p geography(point))");
+        let mut table = table.expect("a table");
         table.id = CollectionId(1024);
         let catalog = Snapshot::new(vec![table], Vec::new(), Vec::new());
         let typed = |_: &Collection, text: &str| match text.starts_with("a >") {
             true => Ok(DataType::Bool),
             false => Ok(DataType::Text(None)),
         };
-        let new = |text: &str| match ast(text) {
-            Ast::CreateIndex(create) => index(&create, &catalog, &typed),
+        let new = |text: &str| match parsed(text)? {
+            SchemaStatement::CreateIndex(create) => index(&create, &catalog, &typed),
             other => panic!("{other:?}"),
         };
         let make = |text: &str| new(text).map(|new| new.index);

@@ -1,59 +1,57 @@
 //! `ALTER TABLE`: its operations, and those on constraints.
 //!
-//! The change has the collection alone until its transaction ends ([`relation`]), so what it has found true
-//! of the rows stays so. Readers go on.
+//! The change holds an exclusive table lock until its transaction ends ([`relation`]), so the rows that it has
+//! validated stay valid. Readers go on.
 //!
 //! [`relation`]: crate::transaction::locks::table
 
 use std::sync::Arc;
 
+use super::options;
 use arrow::array::RecordBatch;
 use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::port::TableEvent;
-use nodedb_query::catalog::{Files, qualified, quoted};
+use nodedb_query::catalog::Files;
 use nodedb_query::{BindContext, denied};
+use nodedb_sql::build::Sql;
 use nodedb_sql::name;
-use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
+use nodedb_sql::sql;
+use nodedb_sql::statement::alter_table::{Operation, RowSecurity};
+use nodedb_sql::statement::table::{Constraint, ConstraintKind};
+use nodedb_types::access::{Authority, ObjectKind, Part, Policies, Privilege};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::failure::Object;
 use nodedb_types::schema::{Check, EXPIRES_AT, Reference};
 use nodedb_types::{Collection, Failure, Index, RelationName, Result, SqlState};
-use sqlparser::ast::{AlterTableOperation, DropBehavior, RenameTableNameKind, TableConstraint};
 
 use super::readers::{NewName, Readers};
 use super::{columns, constraint, create, definition, rename, rewrite, timeseries};
+use crate::catalog::dependency::{self, Address};
 use crate::catalog::pending::Change;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::catalog::{Snapshot, key_value, system};
 use crate::ddl::change::{self, DdlContext, Outcome};
+use crate::ddl::object::view::{self, Altering};
 use crate::ddl::stop::Stop;
-use crate::ddl::view::{self, Altering};
-use crate::ddl::{comment, policy, stream_history};
+use crate::ddl::{cascade, comment, policy, stream_history};
 use crate::execute::nested::RunAs;
 use crate::persist::cores::everywhere;
 use crate::persist::store;
 use crate::transaction::StatementContext;
 
-/// Carries out one operation on a table, and looks after its views.
+/// Carries out one operation on a table, and revalidates its views and policies.
 pub async fn alter(
     ddl: &DdlContext,
     table: &RelationName,
-    operation: AlterTableOperation,
+    operation: Operation,
     stop: &mut Stop,
 ) -> Result<Outcome> {
     let altering = match &operation {
-        AlterTableOperation::DropColumn {
-            column_names,
-            drop_behavior,
-            ..
-        } => {
-            let name = column_names.first().map(name::fold).transpose()?;
-            Altering::Column {
-                name: name.unwrap_or_default(),
-                cascade: *drop_behavior == Some(DropBehavior::Cascade),
-            }
-        }
-        AlterTableOperation::AlterColumn { .. } => Altering::Type,
+        Operation::DropColumn { name, cascade, .. } => Altering::Column {
+            name: name::fold(name)?,
+            cascade: *cascade,
+        },
+        Operation::AlterColumn { .. } => Altering::Type,
         _ => Altering::Other,
     };
     let cascade = matches!(altering, Altering::Column { cascade: true, .. });
@@ -62,7 +60,7 @@ pub async fn alter(
     // A deferred check finds its table and columns by their ids, and its constraint by the name.
     if !matches!(
         operation,
-        AlterTableOperation::RenameColumn { .. } | AlterTableOperation::RenameTable { .. }
+        Operation::RenameColumn { .. } | Operation::Rename(_)
     ) {
         ddl.command.open.check_settled(collection.id)?;
     }
@@ -82,34 +80,30 @@ pub async fn alter(
         Outcome::Noted(notices) => notices,
         skipped @ Outcome::Skipped(_) => return Ok(skipped),
     };
-    notices.extend(view::settle(ddl, table, &readers, altering).await?);
-    notices.extend(ddl.settle_policies(&broken, cascade, stop).await?);
+    notices.extend(view::revalidate(ddl, table, &readers, altering, stop).await?);
+    notices.extend(ddl.revalidate_policies(&broken, cascade, stop).await?);
     let changed = readers.changed_policies(ddl);
     let dropped = ddl.drop_dependent_policies(changed, cascade, stop);
     notices.extend(dropped.await?);
     Ok(Outcome::noted(notices))
 }
 
-/// The name that an operation gives to a column.
-fn new_name(operation: &AlterTableOperation) -> Result<Option<NewName>> {
+/// The name that an operation gives to the table or to a column.
+fn new_name(operation: &Operation) -> Result<Option<NewName>> {
     Ok(match operation {
-        AlterTableOperation::AddColumn { column_def, .. } => {
-            Some(NewName::Added(name::fold(&column_def.name)?))
-        }
-        AlterTableOperation::RenameColumn {
-            new_column_name, ..
-        } => Some(NewName::Renamed(name::fold(new_column_name)?)),
+        Operation::AddColumn { column, .. } => Some(NewName::Added(name::fold(&column.name)?)),
+        Operation::RenameColumn { to, .. } => Some(NewName::Renamed(name::fold(to)?)),
+        Operation::Rename(to) => Some(NewName::Table(name::fold(to)?)),
         _ => None,
     })
 }
 
 /// Whether an operation drops or renames the column by which rows expire.
-pub(super) fn ends_expiry(table: &Collection, operation: &AlterTableOperation) -> Result<bool> {
+pub(super) fn ends_expiry(table: &Collection, operation: &Operation) -> Result<bool> {
     let column = match operation {
-        AlterTableOperation::DropColumn { column_names, .. } => column_names.first(),
-        AlterTableOperation::RenameColumn {
-            old_column_name, ..
-        } => Some(old_column_name),
+        Operation::DropColumn { name, .. } | Operation::RenameColumn { from: name, .. } => {
+            Some(name)
+        }
         _ => None,
     };
     let column = column.map(name::fold).transpose()?;
@@ -119,104 +113,120 @@ pub(super) fn ends_expiry(table: &Collection, operation: &AlterTableOperation) -
 async fn carry_out(
     ddl: &DdlContext,
     collection: Arc<Collection>,
-    operation: AlterTableOperation,
+    operation: Operation,
     stop: &mut Stop,
 ) -> Result<Outcome> {
     let catalog = ddl.catalog();
-    let is_cascade = |behavior| behavior == Some(DropBehavior::Cascade);
     match operation {
-        AlterTableOperation::AddConstraint {
-            constraint,
-            not_valid: false,
-        } => add(ddl, &catalog, collection, constraint, stop).await,
-        AlterTableOperation::DropConstraint {
-            if_exists,
-            name,
-            drop_behavior,
-        } => {
-            let (name, cascade) = (name::fold(&name)?, is_cascade(drop_behavior));
-            drop(ddl, &catalog, &collection, &name, if_exists, cascade, stop).await
+        Operation::AddConstraint(constraint) => {
+            add(ddl, &catalog, collection, constraint, stop).await
         }
-        AlterTableOperation::AddColumn {
-            if_not_exists,
-            column_def,
-            column_position: None,
-            ..
-        } => columns::add(ddl, &collection, &column_def, if_not_exists, stop).await,
-        AlterTableOperation::DropColumn {
-            column_names,
+        Operation::DropConstraint {
+            name,
             if_exists,
-            drop_behavior,
-            ..
+            cascade,
         } => {
-            let cascade = is_cascade(drop_behavior);
-            let [name] = &column_names[..] else {
-                return Err(Failure::unsupported("DROP COLUMN with several names"));
-            };
-            columns::drop(
+            drop(
                 ddl,
+                &catalog,
                 &collection,
-                &name::fold(name)?,
+                &name::fold(&name)?,
                 if_exists,
                 cascade,
                 stop,
             )
             .await
         }
-        AlterTableOperation::AlterColumn { column_name, op } => {
-            let name = name::fold(&column_name)?;
+        Operation::AddColumn {
+            column,
+            if_not_exists,
+        } => columns::add(ddl, &collection, &column, if_not_exists, stop).await,
+        Operation::DropColumn {
+            name,
+            if_exists,
+            cascade,
+        } => {
+            columns::drop(
+                ddl,
+                &collection,
+                &name::fold(&name)?,
+                if_exists,
+                cascade,
+                stop,
+            )
+            .await
+        }
+        Operation::AlterColumn { name, change } => {
+            let name = name::fold(&name)?;
             columns::refuse_document(&collection, &name)?;
             let at = columns::require(&collection, &name)?;
-            columns::alter(ddl, &collection, at, op, stop).await
+            columns::alter(ddl, &collection, at, change, stop).await
         }
-        AlterTableOperation::RenameColumn {
-            old_column_name,
-            new_column_name,
-        } => {
-            let (old, new) = (name::fold(&old_column_name)?, name::fold(&new_column_name)?);
+        Operation::RenameColumn { from, to } => {
+            let (old, new) = (name::fold(&from)?, name::fold(&to)?);
             columns::refuse_document(&collection, &old)?;
             columns::refuse_document(&collection, &new)?;
             let at = columns::require(&collection, &old)?;
             columns::refuse_field(ddl, &collection, &new).await?;
-            rename::column(ddl, &collection, at, new).await
+            rename::column(ddl, &collection, at, new, stop).await
         }
-        AlterTableOperation::RenameTable {
-            table_name: RenameTableNameKind::To(name),
-        } => match name::relation(&name)? {
-            (None, name) => rename::table(ddl, &collection, name, stop).await,
-            (Some(_), _) => Err(Failure::new(
-                SqlState::SyntaxError,
-                "a new name for a table has no schema",
-            )),
-        },
-        AlterTableOperation::RenameConstraint { old_name, new_name } => {
-            let (old, new) = (name::fold(&old_name)?, name::fold(&new_name)?);
-            rename::constraint(ddl, &collection, &old, new, stop).await
+        Operation::Rename(to) => rename::table(ddl, &collection, name::fold(&to)?, stop).await,
+        Operation::RenameConstraint { from, to } => {
+            rename::constraint(
+                ddl,
+                &collection,
+                &name::fold(&from)?,
+                name::fold(&to)?,
+                stop,
+            )
+            .await
         }
-        AlterTableOperation::EnableRowLevelSecurity => {
-            policy::switch(ddl, &collection, |policies| policies.is_enabled = true).await
+        Operation::RowSecurity(change) => {
+            let set = |policies: &mut Policies| match change {
+                RowSecurity::Enable | RowSecurity::Disable => {
+                    policies.is_enabled = change == RowSecurity::Enable
+                }
+                RowSecurity::Force | RowSecurity::NoForce => {
+                    policies.is_forced = change == RowSecurity::Force
+                }
+            };
+            policy::switch(ddl, &collection, set).await
         }
-        AlterTableOperation::DisableRowLevelSecurity => {
-            policy::switch(ddl, &collection, |policies| policies.is_enabled = false).await
+        Operation::SetOptions(given) => {
+            set_options(
+                ddl,
+                &collection,
+                options::set(&given, collection.engine)?,
+                stop,
+            )
+            .await
         }
-        AlterTableOperation::ForceRowLevelSecurity => {
-            policy::switch(ddl, &collection, |policies| policies.is_forced = true).await
+        Operation::ResetOptions(names) => {
+            set_options(
+                ddl,
+                &collection,
+                options::reset(&names, collection.engine)?,
+                stop,
+            )
+            .await
         }
-        AlterTableOperation::NoForceRowLevelSecurity => {
-            policy::switch(ddl, &collection, |policies| policies.is_forced = false).await
-        }
-        AlterTableOperation::SetOptionsParens { options } => {
-            let changed = definition::with_options(&collection, &options)?;
-            if changed.key != collection.key {
-                ddl.check_definitions(&changed)?;
-                change_key(ddl, &collection, changed, stop).await?;
-            } else if changed != *collection {
-                ddl.replace(changed).await?;
-            }
-            Ok(Outcome::Done)
-        }
-        other => Err(Failure::unsupported(format!("ALTER TABLE … {other}"))),
     }
+}
+
+async fn set_options(
+    ddl: &DdlContext,
+    collection: &Arc<Collection>,
+    given: options::Given,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let changed = definition::with_options(collection, given)?;
+    if changed.key != collection.key {
+        ddl.check_definitions(&changed)?;
+        change_key(ddl, collection, changed, stop).await?;
+    } else if changed != **collection {
+        ddl.replace(changed).await?;
+    }
+    Ok(Outcome::Done)
 }
 
 impl DdlContext {
@@ -243,9 +253,11 @@ impl DdlContext {
     pub(super) async fn first_row(
         &self,
         table: &RelationName,
-        text: &str,
+        query: &Sql,
     ) -> Result<Option<RecordBatch>> {
-        self.validating(table).first_row(&self.reader(), text).await
+        self.validating(table)
+            .first_row(&self.reader(), query)
+            .await
     }
 
     /// Calls `bind` with the context in which definitions are checked. It resolves every name but reads no file, and
@@ -334,31 +346,30 @@ async fn add(
     ddl: &DdlContext,
     catalog: &Snapshot,
     collection: Arc<Collection>,
-    added: TableConstraint,
+    added: Constraint,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    match &added {
-        TableConstraint::Check(check) => {
+    match &added.kind {
+        ConstraintKind::Check(condition) => {
             let mut changed = Collection::clone(&collection);
-            if let Some(name) = &check.name {
+            if let Some(name) = &added.name {
                 constraint::check_name_is_free(&collection, catalog, &name::fold(name)?)?;
             }
-            let check = create::check_of(&collection, check)?;
+            let check = create::check_of(&collection, added.name.as_ref(), condition)?;
             changed.checks.push(check.clone());
             ddl.check_definitions(&changed)?;
             holds(ddl, &collection, &check).await?;
             ddl.replace(changed).await?;
         }
-        TableConstraint::Unique(_) | TableConstraint::ForeignKey(_) => {
-            let all = std::slice::from_ref(&added);
-            let (indexes, references) = constraint::constraints(&[], all, &collection, catalog)?;
+        ConstraintKind::Unique(_) | ConstraintKind::ForeignKey(_) => {
+            let (indexes, references) =
+                constraint::constraints([&added].into_iter(), &collection, catalog)?;
             enforce(ddl, collection, indexes, references, stop).await?;
         }
-        TableConstraint::PrimaryKey(_) => {
-            let changed = definition::with_key(&collection, &added, catalog)?;
+        ConstraintKind::PrimaryKey(columns) => {
+            let changed = definition::with_key(&collection, added.name.as_ref(), columns, catalog)?;
             change_key(ddl, &collection, changed, stop).await?;
         }
-        _ => return Err(Failure::unsupported(format!("ALTER TABLE … ADD {added}"))),
     }
     Ok(Outcome::Done)
 }
@@ -366,8 +377,8 @@ async fn add(
 /// 23514 when a row breaks a condition.
 pub(super) async fn holds(ddl: &DdlContext, of: &Collection, check: &Check) -> Result<()> {
     let (table, name) = (&of.name, &check.name);
-    let (from, condition) = (qualified(table), &check.condition);
-    let broken = format!("SELECT 1 FROM {from} WHERE NOT ({condition}) LIMIT 1");
+    let (from, condition) = (Sql::relation(table), Sql::stored(&check.condition)?);
+    let broken = sql!("SELECT 1 FROM {} WHERE NOT {} LIMIT 1", from, condition);
     if ddl.first_row(table, &broken).await?.is_none() {
         return Ok(());
     }
@@ -433,24 +444,40 @@ pub(super) async fn enforce(
 
 /// `FROM … WHERE …` of the rows that refer to nothing. `from`: what they are read from, under the name of their
 /// collection.
-pub(super) fn orphans(
-    of: &Collection,
-    from: &str,
-    reference: &Reference,
-    to: &Collection,
-) -> String {
-    let table = quoted(&of.name);
-    let own = |at: &usize| format!("{table}.{}", quoted(&of.columns[*at].name));
-    let other = |at: &usize| format!("\"........to........\".{}", quoted(&to.columns[*at].name));
-    let columns: Vec<String> = reference.columns.iter().map(own).collect();
-    let known = columns.iter().map(|column| format!("{column} IS NOT NULL"));
-    let pairs = columns.iter().zip(&reference.to_columns);
-    let same = pairs.map(|(column, to)| format!("{} = {column}", other(to)));
-    format!(
-        "FROM {from} WHERE {} AND NOT EXISTS (SELECT 1 FROM {} AS \"........to........\" WHERE {})",
-        known.collect::<Vec<_>>().join(" AND "),
-        qualified(&to.name),
-        same.collect::<Vec<_>>().join(" AND "),
+pub(super) fn orphans(of: &Collection, from: &Sql, reference: &Reference, to: &Collection) -> Sql {
+    // The table may refer to itself.
+    let parent = Sql::name(if &*of.name == "parent" {
+        "other"
+    } else {
+        "parent"
+    });
+    let own = |at: &usize| {
+        sql!(
+            "{}.{}",
+            Sql::name(&of.name),
+            Sql::name(&of.columns[*at].name)
+        )
+    };
+    let known = reference
+        .columns
+        .iter()
+        .map(|at| sql!("{} IS NOT NULL", own(at)));
+    let pairs = reference.columns.iter().zip(&reference.to_columns);
+    let same = pairs.map(|(at, other)| {
+        sql!(
+            "{}.{} = {}",
+            parent,
+            Sql::name(&to.columns[*other].name),
+            own(at)
+        )
+    });
+    sql!(
+        "FROM {} WHERE {} AND NOT EXISTS (SELECT 1 FROM {} AS {} WHERE {})",
+        from,
+        Sql::join(" AND ", known),
+        Sql::relation(&to.name),
+        parent,
+        Sql::join(" AND ", same),
     )
 }
 
@@ -479,45 +506,28 @@ pub async fn first_orphan(
     reference: &Reference,
 ) -> Result<Option<RecordBatch>> {
     let columns = reference.columns.iter();
-    let columns: Vec<String> = columns.map(|at| quoted(&of.columns[*at].name)).collect();
-    let rows = orphans(of, &qualified(&of.name), reference, to);
-    let text = format!("SELECT {} {rows} LIMIT 1", columns.join(", "));
+    let columns = Sql::list(columns.map(|at| Sql::name(&of.columns[*at].name)));
+    let query = sql!(
+        "SELECT {} {} LIMIT 1",
+        columns,
+        orphans(of, &Sql::relation(&of.name), reference, to)
+    );
     let run_as = RunAs::owner_of(of).with_table(&to.name);
-    run_as.first_row(caller, &text).await
+    run_as.first_row(caller, &query).await
 }
 
-/// Drops the foreign keys that `is_meant` of them, which are in the way of `what`; fails unless `cascade`.
-pub(super) async fn unrefer(
+/// The foreign keys to a table for which `is_meant` holds.
+pub(super) fn foreign_keys_to(
     ddl: &DdlContext,
     to: &Collection,
-    what: &str,
-    cascade: bool,
     is_meant: impl Fn(&Collection, &Reference) -> bool,
-    stop: &mut Stop,
-) -> Result<Vec<Failure>> {
+) -> Vec<Address> {
     let catalog = ddl.catalog();
-    let mut notices = Vec::new();
-    for (of, reference) in catalog.references_to(to.id) {
-        if !is_meant(of, reference) {
-            continue;
-        }
-        if !cascade {
-            let by = format!("constraint {} on table {}", reference.name, of.name);
-            return Err(change::needed(what, &by));
-        }
-        let Some(now) = ddl.lock_exclusive(of.id, stop).await? else {
-            continue;
-        };
-        let mut changed = Collection::clone(&now);
-        changed.references.retain(|r| r.name != reference.name);
-        ddl.replace(changed).await?;
-        let (name, table) = (&reference.name, &of.name);
-        notices.push(Failure::new(
-            SqlState::SuccessfulCompletion,
-            format!("drop cascades to constraint {name} on table {table}"),
-        ));
-    }
-    Ok(notices)
+    let keys = catalog
+        .references_to(to.id)
+        .filter(|(of, key)| is_meant(of, key));
+    keys.map(|(of, key)| Address::part(&of.name, dependency::Part::Constraint, &key.name))
+        .collect()
 }
 
 async fn drop(
@@ -538,10 +548,11 @@ async fn drop(
         ddl.replace(changed).await?;
         return Ok(Outcome::Done);
     }
-    let what = format!("constraint {name} on table {}", collection.name);
+    let what = Address::part(&collection.name, dependency::Part::Constraint, name);
     if collection.has_primary_key() && name == collection.key_name() {
         let is_to_key = |_: &Collection, r: &Reference| r.is_to(&collection.key);
-        let notices = unrefer(ddl, collection, &what, cascade, is_to_key, stop).await?;
+        let keys = foreign_keys_to(ddl, collection, is_to_key);
+        let notices = cascade::drop_dependents(ddl, &what, keys, cascade, stop).await?;
         let now = ddl.catalog().require(&collection.name)?.clone();
         let changed = Collection {
             key: Vec::new(),
@@ -560,7 +571,8 @@ async fn drop(
     if let Some(index) = index {
         let is_to_index =
             |_: &Collection, r: &Reference| !r.is_to(&collection.key) && r.is_to(&index.columns);
-        let notices = unrefer(ddl, collection, &what, cascade, is_to_index, stop).await?;
+        let keys = foreign_keys_to(ddl, collection, is_to_index);
+        let notices = cascade::drop_dependents(ddl, &what, keys, cascade, stop).await?;
         change::remove_index(ddl, &ddl.catalog(), index).await?;
         return Ok(Outcome::noted(notices));
     }

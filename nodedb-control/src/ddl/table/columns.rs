@@ -8,27 +8,31 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use nodedb_query::catalog::{qualified, quoted};
+use nodedb_query::catalog::quoted;
 use nodedb_query::{Reads, casts_on_assignment};
+use nodedb_sql::build::Sql;
 use nodedb_sql::name;
+use nodedb_sql::print::stored_expression;
+use nodedb_sql::statement::alter_table::ColumnChange;
+use nodedb_sql::statement::table::ColumnDefinition;
+use nodedb_sql::{parse, sql};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::failure::Object;
 use nodedb_types::limits::ADDED_DEFAULT_BYTES_MAX;
-use nodedb_types::schema::{Check, DOCUMENT, Reference};
-use nodedb_types::{Collection, Column, DataType, Failure, Result, SqlState, Value, row};
-use sqlparser::ast::{
-    AlterColumnOperation, BinaryOperator, CastKind, ColumnDef, DataType as SqlType, Expr, Ident,
-    ObjectName, Value as SqlValue,
+use nodedb_types::schema::{Check, DOCUMENT};
+use nodedb_types::{
+    Collection, Column, DataType, Failure, RelationName, Result, SqlState, Value, row,
 };
+use sqlparser::ast::{DataType as SqlType, Expr, Value as SqlValue};
 
-use super::alter::{change_key, enforce, holds, refers, unrefer};
+use super::alter::{change_key, enforce, foreign_keys_to, holds, refers};
 use super::rewrite::{self, Values};
 use super::{constraint, create, definition};
+use crate::catalog::dependency::{Address, Part, edges_to};
 use crate::ddl::change::{self, DdlContext, Outcome, exists, missing};
-use crate::ddl::sequence;
+use crate::ddl::index::check_is_condition;
 use crate::ddl::stop::Stop;
-use nodedb_sql::arbiter::{DROP_EXPRESSION, DROP_EXPRESSION_IF_EXISTS};
-use nodedb_sql::parse;
+use crate::ddl::{cascade, sequence};
 
 /// Refuses to change the column of the documents' fields.
 pub fn refuse_document(collection: &Collection, name: &str) -> Result<()> {
@@ -45,14 +49,10 @@ pub async fn refuse_field(ddl: &DdlContext, collection: &Collection, name: &str)
     if collection.document().is_none() || collection.column(name).is_some() {
         return Ok(());
     }
-    let field = Expr::BinaryOp {
-        left: Box::new(Expr::Identifier(Ident::new(DOCUMENT))),
-        op: BinaryOperator::Arrow,
-        right: Box::new(Expr::value(SqlValue::EscapedStringLiteral(name.to_owned()))),
-    };
+    let absent = sql!("({} -> {}) IS NULL", Sql::name(DOCUMENT), Sql::string(name));
     let absent = Check {
         name: name.to_owned(),
-        condition: Expr::IsNull(Box::new(Expr::Nested(Box::new(field)))).to_string(),
+        condition: stored_expression(&absent.expr()?)?,
     };
     match holds(ddl, collection, &absent).await {
         Err(failure) if failure.code() == SqlState::CheckViolation => {
@@ -90,7 +90,7 @@ fn has_nulls(collection: &Collection, column: &str) -> Failure {
 pub async fn add(
     ddl: &DdlContext,
     collection: &Arc<Collection>,
-    definition: &ColumnDef,
+    definition: &ColumnDefinition,
     if_not_exists: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
@@ -103,6 +103,9 @@ pub async fn add(
     let (table, at) = (&collection.name, collection.columns.len());
     let (mut changed, has_sequence) = (added.collection, !added.sequences.is_empty());
     type_fields(ddl, &mut changed)?;
+    if changed.document().is_some() {
+        check_index_conditions(ddl, &changed)?;
+    }
     sequence::make_owned(ddl, &changed, added.sequences, stop).await?;
     ddl.check_definitions(&changed)?;
     let of_rows = ddl.bind(|context| nodedb_query::is_default_volatile(&changed, at, context));
@@ -125,7 +128,7 @@ pub async fn add(
         let value = default_value(ddl, &changed, at).await?;
         let column = &changed.columns[at];
         if value.is_null() && column.not_null {
-            let any = format!("SELECT 1 FROM {} LIMIT 1", qualified(table));
+            let any = sql!("SELECT 1 FROM {} LIMIT 1", Sql::relation(table));
             if ddl.first_row(table, &any).await?.is_some() {
                 return Err(has_nulls(collection, &column.name));
             }
@@ -156,11 +159,8 @@ fn type_fields(ddl: &DdlContext, changed: &mut Collection) -> Result<()> {
     if changed.document().is_none() {
         return Ok(());
     }
+    let of = without_index_expressions(changed);
     let is_computed = |column: &&mut Column| column.is_hidden && column.is_generated;
-    let mut of = changed.clone();
-    let computed = of.columns.iter_mut().filter(is_computed);
-    computed.for_each(|column| column.is_generated = false);
-    let of = Arc::new(of);
     for column in changed.columns.iter_mut().filter(is_computed) {
         let text = column.default.as_deref().unwrap_or_default();
         let found = ddl.bind(|context| nodedb_query::type_over(&of, text, context));
@@ -174,14 +174,45 @@ fn type_fields(ddl: &DdlContext, changed: &mut Collection) -> Result<()> {
     Ok(())
 }
 
+/// A copy in which the hidden columns of expression indexes are plain ones. An expression binds over it although those
+/// columns still have their old types.
+fn without_index_expressions(collection: &Collection) -> Arc<Collection> {
+    let mut copy = collection.clone();
+    for column in copy.columns.iter_mut().filter(|column| column.is_hidden) {
+        column.is_generated = false;
+    }
+    Arc::new(copy)
+}
+
+/// The conditions of a table's partial indexes.
+fn index_conditions(ddl: &DdlContext, table: &Collection) -> Vec<String> {
+    let catalog = ddl.catalog();
+    let indexes = catalog.indexes_of(table.id);
+    indexes.filter_map(|i| i.condition.clone()).collect()
+}
+
+/// Fails unless the conditions of a table's partial indexes are valid with its changed columns.
+fn check_index_conditions(ddl: &DdlContext, changed: &Collection) -> Result<()> {
+    let table = without_index_expressions(changed);
+    for condition in index_conditions(ddl, changed) {
+        let found = ddl.bind(|context| nodedb_query::type_over(&table, &condition, context))?;
+        check_is_condition(found)?;
+    }
+    Ok(())
+}
+
 /// What the default of a column is now.
 async fn default_value(ddl: &DdlContext, collection: &Collection, at: usize) -> Result<Value> {
     let column = &collection.columns[at];
     let Some(default) = &column.default else {
         return Ok(Value::Null);
     };
-    let text = format!("SELECT CAST(({default}) AS {})", column.data_type.name());
-    match ddl.first_row(&collection.name, &text).await? {
+    let query = sql!(
+        "SELECT CAST({} AS {})",
+        Sql::stored(default)?,
+        Sql::data_type(&column.data_type)
+    );
+    match ddl.first_row(&collection.name, &query).await? {
         Some(row) => value_at(RecordBatch::column(&row, 0), 0, &column.data_type),
         None => Err(Failure::internal("an expression without a value")),
     }
@@ -238,45 +269,27 @@ pub async fn drop(
         let computed = computed.filter(|(_, read)| read.contains(&at));
         computed.map(|(generated, _)| *generated).collect()
     };
-    let what = format!("column {name} of table {table}");
-    let mut notices = Vec::new();
-    for generated in computed(&reads(collection)?) {
-        if collection.columns[generated].is_hidden {
-            continue;
-        }
-        let other = &collection.columns[generated].name;
-        if !cascade {
-            let by = format!("column {other} of table {table}");
-            return Err(change::needed(&what, &by));
-        }
-        let now = ddl.catalog().require(table)?.clone();
-        Box::pin(drop(ddl, &now, other, false, true, stop)).await?;
-        let notice = format!("drop cascades to column {other} of table {table}");
-        notices.push(Failure::new(SqlState::SuccessfulCompletion, notice));
-    }
+    let generated = computed(&reads(collection)?);
+    let sequences = sequence::lock_owned(ddl, collection.id, at).await?;
+    let dependents = dependents_of(ddl, collection, at, &generated, &sequences);
+    let column = Address::part(table, Part::Column, name);
+    let notices = cascade::drop_dependents(ddl, &column, dependents, cascade, stop).await?;
     let collection = &ddl.catalog().require(table)?.clone();
     let reads = reads(collection)?;
     let hidden = computed(&reads);
-    // Its own foreign keys go with it.
-    let names_it = |of: &Collection, r: &Reference| {
-        r.to_columns.contains(&at) && (of.id != collection.id || !r.columns.contains(&at))
-    };
-    notices.extend(unrefer(ddl, collection, &what, cascade, names_it, stop).await?);
     let catalog = ddl.catalog();
     for index in catalog.indexes_of(collection.id) {
         let mut of = index.entry_columns();
         of.extend(&index.included);
-        let names_it = |text: &String| definition::with_column_renamed(text, name, "") != *text;
-        if of.contains(&at)
-            || hidden.iter().any(|c| of.contains(c))
-            || index.condition.as_ref().is_some_and(names_it)
-        {
+        if let Some(condition) = &index.condition {
+            of.extend(ddl.bind(|context| nodedb_query::reads_in(collection, condition, context))?);
+        }
+        if of.contains(&at) || hidden.iter().any(|c| of.contains(c)) {
             change::remove_index(ddl, &ddl.catalog(), index).await?;
         }
     }
-    match sequence::drop_owned(ddl, table, Some(at), cascade).await? {
-        Outcome::Noted(more) => notices.extend(more),
-        Outcome::Done | Outcome::Skipped(_) => {}
+    for name in &sequences {
+        sequence::delete(ddl, name).await?;
     }
     let now = ddl.catalog().require(table)?.clone();
     let mut changed = Collection::clone(&now);
@@ -293,11 +306,42 @@ pub async fn drop(
     Ok(Outcome::noted(notices))
 }
 
+/// What keeps a column from being dropped without `CASCADE`, apart from views and policies. `generated`: the columns that
+/// are computed from it. `sequences`: those that it owns.
+fn dependents_of(
+    ddl: &DdlContext,
+    table: &Collection,
+    at: usize,
+    generated: &[usize],
+    sequences: &[RelationName],
+) -> Vec<Address> {
+    let generated = generated.iter().map(|at| &table.columns[*at]);
+    let mut all: Vec<Address> = generated
+        .filter(|column| !column.is_hidden)
+        .map(|column| Address::part(&table.name, Part::Column, &column.name))
+        .collect();
+    // Its own foreign keys and its own default go with it.
+    all.extend(foreign_keys_to(ddl, table, |of, key| {
+        key.to_columns.contains(&at) && (of.id != table.id || !key.columns.contains(&at))
+    }));
+    let own = Address::part(&table.name, Part::Default, &table.columns[at].name);
+    for sequence in sequences {
+        let edges = edges_to(&ddl.catalog(), &Address::Sequence(sequence.clone()));
+        all.extend(
+            edges
+                .into_iter()
+                .map(|edge| edge.dependent)
+                .filter(|d| *d != own),
+        );
+    }
+    all
+}
+
 pub async fn alter(
     ddl: &DdlContext,
     collection: &Arc<Collection>,
     at: usize,
-    operation: AlterColumnOperation,
+    operation: ColumnChange,
     stop: &mut Stop,
 ) -> Result<Outcome> {
     let mut changed = Collection::clone(collection);
@@ -309,64 +353,51 @@ pub async fn alter(
             format!("column \"{name}\" of relation \"{table}\" is an identity column"),
         )
     };
-    if let AlterColumnOperation::SetDefault {
-        value: Expr::Identifier(value),
-    } = &operation
-        && [DROP_EXPRESSION, DROP_EXPRESSION_IF_EXISTS].contains(&&*value.value)
-    {
-        let message =
-            format!("column \"{name}\" of relation \"{table}\" is not a stored generated column");
-        if column.is_generated {
-            column.is_generated = false;
-            column.default = None;
-            ddl.replace(changed).await?;
-            return Ok(Outcome::Done);
-        }
-        let failure = Failure::new(SqlState::ObjectNotInPrerequisiteState, message);
-        return exists(failure, value.value == DROP_EXPRESSION_IF_EXISTS);
-    }
     match operation {
-        AlterColumnOperation::SetDefault { .. } | AlterColumnOperation::DropDefault
-            if column.is_generated =>
-        {
+        ColumnChange::DropExpression { if_exists } if !column.is_generated => {
+            let message = format!(
+                "column \"{name}\" of relation \"{table}\" is not a stored generated column"
+            );
+            return exists(
+                Failure::new(SqlState::ObjectNotInPrerequisiteState, message),
+                if_exists,
+            );
+        }
+        ColumnChange::DropExpression { .. } => {
+            (column.is_generated, column.default) = (false, None)
+        }
+        ColumnChange::SetDefault(_) | ColumnChange::DropDefault if column.is_generated => {
             let message =
                 format!("column \"{name}\" of relation \"{table}\" is a generated column");
             return Err(Failure::new(SqlState::SyntaxError, message));
         }
-        AlterColumnOperation::SetDefault { .. } | AlterColumnOperation::DropDefault
-            if column.identity.is_some() =>
-        {
+        ColumnChange::SetDefault(_) | ColumnChange::DropDefault if column.identity.is_some() => {
             return Err(is_identity());
         }
-        AlterColumnOperation::SetDefault { value } => {
+        ColumnChange::SetDefault(value) => {
             column.default = create::default(&value, &ddl.catalog())?
         }
-        AlterColumnOperation::DropDefault => column.default = None,
-        AlterColumnOperation::SetNotNull => {
+        ColumnChange::DropDefault => column.default = None,
+        ColumnChange::SetNotNull => {
             column.not_null = true;
-            let (from, column) = (qualified(table), quoted(&name));
-            let nulls = format!("SELECT 1 FROM {from} WHERE {column} IS NULL LIMIT 1");
+            let (from, column) = (Sql::relation(table), Sql::name(&name));
+            let nulls = sql!("SELECT 1 FROM {} WHERE {} IS NULL LIMIT 1", from, column);
             if ddl.first_row(table, &nulls).await?.is_some() {
                 return Err(has_nulls(collection, &name));
             }
         }
-        AlterColumnOperation::DropNotNull if collection.is_key(at) => {
+        ColumnChange::DropNotNull if collection.is_key(at) => {
             return Err(Failure::new(
                 SqlState::InvalidTableDefinition,
                 format!("column \"{name}\" is in a primary key"),
             ));
         }
-        AlterColumnOperation::DropNotNull if column.identity.is_some() => {
+        ColumnChange::DropNotNull if column.identity.is_some() => {
             return Err(is_identity());
         }
-        AlterColumnOperation::DropNotNull => column.not_null = false,
-        AlterColumnOperation::SetDataType {
-            data_type, using, ..
-        } => return set_type(ddl, collection, at, &data_type, using, stop).await,
-        other => {
-            return Err(Failure::unsupported(format!(
-                "ALTER TABLE … ALTER COLUMN … {other}"
-            )));
+        ColumnChange::DropNotNull => column.not_null = false,
+        ColumnChange::SetType { to, using } => {
+            return set_type(ddl, collection, at, &to, using, stop).await;
         }
     }
     ddl.check_definitions(&changed)?;
@@ -399,9 +430,9 @@ fn compute_again(
                 )),
             );
         }
-        let (of, text) = (Arc::new(changed.clone()), column.default.clone());
-        let text = text.unwrap_or_default();
-        let found = ddl.bind(|context| nodedb_query::type_over(&of, &text, context))?;
+        let of = without_index_expressions(changed);
+        let text = column.default.as_deref().unwrap_or_default();
+        let found = ddl.bind(|context| nodedb_query::type_over(&of, text, context))?;
         changed.columns[*generated].data_type = found;
         is_any = true;
     }
@@ -417,16 +448,15 @@ fn pin_default_type(column: &mut Column, old: DataType) -> Result<()> {
         return Ok(());
     };
     let literal = parse::expression(default)?;
-    if matches!(&literal, Expr::Value(v) if matches!(v.value, SqlValue::SingleQuotedString(_))) {
-        let name = ObjectName::from(vec![Ident::new(old.plain_name())]);
-        let cast = Expr::Cast {
-            kind: CastKind::DoubleColon,
-            expr: Box::new(literal),
-            data_type: SqlType::Custom(name, Vec::new()),
-            array: false,
-            format: None,
+    if let Expr::Value(literal) = literal
+        && let SqlValue::SingleQuotedString(text) = &literal.value
+    {
+        let old = match old {
+            DataType::Numeric(_) => DataType::Numeric(None),
+            other => other,
         };
-        *default = cast.to_string();
+        *default =
+            stored_expression(&sql!("{}::{}", Sql::string(text), Sql::data_type(&old)).expr()?)?;
     }
     Ok(())
 }
@@ -440,8 +470,10 @@ fn check_literals_keep_meaning(
     column: &str,
 ) -> Result<()> {
     use DataType::{Char, Date, Text, Timestamp, TimestampTz};
-    let literals =
-        |of: &Arc<Collection>| ddl.bind(|context| nodedb_query::literal_types(of, context));
+    let conditions = index_conditions(ddl, old);
+    let literals = |of: &Arc<Collection>| {
+        ddl.bind(|context| nodedb_query::literal_types(of, &conditions, context))
+    };
     let (before, after) = (literals(old)?, literals(&Arc::new(new.clone()))?);
     let is_text = |data_type| matches!(data_type, Text(_) | Char(_));
     for ((before, after), is_index) in before.into_iter().zip(after).zip([false, true]) {
@@ -490,14 +522,15 @@ async fn set_type(
     if collection.columns[at].is_generated && using.is_some() {
         return Err(Failure::unsupported("USING for a generated column"));
     }
-    let using = using.as_ref().map(create::kept).transpose()?;
     if let Some(using) = &using {
-        ddl.bind(|context| nodedb_query::check_transform(collection, using, context))?;
-        let text = format!(
-            "SELECT {using} FROM {} LIMIT 0",
-            qualified(&collection.name)
+        let text = stored_expression(using)?;
+        ddl.bind(|context| nodedb_query::check_transform(collection, &text, context))?;
+        let query = sql!(
+            "SELECT {} FROM {} LIMIT 0",
+            Sql::expression(using),
+            Sql::relation(&collection.name)
         );
-        ddl.first_row(&collection.name, &text).await?;
+        ddl.first_row(&collection.name, &query).await?;
     }
     let is_integer = matches!(to, DataType::Int2 | DataType::Int4 | DataType::Int8);
     if collection.columns[at].identity.is_some() && !is_integer {
@@ -520,6 +553,7 @@ async fn set_type(
         ));
     }
     ddl.check_definitions(&changed)?;
+    check_index_conditions(ddl, &changed)?;
     check_literals_keep_meaning(ddl, collection, &changed, &name)?;
     let catalog = ddl.catalog();
     for index in catalog.indexes_of(collection.id) {
@@ -541,7 +575,7 @@ async fn set_type(
         if let Some(using) = &using
             && let Some((_, value)) = values.iter_mut().find(|(column, _)| *column == at)
         {
-            value.clone_from(using);
+            *value = Sql::expression(using);
         }
         let written = rewrite::replace(ddl, collection, changed, Some(&values), stop).await;
         written.map_err(|failure| match failure.code() {

@@ -2,69 +2,35 @@
 //! foreign keys.
 
 use nodedb_bridge::op;
+use nodedb_sql::statement::table::{Constraint, ConstraintKind, ForeignKey};
 use nodedb_types::limits::NAME_BYTES_MAX;
-use nodedb_types::schema::{
-    AtCommit, IndexState, Reference, ReferenceAction, ReferenceTiming, Unique,
-};
+use nodedb_types::schema::{AtCommit, IndexState, Reference, ReferenceAction, Unique};
 use nodedb_types::{Collection, CollectionId, DataType, Failure, Index, IndexId, Result, SqlState};
-use sqlparser::ast::{
-    ColumnDef, ColumnOption, ConstraintCharacteristics, ConstraintReferenceMatchKind, Expr,
-    ForeignKeyConstraint, Ident, IndexColumn, NullsDistinctOption, ReferentialAction,
-    TableConstraint, UniqueConstraint,
-};
+use sqlparser::ast::Ident;
 
-use super::create::refuse;
 use crate::catalog::Snapshot;
 use nodedb_sql::name::{fold, relation};
 
-/// The unique indexes and the foreign keys that a collection gets by definitions of columns and by
+/// The unique indexes and the foreign keys that a collection gets by these
 /// constraints. A new one gets its id later: what refers to the collection itself has its present id. Ids of
 /// indexes and of their entries are still to be drawn.
-pub fn constraints(
-    columns: &[ColumnDef],
-    constraints: &[TableConstraint],
+pub fn constraints<'a>(
+    constraints: impl Iterator<Item = &'a Constraint>,
     collection: &Collection,
     catalog: &Snapshot,
 ) -> Result<(Vec<Index>, Vec<Reference>)> {
     let mut unique = Vec::new();
     let mut foreign = Vec::new();
-    for definition in columns {
-        for option in &definition.options {
-            let own = || vec![definition.name.clone()];
-            match &option.option {
-                ColumnOption::Unique(constraint) => {
-                    let name = option.name.as_ref().or(constraint.name.as_ref());
-                    unique.push((name, own(), constraint));
-                }
-                ColumnOption::ForeignKey(constraint) => {
-                    let name = option.name.as_ref().or(constraint.name.as_ref());
-                    foreign.push((name, own(), constraint));
-                }
-                _ => {}
-            }
-        }
-    }
-    for constraint in constraints {
-        match constraint {
-            TableConstraint::Unique(constraint) => {
-                let columns = constraint
-                    .columns
-                    .iter()
-                    .map(ident)
-                    .collect::<Result<_>>()?;
-                unique.push((constraint.name.as_ref(), columns, constraint));
-            }
-            TableConstraint::ForeignKey(constraint) => {
-                let columns = constraint.columns.clone();
-                foreign.push((constraint.name.as_ref(), columns, constraint));
-            }
-            _ => {}
+    for Constraint { name, kind } in constraints {
+        match kind {
+            ConstraintKind::Unique(columns) => unique.push((name.as_ref(), columns)),
+            ConstraintKind::ForeignKey(key) => foreign.push((name.as_ref(), key)),
+            ConstraintKind::Check(_) | ConstraintKind::PrimaryKey(_) => {}
         }
     }
     let mut indexes: Vec<Index> = Vec::new();
-    for (name, columns, constraint) in unique {
-        refuse_unique_clauses(constraint)?;
-        let columns = positions(collection, &columns, "key")?;
+    for (name, columns) in unique {
+        let columns = positions(collection, columns, "key")?;
         let is_taken = |name: &str| {
             let name = collection.name.beside(name);
             catalog.has_relation(&name)
@@ -82,8 +48,8 @@ pub fn constraints(
         indexes.push(unique_index(collection, name, columns, true)?);
     }
     let mut references: Vec<Reference> = Vec::new();
-    for (name, columns, constraint) in foreign {
-        let columns = positions(collection, &columns, "foreign key constraint")?;
+    for (name, constraint) in foreign {
+        let columns = positions(collection, &constraint.columns, "foreign key constraint")?;
         let is_taken = |name: &str| {
             let checks = collection.checks.iter().map(|check| &check.name);
             let others = collection.references.iter().chain(&references);
@@ -146,13 +112,6 @@ pub fn check_index(collection: &Collection, index: &Index) -> Result<()> {
     (contract.check_index)(collection, index).map(drop)
 }
 
-fn ident(column: &IndexColumn) -> Result<Ident> {
-    match &column.column.expr {
-        Expr::Identifier(ident) => Ok(ident.clone()),
-        _ => Err(Failure::unsupported("a constraint over an expression")),
-    }
-}
-
 fn positions(collection: &Collection, columns: &[Ident], what: &str) -> Result<Vec<usize>> {
     let mut positions = Vec::new();
     for ident in columns {
@@ -199,45 +158,6 @@ fn constraint_name(
     names.find(|name| !is_taken(name)).unwrap_or(stem)
 }
 
-fn refuse_unique_clauses(constraint: &UniqueConstraint) -> Result<()> {
-    let is_equal = constraint.nulls_distinct == NullsDistinctOption::NotDistinct;
-    refuse(is_equal, "UNIQUE NULLS NOT DISTINCT")?;
-    refuse(constraint.index_type.is_some(), "USING in a constraint")?;
-    refuse(!constraint.index_options.is_empty(), "this index option")?;
-    check_characteristics(constraint.characteristics.as_ref())
-}
-
-fn check_characteristics(characteristics: Option<&ConstraintCharacteristics>) -> Result<()> {
-    let Some(given) = characteristics else {
-        return Ok(());
-    };
-    refuse(given.deferrable == Some(true), "a deferrable constraint")?;
-    let is_deferred = given.initially == Some(sqlparser::ast::DeferrableInitial::Deferred);
-    refuse(is_deferred, "a deferred constraint")?;
-    refuse(given.enforced == Some(false), "NOT ENFORCED")
-}
-
-fn timing(given: Option<&ConstraintCharacteristics>) -> ReferenceTiming {
-    let is_deferred = |given: &ConstraintCharacteristics| {
-        given.initially == Some(sqlparser::ast::DeferrableInitial::Deferred)
-    };
-    match given {
-        Some(given) if is_deferred(given) => ReferenceTiming::Deferred,
-        Some(given) if given.deferrable == Some(true) => ReferenceTiming::Immediate,
-        _ => ReferenceTiming::Always,
-    }
-}
-
-fn action(given: Option<ReferentialAction>) -> ReferenceAction {
-    match given {
-        None | Some(ReferentialAction::NoAction) => ReferenceAction::NoAction,
-        Some(ReferentialAction::Restrict) => ReferenceAction::Restrict,
-        Some(ReferentialAction::Cascade) => ReferenceAction::Cascade,
-        Some(ReferentialAction::SetNull) => ReferenceAction::SetNull,
-        Some(ReferentialAction::SetDefault) => ReferenceAction::SetDefault,
-    }
-}
-
 /// Whether values of the one type can refer to keys of the other.
 fn fits(from: DataType, to: DataType) -> bool {
     let is_integer = |t| matches!(t, DataType::Int2 | DataType::Int4 | DataType::Int8);
@@ -252,15 +172,11 @@ fn reference(
     collection: &Collection,
     indexes: &[Index],
     catalog: &Snapshot,
-    constraint: &ForeignKeyConstraint,
+    constraint: &ForeignKey,
     name: String,
     columns: Vec<usize>,
 ) -> Result<Reference> {
-    let enforced = constraint.characteristics.and_then(|given| given.enforced);
-    refuse(enforced == Some(false), "NOT ENFORCED")?;
-    let is_simple = |kind| kind == ConstraintReferenceMatchKind::Simple;
-    refuse(!constraint.match_kind.is_none_or(is_simple), "this MATCH")?;
-    let (schema, foreign) = relation(&constraint.foreign_table)?;
+    let (schema, foreign) = relation(&constraint.to)?;
     let mut table = catalog.find(schema.as_deref(), &foreign);
     // A new one is not in the catalog yet.
     if schema.is_none() && !catalog.has_relation(&table) && foreign == *collection.name {
@@ -289,8 +205,8 @@ fn reference(
             collection.name, to.name
         )));
     }
-    let to_columns = match constraint.referred_columns.is_empty() {
-        false => positions(to, &constraint.referred_columns, "foreign key constraint")?,
+    let to_columns = match constraint.to_columns.is_empty() {
+        false => positions(to, &constraint.to_columns, "foreign key constraint")?,
         true if to.has_primary_key() => to.key.clone(),
         true => {
             return Err(Failure::new(
@@ -310,9 +226,9 @@ fn reference(
         columns,
         to: to.id,
         to_columns,
-        on_delete: action(constraint.on_delete),
-        on_update: action(constraint.on_update),
-        timing: timing(constraint.characteristics.as_ref()),
+        on_delete: constraint.on_delete,
+        on_update: constraint.on_update,
+        timing: constraint.timing,
     };
     let is_generated = |column: &usize| collection.columns[*column].is_generated;
     if reference.columns.iter().any(is_generated) {

@@ -1,30 +1,24 @@
-//! `CREATE` and `DROP`: from the parsed statement to what the catalog is asked to do.
-//!
-//! Everything of PostgreSQL's grammar that is not supported is refused by name (Q1), wherever it
-//! stands in the statement.
+//! `CREATE TABLE`: from the statement to the definition of a collection.
 
 use std::collections::BTreeSet;
-use std::hash::{DefaultHasher, Hash, Hasher};
 
 use nodedb_query::catalog::ResultColumn;
 use nodedb_sql::name::fold;
+use nodedb_sql::print::stored_expression;
+use nodedb_sql::query::names_in;
+use nodedb_sql::statement::table::{
+    ColumnClause, ColumnDefinition, Constraint, ConstraintKind, CreateTable,
+};
 use nodedb_types::limits::COLUMNS_MAX;
 use nodedb_types::schema::{AtCommit, Check, DOCUMENT};
 use nodedb_types::{
     Collection, CollectionId, Column, DataType, Engine, Failure, Result, SchemaVersion, SqlState,
 };
-use sqlparser::ast::DataType as SqlType;
-use sqlparser::ast::{
-    CheckConstraint, ColumnDef, ColumnOption, CreateTable, Expr, GeneratedExpressionMode, Ident,
-    OnCommit, SqlOption, TableConstraint, Value as SqlValue,
-};
-use sqlparser::tokenizer::Token;
+use sqlparser::ast::{DataType as SqlType, Expr, Ident};
 
 use super::{options, serial, timeseries};
 use crate::catalog::Snapshot;
 use crate::catalog::key_value;
-use nodedb_sql::parse;
-use nodedb_sql::tokens::tokenize;
 
 /// The key of documents in a collection without columns.
 const DOCUMENT_KEY: &str = "_id";
@@ -44,13 +38,12 @@ pub fn collection(create: &CreateTable, catalog: &Snapshot) -> Result<Collection
 }
 
 fn defined(create: &CreateTable, catalog: &Snapshot) -> Result<Collection> {
-    refuse_table_clauses(create)?;
     let name = catalog.new_relation(&create.name)?;
-    if create.on_commit.is_some() && !name.is_temporary() {
+    if create.at_commit.is_some() && !name.is_temporary() {
         let message = "ON COMMIT can only be used on temporary tables";
         return Err(Failure::new(SqlState::InvalidTableDefinition, message));
     }
-    let given = options::of_new(&create.table_options)?;
+    let given = options::set(&create.options, Engine::DocumentStrict)?;
     let mut columns = Vec::with_capacity(create.columns.len());
     let (mut key, mut key_name) = (Vec::new(), None);
     let mut seen = BTreeSet::new();
@@ -64,8 +57,7 @@ fn defined(create: &CreateTable, catalog: &Snapshot) -> Result<Collection> {
             ));
         }
         let defined = column(definition, column_name, catalog)?;
-        let own = defined.checks.into_iter();
-        checks.extend(own.map(|check| (check.name, check.expr)));
+        checks.extend(defined.checks);
         if defined.is_key {
             set_key(&mut key, vec![columns.len()], &name)?;
             key_name = defined.key_name;
@@ -73,17 +65,16 @@ fn defined(create: &CreateTable, catalog: &Snapshot) -> Result<Collection> {
         columns.push(defined.column);
     }
     for constraint in &create.constraints {
-        match constraint {
-            TableConstraint::Check(check) => {
-                checks.push((check.name.clone(), check.expr.clone()));
-                continue;
+        match &constraint.kind {
+            ConstraintKind::Check(condition) => {
+                checks.push((constraint.name.clone(), condition.clone()))
             }
-            TableConstraint::Unique(_) | TableConstraint::ForeignKey(_) => continue,
-            _ => {}
+            ConstraintKind::PrimaryKey(names) => {
+                set_key(&mut key, key_columns(names, &columns)?, &name)?;
+                key_name = constraint.name.as_ref().map(fold).transpose()?;
+            }
+            ConstraintKind::Unique(_) | ConstraintKind::ForeignKey(_) => {}
         }
-        let positions = table_constraint(constraint, &columns)?;
-        set_key(&mut key, positions, &name)?;
-        key_name = self::key_name(constraint)?;
     }
     let engine = given.engine.unwrap_or(Engine::DocumentStrict);
     if engine == Engine::Document {
@@ -101,11 +92,7 @@ fn defined(create: &CreateTable, catalog: &Snapshot) -> Result<Collection> {
         references: Vec::new(),
         key_name,
         added: None,
-        at_commit: match create.on_commit {
-            None | Some(OnCommit::PreserveRows) => AtCommit::Stays,
-            Some(OnCommit::DeleteRows) => AtCommit::LosesRows,
-            Some(OnCommit::Drop) => AtCommit::Goes,
-        },
+        at_commit: create.at_commit.unwrap_or(AtCommit::Stays),
         access: Default::default(),
         policies: Default::default(),
         is_audited: given.is_audited.unwrap_or(false),
@@ -169,13 +156,12 @@ pub fn collection_as(
     shown: &[ResultColumn],
     catalog: &Snapshot,
 ) -> Result<Collection> {
-    refuse(!create.columns.is_empty(), "names in CREATE TABLE AS")?;
     let names = shown.iter().map(|c| Ident::with_quote('"', &c.name));
-    // What stands in a table's definition is understood there.
-    let int = |name| ColumnDef {
+    // The names are checked like those of a definition. The types follow.
+    let int = |name| ColumnDefinition {
         name,
         data_type: SqlType::Int(None),
-        options: Vec::new(),
+        clauses: Vec::new(),
     };
     create.columns = names.map(int).collect();
     let mut collection = defined(&create, catalog)?;
@@ -196,27 +182,54 @@ pub fn collection_as(
 /// A column's definition.
 pub(super) struct Defined {
     pub column: Column,
-    pub checks: Vec<CheckConstraint>,
+    /// Each with its name, if it has one.
+    pub checks: Vec<(Option<Ident>, Expr)>,
     /// It is the primary key, which may have got a name.
     pub is_key: bool,
     pub key_name: Option<String>,
 }
 
-pub(super) fn column(definition: &ColumnDef, name: String, catalog: &Snapshot) -> Result<Defined> {
+pub(super) fn column(
+    definition: &ColumnDefinition,
+    name: String,
+    catalog: &Snapshot,
+) -> Result<Defined> {
     let mut defined = Defined {
         column: Column::new(name, data_type(&definition.data_type)?),
         checks: Vec::new(),
         is_key: false,
         key_name: None,
     };
-    for option in &definition.options {
-        if let ColumnOption::Check(check) = &option.option {
-            let mut check = check.clone();
-            check.name = option.name.clone().or(check.name);
-            defined.checks.push(check);
-        } else if column_option(&option.option, &mut defined.column, catalog)? {
-            defined.is_key = true;
-            defined.key_name = option.name.as_ref().map(fold).transpose()?;
+    let column = &mut defined.column;
+    for clause in &definition.clauses {
+        match clause {
+            ColumnClause::NotNull => column.not_null = true,
+            ColumnClause::Default(_) if column.is_generated => {
+                return Err(default_and_generated(column));
+            }
+            ColumnClause::Default(value) => column.default = default(value, catalog)?,
+            ColumnClause::Generated(_) if column.default.is_some() => {
+                return Err(default_and_generated(column));
+            }
+            ColumnClause::Generated(value) => {
+                column.default = Some(stored_expression(value)?);
+                column.is_generated = true;
+            }
+            ColumnClause::Constraint(Constraint {
+                name,
+                kind: ConstraintKind::Check(condition),
+            }) => {
+                defined.checks.push((name.clone(), condition.clone()));
+            }
+            ColumnClause::Constraint(Constraint {
+                name,
+                kind: ConstraintKind::PrimaryKey(_),
+            }) => {
+                defined.is_key = true;
+                defined.key_name = name.as_ref().map(fold).transpose()?;
+            }
+            // See `constraint` and `serial`.
+            ColumnClause::Null | ColumnClause::Constraint(_) | ColumnClause::Identity(..) => {}
         }
     }
     Ok(defined)
@@ -238,45 +251,10 @@ pub fn check_key_types(collection: &Collection) -> Result<()> {
     }
 }
 
-/// The name given to a primary key.
-pub(super) fn key_name(constraint: &TableConstraint) -> Result<Option<String>> {
-    match constraint {
-        TableConstraint::PrimaryKey(key) => key.name.as_ref().map(fold).transpose(),
-        _ => Ok(None),
-    }
-}
-
-/// Fails with 0A000 for a name that [`kept`] would refuse, as an identifier or inside a literal. Stored expressions
-/// get such names by a rename or a `serial` column, and could not be loaded from a dump.
-pub fn check_printable(name: &str) -> Result<()> {
-    match ["\"\"", "\\\"", "''", "\\'"]
-        .iter()
-        .any(|pair| name.contains(pair))
-    {
-        false => Ok(()),
-        true => Err(Failure::unsupported(
-            "a name with a quote after a backslash or after the same quote",
-        )),
-    }
-}
-
-/// The plan cache's key for a syntax tree. Different literals can be printed alike, so it includes the tree's hash.
-pub fn cache_key(tree: &(impl std::fmt::Display + Hash)) -> String {
-    let mut hasher = DefaultHasher::new();
-    tree.hash(&mut hasher);
-    format!("\0{tree}\0{:x}", hasher.finish())
-}
-
-/// An expression as text that is parsed to the same expression. Fails with 0A000 where the printer of the SQL parser
-/// would change it, as it does for some quotes in literals. Never print an expression of a user in another way.
-pub fn kept(expression: &Expr) -> Result<String> {
-    let text = expression.to_string();
-    match parse::expression(&text) {
-        Ok(again) if again == *expression => Ok(text),
-        _ => Err(Failure::unsupported(format!(
-            "the expression {text} in a definition"
-        ))),
-    }
+fn default_and_generated(column: &Column) -> Failure {
+    let name = &column.name;
+    let message = format!("both default and generation expression specified for column \"{name}\"");
+    Failure::new(SqlState::SyntaxError, message)
 }
 
 /// Check constraints with their names: those given, else made of the table's and the column's, as
@@ -284,22 +262,15 @@ pub fn kept(expression: &Expr) -> Result<String> {
 fn named_checks(
     table: &str,
     columns: &[Column],
-    checks: Vec<(Option<Ident>, Box<Expr>)>,
+    checks: Vec<(Option<Ident>, Expr)>,
 ) -> Result<Vec<Check>> {
     let mut named: Vec<Check> = Vec::new();
     for (given, condition) in checks {
         let name = match given {
             Some(ident) => fold(&ident)?,
             None => {
-                let words = tokenize(&condition.to_string()).unwrap_or_default();
-                let words = words.iter().filter_map(|token| match &token.token {
-                    Token::Word(word) => Some(match word.quote_style {
-                        Some(_) => word.value.clone(),
-                        None => word.value.to_lowercase(),
-                    }),
-                    _ => None,
-                });
-                let read: BTreeSet<String> = words
+                let read: BTreeSet<String> = names_in(&condition)
+                    .into_iter()
                     .filter(|name| columns.iter().any(|c| c.name == *name))
                     .collect();
                 let mut read = read.into_iter();
@@ -321,21 +292,21 @@ fn named_checks(
         }
         named.push(Check {
             name,
-            condition: kept(&condition)?,
+            condition: stored_expression(&condition)?,
         });
     }
     Ok(named)
 }
 
 /// A check constraint that a table gets beside those that it has.
-pub fn check_of(collection: &Collection, constraint: &CheckConstraint) -> Result<Check> {
-    let given = (constraint.name.clone(), constraint.expr.clone());
+pub fn check_of(collection: &Collection, name: Option<&Ident>, condition: &Expr) -> Result<Check> {
+    let given = (name.cloned(), condition.clone());
     let named = named_checks(&collection.name, &collection.columns, vec![given])?;
     let Some(mut check) = named.into_iter().next() else {
         return Err(Failure::internal("a check constraint without a name"));
     };
     let is_taken = |name: &str| collection.checks.iter().any(|c| c.name == name);
-    if constraint.name.is_some() && is_taken(&check.name) {
+    if name.is_some() && is_taken(&check.name) {
         return Err(Failure::new(
             SqlState::DuplicateObject,
             format!(
@@ -362,75 +333,6 @@ pub(super) fn set_key(key: &mut Vec<usize>, columns: Vec<usize>, table: &str) ->
     }
 }
 
-fn refuse_table_clauses(create: &CreateTable) -> Result<()> {
-    let clauses = [
-        (create.or_replace, "CREATE OR REPLACE TABLE"),
-        (create.global.is_some(), "GLOBAL or LOCAL"),
-        (create.external, "an external table"),
-        (create.dynamic, "a dynamic table"),
-        (create.transient, "a transient table"),
-        (create.volatile, "a volatile table"),
-        (create.iceberg, "an Iceberg table"),
-        (create.like.is_some(), "LIKE in CREATE TABLE"),
-        (create.clone.is_some(), "CLONE"),
-        (create.without_rowid, "WITHOUT ROWID"),
-        (create.on_cluster.is_some(), "ON CLUSTER"),
-        (
-            create.primary_key.is_some(),
-            "PRIMARY KEY after the columns",
-        ),
-        (create.order_by.is_some(), "ORDER BY in CREATE TABLE"),
-        (create.partition_by.is_some(), "PARTITION BY"),
-        (create.cluster_by.is_some(), "CLUSTER BY"),
-        (create.clustered_by.is_some(), "CLUSTERED BY"),
-        (create.inherits.is_some(), "INHERITS"),
-        (create.partition_of.is_some(), "PARTITION OF"),
-        (create.for_values.is_some(), "FOR VALUES"),
-        (create.strict, "STRICT"),
-        (create.comment.is_some(), "COMMENT in CREATE TABLE"),
-        (create.file_format.is_some(), "STORED AS"),
-        (create.location.is_some(), "LOCATION"),
-    ];
-    clauses
-        .into_iter()
-        .try_for_each(|(present, what)| refuse(present, what))
-}
-
-/// `name = value` pairs, names folded, values as text.
-pub fn key_values(options: &[SqlOption]) -> Result<Vec<(String, String)>> {
-    options
-        .iter()
-        .map(|option| match option {
-            SqlOption::KeyValue { key, value } => Ok((fold(key)?, constant(value)?)),
-            SqlOption::Ident(name) => Ok((fold(name)?, "true".to_owned())),
-            _ => Err(Failure::unsupported("this form of an option")),
-        })
-        .collect()
-}
-
-/// An option's value: a literal or a bare word.
-pub fn constant(value: &Expr) -> Result<String> {
-    match value {
-        Expr::Value(value) => match &value.value {
-            SqlValue::SingleQuotedString(text)
-            | SqlValue::EscapedStringLiteral(text)
-            | SqlValue::DoubleQuotedString(text) => Ok(text.clone()),
-            SqlValue::Number(number, _) => Ok(number.clone()),
-            SqlValue::Boolean(value) => Ok(value.to_string()),
-            _ => Err(bad_option(value)),
-        },
-        Expr::Identifier(ident) => Ok(ident.value.clone()),
-        _ => Err(bad_option(value)),
-    }
-}
-
-pub(crate) fn bad_option(value: impl std::fmt::Display) -> Failure {
-    Failure::new(
-        SqlState::InvalidParameterValue,
-        format!("{value} is no value for an option"),
-    )
-}
-
 /// A default as the catalog keeps it; NULL is what a column without one gets.
 pub fn default(value: &Expr, catalog: &Snapshot) -> Result<Option<String>> {
     let meant = |schema: Option<&str>, name: &str| {
@@ -440,78 +342,14 @@ pub fn default(value: &Expr, catalog: &Snapshot) -> Result<Option<String>> {
             false => serial::kept(schema, name),
         }
     };
-    let (_, text) = serial::called(&kept(value)?, meant);
+    let (_, text) = serial::called(&stored_expression(value)?, meant);
     Ok(Some(text).filter(|text| !text.eq_ignore_ascii_case("null")))
 }
 
-/// Applies a column's option; true when it makes the column the primary key.
-fn column_option(option: &ColumnOption, column: &mut Column, catalog: &Snapshot) -> Result<bool> {
-    let refused = match option {
-        // Constraints are taken from the definition by themselves.
-        ColumnOption::Null | ColumnOption::Unique(_) | ColumnOption::ForeignKey(_) => {
-            return Ok(false);
-        }
-        ColumnOption::NotNull => {
-            column.not_null = true;
-            return Ok(false);
-        }
-        ColumnOption::PrimaryKey(_) => return Ok(true),
-        ColumnOption::Default(value) => {
-            if column.is_generated {
-                let name = &column.name;
-                return Err(Failure::new(
-                    SqlState::SyntaxError,
-                    format!(
-                        "both default and generation expression specified for column \"{name}\""
-                    ),
-                ));
-            }
-            column.default = default(value, catalog)?;
-            return Ok(false);
-        }
-        ColumnOption::Generated {
-            generation_expr: Some(expression),
-            generation_expr_mode: Some(GeneratedExpressionMode::Stored),
-            ..
-        } => {
-            if column.default.is_some() {
-                let name = &column.name;
-                return Err(Failure::new(
-                    SqlState::SyntaxError,
-                    format!(
-                        "both default and generation expression specified for column \"{name}\""
-                    ),
-                ));
-            }
-            column.default = Some(kept(expression)?);
-            column.is_generated = true;
-            return Ok(false);
-        }
-        ColumnOption::Generated { .. } => "this form of a generated column",
-        ColumnOption::Identity(_) => "an identity column",
-        ColumnOption::Collation(_) => "COLLATE",
-        ColumnOption::Comment(_) => "COMMENT in CREATE TABLE",
-        ColumnOption::OnUpdate(_) => "ON UPDATE",
-        ColumnOption::CharacterSet(_) => "CHARACTER SET",
-        _ => "this column option",
-    };
-    Err(Failure::unsupported(refused))
-}
-
-/// The key's columns; every other constraint is refused.
-pub(super) fn table_constraint(
-    constraint: &TableConstraint,
-    columns: &[Column],
-) -> Result<Vec<usize>> {
-    let key = match constraint {
-        TableConstraint::PrimaryKey(key) => key,
-        _ => return Err(Failure::unsupported("this table constraint")),
-    };
+/// The positions of a primary key's columns.
+pub(super) fn key_columns(names: &[Ident], columns: &[Column]) -> Result<Vec<usize>> {
     let mut positions = Vec::new();
-    for column in &key.columns {
-        let Expr::Identifier(ident) = &column.column.expr else {
-            return Err(Failure::unsupported("a primary key over an expression"));
-        };
+    for ident in names {
         let name = fold(ident)?;
         let position = columns.iter().position(|c| c.name == name);
         let position = position.ok_or_else(|| {
@@ -557,22 +395,23 @@ pub fn data_type(written: &SqlType) -> Result<DataType> {
 }
 
 #[cfg(test)]
-mod tests {
-    use sqlparser::ast::Statement as Ast;
+pub(crate) mod tests {
+    use nodedb_sql::parse::{Statement, parse};
+    use nodedb_sql::statement::schema::SchemaStatement;
 
     use super::*;
-    use nodedb_sql::parse::{Statement, parse};
 
-    fn ast(text: &str) -> Ast {
-        match parse(text).expect(text).remove(0).statement {
-            Statement::Sql(ast) => *ast,
+    /// The tree of a schema change.
+    pub(crate) fn parsed(text: &str) -> Result<SchemaStatement> {
+        match parse(text)?.remove(0).statement {
+            Statement::Schema(statement) => Ok(*statement),
             other => panic!("{other:?}"),
         }
     }
 
-    fn create(text: &str) -> Result<Collection> {
-        match ast(text) {
-            Ast::CreateTable(create) => collection(&create, &Snapshot::default()),
+    pub(crate) fn create(text: &str) -> Result<Collection> {
+        match parsed(text)? {
+            SchemaStatement::CreateTable(create) => collection(&create, &Snapshot::default()),
             other => panic!("{other:?}"),
         }
     }

@@ -1,30 +1,34 @@
 //! `CREATE TABLE t (LIKE other INCLUDING …)`: the columns of another table, and what else is asked for.
 //!
-//! The parser knows one form of it. Here each LIKE becomes a column of a name that nobody can write, whose type
-//! is the other table. [`expand`] puts definitions in its place, as if they had been written there.
+//! [`expand`] puts definitions in the place of each `LIKE`, as if the statement had them.
 
-use nodedb_query::catalog::{index_definition, quoted};
-use nodedb_sql::extension::LIKE;
+use crate::ddl::change::DdlContext;
+use nodedb_query::Rename;
+use nodedb_sql::build::Sql;
+use nodedb_sql::name::ident;
+use nodedb_sql::statement::index::{CreateIndex, Element};
+use nodedb_sql::statement::sequence::{self, SequenceOption};
+use nodedb_sql::statement::table::{
+    ColumnClause, ColumnDefinition, Constraint, ConstraintKind, CreateTable,
+};
+use nodedb_sql::{parse, sql};
 use nodedb_types::comment::{Comments, Described};
-use nodedb_types::schema::Identity;
 use nodedb_types::sequence::Sequence;
 use nodedb_types::{Collection, Column, Failure, Index, RelationName, Result};
-use sqlparser::ast::{self, ColumnDef, CreateIndex, CreateTable};
+use sqlparser::ast::{Expr, Ident};
+use std::sync::Arc;
 
-use super::definition::with_table_renamed;
-use crate::catalog::Snapshot;
 use nodedb_sql::name::written as written_name;
-use nodedb_sql::parse;
 
 /// A `CREATE TABLE` without LIKE, and the indexes that are to be made for it.
 pub struct Expanded {
     pub table: CreateTable,
-    /// Each with what is said of it.
+    /// Each with its comments.
     pub indexes: Vec<(CreateIndex, Comments)>,
-    /// What is said of columns, by their names, and of the table's parts.
+    /// The comments of columns, by their names, and of the table's parts.
     columns: Vec<(String, String)>,
     parts: Comments,
-    /// What is said of unique constraints, by their columns.
+    /// The comments of unique constraints, by their columns.
     unique: Vec<(String, Comments)>,
 }
 
@@ -46,14 +50,8 @@ impl Expanded {
     }
 }
 
-/// The words of the options of a LIKE, if the column stands for one.
-fn options(column: &ColumnDef) -> Option<Vec<&str>> {
-    let words = column.name.value.strip_prefix(LIKE)?;
-    Some(words.split_whitespace().collect())
-}
-
 /// Puts definitions in the place of each LIKE.
-pub fn expand(create: &CreateTable, catalog: &Snapshot) -> Result<Expanded> {
+pub fn expand(create: &CreateTable, ddl: &DdlContext) -> Result<Expanded> {
     let mut expanded = Expanded {
         table: create.clone(),
         indexes: Vec::new(),
@@ -61,62 +59,49 @@ pub fn expand(create: &CreateTable, catalog: &Snapshot) -> Result<Expanded> {
         parts: Comments::new(),
         unique: Vec::new(),
     };
-    if !create
-        .columns
-        .iter()
-        .any(|column| options(column).is_some())
-    {
-        return Ok(expanded);
-    }
-    let name = catalog.new_relation(&create.name)?;
-    expanded.table.columns.clear();
-    for column in &create.columns {
-        let Some(options) = options(column) else {
-            expanded.table.columns.push(column.clone());
-            continue;
-        };
-        let ast::DataType::Custom(source, _) = &column.data_type else {
-            return Err(Failure::internal("LIKE names no table"));
-        };
-        let source = catalog.relation(source)?;
-        let copied = match catalog.view(&source) {
-            Some(view) => {
-                let column = |(name, t): &(String, _)| Column::new(name.clone(), *t);
-                let columns = view.columns.iter().map(column);
-                columns.map(|c| written(&c, &[], None)).collect()
-            }
+    let catalog = ddl.catalog();
+    let mut added = 0;
+    for like in &create.likes {
+        let source = catalog.relation(&like.source)?;
+        let columns: Result<Vec<_>> = match catalog.view(&source) {
+            Some(view) => view
+                .columns
+                .iter()
+                .map(|(name, t)| plain(&Column::new(name.clone(), *t)))
+                .collect(),
             None => {
-                let source = catalog.require(&source)?;
-                let of_table = Copied {
-                    source,
-                    name: &name,
-                    options: &options,
-                    catalog,
+                let copied = Copied {
+                    source: catalog.require(&source)?,
+                    name: &catalog.new_relation(&create.name)?,
+                    options: &like.included,
+                    ddl,
                 };
-                expanded.indexes.extend(of_table.indexes()?);
-                if of_table.has("comments") {
-                    of_table.comments(&mut expanded);
+                expanded.indexes.extend(copied.indexes()?);
+                expanded.table.constraints.extend(copied.constraints()?);
+                if copied.has("comments") {
+                    copied.comments(&mut expanded);
                 }
-                of_table.definitions()
+                copied
+                    .source
+                    .shown()
+                    .map(|(at, _)| copied.column(at))
+                    .collect()
             }
         };
-        let text = format!("CREATE TABLE like_it ({})", copied.join(", "));
-        let ast::Statement::CreateTable(part) = parse::one(&text)? else {
-            return Err(Failure::internal("a table became something else"));
-        };
-        expanded.table.columns.extend(part.columns);
-        expanded.table.constraints.extend(part.constraints);
+        let (at, columns) = (like.position + added, columns?);
+        added += columns.len();
+        expanded.table.columns.splice(at..at, columns);
     }
     Ok(expanded)
 }
 
 /// What is copied from a table.
 struct Copied<'a> {
-    source: &'a Collection,
+    source: &'a Arc<Collection>,
     /// Of the new table.
     name: &'a RelationName,
     options: &'a [&'a str],
-    catalog: &'a Snapshot,
+    ddl: &'a DdlContext,
 }
 
 impl Copied<'_> {
@@ -124,44 +109,76 @@ impl Copied<'_> {
         self.options.contains(&option)
     }
 
-    fn reworded(&self, text: &str) -> String {
-        with_table_renamed(text, &self.source.name, self.name)
+    /// A stored expression of the source, for the new table.
+    fn expression(&self, text: &str) -> Result<Expr> {
+        let rename = Rename {
+            table: self.source.name.clone(),
+            column: None,
+            to: self.name.to_string(),
+        };
+        let renamed = self
+            .ddl
+            .bind(|context| nodedb_query::renamed_expression(self.source, text, &rename, context));
+        parse::expression(&renamed?)
     }
 
-    /// Columns and constraints, as they are written in a definition.
-    fn definitions(&self) -> Vec<String> {
-        let source = self.source;
-        let mut items = Vec::new();
-        for (at, column) in source.shown() {
-            let mut column = column.clone();
-            column.default = column.default.as_deref().map(|text| self.reworded(text));
-            let mut sequences = self.catalog.sequences_of(source.id);
-            let is_its = |s: &Sequence| s.owner.is_some_and(|o| o.is_identity && o.column == at);
-            let sequence = sequences.find(|sequence| is_its(&sequence.definition));
-            let sequence = sequence.map(|sequence| &*sequence.definition);
-            items.push(written(&column, self.options, sequence));
-        }
-        if self.has("constraints") {
-            for check in &source.checks {
-                let (name, condition) = (quoted(&check.name), self.reworded(&check.condition));
-                items.push(format!("CONSTRAINT {name} CHECK ({condition})"));
-            }
+    fn names(&self, columns: &[usize]) -> Vec<Ident> {
+        columns
+            .iter()
+            .map(|at| ident(&self.source.columns[*at].name))
+            .collect()
+    }
+
+    fn column(&self, at: usize) -> Result<ColumnDefinition> {
+        let (column, catalog) = (&self.source.columns[at], self.ddl.catalog());
+        let mut definition = plain(column)?;
+        let is_its = |s: &Sequence| s.owner.is_some_and(|o| o.is_identity && o.column == at);
+        let sequence = catalog
+            .sequences_of(self.source.id)
+            .find(|s| is_its(&s.definition));
+        definition.clauses.extend(
+            match (column.identity, sequence, column.default.as_deref()) {
+                (Some(identity), Some(sequence), _) if self.has("identity") => Some(
+                    ColumnClause::Identity(identity, sequence_options(&sequence.definition)),
+                ),
+                (None, _, Some(value)) if column.is_generated && self.has("generated") => {
+                    Some(ColumnClause::Generated(self.expression(value)?))
+                }
+                (None, _, Some(value)) if !column.is_generated && self.has("defaults") => {
+                    Some(ColumnClause::Default(parse::expression(value)?))
+                }
+                // The default of an identity column is its sequence, which belongs to the source.
+                _ => None,
+            },
+        );
+        Ok(definition)
+    }
+
+    fn constraints(&self) -> Result<Vec<Constraint>> {
+        let (source, mut constraints) = (self.source, Vec::new());
+        for check in source.checks.iter().filter(|_| self.has("constraints")) {
+            let kind = ConstraintKind::Check(self.expression(&check.condition)?);
+            constraints.push(Constraint {
+                name: Some(ident(&check.name)),
+                kind,
+            });
         }
         if self.has("indexes") {
-            let names = |columns: &[usize]| {
-                let names = columns.iter().map(|at| quoted(&source.columns[*at].name));
-                names.collect::<Vec<_>>().join(", ")
-            };
-            if source.has_primary_key() {
-                items.push(format!("PRIMARY KEY ({})", names(&source.key)));
-            }
-            for index in self.catalog.indexes_of(source.id) {
-                if index.unique.is_some_and(|unique| unique.is_constraint) {
-                    items.push(format!("UNIQUE ({})", names(&index.columns)));
-                }
-            }
+            let key = source
+                .has_primary_key()
+                .then(|| ConstraintKind::PrimaryKey(self.names(&source.key)));
+            let catalog = self.ddl.catalog();
+            let unique = catalog
+                .indexes_of(source.id)
+                .filter(|index| is_constraint(index));
+            let unique = unique.map(|index| ConstraintKind::Unique(self.names(&index.columns)));
+            constraints.extend(
+                key.into_iter()
+                    .chain(unique)
+                    .map(|kind| Constraint { name: None, kind }),
+            );
         }
-        items
+        Ok(constraints)
     }
 
     /// Of what is copied.
@@ -184,9 +201,8 @@ impl Copied<'_> {
                 to.parts.insert(what.clone(), text.clone());
             }
         }
-        for index in self.catalog.indexes_of(source.id) {
-            let is_constraint = index.unique.is_some_and(|unique| unique.is_constraint);
-            if self.has("indexes") && is_constraint && !index.comments.is_empty() {
+        for index in self.ddl.catalog().indexes_of(source.id) {
+            if self.has("indexes") && is_constraint(index) && !index.comments.is_empty() {
                 let names = source.names_of(&index.columns);
                 to.unique.push((names, index.comments.clone()));
             }
@@ -199,16 +215,49 @@ impl Copied<'_> {
         if !self.has("indexes") {
             return Ok(indexes);
         }
-        for index in self.catalog.indexes_of(self.source.id) {
-            if index.unique.is_some_and(|unique| unique.is_constraint) {
-                continue;
-            }
-            let text = self.reworded(&index_definition(self.source, index));
-            let ast::Statement::CreateIndex(mut create) = parse::one(&text)? else {
-                return Err(Failure::internal("an index became something else"));
+        for index in self
+            .ddl
+            .catalog()
+            .indexes_of(self.source.id)
+            .filter(|index| !is_constraint(index))
+        {
+            let element = |(at, column): (usize, &usize)| {
+                let (column, order) = (&self.source.columns[*column], index.declared_order(at));
+                Ok(Element {
+                    // The name of a hidden column is its expression.
+                    value: match column.is_hidden {
+                        true => self.expression(&column.name)?,
+                        false => Expr::Identifier(ident(&column.name)),
+                    },
+                    operator_class: index
+                        .operator_class
+                        .as_deref()
+                        .map(|class| ident(class).into()),
+                    is_descending: order.descending.then_some(true),
+                    are_nulls_first: Some(order.nulls_first)
+                        .filter(|first| *first != order.descending),
+                })
             };
-            create.name = None;
-            create.table_name = written_name(self.name);
+            let create = CreateIndex {
+                name: None,
+                table: written_name(self.name),
+                is_unique: index.unique.is_some(),
+                if_not_exists: false,
+                method: Some(ident(&index.method)),
+                elements: index
+                    .columns
+                    .iter()
+                    .enumerate()
+                    .map(element)
+                    .collect::<Result<_>>()?,
+                included: self.names(&index.included),
+                options: index.options.clone(),
+                condition: index
+                    .condition
+                    .as_deref()
+                    .map(|text| self.expression(text))
+                    .transpose()?,
+            };
             let comments = match self.has("comments") {
                 true => index.comments.clone(),
                 false => Comments::new(),
@@ -219,46 +268,34 @@ impl Copied<'_> {
     }
 }
 
-/// A column as its definition is written. `identity`: its sequence, if it is an identity column.
-fn written(column: &Column, options: &[&str], identity: Option<&Sequence>) -> String {
-    let mut text = format!("{} {}", quoted(&column.name), column.data_type.name());
-    if column.not_null {
-        text.push_str(" NOT NULL");
-    }
-    let has = |option: &str| options.contains(&option);
-    match (column.identity, identity, column.default.as_deref()) {
-        (Some(identity), Some(sequence), _) if has("identity") => {
-            let when = match identity {
-                Identity::Always => "ALWAYS",
-                Identity::ByDefault => "BY DEFAULT",
-            };
-            let Sequence {
-                start,
-                increment,
-                min,
-                max,
-                cache,
-                ..
-            } = sequence;
-            let cycle = if sequence.is_cycle {
-                "CYCLE"
-            } else {
-                "NO CYCLE"
-            };
-            text.push_str(&format!(
-                " GENERATED {when} AS IDENTITY (START {start} INCREMENT {increment} \
-                 MINVALUE {min} MAXVALUE {max} CACHE {cache} {cycle})"
-            ));
-        }
-        // Its default is its sequence, which is another one's.
-        (Some(_), _, _) => {}
-        (None, _, Some(default)) if column.is_generated && has("generated") => {
-            text.push_str(&format!(" GENERATED ALWAYS AS ({default}) STORED"));
-        }
-        (None, _, Some(default)) if !column.is_generated && has("defaults") => {
-            text.push_str(&format!(" DEFAULT {default}"));
-        }
-        _ => {}
-    }
-    text
+fn is_constraint(index: &Index) -> bool {
+    index.unique.is_some_and(|unique| unique.is_constraint)
+}
+
+/// A column with what every `LIKE` copies: its name, its type and `NOT NULL`.
+fn plain(column: &Column) -> Result<ColumnDefinition> {
+    let cast = sql!("NULL::{}", Sql::data_type(&column.data_type)).expr()?;
+    let Expr::Cast { data_type, .. } = cast else {
+        return Err(Failure::internal("the name of a type is no type"));
+    };
+    Ok(ColumnDefinition {
+        name: ident(&column.name),
+        data_type,
+        clauses: column
+            .not_null
+            .then_some(ColumnClause::NotNull)
+            .into_iter()
+            .collect(),
+    })
+}
+
+fn sequence_options(of: &Sequence) -> sequence::Options {
+    sequence::Options(vec![
+        SequenceOption::Start(of.start.to_string()),
+        SequenceOption::Increment(of.increment.to_string()),
+        SequenceOption::Min(Some(of.min.to_string())),
+        SequenceOption::Max(Some(of.max.to_string())),
+        SequenceOption::Cache(of.cache.to_string()),
+        SequenceOption::Cycle(of.is_cycle),
+    ])
 }

@@ -1,10 +1,7 @@
 //! Options of a table: `CREATE TABLE … WITH (…)`, `ALTER TABLE … SET (…)` and `… RESET (…)`.
 
-use nodedb_sql::extension::RESET;
 use nodedb_types::{Engine, Failure, Result, SqlState};
-use sqlparser::ast::{CreateTableOptions, SqlOption};
 
-use super::create::key_values;
 use super::timeseries;
 use crate::catalog::key_value::{DURABILITY, TTL};
 
@@ -42,35 +39,40 @@ pub struct Given {
     pub names_of_engine: Vec<String>,
 }
 
-/// The `WITH` list of a new table.
-pub fn of_new(options: &CreateTableOptions) -> Result<Given> {
-    match options {
-        CreateTableOptions::None => Ok(Given::default()),
-        CreateTableOptions::With(options) => read(options, Engine::DocumentStrict),
-        CreateTableOptions::Options(_)
-        | CreateTableOptions::Plain(_)
-        | CreateTableOptions::TableProperties(_) => {
-            Err(Failure::unsupported("options outside WITH"))
-        }
-    }
+/// Reads the options of `WITH` or `SET`. `engine`: the table's, unless they name one.
+pub fn set(options: &[(String, String)], engine: Engine) -> Result<Given> {
+    read(
+        options.iter().map(|(name, value)| (name, Some(value))),
+        engine,
+    )
 }
 
-/// Reads a list of options for a table; `engine`: what it has if they do not say it.
-pub fn read(options: &[SqlOption], engine: Engine) -> Result<Given> {
+/// The same for the names of `RESET`.
+pub fn reset(names: &[String], engine: Engine) -> Result<Given> {
+    read(names.iter().map(|name| (name, None)), engine)
+}
+
+fn read<'a>(
+    options: impl Iterator<Item = (&'a String, Option<&'a String>)>,
+    engine: Engine,
+) -> Result<Given> {
     let mut given = Given::default();
     let mut others = Vec::new();
-    for (name, value) in key_values(options)? {
-        match (name.as_str(), value.to_lowercase().as_str()) {
-            ("audit", "true" | "on" | "yes" | "1") => given.is_audited = Some(true),
-            ("audit", "false" | "off" | "no" | "0" | RESET) => given.is_audited = Some(false),
-            ("audit", _) => {
+    for (name, value) in options {
+        match (
+            name.as_str(),
+            value.map(|value| value.to_lowercase()).as_deref(),
+        ) {
+            ("audit", Some("true" | "on" | "yes" | "1")) => given.is_audited = Some(true),
+            ("audit", Some("false" | "off" | "no" | "0") | None) => given.is_audited = Some(false),
+            ("audit", Some(value)) => {
                 let message = format!("invalid value for boolean option \"audit\": {value}");
                 return Err(invalid(message));
             }
-            ("engine" | "fillfactor", RESET) => {}
-            ("engine", name) => given.engine = Some(engine_of(name)?),
+            ("engine" | "fillfactor", None) => {}
+            ("engine", Some(name)) => given.engine = Some(engine_of(name)?),
             // Rows are not kept in pages that could be left partly free.
-            ("fillfactor", value) => {
+            ("fillfactor", Some(value)) => {
                 let percent = value.parse::<u8>();
                 if !percent.is_ok_and(|percent| (10..=100).contains(&percent)) {
                     let message = format!("value {value} out of bounds for option \"fillfactor\"");
@@ -85,7 +87,7 @@ pub fn read(options: &[SqlOption], engine: Engine) -> Result<Given> {
     let own = ENGINES.iter().find(|(of, _)| *of == engine);
     let own = own.map_or(&[][..], |(_, names)| names);
     for (name, value) in others {
-        if !own.contains(&&*name) {
+        if !own.contains(&name.as_str()) {
             let message = format!("unrecognized parameter \"{name}\"");
             let mut known = own.to_vec();
             known.extend(["audit", "engine", "fillfactor"]);
@@ -97,10 +99,10 @@ pub fn read(options: &[SqlOption], engine: Engine) -> Result<Given> {
             );
             return Err(invalid(message).with_hint(hint));
         }
-        if value != RESET {
-            given.of_engine.push((name.clone(), value));
-        }
-        given.names_of_engine.push(name);
+        given
+            .of_engine
+            .extend(value.map(|value| (name.clone(), value.clone())));
+        given.names_of_engine.push(name.clone());
     }
     given.of_engine.sort();
     Ok(given)
@@ -118,26 +120,27 @@ fn engine_of(name: &str) -> Result<Engine> {
 
 #[cfg(test)]
 mod tests {
-    use sqlparser::ast::{AlterTableOperation, Statement as Ast};
+    use nodedb_sql::parse::parse;
+    use nodedb_sql::statement::alter_table::Operation;
+    use nodedb_sql::statement::schema::SchemaStatement;
 
     use super::*;
-    use nodedb_sql::parse::{Statement, parse};
+    use crate::ddl::table::create::tests::parsed;
 
     fn altered(text: &str) -> Vec<Result<Option<bool>>> {
-        let statement = parse(text).expect(text).remove(0).statement;
-        let Statement::Sql(statement) = statement else {
-            panic!("{text} is {statement:?}");
+        let Ok(SchemaStatement::AlterTable(altered)) = parsed(text) else {
+            panic!("{text}");
         };
-        let Ast::AlterTable(altered) = *statement else {
-            panic!("{text} is {statement:?}");
-        };
-        let of_one = |operation: &AlterTableOperation| match operation {
-            AlterTableOperation::SetOptionsParens { options } => {
-                read(options, Engine::DocumentStrict).map(|given| given.is_audited)
-            }
+        let of_one = |operation: &Operation| match operation {
+            Operation::SetOptions(options) => set(options, Engine::DocumentStrict),
+            Operation::ResetOptions(names) => reset(names, Engine::DocumentStrict),
             other => panic!("{other:?}"),
         };
-        altered.operations.iter().map(of_one).collect()
+        altered
+            .operations
+            .iter()
+            .map(|operation| Ok(of_one(operation)?.is_audited))
+            .collect()
     }
 
     #[test]

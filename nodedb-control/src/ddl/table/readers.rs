@@ -16,15 +16,18 @@ use crate::ddl::change::DdlContext;
 /// A policy, by its table and its name.
 pub type PolicyName = (RelationName, String);
 
-/// A name that an operation gives to a column.
+/// A name that an operation gives.
 pub enum NewName {
     Added(String),
     Renamed(String),
+    Table(String),
 }
 
 /// What the readers of a table meant before an operation.
 pub struct Readers {
     table: RelationName,
+    /// The table's name after the operation.
+    pub table_after: RelationName,
     /// Set only for a document collection, where the name was a field until now.
     new_name: Option<NewName>,
     views: Vec<(CollectionId, Vec<Resolution>)>,
@@ -59,6 +62,10 @@ impl Readers {
         }
         Readers {
             table: table.name.clone(),
+            table_after: match &new_name {
+                Some(NewName::Table(name)) => table.name.beside(&**name),
+                _ => table.name.clone(),
+            },
             new_name: new_name.filter(|_| table.document().is_some()),
             views: views.collect(),
             view_types: view_types.collect(),
@@ -86,10 +93,12 @@ impl Readers {
     pub fn changed_policies(&self, ddl: &DdlContext) -> Vec<PolicyName> {
         let catalog = ddl.catalog();
         let changed = |((table, name), before): &(PolicyName, Vec<Resolution>)| {
+            let is_own = *table == self.table;
+            let table = if is_own { &self.table_after } else { table };
             let owner = catalog.collection(table)?;
             let policy = owner.policies.all.iter().find(|p| p.name == *name)?;
             let after = of_policy(ddl, owner, policy)?;
-            let differ = self.differ(before, &after, *table == self.table);
+            let differ = self.differ(before, &after, is_own);
             differ.then(|| (table.clone(), name.clone()))
         };
         self.policies.iter().filter_map(changed).collect()
@@ -103,7 +112,8 @@ impl Readers {
             || after.iter().any(|after| self.misses_field(after, is_own))
     }
 
-    /// Whether a name of a field now resolves to the column that has taken over the field's values.
+    /// Whether a name of a field now resolves to the column that has taken over the field's values, or to the same field
+    /// of the renamed table.
     fn follows_field(&self, before: &Resolution, after: &Resolution) -> bool {
         match (&self.new_name, before, after) {
             (
@@ -111,6 +121,15 @@ impl Readers {
                 Resolution::Field { origin, name, .. },
                 Resolution::Column { origin: now, .. },
             ) => origin == now && name.as_ref() == Some(added),
+            (
+                Some(NewName::Table(_)),
+                Resolution::Field { origin, name, .. },
+                Resolution::Field {
+                    origin: now,
+                    name: same,
+                    table,
+                },
+            ) => origin == now && name == same && table.as_ref() == Some(&self.table_after),
             _ => false,
         }
     }

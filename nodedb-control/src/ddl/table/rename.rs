@@ -1,14 +1,16 @@
 //! Other names for tables, columns, indexes and constraints.
 //!
-//! Everything refers to a table by its id and to a column by its position, but for the text of expressions in
-//! its definition, which is changed with them.
+//! Everything refers to a table by its id and to a column by its position, except for stored definitions: checks,
+//! generated columns, indexes, policies and views. They are printed again with the new name.
 
 use std::sync::Arc;
 
+use crate::ddl::object::view;
+use nodedb_query::Rename;
+use nodedb_types::access::Policies;
 use nodedb_types::comment::Described;
 use nodedb_types::{Collection, Failure, Index, RelationName, Result, SqlState};
 
-use super::definition::{with_column_renamed, with_table_renamed};
 use super::timeseries;
 use crate::catalog::pending::Change;
 use crate::catalog::system;
@@ -22,9 +24,9 @@ pub async fn column(
     collection: &Arc<Collection>,
     at: usize,
     name: String,
+    stop: &mut Stop,
 ) -> Result<Outcome> {
     let table = &collection.name;
-    super::create::check_printable(&name)?;
     if collection.column(&name).is_some() {
         return Err(Failure::new(
             SqlState::DuplicateColumn,
@@ -34,31 +36,37 @@ pub async fn column(
     let mut changed = Collection::clone(collection);
     let old = std::mem::replace(&mut changed.columns[at].name, name.clone());
     timeseries::rename(&mut changed, &old, &name);
-    let reword = |text: &str| with_column_renamed(text, &old, &name);
-    replace(ddl, collection, changed, &reword).await?;
+    let rename = Rename {
+        table: table.clone(),
+        column: Some(at),
+        to: name,
+    };
+    replace(ddl, collection, changed, &rename, stop).await?;
     Ok(Outcome::Done)
 }
 
-/// A definition whose expressions mean what they meant before. `reword`: gives them the new name.
+/// Replaces the table by `changed`, and gives the new name to all definitions that have the old one.
 async fn replace(
     ddl: &DdlContext,
     collection: &Arc<Collection>,
     mut changed: Collection,
-    reword: &dyn Fn(&str) -> String,
+    rename: &Rename,
+    stop: &mut Stop,
 ) -> Result<()> {
+    // Definitions are bound against the catalog as it is, so all of this comes before the table changes.
+    let others = others_renamed(ddl, collection, rename, stop).await?;
+    let views = view::renamed_readers(ddl, rename, stop).await?;
+    let reword = |text: &str| {
+        ddl.bind(|context| nodedb_query::renamed_expression(collection, text, rename, context))
+    };
     for check in &mut changed.checks {
-        check.condition = reword(&check.condition);
+        check.condition = reword(&check.condition)?;
     }
-    for policy in &mut changed.policies.all {
-        let conditions = [&mut policy.using, &mut policy.check];
-        for condition in conditions.into_iter().flatten() {
-            condition.text = reword(&condition.text);
-        }
-    }
+    changed.policies = renamed_policies(ddl, collection, rename)?;
     for column in changed.columns.iter_mut().filter(|c| c.is_generated) {
-        column.default = column.default.as_deref().map(reword);
+        column.default = column.default.as_deref().map(reword).transpose()?;
         if column.is_hidden {
-            column.name = reword(&column.name);
+            column.name = reword(&column.name)?;
         }
     }
     let changed = Arc::new(changed);
@@ -73,7 +81,7 @@ async fn replace(
     for index in ddl.catalog().indexes_of(collection.id) {
         if let Some(condition) = &index.condition {
             let renamed = Index {
-                condition: Some(reword(condition)),
+                condition: Some(reword(condition)?),
                 ..Index::clone(index)
             };
             let row = store::row_replace(system::INDEXES, &system::index_row(&renamed)?)?;
@@ -84,7 +92,58 @@ async fn replace(
             ddl.redefine(old, new).await?;
         }
     }
-    ddl.replace(Collection::clone(&changed)).await
+    ddl.replace(Collection::clone(&changed)).await?;
+    for other in others {
+        ddl.replace(other).await?;
+    }
+    for view in views {
+        view::replace(ddl, view).await?;
+    }
+    Ok(())
+}
+
+/// The other tables whose policies read the renamed one, locked, with the new name in their policies.
+async fn others_renamed(
+    ddl: &DdlContext,
+    renamed: &Collection,
+    rename: &Rename,
+    stop: &mut Stop,
+) -> Result<Vec<Collection>> {
+    let (catalog, mut others) = (ddl.catalog(), Vec::new());
+    for other in catalog
+        .all_collections()
+        .filter(|other| other.id != renamed.id)
+    {
+        let conditions = other
+            .policies
+            .all
+            .iter()
+            .flat_map(|policy| [&policy.using, &policy.check]);
+        if conditions
+            .flatten()
+            .flat_map(|c| &c.reads)
+            .any(|(read, _)| *read == rename.table)
+            && let Some(other) = ddl.lock_exclusive(other.id, stop).await?
+        {
+            let policies = renamed_policies(ddl, &other, rename)?;
+            others.push(Collection {
+                policies,
+                ..Collection::clone(&other)
+            });
+        }
+    }
+    Ok(others)
+}
+
+fn renamed_policies(ddl: &DdlContext, of: &Arc<Collection>, rename: &Rename) -> Result<Policies> {
+    let mut policies = of.policies.clone();
+    for policy in &mut policies.all {
+        for condition in [&mut policy.using, &mut policy.check].into_iter().flatten() {
+            *condition = ddl
+                .bind(|context| nodedb_query::renamed_condition(of, condition, rename, context))?;
+        }
+    }
+    Ok(policies)
 }
 
 /// Takes a name that no relation has, in place of another.
@@ -113,8 +172,12 @@ pub async fn table(
     // The constraint keeps its own.
     changed.key_name = collection.has_primary_key().then(|| collection.key_name());
     changed.name.clone_from(&name);
-    let reword = |text: &str| with_table_renamed(text, &collection.name, &name);
-    replace(ddl, collection, changed, &reword).await?;
+    let rename = Rename {
+        table: collection.name.clone(),
+        column: None,
+        to: name.to_string(),
+    };
+    replace(ddl, collection, changed, &rename, stop).await?;
     Ok(Outcome::Done)
 }
 

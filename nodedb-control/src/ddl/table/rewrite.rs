@@ -14,10 +14,10 @@ use arrow::datatypes::Int64Type;
 use futures::StreamExt;
 use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::port::TableEvent;
-use nodedb_query::catalog::{qualified, quoted};
 use nodedb_query::denied;
 use nodedb_query::plan::{Folded, Plan, WriteSource};
-use nodedb_sql::parse;
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
 use nodedb_types::access::{Access, ObjectKind, Privilege};
 use nodedb_types::failure::Object;
 use nodedb_types::{
@@ -37,15 +37,15 @@ use crate::node::job::Job;
 use crate::persist::cores::everywhere;
 use crate::persist::{boot, store};
 
-/// The old collection's name while its rows are read, which no statement can say.
-const SOURCE: &str = "........old........";
+/// The old collection's name in the private catalog of the copy. It is longer than a name of a user may be.
+const SOURCE: &str = "the table as it was before the rewrite, whose rows are copied to the new one";
 
 /// Columns and the SQL of their values in terms of the old rows; other columns get their defaults.
-pub type Values = Vec<(usize, String)>;
+pub type Values = Vec<(usize, Sql)>;
 
 /// The values of columns as they are; generated ones are computed again.
 pub fn same(collection: &Collection, columns: impl Iterator<Item = usize>) -> Values {
-    let value = |at: usize| (at, quoted(&collection.columns[at].name));
+    let value = |at: usize| (at, Sql::name(&collection.columns[at].name));
     let given = columns.filter(|at| !collection.columns[*at].is_generated);
     given.map(value).collect()
 }
@@ -110,7 +110,7 @@ async fn fill(
     values: &Values,
     job: &Job,
 ) -> Result<()> {
-    let count = format!("SELECT count(*) FROM {}", qualified(&old.name));
+    let count = sql!("SELECT count(*) FROM {}", Sql::relation(&old.name));
     let counted = ddl.first_row(&old.name, &count).await?;
     let total = counted.map_or(0, |row| row.column(0).as_primitive::<Int64Type>().value(0));
     // The role may read and write all of the table for this. Whatever else an expression needs is its own matter.
@@ -133,21 +133,26 @@ async fn fill(
     let catalog = catalog.without_collection(old.id);
     let catalog = catalog.with_collection(Arc::new(source));
     let catalog = Arc::new(catalog.with_collection(Arc::new(target)));
-    let columns = values.iter().map(|(at, _)| quoted(&new.columns[*at].name));
-    let columns: Vec<String> = columns.collect();
-    let columns = match &columns[..] {
-        [] => String::new(),
-        named => format!("({})", named.join(", ")),
+    let columns = match values.is_empty() {
+        true => Sql::default(),
+        false => sql!(
+            "({})",
+            Sql::list(
+                values
+                    .iter()
+                    .map(|(at, _)| Sql::name(&new.columns[*at].name))
+            )
+        ),
     };
-    let values: Vec<&str> = values.iter().map(|(_, value)| value.as_str()).collect();
-    let text = format!(
-        "INSERT INTO {} {columns} OVERRIDING SYSTEM VALUE SELECT {} FROM {} AS {}",
-        qualified(&old.name),
-        values.join(", "),
-        qualified(&old.name.beside(SOURCE)),
-        quoted(&old.name),
+    let insert = sql!(
+        "INSERT INTO {} {} OVERRIDING SYSTEM VALUE SELECT {} FROM {} AS {}",
+        Sql::relation(&old.name),
+        columns,
+        Sql::list(values.iter().map(|(_, value)| value.clone())),
+        Sql::relation(&old.name.beside(SOURCE)),
+        Sql::name(&old.name),
     );
-    let insert = parse::one(&text)?;
+    let insert = insert.tree()?;
     copy(ddl, catalog, &insert, new, |done| {
         job.report(0, done, done.max(total as u64));
     })
@@ -207,7 +212,7 @@ pub async fn create_as(
     if made != Outcome::Done {
         return Ok((made, 0));
     }
-    let mut insert = parse::one(&format!("INSERT INTO {} SELECT 1", qualified(&name)))?;
+    let mut insert = sql!("INSERT INTO {} SELECT 1", Sql::relation(&name)).tree()?;
     if let ast::Statement::Insert(insert) = &mut insert
         && let Some(source) = &mut insert.source
     {

@@ -3,14 +3,15 @@
 //! As in PostgreSQL they are columns of an integer type that are NOT NULL, with a default that calls the
 //! sequence. [`expand`] writes that out before the table is understood.
 
-use nodedb_sql::statement::sequence::{self, Options};
-use nodedb_sql::tokens::DIALECT;
+use nodedb_sql::print::stored_expression;
+use nodedb_sql::sql;
+use nodedb_sql::statement::sequence::Options;
+use nodedb_sql::statement::table::{ColumnClause, ColumnDefinition, CreateTable};
 use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::schema::Identity;
 use nodedb_types::sequence::{Owner, Sequence};
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
-use sqlparser::ast::{self, ColumnDef, ColumnOption, ColumnOptionDef, CreateTable};
-use sqlparser::parser::Parser;
+use sqlparser::ast;
 
 use crate::catalog::Snapshot;
 use crate::catalog::serial::literal;
@@ -24,7 +25,7 @@ pub struct SerialColumn {
     options: Options,
 }
 
-fn contradiction(what: &str, column: &ColumnDef, table: &CreateTable) -> Failure {
+fn contradiction(what: &str, column: &ColumnDefinition, table: &CreateTable) -> Failure {
     let (column, table) = (&column.name.value, &table.name);
     Failure::new(
         SqlState::SyntaxError,
@@ -48,20 +49,6 @@ fn serial_type(written: &ast::DataType) -> Option<ast::DataType> {
     })
 }
 
-/// What an option says if it is `GENERATED … AS IDENTITY`.
-fn identity(option: &ColumnOption) -> Option<(Identity, Options)> {
-    let ColumnOption::DialectSpecific(tokens) = option else {
-        return None;
-    };
-    let mut parser = Parser::new(DIALECT).with_tokens(tokens.clone());
-    let (is_always, options) = sequence::identity(&mut parser).ok()??;
-    let identity = match is_always {
-        true => Identity::Always,
-        false => Identity::ByDefault,
-    };
-    Some((identity, options))
-}
-
 /// A `CREATE TABLE` with plain columns in place of those that get a sequence, and these.
 pub fn expand(create: &CreateTable) -> Result<(CreateTable, Vec<SerialColumn>)> {
     let mut plain = create.clone();
@@ -69,15 +56,14 @@ pub fn expand(create: &CreateTable) -> Result<(CreateTable, Vec<SerialColumn>)> 
     for (at, column) in plain.columns.iter_mut().enumerate() {
         let wrong = |what: &str| contradiction(what, &create.columns[at], create);
         let mut identities = Vec::new();
-        column.options.retain(|option| {
-            let identity = identity(&option.option);
-            let is_identity = identity.is_some();
-            identities.extend(identity);
-            !is_identity
-        });
-        let has = |test: fn(&ColumnOption) -> bool| column.options.iter().any(|o| test(&o.option));
-        let has_default = has(|o| matches!(o, ColumnOption::Default(_)));
-        let is_nullable = has(|o| matches!(o, ColumnOption::Null));
+        for clause in &column.clauses {
+            if let ColumnClause::Identity(identity, options) = clause {
+                identities.push((*identity, options.clone()));
+            }
+        }
+        let has = |test: fn(&ColumnClause) -> bool| column.clauses.iter().any(test);
+        let has_default = has(|clause| matches!(clause, ColumnClause::Default(_)));
+        let is_nullable = has(|clause| matches!(clause, ColumnClause::Null));
         let serial = serial_type(&column.data_type);
         let (identity, options) = match (identities.pop(), &serial) {
             (None, None) => continue,
@@ -93,7 +79,7 @@ pub fn expand(create: &CreateTable) -> Result<(CreateTable, Vec<SerialColumn>)> 
             }
             (Some((identity, options)), _) => (Some(identity), options),
         };
-        if has(|o| matches!(o, ColumnOption::Generated { .. })) {
+        if has(|o| matches!(o, ColumnClause::Generated(_))) {
             return Err(wrong(match identity {
                 Some(_) => "both identity and generation expression specified",
                 None => "both default and generation expression specified",
@@ -103,10 +89,7 @@ pub fn expand(create: &CreateTable) -> Result<(CreateTable, Vec<SerialColumn>)> 
             return Err(wrong("conflicting NULL/NOT NULL declarations"));
         }
         column.data_type = serial.unwrap_or_else(|| column.data_type.clone());
-        column.options.push(ColumnOptionDef {
-            name: None,
-            option: ColumnOption::NotNull,
-        });
+        column.clauses.push(ColumnClause::NotNull);
         found.push(SerialColumn {
             column: at,
             identity,
@@ -173,14 +156,14 @@ pub fn sequences(
         });
         let column = &mut collection.columns[serial.column];
         column.identity = serial.identity;
-        column.default = Some(next_value(&sequence.name));
+        column.default = Some(next_value(&sequence.name)?);
         sequences.push(sequence);
     }
     Ok(sequences)
 }
 
-fn next_value(sequence: &RelationName) -> String {
-    format!("nextval({})", literal(sequence))
+fn next_value(sequence: &RelationName) -> Result<String> {
+    stored_expression(&sql!("nextval({})", literal(sequence)).expr()?)
 }
 
 #[cfg(test)]

@@ -17,10 +17,11 @@ use bytes::BytesMut;
 use nodedb_bridge::account::Charge;
 use nodedb_query::catalog::CatalogType;
 use nodedb_sql::name;
+use nodedb_sql::statement::cursor::PreparedStatement;
+use nodedb_sql::statement::setting::{Discard, SettingStatement};
 use nodedb_types::budget;
 use nodedb_types::limits::PREPARED_PER_SESSION_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
-use sqlparser::ast;
 
 pub(super) use self::run::execute;
 use super::copy::{copy, copy_to};
@@ -205,22 +206,23 @@ impl Extended {
     /// `DEALLOCATE` and `DISCARD ALL` forget statements, which are kept here; the session does the
     /// rest. Fails with 26000 when there is no statement of that name.
     pub fn forget(&mut self, statement: &parse::Statement, session: &Session) -> Result<()> {
-        let parse::Statement::Sql(statement) = statement else {
-            return Ok(());
-        };
-        match &**statement {
-            ast::Statement::Deallocate { name, .. } if is_all(name) => self.statements.clear(),
-            ast::Statement::Deallocate { name, .. } => {
-                let name = name::fold(name)?;
-                if session.has_statement(&name) {
-                    return Ok(());
+        match statement {
+            parse::Statement::Prepared(statement) => match &**statement {
+                PreparedStatement::Deallocate { name: None } => self.statements.clear(),
+                PreparedStatement::Deallocate { name: Some(name) } => {
+                    let name = name::fold(name)?;
+                    if !session.has_statement(&name) {
+                        self.kept(&name)?;
+                        self.statements.remove(&name);
+                    }
                 }
-                self.kept(&name)?;
-                self.statements.remove(&name);
+                _ => {}
+            },
+            parse::Statement::Setting(statement)
+                if **statement == SettingStatement::Discard(Discard::All) =>
+            {
+                self.statements.clear();
             }
-            ast::Statement::Discard {
-                object_type: ast::DiscardObject::ALL,
-            } => self.statements.clear(),
             _ => {}
         }
         Ok(())
@@ -753,7 +755,7 @@ impl Portal {
     /// It matters which transaction it is part of.
     fn acts(&self) -> bool {
         let statement = self.statement.as_ref();
-        statement.is_some_and(|s| s.parsed.statement.acts())
+        statement.is_some_and(|s| s.parsed.acts())
     }
 
     /// It begins or ends a transaction.
@@ -766,11 +768,6 @@ impl Portal {
     fn is_waiting(&self) -> bool {
         matches!(*self.run.borrow(), Run::Waiting)
     }
-}
-
-/// `DEALLOCATE ALL`, unless a statement is called "all" in quotes.
-fn is_all(name: &ast::Ident) -> bool {
-    name.quote_style.is_none() && name.value.eq_ignore_ascii_case("all")
 }
 
 fn check_formats(formats: &[Format], wanted: usize, what: &str) -> Result<()> {

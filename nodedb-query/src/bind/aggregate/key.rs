@@ -18,7 +18,10 @@ impl Binder<'_> {
         keys: &mut Keys,
     ) -> Result<usize> {
         let (key, item) = match self.named_item(e, select_list)? {
-            Some(at) => (select_list[at].1.clone(), Some(at)),
+            Some(at) => {
+                self.note_group_key(e, at);
+                (select_list[at].1.clone(), Some(at))
+            }
             None => {
                 let key = self.typed(e)?;
                 let item = select_list.iter().position(|(_, item)| *item == key);

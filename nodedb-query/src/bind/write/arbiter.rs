@@ -5,11 +5,9 @@
 
 use std::sync::Arc;
 
-use nodedb_sql::extension::ARBITER;
-use nodedb_sql::extension::ARBITER_WHERE;
+use nodedb_sql::extension::{self, Arbiter};
 use nodedb_types::{Collection, Failure, Index, Result, SqlState};
 use sqlparser::ast;
-use sqlparser::tokenizer::Span;
 
 use crate::bind::Binder;
 use crate::bind::name::{NamedRelation, fold_case, schema_and_name};
@@ -34,20 +32,18 @@ impl Binder<'_> {
         target: &ast::ConflictTarget,
     ) -> Result<(bool, Vec<Arc<Index>>)> {
         let collection = &scan.collection;
-        let columns = match target {
-            ast::ConflictTarget::Columns(columns) => columns,
-            ast::ConflictTarget::OnConstraint(name) => {
-                let (_, name, _) = schema_and_name(name)?;
-                return constraint(collection, unique, &name);
+        let target = match extension::arbiter(target) {
+            Arbiter::Constraint(name) => {
+                return constraint(collection, unique, &schema_and_name(name)?.1);
+            }
+            Arbiter::Columns(names) => {
+                let names: Vec<_> = names.iter().cloned().map(ast::Expr::Identifier).collect();
+                self.conflict_elements(names.iter().collect(), None, scan, relation)?
+            }
+            Arbiter::Index(elements, condition) => {
+                self.conflict_elements(elements, condition, scan, relation)?
             }
         };
-        let span = columns.first().map_or(Span::empty(), |name| name.span);
-        let named = self.conflict_elements(columns, scan, relation);
-        // Positions in the expression's text are not positions in the statement.
-        let target = named.map_err(|failure| match self.position(span) {
-            Some(position) => failure.at(position),
-            None => failure,
-        })?;
         let column = |at: &usize| {
             let data_type = collection.columns[*at].data_type;
             Expr::column(scan.columns[*at], data_type)
@@ -92,7 +88,8 @@ impl Binder<'_> {
 
     fn conflict_elements(
         &mut self,
-        names: &[ast::Ident],
+        elements: Vec<&ast::Expr>,
+        condition: Option<&ast::Expr>,
         scan: &Scan,
         relation: &NamedRelation,
     ) -> Result<Target> {
@@ -101,36 +98,22 @@ impl Binder<'_> {
             elements: Vec::new(),
             condition: Vec::new(),
         };
-        let [ast::Ident { value, .. }, texts @ ..] = names else {
-            return Err(Failure::internal("ON CONFLICT names nothing"));
-        };
-        if value != ARBITER {
-            for ident in names {
-                let name = fold_case(ident);
-                if collection.document().is_some() && collection.column(&name).is_none() {
-                    let element = self.over(collection, relation, &ident.to_string())?;
-                    target.elements.push(element);
-                    continue;
-                }
-                let at = collection.column(&name).ok_or_else(|| {
-                    let message = format!("column \"{name}\" does not exist");
-                    Failure::new(SqlState::UndefinedColumn, message)
-                })?;
-                let data_type = collection.columns[at].data_type;
-                let column = Expr::column(scan.columns[at], data_type);
+        for element in elements {
+            if let ast::Expr::Identifier(name) = element
+                && let Some(at) = collection.column(&fold_case(name))
+            {
                 self.names(scan.columns[at]);
-                target.elements.push(column);
+                target.elements.push(Expr::column(
+                    scan.columns[at],
+                    collection.columns[at].data_type,
+                ));
+                continue;
             }
-            return Ok(target);
+            let element = self.over_tree(collection, relation, element)?;
+            target.elements.push(self.resolve_unknown(element)?);
         }
-        let mut texts = texts.iter().map(|name| &name.value);
-        while let Some(text) = texts.next() {
-            if text != ARBITER_WHERE {
-                let element = self.over(collection, relation, text)?;
-                target.elements.push(self.resolve_unknown(element)?);
-            } else if let Some(text) = texts.next() {
-                target.condition = self.over(collection, relation, text)?.conjuncts();
-            }
+        if let Some(condition) = condition {
+            target.condition = self.over_tree(collection, relation, condition)?.conjuncts();
         }
         Ok(target)
     }

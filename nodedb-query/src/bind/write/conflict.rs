@@ -109,6 +109,7 @@ impl Binder<'_> {
         let shown = collection.shown().map(|(at, _)| excluded[at].clone());
         let document = collection.document().map(|at| excluded[at].id);
         let excluded = NamedRelation {
+            renamed: Default::default(),
             name: "excluded".to_owned(),
             schema: None,
             columns: shown.collect(),

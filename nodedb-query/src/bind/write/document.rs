@@ -1,7 +1,7 @@
 //! Writes of documents: single fields, which are named like columns, and whole documents, whose members
 //! go to the columns of the same names.
 
-use nodedb_sql::extension::UNSET_FIELD;
+use nodedb_sql::extension::is_unset;
 use nodedb_types::schema::{DOCUMENT, Identity};
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
@@ -35,10 +35,6 @@ pub(super) fn types_into(
         _ => collection.columns[*target].data_type,
     });
     types.collect()
-}
-
-fn is_unset(value: &ast::Expr) -> bool {
-    matches!(value, ast::Expr::Identifier(ident) if ident.value == UNSET_FIELD)
 }
 
 /// Columns that a member of a document can go to.

@@ -4,8 +4,7 @@
 //! number, and a pair without one is left out; what becomes of the row is computed by that number. The
 //! [`Sink`](crate::plan::Sink) then knows for each row whether it is inserted, updated or deleted.
 
-use nodedb_sql::extension::MERGE_DEFAULTS;
-use nodedb_sql::extension::MERGE_NOTHING;
+use nodedb_sql::extension;
 use nodedb_types::access::Privilege;
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
@@ -16,7 +15,6 @@ use super::{
 };
 use crate::bind::Binder;
 use crate::bind::name::{NamedRelation, Scope, schema_and_name};
-use crate::bind::sequence::Overriding;
 use crate::catalog::ResultColumn;
 use crate::expr::{CompareOp, Expr};
 use crate::plan::Command;
@@ -39,12 +37,6 @@ struct Clause {
 
 impl Binder<'_> {
     pub(in crate::bind) fn merge(&mut self, merge: &ast::Merge) -> Result<BoundWrite> {
-        if merge.output.is_some() {
-            return Err(Failure::new(
-                SqlState::SyntaxError,
-                "syntax error at or near \"RETURNING\"",
-            ));
-        }
         self.overriding = None;
         let (scan, relation) = self.target_factor(&merge.table)?;
         if self.is_guarded(&scan.collection) {
@@ -114,34 +106,31 @@ impl Binder<'_> {
             Some(e) => Some(self.clause_condition(e, "WHEN", "MERGE WHEN conditions")?),
             None => None,
         };
-        let foreign = || Failure::unsupported("a clause of another SQL dialect");
         let action = match &written.action {
             ast::MergeAction::Delete { .. } => {
                 self.may_write(collection, Privilege::Delete, &[])?;
                 Action::Delete
             }
-            ast::MergeAction::Update(update) => {
-                if update.update_predicate.is_some() || update.delete_predicate.is_some() {
-                    return Err(foreign());
+            ast::MergeAction::Update(update) => match update.assignments.is_empty() {
+                true => Action::Nothing,
+                false => {
+                    let assignments = self.assignments(&update.assignments, collection)?;
+                    let columns: Vec<usize> = assignments.iter().map(|(at, _)| *at).collect();
+                    self.may_write(collection, Privilege::Update, &columns)?;
+                    Action::Update(assignments)
                 }
-                match is_named(update.assignments.first(), MERGE_NOTHING) {
-                    true => Action::Nothing,
-                    false => {
-                        let assignments = self.assignments(&update.assignments, collection)?;
-                        let columns: Vec<usize> = assignments.iter().map(|(at, _)| *at).collect();
-                        self.may_write(collection, Privilege::Update, &columns)?;
-                        Action::Update(assignments)
+            },
+            ast::MergeAction::Insert(insert) => {
+                match &insert.kind {
+                    ast::MergeInsertKind::Values(values) => {
+                        self.merge_insert(&insert.columns, values, collection)?
+                    }
+                    // DEFAULT VALUES.
+                    ast::MergeInsertKind::Row => {
+                        self.may_write(collection, Privilege::Insert, &[])?;
+                        Action::Insert(self.full_row(collection, (&[], &[]), Vec::new())?)
                     }
                 }
-            }
-            ast::MergeAction::Insert(insert) => {
-                let ast::MergeInsertKind::Values(values) = &insert.kind else {
-                    return Err(foreign());
-                };
-                if insert.insert_predicate.is_some() {
-                    return Err(foreign());
-                }
-                self.merge_insert(&insert.columns, values, collection)?
             }
         };
         Ok(Clause {
@@ -157,23 +146,12 @@ impl Binder<'_> {
         values: &ast::Values,
         collection: &Collection,
     ) -> Result<Action> {
-        let names = columns.iter().map(schema_and_name);
-        let mut names = names.collect::<Result<Vec<_>>>()?;
-        self.overriding = names.last().and_then(|(_, name, _)| Overriding::of(name));
-        if self.overriding.is_some() {
-            names.pop();
-        }
-        if names.iter().any(|(_, name, _)| name == MERGE_NOTHING) {
-            return Ok(Action::Nothing);
-        }
-        if names.iter().any(|(_, name, _)| name == MERGE_DEFAULTS) {
-            self.may_write(collection, Privilege::Insert, &[])?;
-            return Ok(Action::Insert(self.full_row(
-                collection,
-                (&[], &[]),
-                Vec::new(),
-            )?));
-        }
+        let (columns, overriding) = extension::insert_columns(columns);
+        self.overriding = overriding;
+        let names = columns
+            .iter()
+            .map(schema_and_name)
+            .collect::<Result<Vec<_>>>()?;
         let [row] = &values.rows[..] else {
             return Err(Failure::new(
                 SqlState::SyntaxError,
@@ -373,10 +351,4 @@ impl Binder<'_> {
 
 fn number(at: usize) -> Expr {
     Expr::Constant(Value::Int4(at as i32), DataType::Int4)
-}
-
-fn is_named(assignment: Option<&ast::Assignment>, name: &str) -> bool {
-    let target = assignment.map(|assignment| &assignment.target);
-    matches!(target, Some(ast::AssignmentTarget::ColumnName(column))
-        if schema_and_name(column).is_ok_and(|(_, column, _)| column == name))
 }

@@ -1,0 +1,192 @@
+//! The dependency graph of the catalog: what cannot stay when an object is dropped.
+//!
+//! Edges are derived from the definitions in a snapshot. They are not stored, so they cannot disagree with them.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use nodedb_types::access::Policy;
+use nodedb_types::{Collection, RelationName};
+
+use super::object::Kind;
+use super::{Snapshot, serial};
+
+/// A node of the graph. It is displayed as PostgreSQL's messages name it.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Address {
+    Schema(String),
+    Table(RelationName),
+    Sequence(RelationName),
+    Object(Kind, RelationName),
+    /// A part of a table, by its name.
+    Part(RelationName, Part, String),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Part {
+    Column,
+    /// The default of the column of that name.
+    Default,
+    Constraint,
+    Policy,
+    Stream,
+}
+
+impl Address {
+    pub fn part(table: &RelationName, part: Part, name: &str) -> Address {
+        Address::Part(table.clone(), part, name.to_owned())
+    }
+
+    /// Whether it is one of `targets`, or a part of one.
+    pub fn is_within(&self, targets: &[Address]) -> bool {
+        targets.iter().any(|target| match (self, target) {
+            (Address::Part(of, ..), Address::Table(table)) => of == table,
+            _ => self == target,
+        })
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Address::Schema(name) => write!(f, "schema {name}"),
+            Address::Table(name) => write!(f, "table {}", shown(name)),
+            Address::Sequence(name) => write!(f, "sequence {}", shown(name)),
+            Address::Object(kind, name) => write!(f, "{} {}", kind.name(), shown(name)),
+            Address::Part(table, part, name) => {
+                let table = shown(table);
+                match part {
+                    Part::Column => write!(f, "column {name} of table {table}"),
+                    Part::Default => write!(f, "default value for column {name} of table {table}"),
+                    Part::Constraint => write!(f, "constraint {name} on table {table}"),
+                    Part::Policy => write!(f, "policy {name} on table {table}"),
+                    Part::Stream => write!(f, "change stream {name}"),
+                }
+            }
+        }
+    }
+}
+
+fn shown(name: &RelationName) -> String {
+    match name.is_temporary() {
+        true => name.to_string(),
+        false => name.wanted(),
+    }
+}
+
+/// `dependent` cannot exist without `required`.
+pub struct Edge {
+    pub dependent: Address,
+    pub required: Address,
+}
+
+/// The edges that lead directly to an object. A table's own parts go with it, and are left out, except for its change
+/// streams: they have readers of their own.
+///
+/// Parts of tables have no edges here. What depends on a column is found by binding, and given to `ddl::cascade`.
+pub fn edges_to(catalog: &Snapshot, required: &Address) -> Vec<Edge> {
+    let mut indirect = Vec::new();
+    let dependents = match required {
+        Address::Schema(name) => contents(catalog, name),
+        Address::Sequence(name) => callers(catalog, name),
+        Address::Object(kind, name) if kind.is_relation() => readers(catalog, name),
+        Address::Object(..) | Address::Part(..) => Vec::new(),
+        Address::Table(name) => {
+            let Some(table) = catalog.collection(name) else {
+                return Vec::new();
+            };
+            for sequence in catalog.sequences_of(table.id) {
+                let sequence = Address::Sequence(sequence.definition.name.clone());
+                indirect.extend(edges_to(catalog, &sequence));
+            }
+            indirect.retain(|edge| !edge.dependent.is_within(std::slice::from_ref(required)));
+            of_table(catalog, table)
+        }
+    };
+    let direct = dependents.into_iter().map(|dependent| Edge {
+        dependent,
+        required: required.clone(),
+    });
+    direct.chain(indirect).collect()
+}
+
+/// `edges` and all edges that lead to their dependents, depth first, with one edge for each dependent. Edges from
+/// `targets` are left out, and so are those from the parts of a table that goes as a whole.
+pub fn closure(catalog: &Snapshot, edges: Vec<Edge>, targets: &[Address]) -> Vec<Edge> {
+    let (mut all, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut next: Vec<Edge> = edges.into_iter().rev().collect();
+    while let Some(edge) = next.pop() {
+        let is_stream = matches!(edge.dependent, Address::Part(_, Part::Stream, _));
+        if (is_stream || !edge.dependent.is_within(targets)) && seen.insert(edge.dependent.clone())
+        {
+            next.extend(edges_to(catalog, &edge.dependent).into_iter().rev());
+            all.push(edge);
+        }
+    }
+    all.retain(|edge| match &edge.dependent {
+        Address::Part(table, ..) => !seen.contains(&Address::Table(table.clone())),
+        _ => true,
+    });
+    all
+}
+
+fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Address> {
+    let streams = catalog.streams_of(table.id);
+    let streams = streams.map(|stream| Address::part(&table.name, Part::Stream, &stream.name));
+    let foreign_keys = catalog
+        .references_to(table.id)
+        .filter(|(of, _)| of.id != table.id)
+        .map(|(of, key)| Address::part(&of.name, Part::Constraint, &key.name));
+    let readers = readers(catalog, &table.name);
+    streams.chain(foreign_keys).chain(readers).collect()
+}
+
+/// The objects, and the policies of other tables, that name a relation.
+fn readers(catalog: &Snapshot, relation: &RelationName) -> Vec<Address> {
+    let objects = catalog.all_objects().filter(|o| o.requires(relation));
+    let mut all: Vec<Address> = objects
+        .map(|object| Address::Object(object.header().kind, object.header().name.clone()))
+        .collect();
+    let reads_it = |policy: &&Policy| {
+        let mut conditions = [&policy.using, &policy.check].into_iter().flatten();
+        conditions.any(|condition| condition.reads.iter().any(|(read, _)| read == relation))
+    };
+    for table in catalog.all_collections().filter(|t| t.name != *relation) {
+        let policies = table.policies.all.iter().filter(reads_it);
+        all.extend(policies.map(|policy| Address::part(&table.name, Part::Policy, &policy.name)));
+    }
+    all
+}
+
+/// The defaults that call a sequence.
+fn callers(catalog: &Snapshot, sequence: &RelationName) -> Vec<Address> {
+    let calls_it = |default: &str| serial::called(default, serial::kept).0.contains(sequence);
+    let mut all = Vec::new();
+    for table in catalog.all_collections() {
+        let columns = table.columns.iter();
+        let columns = columns.filter(|column| column.default.as_deref().is_some_and(calls_it));
+        all.extend(columns.map(|column| Address::part(&table.name, Part::Default, &column.name)));
+    }
+    all
+}
+
+/// What a schema holds, without the sequences that go with one of its tables.
+pub fn contents(catalog: &Snapshot, schema: &str) -> Vec<Address> {
+    let is_in = |name: &RelationName| name.schema() == schema;
+    let tables = catalog.all_collections().filter(|table| is_in(&table.name));
+    let tables = tables.map(|table| Address::Table(table.name.clone()));
+    let objects = catalog.all_objects().map(|object| object.header());
+    let objects = objects
+        .filter(|object| is_in(object.name))
+        .map(|object| Address::Object(object.kind, object.name.clone()));
+    let sequences = catalog.all_sequences().map(|sequence| &sequence.definition);
+    let sequences = sequences
+        .filter(|sequence| {
+            let table = sequence
+                .owner
+                .and_then(|owner| catalog.collection_by_id(owner.collection));
+            is_in(&sequence.name) && !table.is_some_and(|table| is_in(&table.name))
+        })
+        .map(|sequence| Address::Sequence(sequence.name.clone()));
+    tables.chain(objects).chain(sequences).collect()
+}

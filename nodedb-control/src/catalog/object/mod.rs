@@ -1,0 +1,196 @@
+//! Catalog objects that exist only as a definition: the cores know nothing of them.
+//!
+//! All kinds share the rows of `sys.objects`, the changes of a transaction, the startup path, the audit log and the
+//! dependency graph. A new kind is a variant of [`Kind`] and [`Object`], and a module beside this one.
+//!
+//! | column | holds |
+//! |---|---|
+//! | `id` | drawn from the ids of collections, so that the OIDs of relations are distinct |
+//! | `name` | the name with its schema |
+//! | `source` | the SQL text of the definition, such as a view's query |
+//! | `definition` | `kind`, `database`, the owner and privileges, and what the kind adds |
+//!
+//! Rows of earlier releases have neither `kind` nor `database`. They are views of the only database.
+
+mod view;
+
+use std::sync::Arc;
+
+use nodedb_types::access::Access;
+use nodedb_types::schema::View;
+use nodedb_types::{CollectionId, DatabaseId, RelationName, Result, Value};
+use serde_json::{Map, Value as Json, json};
+
+use super::access;
+use super::system::{corrupt, integer, json_of, jsonb, text};
+
+/// Each kind has its own set of names in a schema.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Kind {
+    View,
+}
+
+impl Kind {
+    const ALL: [Kind; 1] = [Kind::View];
+
+    /// The name in stored rows and in messages.
+    pub fn name(self) -> &'static str {
+        match self {
+            Kind::View => "view",
+        }
+    }
+
+    /// Whether it shares its names with tables, indexes and sequences.
+    pub fn is_relation(self) -> bool {
+        match self {
+            Kind::View => true,
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub enum Object {
+    View(Arc<View>),
+}
+
+/// What every kind of object has.
+pub struct Header<'a> {
+    pub kind: Kind,
+    pub id: CollectionId,
+    pub name: &'a RelationName,
+    pub access: &'a Access,
+}
+
+/// A row whose common part is decoded.
+struct Stored<'a> {
+    id: CollectionId,
+    name: RelationName,
+    access: Access,
+    source: &'a str,
+    definition: &'a Json,
+}
+
+impl Object {
+    pub fn header(&self) -> Header<'_> {
+        match self {
+            Object::View(view) => view::header(view),
+        }
+    }
+
+    /// Whether its definition names this table or view.
+    pub fn requires(&self, relation: &RelationName) -> bool {
+        match self {
+            Object::View(view) => view.reads.iter().any(|(read, _)| read == relation),
+        }
+    }
+
+    pub fn as_view(&self) -> Option<&Arc<View>> {
+        match self {
+            Object::View(view) => Some(view),
+        }
+    }
+
+    /// Its row of `sys.objects`.
+    pub fn row(&self, database: DatabaseId) -> Result<Vec<Value>> {
+        let header = self.header();
+        let mut definition = Map::new();
+        definition.insert("kind".to_owned(), json!(header.kind.name()));
+        definition.insert("database".to_owned(), json!(database.0));
+        access::put(&mut definition, header.access);
+        let source = match self {
+            Object::View(view) => view::encode(view, &mut definition),
+        };
+        Ok(vec![
+            key(header.id),
+            Value::Text(header.name.spelling()),
+            Value::Text(source.to_owned()),
+            jsonb(Json::Object(definition))?,
+        ])
+    }
+
+    /// The object of a row of `sys.objects`, with its database. Fails with XX001 if the row is corrupt.
+    pub fn from_row(row: &[Value]) -> Result<(DatabaseId, Object)> {
+        let bad = || corrupt("sys.objects");
+        let [id, name, source, definition] = row else {
+            return Err(bad());
+        };
+        let definition = json_of(definition)?;
+        let kind = match definition.get("kind") {
+            Some(name) => Kind::ALL.into_iter().find(|kind| name == kind.name()),
+            None => Some(Kind::View),
+        };
+        let database = match definition.get("database") {
+            Some(id) => id
+                .as_u64()
+                .and_then(|id| id.try_into().ok())
+                .map(DatabaseId),
+            None => Some(DatabaseId::DEFAULT),
+        };
+        let stored = Stored {
+            id: CollectionId(integer(id)?.try_into().map_err(|_| bad())?),
+            name: RelationName::from_spelling(text(name)?),
+            access: access::member(&definition).ok_or_else(bad)?,
+            source: text(source)?,
+            definition: &definition,
+        };
+        let object = match kind.ok_or_else(bad)? {
+            Kind::View => view::decode(stored),
+        };
+        database.zip(object).ok_or_else(bad)
+    }
+}
+
+/// The key of an object's row.
+pub fn key(id: CollectionId) -> Value {
+    Value::Int8(i64::from(id.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use nodedb_types::DataType;
+    use nodedb_types::comment::Described;
+
+    use super::*;
+
+    fn view() -> Object {
+        Object::View(Arc::new(View {
+            id: CollectionId(1040),
+            name: RelationName::new("s", "v"),
+            query: "SELECT 1 AS a".into(),
+            columns: vec![("a".into(), DataType::Vector(Some(3)))],
+            reads: vec![("t".into(), 3), (RelationName::new("s", "t"), 1)],
+            comments: [(Described::Object, "about".to_owned())]
+                .into_iter()
+                .collect(),
+            access: Access::default(),
+        }))
+    }
+
+    /// The row of [`view`] with another definition.
+    fn row_with(change: impl Fn(&mut Map<String, Json>)) -> Vec<Value> {
+        let mut row = view().row(DatabaseId(7)).expect("a row");
+        let mut definition = json_of(&row[3]).expect("jsonb");
+        change(definition.as_object_mut().expect("an object"));
+        row[3] = jsonb(definition).expect("jsonb");
+        row
+    }
+
+    #[test]
+    fn a_row_keeps_the_object_and_its_database() {
+        let read = Object::from_row(&row_with(|_| {})).expect("an object");
+        assert_eq!(read, (DatabaseId(7), view()));
+    }
+
+    #[test]
+    fn a_row_of_an_earlier_release_is_a_view() {
+        let row = row_with(|all| all.retain(|name, _| name != "kind" && name != "database"));
+        let read = Object::from_row(&row).expect("an object");
+        assert_eq!(read, (DatabaseId::DEFAULT, view()));
+    }
+
+    #[test]
+    fn an_unknown_kind_is_not_read_as_a_view() {
+        let row = row_with(|all| all["kind"] = json!("other"));
+        assert!(Object::from_row(&row).is_err());
+    }
+}

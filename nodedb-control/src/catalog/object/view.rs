@@ -1,0 +1,46 @@
+//! The stored form of a view.
+
+use std::sync::Arc;
+
+use nodedb_types::DataType;
+use nodedb_types::schema::View;
+use serde_json::{Map, Value as Json, json};
+
+use super::{Header, Kind, Object, Stored};
+use crate::catalog::{access, comment};
+
+pub(super) fn header(view: &View) -> Header<'_> {
+    Header {
+        kind: Kind::View,
+        id: view.id,
+        name: &view.name,
+        access: &view.access,
+    }
+}
+
+/// Adds the view's members to `definition`, and returns its source.
+pub(super) fn encode<'a>(view: &'a View, definition: &mut Map<String, Json>) -> &'a str {
+    let columns = view.columns.iter();
+    let columns = columns.map(|(name, data_type)| json!([name, data_type.spelling()]));
+    definition.insert("columns".to_owned(), columns.collect());
+    definition.insert("reads".to_owned(), access::put_reads(&view.reads));
+    definition.insert("comments".to_owned(), comment::json(&view.comments));
+    &view.query
+}
+
+pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
+    let column = |pair: &Json| {
+        let data_type = DataType::from_spelling(pair.get(1)?.as_str()?)?;
+        Some((pair.get(0)?.as_str()?.to_owned(), data_type))
+    };
+    let columns = stored.definition.get("columns")?.as_array()?;
+    Some(Object::View(Arc::new(View {
+        id: stored.id,
+        name: stored.name,
+        query: stored.source.to_owned(),
+        columns: columns.iter().map(column).collect::<Option<_>>()?,
+        reads: access::reads(stored.definition)?,
+        comments: comment::member(stored.definition)?,
+        access: stored.access,
+    })))
+}

@@ -1,0 +1,114 @@
+//! The `DROP` statement: finds its targets and checks the role's rights. [`cascade`] drops them.
+
+use nodedb_sql::name;
+use nodedb_sql::statement::schema::{DropKind, DropStatement};
+use nodedb_types::name::PUBLIC;
+use nodedb_types::{Failure, RelationName, Result, SqlState};
+use sqlparser::ast::ObjectName;
+
+use super::change::{self, DdlContext, Outcome, missing};
+use super::stop::Stop;
+use super::{cascade, namespace, object, sequence};
+use crate::catalog::dependency::Address;
+use crate::catalog::object::Kind;
+
+/// What a name of the statement stands for.
+enum Target {
+    Locked(Address),
+    /// It does not exist, or is an index, which has no dependents to cascade to and is dropped already.
+    Finished(Outcome),
+}
+
+pub async fn run(ddl: &DdlContext, statement: DropStatement, stop: &mut Stop) -> Result<Outcome> {
+    let (mut targets, mut notices) = (Vec::new(), Vec::new());
+    for name in &statement.names {
+        match target(ddl, statement.kind, name, statement.if_exists, stop).await? {
+            Target::Locked(address) => targets.push(address),
+            Target::Finished(outcome) if statement.names.len() == 1 => return Ok(outcome),
+            Target::Finished(outcome) => notices.extend(outcome.into_notices()),
+        }
+    }
+    notices.extend(cascade::drop_all(ddl, &targets, statement.cascade, stop).await?);
+    Ok(Outcome::noted(notices))
+}
+
+async fn target(
+    ddl: &DdlContext,
+    kind: DropKind,
+    name: &ObjectName,
+    if_exists: bool,
+    stop: &mut Stop,
+) -> Result<Target> {
+    let relation = || -> Result<RelationName> {
+        let name = ddl.catalog().relation(name)?;
+        ddl.may_drop(&name)?;
+        Ok(name)
+    };
+    let (name, what, address) = match kind {
+        DropKind::Schema => return schema(ddl, name, if_exists, stop).await,
+        DropKind::Index => {
+            let dropped = change::drop_index(ddl, &relation()?, if_exists, stop).await;
+            return dropped.map(Target::Finished);
+        }
+        DropKind::Table => {
+            let name = relation()?;
+            let exists = change::lock_to_drop(ddl, &name, stop).await?;
+            (
+                name.clone(),
+                "table",
+                exists.then_some(Address::Table(name)),
+            )
+        }
+        DropKind::Sequence => {
+            let name = relation()?;
+            sequence::refuse_identity(&ddl.catalog(), &name)?;
+            let exists = sequence::lock_named(ddl, &name).await?;
+            (
+                name.clone(),
+                "sequence",
+                exists.then_some(Address::Sequence(name)),
+            )
+        }
+        DropKind::View => {
+            let name = relation()?;
+            let view = object::lock(ddl, Kind::View, &name, stop).await?;
+            (
+                name.clone(),
+                "view",
+                view.map(|_| Address::Object(Kind::View, name)),
+            )
+        }
+    };
+    // The previous holder of the lock may have changed the owner.
+    ddl.may_drop(&name)?;
+    match (address, ddl.catalog().of_other_kind(&name, what)) {
+        (Some(address), _) => Ok(Target::Locked(address)),
+        (None, Some(other)) => Err(other),
+        (None, None) => {
+            missing(SqlState::UndefinedTable, what, &name, if_exists).map(Target::Finished)
+        }
+    }
+}
+
+async fn schema(
+    ddl: &DdlContext,
+    name: &ObjectName,
+    if_exists: bool,
+    stop: &mut Stop,
+) -> Result<Target> {
+    let (None, name) = name::relation(name)? else {
+        return Err(Failure::unsupported("a schema in another database"));
+    };
+    if name == PUBLIC {
+        return Err(Failure::unsupported("dropping the schema \"public\""));
+    }
+    if let Some(namespace) = ddl.catalog().namespace(&name) {
+        ddl.owns(&namespace.access, "schema", &name)?;
+    }
+    match namespace::lock(ddl, &name, stop).await? {
+        true => Ok(Target::Locked(Address::Schema(name))),
+        false => {
+            missing(SqlState::InvalidSchemaName, "schema", &name, if_exists).map(Target::Finished)
+        }
+    }
+}

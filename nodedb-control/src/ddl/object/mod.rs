@@ -1,0 +1,76 @@
+//! Creates, locks, replaces and deletes the objects of `sys.objects`. Each kind's statements have a module here.
+
+pub mod view;
+
+use nodedb_types::{CollectionId, RelationName, Result};
+
+use super::change::DdlContext;
+use super::locks;
+use super::stop::Stop;
+use crate::catalog::object::{Kind, Object, key};
+use crate::catalog::pending::Change;
+use crate::catalog::system;
+use crate::persist::{boot, store};
+
+/// Reserves a name, and returns the id of a new object. Fails with 42P07 if the name is taken, and with 42501 if the
+/// role may not create objects in its schema.
+async fn reserve(ddl: &DdlContext, name: &RelationName, stop: &mut Stop) -> Result<CollectionId> {
+    ddl.name(vec![name.clone()], stop).await?;
+    let _lock = stop.unless(ddl.worker().node.changes.lock()).await?;
+    let first = CollectionId::FIRST_USER.0;
+    Ok(CollectionId(
+        boot::next_id(ddl.worker(), "collection", first).await?,
+    ))
+}
+
+/// Stores a new object, whose name and id are reserved.
+async fn insert(ddl: &DdlContext, object: Object) -> Result<()> {
+    let row = store::row_write(system::OBJECTS, &object.row(ddl.catalog().database_id())?)?;
+    ddl.write(system::OBJECTS, vec![row]).await?;
+    ddl.note(Change::PutObject(object));
+    Ok(())
+}
+
+/// Locks an object until the transaction ends, and returns it as the previous holder of the lock has left it.
+pub(super) async fn lock(
+    ddl: &DdlContext,
+    kind: Kind,
+    name: &RelationName,
+    stop: &mut Stop,
+) -> Result<Option<Object>> {
+    let mut locked = None;
+    loop {
+        let Some(object) = ddl.catalog().object(kind, name).cloned() else {
+            return Ok(None);
+        };
+        // During the wait, another object may have taken its name.
+        let id = object.header().id;
+        if locked.replace(id) == Some(id) {
+            return Ok(Some(object));
+        }
+        let row = store::row_touch(&key(id))?;
+        stop.unless(ddl.write(system::OBJECTS, vec![row])).await??;
+        ddl.take(locks::relation(id), stop).await?;
+    }
+}
+
+/// Stores another definition of a locked object.
+pub(super) async fn replace(ddl: &DdlContext, object: Object) -> Result<()> {
+    let row = store::row_replace(system::OBJECTS, &object.row(ddl.catalog().database_id())?)?;
+    ddl.write(system::OBJECTS, vec![row]).await?;
+    ddl.note(Change::PutObject(object));
+    Ok(())
+}
+
+/// Deletes a locked object that has no dependents.
+pub(super) async fn delete(ddl: &DdlContext, kind: Kind, name: &RelationName) -> Result<()> {
+    let Some(object) = ddl.catalog().object(kind, name).cloned() else {
+        return Ok(());
+    };
+    ddl.delete(system::OBJECTS, key(object.header().id)).await?;
+    if kind.is_relation() {
+        ddl.unname(vec![name.clone()]).await?;
+    }
+    ddl.note(Change::DropObject(object));
+    Ok(())
+}

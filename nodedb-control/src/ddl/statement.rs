@@ -1,0 +1,203 @@
+//! Runs a [`SchemaStatement`] by calling the module of its kind of object.
+
+use nodedb_sql::name;
+use nodedb_sql::statement::alter_table::AlterTable;
+use nodedb_sql::statement::grant::{GrantStatement, Owned};
+use nodedb_sql::statement::role::RoleStatement;
+use nodedb_sql::statement::schema::SchemaStatement;
+use nodedb_sql::statement::sequence::{Action, SequenceStatement};
+use nodedb_sql::statement::table::CreateTable;
+use nodedb_types::access::ObjectKind;
+use nodedb_types::comment::Comments;
+use nodedb_types::{Failure, Result, SqlState};
+use sqlparser::ast;
+
+use super::change::{self, DdlContext, Outcome};
+use super::index::computed;
+use super::object::view;
+use super::stop::Stop;
+use super::table::definition::free_key_name;
+use super::table::{alter, constraint, create, like, rename, rewrite, serial};
+use super::{comment, drop, grant, namespace, policy, role, sequence};
+
+/// The names of temporary relations must have their session's schema already. `CREATE TABLE AS` runs through
+/// [`rewrite::create_as`], because its session binds the query.
+pub async fn run(ddl: &DdlContext, statement: SchemaStatement, stop: &mut Stop) -> Result<Outcome> {
+    let catalog = ddl.catalog();
+    // On the heap, so that this future is not as large as the largest of them.
+    match statement {
+        SchemaStatement::CreateTable(table) => Box::pin(create_table(ddl, &table, stop)).await,
+        SchemaStatement::AlterTable(altered) => Box::pin(alter_table(ddl, altered, stop)).await,
+        SchemaStatement::CreateIndex(index) => {
+            Box::pin(computed::create_index(ddl, &index, Comments::new(), stop)).await
+        }
+        SchemaStatement::RenameIndex {
+            name,
+            to,
+            if_exists,
+        } => {
+            rename::index(
+                ddl,
+                &catalog.relation(&name)?,
+                name::fold(&to)?,
+                if_exists,
+                stop,
+            )
+            .await
+        }
+        SchemaStatement::CreateView(new) => {
+            let columns = new
+                .columns
+                .iter()
+                .map(name::fold)
+                .collect::<Result<Vec<_>>>()?;
+            view::create(
+                ddl,
+                catalog.new_relation(&new.name)?,
+                &columns,
+                &new.query,
+                new.or_replace,
+                stop,
+            )
+            .await
+        }
+        SchemaStatement::CreateSchema {
+            name,
+            owner,
+            if_not_exists,
+        } => {
+            let done = namespace::create(ddl, name::fold(&name)?, if_not_exists, stop).await?;
+            let Some(to) = owner.filter(|_| done == Outcome::Done) else {
+                return Ok(done);
+            };
+            let owner = GrantStatement::Owner {
+                object: Owned::Schema(name),
+                to,
+                if_exists: false,
+            };
+            Box::pin(grant::run(ddl, owner, stop)).await
+        }
+        SchemaStatement::Drop(dropped) => Box::pin(drop::run(ddl, dropped, stop)).await,
+        SchemaStatement::Truncate {
+            tables,
+            restart,
+            cascade,
+        } => {
+            let names = tables
+                .iter()
+                .map(|table| catalog.relation(table))
+                .collect::<Result<_>>()?;
+            Box::pin(rewrite::truncate(ddl, names, restart, cascade, stop)).await
+        }
+        SchemaStatement::Sequence(SequenceStatement {
+            name,
+            options,
+            action,
+        }) => match action {
+            Action::Create { if_not_exists, .. } => {
+                sequence::create(
+                    ddl,
+                    catalog.new_relation(&name)?,
+                    options,
+                    if_not_exists,
+                    stop,
+                )
+                .await
+            }
+            Action::Alter { if_exists } => {
+                sequence::alter(ddl, catalog.relation(&name)?, options, if_exists, stop).await
+            }
+        },
+        SchemaStatement::Comment(comment) => comment::comment(ddl, comment, stop).await,
+        SchemaStatement::Role(statement) => change_role(ddl, statement, stop).await,
+        SchemaStatement::Grant(statement) => Box::pin(grant::run(ddl, statement, stop)).await,
+        SchemaStatement::Policy(statement) => policy::run(ddl, statement, stop).await,
+    }
+}
+
+async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) -> Result<Outcome> {
+    let (catalog, skip) = (ddl.catalog(), table.if_not_exists);
+    let mut expanded = like::expand(table, ddl)?;
+    let copied = std::mem::take(&mut expanded.indexes);
+    let (table, serials) = serial::expand(&expanded.table)?;
+    let mut collection = create::collection(&table, &catalog)?;
+    // A collection of documents needs no columns, and is not the same as an empty table.
+    if collection.columns.is_empty() && table.is_collection {
+        return Err(Failure::unsupported("a collection without columns"));
+    }
+    ddl.check_definitions(&collection)?;
+    if collection.has_primary_key() && collection.key_name.is_none() {
+        collection.key_name = free_key_name(&collection.name, &catalog);
+    }
+    let sequences = serial::sequences(&mut collection, &serials, &catalog)?;
+    let name = collection.name.clone();
+    let mut indexes = Vec::new();
+    if !(skip && catalog.has_relation(&name)) {
+        let all = table.columns.iter().flat_map(|column| column.constraints());
+        (indexes, collection.references) =
+            constraint::constraints(all.chain(&table.constraints), &collection, &catalog)?;
+    }
+    expanded.describe(&mut collection, &mut indexes);
+    collection.access = ddl.access_of_new(ObjectKind::Table, name.schema());
+    let made = change::create_collection(ddl, collection, indexes, skip, stop).await?;
+    if made == Outcome::Done {
+        sequence::make_owned(ddl, ddl.catalog().require(&name)?, sequences, stop).await?;
+        for (index, comments) in copied {
+            computed::create_index(ddl, &index, comments, stop).await?;
+        }
+    }
+    Ok(made)
+}
+
+async fn alter_table(ddl: &DdlContext, altered: AlterTable, stop: &mut Stop) -> Result<Outcome> {
+    let name = ddl.catalog().relation(&altered.name)?;
+    if altered.if_exists && ddl.catalog().collection(&name).is_none() {
+        let message = format!("relation \"{name}\" does not exist, skipping");
+        return Ok(Outcome::Skipped(Failure::new(
+            SqlState::SuccessfulCompletion,
+            message,
+        )));
+    }
+    let mut notices = Vec::new();
+    for operation in altered.operations {
+        notices.extend(
+            alter::alter(ddl, &name, operation, stop)
+                .await?
+                .into_notices(),
+        );
+    }
+    Ok(Outcome::noted(notices))
+}
+
+async fn change_role(
+    ddl: &DdlContext,
+    statement: RoleStatement,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let named = |name: &ast::Ident| role_name(name, &ddl.caller.info.user);
+    match statement {
+        RoleStatement::Create { name, options } => {
+            role::create(ddl, name::fold(&name)?, options, stop).await
+        }
+        RoleStatement::Alter { name, options } => {
+            role::alter(ddl, &named(&name)?, options, stop).await
+        }
+        RoleStatement::Rename { name, to } => {
+            role::rename(ddl, &named(&name)?, name::fold(&to)?, stop).await
+        }
+        RoleStatement::Drop { names, if_exists } => {
+            let names = names.iter().map(named).collect::<Result<Vec<_>>>()?;
+            role::drop_roles(ddl, &names, if_exists, stop).await
+        }
+    }
+}
+
+/// The role that a statement names. `own`: the session's, which `CURRENT_USER` means.
+pub fn role_name(name: &ast::Ident, own: &str) -> Result<String> {
+    let words = ["current_user", "current_role", "session_user"];
+    let is_own = |word: &&str| name.value.eq_ignore_ascii_case(word);
+    match name.quote_style {
+        None if words.iter().any(is_own) => Ok(own.to_owned()),
+        _ => name::fold(name),
+    }
+}

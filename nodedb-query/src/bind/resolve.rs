@@ -1,0 +1,417 @@
+//! Gives definitions their resolved names (law Q2).
+//!
+//! While a view or a row policy is bound, a [`Resolver`] notes what each name means, by its position. The printer then
+//! writes the definition so that it means the same to every session and after any `ADD COLUMN`:
+//!
+//! | written | stored |
+//! |---|---|
+//! | a table outside of `public` | with its schema |
+//! | a column or a field | with the name of its `FROM` item |
+//! | `*` | the list of its columns |
+//! | `NATURAL JOIN` | `JOIN … USING` |
+//! | the name of an output column in `GROUP BY` | its position |
+//!
+//! A [`Rename`] uses the same notes. The definition is bound before the change, and printed with the new name. Aliases
+//! keep the old name wherever other parts of the text use it.
+
+use std::sync::Arc;
+
+use nodedb_sql::name::ident;
+use nodedb_sql::parse;
+use nodedb_sql::print::Edits;
+use nodedb_types::access::Condition;
+use nodedb_types::name::PUBLIC;
+use nodedb_types::schema::View;
+use nodedb_types::{Collection, RelationName, Result};
+use sqlparser::ast::{self, Expr, Ident, SelectItem, Spanned};
+use sqlparser::tokenizer::Span;
+
+use super::name::{NamedColumn, NamedRelation, Scope, fold_case, name_parts};
+use super::select::output_name;
+use super::{BindContext, Binder};
+use crate::rel::ColumnId;
+
+/// Another name for a table or for one of its columns.
+#[derive(Debug, Clone)]
+pub struct Rename {
+    pub table: RelationName,
+    /// The column's position. `None`: the table itself is renamed.
+    pub column: Option<usize>,
+    pub to: String,
+}
+
+/// How a rename affects the names of one `FROM` item.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Renamed {
+    /// This column has the new name from now on.
+    column: Option<ColumnId>,
+    table: Option<RenamedTable>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum RenamedTable {
+    /// It gets its old name as an alias, so it has no schema any more.
+    Aliased,
+    /// It is the table of the definition, which has no alias.
+    Own,
+}
+
+/// The notes for one text.
+#[derive(Default)]
+pub(super) struct Resolver {
+    pub edits: Edits,
+    /// Names of columns are qualified where at least so many scopes are open. `None`: nowhere.
+    qualifies_from: Option<usize>,
+    rename: Option<Rename>,
+    /// The renamed column keeps its old name by a list of aliases.
+    keeps_name: bool,
+    /// A join names the column in `USING`, so it must keep its name.
+    is_name_needed: bool,
+    /// References that got the new name so far.
+    followed: usize,
+}
+
+impl Resolver {
+    pub(super) fn qualifying(from: Option<usize>) -> Box<Resolver> {
+        Box::new(Resolver {
+            qualifies_from: from,
+            ..Resolver::default()
+        })
+    }
+
+    /// The name that a column of a relation has from now on, if that is another.
+    fn new_name(&mut self, relation: &NamedRelation, column: ColumnId) -> Option<Ident> {
+        let rename = self
+            .rename
+            .as_ref()
+            .filter(|_| relation.renamed.column == Some(column))?;
+        self.followed += 1;
+        Some(ident(&rename.to))
+    }
+
+    /// What stands before a column of `relation`. `None` if that would name another relation, or none.
+    fn qualifier(
+        &self,
+        relation: &NamedRelation,
+        scopes: &[Scope],
+        depth: usize,
+    ) -> Option<Vec<Ident>> {
+        let mut scopes = scopes.iter().rev().map(|scope| &scope.relations);
+        let is_hidden = scopes
+            .by_ref()
+            .take(depth)
+            .flatten()
+            .any(|r| r.name == relation.name);
+        let namesakes = scopes
+            .next()?
+            .iter()
+            .filter(|r| r.name == relation.name)
+            .count();
+        let name = match (&self.rename, relation.renamed.table) {
+            (Some(rename), Some(RenamedTable::Own)) => ident(&rename.to),
+            _ => ident(&relation.name),
+        };
+        match &relation.schema {
+            _ if relation.name.is_empty() || is_hidden => None,
+            Some(schema) if namesakes > 1 => Some(vec![ident(schema), name]),
+            _ => Some(vec![name]),
+        }
+    }
+}
+
+/// The view with the new name of something that it reads.
+pub fn renamed_view(view: &Arc<View>, rename: &Rename, context: &BindContext<'_>) -> Result<View> {
+    let query = parse::query(&view.query)?;
+    let edits = follow(rename, Some(1), context, |binder| {
+        binder.defines_view = true;
+        binder.path = Arc::default();
+        binder.policy_reads = Some(view.reads.clone());
+        binder.query(&query).map(drop)
+    })?;
+    Ok(View {
+        query: edits.text(&query),
+        reads: renamed_reads(&view.reads, rename),
+        ..View::clone(view)
+    })
+}
+
+/// The same for the condition of one of a table's policies.
+pub fn renamed_condition(
+    table: &Arc<Collection>,
+    condition: &Condition,
+    rename: &Rename,
+    context: &BindContext<'_>,
+) -> Result<Condition> {
+    let written = parse::expression(&condition.text)?;
+    let edits = follow(rename, Some(2), context, |binder| {
+        let (scan, _) = binder.scan_of(table)?;
+        binder.defines_view = true;
+        binder.path = Arc::default();
+        binder.policy_reads = Some(condition.reads.clone());
+        binder.new_policy(table, &scan.columns, &written).map(drop)
+    })?;
+    Ok(Condition {
+        text: edits.text(&written),
+        reads: renamed_reads(&condition.reads, rename),
+    })
+}
+
+/// The same for an expression over one row of the renamed table: a check, a generated column or a part of an index.
+pub fn renamed_expression(
+    table: &Arc<Collection>,
+    text: &str,
+    rename: &Rename,
+    context: &BindContext<'_>,
+) -> Result<String> {
+    let written = parse::expression(text)?;
+    let edits = follow(rename, None, context, |binder| {
+        let (scan, mut relation) = binder.scan_of(table)?;
+        relation.renamed = binder.renamed_own(table, &scan.columns);
+        binder.over_tree(table, &relation, &written).map(drop)
+    })?;
+    Ok(edits.text(&written))
+}
+
+/// The edits that a rename makes to what `bind` binds.
+fn follow(
+    rename: &Rename,
+    qualifies_from: Option<usize>,
+    context: &BindContext<'_>,
+    bind: impl Fn(&mut Binder<'_>) -> Result<()>,
+) -> Result<Edits> {
+    let attempt = |keeps_name| -> Result<Box<Resolver>> {
+        let mut binder = Binder::new(context, &[]);
+        binder.resolver = Some(Box::new(Resolver {
+            qualifies_from,
+            rename: Some(rename.clone()),
+            keeps_name,
+            ..Resolver::default()
+        }));
+        bind(&mut binder)?;
+        Ok(binder.resolver.unwrap_or_default())
+    };
+    match attempt(false)? {
+        resolver if resolver.is_name_needed => Ok(attempt(true)?.edits),
+        resolver => Ok(resolver.edits),
+    }
+}
+
+fn renamed_reads(reads: &[(RelationName, usize)], rename: &Rename) -> Vec<(RelationName, usize)> {
+    let renamed = |(name, width): &(RelationName, usize)| match rename.column {
+        None if *name == rename.table => (name.beside(&*rename.to), *width),
+        _ => (name.clone(), *width),
+    };
+    reads.iter().map(renamed).collect()
+}
+
+impl Binder<'_> {
+    /// Binds another text than the one that is being resolved.
+    pub(super) fn unresolved<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
+        let resolver = self.resolver.take();
+        let bound = bind(self);
+        self.resolver = resolver;
+        bound
+    }
+
+    /// How a rename affects the table of a definition. `columns`: those of its scan.
+    pub(super) fn renamed_own(&self, table: &Collection, columns: &[ColumnId]) -> Renamed {
+        let rename = self
+            .resolver
+            .as_ref()
+            .and_then(|resolver| resolver.rename.as_ref());
+        let rename = rename.filter(|rename| rename.table == table.name);
+        rename.map_or(Renamed::default(), |rename| Renamed {
+            column: rename.column.map(|at| columns[at]),
+            table: rename.column.is_none().then_some(RenamedTable::Own),
+        })
+    }
+
+    /// Notes that `written` in `FROM` is the table or view `name`, which is bound to `relation`.
+    pub(super) fn note_relation(
+        &mut self,
+        (written, alias): (&ast::ObjectName, Option<&ast::TableAlias>),
+        name: &RelationName,
+        relation: &mut NamedRelation,
+    ) -> Result<()> {
+        let (Some(resolver), parts) = (&mut self.resolver, name_parts(written)?) else {
+            return Ok(());
+        };
+        let Some(at) = parts.last().map(|last| last.span.start) else {
+            return Ok(());
+        };
+        let rename = resolver
+            .rename
+            .as_ref()
+            .filter(|rename| rename.table == *name);
+        let new = rename.filter(|rename| rename.column.is_none());
+        let own = new.map_or(&**name, |rename| &*rename.to);
+        // A new name could be that of a WITH query, or of a table of the system.
+        let is_taken = own.starts_with("pg_") || self.ctes.iter().any(|cte| cte.name == own);
+        let needs_schema = parts.len() == 1 && (name.schema() != PUBLIC || is_taken);
+        let schema = needs_schema.then(|| ident(name.schema()));
+        resolver
+            .edits
+            .names
+            .insert(at, schema.into_iter().chain([ident(own)]).collect());
+        let mut kept = alias.cloned().unwrap_or_else(|| ast::TableAlias {
+            explicit: false,
+            name: ident(name),
+            columns: Vec::new(),
+            at: None,
+        });
+        if new.is_some() {
+            relation.renamed.table = Some(RenamedTable::Aliased);
+            let is_needed = fold_case(&kept.name) != own || !kept.columns.is_empty();
+            resolver.edits.aliases.insert(at, is_needed.then_some(kept));
+            return Ok(());
+        }
+        let column =
+            rename.and_then(|rename| Some(relation.scan.as_ref()?.columns[rename.column?]));
+        let position = relation.columns.iter().position(|c| Some(c.id) == column);
+        match position.filter(|position| *position >= kept.columns.len()) {
+            Some(position) if resolver.keeps_name => {
+                let names = relation.columns[..=position].iter().map(|c| ident(&c.name));
+                let names = names.map(|name| ast::TableAliasColumnDef {
+                    name,
+                    data_type: None,
+                });
+                kept.columns = names.collect();
+                relation.renamed.table = Some(RenamedTable::Aliased);
+                resolver.edits.aliases.insert(at, Some(kept));
+            }
+            Some(_) => relation.renamed.column = column,
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Notes that a name means `column`, or a field in it, `depth` scopes up. The first `qualifiers` of its parts name
+    /// the relation.
+    pub(super) fn note_column(
+        &mut self,
+        parts: &[Ident],
+        qualifiers: usize,
+        depth: usize,
+        column: ColumnId,
+    ) {
+        let (Some(resolver), Some(written)) = (&mut self.resolver, parts.get(qualifiers)) else {
+            return;
+        };
+        let (name, given) = (fold_case(written), qualifiers.checked_sub(1));
+        let has_it = |r: &&NamedRelation| {
+            given.is_none_or(|at| r.name == fold_case(&parts[at]))
+                && (r.document == Some(column)
+                    || r.columns.iter().any(|c| c.id == column && c.name == name))
+        };
+        let scope = &self.scopes[self.scopes.len() - 1 - depth];
+        let Some(relation) = scope.relations.iter().find(has_it) else {
+            return;
+        };
+        let is_qualified = resolver
+            .qualifies_from
+            .is_some_and(|from| self.scopes.len() >= from);
+        let mut new = match given {
+            None if is_qualified => resolver
+                .qualifier(relation, &self.scopes, depth)
+                .unwrap_or_default(),
+            _ => Vec::new(),
+        };
+        new.push(
+            resolver
+                .new_name(relation, column)
+                .unwrap_or_else(|| written.clone()),
+        );
+        let names = &mut resolver.edits.names;
+        names.insert(written.span.start, new);
+        match (relation.renamed.table, &resolver.rename, given) {
+            (Some(RenamedTable::Own), Some(rename), Some(at)) => {
+                names.insert(parts[at].span.start, vec![ident(&rename.to)]);
+            }
+            (Some(RenamedTable::Aliased), _, Some(1)) => {
+                names.insert(parts[0].span.start, Vec::new());
+            }
+            _ => {}
+        }
+    }
+
+    /// Notes the columns that a `*` stands for. `of`: the relation before it.
+    pub(super) fn note_star(
+        &mut self,
+        star: Span,
+        of: Option<&NamedRelation>,
+        columns: &[NamedColumn],
+    ) {
+        let (Some(resolver), Some(scope)) = (&mut self.resolver, self.scopes.last()) else {
+            return;
+        };
+        let item = |column: &NamedColumn| {
+            let has_it = |r: &&NamedRelation| {
+                r.columns
+                    .iter()
+                    .any(|c| c.id == column.id && c.name == column.name)
+            };
+            let relation = of.or_else(|| scope.relations.iter().find(has_it));
+            let qualifier = relation.and_then(|r| resolver.qualifier(r, &self.scopes, 0));
+            let mut parts = qualifier.unwrap_or_default();
+            let new = relation.and_then(|relation| resolver.new_name(relation, column.id));
+            let alias = new.is_some().then(|| ident(&column.name));
+            parts.push(new.unwrap_or_else(|| ident(&column.name)));
+            let expr = Expr::CompoundIdentifier(parts);
+            match alias {
+                Some(alias) => SelectItem::ExprWithAlias { expr, alias },
+                None => SelectItem::UnnamedExpr(expr),
+            }
+        };
+        let items = columns.iter().map(item).collect();
+        resolver.edits.stars.insert(star.start, items);
+    }
+
+    /// Binds an item of a select list that has no alias. It gets one if it names a renamed column.
+    pub(super) fn keeping_label<T>(&mut self, item: &Expr, bind: impl FnOnce(&mut Self) -> T) -> T {
+        let before = self.resolver.as_ref().map(|resolver| resolver.followed);
+        let bound = bind(self);
+        if let Some(resolver) = self
+            .resolver
+            .as_mut()
+            .filter(|r| Some(r.followed) != before)
+        {
+            let label = output_name(item);
+            if label != "?column?" {
+                resolver
+                    .edits
+                    .labels
+                    .insert(item.span().start, ident(&label));
+            }
+        }
+        bound
+    }
+
+    /// Notes the columns on which a `NATURAL` or `USING` join joins two sides.
+    pub(super) fn note_join(&mut self, join: &ast::Join, sides: [&Scope; 2], names: &[String]) {
+        let Some(resolver) = &mut self.resolver else {
+            return;
+        };
+        for relation in sides.iter().flat_map(|side| &side.relations) {
+            let renamed = relation
+                .columns
+                .iter()
+                .find(|c| Some(c.id) == relation.renamed.column);
+            let both = renamed.zip(resolver.rename.as_ref());
+            resolver.is_name_needed |=
+                both.is_some_and(|(old, new)| names.contains(&old.name) || names.contains(&new.to));
+        }
+        let columns = names.iter().map(|name| ident(name)).collect();
+        resolver
+            .edits
+            .joins
+            .insert(join.relation.span().start, columns);
+    }
+
+    /// Notes that a key of `GROUP BY` is the item at `position`, from 0, of the select list.
+    pub(super) fn note_group_key(&mut self, key: &Expr, position: usize) {
+        if let (Some(resolver), Expr::Identifier(name)) = (&mut self.resolver, key) {
+            let number = Expr::value(ast::Value::Number((position + 1).to_string(), false));
+            resolver.edits.operands.insert(name.span.start, number);
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Every statement of the SQL tests survives parse, print, parse.
+
+use std::path::Path;
+
+use nodedb_sql::parse::{Statement, parse};
+use nodedb_sql::print;
+
+use crate::{files, script, suite};
+
+/// What is wrong with the printed form of a statement, if anything.
+fn fault(statement: &Statement) -> Option<String> {
+    let text = print::text(statement);
+    match parse(&text).as_deref() {
+        Ok([again]) if again.statement == *statement => None,
+        Ok(_) => Some(format!("another tree from {text}")),
+        Err(failure) => Some(format!("{failure} in {text}")),
+    }
+}
+
+#[test]
+fn every_statement_survives_parse_print_parse() {
+    let own = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/slt");
+    let folders = [own.join("sql"), own.join("session")].into_iter();
+    let folders: Vec<_> = folders.chain(suite("risinglight/sql")).collect();
+    let check = move || {
+        let (mut count, mut faults) = (0, Vec::new());
+        let all = folders.iter().flat_map(|folder| files(folder));
+        for record in all.flat_map(|file| script::read(&file)) {
+            for parsed in parse(&record.sql).unwrap_or_default() {
+                count += 1;
+                let found = fault(&parsed.statement);
+                faults
+                    .extend(found.map(|fault| format!("{}:{}: {fault}", record.file, record.line)));
+            }
+        }
+        assert!(
+            faults.is_empty(),
+            "{} of {count} statements:\n{}",
+            faults.len(),
+            faults.join("\n")
+        );
+    };
+    // Some statements are nested as deeply as a session's stack allows.
+    let thread = std::thread::Builder::new()
+        .stack_size(256 << 20)
+        .spawn(check);
+    assert!(thread.expect("a thread").join().is_ok());
+}

@@ -1,0 +1,231 @@
+//! The steps from which the parsers of statements are made.
+//!
+//! A *phrase* is a string of lower-case words and the symbols `( ) , = . *`, separated by blanks: `"if not exists"`.
+
+use nodedb_types::{Failure, SqlState, budget};
+use sqlparser::ast::{Expr, Ident, ObjectName};
+use sqlparser::parser::{Parser, ParserError};
+use sqlparser::tokenizer::Token;
+
+/// Why a statement has no tree.
+pub enum ParseError {
+    /// It is no valid SQL.
+    Grammar(ParserError),
+    /// It is valid and not supported, or it contradicts itself.
+    Refused(Failure),
+}
+
+pub type ParseResult<T> = Result<T, ParseError>;
+
+impl From<ParserError> for ParseError {
+    fn from(error: ParserError) -> ParseError {
+        ParseError::Grammar(error)
+    }
+}
+
+impl From<Failure> for ParseError {
+    fn from(failure: Failure) -> ParseError {
+        ParseError::Refused(failure)
+    }
+}
+
+/// Fails with 0A000: "`what` is not supported".
+pub(crate) fn unsupported<T>(what: impl Into<String>) -> ParseResult<T> {
+    Err(Failure::unsupported(what.into()).into())
+}
+
+/// Fails with 42601 and a message of its own.
+pub(crate) fn invalid<T>(message: impl Into<String>) -> ParseResult<T> {
+    Err(Failure::new(SqlState::SyntaxError, message.into()).into())
+}
+
+/// Whether a token is this word without quotes, or this symbol.
+pub(crate) fn is(token: &Token, wanted: &str) -> bool {
+    budget::tick();
+    match token {
+        Token::Word(word) => word.quote_style.is_none() && word.value.eq_ignore_ascii_case(wanted),
+        Token::LParen => wanted == "(",
+        Token::RParen => wanted == ")",
+        Token::Comma => wanted == ",",
+        Token::Eq => wanted == "=",
+        Token::Period => wanted == ".",
+        Token::Mul => wanted == "*",
+        _ => false,
+    }
+}
+
+/// Whether a token is one of some words, which are separated by blanks.
+pub(crate) fn is_any(token: &Token, words: &str) -> bool {
+    words.split(' ').any(|word| is(token, word))
+}
+
+/// Steps over the tokens of one statement. There is no white space among them.
+pub(crate) trait Grammar: Sized {
+    /// The token that comes after `skipped` others.
+    fn ahead(&self, skipped: usize) -> &Token;
+
+    fn skip(&mut self);
+
+    /// A syntax error at the next token.
+    fn unexpected<T>(&self, expected: &str) -> ParseResult<T>;
+
+    fn name(&mut self) -> ParseResult<Ident>;
+
+    fn expr(&mut self) -> ParseResult<Expr>;
+
+    /// Whether a phrase comes next.
+    fn sees(&self, phrase: &str) -> bool {
+        let mut words = phrase.split(' ').enumerate();
+        words.all(|(at, word)| is(self.ahead(at), word))
+    }
+
+    /// Consumes a phrase if it comes next.
+    fn eat(&mut self, phrase: &str) -> bool {
+        let is_next = self.sees(phrase);
+        if is_next {
+            phrase.split(' ').for_each(|_| self.skip());
+        }
+        is_next
+    }
+
+    /// Consumes a phrase, or fails at its first word that is missing.
+    fn need(&mut self, phrase: &str) -> ParseResult<()> {
+        match phrase.split(' ').find(|word| !self.eat(word)) {
+            Some(missing) => self.unexpected(&missing.to_uppercase()),
+            None => Ok(()),
+        }
+    }
+
+    /// Consumes the first of these phrases that comes next, and returns its value.
+    fn choose<T: Copy>(&mut self, choices: &[(&str, T)]) -> Option<T> {
+        let found = choices.iter().find(|(phrase, _)| self.eat(phrase));
+        found.map(|(_, value)| *value)
+    }
+
+    /// Fails with 0A000 if one of these phrases comes next. `place` ends the message's subject: `" in CREATE TABLE"`.
+    fn refuse(&self, phrases: &[&str], place: &str) -> ParseResult<()> {
+        match phrases.iter().find(|phrase| self.sees(phrase)) {
+            Some(phrase) => {
+                let words = phrase.trim_end_matches(" (").to_uppercase();
+                unsupported(format!("{words}{place}"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn is_at_end(&self) -> bool {
+        *self.ahead(0) == Token::EOF
+    }
+
+    /// A name that may have a schema.
+    fn qualified_name(&mut self) -> ParseResult<ObjectName> {
+        let mut parts = vec![self.name()?];
+        while self.eat(".") {
+            parts.push(self.name()?);
+        }
+        Ok(parts.into())
+    }
+
+    /// `[ONLY] name [*]`. No table inherits from another, so both mean the table itself.
+    fn table_name(&mut self) -> ParseResult<ObjectName> {
+        self.eat("only");
+        let name = self.qualified_name()?;
+        self.eat("*");
+        Ok(name)
+    }
+
+    fn string(&mut self) -> ParseResult<String> {
+        let Token::SingleQuotedString(text) = self.ahead(0) else {
+            return self.unexpected("a string");
+        };
+        let text = text.clone();
+        self.skip();
+        Ok(text)
+    }
+
+    /// A number as it is written, with its minus sign. `None` if something else comes next.
+    fn number(&mut self) -> Option<String> {
+        let (number, tokens) = match (self.ahead(0), self.ahead(1)) {
+            (Token::Number(digits, _), _) => (digits.clone(), 1),
+            (Token::Plus, Token::Number(digits, _)) => (digits.clone(), 2),
+            (Token::Minus, Token::Number(digits, _)) => (format!("-{digits}"), 2),
+            _ => return None,
+        };
+        (0..tokens).for_each(|_| self.skip());
+        Some(number)
+    }
+
+    /// `CASCADE`, `RESTRICT` or nothing; true for the first.
+    fn cascade(&mut self) -> bool {
+        self.choose(&[("cascade", true), ("restrict", false)]) == Some(true)
+    }
+
+    /// One or more items with commas between them.
+    fn list<T>(
+        &mut self,
+        mut item: impl FnMut(&mut Self) -> ParseResult<T>,
+    ) -> ParseResult<Vec<T>> {
+        let mut items = vec![item(self)?];
+        while self.eat(",") {
+            items.push(item(self)?);
+        }
+        Ok(items)
+    }
+
+    fn in_parentheses<T>(
+        &mut self,
+        inner: impl FnOnce(&mut Self) -> ParseResult<T>,
+    ) -> ParseResult<T> {
+        self.need("(")?;
+        let inner = inner(self)?;
+        self.need(")")?;
+        Ok(inner)
+    }
+
+    /// `(name, …)`.
+    fn names(&mut self) -> ParseResult<Vec<Ident>> {
+        self.in_parentheses(|parser| parser.list(Self::name))
+    }
+
+    /// `(name, …)` or nothing.
+    fn optional_names(&mut self) -> ParseResult<Vec<Ident>> {
+        match self.sees("(") {
+            true => self.names(),
+            false => Ok(Vec::new()),
+        }
+    }
+
+    /// A clause that begins with `phrase`, if that comes next.
+    fn after<T>(
+        &mut self,
+        phrase: &str,
+        clause: impl FnOnce(&mut Self) -> ParseResult<T>,
+    ) -> ParseResult<Option<T>> {
+        self.eat(phrase).then(|| clause(self)).transpose()
+    }
+}
+
+impl Grammar for Parser<'_> {
+    fn ahead(&self, skipped: usize) -> &Token {
+        &self.token_at(self.index() + skipped).token
+    }
+
+    fn skip(&mut self) {
+        self.advance_token();
+    }
+
+    fn unexpected<T>(&self, expected: &str) -> ParseResult<T> {
+        Ok(self.expected_ref(expected, self.peek_token_ref())?)
+    }
+
+    fn name(&mut self) -> ParseResult<Ident> {
+        match self.ahead(0) {
+            Token::Word(_) => Ok(self.parse_identifier()?),
+            _ => self.unexpected("a name"),
+        }
+    }
+
+    fn expr(&mut self) -> ParseResult<Expr> {
+        Ok(self.parse_expr()?)
+    }
+}

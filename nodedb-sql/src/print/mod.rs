@@ -1,0 +1,262 @@
+//! Trees to text (law Q2).
+//!
+//! The text is parsed to the same tree again. sqlparser's own formatting does not guarantee that: it changes some quotes in
+//! names and literals, and knows nothing of [`extension`](crate::extension). So it is used only for keywords, and for the
+//! constructs of other dialects, which the binder refuses.
+//!
+//! The printer adds no parentheses. Those of the text are nodes of the tree.
+
+mod expression;
+mod query;
+mod write;
+
+use std::collections::BTreeMap;
+use std::fmt::{Display, Write};
+
+use nodedb_types::{Failure, Result};
+use sqlparser::ast::{self, Expr, Ident, ObjectName, ObjectNamePart};
+use sqlparser::tokenizer::Location;
+
+use crate::name::ident;
+use crate::parse;
+
+/// The text of a tree, for people and for keys of caches.
+pub fn text(tree: &(impl Print + ?Sized)) -> String {
+    Edits::default().text(tree)
+}
+
+/// An expression as the catalog stores it. Fails with 0A000 unless the text is parsed to the same tree.
+pub fn stored_expression(expression: &Expr) -> Result<String> {
+    verified(expression, parse::expression)
+}
+
+/// The same for the query of a view.
+pub fn stored_query(query: &ast::Query) -> Result<String> {
+    verified(query, parse::query)
+}
+
+fn verified<T: Print + PartialEq>(tree: &T, parse: fn(&str) -> Result<T>) -> Result<String> {
+    let text = text(tree);
+    match parse(&text) {
+        Ok(again) if again == *tree => Ok(text),
+        _ => Err(Failure::unsupported(format!("\"{text}\" in a definition"))),
+    }
+}
+
+/// What is printed in place of parts of a tree, by the position at which they were parsed. This is how a definition gets
+/// its resolved names.
+#[derive(Debug, Default)]
+pub struct Edits {
+    /// For an identifier, the parts of a name. With no parts, it is left out of its qualified name.
+    pub names: BTreeMap<Location, Vec<Ident>>,
+    /// For an expression that is an identifier or a literal, another expression.
+    pub operands: BTreeMap<Location, Expr>,
+    /// For a `*`, the items that it stands for.
+    pub stars: BTreeMap<Location, Vec<ast::SelectItem>>,
+    /// For an item of a select list that has no alias, its alias.
+    pub labels: BTreeMap<Location, Ident>,
+    /// For a table in `FROM`, by the last part of its name, another alias or none.
+    pub aliases: BTreeMap<Location, Option<ast::TableAlias>>,
+    /// For a `NATURAL` join, by its right side, the common columns.
+    pub joins: BTreeMap<Location, Vec<Ident>>,
+}
+
+impl Edits {
+    /// The text of a tree with these edits.
+    pub fn text(&self, tree: &(impl Print + ?Sized)) -> String {
+        self.text_with(tree, &mut |_| None)
+    }
+
+    /// The same; `replace` sees each expression, and may return one to print in its place.
+    pub fn text_with(
+        &self,
+        tree: &(impl Print + ?Sized),
+        replace: &mut dyn FnMut(&Expr) -> Option<Expr>,
+    ) -> String {
+        let mut printer = Printer {
+            text: String::new(),
+            edits: self,
+            replace,
+        };
+        tree.print(&mut printer);
+        printer.text
+    }
+}
+
+/// The text so far.
+pub struct Printer<'a> {
+    text: String,
+    edits: &'a Edits,
+    replace: &'a mut dyn FnMut(&Expr) -> Option<Expr>,
+}
+
+impl Printer<'_> {
+    pub(crate) fn put(&mut self, part: impl Print) {
+        part.print(self);
+    }
+
+    fn quoted(&mut self, quote: char, content: &str) {
+        nodedb_types::budget::scan(content.len());
+        self.text.push(quote);
+        for c in content.chars() {
+            if c == quote {
+                self.text.push(quote);
+            }
+            self.text.push(c);
+        }
+        self.text.push(quote);
+    }
+
+    fn unedited(&mut self, name: &Ident) {
+        match name.quote_style {
+            None => self.text.push_str(&name.value),
+            // The name of a file has single quotes.
+            Some(quote @ ('"' | '\'')) => self.quoted(quote, &name.value),
+            Some(_) => self.put(Words(name)),
+        }
+    }
+
+    /// Names with periods between them.
+    fn dotted<'n>(&mut self, parts: impl IntoIterator<Item = &'n Ident>) {
+        let edits = self.edits;
+        let mut separator = "";
+        for part in parts {
+            let edited = edits.names.get(&part.span.start);
+            for part in edited.map_or(std::slice::from_ref(part), |parts| parts) {
+                self.put(std::mem::replace(&mut separator, "."));
+                self.unedited(part);
+            }
+        }
+    }
+}
+
+/// A part of a statement.
+///
+/// A `str` is keywords and punctuation. A tuple is its parts in a row, a slice is its items with commas between them,
+/// and `None` is nothing.
+pub trait Print {
+    fn print(&self, out: &mut Printer<'_>);
+}
+
+/// A string literal.
+pub(crate) struct Literal<'a>(pub &'a str);
+
+/// A name that is folded already.
+pub(crate) struct Name<'a>(pub &'a str);
+
+/// A number, or a node that holds only keywords, in its own formatting.
+pub(crate) struct Words<T>(pub T);
+
+/// Items with a blank before each.
+pub(crate) struct Spaced<'a, T>(pub &'a [T]);
+
+/// `words`, if `is_said`.
+pub(crate) fn when(is_said: bool, words: &str) -> &str {
+    if is_said { words } else { "" }
+}
+
+/// `words` and a clause, if there is one.
+pub(crate) fn clause<'a, T>(words: &'a str, clause: &'a Option<T>) -> Option<(&'a str, &'a T)> {
+    clause.as_ref().map(|clause| (words, clause))
+}
+
+/// Items between `before` and `after`, if there are any.
+pub(crate) fn items<'a, T>(
+    before: &'a str,
+    items: &'a [T],
+    after: &'a str,
+) -> Option<(&'a str, &'a [T], &'a str)> {
+    (!items.is_empty()).then_some((before, items, after))
+}
+
+impl Print for str {
+    fn print(&self, out: &mut Printer<'_>) {
+        out.text.push_str(self);
+    }
+}
+
+impl Print for Literal<'_> {
+    fn print(&self, out: &mut Printer<'_>) {
+        out.quoted('\'', self.0);
+    }
+}
+
+impl Print for Name<'_> {
+    fn print(&self, out: &mut Printer<'_>) {
+        out.unedited(&ident(self.0));
+    }
+}
+
+impl<T: Display> Print for Words<T> {
+    fn print(&self, out: &mut Printer<'_>) {
+        // Writing to a string does not fail.
+        let _ = write!(out.text, "{}", self.0);
+    }
+}
+
+impl<T: Print> Print for Spaced<'_, T> {
+    fn print(&self, out: &mut Printer<'_>) {
+        self.0.iter().for_each(|item| out.put((" ", item)));
+    }
+}
+
+impl Print for Ident {
+    fn print(&self, out: &mut Printer<'_>) {
+        out.dotted([self]);
+    }
+}
+
+impl Print for ObjectName {
+    fn print(&self, out: &mut Printer<'_>) {
+        out.dotted(self.0.iter().filter_map(ObjectNamePart::as_ident));
+    }
+}
+
+impl<T: Print + ?Sized> Print for &T {
+    fn print(&self, out: &mut Printer<'_>) {
+        (**self).print(out);
+    }
+}
+
+impl<T: Print + ?Sized> Print for Box<T> {
+    fn print(&self, out: &mut Printer<'_>) {
+        (**self).print(out);
+    }
+}
+
+impl<T: Print> Print for Option<T> {
+    fn print(&self, out: &mut Printer<'_>) {
+        self.iter().for_each(|part| part.print(out));
+    }
+}
+
+impl<T: Print> Print for [T] {
+    fn print(&self, out: &mut Printer<'_>) {
+        for (at, item) in self.iter().enumerate() {
+            when(at > 0, ", ").print(out);
+            item.print(out);
+        }
+    }
+}
+
+impl<T: Print> Print for Vec<T> {
+    fn print(&self, out: &mut Printer<'_>) {
+        self[..].print(out);
+    }
+}
+
+macro_rules! tuples {
+    ($first:ident) => {};
+    ($first:ident $($rest:ident)+) => {
+        #[allow(non_snake_case)]
+        impl<$first: Print, $($rest: Print),+> Print for ($first, $($rest),+) {
+            fn print(&self, out: &mut Printer<'_>) {
+                let ($first, $($rest),+) = self;
+                $first.print(out);
+                $($rest.print(out);)+
+            }
+        }
+        tuples!($($rest)+);
+    };
+}
+tuples!(A B C D E F G H);

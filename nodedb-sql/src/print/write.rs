@@ -1,0 +1,127 @@
+//! Prints `INSERT`, `UPDATE`, `DELETE` and `MERGE`.
+
+use sqlparser::ast::{
+    self, AssignmentTarget, FromTable, MergeAction, MergeInsertKind, ObjectName, OnConflictAction,
+    OnInsert, TableObject, UpdateTableFromKind,
+};
+
+use super::{Print, Printer, Spaced, Words, clause, items, when};
+use crate::extension::{self, Arbiter};
+
+impl Print for ast::Statement {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self {
+            ast::Statement::Query(query) => out.put(query),
+            ast::Statement::Insert(insert) => out.put(insert),
+            ast::Statement::Update(update) => {
+                out.put(("UPDATE ", &update.table, Assignments(&update.assignments)));
+                if let Some(UpdateTableFromKind::AfterSet(from)) = &update.from {
+                    out.put((" FROM ", from));
+                }
+                out.put(clause(" WHERE ", &update.selection));
+                out.put(clause(" RETURNING ", &update.returning));
+            }
+            ast::Statement::Delete(delete) => {
+                let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) =
+                    &delete.from;
+                out.put(("DELETE FROM ", from, clause(" USING ", &delete.using)));
+                out.put(clause(" WHERE ", &delete.selection));
+                out.put(clause(" RETURNING ", &delete.returning));
+            }
+            ast::Statement::Merge(merge) => {
+                out.put(("MERGE INTO ", &merge.table, " USING ", &merge.source));
+                out.put((" ON ", &merge.on, Spaced(&merge.clauses)));
+            }
+            foreign => out.put(Words(foreign)),
+        }
+    }
+}
+
+impl Print for ast::Insert {
+    fn print(&self, out: &mut Printer<'_>) {
+        match &self.table {
+            TableObject::TableName(name) => out.put(("INSERT INTO ", name)),
+            foreign => out.put(("INSERT INTO ", Words(foreign))),
+        }
+        out.put(
+            self.table_alias
+                .as_ref()
+                .map(|alias| (" AS ", &alias.alias)),
+        );
+        columns(&self.columns, out);
+        match &self.source {
+            Some(query) => out.put((" ", query)),
+            None => out.put(" DEFAULT VALUES"),
+        }
+        if let Some(OnInsert::OnConflict(conflict)) = &self.on {
+            out.put(" ON CONFLICT");
+            match conflict.conflict_target.as_ref().map(extension::arbiter) {
+                Some(Arbiter::Columns(columns)) => out.put((" (", columns, ")")),
+                Some(Arbiter::Index(elements, condition)) => {
+                    out.put((" (", elements, ")", clause(" WHERE ", &condition)));
+                }
+                Some(Arbiter::Constraint(name)) => out.put((" ON CONSTRAINT ", name)),
+                None => {}
+            }
+            match &conflict.action {
+                OnConflictAction::DoNothing => out.put(" DO NOTHING"),
+                OnConflictAction::DoUpdate(update) => {
+                    out.put((" DO UPDATE", Assignments(&update.assignments)));
+                    out.put(clause(" WHERE ", &update.selection));
+                }
+            }
+        }
+        out.put(clause(" RETURNING ", &self.returning));
+    }
+}
+
+fn columns(list: &[ObjectName], out: &mut Printer<'_>) {
+    let (columns, overriding) = extension::insert_columns(list);
+    out.put((
+        items(" (", columns, ")"),
+        overriding.map(|clause| (" ", clause.words())),
+    ));
+}
+
+struct Assignments<'a>(&'a [ast::Assignment]);
+
+impl Print for Assignments<'_> {
+    fn print(&self, out: &mut Printer<'_>) {
+        for (at, assignment) in self.0.iter().enumerate() {
+            let is_unset = extension::is_unset(&assignment.value);
+            out.put((
+                if at == 0 { " SET " } else { ", " },
+                when(is_unset, "UNSET "),
+            ));
+            match &assignment.target {
+                AssignmentTarget::ColumnName(name) => out.put(name),
+                AssignmentTarget::Tuple(names) => out.put(("(", names, ")")),
+            }
+            out.put((!is_unset).then_some((" = ", &assignment.value)));
+        }
+    }
+}
+
+impl Print for ast::MergeClause {
+    fn print(&self, out: &mut Printer<'_>) {
+        out.put((
+            "WHEN ",
+            Words(self.clause_kind),
+            clause(" AND ", &self.predicate),
+            " THEN ",
+        ));
+        match &self.action {
+            MergeAction::Delete { .. } => out.put("DELETE"),
+            MergeAction::Update(update) if update.assignments.is_empty() => out.put("DO NOTHING"),
+            MergeAction::Update(update) => out.put(("UPDATE", Assignments(&update.assignments))),
+            MergeAction::Insert(insert) => {
+                out.put("INSERT");
+                columns(&insert.columns, out);
+                match &insert.kind {
+                    MergeInsertKind::Values(values) => out.put((" ", values)),
+                    MergeInsertKind::Row => out.put(" DEFAULT VALUES"),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,541 @@
+//! Queries, `INSERT`, `UPDATE`, `DELETE`, `MERGE` and `EXPLAIN`.
+//!
+//! The writes are read here into sqlparser's nodes, and so is the `WITH` clause of a whole statement, which may hold writes.
+
+use nodedb_types::schema::DOCUMENT;
+use nodedb_types::{Failure, SqlState};
+use sqlparser::ast::helpers::attached_token::AttachedToken;
+use sqlparser::ast::{
+    self, Assignment, AssignmentTarget, ConflictTarget, Expr, Ident, MergeAction, MergeClauseKind,
+    MergeInsertKind, ObjectName, OnConflictAction, SetExpr, TableAlias, TableFactor,
+    TableWithJoins,
+};
+use sqlparser::parser::Parser;
+use sqlparser::tokenizer::Token;
+
+use super::schema::SchemaStatement;
+use super::table::{CreateTable, options};
+use super::{Statement, setting, stream};
+use crate::extension::{self, Overriding, Tag};
+use crate::grammar::{Grammar, ParseResult, invalid, is_any, unsupported};
+use crate::object::object;
+use crate::query::{of_body, parenthesized};
+
+/// A statement that begins like a query or a write.
+pub(super) fn any(parser: &mut Parser) -> ParseResult<Statement> {
+    if stream::is_read(parser) {
+        return stream::read(parser);
+    }
+    let mut statement = data(parser)?;
+    if let ast::Statement::Query(query) = &mut statement
+        && let Some(into) = take_into(&mut query.body)
+    {
+        let table = CreateTable {
+            is_temporary: into.temporary,
+            query: Some(query.clone()),
+            ..CreateTable::new(into.name)
+        };
+        return Ok(SchemaStatement::CreateTable(table).into());
+    }
+    Ok(match setting::set_config(&statement) {
+        Some(calls) => Statement::SetConfig(Box::new(calls)),
+        None => Statement::Sql(Box::new(statement)),
+    })
+}
+
+/// The `INTO` of a query's first `SELECT`.
+fn take_into(mut body: &mut SetExpr) -> Option<ast::SelectInto> {
+    loop {
+        match body {
+            SetExpr::SetOperation { left, .. } => body = left,
+            SetExpr::Select(select) => return select.into.take(),
+            _ => return None,
+        }
+    }
+}
+
+/// A query or a write, with its `WITH` clause.
+pub(super) fn data(parser: &mut Parser) -> ParseResult<ast::Statement> {
+    if parser.sees("with") {
+        let with = with(parser)?;
+        if parser.sees("with") {
+            return parser.unexpected("a query");
+        }
+        let mut query = as_query(data(parser)?);
+        query.with = Some(with);
+        return Ok(ast::Statement::Query(query));
+    }
+    match parser.ahead(0) {
+        first if is_any(first, "insert") => insert(parser),
+        first if is_any(first, "update") => update(parser),
+        first if is_any(first, "delete") => delete(parser),
+        first if is_any(first, "merge") => merge(parser),
+        _ => Ok(ast::Statement::Query(parser.parse_query()?)),
+    }
+}
+
+fn as_query(statement: ast::Statement) -> Box<ast::Query> {
+    of_body(match statement {
+        ast::Statement::Query(query) => return query,
+        ast::Statement::Insert(_) => SetExpr::Insert(statement),
+        ast::Statement::Update(_) => SetExpr::Update(statement),
+        ast::Statement::Delete(_) => SetExpr::Delete(statement),
+        _ => SetExpr::Merge(statement),
+    })
+}
+
+/// The next token, as sqlparser's nodes keep their keywords.
+fn keyword(parser: &mut Parser, word: &str) -> ParseResult<AttachedToken> {
+    let token = parser.peek_token();
+    parser.need(word)?;
+    Ok(token.into())
+}
+
+fn with(parser: &mut Parser) -> ParseResult<ast::With> {
+    let with_token = keyword(parser, "with")?;
+    let recursive = parser.eat("recursive");
+    let cte_tables = parser.list(|parser| {
+        let name = parser.name()?;
+        let columns = parser.optional_names()?.into_iter();
+        let columns = columns.map(|name| ast::TableAliasColumnDef {
+            name,
+            data_type: None,
+        });
+        let alias = TableAlias {
+            explicit: false,
+            name,
+            columns: columns.collect(),
+            at: None,
+        };
+        parser.need("as")?;
+        let materialized = parser.choose(&[
+            ("materialized", ast::CteAsMaterialized::Materialized),
+            ("not materialized", ast::CteAsMaterialized::NotMaterialized),
+        ]);
+        parser.need("(")?;
+        let query = as_query(data(parser)?);
+        let closing_paren_token = keyword(parser, ")")?;
+        Ok(ast::Cte {
+            alias,
+            query,
+            from: None,
+            materialized,
+            closing_paren_token,
+        })
+    })?;
+    Ok(ast::With {
+        with_token,
+        recursive,
+        cte_tables,
+    })
+}
+
+/// The table that is written, and its alias. `ends`: the words that can follow.
+fn target(parser: &mut Parser, ends: &str) -> ParseResult<TableFactor> {
+    let name = parser.table_name()?;
+    let explicit = parser.eat("as");
+    let has_alias =
+        explicit || matches!(parser.ahead(0), Token::Word(_)) && !is_any(parser.ahead(0), ends);
+    let alias = has_alias.then(|| parser.name()).transpose()?;
+    Ok(TableFactor::Table {
+        name,
+        alias: alias.map(|name| TableAlias {
+            explicit,
+            name,
+            columns: Vec::new(),
+            at: None,
+        }),
+        args: None,
+        with_hints: Vec::new(),
+        version: None,
+        with_ordinality: false,
+        partitions: Vec::new(),
+        json_path: None,
+        sample: None,
+        index_hints: Vec::new(),
+    })
+}
+
+fn without_joins(relation: TableFactor) -> TableWithJoins {
+    TableWithJoins {
+        relation,
+        joins: Vec::new(),
+    }
+}
+
+fn tables(parser: &mut Parser) -> ParseResult<Vec<TableWithJoins>> {
+    parser.list(|parser| Ok(parser.parse_table_and_joins()?))
+}
+
+fn condition(parser: &mut Parser) -> ParseResult<Option<Expr>> {
+    let condition = parser.after("where", Grammar::expr)?;
+    parser.refuse(&["order by", "limit"], " in UPDATE or DELETE")?;
+    Ok(condition)
+}
+
+fn returning(parser: &mut Parser) -> ParseResult<Option<Vec<ast::SelectItem>>> {
+    parser.after("returning", |parser| {
+        parser.list(|parser| Ok(parser.parse_select_item()?))
+    })
+}
+
+/// The columns of an `INSERT`, with its `OVERRIDING` clause.
+fn columns(parser: &mut Parser) -> ParseResult<Vec<ObjectName>> {
+    let is_query = is_any(parser.ahead(1), "( select with") || parser.sees("( values (");
+    let mut columns = Vec::new();
+    if parser.sees("(") && !is_query {
+        columns = parser.in_parentheses(|parser| {
+            parser.list(|parser| {
+                let name = parser.qualified_name()?;
+                match parser.ahead(0) {
+                    Token::LBracket => unsupported("a subscript in the columns of INSERT"),
+                    _ => Ok(name),
+                }
+            })
+        })?;
+    }
+    let clauses = [Overriding::System, Overriding::User].map(|clause| (clause.words(), clause));
+    if let Some(overriding) = parser.choose(&clauses) {
+        overriding.add_to(&mut columns);
+    }
+    Ok(columns)
+}
+
+fn insert(parser: &mut Parser) -> ParseResult<ast::Statement> {
+    let insert_token = keyword(parser, "insert")?;
+    parser.need("into")?;
+    let table = ast::TableObject::TableName(parser.qualified_name()?);
+    let alias = parser.after("as", Grammar::name)?;
+    let mut columns = columns(parser)?;
+    let source = if *parser.ahead(0) == Token::LBrace && columns.is_empty() {
+        columns.push(Ident::with_quote('"', DOCUMENT).into());
+        let rows = parser.list(|parser| match parser.ahead(0) {
+            Token::LBrace => Ok(parenthesized(vec![object(parser)?])),
+            _ => parser.unexpected("an object"),
+        })?;
+        let values = ast::Values {
+            explicit_row: false,
+            value_keyword: false,
+            rows,
+        };
+        Some(of_body(SetExpr::Values(values)))
+    } else if extension::insert_columns(&columns).0.is_empty() && parser.eat("default values") {
+        None
+    } else {
+        Some(parser.parse_query()?)
+    };
+    Ok(ast::Statement::Insert(ast::Insert {
+        insert_token,
+        into: true,
+        table,
+        table_alias: alias.map(|alias| ast::TableAliasWithoutColumns {
+            explicit: true,
+            alias,
+        }),
+        columns,
+        source,
+        on: parser.after("on conflict", conflict)?,
+        returning: returning(parser)?,
+        optimizer_hints: Vec::new(),
+        or: None,
+        ignore: false,
+        overwrite: false,
+        assignments: Vec::new(),
+        partitioned: None,
+        after_columns: Vec::new(),
+        has_table_keyword: false,
+        output: None,
+        replace_into: false,
+        priority: None,
+        insert_alias: None,
+        settings: None,
+        format_clause: None,
+        multi_table_insert_type: None,
+        multi_table_into_clauses: Vec::new(),
+        multi_table_when_clauses: Vec::new(),
+        multi_table_else_clause: None,
+    }))
+}
+
+fn conflict(parser: &mut Parser) -> ParseResult<ast::OnInsert> {
+    let conflict_target = match parser.sees("(") {
+        true => Some(arbiter(parser)?),
+        false => parser
+            .after("on constraint", Grammar::qualified_name)?
+            .map(ConflictTarget::OnConstraint),
+    };
+    parser.need("do")?;
+    let action = match parser.eat("nothing") {
+        true => OnConflictAction::DoNothing,
+        false => {
+            parser.need("update")?;
+            OnConflictAction::DoUpdate(ast::DoUpdate {
+                assignments: assignments(parser)?,
+                selection: condition(parser)?,
+            })
+        }
+    };
+    Ok(ast::OnInsert::OnConflict(ast::OnConflict {
+        conflict_target,
+        action,
+    }))
+}
+
+fn arbiter(parser: &mut Parser) -> ParseResult<ConflictTarget> {
+    let elements = parser.in_parentheses(|parser| parser.list(super::index::element))?;
+    if elements
+        .iter()
+        .any(|element| element.operator_class.is_some())
+    {
+        return unsupported("an operator class in ON CONFLICT");
+    }
+    if elements
+        .iter()
+        .any(|e| e.is_descending.is_some() || e.are_nulls_first.is_some())
+    {
+        let message = "a sort order is not allowed in ON CONFLICT clause";
+        return Err(Failure::new(SqlState::InvalidColumnReference, message).into());
+    }
+    let elements: Vec<Expr> = elements.into_iter().map(|element| element.value).collect();
+    let condition = parser.after("where", Grammar::expr)?;
+    let names = elements.iter().map(|element| match element {
+        Expr::Identifier(name) => Some(name.clone()),
+        _ => None,
+    });
+    Ok(match (names.collect(), condition) {
+        (Some(names), None) => ConflictTarget::Columns(names),
+        (_, condition) => extension::index_arbiter(elements, condition),
+    })
+}
+
+/// `SET a = 1, (b, c) = (2, 3), UNSET d, e`. The list may begin with `UNSET`.
+fn assignments(parser: &mut Parser) -> ParseResult<Vec<Assignment>> {
+    if !parser.sees("unset") {
+        parser.need("set")?;
+    }
+    let mut unsets = false;
+    parser.list(|parser| {
+        unsets |= matches!(parser.ahead(1), Token::Word(_)) && parser.eat("unset");
+        let target = match parser.sees("(") {
+            true => AssignmentTarget::Tuple(parser.in_parentheses(|parser| parser.list(field))?),
+            false => AssignmentTarget::ColumnName(field(parser)?),
+        };
+        unsets &= !parser.sees("=");
+        if unsets {
+            return Ok(Assignment {
+                target,
+                value: Tag::Unset.expr(),
+            });
+        }
+        parser.need("=")?;
+        Ok(Assignment {
+            target,
+            value: parser.expr()?,
+        })
+    })
+}
+
+/// A column, or a path into a document: `a.b[0]` is `a.b."0"`.
+fn field(parser: &mut Parser) -> ParseResult<ObjectName> {
+    let mut parts = vec![parser.name()?];
+    loop {
+        let span = parser.peek_token_ref().span;
+        if parser.eat(".") {
+            parts.push(parser.name()?);
+        } else if parser.consume_token(&Token::LBracket) {
+            match (parser.number(), parser.consume_token(&Token::RBracket)) {
+                (Some(position), true) => {
+                    parts.push(Ident::with_quote_and_span('"', span, position))
+                }
+                _ => return unsupported("assigning to this subscript"),
+            }
+        } else {
+            return Ok(parts.into());
+        }
+    }
+}
+
+fn update(parser: &mut Parser) -> ParseResult<ast::Statement> {
+    let update_token = keyword(parser, "update")?;
+    // An alias may be called `unset`.
+    let is_alias =
+        (2..5).any(|at| is_any(parser.ahead(at - 1), "unset") && is_any(parser.ahead(at), "set"));
+    Ok(ast::Statement::Update(ast::Update {
+        update_token,
+        table: without_joins(target(parser, if is_alias { "set" } else { "set unset" })?),
+        assignments: assignments(parser)?,
+        from: parser
+            .after("from", tables)?
+            .map(ast::UpdateTableFromKind::AfterSet),
+        selection: condition(parser)?,
+        returning: returning(parser)?,
+        optimizer_hints: Vec::new(),
+        output: None,
+        or: None,
+        order_by: Vec::new(),
+        limit: None,
+    }))
+}
+
+fn delete(parser: &mut Parser) -> ParseResult<ast::Statement> {
+    let delete_token = keyword(parser, "delete")?;
+    parser.need("from")?;
+    let table = without_joins(target(parser, "using where returning order limit")?);
+    Ok(ast::Statement::Delete(ast::Delete {
+        delete_token,
+        from: ast::FromTable::WithFromKeyword(vec![table]),
+        using: parser.after("using", tables)?,
+        selection: condition(parser)?,
+        returning: returning(parser)?,
+        optimizer_hints: Vec::new(),
+        tables: Vec::new(),
+        output: None,
+        order_by: Vec::new(),
+        limit: None,
+    }))
+}
+
+fn merge(parser: &mut Parser) -> ParseResult<ast::Statement> {
+    let merge_token = keyword(parser, "merge")?;
+    parser.need("into")?;
+    let table = target(parser, "using")?;
+    parser.need("using")?;
+    let source = match parser.parse_table_and_joins()? {
+        single if single.joins.is_empty() => single.relation,
+        joined => TableFactor::NestedJoin {
+            table_with_joins: Box::new(joined),
+            alias: None,
+        },
+    };
+    parser.need("on")?;
+    let on = Box::new(parser.expr()?);
+    let mut clauses = vec![merge_clause(parser)?];
+    while parser.sees("when") {
+        clauses.push(merge_clause(parser)?);
+    }
+    Ok(ast::Statement::Merge(ast::Merge {
+        merge_token,
+        into: true,
+        table,
+        source,
+        on,
+        clauses,
+        optimizer_hints: Vec::new(),
+        output: None,
+    }))
+}
+
+/// `DO NOTHING` is an update without assignments, and `INSERT DEFAULT VALUES` an insert without values.
+fn merge_clause(parser: &mut Parser) -> ParseResult<ast::MergeClause> {
+    let when_token = keyword(parser, "when")?;
+    let is_matched = !parser.eat("not");
+    parser.need("matched")?;
+    parser.refuse(&["by source", "by target"], " in MERGE")?;
+    let predicate = parser.after("and", Grammar::expr)?;
+    parser.need("then")?;
+    let token = AttachedToken::from(parser.peek_token());
+    let update = |assignments| {
+        MergeAction::Update(ast::MergeUpdateExpr {
+            update_token: token.clone(),
+            assignments,
+            update_predicate: None,
+            delete_predicate: None,
+        })
+    };
+    let action = if parser.eat("do nothing") {
+        update(Vec::new())
+    } else if is_matched && parser.eat("update") {
+        update(assignments(parser)?)
+    } else if is_matched {
+        MergeAction::Delete {
+            delete_token: keyword(parser, "delete")?,
+        }
+    } else {
+        parser.need("insert")?;
+        let columns = columns(parser)?;
+        let kind = match columns.is_empty() && parser.eat("default values") {
+            true => MergeInsertKind::Row,
+            false => {
+                parser.need("values")?;
+                let row = parser.in_parentheses(|parser| parser.list(Grammar::expr))?;
+                let rows = vec![parenthesized(row)];
+                MergeInsertKind::Values(ast::Values {
+                    explicit_row: false,
+                    value_keyword: false,
+                    rows,
+                })
+            }
+        };
+        MergeAction::Insert(ast::MergeInsertExpr {
+            insert_token: token.clone(),
+            columns,
+            kind_token: token,
+            kind,
+            insert_predicate: None,
+        })
+    };
+    let clause_kind = if is_matched {
+        MergeClauseKind::Matched
+    } else {
+        MergeClauseKind::NotMatched
+    };
+    Ok(ast::MergeClause {
+        when_token,
+        clause_kind,
+        predicate,
+        action,
+    })
+}
+
+pub(super) fn explain(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("explain")?;
+    let analyze = explain_options(parser)?;
+    if parser.sees("explain") {
+        return parser.unexpected("a statement");
+    }
+    let (syntax, statement) = super::statement(parser)?;
+    match statement {
+        Statement::Sql(statement) => Ok(Statement::Explain { analyze, statement }),
+        Statement::Schema(change) => match *change {
+            SchemaStatement::AlterTable(_) if analyze => {
+                unsupported("EXPLAIN ANALYZE of ALTER TABLE")
+            }
+            SchemaStatement::AlterTable(alter) => Ok(Statement::ExplainAlter(Box::new(alter))),
+            _ => unsupported(format!("EXPLAIN of {}", syntax.tag)),
+        },
+        _ => unsupported("EXPLAIN of this statement"),
+    }
+}
+
+/// Returns whether the statement is to be run.
+fn explain_options(parser: &mut Parser) -> ParseResult<bool> {
+    if !parser.sees("(") || is_any(parser.ahead(1), "( select with values") {
+        let analyze = parser.eat("analyze") || parser.eat("analyse");
+        parser.eat("verbose");
+        return Ok(analyze);
+    }
+    let mut analyze = false;
+    for (name, value) in options(parser)? {
+        let is_on = match (name.as_str(), value.to_lowercase().as_str()) {
+            ("format", "text") | (_, "true" | "on" | "1") => true,
+            (_, "false" | "off" | "0") => false,
+            ("format", "json" | "xml" | "yaml") => {
+                return unsupported("EXPLAIN in another format than text");
+            }
+            (_, other) => {
+                let message = format!("unrecognized value for EXPLAIN option: \"{other}\"");
+                return Err(Failure::new(SqlState::InvalidParameterValue, message).into());
+            }
+        };
+        match name.as_str() {
+            "analyze" | "analyse" => analyze = is_on,
+            // The plan is always shown whole, with the costs and times that there are.
+            "verbose" | "costs" | "timing" | "summary" | "format" => {}
+            "buffers" | "wal" | "settings" => {
+                return unsupported(format!("the EXPLAIN option {name}"));
+            }
+            _ => return invalid(format!("unrecognized EXPLAIN option \"{name}\"")),
+        }
+    }
+    Ok(analyze)
+}

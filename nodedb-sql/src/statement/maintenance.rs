@@ -1,0 +1,108 @@
+//! Statements that inspect or maintain the database: `VACUUM`, `BACKUP`, `CHECK`, `DESCRIBE` and the lists of `SHOW`.
+
+use sqlparser::ast::ObjectName;
+use sqlparser::parser::Parser;
+
+use super::Statement;
+use super::table::options;
+use crate::grammar::{Grammar, ParseResult};
+use crate::print::{Literal, Print, Printer, items};
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum Maintenance {
+    /// `VACUUM` or `ANALYZE` of these tables; none stands for all.
+    Vacuum {
+        is_analyze: bool,
+        tables: Vec<ObjectName>,
+    },
+    /// `BACKUP TO 'directory'`.
+    Backup(String),
+    /// `CHECK COLLECTION name`.
+    Check(ObjectName),
+    CheckAudit,
+    Describe(ObjectName),
+    ShowJobs,
+    ShowCollections,
+    ShowStreams,
+}
+
+impl From<Maintenance> for Statement {
+    fn from(statement: Maintenance) -> Statement {
+        Statement::Maintenance(Box::new(statement))
+    }
+}
+
+/// Options and lists of columns have no effect.
+pub(super) fn vacuum(parser: &mut Parser) -> ParseResult<Statement> {
+    let is_analyze = !parser.sees("vacuum");
+    parser.skip();
+    if parser.sees("(") {
+        options(parser)?;
+    }
+    while ["full", "freeze", "verbose", "analyze", "analyse"]
+        .iter()
+        .any(|word| parser.eat(word))
+    {}
+    let mut tables = Vec::new();
+    if !parser.is_at_end() {
+        tables = parser.list(|parser| {
+            let table = parser.qualified_name()?;
+            parser.optional_names().map(|_| table)
+        })?;
+    }
+    Ok(Maintenance::Vacuum { is_analyze, tables }.into())
+}
+
+pub(super) fn backup(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("backup to")?;
+    Ok(Maintenance::Backup(parser.string()?).into())
+}
+
+pub(super) fn check(parser: &mut Parser) -> ParseResult<Statement> {
+    if parser.eat("check audit") {
+        return Ok(Maintenance::CheckAudit.into());
+    }
+    if !parser.eat("check table") {
+        parser.need("check collection")?;
+    }
+    Ok(Maintenance::Check(parser.qualified_name()?).into())
+}
+
+pub(super) fn describe(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.skip();
+    let _ = parser.eat("table") || parser.eat("collection");
+    Ok(Maintenance::Describe(parser.qualified_name()?).into())
+}
+
+pub(super) fn show(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("show")?;
+    Ok(Statement::from(if parser.eat("jobs") {
+        Maintenance::ShowJobs
+    } else if parser.eat("collections") {
+        Maintenance::ShowCollections
+    } else {
+        parser.eat("change");
+        parser.need("streams")?;
+        Maintenance::ShowStreams
+    }))
+}
+
+impl Print for Maintenance {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self {
+            Maintenance::Vacuum { is_analyze, tables } => {
+                out.put((
+                    if *is_analyze { "ANALYZE" } else { "VACUUM" },
+                    items(" ", tables, ""),
+                ));
+            }
+            Maintenance::Backup(directory) => out.put(("BACKUP TO ", Literal(directory))),
+            Maintenance::Check(table) => out.put(("CHECK COLLECTION ", table)),
+            Maintenance::CheckAudit => out.put("CHECK AUDIT"),
+            Maintenance::Describe(table) => out.put(("DESCRIBE TABLE ", table)),
+            Maintenance::ShowJobs => out.put("SHOW JOBS"),
+            Maintenance::ShowCollections => out.put("SHOW COLLECTIONS"),
+            Maintenance::ShowStreams => out.put("SHOW STREAMS"),
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! The statements that change the catalog, and the grammar of the short ones: views, schemas, `DROP` and `TRUNCATE`.
+
+use sqlparser::ast::{self, Ident, ObjectName};
+use sqlparser::parser::Parser;
+
+use super::Statement;
+use super::alter_table::AlterTable;
+use super::comment::Comment;
+use super::grant::GrantStatement;
+use super::index::CreateIndex;
+use super::policy::PolicyStatement;
+use super::role::RoleStatement;
+use super::sequence::SequenceStatement;
+use super::table::{CreateTable, persistence, phrase_of};
+use crate::grammar::{Grammar, ParseResult, unsupported};
+use crate::print::{Print, Printer, clause, items, when};
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum SchemaStatement {
+    CreateTable(CreateTable),
+    AlterTable(AlterTable),
+    CreateIndex(CreateIndex),
+    RenameIndex {
+        name: ObjectName,
+        to: Ident,
+        if_exists: bool,
+    },
+    CreateView(CreateView),
+    CreateSchema {
+        name: Ident,
+        owner: Option<Ident>,
+        if_not_exists: bool,
+    },
+    Drop(DropStatement),
+    Truncate {
+        tables: Vec<ObjectName>,
+        restart: bool,
+        cascade: bool,
+    },
+    Sequence(SequenceStatement),
+    Comment(Comment),
+    Role(RoleStatement),
+    Grant(GrantStatement),
+    Policy(PolicyStatement),
+}
+
+impl From<SchemaStatement> for Statement {
+    fn from(statement: SchemaStatement) -> Statement {
+        Statement::Schema(Box::new(statement))
+    }
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct CreateView {
+    pub name: ObjectName,
+    pub or_replace: bool,
+    pub is_temporary: bool,
+    /// Names for its first columns.
+    pub columns: Vec<Ident>,
+    pub query: Box<ast::Query>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct DropStatement {
+    pub kind: DropKind,
+    pub names: Vec<ObjectName>,
+    pub if_exists: bool,
+    pub cascade: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DropKind {
+    Table,
+    Index,
+    View,
+    Sequence,
+    Schema,
+}
+
+const DROP_KINDS: [(&str, DropKind); 6] = [
+    ("TABLE", DropKind::Table),
+    ("COLLECTION", DropKind::Table),
+    ("INDEX", DropKind::Index),
+    ("VIEW", DropKind::View),
+    ("SEQUENCE", DropKind::Sequence),
+    ("SCHEMA", DropKind::Schema),
+];
+
+pub(super) fn create_view(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("create")?;
+    let (or_replace, is_temporary) = (parser.eat("or replace"), persistence(parser)?);
+    parser.need("view")?;
+    parser.refuse(&["if not exists"], " in CREATE VIEW")?;
+    let (name, columns) = (parser.qualified_name()?, parser.optional_names()?);
+    if parser.sees("with") {
+        return unsupported("an option of a view");
+    }
+    parser.need("as")?;
+    let query = parser.parse_query()?;
+    parser.refuse(
+        &[
+            "with check option",
+            "with cascaded check option",
+            "with local check option",
+        ],
+        "",
+    )?;
+    Ok(SchemaStatement::CreateView(CreateView {
+        name,
+        or_replace,
+        is_temporary,
+        columns,
+        query,
+    })
+    .into())
+}
+
+pub(super) fn create_schema(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("create schema")?;
+    let if_not_exists = parser.eat("if not exists");
+    let name = (!parser.sees("authorization"))
+        .then(|| parser.name())
+        .transpose()?;
+    let owner = parser.after("authorization", Grammar::name)?;
+    parser.refuse(&["create", "grant"], " within CREATE SCHEMA")?;
+    match name.or(owner.clone()) {
+        Some(name) => Ok(SchemaStatement::CreateSchema {
+            name,
+            owner,
+            if_not_exists,
+        }
+        .into()),
+        None => parser.unexpected("a name"),
+    }
+}
+
+pub(super) fn drop(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.refuse(&["drop index concurrently"], "")?;
+    parser.need("drop")?;
+    let Some(kind) = parser.choose(&DROP_KINDS) else {
+        return parser.unexpected("a kind of object");
+    };
+    let (if_exists, names) = (
+        parser.eat("if exists"),
+        parser.list(Grammar::qualified_name)?,
+    );
+    Ok(SchemaStatement::Drop(DropStatement {
+        kind,
+        names,
+        if_exists,
+        cascade: parser.cascade(),
+    })
+    .into())
+}
+
+pub(super) fn truncate(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("truncate")?;
+    parser.eat("table");
+    let tables = parser.list(Grammar::table_name)?;
+    let restart =
+        parser.choose(&[("restart identity", true), ("continue identity", false)]) == Some(true);
+    Ok(SchemaStatement::Truncate {
+        tables,
+        restart,
+        cascade: parser.cascade(),
+    }
+    .into())
+}
+
+impl Print for SchemaStatement {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self {
+            SchemaStatement::CreateTable(statement) => out.put(statement),
+            SchemaStatement::AlterTable(statement) => out.put(statement),
+            SchemaStatement::CreateIndex(statement) => out.put(statement),
+            SchemaStatement::Sequence(statement) => out.put(statement),
+            SchemaStatement::Comment(statement) => out.put(statement),
+            SchemaStatement::Role(statement) => out.put(statement),
+            SchemaStatement::Grant(statement) => out.put(statement),
+            SchemaStatement::Policy(statement) => out.put(statement),
+            SchemaStatement::RenameIndex {
+                name,
+                to,
+                if_exists,
+            } => {
+                out.put((
+                    "ALTER INDEX ",
+                    when(*if_exists, "IF EXISTS "),
+                    name,
+                    " RENAME TO ",
+                    to,
+                ));
+            }
+            SchemaStatement::CreateView(view) => {
+                out.put((
+                    "CREATE ",
+                    when(view.or_replace, "OR REPLACE "),
+                    when(view.is_temporary, "TEMPORARY "),
+                ));
+                out.put((
+                    "VIEW ",
+                    &view.name,
+                    items(" (", &view.columns, ")"),
+                    " AS ",
+                    &view.query,
+                ));
+            }
+            SchemaStatement::CreateSchema {
+                name,
+                owner,
+                if_not_exists,
+            } => {
+                let condition = when(*if_not_exists, "IF NOT EXISTS ");
+                out.put((
+                    "CREATE SCHEMA ",
+                    condition,
+                    name,
+                    clause(" AUTHORIZATION ", owner),
+                ));
+            }
+            SchemaStatement::Drop(drop) => {
+                out.put((
+                    "DROP ",
+                    phrase_of(&DROP_KINDS, &drop.kind),
+                    when(drop.if_exists, " IF EXISTS"),
+                ));
+                out.put((" ", &drop.names, when(drop.cascade, " CASCADE")));
+            }
+            SchemaStatement::Truncate {
+                tables,
+                restart,
+                cascade,
+            } => {
+                let clauses = (
+                    when(*restart, " RESTART IDENTITY"),
+                    when(*cascade, " CASCADE"),
+                );
+                out.put(("TRUNCATE TABLE ", tables, clauses));
+            }
+        }
+    }
+}

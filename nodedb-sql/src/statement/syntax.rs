@@ -1,0 +1,218 @@
+//! The table of statements.
+
+use sqlparser::parser::Parser;
+use sqlparser::tokenizer::Token;
+
+use super::{
+    Statement, access_token, alter_table, comment, copy, cursor, data, grant, index, maintenance,
+    policy, role, schema, sequence, setting, stream, table, transaction,
+};
+use crate::grammar::{Grammar, ParseResult, is, is_any, unsupported};
+use Class::{Data, Inspection, Prepared, Schema, Session, Superuser, Transaction};
+
+/// What a statement does, as far as sessions and listeners must know before it runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Class {
+    /// Reads or writes rows. Its tree says which.
+    Data,
+    /// Changes the catalog, so a read-only transaction refuses it.
+    Schema,
+    /// Begins, ends or configures a transaction.
+    Transaction,
+    /// Prepares or runs a named statement, which may write.
+    Prepared,
+    /// Concerns only the state of its session.
+    Session,
+    /// Changes nothing in the database.
+    Inspection,
+    /// The same, and only a superuser may run it.
+    Superuser,
+}
+
+/// A kind of statement.
+#[derive(Debug)]
+pub struct Syntax {
+    /// The leading words. Those of [`MODIFIERS`] may stand after `create`.
+    pub words: &'static str,
+    parse: fn(&mut Parser) -> ParseResult<Statement>,
+    /// The command tag, without a count of rows.
+    pub tag: &'static str,
+    pub class: Class,
+    /// For the reference.
+    pub summary: &'static str,
+}
+
+const fn row(
+    words: &'static str,
+    parse: fn(&mut Parser) -> ParseResult<Statement>,
+    tag: &'static str,
+    class: Class,
+    summary: &'static str,
+) -> Syntax {
+    Syntax {
+        words,
+        parse,
+        tag,
+        class,
+        summary,
+    }
+}
+
+/// The supported statements. The first row whose words match counts, and the frequent ones come first.
+#[rustfmt::skip]
+pub const STATEMENTS: &[Syntax] = &[
+    row("select", data::any, "SELECT", Data, "Reads rows. `FROM STREAM name` reads a change stream."),
+    row("insert", data::any, "INSERT", Data, "Adds rows or documents, with `ON CONFLICT` and `RETURNING`."),
+    row("update", data::any, "UPDATE", Data, "Changes rows. `UNSET` removes fields of documents."),
+    row("delete", data::any, "DELETE", Data, "Deletes rows."),
+    row("begin", transaction::begin, "BEGIN", Transaction, "Begins a transaction."),
+    row("commit", transaction::commit, "COMMIT", Transaction, "Commits the transaction."),
+    row("with", data::any, "SELECT", Data, "A query or a write with named subqueries, which may recurse or write."),
+    row("values", data::any, "SELECT", Data, "Gives rows of constants."),
+    row("table", data::any, "SELECT", Data, "Reads a whole table."),
+    row("(", data::any, "SELECT", Data, "A query in parentheses."),
+    row("merge", data::any, "MERGE", Data, "Inserts, changes or deletes rows by a join."),
+    row("explain", data::explain, "EXPLAIN", Data, "Shows a plan, or what an `ALTER TABLE` would do."),
+    row("copy", copy::copy, "COPY", Data, "Loads rows from the client, or writes them to the client or a file."),
+    row("start transaction", transaction::begin, "START TRANSACTION", Transaction, "The same as `BEGIN`."),
+    row("end", transaction::commit, "COMMIT", Transaction, "The same as `COMMIT`."),
+    row("rollback", transaction::rollback, "ROLLBACK", Transaction, "Undoes the transaction, or all after a savepoint."),
+    row("abort", transaction::rollback, "ROLLBACK", Transaction, "The same as `ROLLBACK`."),
+    row("savepoint", transaction::savepoint, "SAVEPOINT", Transaction, "Names a point to roll back to."),
+    row("release", transaction::savepoint, "RELEASE", Transaction, "Forgets a savepoint."),
+    row("set transaction", transaction::set, "SET", Transaction, "Sets the isolation level and the access mode."),
+    row("set local transaction", transaction::set, "SET", Transaction, "The same as `SET TRANSACTION`."),
+    row("set session characteristics", transaction::set, "SET", Transaction, "Sets the modes of later transactions."),
+    row("set constraints", transaction::constraints, "SET CONSTRAINTS", Transaction, "Defers foreign keys, or checks them now."),
+    row("lock", transaction::lock, "LOCK TABLE", Transaction, "Locks tables until the transaction ends."),
+    row("set", setting::set, "SET", Session, "Changes a setting, the time zone or the role."),
+    row("reset", setting::reset, "RESET", Session, "Restores the default of a setting."),
+    row("discard", setting::discard, "DISCARD", Session, "Releases what the session keeps."),
+    row("unlisten", setting::unlisten, "UNLISTEN", Session, "Does nothing. Connection pools send it."),
+    row("declare", cursor::declare, "DECLARE CURSOR", Session, "Opens a cursor."),
+    row("fetch", cursor::fetch, "FETCH", Session, "Reads rows of a cursor."),
+    row("move", cursor::fetch, "MOVE", Session, "Moves a cursor."),
+    row("close", cursor::close, "CLOSE CURSOR", Session, "Closes a cursor."),
+    row("prepare", cursor::prepare, "PREPARE", Prepared, "Names a statement with parameters."),
+    row("execute", cursor::execute, "EXECUTE", Prepared, "Runs a prepared statement."),
+    row("deallocate", cursor::deallocate, "DEALLOCATE", Session, "Forgets a prepared statement."),
+    row("create table", table::create, "CREATE TABLE", Schema, "Creates a table, also from a query."),
+    row("create collection", table::create, "CREATE TABLE", Schema, "The same. Without columns it creates a collection of documents."),
+    row("alter table", alter_table::alter, "ALTER TABLE", Schema, "Changes columns, constraints, options, the name or the owner."),
+    row("alter collection", alter_table::alter, "ALTER TABLE", Schema, "The same. `REQUIRE` makes a column of a field."),
+    row("drop table", schema::drop, "DROP TABLE", Schema, "Drops tables."),
+    row("drop collection", schema::drop, "DROP TABLE", Schema, "The same as `DROP TABLE`."),
+    row("truncate", schema::truncate, "TRUNCATE TABLE", Schema, "Deletes all rows of tables."),
+    row("create index", index::create, "CREATE INDEX", Schema, "Creates an index over columns or expressions."),
+    row("alter index", index::alter, "ALTER INDEX", Schema, "Renames an index."),
+    row("drop index", schema::drop, "DROP INDEX", Schema, "Drops indexes."),
+    row("create view", schema::create_view, "CREATE VIEW", Schema, "Creates or replaces a view."),
+    row("alter view", grant::owner, "ALTER VIEW", Schema, "Changes the owner of a view."),
+    row("drop view", schema::drop, "DROP VIEW", Schema, "Drops views."),
+    row("create sequence", sequence::create, "CREATE SEQUENCE", Schema, "Creates a sequence."),
+    row("alter sequence", sequence::alter, "ALTER SEQUENCE", Schema, "Changes or restarts a sequence."),
+    row("drop sequence", schema::drop, "DROP SEQUENCE", Schema, "Drops sequences."),
+    row("create schema", schema::create_schema, "CREATE SCHEMA", Schema, "Creates a schema."),
+    row("alter schema", grant::owner, "ALTER SCHEMA", Schema, "Changes the owner of a schema."),
+    row("drop schema", schema::drop, "DROP SCHEMA", Schema, "Drops schemas."),
+    row("alter database", grant::owner, "ALTER DATABASE", Schema, "Changes the owner of the database."),
+    row("comment on", comment::comment, "COMMENT", Schema, "Describes an object."),
+    row("create policy", policy::create, "CREATE POLICY", Schema, "Creates a row policy."),
+    row("alter policy", policy::alter, "ALTER POLICY", Schema, "Changes or renames a row policy."),
+    row("drop policy", policy::drop, "DROP POLICY", Schema, "Drops a row policy."),
+    row("create role", role::create, "CREATE ROLE", Schema, "Creates a role."),
+    row("create user", role::create, "CREATE ROLE", Schema, "Creates a role that can log in."),
+    row("create group", role::create, "CREATE ROLE", Schema, "The same as `CREATE ROLE`."),
+    row("alter role", role::alter, "ALTER ROLE", Schema, "Changes or renames a role."),
+    row("alter user", role::alter, "ALTER ROLE", Schema, "The same as `ALTER ROLE`."),
+    row("alter group", role::alter, "ALTER ROLE", Schema, "The same as `ALTER ROLE`."),
+    row("drop role", role::drop, "DROP ROLE", Schema, "Drops roles."),
+    row("drop user", role::drop, "DROP ROLE", Schema, "The same as `DROP ROLE`."),
+    row("drop group", role::drop, "DROP ROLE", Schema, "The same as `DROP ROLE`."),
+    row("grant", grant::grant, "GRANT", Schema, "Gives privileges, or membership of a role."),
+    row("revoke", grant::grant, "REVOKE", Schema, "Takes them away."),
+    row("alter default privileges", grant::defaults, "ALTER DEFAULT PRIVILEGES", Schema, "Sets the privileges of future objects."),
+    row("reassign owned", grant::reassign, "REASSIGN OWNED", Schema, "Gives the objects of roles to another."),
+    row("drop owned", grant::drop_owned, "DROP OWNED", Schema, "Drops the objects and privileges of roles."),
+    row("create token", access_token::create, "CREATE TOKEN", Schema, "Creates an access token."),
+    row("drop token", access_token::drop, "DROP TOKEN", Schema, "Revokes an access token."),
+    row("create change stream", stream::create, "CREATE CHANGE STREAM", Schema, "Starts change data capture for a table."),
+    row("drop change stream", stream::drop, "DROP CHANGE STREAM", Schema, "Drops change streams."),
+    row("vacuum", maintenance::vacuum, "VACUUM", Inspection, "Does nothing: compaction is automatic."),
+    row("analyze", maintenance::vacuum, "ANALYZE", Inspection, "Does nothing: the planner asks for row counts itself."),
+    row("analyse", maintenance::vacuum, "ANALYZE", Inspection, "The same as `ANALYZE`."),
+    row("backup", maintenance::backup, "BACKUP", Superuser, "Writes a backup to a directory of the server."),
+    row("check audit", maintenance::check, "CHECK AUDIT", Superuser, "Verifies the hash chain of the audit log."),
+    row("check", maintenance::check, "CHECK", Inspection, "Compares the indexes of a table with its rows."),
+    row("describe", maintenance::describe, "DESCRIBE", Inspection, "Lists the columns of a table, or the fields of its documents."),
+    row("desc", maintenance::describe, "DESCRIBE", Inspection, "The same as `DESCRIBE`."),
+    row("show tokens", access_token::show, "SHOW", Inspection, "Lists access tokens."),
+    row("show jobs", maintenance::show, "SHOW", Inspection, "Lists index builds and their progress."),
+    row("show collections", maintenance::show, "SHOW", Inspection, "Lists tables with their engines."),
+    row("show streams", maintenance::show, "SHOW", Inspection, "Lists change streams."),
+    row("show change streams", maintenance::show, "SHOW", Inspection, "The same as `SHOW STREAMS`."),
+    row("show", setting::show, "SHOW", Session, "Shows one setting, or all."),
+];
+
+/// The row of queries.
+pub(crate) const QUERY: &Syntax = &STATEMENTS[0];
+
+/// The leading words of PostgreSQL's other statements. They get 0A000 (law Q1).
+#[rustfmt::skip]
+pub const UNSUPPORTED: &[&str] = &[
+    "call", "checkpoint", "cluster", "do", "import foreign schema", "listen", "load", "notify",
+    "refresh materialized view", "reindex", "security label",
+];
+
+/// The kinds of objects for which `CREATE`, `ALTER` and `DROP` get 0A000, unless [`STATEMENTS`] has a row.
+#[rustfmt::skip]
+pub const UNSUPPORTED_OBJECTS: &[&str] = &[
+    "access method", "aggregate", "cast", "collation", "constraint trigger", "conversion", "database",
+    "default conversion", "domain", "event trigger", "extension", "foreign data wrapper", "foreign table",
+    "function", "language", "large object", "materialized view", "operator", "procedural language",
+    "procedure", "publication", "recursive view", "routine", "rule", "server", "statistics", "subscription",
+    "system", "tablespace", "text search", "transform", "trigger", "type",
+];
+
+/// Words that may stand between `CREATE` and the kind of object.
+const MODIFIERS: &str = "or replace global local temp temporary unlogged unique trusted";
+
+/// The row of the statement that begins at the parser's position.
+pub(crate) fn find(parser: &Parser) -> ParseResult<&'static Syntax> {
+    let modifiers = match parser.sees("create") {
+        true => (1..5)
+            .take_while(|at| is_any(parser.ahead(*at), MODIFIERS))
+            .count(),
+        false => 0,
+    };
+    let word = |at: usize| -> &Token { parser.ahead(if at == 0 { 0 } else { at + modifiers }) };
+    let sees =
+        |from: usize, words: &str| words.split(' ').zip(from..).all(|(w, at)| is(word(at), w));
+    if let Some(syntax) = STATEMENTS.iter().find(|syntax| sees(0, syntax.words)) {
+        return Ok(syntax);
+    }
+    parser.refuse(UNSUPPORTED, "")?;
+    if !is_any(word(0), "create alter drop") {
+        return parser.unexpected("a statement");
+    }
+    match UNSUPPORTED_OBJECTS.iter().find(|kind| sees(1, kind)) {
+        Some(kind) => unsupported(format!("{} {kind}", word(0)).to_uppercase()),
+        None => Ok(
+            parser.expected_ref("a kind of object", parser.peek_nth_token_ref(1 + modifiers))?
+        ),
+    }
+}
+
+/// Reads one statement.
+pub(crate) fn statement(parser: &mut Parser) -> ParseResult<(&'static Syntax, Statement)> {
+    let syntax = find(parser)?;
+    let statement = (syntax.parse)(parser)?;
+    match (&statement, syntax.class) {
+        // `SELECT … INTO`.
+        (Statement::Schema(_), Data) => {
+            let row = STATEMENTS.iter().find(|row| row.words == "create table");
+            Ok((row.unwrap_or(syntax), statement))
+        }
+        _ => Ok((syntax, statement)),
+    }
+}

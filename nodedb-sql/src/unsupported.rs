@@ -1,0 +1,55 @@
+//! Constructs of PostgreSQL's queries that sqlparser cannot read and NodeDB does not support (law Q1).
+//!
+//! The table is consulted only after a syntax error. A statement with one of these constructs gets 0A000 instead.
+
+use nodedb_types::Failure;
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use crate::grammar::is;
+
+/// The tokens of a construct, and its name in the message. `_` is any word, and `'` any string.
+const CONSTRUCTS: &[(&str, &str)] = &[
+    ("rows from (", "ROWS FROM"),
+    ("( variadic", "VARIADIC"),
+    (", variadic", "VARIADIC"),
+    (") search depth first", "SEARCH in a recursive query"),
+    (") search breadth first", "SEARCH in a recursive query"),
+    (") cycle _", "CYCLE in a recursive query"),
+    ("where current of _", "WHERE CURRENT OF"),
+    (") . *", "expanding a row value"),
+    ("_ . * ::", "a cast of a whole row"),
+    (") as ( _ _", "a column definition list"),
+    ("collation for (", "COLLATION FOR"),
+    ("similar ' escape", "SUBSTRING with SIMILAR"),
+    ("uescape '", "UESCAPE"),
+    ("u & _", "a name with Unicode escapes"),
+    ("group by all _ (", "GROUP BY ALL"),
+    ("group by distinct _", "GROUP BY DISTINCT"),
+    ("grouping sets (", "this form of GROUPING SETS"),
+    (") overlaps (", "OVERLAPS"),
+    ("with ties offset", "OFFSET after FETCH"),
+    ("only offset", "OFFSET after FETCH"),
+    ("_ * <", "comparing the images of rows"),
+    ("_ * <=", "comparing the images of rows"),
+    ("_ * =", "comparing the images of rows"),
+    ("_ * <>", "comparing the images of rows"),
+    ("_ * >=", "comparing the images of rows"),
+    ("_ * >", "comparing the images of rows"),
+];
+
+/// The refusal of the first such construct among a statement's tokens.
+pub(crate) fn find(tokens: &[TokenWithSpan]) -> Option<Failure> {
+    let matches = |token: &Token, wanted: &str| match (token, wanted) {
+        (Token::Word(_), "_") | (Token::SingleQuotedString(_), "'") => true,
+        (Token::Word(_), _) => is(token, wanted),
+        (Token::SingleQuotedString(_) | Token::Number(..), _) => false,
+        _ => token.to_string() == wanted,
+    };
+    (0..tokens.len()).find_map(|from| {
+        let (_, what) = CONSTRUCTS.iter().find(|(pattern, _)| {
+            let mut words = pattern.split(' ').zip(from..);
+            words.all(|(word, at)| tokens.get(at).is_some_and(|t| matches(&t.token, word)))
+        })?;
+        Some(Failure::unsupported(*what))
+    })
+}
