@@ -21,7 +21,7 @@ use sqlparser::ast::{
 };
 
 use nodedb_sql::name::written;
-use nodedb_sql::{parse, sql};
+use nodedb_sql::{print, sql};
 
 /// A statement, the key of its plan, and its parameters with their types.
 pub(super) struct Native {
@@ -88,7 +88,7 @@ pub(super) fn native(request: Request, collection: &Collection) -> Result<Option
         Request::Query(query) => build.query(collection, query)?,
     };
     // This text is never parsed. The NUL keeps it apart from the texts of clients.
-    let shape = format!("\0{statement}");
+    let shape = format!("\0{}", print::text(&statement));
     Ok(Some(Native {
         shape,
         statement,
@@ -111,16 +111,9 @@ fn column(text: &str) -> Expr {
 /// A fixed tree whose parts are replaced in a copy.
 type Template = LazyLock<Result<Statement>>;
 
-static SELECT: Template = LazyLock::new(|| template("SELECT a FROM t"));
-static INSERT: Template = LazyLock::new(|| template("INSERT INTO t (a) VALUES (1)"));
-static DELETE: Template = LazyLock::new(|| template("DELETE FROM t WHERE a"));
-
-fn template(text: &'static str) -> Result<Statement> {
-    match sql!(text).statement()?.statement {
-        parse::Statement::Sql(tree) => Ok(*tree),
-        _ => Err(broken()),
-    }
-}
+static SELECT: Template = LazyLock::new(|| sql!("SELECT a FROM t").tree());
+static INSERT: Template = LazyLock::new(|| sql!("INSERT INTO t (a) VALUES (1)").tree());
+static DELETE: Template = LazyLock::new(|| sql!("DELETE FROM t WHERE a").tree());
 
 fn broken() -> Failure {
     Failure::internal("a template has another shape")
