@@ -350,26 +350,26 @@ mod tests {
         assert_eq!(
             written(table, None, "bob=r/cy\nada=rw/ada\n=r/ada\ncy=ar*/ada"),
             [
-                "REVOKE ALL ON TABLE t FROM \"ada\";",
-                "GRANT SELECT, UPDATE ON TABLE t TO \"ada\";",
+                "REVOKE ALL ON TABLE t FROM ada;",
+                "GRANT SELECT, UPDATE ON TABLE t TO ada;",
                 "GRANT SELECT ON TABLE t TO PUBLIC;",
-                "GRANT INSERT ON TABLE t TO \"cy\";",
-                "GRANT SELECT ON TABLE t TO \"cy\" WITH GRANT OPTION;",
-                "SET ROLE \"cy\";",
-                "GRANT SELECT ON TABLE t TO \"bob\";",
+                "GRANT INSERT ON TABLE t TO cy;",
+                "GRANT SELECT ON TABLE t TO cy WITH GRANT OPTION;",
+                "SET ROLE cy;",
+                "GRANT SELECT ON TABLE t TO bob;",
                 "RESET ROLE;",
             ]
         );
         assert_eq!(
             written(table, None, ""),
-            ["REVOKE ALL ON TABLE t FROM \"ada\";"]
+            ["REVOKE ALL ON TABLE t FROM ada;"]
         );
         let column = Some("a");
         assert_eq!(
             written(ObjectKind::Column, column, "bob=aw/ada\ncy=arwx/ada"),
             [
-                "GRANT INSERT (a), UPDATE (a) ON TABLE t TO \"bob\";",
-                "GRANT ALL (a) ON TABLE t TO \"cy\";",
+                "GRANT INSERT (a), UPDATE (a) ON TABLE t TO bob;",
+                "GRANT ALL (a) ON TABLE t TO cy;",
             ]
         );
     }

@@ -9,6 +9,7 @@ use std::path::Path;
 use nodedb_query::{Argument, Function, Returns, Volatility, functions};
 use nodedb_server::Node;
 use nodedb_server::config::SETTINGS;
+use nodedb_sql::statement::{STATEMENTS, UNSUPPORTED, UNSUPPORTED_OBJECTS};
 use nodedb_types::SqlState;
 use nodedb_types::datatype::{Comparison, TYPES};
 use tokio_postgres::SimpleQueryMessage;
@@ -34,6 +35,7 @@ fn the_reference_matches_the_tables() {
         ("metrics.md", metrics_page(&node)),
         ("settings.md", settings_page(&node)),
         ("sqlstates.md", sqlstates_page()),
+        ("statements.md", statements_page()),
         ("types.md", types_page()),
     ];
     node.stop().expect("stops");
@@ -165,6 +167,27 @@ fn function_row(function: &Function) -> [String; 3] {
 
 fn yes_or_no(answer: bool) -> String {
     if answer { "yes" } else { "no" }.to_owned()
+}
+
+fn statements_page() -> Page {
+    let rows = STATEMENTS.iter().map(|syntax| {
+        [
+            code(&syntax.words.to_uppercase()),
+            code(syntax.tag),
+            format!("{:?}", syntax.class).to_lowercase(),
+            syntax.summary.to_owned(),
+        ]
+    });
+    let upper = |words: &[&str]| code_list(words.iter().copied()).to_uppercase();
+    Page::new("Statements")
+        .text("The leading words select a statement. The syntax is that of PostgreSQL 15, where it has the statement.")
+        .table(["statement", "command tag", "class", "description"], rows)
+        .text("## Refused with 0A000")
+        .text(&format!("These statements: {}.", upper(UNSUPPORTED)))
+        .text(&format!(
+            "`CREATE`, `ALTER` and `DROP` of these objects, unless listed above: {}.",
+            upper(UNSUPPORTED_OBJECTS)
+        ))
 }
 
 fn types_page() -> Page {

@@ -49,7 +49,7 @@ const RATCHETS: &[Ratchet] = &[
 
 /// The file with the table of token rewrites, which has one entry per line.
 const REWRITES_PATH: &str = "nodedb-sql/src/rewrite/mod.rs";
-const REWRITES_MAX: usize = 20;
+const REWRITES_MAX: usize = 9;
 
 /// One function or struct.
 struct Item<'a> {
