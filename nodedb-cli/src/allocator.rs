@@ -71,7 +71,6 @@ pub fn trim_after_peaks() {
     #[cfg(all(target_env = "gnu", not(feature = "jemalloc")))]
     {
         use std::thread;
-        /// A statement's account is released a moment before the last of its memory.
         const DELAY: std::time::Duration = std::time::Duration::from_millis(10);
         unsafe extern "C" {
             fn malloc_trim(pad: usize) -> std::ffi::c_int;
@@ -79,6 +78,7 @@ pub fn trim_after_peaks() {
         let trim = || {
             loop {
                 thread::park();
+                // reason: a statement's account is released a moment before the last of its memory.
                 thread::sleep(DELAY);
                 // SAFETY: malloc_trim takes a number and may be called at any time.
                 unsafe { malloc_trim(0) };

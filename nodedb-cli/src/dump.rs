@@ -68,7 +68,7 @@ pub async fn connect(url: &str) -> Result<Client> {
     let connected = config.connect(NoTls).await;
     let (client, connection) = connected.with_context(|| format!("no connection to {server}"))?;
     tokio::spawn(async move {
-        // Whoever waits for an answer is told.
+        // The pending request gets the connection's error.
         let _ = connection.await;
     });
     Ok(client)

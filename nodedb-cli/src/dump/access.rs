@@ -1,7 +1,6 @@
-//! Owners, privileges, default privileges and row policies, as SQL. Roles belong to the server and are not
-//! dumped.
+//! Owners, privileges, default privileges and row policies, as SQL. Roles belong to the server and are not dumped.
 //!
-//! What a new database has by itself is not written: objects of the superuser `nodedb` without grants.
+//! Nothing is written for an object that the superuser `nodedb` owns and that has no grants: that is the default.
 
 use std::fmt::Write;
 

@@ -1,15 +1,14 @@
-//! Schema changes, each a statement of a transaction.
+//! The context of a schema change, and the creation and deletion of tables, indexes and change streams.
 //!
-//! What is made is made on the cores at once, under an id that nobody else knows; its rows in the catalog
-//! are the transaction's ([`crate::catalog::pending`]). What is dropped goes from the cores after the commit. So a
-//! crash, a rollback or a failed step leaves on the cores at most what no row names, which is swept away:
-//! by a task of its own, else by the next start.
+//! A new object is created on the cores at once, under an id that no other session knows. Its catalog rows belong to the
+//! transaction ([`crate::catalog::pending`]). A dropped object leaves the cores after the commit. So a crash or a rollback
+//! can only leave objects that no row names. A background task removes them, or else the next startup.
 //!
-//! A change runs as a task of its own: a client that goes away does not leave half of one. A client that
-//! asks for it stops a change that still waits for its turn or builds ([`Stop`]).
+//! A change runs as a task of its own, so a client that disconnects does not leave half of it. A cancel request stops it
+//! while it waits for a lock or builds an index ([`Stop`]).
 //!
-//! Change streams are made and dropped outside of clients' transactions: their one row is the commit point.
-//! Both wait for a transaction that changes the table, so such a transaction knows all of its streams.
+//! Change streams are created and dropped outside of clients' transactions, by writing one row. Both wait for a
+//! transaction that changes the table, so such a transaction knows all of its streams.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -102,7 +101,7 @@ pub(super) fn dropped() -> Failure {
     )
 }
 
-/// Who changes the schema.
+/// The statement and the transaction of a schema change.
 pub struct DdlContext {
     pub caller: StatementContext,
     pub command: Command,
@@ -172,7 +171,7 @@ impl DdlContext {
         let is_there = self.touch(collection, stop).await?;
         let mut caller = self.caller.clone();
         caller.command = Some(self.command.clone());
-        // Whoever has changed or dropped it lets go of it when that is published.
+        // A previous writer holds the table lock until its change is published.
         let shared = table::share(&caller, collection);
         stop.unless(shared).await?.map(drop)?;
         match is_there {
@@ -188,8 +187,8 @@ impl DdlContext {
         Ok(stop.unless(touched).await?? > 0)
     }
 
-    /// Has a collection alone until the transaction ends, as others have left it; `None` when they have
-    /// dropped it.
+    /// Takes the exclusive lock on a collection until the transaction ends, and returns its newest definition. `None`
+    /// if it was dropped during the wait.
     pub(super) async fn lock_exclusive(
         &self,
         id: CollectionId,
@@ -202,8 +201,7 @@ impl DdlContext {
         Ok(now.filter(|_| is_there))
     }
 
-    /// Has the table of this name alone, if the role `may`. While this waits, others may put another one in its
-    /// place.
+    /// The same for the table of this name, which may be replaced during the wait. `may` checks the role's rights.
     pub async fn table(
         &self,
         name: &RelationName,
@@ -213,7 +211,7 @@ impl DdlContext {
         loop {
             let catalog = self.catalog();
             let found = catalog.require(name)?;
-            // Nobody waits for whom the table is none of their business.
+            // Before the lock, so that a role without rights cannot block others.
             may(found)?;
             let found = found.id;
             let had = self.lock_exclusive(found, stop).await?;
@@ -260,8 +258,7 @@ pub async fn create_collection(
     for index in &indexes {
         ddl.name(vec![index.name.clone()], stop).await?;
     }
-    // Nobody drops what its foreign keys refer to, and whoever deletes rows there has to know of the new ones
-    // from now on.
+    // A referenced table must not be dropped meanwhile, and later deletes there must see the new foreign keys.
     let referred: BTreeSet<_> = collection.references.iter().map(|r| r.to).collect();
     for id in referred.into_iter().filter(|id| *id != collection.id) {
         let to = ddl.lock_exclusive(id, stop).await?.ok_or_else(dropped)?;

@@ -1,4 +1,4 @@
-//! `COMMENT ON`: what is said of an object is part of its definition.
+//! `COMMENT ON`. A comment is stored in the definition of its object.
 
 use std::sync::Arc;
 
@@ -84,7 +84,7 @@ pub async fn comment(ddl: &DdlContext, comment: Comment, stop: &mut Stop) -> Res
     Ok(Outcome::Done)
 }
 
-/// Fails with 42501 before anything is locked for somebody who may not say anything of it.
+/// Fails with 42501 unless the role owns the object. It is called before anything is locked.
 fn check_may(ddl: &DdlContext, catalog: &Snapshot, subject: &Subject) -> Result<()> {
     let name = match subject {
         Subject::Table(name) | Subject::View(name) | Subject::Index(name) => name.clone(),
@@ -102,7 +102,7 @@ fn check_may(ddl: &DdlContext, catalog: &Snapshot, subject: &Subject) -> Result<
     }
 }
 
-/// A collection that nobody else changes until the transaction ends.
+/// Locks the definition of a collection until the transaction ends.
 pub(super) async fn held(
     ddl: &DdlContext,
     name: &RelationName,
@@ -119,7 +119,7 @@ pub(super) async fn held(
 async fn hold(ddl: &DdlContext, id: CollectionId, stop: &mut Stop) -> Result<Arc<Collection>> {
     ddl.hold(id, stop).await?;
     ddl.take(locks::relation(id), stop).await?;
-    // Whoever had it before may have changed it.
+    // The previous holder of the lock may have changed it.
     let now = ddl.catalog().collection_by_id(id).cloned();
     now.ok_or_else(|| {
         let message = "the collection was dropped meanwhile".to_owned();
@@ -256,7 +256,7 @@ async fn view(
     view::replace(ddl, changed).await
 }
 
-/// A view that nobody else changes until the transaction ends.
+/// Locks a view until the transaction ends.
 pub(super) async fn held_view(
     ddl: &DdlContext,
     name: &RelationName,

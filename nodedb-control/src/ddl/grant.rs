@@ -1,6 +1,6 @@
-//! Who may do what with objects. Their owners are in [`super::owner`].
+//! `GRANT`, `REVOKE` and default privileges. Ownership is in [`super::owner`].
 //!
-//! A role that gets something is not dropped meanwhile ([`super::locks`]).
+//! A grantee is locked, so that it is not dropped before the commit ([`super::locks`]).
 
 use std::sync::Arc;
 
@@ -221,14 +221,14 @@ pub async fn run(ddl: &DdlContext, statement: GrantStatement, stop: &mut Stop) -
     }
 }
 
-/// Changes who may do what with an object that nobody else changes meanwhile.
+/// Locks an object, and changes its owner or privileges.
 pub(super) async fn change<T>(
     ddl: &DdlContext,
     object: &Object,
     change: impl Fn(&mut Access) -> Result<T>,
     stop: &mut Stop,
 ) -> Result<T> {
-    // Whoever may not keeps nobody waiting.
+    // Before the lock, so that a role without rights cannot block others.
     if let Some(mut now) = access_of(&ddl.catalog(), object) {
         change(&mut now)?;
     }
@@ -570,7 +570,7 @@ pub(super) fn settle(
     Ok(())
 }
 
-/// Whether somebody may let others into a role.
+/// Whether the current role may grant membership in a role.
 fn administers(who: &Authority, catalog: &crate::catalog::Snapshot, of: &Role) -> bool {
     let own = catalog.role_by_id(who.role);
     let is_admin = |role: &Arc<Role>| {

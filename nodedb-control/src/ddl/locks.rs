@@ -1,8 +1,8 @@
-//! What statements lock that change who may do what.
+//! Locks on definitions and roles.
 //!
-//! Rows of the catalog are locked by those who write them, and a change is published after its commit. So that nobody
-//! goes on from a definition that is about to be replaced, whoever changes one has a lock of its own until then.
-//! These locks are kept like those of collections ([`relation`]), under ids that no collection has.
+//! The lock on a catalog row ends with the commit, but the new snapshot is published a moment later. A statement that
+//! changes a definition also takes one of these locks, which last until then. Otherwise the next writer could start from
+//! the old definition. They are table locks, under ids that no collection has.
 
 use nodedb_types::{CollectionId, NamespaceId, Result, RoleId, SequenceId};
 
@@ -47,7 +47,7 @@ impl DdlContext {
         stop.unless(kept).await?.map(drop)
     }
 
-    /// Waits until nobody gives a role anything, for the time in which it is dropped.
+    /// Waits for transactions that grant something to a role, and blocks new ones while it is dropped.
     pub(super) async fn end_role(&self, id: RoleId, stop: &mut Stop) -> Result<()> {
         let id = CollectionId(EXISTING_ROLES | id.0 & ID_MASK);
         self.take(id, stop).await

@@ -1,7 +1,7 @@
-//! `CREATE SCHEMA` and `DROP SCHEMA`.
+//! Schemas.
 //!
-//! A relation has its schema in its name. Whoever makes one shares the schema until the transaction ends,
-//! and whoever drops the schema has it alone.
+//! A relation has its schema in its name. A statement that creates one takes a shared lock on the schema, and
+//! `DROP SCHEMA` takes an exclusive lock.
 
 use std::sync::Arc;
 

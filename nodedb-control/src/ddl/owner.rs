@@ -1,4 +1,4 @@
-//! Who owns objects: owners change, and a role's objects are given to another one or dropped.
+//! Ownership: `ALTER … OWNER TO`, `REASSIGN OWNED` and `DROP OWNED`.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Row policies: the statements that make, change and drop them, and what becomes of them when tables change.
+//! `CREATE`, `ALTER` and `DROP POLICY`, and the revalidation of policies after a schema change.
 
 use std::sync::Arc;
 

@@ -160,7 +160,7 @@ pub(super) async fn write(ddl: &DdlContext, role: Role) -> Result<()> {
     Ok(())
 }
 
-/// A role that nobody else changes until the transaction ends, if the changer `may`.
+/// Locks a role until the transaction ends. `may` checks the current role's rights.
 pub(super) async fn held(
     ddl: &DdlContext,
     name: &str,
@@ -168,11 +168,11 @@ pub(super) async fn held(
     stop: &mut Stop,
 ) -> Result<Role> {
     let find = || ddl.catalog().role(name).ok_or_else(|| undefined(name));
-    // Whoever may not keeps nobody waiting.
+    // Before the lock, so that a role without rights cannot block others.
     let found = find()?;
     may(&found)?;
     ddl.take(locks::role(found.id), stop).await?;
-    // Whoever had it is published by now.
+    // The change of the lock's previous holder is published by now.
     let now = find()?;
     may(&now)?;
     match now.id == found.id {

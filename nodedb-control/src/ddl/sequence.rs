@@ -1,8 +1,7 @@
-//! `CREATE`, `ALTER` and `DROP SEQUENCE` as schema changes.
+//! `CREATE`, `ALTER` and `DROP SEQUENCE`.
 //!
-//! A definition is a row of a transaction like a collection's. Where the sequence stands is none of it
-//! ([`crate::catalog::sequence`]), so others go on calling it while a transaction changes it; a `RESTART` gives it
-//! other [`Values`] with the commit.
+//! The definition is transactional, but the current value is not ([`crate::catalog::sequence`]). So other sessions can call
+//! a sequence while a transaction changes it. `RESTART` replaces its values at the commit.
 
 use std::sync::Arc;
 

@@ -1,8 +1,7 @@
-//! Asking a schema change to stop, from the statement that waits for it.
+//! Cancellation of a schema change.
 //!
-//! The change runs as a task of its own and decides where it can be stopped: what it awaits through
-//! [`Stop::unless`] is given up, the rest is not. Without a word from the statement (its session is
-//! gone) the change goes on.
+//! The change runs as a task of its own, and can be cancelled only where it awaits through [`Stop::unless`]. If its session
+//! disconnects without a cancel request, the change continues.
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -25,7 +24,7 @@ pub fn pair() -> (Stopper, Stop) {
 impl Stopper {
     /// Asks the change to fail with `why`.
     pub fn stop(self, why: Failure) {
-        // A change that is over has nobody to hear it.
+        // The change may have ended already.
         let _ = self.0.send(why);
     }
 }

@@ -1,5 +1,4 @@
-//! Indexes over expressions, and partial ones that keep values unique: what they are over is held by hidden
-//! columns, which every write computes.
+//! Expression indexes and partial unique indexes. Their values are hidden generated columns of the table.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Filling the entries of a unique index from the rows that are there.
+//! Builds the entries of a new unique index from the existing rows.
 
 use std::sync::Arc;
 

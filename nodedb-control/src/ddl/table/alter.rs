@@ -266,7 +266,7 @@ impl DdlContext {
         self.bind_with(Authority::of_node(), None, bind)
     }
 
-    /// The same for the query of a view, with the rights of somebody.
+    /// The same with the rights of another role, such as a view's owner.
     pub(crate) fn bind_as<T>(
         &self,
         who: Authority,

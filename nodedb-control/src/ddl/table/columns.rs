@@ -1,9 +1,7 @@
-//! `ALTER TABLE` where it changes columns.
+//! `ALTER TABLE` operations on columns.
 //!
-//! A column that is added or dropped changes no row. Positions of columns never change: a dropped one keeps
-//! its own, and rows from before a column was added have its default by the collection's definition
-//! ([`Collection::added`]). Only a default that differs from row to row or is large, and another type, need all
-//! rows written again ([`rewrite`]).
+//! Adding or dropping a column changes no row. A dropped column keeps its position, and older rows take an added column's
+//! default from the definition ([`Collection::added`]). A volatile or large default, or a new type, needs a [`rewrite`].
 
 use std::sync::Arc;
 

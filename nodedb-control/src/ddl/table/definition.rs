@@ -1,4 +1,4 @@
-//! What `ALTER TABLE` makes of a collection's definition.
+//! Computes a table's new definition for `ALTER TABLE`.
 
 use nodedb_sql::statement::table::{ColumnDefinition, CreateTable};
 use nodedb_types::schema::{DOCUMENT, Reference};

@@ -1,6 +1,6 @@
-//! `CREATE TABLE t (LIKE other INCLUDING …)`: the columns of another table, and what else is asked for.
+//! `CREATE TABLE t (LIKE other INCLUDING …)`.
 //!
-//! [`expand`] puts definitions in the place of each `LIKE`, as if the statement had them.
+//! [`expand`] replaces each `LIKE` by the definitions that it copies.
 
 use crate::ddl::change::DdlContext;
 use nodedb_query::Rename;

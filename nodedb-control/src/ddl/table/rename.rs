@@ -1,4 +1,4 @@
-//! Other names for tables, columns, indexes and constraints.
+//! Renames tables, columns, indexes and constraints.
 //!
 //! Everything refers to a table by its id and to a column by its position, except for stored definitions: checks,
 //! generated columns, indexes, policies and views. They are printed again with the new name.

@@ -1,10 +1,9 @@
-//! Another collection in the place of one: for `TRUNCATE`, and for what `ALTER TABLE` does to every row.
+//! Table rewrites: `TRUNCATE`, and the forms of `ALTER TABLE` that change every row.
 //!
-//! The new collection is made under an id that nobody knows and filled in commits of its own, beside the
-//! old one's readers. The transaction's commit puts it under the old one's name, so a million rows need no
-//! more memory than a few, and a crash or a rollback leaves nothing behind. A transaction whose snapshot is
-//! older than that commit can see neither the old rows nor all of the new ones, so it cannot use the table
-//! any more (40001). Change streams move to the new collection ([`stream_history`]).
+//! The new collection gets an id that no other session knows, and is filled in separate commits while readers use the old
+//! one. The transaction's commit gives it the table's name. So memory does not grow with the number of rows, and a crash or
+//! a rollback leaves the old table. A transaction with an older snapshot can see neither version completely, and fails
+//! with 40001 if it uses the table. Change streams move to the new collection ([`stream_history`]).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
