@@ -1,7 +1,10 @@
 //! Drops objects with `RESTRICT` or `CASCADE`: the one walk over the dependency graph.
 //!
 //! An object is locked before its dependents are looked up, and a statement that creates a dependent locks what it
-//! requires. So no dependent appears between the lookup and the commit.
+//! requires. So no dependent appears between the lookup and the commit. A dependent can still be renamed or redefined
+//! until it is locked itself, so the lookup is repeated after that.
+
+use std::collections::BTreeSet;
 
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 
@@ -24,9 +27,7 @@ pub async fn drop_all(
     cascade: bool,
     stop: &mut Stop,
 ) -> Result<Vec<Failure>> {
-    for target in targets {
-        lock(ddl, target, stop).await?;
-    }
+    lock_all(ddl, || targets.to_vec(), stop).await?;
     let catalog = ddl.catalog();
     let edges = targets.iter().flat_map(|target| edges_to(&catalog, target));
     let edges = closure(&catalog, edges.collect(), targets);
@@ -44,10 +45,14 @@ pub async fn drop_all(
 pub(super) async fn drop_dependents(
     ddl: &DdlContext,
     required: &Address,
-    dependents: Vec<Address>,
+    dependents: impl Fn() -> Vec<Address>,
     cascade: bool,
     stop: &mut Stop,
 ) -> Result<Vec<Failure>> {
+    let dependents = match cascade {
+        true => lock_all(ddl, dependents, stop).await?,
+        false => dependents(),
+    };
     let edges = dependents.iter().map(|dependent| Edge {
         dependent: dependent.clone(),
         required: required.clone(),
@@ -91,47 +96,78 @@ fn report(targets: &[Address], edges: &[Edge], cascade: bool) -> Result<Vec<Fail
     }])
 }
 
-/// Keeps others from changing an object or creating a dependent of it. False if it does not exist.
-async fn lock(ddl: &DdlContext, address: &Address, stop: &mut Stop) -> Result<bool> {
-    match address {
-        Address::Schema(name) => namespace::lock(ddl, name, stop).await,
-        Address::Table(name) => change::lock_to_drop(ddl, name, stop).await,
-        Address::Sequence(name) => sequence::lock_named(ddl, name).await,
-        Address::Object(kind, name) => Ok(object::lock(ddl, *kind, name, stop).await?.is_some()),
-        // Each is locked with its table when it is deleted.
-        Address::Part(table, ..) => Ok(ddl.catalog().collection(table).is_some()),
+/// Locks the objects that `find` returns, until it returns only locked ones.
+pub(super) async fn lock_all(
+    ddl: &DdlContext,
+    find: impl Fn() -> Vec<Address>,
+    stop: &mut Stop,
+) -> Result<Vec<Address>> {
+    let mut locked = BTreeSet::new();
+    loop {
+        let (found, count) = (find(), locked.len());
+        for address in &found {
+            if locked.insert(address.clone()) {
+                lock(ddl, address, stop).await?;
+            }
+        }
+        if locked.len() == count {
+            return Ok(found);
+        }
     }
 }
 
-/// Deletes an object after its dependents. Parts of the tables among `targets` are left to go with those.
+/// Keeps others from changing an object or creating a dependent of it. One that does not exist is skipped.
+async fn lock(ddl: &DdlContext, address: &Address, stop: &mut Stop) -> Result<()> {
+    let locked = match address {
+        Address::Schema(name) => namespace::lock(ddl, name, stop).await.map(drop),
+        Address::Table(name) => change::lock_to_drop(ddl, name, stop).await.map(drop),
+        Address::Sequence(name) => sequence::lock_named(ddl, name).await.map(drop),
+        Address::Object(kind, name) => object::lock(ddl, *kind, name, stop).await.map(drop),
+        Address::Part(table, Part::Column | Part::Constraint, _) => {
+            ddl.table(table, |_| Ok(()), stop).await.map(drop)
+        }
+        // Writers of the table are not blocked.
+        Address::Part(table, Part::Default | Part::Policy, _) => {
+            comment::held(ddl, table, "table", stop).await.map(drop)
+        }
+        Address::Part(_, Part::Stream, _) => Ok(()),
+    };
+    match locked {
+        Err(failure) if failure.code() == SqlState::UndefinedTable => Ok(()),
+        locked => locked,
+    }
+}
+
+/// Deletes a locked object after its dependents. Parts of the tables among `targets` are left to go with those.
 async fn remove(
     ddl: &DdlContext,
     address: &Address,
     targets: &[Address],
     stop: &mut Stop,
 ) -> Result<()> {
-    // Each address is on the stack twice: to find its dependents, and after them to be deleted.
-    let mut stack = vec![(address.clone(), false)];
-    while let Some((address, is_free)) = stack.pop() {
-        if is_free {
+    let goes_with_table = |d: &Address| matches!(d, Address::Part(..)) && d.is_within(targets);
+    let (mut stack, mut expanded) = (vec![address.clone()], BTreeSet::new());
+    while let Some(address) = stack.pop() {
+        if !expanded.insert(address.clone()) {
             Box::pin(delete(ddl, &address, stop)).await?;
-        } else if lock(ddl, &address, stop).await? {
-            let edges = edges_to(&ddl.catalog(), &address);
-            stack.push((address, true));
-            let dependents = edges.into_iter().rev().map(|edge| edge.dependent);
-            let goes_with_table =
-                |d: &Address| matches!(d, Address::Part(..)) && d.is_within(targets);
-            stack.extend(
-                dependents
-                    .filter(|d| !goes_with_table(d))
-                    .map(|d| (d, false)),
-            );
+            continue;
         }
+        let dependents = || {
+            let edges = edges_to(&ddl.catalog(), &address).into_iter();
+            edges
+                .map(|edge| edge.dependent)
+                .filter(|d| !goes_with_table(d))
+                .collect()
+        };
+        let dependents = lock_all(ddl, dependents, stop).await?;
+        stack.push(address);
+        stack.extend(dependents.into_iter().rev());
     }
     Ok(())
 }
 
-async fn delete(ddl: &DdlContext, address: &Address, stop: &mut Stop) -> Result<()> {
+/// Deletes a locked object, unless it is gone already.
+pub(super) async fn delete(ddl: &DdlContext, address: &Address, stop: &mut Stop) -> Result<()> {
     match address {
         Address::Schema(name) => namespace::delete(ddl, name).await,
         Address::Table(name) => change::delete_table(ddl, name).await,
@@ -141,8 +177,7 @@ async fn delete(ddl: &DdlContext, address: &Address, stop: &mut Stop) -> Result<
     }
 }
 
-/// Deletes a part of a table, whose own dependents are gone or go with it.
-pub(super) async fn delete_part(
+async fn delete_part(
     ddl: &DdlContext,
     table: &RelationName,
     part: Part,
@@ -158,17 +193,12 @@ pub(super) async fn delete_part(
             .map(drop),
         Part::Default => sequence::delete_default(ddl, found.id, name).await,
         Part::Constraint => {
-            let locked = match ddl.table(table, |_| Ok(()), stop).await {
-                Err(failure) if failure.code() == SqlState::UndefinedTable => return Ok(()),
-                locked => locked?,
-            };
-            let mut changed = Collection::clone(&locked);
+            let mut changed = Collection::clone(&found);
             changed.references.retain(|key| key.name != name);
             ddl.replace(changed).await
         }
         Part::Policy => {
-            let locked = comment::held(ddl, table, "table", stop).await?;
-            let mut changed = Collection::clone(&locked);
+            let mut changed = Collection::clone(&found);
             changed.policies.all.retain(|policy| policy.name != name);
             ddl.replace(changed).await
         }

@@ -302,7 +302,7 @@ pub(super) async fn lock_to_drop(
         Err(failure) if failure.code() == SqlState::WrongObjectType => return Ok(false),
         table => table?,
     };
-    // A change stream that is being created is published under this lock.
+    // Waits until a change stream that is being created is published.
     drop(stop.unless(ddl.worker().node.changes.lock()).await?);
     for owned in ddl.catalog().sequences_of(table.id) {
         sequence::lock_named(ddl, &owned.definition.name).await?;

@@ -4,9 +4,12 @@
 //! changes a definition also takes one of these locks, which last until then. Otherwise the next writer could start from
 //! the old definition. They are table locks, under ids that no collection has.
 
-use nodedb_types::{CollectionId, NamespaceId, Result, RoleId, SequenceId};
+use std::collections::BTreeSet;
+
+use nodedb_types::{CollectionId, NamespaceId, RelationName, Result, RoleId, SequenceId, SqlState};
 
 use super::change::DdlContext;
+use super::object;
 use super::stop::Stop;
 use crate::transaction::locks::table;
 
@@ -36,6 +39,40 @@ pub(super) fn role(id: RoleId) -> CollectionId {
 }
 
 impl DdlContext {
+    /// Locks the tables and views that a new definition reads, so that they are not changed or dropped before the commit.
+    ///
+    /// `reads` binds the definition. It is called again after each round of locks, because a wait can change what the
+    /// names mean. The next binding after this function is final.
+    pub(super) async fn lock_reads(
+        &self,
+        reads: impl Fn() -> Result<Vec<RelationName>>,
+        stop: &mut Stop,
+    ) -> Result<()> {
+        let mut locked = BTreeSet::new();
+        loop {
+            let (catalog, count) = (self.catalog(), locked.len());
+            for name in reads()? {
+                if catalog
+                    .view(&name)
+                    .is_some_and(|view| locked.insert(view.id))
+                {
+                    object::view::lock(self, &name, stop).await?;
+                } else if let Some(table) = catalog
+                    .collection(&name)
+                    .filter(|table| locked.insert(table.id))
+                {
+                    match self.hold(table.id, stop).await {
+                        Err(failure) if failure.code() == SqlState::UndefinedTable => {}
+                        held => held?,
+                    }
+                }
+            }
+            if locked.len() == count {
+                return Ok(());
+            }
+        }
+    }
+
     /// Keeps a role from being dropped until the transaction ends, which gives it something.
     pub(super) async fn keep_role(&self, id: RoleId, stop: &mut Stop) -> Result<()> {
         if [RoleId::PUBLIC, RoleId::OWNER].contains(&id) {

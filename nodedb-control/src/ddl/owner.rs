@@ -200,21 +200,24 @@ pub(super) async fn drop_owned(
     cascade: bool,
     stop: &mut Stop,
 ) -> Result<Vec<Failure>> {
-    let (catalog, who) = (ddl.catalog(), ddl.who());
+    let who = ddl.who();
     if role == RoleId::OWNER || !(who.is_superuser || who.has_role(role)) {
         let message = "permission denied to drop objects";
         return Err(Failure::new(SqlState::InsufficientPrivilege, message));
     }
-    let all = all_objects(&catalog);
-    let owned = all.into_iter().filter(|(_, access)| access.owner == role);
-    let owned = owned.filter_map(|(object, _)| match object {
-        Object::Table(name) => Some(Address::Table(name)),
-        Object::View(name) => Some(Address::Object(Kind::View, name)),
-        Object::Sequence(name) => Some(Address::Sequence(name)),
-        Object::Schema(name) => Some(Address::Schema(name)),
-        Object::Database => None,
-    });
-    let owned: Vec<Address> = owned.collect();
+    let owned = || {
+        let all = all_objects(&ddl.catalog()).into_iter();
+        let owned = all.filter(|(_, access)| access.owner == role);
+        let addresses = owned.filter_map(|(object, _)| match object {
+            Object::Table(name) => Some(Address::Table(name)),
+            Object::View(name) => Some(Address::Object(Kind::View, name)),
+            Object::Sequence(name) => Some(Address::Sequence(name)),
+            Object::Schema(name) => Some(Address::Schema(name)),
+            Object::Database => None,
+        });
+        addresses.collect()
+    };
+    let owned = cascade::lock_all(ddl, owned, stop).await?;
     if owned.contains(&Address::Schema(PUBLIC.to_owned())) {
         return Err(Failure::unsupported("dropping the schema \"public\""));
     }

@@ -52,29 +52,37 @@ impl DdlContext {
         cascade: bool,
         stop: &mut Stop,
     ) -> Result<Vec<Failure>> {
-        let mut broken = self.broken_policies();
-        broken.retain(|policy| !before.contains(policy));
+        let broken = || {
+            let mut broken = self.broken_policies();
+            broken.retain(|policy| !before.contains(policy));
+            broken
+        };
         self.drop_dependent_policies(broken, cascade, stop).await
     }
 
     /// Drops policies that depend on what has changed if `cascade`; else fails with 2BP01.
     pub(super) async fn drop_dependent_policies(
         &self,
-        policies: Vec<(RelationName, String)>,
+        policies: impl Fn() -> Vec<(RelationName, String)>,
         cascade: bool,
         stop: &mut Stop,
     ) -> Result<Vec<Failure>> {
+        let address =
+            |(table, name): (RelationName, String)| Address::Part(table, Part::Policy, name);
+        let find = || policies().into_iter().map(address).collect::<Vec<_>>();
+        if !cascade {
+            let Some(first) = find().into_iter().next() else {
+                return Ok(Vec::new());
+            };
+            let message = "cannot do this because other objects depend on it";
+            return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
+                .with_detail(format!("{first} would lose its meaning."))
+                .with_hint("Drop the policy first, and create it again afterwards."));
+        }
         let mut notices = Vec::new();
-        for (table, policy) in policies {
-            let what = Address::part(&table, Part::Policy, &policy);
-            if !cascade {
-                let message = "cannot do this because other objects depend on it";
-                return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
-                    .with_detail(format!("{what} would lose its meaning."))
-                    .with_hint("Drop the policy first, and make it again afterwards."));
-            }
-            cascade::delete_part(self, &table, Part::Policy, &policy, stop).await?;
-            let notice = format!("drop cascades to {what}");
+        for policy in cascade::lock_all(self, find, stop).await? {
+            cascade::delete(self, &policy, stop).await?;
+            let notice = format!("drop cascades to {policy}");
             notices.push(Failure::new(SqlState::SuccessfulCompletion, notice));
         }
         Ok(notices)
@@ -124,6 +132,20 @@ fn apply(
     Ok(())
 }
 
+/// The relations that the subqueries of a policy read.
+fn reads(
+    ddl: &DdlContext,
+    of: &Arc<Collection>,
+    clauses: &PolicyClauses,
+) -> Result<Vec<RelationName>> {
+    let mut all = Vec::new();
+    for written in [&clauses.using, &clauses.check].into_iter().flatten() {
+        let condition = ddl.bind(|context| nodedb_query::policy_condition(of, written, context))?;
+        all.extend(condition.reads.into_iter().map(|(name, _)| name));
+    }
+    Ok(all)
+}
+
 fn taken(name: &str, table: &RelationName) -> Failure {
     let message = format!("policy \"{name}\" for table \"{table}\" already exists");
     Failure::new(SqlState::DuplicateObject, message)
@@ -141,6 +163,9 @@ pub async fn run(ddl: &DdlContext, statement: PolicyStatement, stop: &mut Stop) 
     }
     let held = comment::held(ddl, &table, "table", stop).await?;
     ddl.owns(&held.access, "table", &table)?;
+    if let Action::Create { clauses, .. } | Action::Alter(clauses) = &statement.action {
+        ddl.lock_reads(|| reads(ddl, &held, clauses), stop).await?;
+    }
     let mut changed = Collection::clone(&held);
     let all = &mut changed.policies.all;
     let found = all.iter().position(|policy| policy.name == name);
@@ -190,25 +215,6 @@ pub async fn run(ddl: &DdlContext, statement: PolicyStatement, stop: &mut Stop) 
         },
     }
     all.sort_by(|a, b| a.name.cmp(&b.name));
-    // What the policy reads must not be dropped or renamed meanwhile.
-    let own = changed
-        .policies
-        .all
-        .iter()
-        .filter(|policy| policy.name == name);
-    for (read, _) in own
-        .flat_map(|p| [&p.using, &p.check])
-        .flatten()
-        .flat_map(|c| &c.reads)
-    {
-        if let Some(other) = ddl
-            .catalog()
-            .collection(read)
-            .filter(|other| other.id != changed.id)
-        {
-            ddl.hold(other.id, stop).await?;
-        }
-    }
     ddl.check_policies(&changed)?;
     ddl.replace(changed).await?;
     Ok(Outcome::Done)

@@ -408,13 +408,12 @@ pub(super) async fn delete(ddl: &DdlContext, name: &RelationName) -> Result<()> 
     Ok(())
 }
 
-/// Removes a default that calls a dropped sequence. Writers of the table are not blocked.
+/// Removes a default that calls a dropped sequence. The definition of the table is locked.
 pub(super) async fn delete_default(
     ddl: &DdlContext,
     table: CollectionId,
     column: &str,
 ) -> Result<()> {
-    hold_collection(ddl, table).await?;
     let catalog = ddl.catalog();
     let found = catalog.collection_by_id(table);
     let Some((now, at)) = found.and_then(|now| Some((now, now.column(column)?))) else {

@@ -254,7 +254,7 @@ impl Binder<'_> {
             .names
             .insert(at, schema.into_iter().chain([ident(own)]).collect());
         let mut kept = alias.cloned().unwrap_or_else(|| ast::TableAlias {
-            explicit: false,
+            explicit: true,
             name: ident(name),
             columns: Vec::new(),
             at: None,

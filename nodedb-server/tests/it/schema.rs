@@ -263,3 +263,54 @@ fn no_transaction_sees_a_part_of_a_table() {
     });
     node.stop().expect("stops");
 }
+
+/// A schema change that waits for the lock of another must act on what that one has left.
+#[test]
+fn a_schema_change_looks_again_after_a_lock_wait() {
+    let tables = "CREATE TABLE a (id INT PRIMARY KEY, x INT, y INT); INSERT INTO a VALUES (1, 10, 20); \
+         CREATE SEQUENCE s; CREATE TABLE b (r INT CONSTRAINT k REFERENCES a, n INT DEFAULT nextval('s')); \
+         CREATE VIEW v AS SELECT id FROM a; CREATE POLICY p ON b USING (r IN (SELECT id FROM a))";
+    let (drop_a, policies) = ("DROP TABLE a CASCADE", "SELECT count(*) FROM pg_policies");
+    let swap = "ALTER TABLE a RENAME x TO z; ALTER TABLE a RENAME y TO x";
+    let reads_v = "CREATE POLICY q ON b USING (r IN (TABLE v))";
+    // The open transaction, the statement that waits with its error, and a query with its answer.
+    #[rustfmt::skip]
+    let cases = [
+        ("ALTER TABLE b RENAME TO c", drop_a, None, "INSERT INTO c VALUES (7, 0) RETURNING r", "7"),
+        ("ALTER TABLE b RENAME CONSTRAINT k TO l", drop_a, None, "INSERT INTO b VALUES (7, 0) RETURNING r", "7"),
+        ("ALTER POLICY p ON b USING (r = 1)", drop_a, None, policies, "1"),
+        ("ALTER TABLE b ALTER n SET DEFAULT 7", "DROP SEQUENCE s CASCADE", None, "INSERT INTO b VALUES (1) RETURNING n", "7"),
+        ("CREATE OR REPLACE VIEW v AS SELECT 7 AS id", drop_a, None, "TABLE v", "7"),
+        (reads_v, "DROP VIEW v", Some("2BP01"), policies, "2"),
+        (swap, "CREATE VIEW w AS SELECT x, y FROM a", Some("42703"), "SELECT x FROM a", "20"),
+    ];
+    let folder = Folder::new();
+    let node = open(&folder, 2);
+    block_on(async {
+        let (first, second) = (connect(&node).await, connect(&node).await);
+        for (holds, waits, error, query, answer) in cases {
+            let fresh =
+                "DROP SCHEMA IF EXISTS own CASCADE; CREATE SCHEMA own; SET search_path = own";
+            for sql in [fresh, tables, "BEGIN", holds] {
+                first.batch_execute(sql).await.expect(sql);
+            }
+            second
+                .batch_execute("SET search_path = own")
+                .await
+                .expect("a path");
+            let mut waiting = std::pin::pin!(second.batch_execute(waits));
+            assert!(
+                tokio::time::timeout(WAITS, &mut waiting).await.is_err(),
+                "{holds}"
+            );
+            first.batch_execute("COMMIT").await.expect(holds);
+            let failure = waiting.await.err();
+            let code = failure
+                .as_ref()
+                .and_then(|f| f.code())
+                .map(|code| code.code());
+            assert_eq!(code, error, "{holds}");
+            assert_eq!(rows(&first, query).await, [answer], "{holds}");
+        }
+    });
+}

@@ -16,6 +16,7 @@ use crate::grammar::{Grammar, ParseResult, unsupported};
 use crate::print::{Print, Printer, clause, items, when};
 
 #[derive(Debug, Clone, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "a statement is boxed as a whole")]
 pub enum SchemaStatement {
     CreateTable(CreateTable),
     AlterTable(AlterTable),

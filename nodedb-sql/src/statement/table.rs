@@ -80,6 +80,7 @@ pub struct Constraint {
 }
 
 #[derive(Debug, Clone, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "a statement has few constraints")]
 pub enum ConstraintKind {
     Check(Expr),
     PrimaryKey(Vec<Ident>),

@@ -16,7 +16,7 @@ use crate::catalog::Snapshot;
 use crate::catalog::dependency::{Address, Part};
 use crate::catalog::object::{Kind, Object};
 use crate::ddl::cascade;
-use crate::ddl::change::{DdlContext, Outcome, dropped, duplicate};
+use crate::ddl::change::{DdlContext, Outcome, duplicate};
 use crate::ddl::stop::Stop;
 use crate::ddl::table::readers::Readers;
 
@@ -29,9 +29,24 @@ pub async fn create(
     replace: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let mut new = ddl.bind_as(ddl.who(), |context| {
-        nodedb_query::view_of(name.clone(), query, names, context)
-    })?;
+    let bind = || {
+        ddl.bind_as(ddl.who(), |context| {
+            nodedb_query::view_of(name.clone(), query, names, context)
+        })
+    };
+    let reads = || {
+        let view = bind()?;
+        // Two concurrent replacements could close a cycle, unless each locks all views below it.
+        Ok(match replace {
+            true => all_reads(&ddl.catalog(), &view),
+            false => view.reads.into_iter().map(|(name, _)| name).collect(),
+        })
+    };
+    if let Some(old) = ddl.catalog().view(&name).filter(|_| replace) {
+        ddl.owns(&old.access, "view", &name)?;
+    }
+    ddl.lock_reads(reads, stop).await?;
+    let mut new = bind()?;
     let mut notices = Vec::new();
     let mut temporary = new.reads.iter().filter(|(read, _)| read.is_temporary());
     if let Some((read, _)) = temporary.next().filter(|_| !name.is_temporary()) {
@@ -40,25 +55,13 @@ pub async fn create(
         name = read.beside(&*name);
         new.name = name.clone();
     }
-    // What it reads must not be dropped or changed meanwhile.
-    let catalog = ddl.catalog();
-    for (name, _) in &new.reads {
-        if catalog.view(name).is_some() {
-            lock(ddl, name, stop).await?.ok_or_else(dropped)?;
-        } else {
-            ddl.hold(catalog.require(name)?.id, stop).await?;
-        }
-    }
-    if let Some(old) = catalog.view(&name).filter(|_| replace) {
-        ddl.owns(&old.access, "view", &name)?;
-    }
     if replace && let Some(old) = lock(ddl, &name, stop).await? {
         ddl.owns(&old.access, "view", &name)?;
         check_columns(&old, &new.columns)?;
         new.id = old.id;
         new.access.clone_from(&old.access);
         new.comments.clone_from(&old.comments);
-        if reads_itself(&ddl.catalog(), &new) {
+        if all_reads(&ddl.catalog(), &new).contains(&name) {
             let message = format!("infinite recursion in view \"{name}\"");
             return Err(Failure::new(SqlState::InvalidObjectDefinition, message));
         }
@@ -135,18 +138,19 @@ fn check_columns(old: &View, new: &[(String, DataType)]) -> Result<()> {
     Ok(())
 }
 
-fn reads_itself(catalog: &Snapshot, view: &View) -> bool {
-    let (mut next, mut seen) = (view.reads.clone(), Vec::new());
-    while let Some((name, _)) = next.pop() {
-        if name == view.name {
-            return true;
+/// The relations that a view names, and the views that it reads through them.
+fn all_reads(catalog: &Snapshot, view: &View) -> Vec<RelationName> {
+    let mut all: Vec<RelationName> = view.reads.iter().map(|(name, _)| name.clone()).collect();
+    let mut at = 0;
+    while let Some(name) = all.get(at) {
+        at += 1;
+        for (read, _) in catalog.view(name).iter().flat_map(|view| &view.reads) {
+            if catalog.view(read).is_some() && !all.contains(read) {
+                all.push(read.clone());
+            }
         }
-        if let Some(other) = catalog.view(&name).filter(|_| !seen.contains(&name)) {
-            next.extend(other.reads.clone());
-        }
-        seen.push(name);
     }
-    false
+    all
 }
 
 /// The views that name a table or a view.
@@ -177,28 +181,28 @@ pub async fn revalidate(
     altering: Altering,
     stop: &mut Stop,
 ) -> Result<Vec<Failure>> {
-    let catalog = ddl.catalog();
     let is_broken = |view: &&Arc<View>| {
         meanings.is_view_retyped(ddl, view) || meanings.is_view_changed(ddl, view)
     };
-    let broken: Vec<_> = readers(&catalog, &meanings.table_after)
-        .filter(is_broken)
-        .collect();
-    let Some(first) = broken.first() else {
+    let broken = || -> Vec<RelationName> {
+        let catalog = ddl.catalog();
+        let broken = readers(&catalog, &meanings.table_after).filter(is_broken);
+        broken.map(|view| view.name.clone()).collect()
+    };
+    let Some(first) = broken().into_iter().next() else {
         return Ok(Vec::new());
     };
     let refused = |what: &str| {
         Err(Failure::unsupported(what)
-            .with_detail(format!("View {} reads it.", first.name))
+            .with_detail(format!("View {first} reads it."))
             .with_hint("Drop the view first, and create it again afterwards."))
     };
     match altering {
         Altering::Column { name, cascade } => {
             let column = Address::part(before, Part::Column, &name);
-            let views = broken
-                .iter()
-                .map(|view| Address::Object(Kind::View, view.name.clone()));
-            cascade::drop_dependents(ddl, &column, views.collect(), cascade, stop).await
+            let view = |name| Address::Object(Kind::View, name);
+            let views = || broken().into_iter().map(view).collect();
+            cascade::drop_dependents(ddl, &column, views, cascade, stop).await
         }
         Altering::Type => refused("altering the type of a column that a view reads"),
         Altering::Other => refused("changing a table that a view reads in this way"),

@@ -82,7 +82,7 @@ pub async fn alter(
     };
     notices.extend(view::revalidate(ddl, table, &readers, altering, stop).await?);
     notices.extend(ddl.revalidate_policies(&broken, cascade, stop).await?);
-    let changed = readers.changed_policies(ddl);
+    let changed = || readers.changed_policies(ddl);
     let dropped = ddl.drop_dependent_policies(changed, cascade, stop);
     notices.extend(dropped.await?);
     Ok(Outcome::noted(notices))
@@ -551,7 +551,7 @@ async fn drop(
     let what = Address::part(&collection.name, dependency::Part::Constraint, name);
     if collection.has_primary_key() && name == collection.key_name() {
         let is_to_key = |_: &Collection, r: &Reference| r.is_to(&collection.key);
-        let keys = foreign_keys_to(ddl, collection, is_to_key);
+        let keys = || foreign_keys_to(ddl, collection, is_to_key);
         let notices = cascade::drop_dependents(ddl, &what, keys, cascade, stop).await?;
         let now = ddl.catalog().require(&collection.name)?.clone();
         let changed = Collection {
@@ -571,7 +571,7 @@ async fn drop(
     if let Some(index) = index {
         let is_to_index =
             |_: &Collection, r: &Reference| !r.is_to(&collection.key) && r.is_to(&index.columns);
-        let keys = foreign_keys_to(ddl, collection, is_to_index);
+        let keys = || foreign_keys_to(ddl, collection, is_to_index);
         let notices = cascade::drop_dependents(ddl, &what, keys, cascade, stop).await?;
         change::remove_index(ddl, &ddl.catalog(), index).await?;
         return Ok(Outcome::noted(notices));

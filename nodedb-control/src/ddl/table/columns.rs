@@ -269,7 +269,7 @@ pub async fn drop(
     };
     let generated = computed(&reads(collection)?);
     let sequences = sequence::lock_owned(ddl, collection.id, at).await?;
-    let dependents = dependents_of(ddl, collection, at, &generated, &sequences);
+    let dependents = || dependents_of(ddl, collection, at, &generated, &sequences);
     let column = Address::part(table, Part::Column, name);
     let notices = cascade::drop_dependents(ddl, &column, dependents, cascade, stop).await?;
     let collection = &ddl.catalog().require(table)?.clone();
