@@ -161,7 +161,7 @@ async fn collect(
         let shard = *shard;
         Ok::<_, Failure>(PlacedOperation {
             shard,
-            operation: operation,
+            operation,
         })
     };
     let mut locked = HashSet::new();
@@ -203,7 +203,7 @@ async fn run_on(
     let statement = worker.system_statement(worker.node.clock.now());
     let run = Op::Run(Run {
         collections: collections.clone(),
-        operations: operations,
+        operations,
         is_lazy: false,
         is_batch: false,
     });
