@@ -159,10 +159,7 @@ async fn collect(
             None => Arc::new(Collect(key.clone())),
         };
         let shard = *shard;
-        Ok::<_, Failure>(PlacedOperation {
-            shard,
-            operation,
-        })
+        Ok::<_, Failure>(PlacedOperation { shard, operation })
     };
     let mut locked = HashSet::new();
     while !context.must_stop() && locked.len() < EXPIRY_SKIPPED_MAX {

@@ -75,7 +75,7 @@ fn comments_and_modifiers_do_not_change_the_row() {
 fn extensions_are_printed_as_they_were_written() {
     for text in [
         "SELECT 3 NOT BETWEEN SYMMETRIC 5 AND 1",
-        "SELECT x.id FROM t JOIN u USING(id) AS x",
+        "SELECT x.id FROM t JOIN u USING (id) AS x",
         "SELECT sum(a) OVER (ORDER BY a ROWS 1 PRECEDING EXCLUDE CURRENT ROW) FROM u",
         "SELECT a FROM t, u FOR NO KEY UPDATE OF t, u",
         "INSERT INTO t (a) OVERRIDING SYSTEM VALUE VALUES (1)",

@@ -6,6 +6,7 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
+use nodedb_types::quote::quoted;
 use serde_json::Value as Json;
 use tokio::runtime::Runtime;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
@@ -102,13 +103,13 @@ impl Channel {
         let collections = self.run("SHOW COLLECTIONS").expect("a list of collections");
         for row in collections {
             let name = row[0].as_deref().expect("a name");
-            self.run(&format!("DROP TABLE \"{name}\" CASCADE"))
+            self.run(&format!("DROP TABLE {} CASCADE", quoted(name)))
                 .unwrap_or_else(|e| panic!("cannot drop {name}: {e:?}"));
         }
         let sequences = self.run("SELECT sequencename FROM pg_sequences");
         for row in sequences.expect("a list of sequences") {
             let name = row[0].as_deref().expect("a name");
-            self.run(&format!("DROP SEQUENCE \"{name}\""))
+            self.run(&format!("DROP SEQUENCE {}", quoted(name)))
                 .unwrap_or_else(|e| panic!("cannot drop {name}: {e:?}"));
         }
     }

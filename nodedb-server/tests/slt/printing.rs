@@ -5,6 +5,7 @@ use std::path::Path;
 use nodedb_sql::parse::{Statement, parse};
 use nodedb_sql::print;
 
+use crate::script::Expected;
 use crate::{files, script, suite};
 
 /// What is wrong with the printed form of a statement, if anything.
@@ -25,7 +26,10 @@ fn every_statement_survives_parse_print_parse() {
     let check = move || {
         let (mut count, mut faults) = (0, Vec::new());
         let all = folders.iter().flat_map(|folder| files(folder));
-        for record in all.flat_map(|file| script::read(&file)) {
+        // The binder finds some syntax errors. Their trees are never printed.
+        let invalid = Expected::Error(Some("42601".to_owned()));
+        let records = all.flat_map(|file| script::read(&file));
+        for record in records.filter(|record| record.expected != invalid) {
             for parsed in parse(&record.sql).unwrap_or_default() {
                 count += 1;
                 let found = fault(&parsed.statement);
