@@ -120,7 +120,9 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<()>
     // A role that does not see all rows is told so, and does not dump a part of them.
     ask(client, "SET row_security = off").await?;
     let schema = Schema::read(client, dump).await?;
-    writeln!(out, "-- NodeDB dump\n\nSET client_encoding = 'UTF8';\n")?;
+    writeln!(out, "-- NodeDB dump\n\nSET client_encoding = 'UTF8';")?;
+    // Stored definitions name tables of `public` without a schema. A schema with the loader's name must not capture them.
+    writeln!(out, "SET search_path = public;\n")?;
     out.write_all(schema.before.as_bytes())?;
     ask(client, "BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
     for table in &schema.tables {

@@ -24,6 +24,7 @@ mod rewrite;
 pub mod statement;
 mod tokens;
 mod unsupported;
+pub mod upgrade;
 
 #[cfg(test)]
 mod tests;

@@ -255,7 +255,8 @@ async fn definitions_are_loaded_with_their_meaning() {
          CREATE VIEW older AS SELECT 0 AS id; CREATE VIEW younger AS TABLE bare; \
          CREATE OR REPLACE VIEW older AS TABLE younger; \
          INSERT INTO pages VALUES (1, 7), (2, 8); INSERT INTO members VALUES (7); \
-         ALTER TABLE members ADD team INT; ALTER TABLE pages RENAME TO sheets";
+         ALTER TABLE members ADD team INT; ALTER TABLE pages RENAME TO sheets; \
+         CREATE SCHEMA nodedb; CREATE TABLE nodedb.members (of_team INT)";
     client.simple_query(schema).await.expect(schema);
     assert!(ndb(&server, "dump", &file).status.success());
     let other = Server::start(&folder.path().join("other"), start);

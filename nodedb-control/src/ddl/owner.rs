@@ -5,13 +5,13 @@ use std::sync::Arc;
 use nodedb_query::denied;
 use nodedb_types::access::{Access, Authority, Grant, ObjectKind, Privilege, merge};
 use nodedb_types::role::Role;
-use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState};
+use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::Ident;
 
 use super::change::{DdlContext, Outcome};
 use super::grant::{Object, access_of, change, database, relation, schema, settle};
 use super::stop::Stop;
-use super::{cascade, role};
+use super::{cascade, comment, role};
 use crate::catalog::DATABASE;
 use crate::catalog::dependency::Address;
 use crate::catalog::object::Kind;
@@ -193,6 +193,29 @@ pub(super) async fn reassign(
     Ok(())
 }
 
+/// Removes a role from the policies that name it, and drops those that name no other.
+async fn leave_policies(ddl: &DdlContext, role: RoleId, stop: &mut Stop) -> Result<()> {
+    for table in ddl.catalog().all_collections() {
+        if table
+            .policies
+            .all
+            .iter()
+            .any(|policy| policy.roles.contains(&role))
+        {
+            let locked = comment::held(ddl, &table.name, "table", stop).await?;
+            // Otherwise a role could free itself from a restrictive policy.
+            ddl.owns(&locked.access, "table", &table.name)?;
+            let mut changed = Collection::clone(&locked);
+            changed.policies.all.retain_mut(|policy| {
+                policy.roles.retain(|named| *named != role);
+                !policy.roles.is_empty()
+            });
+            ddl.replace(changed).await?;
+        }
+    }
+    Ok(())
+}
+
 /// Drops what a role owns, and takes from it what it was granted.
 pub(super) async fn drop_owned(
     ddl: &DdlContext,
@@ -241,6 +264,7 @@ pub(super) async fn drop_owned(
         };
         change(ddl, &object, take, stop).await?;
     }
+    leave_policies(ddl, role, stop).await?;
     for other in ddl.catalog().all_roles() {
         let mut changed = Role::clone(&other);
         changed.defaults.retain(|grant| grant.to != role);

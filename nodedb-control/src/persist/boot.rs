@@ -12,7 +12,10 @@ use std::sync::Arc;
 
 use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::request::{CoreReport, Op};
-use nodedb_types::{CollectionId, CoreId, Failure, IndexId, RelationName, Result, SqlState, Value};
+use nodedb_sql::upgrade::upgrade;
+use nodedb_types::{
+    Collection, CollectionId, CoreId, Failure, IndexId, RelationName, Result, SqlState, Value,
+};
 
 use super::cores::{emit_step, sweep};
 use super::{audit, sequence, store, stream_history};
@@ -76,6 +79,7 @@ async fn read(worker: &Worker) -> Result<Snapshot> {
     let mut collections = Vec::new();
     for row in store::scan(worker, system::COLLECTIONS).await? {
         let mut collection = system::read_collection(&row)?;
+        upgrade_definitions(&mut collection);
         let calls_temporary = |text: &String| {
             let (called, _) = serial::called(text, serial::kept);
             called.iter().any(RelationName::is_temporary)
@@ -92,7 +96,8 @@ async fn read(worker: &Worker) -> Result<Snapshot> {
     let exists = |id: CollectionId| collections.iter().any(|c| c.id == id);
     let mut indexes = Vec::new();
     for row in store::scan(worker, system::INDEXES).await? {
-        let index = system::read_index(&row)?;
+        let mut index = system::read_index(&row)?;
+        index.condition.iter_mut().for_each(upgrade);
         match exists(index.collection) {
             true => indexes.push(index),
             false => forget(worker, system::INDEXES, &row[0]).await?,
@@ -126,6 +131,24 @@ async fn read(worker: &Worker) -> Result<Snapshot> {
     Ok(sequences
         .into_iter()
         .fold(catalog, |catalog, sequence| catalog.with_sequence(sequence)))
+}
+
+/// Rewrites the expressions of a table that an earlier release has stored. Its row follows with its next change.
+fn upgrade_definitions(table: &mut Collection) {
+    for column in &mut table.columns {
+        column.default.iter_mut().for_each(upgrade);
+        if column.is_hidden {
+            upgrade(&mut column.name);
+        }
+    }
+    for check in &mut table.checks {
+        upgrade(&mut check.condition);
+    }
+    for policy in &mut table.policies.all {
+        for condition in [&mut policy.using, &mut policy.check].into_iter().flatten() {
+            upgrade(&mut condition.text);
+        }
+    }
 }
 
 /// Deletes a row that is left; a full disk leaves it to a later start.

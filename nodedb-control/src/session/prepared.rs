@@ -7,7 +7,7 @@ use nodedb_query::catalog::ResultColumn;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::{Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Ident};
 
 use super::Session;
@@ -118,7 +118,13 @@ impl Session {
             return Ok(Arc::default());
         }
         let types = &prepared.parameters;
-        let cast = |(argument, to)| {
+        let cast = |(argument, to): (_, &DataType)| {
+            // PostgreSQL ignores the length and precision of a parameter's type.
+            let to = &match *to {
+                DataType::Text(_) => DataType::Text(None),
+                DataType::Numeric(_) => DataType::Numeric(None),
+                other => other,
+            };
             sql!(
                 "CAST({} AS {})",
                 Sql::expression(argument),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use nodedb_types::access::Condition;
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, RelationName, Result};
+use nodedb_types::{Collection, DataType, RelationName, Result};
 
 use super::name::{NamedColumn, Scope};
 use super::{BindContext, Binder};
@@ -20,6 +20,8 @@ pub enum Resolution {
     Column {
         origin: Origin,
         position: Option<usize>,
+        /// Its type's family, which decides how it compares: `n > '10'` means something else for a text.
+        family: Option<&'static str>,
     },
     /// A top-level field of a document, or the whole document if `name` is `None`.
     Field {
@@ -138,6 +140,18 @@ fn resolution(scope: &Scope, depth: usize, column: ColumnId, field: Option<&Stri
         false => Resolution::Column {
             origin,
             position: scan.and_then(|scan| scan.position(column)),
+            family: relation
+                .and_then(|relation| relation.columns.iter().find(|c| c.id == column))
+                .map(|column| family(column.data_type)),
         },
+    }
+}
+
+fn family(data_type: DataType) -> &'static str {
+    use DataType::{Int2, Int4, Int8, Text};
+    match data_type {
+        Int2 | Int4 | Int8 => "integer",
+        Text(_) => "text",
+        other => other.plain_name(),
     }
 }
