@@ -146,7 +146,7 @@ async fn a_dump_is_loaded_to_the_last_byte() {
     assert_eq!(done.status.code(), Some(3));
     let said = text(&done.stderr);
     assert!(
-        said.contains("1.sql:5: ") && said.contains("already exists"),
+        said.contains("1.sql:6: ") && said.contains("already exists"),
         "{said}"
     );
 }
