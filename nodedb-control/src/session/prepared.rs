@@ -25,6 +25,15 @@ fn no_statement(name: &str) -> Failure {
     Failure::new(SqlState::InvalidStatementName, message)
 }
 
+/// PostgreSQL ignores the length and the precision in the type of a parameter.
+fn unbounded(declared: DataType) -> DataType {
+    match declared {
+        DataType::Text(_) => DataType::Text(None),
+        DataType::Numeric(_) => DataType::Numeric(None),
+        other => other,
+    }
+}
+
 impl Session {
     /// Whether a statement of this name was prepared in SQL.
     pub fn has_statement(&self, name: &str) -> bool {
@@ -69,7 +78,7 @@ impl Session {
                     return Err(Failure::new(SqlState::DuplicatePreparedStatement, message));
                 }
                 self.named.check_room()?;
-                let hints = types.iter().map(|t| data_type(t).map(Some));
+                let hints = types.iter().map(|t| data_type(t).map(unbounded).map(Some));
                 let hints = hints.collect::<Result<Vec<_>>>()?;
                 let text = parse::behind(text, "as")?;
                 let parsed = Parsed::new(text, statement.clone());
@@ -118,13 +127,7 @@ impl Session {
             return Ok(Arc::default());
         }
         let types = &prepared.parameters;
-        let cast = |(argument, to): (_, &DataType)| {
-            // PostgreSQL ignores the length and precision of a parameter's type.
-            let to = &match *to {
-                DataType::Text(_) => DataType::Text(None),
-                DataType::Numeric(_) => DataType::Numeric(None),
-                other => other,
-            };
+        let cast = |(argument, to)| {
             sql!(
                 "CAST({} AS {})",
                 Sql::expression(argument),
