@@ -193,9 +193,9 @@ def main():
     for connection in (ref, dut):
         clear(connection)
     history = []
-    end, transactions = time.monotonic() + a.seconds, 0
+    deadline, transactions = time.monotonic() + a.seconds, 0
     for number in range(a.transactions):
-        if time.monotonic() > end:
+        if time.monotonic() > deadline:
             break
         transactions += 1
         is_open = gen.r.random() < 0.6
