@@ -2,6 +2,8 @@
 //! planning and functions allocate ([`nodedb_types::budget`]).
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::sync::OnceLock;
+use std::thread::Thread;
 
 use nodedb_types::budget::note_allocation;
 
@@ -24,12 +26,14 @@ struct Counting;
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         note_allocation(layout.size() as isize);
+        note_size(layout.size());
         // SAFETY: the caller keeps the contract of this method.
         unsafe { INNER.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         note_allocation(layout.size() as isize);
+        note_size(layout.size());
         // SAFETY: the caller keeps the contract of this method.
         unsafe { INNER.alloc_zeroed(layout) }
     }
@@ -42,8 +46,23 @@ unsafe impl GlobalAlloc for Counting {
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         note_allocation(size as isize - layout.size() as isize);
+        note_size(size);
         // SAFETY: the block is one of `INNER`, with this layout.
         unsafe { INNER.realloc(block, layout, size) }
+    }
+}
+
+/// A block of this size cannot reuse small free blocks, so it adds to the resident memory.
+const LARGE_BYTES: usize = 4 << 20;
+
+static TRIMMER: OnceLock<Thread> = OnceLock::new();
+
+#[inline]
+fn note_size(bytes: usize) {
+    if bytes >= LARGE_BYTES
+        && let Some(trimmer) = TRIMMER.get()
+    {
+        trimmer.unpark();
     }
 }
 
@@ -65,28 +84,46 @@ pub fn limit_free_memory() {
     }
 }
 
-/// Starts a thread that returns glibc's free memory to the system after statements have used much. Without it, small
-/// free blocks stay in the arena of the thread that had them, while the next large statement grows another arena.
-pub fn trim_after_peaks() {
+/// Starts a thread that returns glibc's free memory to the system. Without it, small free blocks stay in the arena of the
+/// thread that had them, while the next large statement grows another arena.
+///
+/// It wakes when a large block is allocated and after statements have used much. It acts only if the process holds more
+/// than half of `limit` bytes.
+pub fn start_trimmer(limit: u64) {
     #[cfg(all(target_env = "gnu", not(feature = "jemalloc")))]
     {
         use std::thread;
-        const DELAY: std::time::Duration = std::time::Duration::from_millis(10);
+        /// Trimming locks the arenas, so it is followed by a pause that is this many times as long.
+        const PAUSE_FACTOR: u32 = 10;
         unsafe extern "C" {
             fn malloc_trim(pad: usize) -> std::ffi::c_int;
         }
-        let trim = || {
+        fn resident_bytes() -> Option<u64> {
+            let status = std::fs::read_to_string("/proc/self/status").ok()?;
+            let line = status
+                .lines()
+                .find_map(|line| line.strip_prefix("VmRSS:"))?;
+            Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
+        }
+        let trim = move || {
             loop {
                 thread::park();
-                // reason: a statement's account is released a moment before the last of its memory.
-                thread::sleep(DELAY);
-                // SAFETY: malloc_trim takes a number and may be called at any time.
-                unsafe { malloc_trim(0) };
+                let start = std::time::Instant::now();
+                if resident_bytes().is_some_and(|bytes| bytes > limit / 2) {
+                    // SAFETY: malloc_trim takes a number and may be called at any time.
+                    unsafe { malloc_trim(0) };
+                }
+                // reason: the pause limits the share of time in which other threads may wait for an arena.
+                thread::sleep(start.elapsed() * PAUSE_FACTOR);
             }
         };
         // The server also works without it.
         if let Ok(handle) = thread::Builder::new().name("trim".to_owned()).spawn(trim) {
-            nodedb_server::unpark_after_peaks(handle.thread().clone());
+            nodedb_server::unpark_after_peaks(
+                TRIMMER.get_or_init(|| handle.thread().clone()).clone(),
+            );
         }
     }
+    #[cfg(not(all(target_env = "gnu", not(feature = "jemalloc"))))]
+    let _ = limit;
 }

@@ -61,7 +61,7 @@ pub fn run(arguments: &ArgMatches) -> Result<()> {
         ..config
     };
     log::start(&config.log).map_err(|failure| explained(&failure))?;
-    crate::allocator::trim_after_peaks();
+    crate::allocator::start_trimmer(nodedb_server::memory::of_node(&config));
     let served = serve(&config);
     log::flush();
     served
