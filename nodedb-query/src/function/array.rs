@@ -106,15 +106,23 @@ fn joined(values: &[Value], returns: &DataType) -> Result<Value> {
     if left.is_null() && right.is_null() {
         return Ok(Value::Null);
     }
-    made(&[items(left)?, items(right)?].concat(), returns)
+    chained(items(left)?, items(right)?, returns)
+}
+
+/// An array of the elements of both lists. They are moved: a copy would double the memory before it is charged.
+fn chained(mut first: Vec<Value>, second: Vec<Value>, returns: &DataType) -> Result<Value> {
+    nodedb_types::budget::reserve(size_of_val(&second[..]));
+    first.reserve_exact(second.len());
+    first.extend(second);
+    made(&first, returns)
 }
 
 fn appended(values: &[Value], returns: &DataType) -> Result<Value> {
-    arguments!(values, array, item => made(&[items(array)?, vec![item.clone()]].concat(), returns))
+    arguments!(values, array, item => chained(items(array)?, vec![item.clone()], returns))
 }
 
 fn prepended(values: &[Value], returns: &DataType) -> Result<Value> {
-    arguments!(values, item, array => made(&[vec![item.clone()], items(array)?].concat(), returns))
+    arguments!(values, item, array => chained(vec![item.clone()], items(array)?, returns))
 }
 
 /// Whether two elements are equal, NULL to NULL.
