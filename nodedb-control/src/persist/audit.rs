@@ -210,7 +210,7 @@ pub fn seal_soon(worker: &Rc<Worker>) {
     }));
 }
 
-/// Seals what is left. The node stops, and its sessions have ended.
+/// Seals the remaining audit rows at shutdown, after all sessions have ended.
 pub async fn close(worker: &Worker) {
     if let Err(failure) = seal_all(worker).await {
         // The next start does it.

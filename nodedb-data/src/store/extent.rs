@@ -361,7 +361,7 @@ mod tests {
         while let Some((first, len)) = map.take_run(from) {
             found.push((first, len));
             from = first + len;
-            // Others take what is left meanwhile.
+            // Other writers may use the remaining space meanwhile.
             let other = map.allocate(1).unwrap();
             assert!(!(first..first + len).contains(&other));
             map.put_back(first, len);

@@ -1,7 +1,7 @@
 //! Change streams: `CREATE`, `DROP`, and `SELECT columns FROM STREAM name [SINCE ts] [LIMIT n]`.
 //!
-//! The word after `FROM` tells it from a query: a collection may be called `stream`, so the name of
-//! a change stream must follow that is not the beginning of another clause. The columns are names
+//! A table may be called `stream`. So `FROM STREAM` reads a change stream only if a name follows that
+//! does not begin another clause. The columns are names
 //! or `*`; whatever else a query may have is refused (0A000), not misread.
 
 use nodedb_types::Failure;
