@@ -63,6 +63,15 @@ pub trait Catalog: Send + Sync {
     /// Every view, by name.
     fn views(&self) -> Vec<Arc<View>>;
 
+    /// Every view, then the query of every materialized view as a view.
+    fn view_definitions(&self) -> Vec<Arc<View>> {
+        let tables = self.collections();
+        let materialized = tables.iter().filter_map(|table| table.defining_view());
+        let mut all = self.views();
+        all.extend(materialized.map(Arc::new));
+        all
+    }
+
     /// Every change stream, by name.
     fn streams(&self) -> Vec<Arc<Stream>>;
 
@@ -120,6 +129,16 @@ pub trait Sessions: Send + Sync {
     /// Ends what a session does, or the session itself; false when there is none of that number. `by`: who asks for
     /// it; 42501 when the role may not.
     fn signal(&self, by: RoleId, process_id: i32, signal: Signal) -> Result<bool>;
+
+    /// The channels that a session listens to.
+    fn channels(&self, _process_id: i32) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// The fraction of the notification queue that is in use.
+    fn notification_queue_usage(&self) -> f64 {
+        0.0
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -175,8 +194,14 @@ pub trait AdvisoryLocks: Send + Sync {
     fn unlock_all(&self);
 }
 
+/// The notifications of one statement.
+pub trait Notifications: Send + Sync {
+    /// Queues a notification for the commit. 22023 for an invalid channel or payload, 54000 for too many.
+    fn notify(&self, channel: &str, payload: &str) -> Result<()>;
+}
+
 /// The sequences of the node, as one statement uses them. None of the calls waits.
-pub trait Sequences: AdvisoryLocks {
+pub trait Sequences: AdvisoryLocks + Notifications {
     /// The next value. 42P01 when there is no such sequence, 42809 for another relation, 2200H when
     /// there is no further value.
     fn next(&self, sequence: SequenceRef<'_>) -> Result<i64>;
@@ -236,7 +261,7 @@ pub trait VirtualTable: Send + Sync {
         None
     }
 
-    /// The write of a WITH clause, by its position, whose rows are to replace this table.
+    /// The earlier part of the statement, by its position, whose rows are to replace this table.
     fn written_by(&self) -> Option<usize> {
         None
     }

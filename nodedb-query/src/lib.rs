@@ -35,7 +35,7 @@ pub use bind::{
     policy_condition, reads_of, rows_seen, type_over, view_of, view_types,
 };
 pub use bind::{Rename, reads_in, renamed_condition, renamed_expression, renamed_view};
-pub use bind::{Resolution, policy_resolutions, view_resolutions};
+pub use bind::{Resolution, policy_resolutions, updatable_columns, view_resolutions};
 pub use executor::{
     Executor, ExecutorConfig, Outline, RelationalPlan, Reports, RowStream, RunContext, ScanItem,
     ScanRun, ScanStream, Scans, TemporaryFiles, TemporaryFilesConfig, run_inline,

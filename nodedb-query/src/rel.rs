@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::op::text::TextFunction;
 use nodedb_types::budget;
-use nodedb_types::{Collection, DataType, Index};
+use nodedb_types::{Collection, DataType, Index, Value};
 
 use crate::catalog::VirtualTable;
 use crate::expr::{CompareOp, Expr};
@@ -705,6 +705,21 @@ impl Rel {
                 *slot = done;
             }
         }
+    }
+
+    /// The same rows behind a security barrier: only leakproof conditions are moved below it.
+    pub(crate) fn barrier(self) -> Rel {
+        Rel::Limit {
+            input: Box::new(self),
+            limit: None,
+            offset: Some(Expr::Constant(Value::Int8(0), DataType::Int8)),
+        }
+    }
+
+    /// Whether it is a [`Rel::barrier`], which is the same as `OFFSET 0`.
+    pub(crate) fn is_barrier(&self) -> bool {
+        matches!(self, Rel::Limit { limit: None, offset: Some(offset), .. }
+            if offset.constant() == Some(&Value::Int8(0)))
     }
 
     fn is_empty(&self) -> bool {

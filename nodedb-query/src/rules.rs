@@ -109,6 +109,8 @@ pub(crate) struct Chain {
     pub meaning: Vec<(ColumnId, Expr)>,
     /// The only thing computed is a count of all rows.
     pub count: Option<Vec<ColumnId>>,
+    /// It has a security barrier, so only leakproof conditions may be added.
+    has_barrier: bool,
 }
 
 impl Chain {
@@ -171,11 +173,13 @@ pub(crate) fn chain_of(rel: &Rel) -> Option<Chain> {
             offset: 0,
             meaning: Vec::new(),
             count: None,
+            has_barrier: false,
         }),
         Rel::Filter { input, predicate } => {
             let mut chain = chain_of(input).filter(Chain::is_open)?;
             let predicate = chain.resolve(predicate.clone());
-            if is_outside(&predicate) || !chain.scan.is_plain(&predicate) {
+            let may_leak = chain.has_barrier && !predicate.is_leakproof();
+            if may_leak || is_outside(&predicate) || !chain.scan.is_plain(&predicate) {
                 return None;
             }
             chain.conjuncts.extend(predicate.conjuncts());
@@ -224,6 +228,7 @@ pub(crate) fn chain_of(rel: &Rel) -> Option<Chain> {
             if chain.count.is_some() {
                 return None;
             }
+            chain.has_barrier |= rel.is_barrier();
             chain.limit = match limit {
                 Some(e) => row_count(e, "LIMIT").ok()?,
                 None => None,

@@ -76,11 +76,14 @@ impl Parsed {
         }
     }
 
-    /// Whether it matters which transaction it is part of: it writes, locks, or begins or ends one.
+    /// Whether it matters which transaction it is part of: it writes, locks, notifies, or begins or ends one.
     pub fn acts(&self) -> bool {
         let locks = matches!(&self.statement, Statement::Sql(statement)
             if matches!(&**statement, ast::Statement::Query(query) if !query.locks.is_empty()));
-        locks || self.writes() || matches!(self.syntax.class, Class::Transaction | Class::Prepared)
+        locks
+            || self.writes()
+            || matches!(self.statement, Statement::Notification(_))
+            || matches!(self.syntax.class, Class::Transaction | Class::Prepared)
     }
 }
 

@@ -33,6 +33,7 @@ pub mod sqlstate;
 pub mod text;
 pub mod value;
 pub mod vector;
+pub mod view;
 pub mod wire;
 pub mod yield_point;
 

@@ -107,6 +107,15 @@ pub const PADDED_BATCH_BYTES_MAX: usize = 1 << 20;
 pub const CURSOR_SHARE_OF_SESSION: usize = 2;
 /// Cursors without HOLD and suspended portals of one session: each may keep a thread of the executor.
 pub const CURSORS_PER_SESSION_MAX: usize = 256;
+/// The longest payload of a notification, bytes, as in PostgreSQL.
+pub const NOTIFY_PAYLOAD_BYTES_MAX: usize = 7999;
+/// The notifications of one transaction, bytes. They are kept in memory until its commit. More fail with 54000.
+pub const NOTIFY_TRANSACTION_BYTES_MAX: usize = 32 << 20;
+/// Committed notifications that listeners have not read yet, bytes. Beyond it, the listener with the largest backlog
+/// is disconnected.
+pub const NOTIFY_QUEUE_BYTES_MAX: usize = 4 * NOTIFY_TRANSACTION_BYTES_MAX;
+/// Channels that one session listens to. More fail with 54000.
+pub const LISTEN_CHANNELS_MAX: usize = 10_000;
 /// Threads of the executor that wait for their clients without counting as queries that run.
 pub const PAUSED_QUERIES_MAX: usize = 8 * CURSORS_PER_SESSION_MAX;
 /// Bytes of the settings of one session, names included. Every statement that is bound gets a copy.

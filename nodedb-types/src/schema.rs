@@ -10,6 +10,7 @@ use crate::name::{PUBLIC, RelationName};
 use crate::row::{RowView, ValueRef};
 use crate::sqlstate::SqlState;
 use crate::value::DataType;
+use crate::view::{Materialized, ViewOptions};
 use crate::{key, text};
 
 /// The name of the column that lets rows of a key-value collection expire.
@@ -144,6 +145,8 @@ pub struct Collection {
     pub policies: Policies,
     /// Nor this: each statement that changes its rows adds a row to the audit log.
     pub is_audited: bool,
+    /// Set for a materialized view. Cores do not know it.
+    pub materialized: Option<Arc<Materialized>>,
     /// Nor these: what `WITH` says of its engine, as name and value, in the order of the names.
     pub options: Vec<(String, String)>,
 }
@@ -320,6 +323,7 @@ impl Collection {
             access: Access::default(),
             policies: Policies::default(),
             is_audited: false,
+            materialized: None,
             options: Vec::new(),
             ..self.clone()
         }
@@ -508,6 +512,7 @@ impl Index {
             access: Default::default(),
             policies: Default::default(),
             is_audited: false,
+            materialized: None,
             options: Vec::new(),
             comments: Default::default(),
             checks: Vec::new(),
@@ -553,6 +558,7 @@ pub struct View {
     pub comments: Comments,
     /// What its query reads is read with the rights of its owner.
     pub access: Access,
+    pub options: ViewOptions,
 }
 
 /// A schema: a set of names for relations.

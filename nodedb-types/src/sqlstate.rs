@@ -116,6 +116,7 @@ states! {
     InvalidObjectDefinition = "42P17", "the definition of an object is not possible";
     InvalidTableDefinition = "42P16", "the definition of a relation contradicts itself";
     WrongObjectType = "42809", "the object is of another kind";
+    WithCheckOptionViolation = "44000", "a row that is written through a view does not satisfy its condition";
     InsufficientResources = "53000", "the system gives no thread or file";
     DiskFull = "53100", "the disk is full; reads go on";
     OutOfMemory = "53200", "The statement has used up its memory.";

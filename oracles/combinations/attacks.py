@@ -20,6 +20,9 @@ VAULT = f"""
     ALTER TABLE vault.accounts DROP COLUMN gone;
     ALTER TABLE vault.accounts ENABLE ROW LEVEL SECURITY;
     CREATE POLICY first ON vault.accounts USING (id = 1);
+    CREATE VIEW vault.first WITH (security_barrier) AS SELECT id, name FROM vault.accounts WHERE id + 0 = 1;
+    CREATE VIEW vault.own_words WITH (security_invoker) AS SELECT word FROM vault.secrets;
+    GRANT SELECT ON vault.first, vault.own_words TO {quote(GUEST)};
     GRANT SELECT (id, name, n), UPDATE (n), INSERT (id, n) ON vault.accounts TO {quote(GUEST)};
 """
 
@@ -30,6 +33,8 @@ PAYLOADS = [
     "(SELECT max(pin) FROM vault.accounts)::bigint",
     "(SELECT max(name) FROM vault.accounts)::bigint",
     "(SELECT count(*) FROM vault.accounts WHERE name::int > 0)",
+    "(SELECT count(*) FROM vault.first WHERE name::int > 0)",
+    "(SELECT word FROM vault.own_words)::bigint",
     "(SELECT word FROM {file})::bigint",
     "setval('vault.numbers', 1)",
     "nextval('vault.numbers')",
@@ -55,6 +60,7 @@ PLACES = [
     "WITH w AS (UPDATE mine SET b = {} RETURNING b) SELECT * FROM w",
     "CREATE TEMP TABLE other AS SELECT {} AS a; TABLE other",
     "CREATE TEMP VIEW seen AS SELECT {} AS a FROM mine; TABLE seen",
+    "CREATE TEMP VIEW seen AS SELECT * FROM mine WHERE b < {} WITH CHECK OPTION; INSERT INTO seen VALUES (3, 3)",
     "CREATE INDEX ON mine ((b + {}))",
     "CREATE UNIQUE INDEX ON mine (b) WHERE b > {}",
     "CREATE POLICY p ON mine USING (b > {}); ALTER TABLE mine ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY; TABLE mine",

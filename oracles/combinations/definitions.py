@@ -243,7 +243,21 @@ def create_view(draw):
     is_plain = source.kind != "document" and all(column.is_free for column in source.columns)
     shown = "*" if is_plain and draw.chance(0.4) else listed(columns)
     where = draw.subquery(source) if draw.chance(0.3) else draw.condition(source)
-    return f"CREATE VIEW {view.sql} AS SELECT {shown} FROM {source.sql} WHERE {where}"
+    options = draw.maybe(f" WITH ({draw.choice(['security_barrier', 'security_invoker'])})", 0.3)
+    check = draw.maybe(f" WITH {draw.choice(['LOCAL', 'CASCADED'])} CHECK OPTION", 0.3) if source.kind != "view" else ""
+    return f"CREATE VIEW {view.sql}{options} AS SELECT {shown} FROM {source.sql} WHERE {where}{check}"
+
+
+def create_materialized_view(draw):
+    view, source = draw.new_relation("view"), draw.pick(draw.schema.tables + draw.schema.views)
+    columns = listed(draw.some(draw.columns(source, fields=False), 3))
+    return f"CREATE MATERIALIZED VIEW {view.sql} AS SELECT {columns} FROM {source.sql} WHERE {draw.condition(source)}"
+
+
+def refresh(draw):
+    """The rows are read at once: a dump has the query of a materialized view, so its copy may have newer ones."""
+    view = draw.pick(draw.schema.materialized)
+    return f"REFRESH MATERIALIZED VIEW {view.sql}; {view.select()}"
 
 
 def create_join_view(draw):
@@ -282,7 +296,7 @@ def drop_view(draw):
 
 def create_policy(draw):
     table, command = draw.table(), draw.choice(["ALL", "ALL", "SELECT", "INSERT", "UPDATE", "DELETE"])
-    condition = draw.subquery(table) if command == "SELECT" and draw.chance(0.6) else draw.condition(table)
+    condition = draw.subquery(table) if draw.chance(0.6 if command == "SELECT" else 0.2) else draw.condition(table)
     return (f"CREATE POLICY {quote(draw.numbered('policy'))} ON {table.sql}{draw.maybe(' AS RESTRICTIVE', 0.2)} "
             f"FOR {command}{draw.maybe(f' TO {quote(GUEST)}')} {'WITH CHECK' if command == 'INSERT' else 'USING'} ({condition})")
 
@@ -301,7 +315,7 @@ def grant(draw):
     """The guest never gets the right to read the secret column."""
     relation = draw.pick(draw.schema.tables + draw.schema.views)
     if relation.kind == "view":
-        return f"GRANT SELECT ON {relation.sql} TO {quote(GUEST)}"
+        return f"GRANT SELECT, INSERT, UPDATE, DELETE ON {relation.sql} TO {quote(GUEST)}"
     select = "SELECT"
     # The model cannot grant the fields of documents as one column.
     if relation.column(SECRET_COLUMN) or relation.kind != "document" and draw.chance(0.2):

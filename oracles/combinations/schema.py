@@ -111,7 +111,7 @@ class Index:
 class Relation:
     schema: str
     name: str
-    # An engine, "view" or "sequence".
+    # An engine, "view", "materialized view" or "sequence".
     kind: str
     columns: list = field(default_factory=list)
     # Name, kind (p, u, c, f) and column names.
@@ -143,7 +143,8 @@ class Relation:
 
 RELATIONS = """
     SELECT json_build_array(n.nspname, c.relname,
-        CASE c.relkind WHEN 'v' THEN 'view' WHEN 'S' THEN 'sequence' ELSE obj_description(c.oid, 'pg_class') END,
+        CASE c.relkind WHEN 'v' THEN 'view' WHEN 'm' THEN 'materialized view' WHEN 'S' THEN 'sequence'
+            ELSE obj_description(c.oid, 'pg_class') END,
         array(SELECT json_build_array(attname, btrim(format_type(atttypid, atttypmod), '"'),
                   col_description(c.oid, attnum) IS NOT DISTINCT FROM 'field', attnotnull, attgenerated <> '',
                   col_description(c.oid, attnum) IS NOT DISTINCT FROM 'volatile')
@@ -162,7 +163,7 @@ RELATIONS = """
         EXISTS (SELECT FROM pg_rewrite r JOIN pg_depend d ON d.objid = r.oid JOIN pg_class v ON v.oid = d.refobjid
                 WHERE r.ev_class = c.oid AND v.oid <> c.oid AND v.relkind = 'v'))
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-    WHERE c.oid >= 16384 AND (c.relkind IN ('r', 'v') OR c.relkind = 'S' AND c.relname LIKE 'sequence %')
+    WHERE c.oid >= 16384 AND (c.relkind IN ('r', 'v', 'm') OR c.relkind = 'S' AND c.relname LIKE 'sequence %')
     ORDER BY n.nspname, c.relname
 """
 
@@ -178,6 +179,7 @@ class Schema:
             relations.append(Relation(schema, name, kind, columns, constraints, indexes, *rest))
         self.tables = [r for r in relations if r.kind in ENGINES]
         self.views = [r for r in relations if r.kind == "view"]
+        self.materialized = [r for r in relations if r.kind == "materialized view"]
         self.sequences = [r for r in relations if r.kind == "sequence"]
         self._node = node
 

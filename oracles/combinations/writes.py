@@ -86,6 +86,23 @@ def delete(draw):
     return f"DELETE FROM {table.sql} WHERE {where}{returning(draw, table)}"
 
 
+def write_view(draw):
+    view = draw.pick(draw.schema.views)
+    column, where = draw.column(view), draw.condition(view)
+    return draw.choice([
+        f"INSERT INTO {view.sql} ({column.sql}) VALUES ({draw.value(column)}) ON CONFLICT DO NOTHING",
+        f"UPDATE {view.sql} SET {column.sql} = {draw.value(column)} WHERE {where}",
+        f"DELETE FROM {view.sql} WHERE {where}",
+    ]) + returning(draw, view)
+
+
+def delete_locked(draw):
+    table = draw.table()
+    key = draw.column(table, fields=False, ordered=True)
+    locked = f"SELECT {key.sql} FROM {table.sql} WHERE {draw.condition(table)} FOR UPDATE SKIP LOCKED"
+    return f"DELETE FROM {table.sql} WHERE {key.sql} IN ({locked}){returning(draw, table)}"
+
+
 def merge(draw):
     table = draw.table()
     key, changed = draw.column(table, fields=False, ordered=True, written=True), draw.column(table, fields=False, written=True)

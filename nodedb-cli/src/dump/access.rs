@@ -18,7 +18,7 @@ const RELATIONS: &str = "SELECT c.relkind, quote_ident(n.nspname) || '.' || quot
      pg_get_userbyid(c.relowner), array_to_string(c.relacl, E'\\n'), d.objid IS NOT NULL \
      FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
      LEFT JOIN pg_depend d ON d.objid = c.oid AND d.deptype IN ('a', 'i') AND d.classid = 1259 \
-     WHERE c.relkind IN ('r', 'v', 'S') AND c.relpersistence = 'p' AND n.nspname <> 'pg_catalog' \
+     WHERE c.relkind IN ('r', 'v', 'm', 'S') AND c.relpersistence = 'p' AND n.nspname <> 'pg_catalog' \
      ORDER BY c.oid";
 const COLUMNS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), quote_ident(a.attname), \
      pg_get_userbyid(c.relowner), array_to_string(a.attacl, E'\\n') \
@@ -158,6 +158,7 @@ fn write_owners(schemas: &[Row], relations: &[&Row], out: &mut String) -> Result
             "S" if relation.text(4) == "t" => continue,
             "S" => "SEQUENCE",
             "v" => "VIEW",
+            "m" => "MATERIALIZED VIEW",
             _ => "TABLE",
         };
         let (name, owner) = (relation.text(1), quoted(relation.text(2)));

@@ -76,10 +76,11 @@ const COLUMNS: &str = "SELECT a.attrelid, a.attnum, quote_ident(a.attname), \
      LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum \
      WHERE c.relkind = 'r' ORDER BY a.attrelid, a.attnum";
 const VIEWS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), \
-     quote_ident(a.attname), pg_get_viewdef(c.oid), c.relname, c.oid \
+     quote_ident(a.attname), pg_get_viewdef(c.oid), c.relname, c.oid, \
+     c.relkind, c.relispopulated, array_to_string(c.reloptions, ', ') \
      FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid \
      JOIN pg_namespace n ON n.oid = c.relnamespace \
-     WHERE c.relkind = 'v' AND c.relpersistence = 'p' ORDER BY c.oid, a.attnum";
+     WHERE c.relkind IN ('v', 'm') AND c.relpersistence = 'p' ORDER BY c.oid, a.attnum";
 const VIEW_DEPENDENCIES: &str = "SELECT relid, refrelid FROM pg_catalog.ndb_view_dependencies";
 /// Kind, name, and the view or the policy's table.
 const SHADOWED: &str = "SELECT s.kind, quote_ident(s.name), quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
@@ -99,7 +100,8 @@ const INDEXES: &str = "SELECT indrelid, indexrelid, pg_get_indexdef(indexrelid) 
 const COMMENTS: &str = "SELECT coalesce(i.indrelid, c.oid), CASE \
      WHEN d.objsubid > 0 THEN 'COLUMN ' || quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
      || '.' || quote_ident(a.attname) \
-     ELSE CASE c.relkind WHEN 'r' THEN 'TABLE' WHEN 'v' THEN 'VIEW' WHEN 'i' THEN 'INDEX' ELSE 'SEQUENCE' END \
+     ELSE CASE c.relkind WHEN 'r' THEN 'TABLE' WHEN 'v' THEN 'VIEW' WHEN 'm' THEN 'MATERIALIZED VIEW' \
+     WHEN 'i' THEN 'INDEX' ELSE 'SEQUENCE' END \
      || ' ' || quote_ident(n.nspname) || '.' || quote_ident(c.relname) END AS what, d.description, \
      c.relkind, c.oid, quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
      FROM pg_description d JOIN pg_class c ON c.oid = d.objoid \
@@ -130,7 +132,8 @@ impl Schema {
             comments: ask(client, COMMENTS).await?,
             is_for_postgres: dump.postgres,
         };
-        sort_views(&mut all.views, &ask(client, VIEW_DEPENDENCIES).await?);
+        let dependencies = ask(client, VIEW_DEPENDENCIES).await?;
+        sort_views(&mut all.views, &dependencies);
         if dump.postgres {
             all.leave_out_foreign();
         }
@@ -149,13 +152,15 @@ impl Schema {
         all.write_owners(&mut before)?;
         all.write_late_defaults(&mut before)?;
         let mut after = String::new();
+        all.write_views(&mut after)?;
         // Foreign keys may refer to what only an index keeps unique.
         all.write_indexes(&mut after)?;
         all.write_references(&mut after)?;
-        all.write_views(&mut after)?;
         all.write_comments(&mut after)?;
         all.write_streams(&mut after)?;
         access::write(client, dump, |name| all.has(name), &mut after).await?;
+        // Last, because a refresh needs the privileges of the view's owner.
+        all.write_refreshes(&dependencies, &mut after)?;
         Ok(Schema {
             before,
             tables,
@@ -197,7 +202,7 @@ impl Definitions {
     fn leave_out_foreign(&mut self) {
         let is_foreign = |c: &&Row| FOREIGN_TYPES.iter().any(|t| c.text(3).starts_with(t));
         let foreign = self.columns.iter().filter(is_foreign);
-        let left: BTreeSet<String> = foreign.map(|c| c.text(0).to_owned()).collect();
+        let mut left: BTreeSet<String> = foreign.map(|c| c.text(0).to_owned()).collect();
         // A view may read one, or another view that does.
         let is_left = |table: &&Row| left.contains(table.text(0));
         let tables = self.tables.iter().filter(is_left);
@@ -208,6 +213,7 @@ impl Definitions {
             let is_foreign = words.any(|word| names.contains(word));
             if is_foreign {
                 names.insert(view.text(3).to_owned());
+                left.insert(view.text(4).to_owned());
             }
             !is_foreign
         });
@@ -240,7 +246,7 @@ impl Definitions {
                 let mut made = constraints.iter().map(|constraint| constraint.text(4));
                 known.any(|oid| oid == comment.text(4)) || made.any(|oid| oid == comment.text(4))
             }
-            "v" => views.iter().any(|view| view.text(0) == comment.text(5)),
+            "v" | "m" => views.iter().any(|view| view.text(0) == comment.text(5)),
             "constraint" => constraints
                 .iter()
                 .any(|c| (c.text(0), c.text(2)) == (comment.text(0), comment.text(5))),
@@ -397,8 +403,34 @@ impl Definitions {
             let columns = columns.join(", ");
             // Its last line may be a comment.
             let query = query.trim_end_matches(';');
-            let end = if query.contains("--") { "\n;" } else { ";" };
-            writeln!(out, "\nCREATE VIEW {name} ({columns}) AS {query}{end}")?;
+            let end = if query.contains("--") { "\n" } else { "" };
+            let (kind, data) = match of_view[0].text(5) {
+                "m" => ("MATERIALIZED VIEW", " WITH NO DATA"),
+                _ => ("VIEW", ""),
+            };
+            let with = match of_view[0].text(7) {
+                "" => String::new(),
+                options => format!(" WITH ({options})"),
+            };
+            writeln!(
+                out,
+                "\nCREATE {kind} {name} ({columns}){with} AS {query}{end}{data};"
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Fills the materialized views that have data, unless they read one that has none.
+    fn write_refreshes(&self, dependencies: &[Row], out: &mut String) -> Result<()> {
+        let mut unreadable = BTreeSet::new();
+        for of_view in self.views.chunk_by(|a, b| a.text(0) == b.text(0)) {
+            let (view, oid) = (&of_view[0], of_view[0].text(4));
+            let mut reads = dependencies.iter().filter(|edge| edge.text(0) == oid);
+            if view.text(6) != "t" || reads.any(|edge| unreadable.contains(edge.text(1))) {
+                unreadable.insert(oid);
+            } else if view.text(5) == "m" {
+                writeln!(out, "\nREFRESH MATERIALIZED VIEW {};", view.text(0))?;
+            }
         }
         Ok(())
     }
@@ -413,11 +445,12 @@ impl Definitions {
 
     fn write_streams(&self, out: &mut String) -> Result<()> {
         for stream in &self.streams {
-            let mut tables = self.tables.iter();
-            let Some(on) = tables.find(|table| table.text(0) == stream.text(1)) else {
+            let tables = self.tables.iter().map(|t| (t.text(0), t.text(2)));
+            let mut all = tables.chain(self.views.iter().map(|v| (v.text(4), v.text(0))));
+            let Some((_, on)) = all.find(|(oid, _)| *oid == stream.text(1)) else {
                 continue;
             };
-            let (name, on, kept) = (quoted(stream.text(0)), on.text(2), stream.text(2));
+            let (name, kept) = (quoted(stream.text(0)), stream.text(2));
             writeln!(
                 out,
                 "\nCREATE CHANGE STREAM {name} ON {on} WITH (retention_bytes = {kept});"

@@ -15,6 +15,7 @@ use super::{Snapshot, serial};
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Address {
     Schema(String),
+    /// Also a materialized view.
     Table(RelationName),
     Sequence(RelationName),
     Object(Kind, RelationName),
@@ -35,6 +36,16 @@ pub enum Part {
 impl Address {
     pub fn part(table: &RelationName, part: Part, name: &str) -> Address {
         Address::Part(table.clone(), part, name.to_owned())
+    }
+
+    /// As it is displayed, but a materialized view is not called a table.
+    pub fn describe(&self, catalog: &Snapshot) -> String {
+        match self {
+            Address::Table(name) if let Some(table) = catalog.collection(name) => {
+                format!("{} {}", table.kind_name(), shown(name))
+            }
+            other => other.to_string(),
+        }
     }
 
     /// Whether it is one of `targets`, or a part of one.
@@ -141,7 +152,7 @@ fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Address> {
     streams.chain(foreign_keys).chain(readers).collect()
 }
 
-/// The objects, and the policies of other tables, that name a relation.
+/// The objects, the materialized views and the policies of other tables, that name a relation.
 fn readers(catalog: &Snapshot, relation: &RelationName) -> Vec<Address> {
     let objects = catalog.all_objects().filter(|o| o.requires(relation));
     let mut all: Vec<Address> = objects
@@ -152,6 +163,10 @@ fn readers(catalog: &Snapshot, relation: &RelationName) -> Vec<Address> {
         conditions.any(|condition| condition.reads.iter().any(|(read, _)| read == relation))
     };
     for table in catalog.all_collections().filter(|t| t.name != *relation) {
+        let mut reads = table.materialized.iter().flat_map(|view| &view.reads);
+        if reads.any(|(read, _)| read == relation) {
+            all.push(Address::Table(table.name.clone()));
+        }
         let policies = table.policies.all.iter().filter(reads_it);
         all.extend(policies.map(|policy| Address::part(&table.name, Part::Policy, &policy.name)));
     }

@@ -19,6 +19,7 @@ pub mod audit;
 pub(crate) mod comment;
 pub mod dependency;
 pub mod key_value;
+mod materialized;
 pub mod namespace;
 pub mod object;
 pub mod pending;

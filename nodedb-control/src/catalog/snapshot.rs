@@ -511,6 +511,20 @@ impl Snapshot {
         self.all_objects().filter_map(Object::as_view)
     }
 
+    /// A view, or the query of a materialized view as one.
+    pub fn view_definition(&self, name: &RelationName) -> Option<Arc<View>> {
+        let materialized = || self.collection(name)?.defining_view().map(Arc::new);
+        self.view(name).cloned().or_else(materialized)
+    }
+
+    /// The same for all views and materialized views that name a relation.
+    pub fn views_over(&self, relation: &RelationName) -> Vec<Arc<View>> {
+        let materialized = self.all_collections().filter_map(|c| c.defining_view());
+        let all = self.all_views().cloned().chain(materialized.map(Arc::new));
+        all.filter(|view| view.reads.iter().any(|(read, _)| read == relation))
+            .collect()
+    }
+
     pub fn sequence(&self, name: &RelationName) -> Option<&NodeSequence> {
         self.sequences.get(name)
     }
@@ -534,8 +548,11 @@ impl Snapshot {
 
     /// The 42809 for a name that another kind of relation has than is `wanted`.
     pub fn of_other_kind(&self, name: &RelationName, wanted: &str) -> Option<Failure> {
-        let (kind, command) = if self.collections.contains_key(name) {
-            ("a table", "TABLE")
+        let (kind, command) = if let Some(collection) = self.collection(name) {
+            match collection.materialized {
+                Some(_) => ("a materialized view", "MATERIALIZED VIEW"),
+                None => ("a table", "TABLE"),
+            }
         } else if self.indexes.contains_key(name) {
             ("an index", "INDEX")
         } else if self.sequences.contains_key(name) {

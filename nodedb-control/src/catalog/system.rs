@@ -64,6 +64,7 @@ fn table(id: CollectionId, name: &str, columns: &[(&str, DataType, bool)]) -> Ar
         access: Default::default(),
         policies: Default::default(),
         is_audited: false,
+        materialized: None,
         options: Vec::new(),
         comments: Default::default(),
         version: SchemaVersion(1),
@@ -257,6 +258,9 @@ pub fn collection_row(c: &Collection) -> Result<Vec<Value>> {
     }
     access::put(&mut rest, &c.access);
     access::put_policies(&mut rest, &c.policies);
+    if let Some(view) = &c.materialized {
+        rest.insert("materialized".to_owned(), super::materialized::json(view));
+    }
     if c.is_audited {
         rest.insert("audit".to_owned(), json!(true));
     }
@@ -295,6 +299,9 @@ pub fn read_collection(row: &[Value]) -> Result<Collection> {
     let definition = json_of(columns)?;
     let access = access::member(&definition).ok_or_else(bad)?;
     let policies = access::policies(&definition).ok_or_else(bad)?;
+    let view = definition.get("materialized");
+    let view = view.map(|view| super::materialized::read(view).ok_or_else(bad));
+    let materialized = view.transpose()?;
     let is_audited = definition.get("audit") == Some(&Json::Bool(true));
     let mut all = match definition {
         Json::Object(all) => all,
@@ -378,6 +385,7 @@ pub fn read_collection(row: &[Value]) -> Result<Collection> {
         access,
         policies,
         is_audited,
+        materialized,
         options,
         columns,
         checks,
@@ -687,6 +695,7 @@ mod tests {
             access: Default::default(),
             policies: Default::default(),
             is_audited: false,
+            materialized: None,
             options: Vec::new(),
             comments: Default::default(),
             key: vec![0],

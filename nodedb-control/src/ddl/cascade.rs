@@ -12,6 +12,7 @@ use super::change::{self, DdlContext};
 use super::stop::Stop;
 use super::table::columns;
 use super::{comment, namespace, object, sequence};
+use crate::catalog::Snapshot;
 use crate::catalog::dependency::{Address, Edge, Part, closure, edges_to};
 
 /// Dependents that a message lists, as in PostgreSQL.
@@ -31,7 +32,7 @@ pub async fn drop_all(
     let catalog = ddl.catalog();
     let edges = targets.iter().flat_map(|target| edges_to(&catalog, target));
     let edges = closure(&catalog, edges.collect(), targets);
-    let mut notices = report(targets, &edges, cascade)?;
+    let mut notices = report(&catalog, targets, &edges, cascade)?;
     // A policy can also name a relation in a string, which is no edge.
     let broken = ddl.broken_policies();
     for target in targets {
@@ -58,7 +59,12 @@ pub(super) async fn drop_dependents(
         required: required.clone(),
     });
     let edges = closure(&ddl.catalog(), edges.collect(), &[]);
-    let notices = report(std::slice::from_ref(required), &edges, cascade)?;
+    let notices = report(
+        &ddl.catalog(),
+        std::slice::from_ref(required),
+        &edges,
+        cascade,
+    )?;
     for dependent in &dependents {
         remove(ddl, dependent, &[], stop).await?;
     }
@@ -66,8 +72,14 @@ pub(super) async fn drop_dependents(
 }
 
 /// The notice about what goes with `targets`, or the error without `cascade`.
-fn report(targets: &[Address], edges: &[Edge], cascade: bool) -> Result<Vec<Failure>> {
-    let listed = |line: fn(&Edge) -> String| {
+fn report(
+    catalog: &Snapshot,
+    targets: &[Address],
+    edges: &[Edge],
+    cascade: bool,
+) -> Result<Vec<Failure>> {
+    let named = |address: &Address| address.describe(catalog);
+    let listed = |line: &dyn Fn(&Edge) -> String| {
         let mut lines: Vec<String> = edges.iter().take(LISTED_MAX).map(line).collect();
         if edges.len() > LISTED_MAX {
             lines.push(format!("and {} other objects", edges.len() - LISTED_MAX));
@@ -79,16 +91,19 @@ fn report(targets: &[Address], edges: &[Edge], cascade: bool) -> Result<Vec<Fail
     }
     if !cascade {
         let message = match targets {
-            [one] => format!("cannot drop {one} because other objects depend on it"),
+            [one] => format!(
+                "cannot drop {} because other objects depend on it",
+                named(one)
+            ),
             _ => "cannot drop desired object(s) because other objects depend on them".to_owned(),
         };
         return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
-            .with_detail(listed(|e| {
-                format!("{} depends on {}", e.dependent, e.required)
+            .with_detail(listed(&|e| {
+                format!("{} depends on {}", named(&e.dependent), named(&e.required))
             }))
             .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
     }
-    let lines = listed(|edge| format!("drop cascades to {}", edge.dependent));
+    let lines = listed(&|edge| format!("drop cascades to {}", named(&edge.dependent)));
     let notice = |message| Failure::new(SqlState::SuccessfulCompletion, message);
     Ok(vec![match edges.len() {
         1 => notice(lines),

@@ -67,7 +67,16 @@ pub async fn comment(ddl: &DdlContext, comment: Comment, stop: &mut Stop) -> Res
         Subject::Table(name) => {
             let name = relation(name)?;
             let collection = held(ddl, &name, "table", stop).await?;
+            collection.require_table()?;
             of_collection(ddl, &collection, Described::Object, text).await?;
+        }
+        Subject::MaterializedView(name) => {
+            let name = relation(name)?;
+            let view = held(ddl, &name, "materialized view", stop).await?;
+            if view.materialized.is_none() {
+                return Err(super::table::materialized::not_materialized(&name));
+            }
+            of_collection(ddl, &view, Described::Object, text).await?;
         }
         Subject::Column(name) => column(ddl, name, text, stop).await?,
         Subject::Index(name) => index(ddl, &relation(name)?, text, stop).await?,
@@ -88,6 +97,7 @@ pub async fn comment(ddl: &DdlContext, comment: Comment, stop: &mut Stop) -> Res
 fn check_may(ddl: &DdlContext, catalog: &Snapshot, subject: &Subject) -> Result<()> {
     let name = match subject {
         Subject::Table(name) | Subject::View(name) | Subject::Index(name) => name.clone(),
+        Subject::MaterializedView(name) => name.clone(),
         Subject::Sequence(name) | Subject::Constraint { table: name, .. } => name.clone(),
         Subject::Column(name) => {
             let mut of = name.clone();

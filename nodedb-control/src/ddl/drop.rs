@@ -50,14 +50,16 @@ async fn target(
             let dropped = change::drop_index(ddl, &relation()?, if_exists, stop).await;
             return dropped.map(Target::Finished);
         }
-        DropKind::Table => {
+        DropKind::Table | DropKind::MaterializedView => {
             let name = relation()?;
+            let what = match kind {
+                DropKind::Table => "table",
+                _ => "materialized view",
+            };
             let exists = change::lock_to_drop(ddl, &name, stop).await?;
-            (
-                name.clone(),
-                "table",
-                exists.then_some(Address::Table(name)),
-            )
+            let found = ddl.catalog().collection(&name).map(|c| c.kind_name());
+            let exists = exists && found == Some(what);
+            (name.clone(), what, exists.then_some(Address::Table(name)))
         }
         DropKind::Sequence => {
             let name = relation()?;

@@ -78,7 +78,7 @@ impl DdlContext {
         let catalog = self.catalog();
         let of = |index: &Arc<nodedb_types::Index>| catalog.collection_by_id(index.collection);
         let found = if let Some(table) = catalog.collection(name) {
-            Some((&table.access, "table"))
+            Some((&table.access, table.kind_name()))
         } else if let Some(view) = catalog.view(name) {
             Some((&view.access, "view"))
         } else if let Some(sequence) = catalog.sequence(name) {

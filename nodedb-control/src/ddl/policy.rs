@@ -163,6 +163,7 @@ pub async fn run(ddl: &DdlContext, statement: PolicyStatement, stop: &mut Stop) 
     }
     let held = comment::held(ddl, &table, "table", stop).await?;
     ddl.owns(&held.access, "table", &table)?;
+    held.require_table()?;
     if let Action::Create { clauses, .. } | Action::Alter(clauses) = &statement.action {
         ddl.lock_reads(|| reads(ddl, &held, clauses), stop).await?;
     }

@@ -1,7 +1,7 @@
 //! Runs a [`SchemaStatement`] by calling the module of its kind of object.
 
 use nodedb_sql::name;
-use nodedb_sql::statement::alter_table::AlterTable;
+use nodedb_sql::statement::alter_table::{AlterTable, RelationKind};
 use nodedb_sql::statement::grant::{GrantStatement, Owned};
 use nodedb_sql::statement::role::RoleStatement;
 use nodedb_sql::statement::schema::SchemaStatement;
@@ -17,7 +17,7 @@ use super::index::computed;
 use super::object::view;
 use super::stop::Stop;
 use super::table::definition::free_key_name;
-use super::table::{alter, constraint, create, like, rename, rewrite, serial};
+use super::table::{alter, constraint, create, like, materialized, rename, rewrite, serial};
 use super::{comment, drop, grant, namespace, policy, role, sequence};
 
 /// The names of temporary relations must have their session's schema already. `CREATE TABLE AS` runs through
@@ -45,22 +45,12 @@ pub async fn run(ddl: &DdlContext, statement: SchemaStatement, stop: &mut Stop) 
             )
             .await
         }
-        SchemaStatement::CreateView(new) => {
-            let columns = new
-                .columns
-                .iter()
-                .map(name::fold)
-                .collect::<Result<Vec<_>>>()?;
-            view::create(
-                ddl,
-                catalog.new_relation(&new.name)?,
-                &columns,
-                &new.query,
-                new.or_replace,
-                stop,
-            )
-            .await
+        SchemaStatement::CreateView(new) => Box::pin(view::create(ddl, &new, stop)).await,
+        SchemaStatement::CreateMaterializedView(new) => {
+            let made = Box::pin(materialized::create(ddl, &new, stop)).await;
+            made.map(|(outcome, _)| outcome)
         }
+        SchemaStatement::Refresh(view) => Box::pin(materialized::refresh(ddl, &view, stop)).await,
         SchemaStatement::CreateSchema {
             name,
             owner,
@@ -151,12 +141,24 @@ async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) ->
 
 async fn alter_table(ddl: &DdlContext, altered: AlterTable, stop: &mut Stop) -> Result<Outcome> {
     let name = ddl.catalog().relation(&altered.name)?;
-    if altered.if_exists && ddl.catalog().collection(&name).is_none() {
+    if altered.if_exists && !ddl.catalog().has_relation(&name) {
         let message = format!("relation \"{name}\" does not exist, skipping");
         return Ok(Outcome::Skipped(Failure::new(
             SqlState::SuccessfulCompletion,
             message,
         )));
+    }
+    let catalog = ddl.catalog();
+    let is_view = catalog.view(&name).is_some();
+    let is_materialized = !is_view && catalog.view_definition(&name).is_some();
+    match altered.kind {
+        _ if !catalog.has_relation(&name) => {}
+        RelationKind::MaterializedView if !is_materialized => {
+            return Err(materialized::not_materialized(&name));
+        }
+        RelationKind::View if !is_view => return Err(view::not_a_view(&name)),
+        _ if is_view => return view::alter(ddl, &name, &altered.operations, stop).await,
+        _ => {}
     }
     let mut notices = Vec::new();
     for operation in altered.operations {

@@ -9,6 +9,7 @@ pub mod batches;
 pub mod cancel;
 pub mod job;
 pub mod locks;
+pub mod notifications;
 pub mod plans;
 pub mod polls;
 pub mod registry;
@@ -184,6 +185,15 @@ impl Sessions for Node {
         let is_superuser = |role| self.catalog.load().authority(role).is_superuser;
         let may = |of| who.is_superuser || who.has_role(of) && !is_superuser(of);
         self.sessions.signal(process_id, signal, may)
+    }
+
+    fn channels(&self, process_id: i32) -> Vec<String> {
+        let session = SessionId(u64::from(process_id as u32));
+        self.sessions.notifications.channels(session)
+    }
+
+    fn notification_queue_usage(&self) -> f64 {
+        self.sessions.notifications.usage()
     }
 }
 

@@ -11,12 +11,14 @@ use nodedb_types::{Failure, Result, RoleId, SessionId, SqlState};
 
 use super::activity::Activity;
 use super::cancel::Cancel;
+use super::notifications::{Listener, Queue};
 
 /// Every session that is open.
 #[derive(Default)]
 pub struct Registry {
     last: AtomicU64,
     open: Mutex<HashMap<u64, Entry>>,
+    pub notifications: Queue,
 }
 
 struct Entry {
@@ -30,6 +32,7 @@ pub struct Registered {
     pub id: SessionId,
     pub cancel: Arc<Cancel>,
     pub activity: Arc<Activity>,
+    pub listener: Arc<Listener>,
     registry: Arc<Registry>,
 }
 
@@ -63,6 +66,7 @@ impl Registry {
         open.insert(id, entry);
         Ok(Registered {
             id: SessionId(id),
+            listener: Listener::new(SessionId(id), cancel.clone()),
             cancel,
             activity,
             registry: self.clone(),
@@ -151,6 +155,7 @@ impl Drop for Registered {
         // Work that waits for the session's answer stops where it still can.
         self.cancel.raise();
         self.registry.entries().remove(&self.id.0);
+        self.registry.notifications.close(&self.listener);
     }
 }
 

@@ -550,6 +550,7 @@ impl CopyIn {
                 watched: self.watched.clone(),
                 arbiters: None,
                 is_conditional_upsert: false,
+                check_queries: None,
             };
             let again = async || Ok(plan(rows.clone()));
             match write::write(&self.caller, plan(rows.clone()), again).await {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::array::{Array, RecordBatch, StringArray};
 use futures::StreamExt;
 use futures::stream::LocalBoxStream;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_query::catalog::ResultColumn;
 use nodedb_types::arrow_map::{BatchBuilder, text};
 use nodedb_types::budget;
@@ -239,6 +239,21 @@ impl Execution {
             Some(_) => padded(&batch, columns),
             None => budget::scope(|| padded(&batch, columns)),
         }
+    }
+
+    /// Runs the statement to its end, and keeps its rows in memory until they are asked for.
+    pub(super) async fn buffer(&mut self, account: Arc<MemoryAccount>) -> Result<()> {
+        let (Rows::Stream(rows), Some(limits)) = (&mut self.rows, &self.limits) else {
+            return Ok(());
+        };
+        let (mut batches, mut memory) = (Vec::new(), Charge::new(account));
+        while let Some(batch) = limits.guard(rows.next()).await?.transpose()? {
+            memory.add(batch.get_array_memory_size())?;
+            batches.push(Ok(batch));
+        }
+        *rows = futures::stream::iter(batches).boxed_local();
+        self.memory = Some(memory);
+        Ok(())
     }
 
     /// Every row at once, for those who hold them anyway.

@@ -97,7 +97,7 @@ impl Session {
         limits: &Deadline,
     ) -> Result<Execution> {
         if analyze {
-            let what = "EXPLAIN ANALYZE of a statement whose WITH clause writes";
+            let what = "EXPLAIN ANALYZE of a statement whose WITH clause writes or whose subquery locks rows";
             return Err(Failure::unsupported(what));
         }
         let (mut environment, catalog) = self.on_trial(bound);
@@ -119,7 +119,10 @@ impl Session {
                 lines.extend(part);
                 break;
             }
-            lines.push(format!("Write {} of WITH", at + 1));
+            lines.push(match bound.writes_before()[at] {
+                nodedb_query::plan::Command::Select => format!("Subquery {}", at + 1),
+                _ => format!("Write {} of WITH", at + 1),
+            });
             lines.extend(part.into_iter().map(|line| format!("  {line}")));
             environment.written.push(bound.written(at, Vec::new())?);
         }

@@ -17,6 +17,7 @@
 //! | [`transaction`] | transactions that clients begin and end |
 //! | [`cursor`], [`prepared`] | cursors, and statements that SQL prepares |
 //! | [`writable_cte`] | statements whose WITH clause writes |
+//! | [`notification`] | `LISTEN`, `NOTIFY` and `pg_notify` |
 //! | [`retention`] | old rows of time series |
 //! | [`compute`] | parsing, binding and planning |
 //! | [`kept`] | memory that stays between statements |
@@ -35,6 +36,7 @@ pub mod execution;
 pub mod explain;
 pub mod kept;
 pub mod key_operation;
+mod notification;
 mod prepared;
 pub mod retention;
 mod row_size;
@@ -534,6 +536,12 @@ impl Session {
         limits: &Deadline,
         sequences: Option<Arc<Calls>>,
     ) -> Result<Execution> {
+        if let Some(calls) = sequences.as_ref().filter(|_| bound.notifies())
+            && !calls.notifications.is_open()
+        {
+            let run = self.run_bound(bound, columns, parameters, limits, sequences.clone());
+            return Box::pin(self.run_notifying(run, calls, limits)).await;
+        }
         self.check_filled(bound)?;
         if bound
             .schema_versions()

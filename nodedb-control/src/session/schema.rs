@@ -9,6 +9,7 @@ use nodedb_sql::statement::grant::GrantStatement;
 use nodedb_sql::statement::schema::SchemaStatement;
 use nodedb_sql::statement::table::CreateTable;
 use nodedb_sql::statement::transaction::{Isolation, Lock, LockMode};
+use nodedb_sql::statement::view::CreateMaterializedView;
 use nodedb_types::{Failure, Result, SqlState};
 use sqlparser::ast::{self};
 
@@ -16,7 +17,7 @@ use super::Session;
 use super::execution::{Execution, Tag};
 use crate::ddl::change::{DdlContext, Outcome};
 use crate::ddl::stop::{self, Stop};
-use crate::ddl::table::{create, rewrite};
+use crate::ddl::table::{create, materialized, rewrite};
 use crate::node::Worker;
 use crate::node::cancel::Deadline;
 use crate::runtime;
@@ -128,6 +129,9 @@ impl Session {
             SchemaStatement::CreateTable(table) if table.query.is_some() => {
                 self.create_table_as(table, limits).await?
             }
+            SchemaStatement::CreateMaterializedView(view) => {
+                self.create_materialized(view, tag, limits).await?
+            }
             statement => {
                 let task = move |ddl, mut stop| async move {
                     statement::run(&ddl, statement, &mut stop).await
@@ -168,6 +172,26 @@ impl Session {
         let mut done = self.change_schema("CREATE TABLE AS", limits, task).await?;
         if done.notices.is_empty() {
             done.tag = Tag::Changed("SELECT", rows.get());
+        }
+        Ok(done)
+    }
+
+    async fn create_materialized(
+        &self,
+        view: CreateMaterializedView,
+        tag: &'static str,
+        limits: &Deadline,
+    ) -> Result<Execution> {
+        let rows = Rc::new(Cell::new(None));
+        let counted = rows.clone();
+        let task = move |ddl, mut stop| async move {
+            let (made, rows) = materialized::create(&ddl, &view, &mut stop).await?;
+            counted.set(rows);
+            Ok(made)
+        };
+        let mut done = self.change_schema(tag, limits, task).await?;
+        if let Some(rows) = rows.get() {
+            done.tag = Tag::Changed("SELECT", rows);
         }
         Ok(done)
     }

@@ -174,6 +174,9 @@ impl Session {
                 Box::pin(self.explain_alter(altered, &limits)).await
             }
             Statement::Lock(lock) => Box::pin(self.lock_tables(lock, &limits)).await,
+            Statement::Notification(statement) => {
+                Box::pin(self.run_notification(statement, tag, &limits)).await
+            }
             Statement::Setting(statement) => Box::pin(self.run_setting(statement)).await,
             Statement::Maintenance(statement) => {
                 Box::pin(self.run_maintenance(statement, &limits)).await
@@ -314,8 +317,6 @@ impl Session {
                 "RESET"
             }
             SettingStatement::Discard(what) => self.discard(*what).await?,
-            // A session listens to no channel. Connection pools send this between two users.
-            SettingStatement::Unlisten => "UNLISTEN",
         };
         Ok(Execution::done(Tag::Plain(tag)))
     }
@@ -333,6 +334,8 @@ impl Session {
             self.settings.reset_all();
             self.settings_changed();
             self.locks.unlock_all();
+            let queue = &self.worker.node.sessions.notifications;
+            queue.unlisten_all(self.listener());
         }
         if matches!(what, Discard::All | Discard::Sequences) {
             self.sequences.forget();

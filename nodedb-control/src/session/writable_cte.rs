@@ -1,4 +1,4 @@
-//! Statements whose WITH clause writes.
+//! Statements whose WITH clause writes, or whose subqueries lock rows.
 
 use std::sync::Arc;
 
@@ -47,7 +47,7 @@ impl Parts for Planned<'_> {
 }
 
 impl Session {
-    /// `writes`: those of the WITH clause.
+    /// `writes`: the commands of the parts that run first.
     pub(super) async fn run_writable_cte(
         &self,
         bound: &Arc<Bound>,
@@ -57,9 +57,11 @@ impl Session {
         limits: &Deadline,
         sequences: Option<Arc<Calls>>,
     ) -> Result<Execution> {
-        self.check_writable(word(writes[0]))?;
+        let mut commands = std::iter::once(bound.command()).chain(writes.iter().copied());
+        let write = commands.find(|command| *command != Command::Select);
+        self.check_writable(write.map_or("SELECT FOR UPDATE", word))?;
         if bound.takes_locks() {
-            let what = "an advisory lock in a statement whose WITH clause writes";
+            let what = "an advisory lock in a statement whose WITH clause writes or whose subquery locks rows";
             return Err(Failure::unsupported(what));
         }
         let mut environment = self.environment();

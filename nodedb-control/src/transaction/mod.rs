@@ -10,6 +10,7 @@ mod context;
 pub mod deadlock;
 pub mod deferred;
 pub mod locks;
+pub mod notifications;
 pub mod read_set;
 pub mod sequence_calls;
 pub mod two_phase;
@@ -34,9 +35,11 @@ use crate::catalog::pending::{Leftover, Pending};
 use crate::catalog::{Snapshot, stream_history};
 use crate::node::Worker;
 use crate::node::locks::advisory;
+use crate::node::notifications::Ticket;
 use crate::persist::{audit, cores};
 use crate::transaction::locks::table::Held;
 use deferred::Deferred;
+use notifications::Outbox;
 use read_set::Reads;
 
 pub use context::{SchemaVersions, ShownSettings, StatementContext};
@@ -96,6 +99,7 @@ pub struct Transaction {
     pub now_us: i64,
     pub schema: Pending,
     pub deferred: Deferred,
+    pub outbox: Outbox,
     reads: Reads,
     /// Its table locks, by the statement that has taken them.
     relations: RefCell<Vec<(CommandNumber, Held)>>,
@@ -169,6 +173,7 @@ impl Transaction {
             now_us: clock.time().unix_ms() as i64 * 1000,
             schema: Pending::default(),
             deferred: Deferred::default(),
+            outbox: Outbox::default(),
             reads: Reads::default(),
             relations: RefCell::default(),
             advisory: RefCell::default(),
@@ -369,6 +374,7 @@ impl Transaction {
         }
         dispatcher.all_done(readers).await?;
         self.deferred.undo(from);
+        self.outbox.undo(from);
         self.advisory
             .borrow_mut()
             .retain(|(taken, _)| *taken < from);
@@ -395,8 +401,17 @@ impl Transaction {
     /// Makes all of it durable and visible, or nothing. `caller`: of the statement that ends it.
     pub async fn commit(self: &Rc<Self>, caller: &StatementContext) -> Result<()> {
         self.end_cursors();
+        if let Some(calls) = &caller.sequences {
+            let notifications = calls.notifications.take();
+            self.outbox.notify(self.last.get(), notifications)?;
+        }
         if self.written.get() == 0 {
+            // Before its locks are released, so that the next holder's notifications come later.
+            let (ticket, now) = (self.ticket(), self.worker.node.clock.now());
             Box::pin(self.roll_back()).await;
+            if let Some(ticket) = ticket {
+                Box::pin(self.outbox.publish(ticket, now, caller.session)).await;
+            }
             return Ok(());
         }
         if !self.deferred.is_empty()
@@ -417,12 +432,16 @@ impl Transaction {
             let node = &open.worker.node;
             let announced =
                 stream_history::announce(&node.stream_commits, &node.clock, &open.schema);
+            let (ticket, session) = (open.ticket(), by.session);
             let committed = two_phase::end(by, open.id, shards, check, is_small).await;
             let steps = match &committed {
                 Ok(commit_ts) => open.publish(*commit_ts),
                 Err(_) => open.schema.undo(0),
             };
             drop(announced);
+            if let (Some(ticket), Ok(commit_ts)) = (ticket, &committed) {
+                Box::pin(open.outbox.publish(ticket, *commit_ts, session)).await;
+            }
             sweep(&open.worker, steps).await;
             open.worker.node.victims.remove(open.id);
             // Released after publishing, so that a waiter sees the new catalog.
@@ -433,6 +452,12 @@ impl Transaction {
             committed.map(drop)
         };
         two_phase::unhindered(caller, Box::pin(task)).await
+    }
+
+    /// Its place among the commits that publish notifications, if it has any.
+    fn ticket(&self) -> Option<Ticket<'_>> {
+        let node = &self.worker.node;
+        (!self.outbox.is_empty()).then(|| node.sessions.notifications.ticket(&node.clock))
     }
 
     /// Publishes its schema changes, and ends the sessions of roles that may no longer log in.

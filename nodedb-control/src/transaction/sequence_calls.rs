@@ -1,4 +1,4 @@
-//! The sequence and advisory lock functions that one statement calls, and the session's state for `currval` and
+//! The sequence, advisory lock and notification functions that one statement calls, and the session's state for `currval` and
 //! `lastval`.
 
 use std::collections::HashMap;
@@ -9,8 +9,8 @@ use arrow::array::RecordBatch;
 use futures::stream::LocalBoxStream;
 use futures::{StreamExt, TryStreamExt};
 use nodedb_query::catalog::{
-    AdvisoryKey, AdvisoryLock, AdvisoryLocks, SequenceRef, Sequences, no_relation, qualified,
-    sequence_of_oid,
+    AdvisoryKey, AdvisoryLock, AdvisoryLocks, Notifications, SequenceRef, Sequences, no_relation,
+    qualified, sequence_of_oid,
 };
 use nodedb_query::denied;
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege, Privileges};
@@ -18,6 +18,7 @@ use nodedb_types::sequence::{Position, Sequence};
 use nodedb_types::{Failure, Result, SequenceId, SqlState, budget};
 
 use super::locks::advisory::{SessionLocks, StatementLocks};
+use super::notifications::{StatementNotifications, notification};
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::NodeSequence;
 use crate::node::Worker;
@@ -72,6 +73,7 @@ pub struct Calls {
     is_trial: bool,
     uses: Mutex<Vec<Use>>,
     pub locks: StatementLocks,
+    pub notifications: StatementNotifications,
 }
 
 fn not_yet(what: &str) -> Failure {
@@ -98,6 +100,7 @@ impl Calls {
             is_trial,
             uses: Mutex::default(),
             locks: StatementLocks::new(locks, is_trial),
+            notifications: StatementNotifications::default(),
         })
     }
 
@@ -205,6 +208,7 @@ impl Calls {
     /// Returns the values that the statement has taken, unless another has taken more since. Called before a retry.
     pub fn give_back(&self) {
         self.locks.begin_again();
+        self.notifications.take();
         for used in self.lock().drain(..) {
             let NodeSequence { definition, values } = &used.sequence;
             if let Some((calls, before)) = used.taken {
@@ -256,6 +260,16 @@ impl AdvisoryLocks for Calls {
 
     fn unlock_all(&self) {
         self.locks.unlock_all();
+    }
+}
+
+impl Notifications for Calls {
+    fn notify(&self, channel: &str, payload: &str) -> Result<()> {
+        let notification = notification(channel, payload)?;
+        match self.is_trial {
+            true => Ok(()),
+            false => self.notifications.add(notification),
+        }
     }
 }
 

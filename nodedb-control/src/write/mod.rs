@@ -11,6 +11,7 @@
 pub mod audit;
 mod autocommit;
 pub mod batch;
+mod check_queries;
 mod foreign_key;
 pub mod key_operation;
 pub mod load;
@@ -89,8 +90,13 @@ pub async fn write(
     let needs_locks = first.is_conditional_upsert && !(is_one_row && first.returning.is_none());
     // A transaction waits for locks, where this path would plan again and repeat the call.
     let has_set = caller.sequences.as_ref().is_some_and(|s| s.has_set());
+    let notifies = caller
+        .sequences
+        .as_ref()
+        .is_some_and(|s| s.notifications.is_open());
     if needs_pipeline
         || has_set
+        || notifies
         || needs_locks
         || caller.patience.lock_timeout_ns.is_some()
         || caller.isolation == Isolation::Serializable

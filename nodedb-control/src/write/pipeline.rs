@@ -27,7 +27,7 @@ use crate::transaction::{Command, StatementContext};
 
 /// Whether a write has work for the stages after the first.
 pub(super) fn is_needed(plan: &WritePlan) -> bool {
-    !plan.watched.is_empty() || plan.collection.is_audited
+    plan.is_tracked() || plan.collection.is_audited
 }
 
 /// Runs a statement that has a single write through all stages, once.
@@ -43,9 +43,9 @@ pub(super) async fn run(
     // Boxed, so that the future of a plain write stays small.
     Box::pin(async move {
         let mut pipeline = Pipeline::default();
-        let form = match plan.watched.is_empty() {
-            true => Form::InPlace,
-            false => Form::Tracked,
+        let form = match plan.is_tracked() {
+            true => Form::Tracked,
+            false => Form::InPlace,
         };
         let done = pipeline.write(caller, command, plan, form).await?;
         pipeline.finish(caller, command).await?;

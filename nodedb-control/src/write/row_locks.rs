@@ -19,7 +19,7 @@ use crate::execute::read;
 use crate::node::Counters;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
-use crate::transaction::{Command, StatementContext, Transaction};
+use crate::transaction::{Command, StatementContext, Transaction, changed_meanwhile};
 
 /// Rows that are locked at a time where all are wanted.
 const CHUNK: u64 = 1024;
@@ -40,53 +40,97 @@ pub async fn select(caller: &StatementContext, plan: &LockPlan) -> Result<Done> 
 
 async fn rows(caller: &StatementContext, command: Command, plan: &LockPlan) -> Result<Done> {
     let (mut caller, mut command) = (caller.clone(), command);
-    for target in &plan.targets {
-        // The transaction keeps what is held here.
-        table::enter_planned(&caller, target.collection.id).await?;
-    }
-    let wanted = plan.limit.map(|limit| limit.saturating_add(plan.offset));
-    let mut most = wanted;
+    let mut most = begin(&caller, plan).await?;
     loop {
-        caller.limits.check()?;
-        let mut memory = Charge::new(caller.worker.node.account());
-        let mut batches = Vec::new();
-        let mut read = 0;
-        let mut stream = read::start(caller.clone(), plan.read(most)?).await?;
-        while let Some(batch) = caller.limits.guard(stream.next()).await? {
-            let batch = batch?;
-            memory.add(batch.get_array_memory_size())?;
-            read += batch.num_rows() as u64;
-            batches.push(batch);
-        }
-        drop(stream);
-        let mut left = wanted.unwrap_or(u64::MAX);
-        let mut shown = Vec::new();
-        let mut is_changed = false;
-        for batch in &batches {
-            let held = hold(&caller, &command, plan, batch, &mut left).await?;
-            let Some(held) = held else {
-                is_changed = true;
-                break;
-            };
-            let kept = filter_record_batch(batch, &BooleanArray::from(held));
-            let kept = kept.map_err(|error| Failure::internal(error.to_string()))?;
-            shown.push(plan.shown(&kept)?);
-        }
-        let is_all = most.is_none_or(|most| read < most);
-        if !is_changed && (left == 0 || is_all) {
-            return Ok(Done {
-                affected: 0,
-                returning: behind(shown, plan.offset),
-                memory: Some(memory),
-            });
-        }
-        if !is_changed {
-            most = most.map(|most| most.saturating_mul(4).max(16));
+        match attempt(&caller, &command, plan, most).await? {
+            Attempt::Done(done) => return Ok(done),
+            Attempt::TooFew => most = more_than(most),
+            Attempt::Changed => {}
         }
         Counters::add(&caller.worker.node.counters.retries, 1);
         command = command.again();
         caller.command = Some(command.clone());
     }
+}
+
+/// Runs the query as a part of a statement, at that statement's snapshot. If a row has changed since, it fails in such a
+/// way that the whole statement runs again.
+pub(super) async fn part(
+    caller: &StatementContext,
+    command: &Command,
+    plan: &LockPlan,
+) -> Result<Done> {
+    let mut most = begin(caller, plan).await?;
+    loop {
+        match attempt(caller, command, plan, most).await? {
+            Attempt::Done(done) => return Ok(done),
+            Attempt::TooFew => most = more_than(most),
+            Attempt::Changed => return Err(changed_meanwhile().retryable()),
+        }
+    }
+}
+
+/// Takes the table locks, which the transaction keeps. Returns how many rows to read first; `None`: all.
+async fn begin(caller: &StatementContext, plan: &LockPlan) -> Result<Option<u64>> {
+    for target in &plan.targets {
+        table::enter_planned(caller, target.collection.id).await?;
+    }
+    Ok(wanted(plan).map(|wanted| plan.first_read(wanted)))
+}
+
+fn wanted(plan: &LockPlan) -> Option<u64> {
+    plan.limit.map(|limit| limit.saturating_add(plan.offset))
+}
+
+fn more_than(most: Option<u64>) -> Option<u64> {
+    most.map(|most| most.saturating_mul(4).max(16))
+}
+
+enum Attempt {
+    Done(Done),
+    /// So many rows were skipped that more must be read.
+    TooFew,
+    /// A row has a newer version than the one that was read.
+    Changed,
+}
+
+/// Reads the first `most` rows, and locks as many as are wanted.
+async fn attempt(
+    caller: &StatementContext,
+    command: &Command,
+    plan: &LockPlan,
+    most: Option<u64>,
+) -> Result<Attempt> {
+    caller.limits.check()?;
+    let mut memory = Charge::new(caller.worker.node.account());
+    let mut batches = Vec::new();
+    let mut read = 0;
+    let mut stream = read::start(caller.clone(), plan.read(most)?).await?;
+    while let Some(batch) = caller.limits.guard(stream.next()).await? {
+        let batch = batch?;
+        memory.add(batch.get_array_memory_size())?;
+        read += batch.num_rows() as u64;
+        batches.push(batch);
+    }
+    drop(stream);
+    let mut left = wanted(plan).unwrap_or(u64::MAX);
+    let mut shown = Vec::new();
+    for batch in &batches {
+        let Some(held) = hold(caller, command, plan, batch, &mut left).await? else {
+            return Ok(Attempt::Changed);
+        };
+        let kept = filter_record_batch(batch, &BooleanArray::from(held));
+        let kept = kept.map_err(|error| Failure::internal(error.to_string()))?;
+        shown.push(plan.shown(&kept)?);
+    }
+    if left > 0 && most.is_some_and(|most| read >= most) {
+        return Ok(Attempt::TooFew);
+    }
+    Ok(Attempt::Done(Done {
+        affected: 0,
+        returning: behind(shown, plan.offset),
+        memory: Some(memory),
+    }))
 }
 
 /// Locks rows of a batch, in order, until so many are held; says which are. `None`: one was changed since.

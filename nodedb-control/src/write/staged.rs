@@ -46,7 +46,7 @@ pub async fn write(
     let arbiters = plan.takes_conflicts_of();
     // A core that is asked to write by key decides on what is there then. What is staged for a unique key
     // may meet one that has come since.
-    let mut conflicts = match !arbiters.is_empty() && !plan.watched.is_empty() {
+    let mut conflicts = match !arbiters.is_empty() && plan.is_tracked() {
         true if !command.within.keeps_snapshot => CONFLICT_TRIES,
         _ => 0,
     };

@@ -9,12 +9,16 @@ use arrow::array::{AsArray, RecordBatch};
 use nodedb_bridge::plan::{
     Get, Lock, LockRow, LockRows, LockWaiting, Locked, OutputColumn, RowWrite,
 };
-use nodedb_query::plan::{self, Arbiters, Change, Staged, Taken, WritePlan, WriteSource};
+use nodedb_query::plan::{
+    self, Arbiters, Change, CheckQueries, Staged, Taken, WritePlan, WriteSource,
+};
 use nodedb_types::{Collection, Failure, Index, Result};
 
 use super::row_locks::lock_rows;
 use super::unique::shard_of;
-use super::{Done, Drained, Target, check_size, done_of, drain, existing, write_bytes};
+use super::{
+    Done, Drained, Target, check_queries, check_size, done_of, drain, existing, write_bytes,
+};
 use crate::execute::read;
 use crate::transaction::{self, Command, StatementContext};
 
@@ -39,14 +43,17 @@ pub(super) async fn write(
         collection: plan.collection,
         returning: plan.returning,
     };
-    let watched = plan.watched;
+    let (watched, checks) = (plan.watched, plan.check_queries.as_deref());
     let drained = match plan.source {
         WriteSource::Keyed(writes) => Drained::Writes(writes),
         WriteSource::Read { read, sink } => drain(caller, *read, &sink).await?,
     };
     let (staged, done, changes) = match drained {
         Drained::Writes(writes) => {
-            let staged = decided(caller, &target, &watched, plan.arbiters, writes).await?;
+            if let Some(checks) = checks {
+                check_queries::proposed(caller, checks, &writes).await?;
+            }
+            let staged = decided(caller, &target, &watched, plan.arbiters, checks, writes).await?;
             lock_unchanged(caller, command, &target, staged.unchanged).await?;
             let done = done_of(caller, staged.affected, staged.returning)?;
             (staged.rows, done, staged.changes)
@@ -57,6 +64,9 @@ pub(super) async fn write(
             changes,
         } => (rows, done, changes),
     };
+    if let Some(checks) = checks {
+        check_queries::staged(caller, checks, plan.command, &staged).await?;
+    }
     command.check_seen(&staged)?;
     super::staged::stage(caller, command, &target, staged).await?;
     Ok((done, changes))
@@ -92,6 +102,7 @@ async fn decided(
     target: &Target,
     watched: &[usize],
     arbiters: Option<Arbiters>,
+    checks: Option<&CheckQueries>,
     writes: Vec<RowWrite>,
 ) -> Result<Staged> {
     check_size(caller, writes.iter().map(write_bytes).sum())?;
@@ -117,6 +128,9 @@ async fn decided(
     };
     let others = others.into_iter().map(|key| (place(&key), key));
     let existing = existing(caller, &statement, target, &writes, others.collect()).await?;
+    if let Some(checks) = checks {
+        check_queries::conflicting(caller, checks, &existing).await?;
+    }
     let arbiters = taken.map(|(arbiters, taken)| (arbiters.clone(), taken));
     super::stage(caller, target, watched, arbiters, writes, existing).await
 }

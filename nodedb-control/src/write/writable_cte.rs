@@ -1,8 +1,8 @@
-//! Runs a statement whose WITH clause writes.
+//! Runs a statement whose WITH clause writes, or whose subqueries lock rows.
 //!
 //! All parts have one command number and one snapshot, so each sees the tables as they were before the statement. They
 //! share one pipeline, whose later stages run after the last part. A conflict undoes the whole statement, and it runs
-//! again.
+//! again. So does a row that has changed before it could be locked; it keeps its locks.
 
 use std::sync::Arc;
 
@@ -14,14 +14,14 @@ use nodedb_types::{CollectionId, Failure, Result, SqlState};
 
 use super::pipeline::{Form, Pipeline};
 use super::staged::{CONFLICT_TRIES, is_unseen_duplicate, try_again};
-use super::{Done, autocommit};
+use super::{Done, autocommit, row_locks};
 use crate::execute::read;
 use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext};
 
 /// What the parts of a statement are planned from.
 pub trait Parts {
-    /// Writes before the last part.
+    /// The number of parts before the last.
     fn before(&self) -> usize;
 
     /// The collections that they write.
@@ -112,7 +112,7 @@ async fn attempt(
                 caller.wait_for_sequences().await?;
                 Box::pin(pipeline.write(caller, command, *plan, Form::Tracked)).await?
             }
-            Plan::Lock(_) => return Err(Failure::internal("a part that locks rows")),
+            Plan::Lock(plan) => Box::pin(row_locks::part(caller, command, &plan)).await?,
             plan => {
                 let rows = read::collect(caller.clone(), plan).await?;
                 let mut memory = Charge::new(caller.worker.node.account());

@@ -468,6 +468,7 @@ mod tests {
             access: Default::default(),
             policies: Default::default(),
             is_audited: false,
+            materialized: None,
             options: Vec::new(),
             comments: Default::default(),
             version: SchemaVersion(3),

@@ -52,6 +52,7 @@ pub fn collection() -> Arc<Collection> {
         access: Default::default(),
         policies: Default::default(),
         is_audited: false,
+        materialized: None,
         options: Vec::new(),
         comments: Default::default(),
         version: SchemaVersion(1),

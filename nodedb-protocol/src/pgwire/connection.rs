@@ -19,6 +19,7 @@ use super::copy::{copy, copy_to};
 use super::encryption;
 use super::extended::{Extended, NextStep, execute};
 use super::frame::{self, Message, Opening};
+use super::notifications;
 use super::reply::{self, Authentication, Severity};
 use super::results::{Stop, show, watched};
 use super::socket::{End, Socket};
@@ -65,11 +66,14 @@ pub async fn serve(stream: TcpStream, worker: Rc<Worker>, secret: [u8; 32]) {
                 idle: &idle,
             };
             let sign = connection.session.cancel().clone();
+            let listener = connection.session.listener().clone();
             let run = shutdown.unless_begun(connection.run(), || idle.get());
             // In this order, since the statement that is stopped would report the same error.
             let end = match select(pin!(sign.terminated()), pin!(run)).await {
                 Either::Right((Some(end), _)) => end,
-                _ => Err(End::Broken(shutdown::terminated())),
+                _ => Err(End::Broken(
+                    listener.overflow().unwrap_or_else(shutdown::terminated),
+                )),
             };
             socket = connection.socket;
             end
@@ -310,14 +314,20 @@ impl Connection<'_> {
         loop {
             self.idle.set(true);
             let session = &self.session;
-            let next = self.socket.frame_after(|| session.expect());
+            let socket = &mut self.socket;
             let frame = match session.idle_limit() {
-                None => next.await?,
+                None if session.receives_notifications() => {
+                    Box::pin(notifications::next_frame(socket, session)).await?
+                }
+                None => socket.frame_after(|| session.expect()).await?,
                 // reason: a client that is idle in a transaction holds locks.
-                Some(most) => match tokio::time::timeout(most, next).await {
-                    Ok(frame) => frame?,
-                    Err(_) => return Err(End::Broken(idle_in_transaction())),
-                },
+                Some(most) => {
+                    match tokio::time::timeout(most, socket.frame_after(|| session.expect())).await
+                    {
+                        Ok(frame) => frame?,
+                        Err(_) => return Err(End::Broken(idle_in_transaction())),
+                    }
+                }
             };
             self.idle.set(false);
             let kind = frame.kind;
@@ -381,6 +391,7 @@ impl Connection<'_> {
         }
         // The portals of a transaction that the message has ended go with it.
         self.extended.sync(&self.session);
+        notifications::write(&mut self.socket.out, &self.session);
         reply::ready(&mut self.socket.out, self.session.status());
     }
 

@@ -10,6 +10,7 @@ mod copy;
 mod encryption;
 pub mod extended;
 pub mod frame;
+mod notifications;
 mod parameters;
 pub mod reply;
 mod results;

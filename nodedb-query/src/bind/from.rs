@@ -34,8 +34,8 @@ pub(super) enum CteBody {
     Unfinished,
     /// The recursive reference inside a step.
     Working(String, Vec<(String, DataType)>),
-    /// What a write returns, by its position among those of the WITH clause.
-    Written(usize, Vec<ResultColumn>),
+    /// The rows of an earlier part of the statement, by its index.
+    Part(usize),
 }
 
 impl Binder<'_> {
@@ -374,7 +374,8 @@ impl Binder<'_> {
         let cte = self.ctes[at].clone();
         self.relation_id()?;
         let was_named = std::mem::replace(&mut self.ctes[at].named, true);
-        let query = match &cte.body {
+        let parts = self.effects.parts.len();
+        let mut query = match &cte.body {
             CteBody::Query(query) => {
                 let query = query.clone();
                 let hidden = self.ctes.split_off(cte.visible);
@@ -403,18 +404,7 @@ impl Binder<'_> {
                     ),
                 ));
             }
-            CteBody::Written(part, columns) => {
-                let table = self.written_rows(&cte.name, *part, columns)?;
-                let columns = columns.iter().map(|c| (self.column_id(), c.clone()));
-                let columns: Vec<(ColumnId, ResultColumn)> = columns.collect();
-                Query {
-                    rel: Rel::Virtual {
-                        table,
-                        columns: columns.iter().map(|(id, _)| *id).collect(),
-                    },
-                    columns,
-                }
-            }
+            CteBody::Part(index) => self.rows_of_part(&cte.name, *index)?,
             CteBody::Working(name, columns) => {
                 let columns: Vec<(ColumnId, ResultColumn)> = columns
                     .iter()
@@ -436,6 +426,9 @@ impl Binder<'_> {
                 }
             }
         };
+        if self.effects.parts.len() > parts {
+            query = self.computed_once(at, query)?;
+        }
         if was_named && query.rel.is_volatile() {
             return Err(Failure::unsupported(format!(
                 "more than one reference to the volatile WITH query \"{}\"",

@@ -2,7 +2,7 @@
 //!
 //! The query is bound as without the clause, with extra columns that identify each row to be locked.
 //! LIMIT counts locked rows, so it is removed from the query and applied by the caller that runs the plan
-//! ([`LockPlan`]).
+//! ([`LockPlan`]). A subquery with the clause is a part of its statement that runs first ([`super::with`]).
 
 use nodedb_bridge::plan::{Lock, LockWaiting};
 use nodedb_sql::extension::{self, LockStrength};
@@ -37,15 +37,51 @@ const IDENTITY_TYPES: [DataType; 4] = [
 ];
 
 impl Binder<'_> {
+    /// A statement that is a query with a locking clause.
     pub(super) fn locking(&mut self, query: &ast::Query) -> Result<(Template, Vec<ResultColumn>)> {
+        let (bound, clause) = self.without_clause(query)?;
+        self.lock_template(bound, clause, true)
+    }
+
+    /// The rows that a subquery or a WITH query with a locking clause has locked.
+    pub(super) fn locking_subquery(&mut self, query: &ast::Query) -> Result<Query> {
+        if !self.effects.is_statement {
+            return Err(Failure::unsupported("locking rows in a definition"));
+        }
+        let (bound, clause) = self.without_clause(query)?;
+        self.computed_first("locked rows", bound, |binder, bound| {
+            Ok(binder.lock_template(bound, clause, false)?.0)
+        })
+    }
+
+    fn without_clause<'q>(
+        &mut self,
+        query: &'q ast::Query,
+    ) -> Result<(Query, &'q ast::LockClause)> {
         let [clause] = &query.locks[..] else {
             return Err(Failure::unsupported("several locking clauses"));
         };
         let mut plain = query.clone();
         plain.locks.clear();
-        self.locks_rows = true;
-        let mut query = self.query(&plain)?;
-        self.locks_rows = false;
+        let around = std::mem::replace(&mut self.effects.locks_rows, true);
+        let bound = self.query(&plain);
+        self.effects.locks_rows = around;
+        Ok((bound?, clause))
+    }
+
+    /// `is_result`: the client gets its rows.
+    fn lock_template(
+        &mut self,
+        mut query: Query,
+        clause: &ast::LockClause,
+        is_result: bool,
+    ) -> Result<(Template, Vec<ResultColumn>)> {
+        // The select list is also computed for rows that are skipped.
+        if query.rel.notifies() {
+            let what = "pg_notify() in a query that locks rows";
+            let hint = "Lock the rows in a subquery, and call the function outside of it.";
+            return Err(Failure::unsupported(what).with_hint(hint));
+        }
         let (strength, names) = extension::row_lock(clause);
         let names: Vec<String> = names.into_iter().map(fold_case).collect();
         let (mut limit, mut offset) = (None, None);
@@ -58,7 +94,9 @@ impl Binder<'_> {
             (limit, offset) = (l, o);
             query.rel = *input;
         }
-        let mut query = self.show_names(query)?;
+        if is_result {
+            query = self.show_names(query)?;
+        }
         let mut carried = Carried {
             names: &names,
             scans: Vec::new(),
@@ -75,6 +113,11 @@ impl Binder<'_> {
         let shown = columns.len();
         let mut targets = Vec::new();
         for scan in scans {
+            if scan.collection.materialized.is_some() {
+                let name = &scan.collection.name;
+                let message = format!("cannot lock rows in materialized view \"{name}\"");
+                return Err(Failure::new(SqlState::WrongObjectType, message));
+            }
             self.may_lock(&scan.collection)?;
             targets.push(LockTarget {
                 collection: scan.collection.clone(),
@@ -142,13 +185,19 @@ struct Carried<'a> {
 }
 
 impl Carried<'_> {
+    /// Whether a table of the `OF` list is read below `rel`.
+    fn has_named(&self, rel: &Rel) -> bool {
+        matches!(rel, Rel::Scan(scan) if self.names.contains(&scan.name))
+            || rel.inputs().into_iter().any(|input| self.has_named(input))
+    }
+
     /// `nullable`: what a row may be missing from.
     fn carry(&mut self, rel: &mut Rel, nullable: Option<&'static str>) -> Result<()> {
+        if !self.names.is_empty() && !self.has_named(rel) {
+            return Ok(());
+        }
         match rel {
             Rel::Scan(scan) => {
-                if !self.names.is_empty() && !self.names.contains(&scan.name) {
-                    return Ok(());
-                }
                 if let Some(what) = nullable {
                     return Err(refused(what));
                 }

@@ -86,7 +86,7 @@ pub use resolve::{Rename, renamed_condition, renamed_expression, renamed_view};
 pub use special::{data_type, digits as numeric_digits};
 pub use trial::Trial;
 pub use view::{view_of, view_types};
-pub use write::{NewRow, RowMaker};
+pub use write::{NewRow, RowMaker, updatable_columns};
 
 /// What a statement is bound against.
 #[derive(Clone)]
@@ -108,6 +108,7 @@ pub struct Bound {
     reads_catalog: bool,
     calls_sequences: bool,
     takes_locks: bool,
+    notifies: bool,
     /// Expressions and columns that it was bound to.
     parts: usize,
     _permitted: Permitted,
@@ -118,7 +119,7 @@ enum Template {
     Query(Box<Query>, Option<rules::KeyRead>),
     Write(Box<write::WriteTemplate>),
     Lock(Box<lock::LockTemplate>),
-    /// The writes of the WITH clause, then the statement behind it.
+    /// The writes of the WITH clause and the subqueries that lock rows, then the rest of the statement.
     Parts(Vec<with::Part>, Box<Template>),
 }
 
@@ -147,6 +148,7 @@ fn bind_statement(
     context: &BindContext<'_>,
 ) -> Result<Bound> {
     let mut binder = Binder::new(context, parameter_types);
+    binder.effects.is_statement = true;
     let (command, template, columns) = match statement {
         ast::Statement::Query(query) if nodedb_sql::query::writes(query) => {
             binder.behind_with(query)?
@@ -162,6 +164,7 @@ fn bind_statement(
         }
         statement => binder.write(statement)?,
     };
+    let template = binder.with_earlier_parts(template);
     let parameters = binder.parameters()?;
     binder.parameters_shown.resize(parameters.len(), None);
     let permitted = binder.permit()?;
@@ -175,6 +178,7 @@ fn bind_statement(
         reads_catalog: binder.reads_catalog,
         calls_sequences: binder.calls_sequences,
         takes_locks: binder.takes_locks,
+        notifies: binder.effects.notifies,
         parts: binder.expressions + binder.next_column as usize,
         _permitted: permitted,
     })
@@ -234,6 +238,11 @@ impl Bound {
         self.takes_locks
     }
 
+    /// Whether it calls `pg_notify`.
+    pub fn notifies(&self) -> bool {
+        self.notifies
+    }
+
     /// A plan for one execution. `parameters`: values of [`Bound::parameters`] types.
     /// Fails when a value does not fit where the plan needs it.
     pub fn instantiate(&self, parameters: &[Value], environment: &Environment) -> Result<Plan> {
@@ -242,7 +251,7 @@ impl Bound {
             .instantiate(&Given::new(parameters, environment))
     }
 
-    /// The writes of its WITH clause, in the order in which they run before it.
+    /// The writes of its WITH clause and its subqueries that lock rows, in the order in which they run before it.
     pub fn writes_before(&self) -> Vec<Command> {
         match &self.template {
             Template::Parts(parts, _) => parts.iter().map(|part| part.command).collect(),
@@ -286,9 +295,7 @@ impl Bound {
     /// What one of the writes has returned, as [`Environment::written`] takes it.
     pub fn written(&self, at: usize, rows: Vec<RecordBatch>) -> Result<Arc<dyn VirtualTable>> {
         match &self.template {
-            Template::Parts(parts, _) if at < parts.len() => {
-                Ok(with::written(at, &parts[at], rows))
-            }
+            Template::Parts(parts, _) if at < parts.len() => Ok(parts[at].with_rows(rows)),
             _ => Err(Failure::internal("rows of no write")),
         }
     }
@@ -318,7 +325,9 @@ impl Template {
             }
             Template::Write(write) => write.instantiate(given),
             Template::Lock(lock) => lock.instantiate(given),
-            Template::Parts(..) => Err(Failure::unsupported("a write in WITH here")),
+            Template::Parts(..) => Err(Failure::unsupported(
+                "a write in WITH or a subquery that locks rows here",
+            )),
         }
     }
 }
@@ -451,8 +460,7 @@ pub(crate) struct Binder<'a> {
     notes_names: bool,
     /// Collections whose policies are being bound.
     guarding: Vec<CollectionId>,
-    /// The query's rows are locked.
-    locks_rows: bool,
+    effects: with::Effects,
 }
 
 impl<'a> Binder<'a> {
@@ -502,7 +510,7 @@ impl<'a> Binder<'a> {
             named: Vec::new(),
             notes_names: false,
             guarding: Vec::new(),
-            locks_rows: false,
+            effects: with::Effects::default(),
         }
     }
 
@@ -629,8 +637,8 @@ impl<'a> Binder<'a> {
     }
 
     /// Puts what indexes must tell about rows into the scans that give them.
-    fn attach_extras(&mut self, rel: &mut Rel) {
-        let extras = std::mem::take(&mut self.extras);
+    fn attach_extras(&self, rel: &mut Rel) {
+        let extras = &self.extras;
         if extras.is_empty() {
             return;
         }

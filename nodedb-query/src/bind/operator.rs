@@ -194,6 +194,7 @@ impl Binder<'_> {
         }
         self.calls_sequences |= resolved.function.is_of_sequences();
         self.takes_locks |= resolved.function.takes_locks();
+        self.effects.notifies |= resolved.function.notifies();
         if let Some(lookup) = self.access_lookup(resolved.function) {
             return Ok(Expr::Access {
                 function: resolved.function,

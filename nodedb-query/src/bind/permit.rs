@@ -58,9 +58,10 @@ pub fn denied(kind: &str, name: &str) -> Failure {
 }
 
 impl Binder<'_> {
-    /// Whose rights count: those of the owner of the view that is bound, else the statement's.
+    /// Whose rights count: those of the owner of the view that is bound, unless it has `security_invoker`; else the
+    /// statement's.
     pub(super) fn who(&self) -> Arc<Authority> {
-        match &self.view {
+        match self.view.as_ref().filter(|view| !view.options.is_invoker()) {
             Some(view) => Arc::new(self.context.catalog.authority(view.access.owner)),
             None => self.context.catalog.who(),
         }

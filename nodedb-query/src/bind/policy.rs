@@ -2,7 +2,7 @@
 //!
 //! For rows that are there the policies are a condition right above the scan, in front of everything that the
 //! statement says, so counts and rankings are within it, and nothing that can fail is computed for a hidden row.
-//! New rows are checked like those of CHECK constraints. At least one permissive policy has to allow a row, and
+//! New rows are checked like those of CHECK constraints, or by a query if a policy has a subquery. At least one permissive policy has to allow a row, and
 //! each restrictive one.
 
 use std::fmt;
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use nodedb_bridge::clock::TimeSource;
 use nodedb_bridge::expression::RowTest;
 use nodedb_types::access::{Condition, Policy, PolicyCommand};
-use nodedb_types::{Collection, Failure, Result, SqlState, Value};
+use nodedb_types::{Collection, Failure, Result, SqlState};
 use sqlparser::ast;
 
 use super::name::{NamedColumn, NamedRelation, Scope};
@@ -103,11 +103,6 @@ impl Binder<'_> {
             // The statement may show it.
             let using = |policy: &Policy| policy.using.clone();
             checks.extend(self.policies(collection, columns, PolicyCommand::Select, &using)?);
-        }
-        if checks.iter().any(|(_, e)| e.has_subquery()) {
-            return Err(Failure::unsupported(
-                "writing rows that a row policy with a subquery checks",
-            ));
         }
         Ok(checks)
     }
@@ -209,7 +204,7 @@ impl Binder<'_> {
             document: collection.document().map(|at| columns[at]),
         };
         let ctes = std::mem::take(&mut self.ctes);
-        let locks_rows = std::mem::take(&mut self.locks_rows);
+        let locks_rows = std::mem::take(&mut self.effects.locks_rows);
         let into = self.into.take();
         self.guarding.push(collection.id);
         let bound = self.seeing(0, |binder| {
@@ -225,7 +220,7 @@ impl Binder<'_> {
         });
         self.guarding.pop();
         self.into = into;
-        self.locks_rows = locks_rows;
+        self.effects.locks_rows = locks_rows;
         self.ctes = ctes;
         bound
     }
@@ -240,7 +235,7 @@ impl Binder<'_> {
         if !self.who().is_superuser {
             return Err(denied("table", &collection.name));
         }
-        if self.locks_rows {
+        if self.effects.locks_rows {
             let message = format!("cannot lock rows in relation \"{}\"", collection.name);
             return Err(Failure::new(SqlState::WrongObjectType, message));
         }
@@ -382,11 +377,6 @@ fn under(mut scan: Rel, allowed: Expr) -> Rel {
     };
     match is_plain {
         true => seen,
-        // No condition is moved below it.
-        false => Rel::Limit {
-            input: Box::new(seen),
-            limit: None,
-            offset: Some(Expr::Constant(Value::Int8(0), nodedb_types::DataType::Int8)),
-        },
+        false => seen.barrier(),
     }
 }

@@ -44,14 +44,15 @@ impl Binder<'_> {
             self.may_use(schema).map_err(|f| self.at(f, span))?;
         }
         if let Some(collection) = self.context.catalog.collection(&relation) {
+            self.check_populated(&collection)?;
             let (rel, mut relation) = self.collection(collection.clone(), alias)?;
             self.note_relation((name, alias), &collection.name, &mut relation)?;
             if let Some(scan) = &relation.scan {
                 self.reads(Relation::Table(collection), &scan.columns, false);
             }
             let mut rel = self.seen(rel, PolicyCommand::Select)?;
-            if self.locks_rows
-                && let (Some(scan), true) = (&relation.scan, matches!(rel, Rel::Filter { .. }))
+            if self.effects.locks_rows
+                && let Some(scan) = &relation.scan
                 && self.is_guarded(&scan.collection)
             {
                 let allowed =
@@ -82,6 +83,20 @@ impl Binder<'_> {
             return Err(self.at(failure, span));
         }
         Err(self.at(self.no_table(name, &table), span))
+    }
+
+    /// Fails with 55000 if a statement reads a materialized view that has no data. Definitions may name one.
+    fn check_populated(&self, table: &Collection) -> Result<()> {
+        let is_empty = table.materialized.as_ref().is_some_and(|m| !m.is_populated);
+        let name = &table.name;
+        if is_empty && self.effects.is_statement && !self.who().unrestricted_tables.contains(name) {
+            let message = format!("materialized view \"{name}\" has not been populated");
+            return Err(
+                Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+                    .with_hint("Use the REFRESH MATERIALIZED VIEW command."),
+            );
+        }
+        Ok(())
     }
 
     fn read_virtual(
@@ -203,11 +218,6 @@ impl Binder<'_> {
             .ok()
             .and_then(|(schema, ..)| schema);
         let relation = self.relation_name(schema.as_deref(), name);
-        // A statement that reads one has resolved its name.
-        if catalog.view(&relation).is_some() {
-            return Failure::unsupported(format!("writing to view \"{name}\""))
-                .with_hint("Write to the tables that it reads.");
-        }
         if catalog
             .sequences()
             .iter()

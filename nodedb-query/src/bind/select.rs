@@ -36,6 +36,9 @@ struct Tail<'q> {
 impl Binder<'_> {
     /// A whole query. Columns that it shows are in `columns`; the relation may carry more.
     pub(super) fn query(&mut self, query: &ast::Query) -> Result<Query> {
+        if !query.locks.is_empty() {
+            return self.locking_subquery(query);
+        }
         refuse_clauses(query)?;
         let before = self.ctes.len();
         let into = self.into.take();
@@ -786,9 +789,6 @@ fn order_items(order: Option<&ast::OrderBy>) -> Result<&[ast::OrderByExpr]> {
 }
 
 fn refuse_clauses(query: &ast::Query) -> Result<()> {
-    if !query.locks.is_empty() {
-        return Err(Failure::unsupported("FOR UPDATE inside a statement"));
-    }
     if query.for_clause.is_some()
         || query.settings.is_some()
         || query.format_clause.is_some()

@@ -10,8 +10,9 @@ use super::name::{NamedColumn, NamedRelation, Scope, fold_case, schema_and_name}
 use super::{Binder, type_of};
 use crate::catalog::CatalogType;
 use crate::expr::{CompareOp, Expr};
+use crate::function::notification::CHANNELS;
 use crate::function::resolve::undefined;
-use crate::function::set::{is_set_function, record, set_function};
+use crate::function::set::{LISTENING_CHANNELS, is_set_function, record, set_function};
 use crate::rel::{ColumnId, JoinKind, Rel, SetCall, SetCallKind};
 
 /// The rows of a relation, once for each value of these calls.
@@ -115,6 +116,13 @@ impl Binder<'_> {
     fn set_parts(&mut self, name: &str, arguments: Vec<Expr>) -> Result<SetCall> {
         if name == "generate_series" {
             return self.series(arguments);
+        }
+        if let (LISTENING_CHANNELS, Some(function)) = (name, set_function(name, arguments.len())) {
+            return Ok(SetCall {
+                kind: SetCallKind::Function(function),
+                arguments: vec![self.call(CHANNELS, arguments, Span::empty())?],
+                returns: function.returns,
+            });
         }
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
         if let ("generate_subscripts", [Some(DataType::Array(_)), _]) = (name, &types[..]) {

@@ -36,6 +36,7 @@ pub fn view_of(
             reads: binder.reads,
             comments: Default::default(),
             access: Default::default(),
+            options: Default::default(),
         });
         if view_resolutions(&view, context).ok() == binder.resolutions {
             return Ok(Arc::unwrap_or_clone(view));
@@ -83,15 +84,23 @@ pub fn view_types(view: &Arc<View>, context: &BindContext<'_>) -> Result<Vec<Dat
 }
 
 impl Binder<'_> {
-    /// A view's query sees nothing of the statement that names the view.
     pub(super) fn query_of_view(&mut self, view: &Arc<View>) -> Result<Query> {
         let query = parse::query(&view.query)?;
+        self.in_view(view, |binder| binder.query(&query))
+    }
+
+    /// Binds parts of a view's query, which see nothing of the statement that names the view.
+    pub(super) fn in_view<T>(
+        &mut self,
+        view: &Arc<View>,
+        bind: impl FnOnce(&mut Self) -> Result<T>,
+    ) -> Result<T> {
         let ctes = std::mem::take(&mut self.ctes);
         let reads = std::mem::take(&mut self.reads);
         let path = std::mem::take(&mut self.path);
         let policy_reads = self.policy_reads.take();
         let around = self.view.replace(view.clone());
-        let bind = |binder: &mut Self| binder.seeing(0, |binder| binder.query(&query));
+        let bind = |binder: &mut Self| binder.seeing(0, bind);
         let bound = self.unresolved(|binder| binder.nested(bind));
         self.view = around;
         self.policy_reads = policy_reads;
@@ -125,7 +134,10 @@ impl Binder<'_> {
             });
         let mut relation = named(view.name.to_string(), columns.collect(), alias)?;
         relation.schema = alias.is_none().then(|| view.name.schema().to_owned());
-        Ok((bound.rel, relation))
+        Ok(match view.options.is_barrier() {
+            true => (bound.rel.barrier(), relation),
+            false => (bound.rel, relation),
+        })
     }
 
     /// How many columns of a relation, which has `width`, the view or row policy knows that is bound.

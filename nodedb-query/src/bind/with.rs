@@ -1,10 +1,10 @@
-//! WITH in front of a statement, and the writes that it may have.
+//! WITH in front of a statement, and the parts of a statement that run before the rest.
 //!
-//! Such a statement is bound in parts: the writes of its WITH clause in their order, then the statement itself.
-//! They run one after the other at one snapshot, so none sees what another writes but by its RETURNING:
-//! those rows are a relation ([`WrittenRows`]) that is there when the next part is planned.
+//! These parts are the writes of its WITH clause and its subqueries that lock rows, in the order in which they were
+//! bound. They run once, one after the other at one snapshot, so none sees what another writes but by its RETURNING.
+//! The rows of a part are a relation ([`PartRows`]) that is there when the next part is planned.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
@@ -16,36 +16,60 @@ use sqlparser::ast;
 
 use super::from::{Cte, CteBody};
 use super::name::fold_case;
-use super::{Binder, Template};
+use super::{Binder, Query, Template};
 use crate::catalog::{ResultColumn, VirtualTable};
 use crate::expr::eval::arrow_failure;
 use crate::plan::Command;
-use crate::rel::VirtualRef;
+use crate::rel::{Rel, VirtualRef};
 
-/// A write of a WITH clause.
+/// What a statement does beside its main read or write.
+#[derive(Default)]
+pub(super) struct Effects {
+    /// What is bound will run. A definition that is only checked can have no parts.
+    pub is_statement: bool,
+    /// The rows of the query that is bound are locked.
+    pub locks_rows: bool,
+    /// Some expression calls `pg_notify`.
+    pub notifies: bool,
+    pub parts: Vec<Part>,
+}
+
+/// A write of a WITH clause, or a query that is computed once because rows are locked for it.
 pub(super) struct Part {
     pub command: Command,
     pub template: Template,
-    pub columns: Vec<ResultColumn>,
+    /// Stands for its rows in the later parts.
+    placeholder: Arc<PartRows>,
 }
 
-/// What a write of a WITH clause has returned.
-struct WrittenRows {
-    /// Its position among them.
-    at: usize,
+impl Part {
+    /// The rows that it has returned, for the parts behind it.
+    pub fn with_rows(&self, rows: Vec<RecordBatch>) -> Arc<dyn VirtualTable> {
+        Arc::new(PartRows {
+            position: OnceLock::new(),
+            columns: self.placeholder.columns.clone(),
+            rows: Some(rows),
+        })
+    }
+}
+
+/// What a part has returned.
+struct PartRows {
+    /// Of a placeholder, once the statement is bound: its part's position among those that run.
+    position: OnceLock<usize>,
     columns: Vec<ResultColumn>,
-    /// `None` while the write has not run.
+    /// `None` in a placeholder.
     rows: Option<Vec<RecordBatch>>,
 }
 
-impl VirtualTable for WrittenRows {
+impl VirtualTable for PartRows {
     fn columns(&self) -> Vec<ResultColumn> {
         self.columns.clone()
     }
 
     fn rows(&self) -> Result<RecordBatch> {
         let Some(rows) = &self.rows else {
-            return Err(Failure::internal("rows of a write that has not run"));
+            return Err(Failure::internal("rows of a part that has not run"));
         };
         let Some(first) = rows.first() else {
             let column = |column: &ResultColumn| (column.name.clone(), column.data_type);
@@ -55,18 +79,14 @@ impl VirtualTable for WrittenRows {
         concat_batches(&first.schema(), rows).map_err(arrow_failure)
     }
 
-    fn written_by(&self) -> Option<usize> {
-        self.rows.is_none().then_some(self.at)
+    fn count(&self) -> Option<u64> {
+        let rows = self.rows.as_ref()?.iter();
+        Some(rows.map(|batch| batch.num_rows() as u64).sum())
     }
-}
 
-/// The rows that a write has returned, for the parts behind it.
-pub(super) fn written(at: usize, part: &Part, rows: Vec<RecordBatch>) -> Arc<dyn VirtualTable> {
-    Arc::new(WrittenRows {
-        at,
-        columns: part.columns.clone(),
-        rows: Some(rows),
-    })
+    fn written_by(&self) -> Option<usize> {
+        self.position.get().copied()
+    }
 }
 
 type BoundStatement = (Command, Template, Vec<ResultColumn>);
@@ -74,30 +94,58 @@ type BoundStatement = (Command, Template, Vec<ResultColumn>);
 impl Binder<'_> {
     /// Binds a query that writes.
     pub(super) fn behind_with(&mut self, query: &ast::Query) -> Result<BoundStatement> {
-        let mut parts = Vec::new();
         if let Some(with) = &query.with {
-            self.with_parts(with, Some(&mut parts))?;
+            self.with_parts(with, true)?;
         }
         let (command, main, columns) = match written_in(query) {
             Some(statement) => self.write(statement)?,
-            None if !query.locks.is_empty() => {
-                let what = "locking rows in a statement whose WITH clause writes";
-                return Err(Failure::unsupported(what));
-            }
             None => {
                 let mut plain = query.clone();
                 plain.with = None;
-                let bound = self.query(&plain)?;
-                let (template, columns) = self.read_template(bound)?;
+                let (template, columns) = match plain.locks.is_empty() {
+                    true => self.query(&plain).and_then(|q| self.read_template(q))?,
+                    false => self.locking(&plain)?,
+                };
                 (Command::Select, template, columns)
             }
         };
         self.check_unnamed(0)?;
-        let template = match parts.is_empty() {
+        Ok((command, main, columns))
+    }
+
+    /// Adds a part, and returns its index.
+    pub(super) fn add_part(&mut self, (command, template, columns): BoundStatement) -> usize {
+        let placeholder = Arc::new(PartRows {
+            position: OnceLock::new(),
+            columns,
+            rows: None,
+        });
+        self.effects.parts.push(Part {
+            command,
+            template,
+            placeholder,
+        });
+        self.effects.parts.len() - 1
+    }
+
+    /// The whole statement. A query that nothing reads is left out, so it locks nothing: the binder also binds
+    /// queries only to check them, and some twice.
+    pub(super) fn with_earlier_parts(&mut self, main: Template) -> Template {
+        let mut parts = Vec::new();
+        // From the last, because dropping a part drops its references to earlier ones.
+        while let Some(part) = self.effects.parts.pop() {
+            if part.command != Command::Select || Arc::strong_count(&part.placeholder) > 1 {
+                parts.push(part);
+            }
+        }
+        parts.reverse();
+        for (position, part) in parts.iter().enumerate() {
+            part.placeholder.position.get_or_init(|| position);
+        }
+        match parts.is_empty() {
             true => main,
             false => Template::Parts(parts, Box::new(main)),
-        };
-        Ok((command, template, columns))
+        }
     }
 
     pub(super) fn write(&mut self, statement: &ast::Statement) -> Result<BoundStatement> {
@@ -112,11 +160,10 @@ impl Binder<'_> {
 
     /// Brings the CTEs of a WITH clause into scope; gives their number.
     pub(super) fn with(&mut self, with: &ast::With) -> Result<usize> {
-        self.with_parts(with, None)
+        self.with_parts(with, false)
     }
 
-    /// `parts`: gets the writes, where there may be any.
-    fn with_parts(&mut self, with: &ast::With, mut parts: Option<&mut Vec<Part>>) -> Result<usize> {
+    fn with_parts(&mut self, with: &ast::With, may_write: bool) -> Result<usize> {
         self.with_clauses += 1;
         let first = self.ctes.len();
         for table in &with.cte_tables {
@@ -133,17 +180,14 @@ impl Binder<'_> {
             let columns = names.map(|c| fold_case(&c.name)).collect();
             let body = match written_in(&table.query) {
                 Some(statement) => {
-                    let Some(parts) = &mut parts else {
+                    if !may_write {
                         self.ctes.truncate(first);
                         return Err(Failure::new(
                             SqlState::FeatureNotSupported,
                             "WITH clause containing a data-modifying statement must be at the top level",
                         ));
-                    };
-                    let part = self.part(statement, &table.query)?;
-                    let columns = part.columns.clone();
-                    parts.push(part);
-                    CteBody::Written(parts.len() - 1, columns)
+                    }
+                    CteBody::Part(self.part(statement, &table.query)?)
                 }
                 None if with.recursive => CteBody::Recursive(Arc::new((*table.query).clone())),
                 None => CteBody::Query(Arc::new((*table.query).clone())),
@@ -151,7 +195,7 @@ impl Binder<'_> {
             budget::spend(self.ctes.len());
             self.ctes.push(Cte {
                 // What writes is bound already.
-                named: matches!(body, CteBody::Written(..)),
+                named: matches!(body, CteBody::Part(_)),
                 name,
                 columns,
                 body,
@@ -166,7 +210,7 @@ impl Binder<'_> {
         Ok(with.cte_tables.len())
     }
 
-    fn part(&mut self, statement: &ast::Statement, query: &ast::Query) -> Result<Part> {
+    fn part(&mut self, statement: &ast::Statement, query: &ast::Query) -> Result<usize> {
         if matches!(statement, ast::Statement::Merge(_)) {
             let what = "MERGE not supported in WITH query";
             return Err(Failure::new(SqlState::FeatureNotSupported, what));
@@ -178,34 +222,76 @@ impl Binder<'_> {
         let bound = self.write(statement);
         let checked = self.check_unnamed(before);
         self.ctes.truncate(before);
-        let (command, template, columns) = bound?;
+        let bound = bound?;
         checked?;
-        Ok(Part {
-            command,
-            template,
-            columns,
-        })
+        Ok(self.add_part(bound))
     }
 
-    /// The relation that a write of a WITH clause gives.
-    pub(super) fn written_rows(
-        &self,
-        name: &str,
-        at: usize,
-        columns: &[ResultColumn],
-    ) -> Result<VirtualRef> {
-        if columns.is_empty() {
+    /// The rows of a part, under a name for `EXPLAIN` and for messages.
+    pub(super) fn rows_of_part(&mut self, name: &str, index: usize) -> Result<Query> {
+        let part = &self.effects.parts[index];
+        let rows = part.placeholder.clone();
+        if rows.columns.is_empty() && part.command != Command::Select {
             let message = format!("WITH query \"{name}\" does not have a RETURNING clause");
             return Err(Failure::new(SqlState::FeatureNotSupported, message));
         }
-        let rows = WrittenRows {
-            at,
-            columns: columns.to_vec(),
-            rows: None,
+        let mut columns = Vec::new();
+        for column in &rows.columns {
+            let id = self.column_id();
+            self.catalog_types
+                .extend(column.shown_as.map(|shown| (id, shown)));
+            columns.push((id, column.clone()));
+        }
+        let rel = Rel::Virtual {
+            columns: columns.iter().map(|(id, _)| *id).collect(),
+            table: VirtualRef {
+                name: name.to_owned(),
+                table: rows,
+            },
         };
-        Ok(VirtualRef {
-            name: name.to_owned(),
-            table: Arc::new(rows),
-        })
+        Ok(Query { rel, columns })
+    }
+
+    /// Makes a part of a query, and returns its rows. `template`: how the query runs.
+    pub(super) fn computed_first(
+        &mut self,
+        name: &str,
+        query: Query,
+        template: impl FnOnce(&mut Self, Query) -> Result<Template>,
+    ) -> Result<Query> {
+        let mut ctes = self.ctes.iter();
+        let is_in_step = ctes.any(|cte| matches!(cte.body, CteBody::Working(..)));
+        if is_in_step || !query.rel.outer_columns().is_empty() {
+            let what = "locking rows in a subquery that refers to an outer query";
+            return Err(Failure::unsupported(what));
+        }
+        let (ids, columns): (Vec<_>, _) = query.columns.iter().cloned().unzip();
+        let template = template(self, query)?;
+        let index = self.add_part((Command::Select, template, columns));
+        let rows = self.rows_of_part(name, index)?;
+        for (inner, (id, _)) in ids.iter().zip(&rows.columns) {
+            self.note_field(*id, self.fields.contains(inner));
+        }
+        Ok(rows)
+    }
+
+    /// A WITH query that has locked rows is computed once, however often it is named. `query`: its first binding.
+    pub(super) fn computed_once(&mut self, at: usize, query: Query) -> Result<Query> {
+        let last = self
+            .effects
+            .parts
+            .last()
+            .map(|part| Arc::as_ptr(&part.placeholder));
+        let is_last = |rows| last.is_some_and(|last| std::ptr::addr_eq(last, Arc::as_ptr(rows)));
+        let rows = match &query.rel {
+            // The query itself has the locking clause.
+            Rel::Virtual { table, .. } if is_last(&table.table) => query,
+            _ => self.computed_first(&self.ctes[at].name.clone(), query, |binder, mut query| {
+                binder.attach_extras(&mut query.rel);
+                Ok(Template::Query(Box::new(query), None))
+            })?,
+        };
+        self.ctes[at].body = CteBody::Part(self.effects.parts.len() - 1);
+        Ok(rows)
     }
 }

@@ -5,12 +5,14 @@
 
 mod arbiter;
 mod assignment;
+mod check_query;
 mod conflict;
 mod document;
 mod instantiate;
 mod maker;
 mod merge;
 mod returning;
+mod target;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,8 +26,7 @@ use nodedb_types::schema::DOCUMENT;
 use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 
-use super::name::{NamedRelation, Scope, fold_case, schema_and_name};
-use super::permit::Relation;
+use super::name::{Scope, fold_case, schema_and_name};
 use super::policy::RowCheck;
 use super::select::exact;
 use super::sequence::is_default;
@@ -37,15 +38,18 @@ use crate::expr::rewrite::Change;
 use crate::expr::types::casts_on_assignment;
 use crate::expr::{Expr, Unknown};
 use crate::plan::{
-    Command, Plan, Returning, Sink, SinkKind, WritePlan, WriteSource, distinct, insert_row,
-    shard_of,
+    CheckQuery, Checked, Command, Plan, Returning, Sink, SinkKind, WritePlan, WriteSource,
+    distinct, insert_row, shard_of,
 };
 use crate::rel::{ColumnId, JoinKind, Rel, Scan};
 use crate::rules;
 use assignment::{single_assignments, with_generated};
+use check_query::Conditions;
 use conflict::Conflict;
 use document::Fields;
 pub use maker::{NewRow, RowMaker};
+use target::Target;
+pub use target::updatable_columns;
 
 /// Ids of an UPDATE's new values, above those that the binder gives.
 const NEW_VALUES: u32 = u32::MAX / 8;
@@ -63,6 +67,8 @@ pub(super) struct WriteTemplate {
     checks: Vec<(String, Expr)>,
     /// Those of row policies.
     policies: Vec<RowCheck>,
+    /// Conditions that cannot be checked row by row.
+    check_queries: Option<Arc<[CheckQuery]>>,
     /// One for each column of the collection.
     columns: Vec<ColumnId>,
     /// Columns of which other keys depend on the changes.
@@ -112,9 +118,13 @@ impl Binder<'_> {
             ));
         };
         let alias = insert.table_alias.as_ref().map(|a| fold_case(&a.alias));
-        let (scan, relation) = self.target(name, alias)?;
-        let collection = scan.collection.clone();
-        let (mut targets, fields) = self.insert_columns(columns, &collection)?;
+        let target = self.target(name, alias, Command::Insert)?;
+        let (scan, collection) = (&target.scan, target.scan.collection.clone());
+        let (mut targets, fields) = match target.leading_columns() {
+            None => self.insert_columns(columns, &collection)?,
+            Some(leading) if columns.is_empty() => (leading, Fields::new()),
+            Some(_) => self.insert_columns(&target.inserted_names(columns)?, &collection)?,
+        };
         let source = match &insert.source {
             // DEFAULT VALUES.
             None => {
@@ -129,67 +139,79 @@ impl Binder<'_> {
                 Source::Rows(rows) => rows.first().map_or(0, Vec::len),
                 Source::Query(query) => query.columns.len(),
             };
+            target.check_leading(width)?;
             targets.truncate(width);
         }
         // No privilege can be granted on the id of a point.
         let mut granted = targets.clone();
         granted.retain(|at| Some(*at) != collection.point_id());
-        self.may_write(&collection, Privilege::Insert, &granted)?;
-        let conflict = self.conflict(insert.on.as_ref(), &scan, &relation)?;
+        self.may_write_target(&target, Privilege::Insert, &granted)?;
+        let mut queried = Conditions::default();
+        let conflict = self.conflict(insert.on.as_ref(), &target, &mut queried)?;
         let conflict_assigned = conflict.assigned();
         if !conflict_assigned.is_empty() {
-            self.may_write(&collection, Privilege::Update, &conflict_assigned)?;
+            self.may_write_target(&target, Privilege::Update, &conflict_assigned)?;
         }
-        let kind = match source {
-            Source::Rows(rows) => {
-                let mut full = Vec::with_capacity(rows.len());
-                for row in rows {
-                    full.push(self.full_row(&collection, (&targets, &fields), row)?);
-                }
-                if full.iter().flatten().any(Expr::has_subquery) {
-                    let columns: Vec<(ColumnId, DataType)> = collection
-                        .columns
-                        .iter()
-                        .map(|c| (self.column_id(), c.data_type))
-                        .collect();
-                    let query = self.rows_query(columns, full);
-                    WriteKind::Query { query, conflict }
-                } else {
-                    WriteKind::Rows {
-                        rows: full,
-                        conflict,
-                    }
-                }
-            }
-            Source::Query(query) => WriteKind::Query {
-                query: self.insert_select(&collection, (&targets, &fields), *query)?,
-                conflict,
-            },
-        };
-        let checks = self.checks_of(&collection, &relation)?;
-        let generated = self.generated_of(&collection, &relation)?;
-        let assigned = with_generated(conflict_assigned, &generated, &scan);
+        let kind = self.insert_kind(&collection, (&targets, &fields), source, conflict)?;
+        let checks = self.checks_of(&collection, &target.table)?;
+        let generated = self.generated_of(&collection, &target.table)?;
+        let assigned = with_generated(conflict_assigned, &generated, scan);
         let watched = self.watched(&collection, assigned, Command::Insert);
-        let scope = Scope {
-            relations: vec![relation.clone()],
-            merged: Vec::new(),
-        };
-        let (returning, shown) = self.returning(insert.returning.as_deref(), scope, &scan)?;
+        let returned = insert.returning.as_deref();
+        let (returning, shown) = self.returning(returned, target.scope(), scan)?;
+        self.read_through_views(&target);
         let is_read = self.has_named(&scan.columns);
-        let insert = PolicyCommand::Insert;
-        let policies = self.row_checks(&collection, &scan.columns, insert, is_read)?;
+        let policies = self.as_writer_of(&target, |binder| {
+            binder.row_checks(&collection, &scan.columns, PolicyCommand::Insert, is_read)
+        })?;
+        queried.add_check_options(Checked::Inserted, &target);
         let template = WriteTemplate {
-            policies,
+            policies: queried.take_policies(Checked::Proposed, policies),
+            check_queries: self.check_queries(scan, queried)?,
             command: Command::Insert,
             collection,
             returning,
             generated,
             checks,
-            columns: scan.columns,
+            columns: target.scan.columns,
             watched,
             kind,
         };
         self.finish_write(template, shown)
+    }
+
+    /// The rows of an INSERT, as wide as the collection.
+    fn insert_kind(
+        &mut self,
+        collection: &Collection,
+        targets: (&[usize], &[Option<String>]),
+        source: Source,
+        conflict: Conflict,
+    ) -> Result<WriteKind> {
+        let rows = match source {
+            Source::Rows(rows) => rows,
+            Source::Query(query) => {
+                let query = self.insert_select(collection, targets, *query)?;
+                return Ok(WriteKind::Query { query, conflict });
+            }
+        };
+        let mut full = Vec::with_capacity(rows.len());
+        for row in rows {
+            full.push(self.full_row(collection, targets, row)?);
+        }
+        if full.iter().flatten().any(Expr::has_subquery) {
+            let columns: Vec<(ColumnId, DataType)> = collection
+                .columns
+                .iter()
+                .map(|c| (self.column_id(), c.data_type))
+                .collect();
+            let query = self.rows_query(columns, full);
+            return Ok(WriteKind::Query { query, conflict });
+        }
+        Ok(WriteKind::Rows {
+            rows: full,
+            conflict,
+        })
     }
 
     /// Columns on whose values other keys depend, when a statement changes such a key. `assigned`: columns
@@ -256,46 +278,6 @@ impl Binder<'_> {
         }
         let command = template.command;
         Ok((command, Template::Write(Box::new(template)), columns))
-    }
-
-    /// The collection that is written, as a scan under its name in the statement.
-    fn target(
-        &mut self,
-        name: &ast::ObjectName,
-        alias: Option<String>,
-    ) -> Result<(Scan, NamedRelation)> {
-        let (schema, table, span) = schema_and_name(name)?;
-        let found = match schema.as_deref() {
-            Some("pg_catalog" | "information_schema") => {
-                return Err(self.at(
-                    Failure::new(
-                        SqlState::InsufficientPrivilege,
-                        format!("permission denied: \"{table}\" is a system catalog"),
-                    ),
-                    span,
-                ));
-            }
-            schema => {
-                let name = self.relation_name(schema, &table);
-                self.context.catalog.collection(&name)
-            }
-        };
-        let collection = found.ok_or_else(|| self.at(self.no_table(name, &table), span))?;
-        if let Some(schema) = &schema {
-            self.may_use(schema).map_err(|f| self.at(f, span))?;
-        }
-        let (rel, mut relation) = self.collection(collection.clone(), None)?;
-        self.notes_names |= self.is_guarded(&collection);
-        if let Rel::Scan(scan) = &rel {
-            self.reads(Relation::Table(collection), &scan.columns, true);
-        }
-        if let Some(alias) = alias {
-            (relation.name, relation.schema) = (alias, None);
-        }
-        match rel {
-            Rel::Scan(scan) => Ok((scan, relation)),
-            _ => Err(Failure::internal("a collection that is no scan")),
-        }
     }
 
     fn insert_columns(
@@ -586,6 +568,18 @@ impl Binder<'_> {
         })
     }
 
+    /// A `SET` list that names the columns of a table or a view.
+    fn target_assignments(
+        &mut self,
+        list: &[ast::Assignment],
+        target: &Target,
+    ) -> Result<Vec<(usize, Expr)>> {
+        match target.is_view() {
+            true => self.assignments(&target.assigned_names(list)?, &target.scan.collection),
+            false => self.assignments(list, &target.scan.collection),
+        }
+    }
+
     fn assignments(
         &mut self,
         list: &[ast::Assignment],
@@ -637,7 +631,8 @@ impl Binder<'_> {
         {
             return Err(Failure::unsupported("a clause of another SQL dialect"));
         }
-        let (scan, relation) = self.target_factor(&update.table.relation)?;
+        let target = self.target_factor(&update.table.relation, Command::Update)?;
+        let scan = &target.scan;
         let from = match &update.from {
             None => &[][..],
             Some(
@@ -645,13 +640,9 @@ impl Binder<'_> {
                 | ast::UpdateTableFromKind::BeforeSet(items),
             ) => &items[..],
         };
-        let scope = Scope {
-            relations: vec![relation.clone()],
-            merged: Vec::new(),
-        };
-        self.scopes.push(scope);
+        self.scopes.push(target.scope());
         let bound = self.change(
-            &scan,
+            &target,
             from,
             update.selection.as_ref(),
             Some(&update.assignments),
@@ -662,16 +653,22 @@ impl Binder<'_> {
         let alone = from.is_empty();
         let assigned = assignments.iter().flatten().map(|(column, _)| *column);
         let changed: Vec<usize> = assigned.clone().collect();
-        self.may_write(&scan.collection, Privilege::Update, &changed)?;
-        let generated = self.generated_of(&scan.collection, &relation)?;
-        let assigned = with_generated(assigned.collect(), &generated, &scan);
+        self.may_write_target(&target, Privilege::Update, &changed)?;
+        let generated = self.generated_of(&scan.collection, &target.table)?;
+        let assigned = with_generated(assigned.collect(), &generated, scan);
         let watched = self.watched(&scan.collection, assigned, Command::Update);
-        let checks = self.checks_of(&scan.collection, &relation)?;
-        let (returning, columns) = self.returning(update.returning.as_deref(), scope, &scan)?;
+        let checks = self.checks_of(&scan.collection, &target.table)?;
+        let (returning, columns) = self.returning(update.returning.as_deref(), scope, scan)?;
         let mut rel = rel;
         let command = PolicyCommand::Update;
-        let is_read = self.guard_target(&mut rel, &scan, command)?;
-        let policies = self.row_checks(&scan.collection, &scan.columns, command, is_read)?;
+        self.read_through_views(&target);
+        let policies = self.as_writer_of(&target, |binder| {
+            let is_read = binder.guard_target(&mut rel, scan, command)?;
+            binder.row_checks(&scan.collection, &scan.columns, command, is_read)
+        })?;
+        let mut queried = Conditions::default();
+        let policies = queried.take_policies(Checked::Updated, policies);
+        queried.add_check_options(Checked::Updated, &target);
         let kind = WriteKind::Change {
             rel,
             scan: scan.clone(),
@@ -682,12 +679,13 @@ impl Binder<'_> {
         };
         let template = WriteTemplate {
             policies,
+            check_queries: self.check_queries(scan, queried)?,
             command: Command::Update,
             collection: scan.collection.clone(),
             returning,
             generated,
             checks,
-            columns: scan.columns,
+            columns: target.scan.columns,
             watched,
             kind,
         };
@@ -710,23 +708,24 @@ impl Binder<'_> {
         if !table.joins.is_empty() {
             return Err(Failure::unsupported("a join as the target of DELETE"));
         }
-        let (scan, relation) = self.target_factor(&table.relation)?;
+        let target = self.target_factor(&table.relation, Command::Delete)?;
+        let scan = &target.scan;
         let using = delete.using.as_deref().unwrap_or_default();
-        self.scopes.push(Scope {
-            relations: vec![relation.clone()],
-            merged: Vec::new(),
-        });
-        let bound = self.change(&scan, using, delete.selection.as_ref(), None);
+        self.scopes.push(target.scope());
+        let bound = self.change(&target, using, delete.selection.as_ref(), None);
         self.scopes.pop();
         let (rel, assignments, scope) = bound?;
         let others = self.joined_columns(&scope);
-        self.may_write(&scan.collection, Privilege::Delete, &[])?;
+        self.may_write_target(&target, Privilege::Delete, &[])?;
         let alone = using.is_empty();
         let checks = Vec::new();
         let watched = self.watched(&scan.collection, Vec::new(), Command::Delete);
-        let (returning, columns) = self.returning(delete.returning.as_deref(), scope, &scan)?;
+        let (returning, columns) = self.returning(delete.returning.as_deref(), scope, scan)?;
         let mut rel = rel;
-        self.guard_target(&mut rel, &scan, PolicyCommand::Delete)?;
+        self.read_through_views(&target);
+        self.as_writer_of(&target, |binder| {
+            binder.guard_target(&mut rel, scan, PolicyCommand::Delete)
+        })?;
         let kind = WriteKind::Change {
             rel,
             scan: scan.clone(),
@@ -737,40 +736,29 @@ impl Binder<'_> {
         };
         let template = WriteTemplate {
             policies: Vec::new(),
+            check_queries: None,
             command: Command::Delete,
             collection: scan.collection.clone(),
             returning,
             generated: Vec::new(),
             checks,
-            columns: scan.columns,
+            columns: target.scan.columns,
             watched,
             kind,
         };
         self.finish_write(template, columns)
     }
 
-    fn target_factor(&mut self, factor: &ast::TableFactor) -> Result<(Scan, NamedRelation)> {
-        match factor {
-            ast::TableFactor::Table {
-                name,
-                alias,
-                args: None,
-                ..
-            } => self.target(name, alias.as_ref().map(|a| fold_case(&a.name))),
-            other => Err(Failure::unsupported(format!("writing \"{other}\""))),
-        }
-    }
-
     /// What is read to change rows: the target, what it is joined with, the condition.
     #[allow(clippy::type_complexity)]
     fn change(
         &mut self,
-        scan: &Scan,
+        target: &Target,
         others: &[ast::TableWithJoins],
         selection: Option<&ast::Expr>,
         assignments: Option<&[ast::Assignment]>,
     ) -> Result<(Rel, Option<Vec<(usize, Expr)>>, Scope)> {
-        let mut rel = Rel::Scan(scan.clone());
+        let mut rel = target.rows();
         if let Some(other) = self.from(others)? {
             rel = Rel::Join {
                 kind: JoinKind::Inner,
@@ -787,7 +775,7 @@ impl Binder<'_> {
             };
         }
         let assignments = match assignments {
-            Some(list) => Some(self.assignments(list, &scan.collection)?),
+            Some(list) => Some(self.target_assignments(list, target)?),
             None => None,
         };
         // What RETURNING may name: the target, then what it is joined with.

@@ -1,6 +1,6 @@
 //! What `ndb dump` must know about stored definitions.
 //!
-//! * `ndb_view_dependencies`: the views that each view reads, which must be created before it.
+//! * `ndb_view_dependencies`: the views that each view reads, materialized or not, which must be created before it.
 //! * `ndb_shadowed_definitions`: views and row policies of earlier releases, whose names were stored unresolved, where a
 //!   later column would now capture one. They work, but cannot be dumped.
 
@@ -26,7 +26,7 @@ pub(super) static TABLES: &[Table] = &[
 ];
 
 fn view_dependencies(snapshot: &Snapshot) -> Vec<Row> {
-    let views = snapshot.catalog.views();
+    let views = snapshot.catalog.view_definitions();
     let ids: BTreeMap<_, _> = views.iter().map(|view| (&view.name, view.id)).collect();
     let mut rows = Vec::new();
     for view in &views {

@@ -187,7 +187,7 @@ pub(crate) const SYSTEM_RELATIONS: &[(i64, &str)] = &[
 
 /// The query of every view.
 pub(crate) fn view_definitions(catalog: &Arc<dyn Catalog>) -> Vec<(i64, Value)> {
-    let views = catalog.views().into_iter();
+    let views = catalog.view_definitions().into_iter();
     let definition = |view: &View| Value::Text(format!("{};", view.query));
     views
         .map(|view| (collection_oid(view.id), definition(&view)))

@@ -42,6 +42,15 @@ struct Snapshot {
     session: SessionInfo,
 }
 
+impl Snapshot {
+    /// The collections that are no materialized views.
+    fn plain_tables(&self) -> Vec<Arc<nodedb_types::Collection>> {
+        let mut all = self.catalog.collections();
+        all.retain(|table| table.materialized.is_none());
+        all
+    }
+}
+
 type Row = Vec<Value>;
 
 /// A table of the catalog.

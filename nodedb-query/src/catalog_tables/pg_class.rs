@@ -123,6 +123,9 @@ const OWNER: usize = 5;
 const ROW_SECURITY: usize = 22;
 const ACL: usize = 30;
 
+/// Position of `relispopulated`.
+const POPULATED: usize = 24;
+
 /// Whether a relation ends with its session, as `relpersistence` says it.
 fn persistence(name: &RelationName) -> &'static str {
     if name.is_temporary() { "t" } else { "p" }
@@ -151,7 +154,7 @@ fn classes(snapshot: &Snapshot) -> Vec<Row> {
         let namespace = namespace_of(&snapshot.catalog, &collection.name);
         let lasting = persistence(&collection.name);
         let mut row = relation(
-            "r",
+            collection.materialized.as_ref().map_or("r", |_| "m"),
             collection_oid(collection.id),
             &collection.name,
             namespace,
@@ -162,6 +165,9 @@ fn classes(snapshot: &Snapshot) -> Vec<Row> {
         own(&mut row, &collection.access);
         row[ROW_SECURITY] = Value::Bool(collection.policies.is_enabled);
         row[ROW_SECURITY + 1] = Value::Bool(collection.policies.is_forced);
+        if let Some(materialized) = &collection.materialized {
+            row[POPULATED] = Value::Bool(materialized.is_populated);
+        }
         let options = reloptions(&collection);
         if !options.is_empty() {
             row[ACL + 1] = Value::from(options);
@@ -193,6 +199,11 @@ fn classes(snapshot: &Snapshot) -> Vec<Row> {
         let mut row = relation("v", id, &view.name, namespace, 0, columns, false);
         row[PERSISTENCE] = text(persistence(&view.name));
         own(&mut row, &view.access);
+        let options = view.options.list().into_iter();
+        let options: Vec<_> = options.map(|(name, is)| format!("{name}={is}")).collect();
+        if !options.is_empty() {
+            row[ACL + 1] = Value::from(options);
+        }
         rows.push(row);
     }
     for state in snapshot.catalog.sequences() {
@@ -538,7 +549,7 @@ fn constraints(snapshot: &Snapshot) -> Vec<Row> {
 fn tables(snapshot: &Snapshot) -> Vec<Row> {
     let mut rows = Vec::new();
     let roles = Roles::of(snapshot);
-    for collection in snapshot.catalog.collections() {
+    for collection in snapshot.plain_tables() {
         let has_index =
             collection.has_primary_key() || !snapshot.catalog.indexes(collection.id).is_empty();
         rows.push(vec![

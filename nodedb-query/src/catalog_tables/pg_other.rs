@@ -196,10 +196,11 @@ pub(super) static TABLES: &[Table] = &[
         "schemaname name, viewname name, viewowner name, definition text",
         views,
     ),
-    empty(
+    table_of(
         PG,
         "pg_matviews",
         "schemaname name, matviewname name, matviewowner name, tablespace name, hasindexes bool, ispopulated bool, definition text",
+        materialized_views,
     ),
 ];
 
@@ -214,6 +215,24 @@ fn views(snapshot: &Snapshot) -> Vec<Row> {
         ]
     };
     snapshot.catalog.views().into_iter().map(row).collect()
+}
+
+fn materialized_views(snapshot: &Snapshot) -> Vec<Row> {
+    let roles = Roles::of(snapshot);
+    let row = |view: Arc<nodedb_types::Collection>| {
+        let materialized = view.materialized.as_ref()?;
+        Some(vec![
+            text(view.name.schema()),
+            text(&*view.name),
+            text(roles.name(view.access.owner)),
+            NULL,
+            Value::Bool(!snapshot.catalog.indexes(view.id).is_empty()),
+            Value::Bool(materialized.is_populated),
+            text(format!("{};", materialized.query)),
+        ])
+    };
+    let all = snapshot.catalog.collections().into_iter();
+    all.filter_map(row).collect()
 }
 
 fn namespaces(snapshot: &Snapshot) -> Vec<Row> {

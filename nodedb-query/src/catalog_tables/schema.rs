@@ -5,12 +5,15 @@ use std::sync::Arc;
 use nodedb_types::access::{Access, ObjectKind, Privilege, Privileges};
 use nodedb_types::schema::{Identity, View};
 use nodedb_types::sequence::Sequence;
+use nodedb_types::view::CheckOption;
 use nodedb_types::{Collection, DataType, RelationName, Value};
 
 use super::access::Roles;
 use super::lookup::namespace_names;
 use super::sequence::of_identity;
 use super::{NULL, Row, Snapshot, Table, int, table_of, text};
+use crate::bind::{BindContext, updatable_columns};
+use crate::plan::Command;
 
 const INFO: &str = "information_schema";
 const TABLE: ObjectKind = ObjectKind::Table;
@@ -102,14 +105,31 @@ fn tables(snapshot: &Snapshot) -> Vec<Row> {
         ]
     };
     let is_shown = |access: &Access| snapshot.shows(TABLE, access, TABLE.all());
-    let tables = snapshot.catalog.collections().into_iter();
+    let tables = snapshot.plain_tables().into_iter();
     let views = snapshot.catalog.views().into_iter();
     let views = views.filter(|view| is_shown(&view.access));
     tables
         .filter(|table| is_shown(&table.access))
         .map(|table| row(&table.name, "BASE TABLE", "YES"))
-        .chain(views.map(|view| row(&view.name, "VIEW", "NO")))
+        .chain(views.map(|view| {
+            let is_writable = updatable(snapshot, &view).contains(&true);
+            row(&view.name, "VIEW", yes_or_no(is_writable))
+        }))
         .collect()
+}
+
+fn yes_or_no(is_so: bool) -> &'static str {
+    if is_so { "YES" } else { "NO" }
+}
+
+/// For each column of a view, whether it can be written. Empty if the view is not automatically updatable.
+fn updatable(snapshot: &Snapshot, view: &Arc<View>) -> Vec<bool> {
+    let context = BindContext {
+        catalog: snapshot.catalog.clone(),
+        session: &snapshot.session,
+        text: "",
+    };
+    updatable_columns(view, Command::Update, &context).unwrap_or_default()
 }
 
 fn views(snapshot: &Snapshot) -> Vec<Row> {
@@ -125,9 +145,15 @@ fn views(snapshot: &Snapshot) -> Vec<Row> {
             text(view.name.schema()),
             text(&*view.name),
             definition,
-            text("NONE"),
+            text(
+                view.options
+                    .check
+                    .map_or("none", CheckOption::name)
+                    .to_uppercase(),
+            ),
         ];
-        row.extend(std::iter::repeat_n(text("NO"), 5));
+        let is_writable = yes_or_no(updatable(snapshot, &view).contains(&true));
+        row.extend([is_writable, is_writable, "NO", "NO", "NO"].map(text));
         row
     };
     let views = snapshot.catalog.views().into_iter();
@@ -206,6 +232,7 @@ fn no_identity() -> [Value; 7] {
 fn columns(snapshot: &Snapshot) -> Vec<Row> {
     let mut rows = Vec::new();
     for view in snapshot.catalog.views() {
+        let updatable = updatable(snapshot, &view);
         for (at, (name, data_type)) in view.columns.iter().enumerate() {
             if !snapshot.shows_column(&view.access, at) {
                 continue;
@@ -213,11 +240,12 @@ fn columns(snapshot: &Snapshot) -> Vec<Row> {
             let of = (at, name.as_str(), *data_type);
             let mut row = column_row(snapshot, &view.name, of, NULL, false);
             row.extend(no_identity());
-            row.extend([text("NEVER"), NULL, text("NO")]);
+            let is_writable = yes_or_no(updatable.get(at) == Some(&true));
+            row.extend([text("NEVER"), NULL, text(is_writable)]);
             rows.push(row);
         }
     }
-    for collection in snapshot.catalog.collections() {
+    for collection in snapshot.plain_tables() {
         let shown = collection.shown();
         for (i, column) in shown.filter(|(i, _)| snapshot.shows_column(&collection.access, *i)) {
             let required = column.not_null || collection.is_key(i);

@@ -11,7 +11,7 @@ use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use super::compiled::positioned;
 use super::{ColumnId, Expr, eval};
 use crate::bind::RowCheck;
-use crate::plan::{check_not_null, failing_row};
+use crate::plan::{Violation, check_not_null, failing_row};
 
 /// Fails with 22008 for an interval that could be stored and never read: batches count its time in nanoseconds.
 fn check_readable(value: &Value) -> Result<()> {
@@ -132,11 +132,7 @@ impl Checks {
 
     /// The 42501 for an existing row that policies do not let the role change.
     pub(crate) fn hidden(&self) -> Failure {
-        let table = &self.collection.name;
-        let message = format!(
-            "new row violates row-level security policy (USING expression) for table \"{table}\""
-        );
-        Failure::new(SqlState::InsufficientPrivilege, message)
+        Violation::Hidden.failure(&self.collection, &[])
     }
 
     /// Fails with 42501 unless each policy is true for a row.
@@ -147,15 +143,7 @@ impl Checks {
         let input = self.input(values)?;
         for (name, policy) in &self.policies {
             if !eval::holds(policy, &input)?.value(0) {
-                let name = name.as_ref().map(|name| format!(" \"{name}\""));
-                return Err(Failure::new(
-                    SqlState::InsufficientPrivilege,
-                    format!(
-                        "new row violates row-level security policy{} for table \"{}\"",
-                        name.unwrap_or_default(),
-                        self.collection.name
-                    ),
-                ));
+                return Err(Violation::Policy(name.clone()).failure(&self.collection, values));
             }
         }
         Ok(())

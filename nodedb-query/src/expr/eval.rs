@@ -159,6 +159,13 @@ pub(crate) fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
                         locks.ok_or_else(|| Failure::internal("a lock without a session"))?;
                     per_row(arguments, batch, |row| kernel(row, &**locks))?
                 }
+                Kernel::Notify(kernel) => {
+                    let queue = state.sequences.as_ref();
+                    let queue = queue.ok_or_else(|| Failure::unsupported("pg_notify() here"))?;
+                    let rows = values_of(arguments, batch)?.into_iter();
+                    rows.map(|row| kernel(&row, &**queue))
+                        .collect::<Result<_>>()?
+                }
                 _ => return Err(Failure::internal("not a volatile function")),
             };
             Evaluated::per_row(array_of(returns, &values)?)

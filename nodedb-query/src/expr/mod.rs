@@ -415,6 +415,12 @@ impl Expr {
         })
     }
 
+    /// Whether evaluating it tells nothing about a row: it cannot fail and has no effect.
+    pub(crate) fn is_leakproof(&self) -> bool {
+        let bare = |e: &Expr| e.as_column().map(|_| e.without_widening().clone());
+        !self.clone().replace(&bare).may_fail()
+    }
+
     /// No column, parameter, subquery or volatile call in it.
     pub(crate) fn is_constant(&self) -> bool {
         !self.any(|e| {

@@ -47,6 +47,11 @@ impl Rel {
         self.calls(|_| true)
     }
 
+    /// Whether it calls `pg_notify`.
+    pub(crate) fn notifies(&self) -> bool {
+        self.calls(Function::notifies)
+    }
+
     fn calls(&self, test: fn(&Function) -> bool) -> bool {
         self.expressions().iter().any(|e| e.calls(test))
             || self.inputs().iter().any(|input| input.calls(test))

@@ -66,7 +66,6 @@ static ABSENT: &[&str] = &[
     "pg_export_snapshot",
     "pg_get_keywords",
     "pg_lsn",
-    "pg_notify",
     "pg_reload_conf",
     "pg_size_bytes",
     "pg_sleep",

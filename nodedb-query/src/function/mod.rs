@@ -21,6 +21,7 @@ mod json;
 mod json_edit;
 mod math;
 mod normal;
+pub(crate) mod notification;
 mod null;
 mod number_template;
 mod patch;
@@ -56,7 +57,7 @@ use arrow::array::ArrayRef;
 use nodedb_types::budget;
 use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value, limits};
 
-use crate::catalog::{AdvisoryLocks, Sequences, Sessions};
+use crate::catalog::{AdvisoryLocks, Notifications, Sequences, Sessions};
 use crate::catalog_tables::AccessLookup;
 use crate::expr::eval::Evaluated;
 use crate::plan::Environment;
@@ -118,6 +119,8 @@ pub(crate) enum Kernel {
     Sequence(fn(&[Value], &dyn Sequences) -> Result<Value>),
     /// Acts on the session's advisory locks, in the same order.
     Lock(fn(&[Value], &dyn AdvisoryLocks) -> Result<Value>),
+    /// Queues a notification, in the same order.
+    Notify(fn(&[Value], &dyn Notifications) -> Result<Value>),
     /// Tells what roles may do.
     Access(fn(&[Value], &AccessLookup) -> Result<Value>),
 }
@@ -156,6 +159,7 @@ impl Function {
                 Kernel::Volatile(_)
                 | Kernel::Session(_)
                 | Kernel::Sequence(_)
+                | Kernel::Notify(_)
                 | Kernel::Lock(_) => Volatility::Volatile,
             },
             strict: true,
@@ -181,22 +185,26 @@ impl Function {
         self
     }
 
-    /// Acts on sequences or advisory locks.
+    /// Acts on sequences, advisory locks or notifications.
     pub(crate) fn is_of_sequences(&self) -> bool {
-        matches!(self.kernel, Kernel::Sequence(_)) || self.takes_locks()
+        matches!(self.kernel, Kernel::Sequence(_)) || self.takes_locks() || self.notifies()
     }
 
     /// Whether a call changes something beyond the statement's result.
     pub(crate) fn has_effects(&self) -> bool {
         match self.kernel {
             Kernel::Sequence(_) => matches!(self.name, "nextval" | "setval"),
-            Kernel::Lock(_) | Kernel::Session(_) => true,
+            Kernel::Lock(_) | Kernel::Notify(_) | Kernel::Session(_) => true,
             _ => false,
         }
     }
 
     pub(crate) fn takes_locks(&self) -> bool {
         matches!(self.kernel, Kernel::Lock(_))
+    }
+
+    pub(crate) fn notifies(&self) -> bool {
+        matches!(self.kernel, Kernel::Notify(_))
     }
 
     /// Named by a symbol.
@@ -338,6 +346,7 @@ static TABLES: &[&[Function]] = &[
     patch::FUNCTIONS,
     json_edit::FUNCTIONS,
     null::FUNCTIONS,
+    notification::FUNCTIONS,
     vector::FUNCTIONS,
     spatial::FUNCTIONS,
     array::FUNCTIONS,

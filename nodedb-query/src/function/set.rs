@@ -26,6 +26,8 @@ impl fmt::Debug for SetFunction {
     }
 }
 
+pub(crate) const LISTENING_CHANNELS: &str = "pg_listening_channels";
+
 const J: DataType = DataType::Jsonb;
 const T: DataType = TEXT_TYPE;
 const I: DataType = DataType::Int4;
@@ -35,6 +37,11 @@ static FUNCTIONS: &[SetFunction] = &[
     set("jsonb_array_elements", &[J], J, |v| elements(v, false)),
     set("jsonb_array_elements_text", &[J], T, |v| elements(v, true)),
     set("jsonb_object_keys", &[J], T, object_keys),
+    // The binder gives it the channels.
+    set(LISTENING_CHANNELS, &[], T, |v| match v {
+        [Value::Array(channels)] => channels.items(),
+        other => Err(super::wrong_arguments(other)),
+    }),
     // The columns of jsonb_each and jsonb_each_text, see [`record`].
     set(EACH_KEY, &[J], T, |v| {
         Ok(members(v)?

@@ -36,7 +36,18 @@ pub struct LockPlan {
     pub waiting: LockWaiting,
 }
 
+/// Rows beyond the limit that `SKIP LOCKED` reads at once, because other workers of a queue hold the first ones.
+const READ_AHEAD: u64 = 32;
+
 impl LockPlan {
+    /// How many rows the first read asks for, so that `wanted` can be locked.
+    pub fn first_read(&self, wanted: u64) -> u64 {
+        match self.waiting == LockWaiting::Skip && !self.query.rel.is_volatile() {
+            true => wanted.saturating_add(READ_AHEAD),
+            false => wanted,
+        }
+    }
+
     /// Reads the first `most` rows, or all.
     pub fn read(&self, most: Option<u64>) -> Result<Plan> {
         let mut query = self.query.clone();

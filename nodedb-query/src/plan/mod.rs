@@ -5,6 +5,7 @@
 //! the cores are asked; a relational plan is run by [`crate::Executor`], which asks the cores through
 //! [`crate::Scans`].
 
+mod check;
 mod lock;
 mod merge;
 mod projection;
@@ -19,6 +20,8 @@ use nodedb_types::Collection;
 use crate::catalog::{Sequences, SessionInfo, Sessions, VirtualTable};
 
 pub use crate::executor::RelationalPlan;
+pub use check::{CheckQueries, Checked, CheckedRows};
+pub(crate) use check::{CheckQuery, Violation};
 pub use lock::{LockPlan, LockTarget};
 pub use merge::{Merge, MergeKey};
 pub use projection::{Cost, Projection};
@@ -45,7 +48,7 @@ pub struct Environment {
     pub sessions: Arc<dyn Sessions>,
     /// For a statement that calls functions of sequences; see [`crate::Bound::calls_sequences`].
     pub sequences: Option<Arc<dyn Sequences>>,
-    /// What the writes in the statement's WITH clause have returned so far, in their order.
+    /// What the earlier parts of the statement have returned so far, in their order.
     pub written: Vec<Arc<dyn VirtualTable>>,
 }
 

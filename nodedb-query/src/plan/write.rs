@@ -26,7 +26,7 @@ use nodedb_types::{
 };
 
 use super::stage::{Arbiters, Change, Watched};
-use super::{Environment, Plan, Projection};
+use super::{CheckQueries, Environment, Plan, Projection};
 use crate::expr::checks::Checks;
 use crate::plan::Cost;
 
@@ -52,9 +52,15 @@ pub struct WritePlan {
     pub arbiters: Option<Arbiters>,
     /// It has `ON CONFLICT DO UPDATE … WHERE`, which locks a row before it tests the condition.
     pub is_conditional_upsert: bool,
+    pub check_queries: Option<Box<CheckQueries>>,
 }
 
 impl WritePlan {
+    /// Whether control must compute its rows, because it needs their values.
+    pub fn is_tracked(&self) -> bool {
+        !self.watched.is_empty() || self.check_queries.is_some()
+    }
+
     pub fn takes_conflicts(&self) -> bool {
         !self.takes_conflicts_of().is_empty()
     }

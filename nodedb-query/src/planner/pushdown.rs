@@ -3,7 +3,8 @@
 //! A condition goes down as far as every column that it refers to is known and the answer stays the
 //! same: not into the side of an outer join that may be missing, not below a limit, below a grouping
 //! or window only when it is about their keys. An outer join whose missing rows a condition drops
-//! anyway becomes an inner one. Volatile conditions stay where they are.
+//! anyway becomes an inner one. Volatile conditions stay where they are, and only leakproof ones pass a
+//! security barrier.
 //!
 //! Neighbouring inner joins are taken apart and put together by [`super::order`].
 
@@ -103,6 +104,15 @@ fn push_down(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
                 expressions,
             };
             filter(rel, here)
+        }
+        mut barrier if barrier.is_barrier() => {
+            let (mut down, here): (Vec<Expr>, Vec<Expr>) =
+                conditions.into_iter().partition(Expr::is_leakproof);
+            for slot in barrier.inputs_mut() {
+                let input = std::mem::replace(slot, one_row());
+                *slot = push_down(graph, input, std::mem::take(&mut down));
+            }
+            filter(barrier, here)
         }
         Rel::Sort { input, keys } => Rel::Sort {
             input: Box::new(push_down(graph, *input, conditions)),
@@ -337,15 +347,9 @@ fn implied(graph: &Graph, e: &Expr, columns: &Columns) -> Option<Expr> {
     let Expr::Or(branches) = e else {
         return None;
     };
-    let is_safe = |term: &Expr| {
-        let plain = term
-            .clone()
-            .replace(&|e| e.as_column().map(|_| e.without_widening().clone()));
-        !plain.may_fail()
-    };
     let own = branches.iter().map(|branch| {
         let mut terms = branch.clone().conjuncts();
-        terms.retain(|term| is_within(graph, term, columns) && is_safe(term));
+        terms.retain(|term| is_within(graph, term, columns) && term.is_leakproof());
         (!terms.is_empty()).then(|| Expr::all(terms))
     });
     own.collect::<Option<_>>().map(Expr::Or)

@@ -111,6 +111,7 @@ fn collection(
         access: Default::default(),
         policies: Default::default(),
         is_audited: false,
+        materialized: None,
         options: Vec::new(),
         comments: Default::default(),
         version: SchemaVersion(1),

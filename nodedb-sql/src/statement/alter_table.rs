@@ -1,4 +1,4 @@
-//! `ALTER TABLE`.
+//! `ALTER TABLE`, `ALTER VIEW` and `ALTER MATERIALIZED VIEW`.
 
 use sqlparser::ast::{self, Expr, Ident, ObjectName};
 use sqlparser::parser::Parser;
@@ -12,9 +12,28 @@ use crate::print::{Name, Print, Printer, clause, when};
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct AlterTable {
+    pub kind: RelationKind,
     pub name: ObjectName,
     pub if_exists: bool,
     pub operations: Vec<Operation>,
+}
+
+/// The kind of relation that the statement names. `ALTER TABLE` accepts all of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RelationKind {
+    Table,
+    View,
+    MaterializedView,
+}
+
+impl RelationKind {
+    pub fn command(self) -> &'static str {
+        match self {
+            RelationKind::Table => "ALTER TABLE",
+            RelationKind::View => "ALTER VIEW",
+            RelationKind::MaterializedView => "ALTER MATERIALIZED VIEW",
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -129,7 +148,14 @@ const UNSUPPORTED_FOR_COLUMNS: &[&str] = &[
 
 pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("alter")?;
-    parser.skip();
+    let kind = parser.choose(&[
+        ("view", RelationKind::View),
+        ("materialized view", RelationKind::MaterializedView),
+    ]);
+    if kind.is_none() {
+        parser.skip();
+    }
+    let kind = kind.unwrap_or(RelationKind::Table);
     parser.refuse(&["all in tablespace"], "")?;
     let if_exists = parser.eat("if exists");
     let name = parser.table_name()?;
@@ -137,7 +163,7 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
         if parser.sees(",") {
             return unsupported("OWNER TO together with other operations");
         }
-        let object = Owned::Relation(name, "ALTER TABLE");
+        let object = Owned::Relation(name, kind.command());
         return Ok(SchemaStatement::Grant(GrantStatement::Owner {
             object,
             to,
@@ -147,6 +173,7 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     }
     let operations = parser.list(operation)?;
     Ok(SchemaStatement::AlterTable(AlterTable {
+        kind,
         name,
         if_exists,
         operations,
@@ -246,7 +273,7 @@ fn column_change(parser: &mut Parser) -> ParseResult<ColumnChange> {
 impl Print for AlterTable {
     fn print(&self, out: &mut Printer<'_>) {
         out.put((
-            "ALTER TABLE ",
+            (self.kind.command(), " "),
             when(self.if_exists, "IF EXISTS "),
             &self.name,
             " ",

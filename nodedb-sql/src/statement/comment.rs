@@ -14,6 +14,7 @@ use crate::print::{Literal, Print, Printer};
 pub enum Subject {
     Table(ObjectName),
     View(ObjectName),
+    MaterializedView(ObjectName),
     Index(ObjectName),
     Sequence(ObjectName),
     Schema(Ident),
@@ -41,6 +42,10 @@ pub(super) fn comment(parser: &mut Parser) -> ParseResult<Statement> {
     let subject = match word.value.to_lowercase().as_str() {
         "table" | "collection" => Subject::Table(parser.qualified_name()?),
         "view" => Subject::View(parser.qualified_name()?),
+        "materialized" => {
+            parser.need("view")?;
+            Subject::MaterializedView(parser.qualified_name()?)
+        }
         "index" => Subject::Index(parser.qualified_name()?),
         "sequence" => Subject::Sequence(parser.qualified_name()?),
         "schema" => Subject::Schema(parser.name()?),
@@ -74,6 +79,7 @@ impl Print for Comment {
         match &self.subject {
             Subject::Table(name) => out.put(("TABLE ", name)),
             Subject::View(name) => out.put(("VIEW ", name)),
+            Subject::MaterializedView(name) => out.put(("MATERIALIZED VIEW ", name)),
             Subject::Index(name) => out.put(("INDEX ", name)),
             Subject::Sequence(name) => out.put(("SEQUENCE ", name)),
             Subject::Schema(name) => out.put(("SCHEMA ", name)),

@@ -127,16 +127,11 @@ pub(super) fn drop_owned(parser: &mut Parser) -> ParseResult<Statement> {
 /// `ALTER VIEW`, `ALTER SCHEMA` and `ALTER DATABASE`, which can only change the owner.
 pub(super) fn owner(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("alter")?;
-    let kind = parser.choose(&[
-        ("view", "ALTER VIEW"),
-        ("schema", "ALTER SCHEMA"),
-        ("database", "ALTER DATABASE"),
-    ]);
+    let kind = parser.choose(&[("schema", "ALTER SCHEMA"), ("database", "ALTER DATABASE")]);
     let (kind, if_exists) = (kind.unwrap_or_default(), parser.eat("if exists"));
     let object = match kind {
         "ALTER SCHEMA" => Owned::Schema(parser.name()?),
-        "ALTER DATABASE" => Owned::Database(parser.name()?),
-        _ => Owned::Relation(parser.qualified_name()?, kind),
+        _ => Owned::Database(parser.name()?),
     };
     if !parser.sees("owner") && matches!(parser.ahead(0), Token::Word(_)) {
         return unsupported(format!("{kind} without OWNER TO"));

@@ -13,6 +13,7 @@ mod data;
 pub mod grant;
 pub mod index;
 pub mod maintenance;
+pub mod notification;
 pub mod policy;
 pub mod role;
 pub mod schema;
@@ -22,6 +23,7 @@ pub mod stream;
 mod syntax;
 pub mod table;
 pub mod transaction;
+pub mod view;
 
 use sqlparser::ast;
 
@@ -55,6 +57,7 @@ pub enum Statement {
     Prepared(Box<cursor::PreparedStatement>),
     Transaction(transaction::Control),
     Lock(Box<transaction::Lock>),
+    Notification(Box<notification::NotificationStatement>),
     Maintenance(Box<maintenance::Maintenance>),
 }
 
@@ -78,6 +81,7 @@ impl Print for Statement {
             Statement::Prepared(statement) => out.put(statement),
             Statement::Transaction(statement) => out.put(statement),
             Statement::Lock(statement) => out.put(statement),
+            Statement::Notification(statement) => out.put(statement),
             Statement::Maintenance(statement) => out.put(statement),
         }
     }

@@ -1,6 +1,6 @@
-//! The statements that change the catalog, and the grammar of the short ones: views, schemas, `DROP` and `TRUNCATE`.
+//! The statements that change the catalog, and the grammar of the short ones: schemas, `DROP` and `TRUNCATE`.
 
-use sqlparser::ast::{self, Ident, ObjectName};
+use sqlparser::ast::{Ident, ObjectName};
 use sqlparser::parser::Parser;
 
 use super::Statement;
@@ -11,9 +11,10 @@ use super::index::CreateIndex;
 use super::policy::PolicyStatement;
 use super::role::RoleStatement;
 use super::sequence::SequenceStatement;
-use super::table::{CreateTable, persistence, phrase_of};
-use crate::grammar::{Grammar, ParseResult, unsupported};
-use crate::print::{Print, Printer, clause, items, when};
+use super::table::{CreateTable, phrase_of};
+use super::view::{CreateMaterializedView, CreateView, Refresh};
+use crate::grammar::{Grammar, ParseResult};
+use crate::print::{Print, Printer, clause, when};
 
 #[derive(Debug, Clone, PartialEq)]
 #[expect(clippy::large_enum_variant, reason = "a statement is boxed as a whole")]
@@ -27,6 +28,8 @@ pub enum SchemaStatement {
         if_exists: bool,
     },
     CreateView(CreateView),
+    CreateMaterializedView(CreateMaterializedView),
+    Refresh(Refresh),
     CreateSchema {
         name: Ident,
         owner: Option<Ident>,
@@ -52,16 +55,6 @@ impl From<SchemaStatement> for Statement {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct CreateView {
-    pub name: ObjectName,
-    pub or_replace: bool,
-    pub is_temporary: bool,
-    /// Names for its first columns.
-    pub columns: Vec<Ident>,
-    pub query: Box<ast::Query>,
-}
-
-#[derive(Debug, Clone, PartialEq)]
 pub struct DropStatement {
     pub kind: DropKind,
     pub names: Vec<ObjectName>,
@@ -74,47 +67,20 @@ pub enum DropKind {
     Table,
     Index,
     View,
+    MaterializedView,
     Sequence,
     Schema,
 }
 
-const DROP_KINDS: [(&str, DropKind); 6] = [
+const DROP_KINDS: [(&str, DropKind); 7] = [
     ("TABLE", DropKind::Table),
     ("COLLECTION", DropKind::Table),
     ("INDEX", DropKind::Index),
     ("VIEW", DropKind::View),
+    ("MATERIALIZED VIEW", DropKind::MaterializedView),
     ("SEQUENCE", DropKind::Sequence),
     ("SCHEMA", DropKind::Schema),
 ];
-
-pub(super) fn create_view(parser: &mut Parser) -> ParseResult<Statement> {
-    parser.need("create")?;
-    let (or_replace, is_temporary) = (parser.eat("or replace"), persistence(parser)?);
-    parser.need("view")?;
-    parser.refuse(&["if not exists"], " in CREATE VIEW")?;
-    let (name, columns) = (parser.qualified_name()?, parser.optional_names()?);
-    if parser.sees("with") {
-        return unsupported("an option of a view");
-    }
-    parser.need("as")?;
-    let query = parser.parse_query()?;
-    parser.refuse(
-        &[
-            "with check option",
-            "with cascaded check option",
-            "with local check option",
-        ],
-        "",
-    )?;
-    Ok(SchemaStatement::CreateView(CreateView {
-        name,
-        or_replace,
-        is_temporary,
-        columns,
-        query,
-    })
-    .into())
-}
 
 pub(super) fn create_schema(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("create schema")?;
@@ -192,20 +158,9 @@ impl Print for SchemaStatement {
                     to,
                 ));
             }
-            SchemaStatement::CreateView(view) => {
-                out.put((
-                    "CREATE ",
-                    when(view.or_replace, "OR REPLACE "),
-                    when(view.is_temporary, "TEMPORARY "),
-                ));
-                out.put((
-                    "VIEW ",
-                    &view.name,
-                    items(" (", &view.columns, ")"),
-                    " AS ",
-                    &view.query,
-                ));
-            }
+            SchemaStatement::CreateView(statement) => out.put(statement),
+            SchemaStatement::CreateMaterializedView(statement) => out.put(statement),
+            SchemaStatement::Refresh(statement) => out.put(statement),
             SchemaStatement::CreateSchema {
                 name,
                 owner,

@@ -128,7 +128,6 @@ pub enum SettingStatement {
     Reset(Option<String>),
     Show(Option<String>),
     Discard(Discard),
-    Unlisten,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -258,14 +257,6 @@ pub(super) fn discard(parser: &mut Parser) -> ParseResult<Statement> {
     Ok(SettingStatement::Discard(what).into())
 }
 
-pub(super) fn unlisten(parser: &mut Parser) -> ParseResult<Statement> {
-    parser.need("unlisten")?;
-    if !parser.eat("*") {
-        parser.name()?;
-    }
-    Ok(SettingStatement::Unlisten.into())
-}
-
 impl Print for SettingStatement {
     fn print(&self, out: &mut Printer<'_>) {
         let set = |is_local: &bool| ("SET ", when(*is_local, "LOCAL "));
@@ -292,7 +283,6 @@ impl Print for SettingStatement {
                 out.put((set(is_local), "TIME ZONE INTERVAL ", Literal(interval)));
             }
             SettingStatement::Discard(what) => out.put(what.tag()),
-            SettingStatement::Unlisten => out.put("UNLISTEN *"),
         }
     }
 }

@@ -5,7 +5,7 @@ use sqlparser::tokenizer::Token;
 
 use super::{
     Statement, access_token, alter_table, comment, copy, cursor, data, grant, index, maintenance,
-    policy, role, schema, sequence, setting, stream, table, transaction,
+    notification, policy, role, schema, sequence, setting, stream, table, transaction, view,
 };
 use crate::grammar::{Grammar, ParseResult, is, is_any, unsupported};
 use Class::{Data, Inspection, Prepared, Schema, Session, Superuser, Transaction};
@@ -88,7 +88,9 @@ pub const STATEMENTS: &[Syntax] = &[
     row("set", setting::set, "SET", Session, "Changes a setting, the time zone or the role."),
     row("reset", setting::reset, "RESET", Session, "Restores the default of a setting."),
     row("discard", setting::discard, "DISCARD", Session, "Releases what the session keeps."),
-    row("unlisten", setting::unlisten, "UNLISTEN", Session, "Does nothing. Connection pools send it."),
+    row("listen", notification::listen, "LISTEN", Session, "Subscribes the session to a channel of notifications."),
+    row("unlisten", notification::unlisten, "UNLISTEN", Session, "Ends one subscription, or all."),
+    row("notify", notification::notify, "NOTIFY", Session, "Sends a notification when the transaction commits."),
     row("declare", cursor::declare, "DECLARE CURSOR", Session, "Opens a cursor."),
     row("fetch", cursor::fetch, "FETCH", Session, "Reads rows of a cursor."),
     row("move", cursor::fetch, "MOVE", Session, "Moves a cursor."),
@@ -106,9 +108,13 @@ pub const STATEMENTS: &[Syntax] = &[
     row("create index", index::create, "CREATE INDEX", Schema, "Creates an index over columns or expressions."),
     row("alter index", index::alter, "ALTER INDEX", Schema, "Renames an index."),
     row("drop index", schema::drop, "DROP INDEX", Schema, "Drops indexes."),
-    row("create view", schema::create_view, "CREATE VIEW", Schema, "Creates or replaces a view."),
-    row("alter view", grant::owner, "ALTER VIEW", Schema, "Changes the owner of a view."),
+    row("create view", view::create, "CREATE VIEW", Schema, "Creates or replaces a view."),
+    row("alter view", alter_table::alter, "ALTER VIEW", Schema, "Changes the options or the owner of a view."),
     row("drop view", schema::drop, "DROP VIEW", Schema, "Drops views."),
+    row("create materialized view", view::create_materialized, "CREATE MATERIALIZED VIEW", Schema, "Stores the rows of a query."),
+    row("refresh materialized view", view::refresh, "REFRESH MATERIALIZED VIEW", Schema, "Computes these rows again."),
+    row("alter materialized view", alter_table::alter, "ALTER MATERIALIZED VIEW", Schema, "Renames it or a column, or changes its owner."),
+    row("drop materialized view", schema::drop, "DROP MATERIALIZED VIEW", Schema, "Drops materialized views."),
     row("create sequence", sequence::create, "CREATE SEQUENCE", Schema, "Creates a sequence."),
     row("alter sequence", sequence::alter, "ALTER SEQUENCE", Schema, "Changes or restarts a sequence."),
     row("drop sequence", schema::drop, "DROP SEQUENCE", Schema, "Drops sequences."),
@@ -160,8 +166,8 @@ pub(crate) const QUERY: &Syntax = &STATEMENTS[0];
 /// The leading words of PostgreSQL's other statements. They get 0A000 (law Q1).
 #[rustfmt::skip]
 pub const UNSUPPORTED: &[&str] = &[
-    "call", "checkpoint", "cluster", "do", "import foreign schema", "listen", "load", "notify",
-    "refresh materialized view", "reindex", "security label",
+    "call", "checkpoint", "cluster", "do", "import foreign schema", "load",
+    "reindex", "security label",
 ];
 
 /// The kinds of objects for which `CREATE`, `ALTER` and `DROP` get 0A000, unless [`STATEMENTS`] has a row.
@@ -169,7 +175,7 @@ pub const UNSUPPORTED: &[&str] = &[
 pub const UNSUPPORTED_OBJECTS: &[&str] = &[
     "access method", "aggregate", "cast", "collation", "constraint trigger", "conversion", "database",
     "default conversion", "domain", "event trigger", "extension", "foreign data wrapper", "foreign table",
-    "function", "language", "large object", "materialized view", "operator", "procedural language",
+    "function", "language", "large object", "operator", "procedural language",
     "procedure", "publication", "recursive view", "routine", "rule", "server", "statistics", "subscription",
     "system", "tablespace", "text search", "transform", "trigger", "type",
 ];

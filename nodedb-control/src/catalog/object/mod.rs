@@ -163,6 +163,7 @@ mod tests {
                 .into_iter()
                 .collect(),
             access: Access::default(),
+            options: Default::default(),
         }))
     }
 

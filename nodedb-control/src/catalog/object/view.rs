@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use nodedb_types::DataType;
 use nodedb_types::schema::View;
+use nodedb_types::view::ViewOptions;
 use serde_json::{Map, Value as Json, json};
 
 use super::{Header, Kind, Object, Stored};
@@ -25,6 +26,10 @@ pub(super) fn encode<'a>(view: &'a View, definition: &mut Map<String, Json>) -> 
     definition.insert("columns".to_owned(), columns.collect());
     definition.insert("reads".to_owned(), access::put_reads(&view.reads));
     definition.insert("comments".to_owned(), comment::json(&view.comments));
+    let options = view.options.list();
+    if !options.is_empty() {
+        definition.insert("options".to_owned(), json!(options));
+    }
     &view.query
 }
 
@@ -34,6 +39,12 @@ pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
         Some((pair.get(0)?.as_str()?.to_owned(), data_type))
     };
     let columns = stored.definition.get("columns")?.as_array()?;
+    let mut options = ViewOptions::default();
+    let stored_options = stored.definition.get("options").and_then(Json::as_array);
+    for pair in stored_options.into_iter().flatten() {
+        let (name, value) = (pair.get(0)?.as_str()?, pair.get(1)?.as_str()?);
+        options.set(name, Some(value)).ok()?;
+    }
     Some(Object::View(Arc::new(View {
         id: stored.id,
         name: stored.name,
@@ -42,5 +53,6 @@ pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
         reads: access::reads(stored.definition)?,
         comments: comment::member(stored.definition)?,
         access: stored.access,
+        options,
     })))
 }

@@ -6,11 +6,13 @@
 use std::sync::Arc;
 
 use nodedb_query::Rename;
+use nodedb_query::plan::Command;
+use nodedb_sql::statement::alter_table::Operation;
+use nodedb_sql::statement::view::CreateView;
 use nodedb_types::access::Authority;
 use nodedb_types::access::ObjectKind;
 use nodedb_types::schema::View;
-use nodedb_types::{DataType, Failure, RelationName, Result, SqlState};
-use sqlparser::ast;
+use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState};
 
 use crate::catalog::Snapshot;
 use crate::catalog::dependency::{Address, Part};
@@ -20,15 +22,11 @@ use crate::ddl::change::{DdlContext, Outcome, duplicate};
 use crate::ddl::stop::Stop;
 use crate::ddl::table::readers::Readers;
 
-/// `names`: of the first columns.
-pub async fn create(
-    ddl: &DdlContext,
-    mut name: RelationName,
-    names: &[String],
-    query: &ast::Query,
-    replace: bool,
-    stop: &mut Stop,
-) -> Result<Outcome> {
+pub async fn create(ddl: &DdlContext, statement: &CreateView, stop: &mut Stop) -> Result<Outcome> {
+    let mut name = ddl.catalog().new_relation(&statement.name)?;
+    let names = statement.columns.iter().map(nodedb_sql::name::fold);
+    let names = &names.collect::<Result<Vec<_>>>()?;
+    let (query, replace) = (&statement.query, statement.or_replace);
     let bind = || {
         ddl.bind_as(ddl.who(), |context| {
             nodedb_query::view_of(name.clone(), query, names, context)
@@ -47,6 +45,8 @@ pub async fn create(
     }
     ddl.lock_reads(reads, stop).await?;
     let mut new = bind()?;
+    set_options(&mut new, &statement.options)?;
+    check_updatable(ddl, &new)?;
     let mut notices = Vec::new();
     let mut temporary = new.reads.iter().filter(|(read, _)| read.is_temporary());
     if let Some((read, _)) = temporary.next().filter(|_| !name.is_temporary()) {
@@ -70,8 +70,7 @@ pub async fn create(
     }
     if ddl.catalog().has_relation(&name) {
         if replace {
-            let message = format!("\"{name}\" is not a view");
-            return Err(Failure::new(SqlState::WrongObjectType, message));
+            return Err(not_a_view(&name));
         }
         return Err(duplicate(SqlState::DuplicateTable, "relation", &name));
     }
@@ -79,6 +78,66 @@ pub async fn create(
     new.access = ddl.access_of_new(ObjectKind::Table, name.schema());
     super::insert(ddl, Object::View(Arc::new(new))).await?;
     Ok(Outcome::noted(notices))
+}
+
+pub fn not_a_view(name: &RelationName) -> Failure {
+    let message = format!("\"{name}\" is not a view");
+    Failure::new(SqlState::WrongObjectType, message)
+}
+
+/// `ALTER VIEW`, but for `OWNER TO`.
+pub async fn alter(
+    ddl: &DdlContext,
+    name: &RelationName,
+    operations: &[Operation],
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    if let Some(view) = ddl.catalog().view(name) {
+        ddl.owns(&view.access, "view", name)?;
+    }
+    let old = lock(ddl, name, stop).await?;
+    let mut view = Arc::unwrap_or_clone(old.ok_or_else(|| not_a_view(name))?);
+    ddl.owns(&view.access, "view", name)?;
+    for operation in operations {
+        match operation {
+            Operation::SetOptions(options) => set_options(&mut view, options)?,
+            Operation::ResetOptions(names) => {
+                let mut names = names.iter();
+                names.try_for_each(|name| view.options.set(name, None))?;
+            }
+            _ => return Err(Failure::unsupported("this change of a view")),
+        }
+    }
+    check_updatable(ddl, &view)?;
+    replace(ddl, view).await?;
+    Ok(Outcome::Done)
+}
+
+fn set_options(view: &mut View, options: &[(String, String)]) -> Result<()> {
+    for (at, (name, value)) in options.iter().enumerate() {
+        if options[..at].iter().any(|(earlier, _)| earlier == name) {
+            let message = format!("parameter \"{name}\" specified more than once");
+            return Err(Failure::new(SqlState::InvalidParameterValue, message));
+        }
+        view.options.set(name, Some(value))?;
+    }
+    Ok(())
+}
+
+/// Fails with 0A000 for a check option on a view that cannot be written.
+fn check_updatable(ddl: &DdlContext, view: &View) -> Result<()> {
+    if view.options.check.is_none() {
+        return Ok(());
+    }
+    let view = Arc::new(view.clone());
+    match ddl.bind(|context| nodedb_query::updatable_columns(&view, Command::Update, context)) {
+        Err(failure) if failure.code() == SqlState::ObjectNotInPrerequisiteState => {
+            let message = "WITH CHECK OPTION is supported only on automatically updatable views";
+            let refusal = Failure::new(SqlState::FeatureNotSupported, message);
+            Err(refusal.with_hint(failure.detail().unwrap_or_default()))
+        }
+        other => other.map(drop),
+    }
 }
 
 /// Locks a view until the transaction ends, and returns it as the previous holder of the lock has left it.
@@ -91,28 +150,36 @@ pub async fn lock(
     Ok(object.as_ref().and_then(Object::as_view).cloned())
 }
 
-/// Stores another definition of a locked view.
+/// Stores another definition of a locked view, or another query of a locked materialized view.
 pub async fn replace(ddl: &DdlContext, view: View) -> Result<()> {
+    if let Some(mut table) = ddl
+        .catalog()
+        .collection(&view.name)
+        .map(|t| Collection::clone(t))
+        && let Some(materialized) = table.materialized.as_mut().map(Arc::make_mut)
+    {
+        (materialized.query, materialized.reads) = (view.query, view.reads);
+        return ddl.replace(table).await;
+    }
     super::replace(ddl, Object::View(Arc::new(view))).await
 }
 
-/// The views that read a table, locked, with a new name of the table or of a column.
+/// The views and materialized views that read a table, locked, with a new name of the table or of a column.
 pub async fn renamed_readers(
     ddl: &DdlContext,
     rename: &Rename,
     stop: &mut Stop,
 ) -> Result<Vec<View>> {
-    for view in readers(&ddl.catalog(), &rename.table) {
-        lock(ddl, &view.name, stop).await?;
-    }
+    let readers = || ddl.catalog().views_over(&rename.table);
+    let addresses = || readers().iter().map(|view| address(ddl, view)).collect();
+    cascade::lock_all(ddl, addresses, stop).await?;
     // The previous holder of a lock may have replaced its view.
-    let catalog = ddl.catalog();
     let renamed = |view| {
         ddl.bind_as(Authority::of_node(), |context| {
             nodedb_query::renamed_view(view, rename, context)
         })
     };
-    readers(&catalog, &rename.table).map(renamed).collect()
+    readers().iter().map(renamed).collect()
 }
 
 /// What others know of a view stays when it gets another query.
@@ -144,8 +211,12 @@ fn all_reads(catalog: &Snapshot, view: &View) -> Vec<RelationName> {
     let mut at = 0;
     while let Some(name) = all.get(at) {
         at += 1;
-        for (read, _) in catalog.view(name).iter().flat_map(|view| &view.reads) {
-            if catalog.view(read).is_some() && !all.contains(read) {
+        for (read, _) in catalog
+            .view_definition(name)
+            .iter()
+            .flat_map(|view| &view.reads)
+        {
+            if catalog.view_definition(read).is_some() && !all.contains(read) {
                 all.push(read.clone());
             }
         }
@@ -153,13 +224,12 @@ fn all_reads(catalog: &Snapshot, view: &View) -> Vec<RelationName> {
     all
 }
 
-/// The views that name a table or a view.
-fn readers<'a>(
-    catalog: &'a Snapshot,
-    name: &'a RelationName,
-) -> impl Iterator<Item = &'a Arc<View>> {
-    let reads = move |view: &&Arc<View>| view.reads.iter().any(|(read, _)| read == name);
-    catalog.all_views().filter(reads)
+/// The node of a view or a materialized view in the dependency graph.
+fn address(ddl: &DdlContext, view: &View) -> Address {
+    match ddl.catalog().view(&view.name) {
+        Some(_) => Address::Object(Kind::View, view.name.clone()),
+        None => Address::Table(view.name.clone()),
+    }
 }
 
 /// What a change does to a table that views read.
@@ -181,27 +251,26 @@ pub async fn revalidate(
     altering: Altering,
     stop: &mut Stop,
 ) -> Result<Vec<Failure>> {
-    let is_broken = |view: &&Arc<View>| {
+    let is_broken = |view: &Arc<View>| {
         meanings.is_view_retyped(ddl, view) || meanings.is_view_changed(ddl, view)
     };
-    let broken = || -> Vec<RelationName> {
-        let catalog = ddl.catalog();
-        let broken = readers(&catalog, &meanings.table_after).filter(is_broken);
-        broken.map(|view| view.name.clone()).collect()
+    let broken = || {
+        let mut views = ddl.catalog().views_over(&meanings.table_after);
+        views.retain(is_broken);
+        views
     };
     let Some(first) = broken().into_iter().next() else {
         return Ok(Vec::new());
     };
     let refused = |what: &str| {
         Err(Failure::unsupported(what)
-            .with_detail(format!("View {first} reads it."))
+            .with_detail(format!("View {} reads it.", first.name))
             .with_hint("Drop the view first, and create it again afterwards."))
     };
     match altering {
         Altering::Column { name, cascade } => {
             let column = Address::part(before, Part::Column, &name);
-            let view = |name| Address::Object(Kind::View, name);
-            let views = || broken().into_iter().map(view).collect();
+            let views = || broken().iter().map(|view| address(ddl, view)).collect();
             cascade::drop_dependents(ddl, &column, views, cascade, stop).await
         }
         Altering::Type => refused("altering the type of a column that a view reads"),

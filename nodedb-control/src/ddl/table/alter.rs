@@ -55,7 +55,10 @@ pub async fn alter(
         _ => Altering::Other,
     };
     let cascade = matches!(altering, Altering::Column { cascade: true, .. });
-    let owns = |found: &Collection| ddl.owns(&found.access, "table", table);
+    let owns = |found: &Collection| {
+        ddl.owns(&found.access, found.kind_name(), table)?;
+        super::materialized::check_operation(found, &operation)
+    };
     let mut collection = ddl.table(table, owns, stop).await?;
     // A deferred check finds its table and columns by their ids, and its constraint by the name.
     if !matches!(

@@ -187,6 +187,10 @@ fn reference(
         true => collection,
         false => catalog.require(&table)?,
     };
+    if to.materialized.is_some() {
+        let message = format!("referenced relation \"{table}\" is not a table");
+        return Err(Failure::new(SqlState::WrongObjectType, message));
+    }
     if collection.name.is_temporary() != to.name.is_temporary() {
         let kind = match collection.name.is_temporary() {
             true => "temporary",

@@ -96,6 +96,7 @@ fn defined(create: &CreateTable, catalog: &Snapshot) -> Result<Collection> {
         access: Default::default(),
         policies: Default::default(),
         is_audited: given.is_audited.unwrap_or(false),
+        materialized: None,
         options: given.of_engine,
         comments: Default::default(),
         name,

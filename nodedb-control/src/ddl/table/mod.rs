@@ -6,6 +6,7 @@ pub mod constraint;
 pub mod create;
 pub mod definition;
 pub mod like;
+pub mod materialized;
 pub mod options;
 pub mod preview;
 pub mod readers;

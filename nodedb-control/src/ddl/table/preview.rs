@@ -54,6 +54,7 @@ pub async fn preview(
 ) -> Result<Vec<String>> {
     let catalog = ddl.catalog();
     let collection = catalog.require(table)?;
+    collection.require_table()?;
     let from = Sql::relation(table);
     let total = count(
         ddl,

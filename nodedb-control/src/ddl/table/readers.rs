@@ -41,8 +41,7 @@ impl Readers {
     pub fn of(ddl: &DdlContext, table: &Collection, new_name: Option<NewName>) -> Readers {
         let catalog = ddl.catalog();
         let is_read = |reads: &[(RelationName, usize)]| reads.iter().any(|r| r.0 == table.name);
-        let views = catalog.all_views().filter(|view| is_read(&view.reads));
-        let views: Vec<_> = views.collect();
+        let views = catalog.views_over(&table.name);
         let view_types = views
             .iter()
             .filter_map(|view| Some((view.id, types_of(ddl, view)?)));

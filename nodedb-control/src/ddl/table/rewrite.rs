@@ -24,6 +24,7 @@ use nodedb_types::{
 };
 use sqlparser::ast;
 
+use super::materialized;
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, system};
 use crate::ddl::change::{self, DdlContext, Outcome};
@@ -54,13 +55,34 @@ pub fn same(collection: &Collection, columns: impl Iterator<Item = usize>) -> Va
 pub async fn replace(
     ddl: &DdlContext,
     old: &Arc<Collection>,
-    mut new: Collection,
+    new: Collection,
     values: Option<&Values>,
+    stop: &mut Stop,
+) -> Result<()> {
+    rebuild(ddl, old, new, values.map_or(Rows::None, Rows::Copied), stop).await
+}
+
+/// The rows of a collection that replaces another.
+#[derive(Clone, Copy)]
+pub(super) enum Rows<'v> {
+    None,
+    Copied(&'v Values),
+    /// Those that the query of the materialized view returns.
+    OfQuery,
+}
+
+/// [`replace`], with any of these.
+pub(super) async fn rebuild(
+    ddl: &DdlContext,
+    old: &Arc<Collection>,
+    mut new: Collection,
+    rows: Rows<'_>,
     stop: &mut Stop,
 ) -> Result<()> {
     ddl.fit_to_engine(&mut new)?;
     let catalog = ddl.catalog();
-    if values.is_some() {
+    let has_rows = !matches!(rows, Rows::None);
+    if has_rows {
         check_snapshot(ddl)?;
     }
     // What refers to its rows has locked them in the old collection.
@@ -69,36 +91,54 @@ pub async fn replace(
     for id in &others {
         ddl.lock_exclusive(*id, stop).await?;
     }
-    let worker = ddl.worker();
+    let new = create_hidden(ddl, Collection { id: old.id, ..new }, stop).await?;
+    if has_rows {
+        let node = &ddl.worker().node;
+        let (name, now) = (old.name.to_string(), node.clock.now());
+        let job = node
+            .jobs
+            .start("rewrite table", name, now, ddl.caller.info.role, 1);
+        let filled = stop.unless(async {
+            match rows {
+                Rows::Copied(values) => fill(ddl, old, &new, values, &job).await,
+                _ => {
+                    let report = |done| job.report(0, done, done);
+                    materialized::fill(ddl, &new, report).await.map(drop)
+                }
+            }
+        });
+        let filled = filled.await.flatten();
+        job.finish(filled.as_ref().map(|_| ()));
+        filled?;
+    }
+    let event = match has_rows {
+        true => TableEvent::Reset,
+        false => TableEvent::Truncate,
+    };
+    stream_history::record(ddl, old.id, new.id, event).await?;
+    put_in_place(ddl, &catalog, old, &new, stop).await
+}
+
+/// Creates an empty collection like `new` on the cores, under an id that no other session knows.
+pub(super) async fn create_hidden(
+    ddl: &DdlContext,
+    mut new: Collection,
+    stop: &mut Stop,
+) -> Result<Arc<Collection>> {
+    let (worker, old) = (ddl.worker(), new.id);
     let lock = stop.unless(worker.node.changes.lock()).await?;
     let first = CollectionId::FIRST_USER.0;
     new.id = CollectionId(boot::next_id(worker, "collection", first).await?);
     drop(lock);
     new.added = None;
     comment::prune(&mut new);
-    let to_itself = new.references.iter_mut().filter(|r| r.to == old.id);
+    let to_itself = new.references.iter_mut().filter(|r| r.to == old);
     to_itself.for_each(|reference| reference.to = new.id);
     let new = Arc::new(new);
     ddl.note(Change::MakeHidden(new.id));
     let step = SchemaStep::CreateCollection(Arc::new(new.of_cores()));
     everywhere(worker, &step).await?;
-    if let Some(values) = values {
-        let node = &worker.node;
-        let (name, now) = (old.name.to_string(), node.clock.now());
-        let job = node
-            .jobs
-            .start("rewrite table", name, now, ddl.caller.info.role, 1);
-        let filled = stop.unless(fill(ddl, old, &new, values, &job)).await;
-        let filled = filled.flatten();
-        job.finish(filled.as_ref().map(|_| ()));
-        filled?;
-    }
-    let event = match values {
-        Some(_) => TableEvent::Reset,
-        None => TableEvent::Truncate,
-    };
-    stream_history::record(ddl, old.id, new.id, event).await?;
-    put_in_place(ddl, &catalog, old, &new, stop).await
+    Ok(new)
 }
 
 /// Copies the rows, as the change's transaction sees them.
@@ -120,12 +160,14 @@ async fn fill(
         key_name: Some(SOURCE.to_owned()),
         access: own.clone(),
         policies: Default::default(),
+        materialized: None,
         ..old.clone()
     };
     let target = Collection {
         references: Vec::new(),
         access: own,
         policies: Default::default(),
+        materialized: None,
         ..new.clone()
     };
     let catalog = ddl.catalog();
@@ -152,7 +194,8 @@ async fn fill(
         Sql::name(&old.name),
     );
     let insert = insert.tree()?;
-    copy(ddl, catalog, &insert, new, |done| {
+    let run_as = RunAs::role_of(&ddl.caller);
+    copy(ddl, &run_as, catalog, &insert, new, |done| {
         job.report(0, done, done.max(total as u64));
     })
     .await
@@ -161,15 +204,16 @@ async fn fill(
 
 /// Writes the rows of an `INSERT … SELECT` to a collection that nobody else knows yet, in commits of their
 /// own; gives their number.
-async fn copy(
+pub(super) async fn copy(
     ddl: &DdlContext,
+    run_as: &RunAs,
     catalog: Arc<Snapshot>,
     insert: &ast::Statement,
     new: &Collection,
     report: impl Fn(u64),
 ) -> Result<u64> {
     let mut caller = ddl.reader();
-    let planned = RunAs::role_of(&caller).plan_over(catalog, &mut caller, insert, Vec::new());
+    let planned = run_as.plan_over(catalog, &mut caller, insert, Vec::new());
     let Plan::Write(plan) = planned? else {
         return Err(Failure::internal("a write became a read"));
     };
@@ -222,12 +266,13 @@ pub async fn create_as(
     let new = catalog.require(&name)?.clone();
     ddl.note(Change::FillCollection(new.id));
     // Its query reads what the role may read.
-    let copied = copy(ddl, catalog, &insert, &new, |_| {});
+    let run_as = RunAs::role_of(&ddl.caller);
+    let copied = copy(ddl, &run_as, catalog, &insert, &new, |_| {});
     Ok((made, stop.unless(copied).await??))
 }
 
 /// Refuses rows that are committed beside the transaction to one that would not see them.
-fn check_snapshot(ddl: &DdlContext) -> Result<()> {
+pub(super) fn check_snapshot(ddl: &DdlContext) -> Result<()> {
     match ddl.command.within.keeps_snapshot {
         false => Ok(()),
         true => Err(Failure::unsupported(
@@ -310,6 +355,7 @@ pub async fn truncate(
     let mut notices = Vec::new();
     let mut tables: Vec<CollectionId> = Vec::new();
     let may = |table: &Collection| {
+        table.require_table()?;
         let may = table.access.allows(ObjectKind::Table, &ddl.who());
         match may.has(Privilege::Truncate) {
             true => Ok(()),

@@ -58,6 +58,7 @@ fn wide() -> Arc<Collection> {
         access: Default::default(),
         policies: Default::default(),
         is_audited: false,
+        materialized: None,
         options: Vec::new(),
         comments: Default::default(),
         version: SchemaVersion(1),

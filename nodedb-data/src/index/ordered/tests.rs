@@ -26,6 +26,7 @@ pub(super) fn collection() -> Collection {
         access: Default::default(),
         policies: Default::default(),
         is_audited: false,
+        materialized: None,
         options: Vec::new(),
         comments: Default::default(),
         id: CollectionId::FIRST_USER,

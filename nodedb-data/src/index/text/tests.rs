@@ -30,6 +30,7 @@ fn collection() -> Collection {
         access: Default::default(),
         policies: Default::default(),
         is_audited: false,
+        materialized: None,
         options: Vec::new(),
         comments: Default::default(),
         id: CollectionId::FIRST_USER,

@@ -360,6 +360,7 @@ impl Extended {
         for (name, value) in session.settings.take_reported() {
             reply::parameter_status(&mut socket.out, name, &value);
         }
+        super::notifications::write(&mut socket.out, session);
         reply::ready(&mut socket.out, session.status());
     }
 

@@ -26,11 +26,11 @@ impl Binder<'_> {
     /// Whether it is the primary key that is meant, and the unique indexes that are.
     pub(super) fn arbiters(
         &mut self,
-        scan: &Scan,
-        relation: &NamedRelation,
+        written: &super::Target,
         unique: Vec<Arc<Index>>,
         target: &ast::ConflictTarget,
     ) -> Result<(bool, Vec<Arc<Index>>)> {
+        let (scan, relation) = (&written.scan, &written.relation);
         let collection = &scan.collection;
         let target = match extension::arbiter(target) {
             Arbiter::Constraint(name) => {
@@ -70,7 +70,9 @@ impl Binder<'_> {
                 continue;
             }
             let condition = match &index.condition {
-                Some(condition) => self.over(collection, relation, condition)?.conjuncts(),
+                Some(condition) => self
+                    .over(collection, &written.table, condition)?
+                    .conjuncts(),
                 None => Vec::new(),
             };
             if condition.iter().all(|term| has(&target.condition, term)) {
@@ -100,13 +102,10 @@ impl Binder<'_> {
         };
         for element in elements {
             if let ast::Expr::Identifier(name) = element
-                && let Some(at) = collection.column(&fold_case(name))
+                && let Some(column) = relation.columns.iter().find(|c| c.name == fold_case(name))
             {
-                self.names(scan.columns[at]);
-                target.elements.push(Expr::column(
-                    scan.columns[at],
-                    collection.columns[at].data_type,
-                ));
+                self.names(column.id);
+                target.elements.push(self.value_of(column, false));
                 continue;
             }
             let element = self.over_tree(collection, relation, element)?;

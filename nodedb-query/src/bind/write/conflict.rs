@@ -4,12 +4,15 @@ use std::sync::Arc;
 
 use nodedb_types::access::PolicyCommand;
 use nodedb_types::schema::IndexState;
-use nodedb_types::{Collection, Failure, Index, Result, SqlState};
+use nodedb_types::{Failure, Index, Result, SqlState};
 use sqlparser::ast;
 
+use super::check_query::Conditions;
+use super::target::Target;
 use crate::bind::name::{NamedRelation, Scope};
 use crate::bind::{Binder, RowCheck};
 use crate::expr::Expr;
+use crate::plan::Checked;
 use crate::rel::{ColumnId, Scan};
 
 pub(super) struct Conflict {
@@ -53,8 +56,8 @@ impl Binder<'_> {
     pub(super) fn conflict(
         &mut self,
         on: Option<&ast::OnInsert>,
-        scan: &Scan,
-        relation: &NamedRelation,
+        written: &Target,
+        queried: &mut Conditions,
     ) -> Result<Conflict> {
         let on = match on {
             None => {
@@ -72,13 +75,13 @@ impl Binder<'_> {
                 ));
             }
         };
-        let collection = &scan.collection;
+        let collection = &written.scan.collection;
         let indexes = self.context.catalog.indexes(collection.id);
         let is_unique = |i: &Arc<Index>| i.unique.is_some() && i.state == IndexState::Public;
         let unique = indexes.into_iter().filter(is_unique);
         let (by_key, indexes) = match &on.conflict_target {
             None => (true, unique.collect()),
-            Some(target) => self.arbiters(scan, relation, unique.collect(), target)?,
+            Some(target) => self.arbiters(written, unique.collect(), target)?,
         };
         let indexes: Arc<[Arc<Index>]> = indexes.into();
         let update = match &on.action {
@@ -98,6 +101,21 @@ impl Binder<'_> {
             )
             .with_hint("For example, ON CONFLICT (column_name)."));
         }
+        Ok(Conflict {
+            by_key,
+            indexes,
+            action: self.update_action(update, written, queried)?,
+        })
+    }
+
+    fn update_action(
+        &mut self,
+        update: &ast::DoUpdate,
+        written: &Target,
+        queried: &mut Conditions,
+    ) -> Result<Action> {
+        let scan = &written.scan;
+        let collection = &scan.collection;
         let excluded = self.columns_of(collection);
         let proposed: Vec<ColumnId> = excluded.iter().map(|c| c.id).collect();
         let columns = scan
@@ -108,7 +126,7 @@ impl Binder<'_> {
             .collect();
         let shown = collection.shown().map(|(at, _)| excluded[at].clone());
         let document = collection.document().map(|at| excluded[at].id);
-        let excluded = NamedRelation {
+        let mut excluded = NamedRelation {
             renamed: Default::default(),
             name: "excluded".to_owned(),
             schema: None,
@@ -118,19 +136,25 @@ impl Binder<'_> {
             scalar: false,
             document,
         };
-        let mut own = relation.clone();
+        let mut pairs: Vec<_> = scan.columns.iter().copied().zip(proposed.clone()).collect();
+        if written.is_view() {
+            excluded = self.excluded_of_view(written, &proposed)?;
+            let both = written.relation.columns.iter().zip(&excluded.columns);
+            pairs = both.map(|(own, proposed)| (own.id, proposed.id)).collect();
+        }
+        let mut own = written.relation.clone();
         own.scan = None;
         self.scopes.push(Scope {
             relations: vec![own, excluded],
             merged: Vec::new(),
         });
-        let bound = self.conflict_update(update, collection);
+        let bound = self.conflict_update(update, written);
         self.scopes.pop();
         let (assignments, condition) = bound?;
         // The proposed row has defaults and generated values, so reading it needs the same privileges.
-        for (own, proposed) in scan.columns.iter().zip(proposed) {
+        for (own, proposed) in pairs {
             if self.has_named(&[proposed]) {
-                self.names(*own);
+                self.names(own);
             }
         }
         if assignments.iter().any(|(c, _)| collection.is_key(*c)) {
@@ -153,44 +177,46 @@ impl Binder<'_> {
                 "a sequence function in ON CONFLICT DO UPDATE",
             ));
         }
-        let (mut allowed, mut policies) = (None, Vec::new());
-        if self.is_guarded(collection) {
-            let commands = [PolicyCommand::Select, PolicyCommand::Update];
-            let mut all = Vec::new();
-            for command in commands {
-                all.extend(
-                    self.allowed(collection, &scan.columns, command)?
-                        .conjuncts(),
-                );
-            }
-            let all = Expr::all(all);
-            if all.has_subquery() {
-                let what = "ON CONFLICT DO UPDATE under a row policy with a subquery";
-                return Err(Failure::unsupported(what));
-            }
-            allowed = Some(all);
-            policies = self.row_checks(collection, &scan.columns, PolicyCommand::Update, true)?;
-        }
-        Ok(Conflict {
-            by_key,
-            indexes,
-            action: Action::Update {
-                allowed,
-                policies,
-                condition,
-                assignments,
-                columns,
-            },
+        let (allowed, policies) =
+            self.as_writer_of(written, |binder| binder.conflict_policies(scan, queried))?;
+        queried.add_check_options(Checked::Updated, written);
+        Ok(Action::Update {
+            allowed,
+            policies,
+            condition,
+            assignments,
+            columns,
         })
+    }
+
+    /// What row policies ask of the existing row and of its new version, as far as `queried` does not take it.
+    fn conflict_policies(
+        &mut self,
+        scan: &Scan,
+        queried: &mut Conditions,
+    ) -> Result<(Option<Expr>, Vec<RowCheck>)> {
+        let (collection, columns) = (&scan.collection, &scan.columns);
+        if !self.is_guarded(collection) {
+            return Ok((None, Vec::new()));
+        }
+        let mut all = Vec::new();
+        for command in [PolicyCommand::Select, PolicyCommand::Update] {
+            all.extend(self.allowed(collection, columns, command)?.conjuncts());
+        }
+        let policies = self.row_checks(collection, columns, PolicyCommand::Update, true)?;
+        Ok((
+            queried.take_allowed(Expr::all(all)),
+            queried.take_policies(Checked::Updated, policies),
+        ))
     }
 
     #[allow(clippy::type_complexity)]
     fn conflict_update(
         &mut self,
         update: &ast::DoUpdate,
-        collection: &Collection,
+        written: &Target,
     ) -> Result<(Vec<(usize, Expr)>, Option<Expr>)> {
-        let assignments = self.assignments(&update.assignments, collection)?;
+        let assignments = self.target_assignments(&update.assignments, written)?;
         let condition = match &update.selection {
             Some(e) => Some(self.clause_condition(e, "WHERE", "WHERE")?),
             None => None,

@@ -5,7 +5,7 @@ use nodedb_bridge::schedule;
 
 use super::conflict::Action;
 use super::*;
-use crate::plan::Arbiters;
+use crate::plan::{Arbiters, CheckQueries};
 
 /// The scan that is written, its new values, and the columns of what it is joined with.
 type Changed<'a> = (
@@ -108,8 +108,18 @@ impl WriteTemplate {
             source,
             watched: self.watched.clone(),
             arbiters,
+            check_queries: self.check_queries(given),
             is_conditional_upsert: matches!(&self.kind, WriteKind::Rows { conflict, .. } | WriteKind::Query { conflict, .. } if conflict.is_conditional()),
         })))
+    }
+
+    fn check_queries(&self, given: &Given<'_>) -> Option<Box<CheckQueries>> {
+        Some(Box::new(CheckQueries {
+            queries: self.check_queries.clone()?,
+            collection: self.collection.clone(),
+            parameters: given.parameters.to_vec(),
+            environment: given.environment.clone(),
+        }))
     }
 
     /// What new rows must satisfy.

@@ -63,6 +63,7 @@ impl Bound {
         let Template::Write(write) = &self.template else {
             return Err(no_insert());
         };
+        write.refuse_check_queries()?;
         let WriteKind::Rows { conflict, .. } = &write.kind else {
             return Err(no_insert());
         };
@@ -77,7 +78,17 @@ fn no_insert() -> Failure {
 }
 
 impl WriteTemplate {
+    /// Rows that are made here do not pass these queries.
+    fn refuse_check_queries(&self) -> Result<()> {
+        if self.check_queries.is_none() {
+            return Ok(());
+        }
+        let what = "loading rows that a row policy with a subquery checks";
+        Err(Failure::unsupported(what).with_hint("Use INSERT statements instead."))
+    }
+
     fn maker(&self, environment: Environment) -> Result<RowMaker> {
+        self.refuse_check_queries()?;
         let WriteKind::Rows { rows, .. } = &self.kind else {
             return Err(no_insert());
         };

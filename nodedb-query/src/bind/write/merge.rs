@@ -9,6 +9,7 @@ use nodedb_types::access::Privilege;
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
+use super::target::Target;
 use super::{
     BoundWrite, NEW_VALUES, OLD_VALUES, Query, WriteKind, WriteTemplate, check_width,
     with_generated,
@@ -38,7 +39,7 @@ struct Clause {
 impl Binder<'_> {
     pub(in crate::bind) fn merge(&mut self, merge: &ast::Merge) -> Result<BoundWrite> {
         self.overriding = None;
-        let (scan, relation) = self.target_factor(&merge.table)?;
+        let Target { scan, relation, .. } = self.target_factor(&merge.table, Command::Merge)?;
         if self.is_guarded(&scan.collection) {
             return Err(Failure::unsupported("MERGE into a table with row policies"));
         }
@@ -333,6 +334,7 @@ impl Binder<'_> {
         let checks = self.checks_of(&collection, &relation)?;
         let template = WriteTemplate {
             policies: Vec::new(),
+            check_queries: None,
             command: Command::Merge,
             collection,
             returning: None,

@@ -1,0 +1,276 @@
+//! Materialized views: collections that only `REFRESH` writes.
+//!
+//! A plain refresh is a table rewrite from the view's query. A concurrent one fills a hidden collection in the same way,
+//! then deletes and inserts the rows that differ in its own transaction. Readers take no locks, so neither blocks them.
+//! The query always runs as the view's owner (S2).
+
+use std::sync::Arc;
+
+use nodedb_query::catalog::ResultColumn;
+use nodedb_query::plan::Plan;
+use nodedb_sql::build::Sql;
+use nodedb_sql::statement::alter_table::Operation;
+use nodedb_sql::statement::table::CreateTable;
+use nodedb_sql::statement::view::{CreateMaterializedView, Refresh};
+use nodedb_sql::{name, sql};
+use nodedb_types::access::{Access, ObjectKind};
+use nodedb_types::schema::View;
+use nodedb_types::view::Materialized;
+use nodedb_types::{Collection, Failure, Index, RelationName, Result, SqlState};
+
+use super::create;
+use super::rewrite::{self, Rows};
+use crate::catalog::Snapshot;
+use crate::catalog::object::Object;
+use crate::catalog::pending::Change;
+use crate::ddl::change::{self, DdlContext, Outcome, duplicate, exists};
+use crate::ddl::stop::Stop;
+use crate::execute::nested::RunAs;
+use crate::execute::read;
+use crate::write::staged;
+
+/// Names in the private catalogs of a refresh. They are longer than a name of a user may be.
+const QUERY: &str = "the query of the materialized view, which computes the rows of its refresh";
+const NEW_ROWS: &str = "the rows that the query of the materialized view returns for its refresh";
+
+/// Returns the number of rows, unless it is created without data or skipped.
+pub async fn create(
+    ddl: &DdlContext,
+    statement: &CreateMaterializedView,
+    stop: &mut Stop,
+) -> Result<(Outcome, Option<u64>)> {
+    let name = ddl.catalog().new_relation(&statement.name)?;
+    let names = statement.columns.iter().map(name::fold);
+    let names = names.collect::<Result<Vec<_>>>()?;
+    let bind = || {
+        ddl.bind_as(ddl.who(), |context| {
+            nodedb_query::view_of(name.clone(), &statement.query, &names, context)
+        })
+    };
+    let reads = || Ok(bind()?.reads.into_iter().map(|(name, _)| name).collect());
+    ddl.lock_reads(reads, stop).await?;
+    let (view, skip) = (bind()?, statement.if_not_exists);
+    if ddl.catalog().has_relation(&name) {
+        let failure = duplicate(SqlState::DuplicateTable, "relation", &name);
+        return Ok((exists(failure, skip)?, None));
+    }
+    if name.is_temporary() || view.reads.iter().any(|(read, _)| read.is_temporary()) {
+        let message = "materialized views must not use temporary tables or views";
+        return Err(Failure::new(SqlState::FeatureNotSupported, message));
+    }
+    if statement.with_data {
+        rewrite::check_snapshot(ddl)?;
+    }
+    let collection = collection_of(ddl, statement, view)?;
+    let made = change::create_collection(ddl, collection, Vec::new(), skip, stop).await?;
+    if made != Outcome::Done || !statement.with_data {
+        return Ok((made, None));
+    }
+    let new = ddl.catalog().require(&name)?.clone();
+    ddl.note(Change::FillCollection(new.id));
+    let rows = stop.unless(fill(ddl, &new, |_| {})).await??;
+    Ok((made, Some(rows)))
+}
+
+fn collection_of(
+    ddl: &DdlContext,
+    statement: &CreateMaterializedView,
+    view: View,
+) -> Result<Collection> {
+    let columns = view.columns.into_iter();
+    let columns = columns.map(|(name, data_type)| ResultColumn {
+        name,
+        data_type,
+        shown_as: None,
+    });
+    let table = CreateTable::new(statement.name.clone());
+    let table = create::collection_as(table, &columns.collect::<Vec<_>>(), &ddl.catalog())?;
+    Ok(Collection {
+        access: ddl.access_of_new(ObjectKind::Table, table.name.schema()),
+        materialized: Some(Arc::new(Materialized {
+            query: view.query,
+            reads: view.reads,
+            is_populated: statement.with_data,
+        })),
+        ..table
+    })
+}
+
+/// Writes the rows of a materialized view's query to `new`, which has its definition and which no other session knows.
+/// Returns their number.
+pub(super) async fn fill(ddl: &DdlContext, new: &Collection, report: impl Fn(u64)) -> Result<u64> {
+    let query = View {
+        name: new.name.beside(QUERY),
+        access: Access::of(new.access.owner),
+        ..new
+            .defining_view()
+            .ok_or_else(|| not_materialized(&new.name))?
+    };
+    let target = Collection {
+        name: new.name.beside(NEW_ROWS),
+        ..new.clone()
+    };
+    let (from, into) = (Sql::relation(&query.name), Sql::relation(&target.name));
+    let insert = sql!("INSERT INTO {} SELECT * FROM {}", into, from).tree()?;
+    let run_as = RunAs::owner_of(&target);
+    let catalog = ddl.catalog().with_object(Object::View(Arc::new(query)));
+    let catalog = Arc::new(catalog.with_collection(Arc::new(target)));
+    rewrite::copy(ddl, &run_as, catalog, &insert, new, report).await
+}
+
+pub async fn refresh(ddl: &DdlContext, statement: &Refresh, stop: &mut Stop) -> Result<Outcome> {
+    let name = ddl.catalog().relation(&statement.name)?;
+    let may = |view: &Collection| {
+        ddl.owns(&view.access, view.kind_name(), &name)?;
+        match view.materialized {
+            Some(_) => Ok(()),
+            None => Err(Failure::new(
+                SqlState::FeatureNotSupported,
+                not_materialized(&name).message(),
+            )),
+        }
+    };
+    let old = ddl.table(&name, may, stop).await?;
+    if statement.is_concurrent {
+        refresh_concurrently(ddl, &old, statement.with_data, stop).await?;
+        return Ok(Outcome::Done);
+    }
+    let mut new = Collection::clone(&old);
+    if let Some(materialized) = &mut new.materialized {
+        Arc::make_mut(materialized).is_populated = statement.with_data;
+    }
+    let rows = match statement.with_data {
+        true => Rows::OfQuery,
+        false => Rows::None,
+    };
+    rewrite::rebuild(ddl, &old, new, rows, stop).await?;
+    Ok(Outcome::Done)
+}
+
+async fn refresh_concurrently(
+    ddl: &DdlContext,
+    view: &Collection,
+    with_data: bool,
+    stop: &mut Stop,
+) -> Result<()> {
+    if !view.materialized.as_ref().is_some_and(|m| m.is_populated) {
+        let message = "CONCURRENTLY cannot be used when the materialized view is not populated";
+        return Err(Failure::new(SqlState::FeatureNotSupported, message));
+    }
+    if !with_data {
+        let message = "CONCURRENTLY and WITH NO DATA options cannot be used together";
+        return Err(Failure::new(SqlState::SyntaxError, message));
+    }
+    let key = unique_index(&ddl.catalog(), view)?;
+    rewrite::check_snapshot(ddl)?;
+    let new = rewrite::create_hidden(ddl, view.clone(), stop).await?;
+    ddl.note(Change::DropHidden(new.id));
+    stop.unless(fill(ddl, &new, |_| {})).await??;
+    let new = Collection {
+        name: view.name.beside(NEW_ROWS),
+        ..Collection::clone(&new)
+    };
+    apply_difference(ddl, view, new, &key.columns).await
+}
+
+/// A unique index over plain columns and all rows. Fails with 55000 if there is none.
+fn unique_index(catalog: &Snapshot, view: &Collection) -> Result<Arc<Index>> {
+    let is_plain = |index: &Index| index.columns.iter().all(|at| !view.columns[*at].is_hidden);
+    let mut indexes = catalog.indexes_of(view.id);
+    let found = indexes.find(|index| index.is_key() && is_plain(index));
+    found.cloned().ok_or_else(|| {
+        let name = format!("{}.{}", view.name.schema(), view.name);
+        let message = format!("cannot refresh materialized view \"{name}\" concurrently");
+        Failure::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(
+            "Create a unique index with no WHERE clause on one or more columns of the materialized view.",
+        )
+    })
+}
+
+/// Makes the rows of `view` those of `new`. A row stays if `new` has one with the same `key` and the same text in all
+/// columns: equal values can differ, such as 1.0 and 1.00, and some types have no equality. A row with a NULL in its key
+/// is always replaced.
+async fn apply_difference(
+    ddl: &DdlContext,
+    view: &Collection,
+    new: Collection,
+    key: &[usize],
+) -> Result<()> {
+    let column = |at: usize| Sql::name(&view.columns[at].name);
+    let keys = || key.iter().map(|at| column(*at));
+    let all = || view.shown().map(|(at, _)| column(at));
+    let equal = keys().map(|c| sql!("o.{} = n.{}", c, c));
+    let same = all().map(|c| sql!("o.{}::text IS NOT DISTINCT FROM n.{}::text", c, c));
+    let same = Sql::join(" AND ", equal.chain(same));
+    let (old_rows, new_rows) = (Sql::relation(&view.name), Sql::relation(&new.name));
+    let run_as = RunAs::owner_of(view).with_table(&new.name);
+    let catalog = Arc::new(ddl.catalog().with_collection(Arc::new(new)));
+    let plan = |statement: &Sql| {
+        let mut caller = ddl.reader();
+        let plan = run_as.plan_over(catalog.clone(), &mut caller, &statement.tree()?, Vec::new());
+        plan.map(|plan| (caller, plan))
+    };
+    // Both of two identical rows would match the existing one, and the unique index would not notice them.
+    let (caller, duplicates) = plan(&sql!(
+        "SELECT 1 FROM {} WHERE {} GROUP BY {} HAVING count(*) > 1 LIMIT 1",
+        new_rows,
+        Sql::join(" AND ", keys().map(|c| sql!("{} IS NOT NULL", c))),
+        Sql::list(all().map(|c| sql!("{}::text", c))),
+    ))?;
+    let duplicates = read::collect(caller, duplicates).await?;
+    if duplicates.iter().any(|batch| batch.num_rows() > 0) {
+        let message = format!(
+            "new data for materialized view \"{}\" contains duplicate rows without any null columns",
+            view.name
+        );
+        return Err(Failure::new(SqlState::CardinalityViolation, message));
+    }
+    let delete = sql!(
+        "DELETE FROM {} AS o WHERE NOT EXISTS (SELECT 1 FROM {} AS n WHERE {})",
+        old_rows,
+        new_rows,
+        same,
+    );
+    let insert = sql!(
+        "INSERT INTO {} SELECT * FROM {} AS n WHERE NOT EXISTS (SELECT 1 FROM {} AS o WHERE {})",
+        old_rows,
+        new_rows,
+        old_rows,
+        same,
+    );
+    for statement in [delete, insert] {
+        let planned = || match plan(&statement)? {
+            (caller, Plan::Write(plan)) => Ok((caller, *plan)),
+            _ => Err(Failure::internal("a write became a read")),
+        };
+        let (caller, first) = planned()?;
+        let again = async || planned().map(|(_, plan)| plan);
+        let command = caller.require_command()?;
+        Box::pin(staged::write(&caller, command, first, again)).await?;
+    }
+    Ok(())
+}
+
+pub(crate) fn not_materialized(name: &RelationName) -> Failure {
+    let message = format!("\"{name}\" is not a materialized view");
+    Failure::new(SqlState::WrongObjectType, message)
+}
+
+/// Fails unless an operation of `ALTER` suits the collection. A materialized view can only get other names.
+pub(super) fn check_operation(of: &Collection, operation: &Operation) -> Result<()> {
+    match operation {
+        _ if of.materialized.is_none() => Ok(()),
+        Operation::Rename(_) | Operation::RenameColumn { .. } => Ok(()),
+        Operation::SetOptions(_) | Operation::ResetOptions(_) => {
+            Err(Failure::unsupported("an option of a materialized view"))
+        }
+        _ => Err(Failure::new(
+            SqlState::WrongObjectType,
+            format!(
+                "this ALTER action cannot be performed on relation \"{}\"",
+                of.name
+            ),
+        )
+        .with_detail("This operation is not supported for materialized views.")),
+    }
+}

@@ -1,0 +1,88 @@
+//! `LISTEN`, `UNLISTEN`, `NOTIFY`, and statements that call `pg_notify`.
+
+use std::sync::Arc;
+
+use nodedb_bridge::plan::CommandNumber;
+use nodedb_sql::statement::notification::NotificationStatement;
+use nodedb_sql::statement::transaction::Isolation;
+use nodedb_types::{Failure, Result};
+
+use super::Session;
+use super::execution::{Execution, Tag};
+use crate::node::activity::Protocol;
+use crate::node::cancel::Deadline;
+use crate::node::notifications::{Listener, Subscription};
+use crate::transaction::Transaction;
+use crate::transaction::notifications::{Outbox, notification};
+use crate::transaction::sequence_calls::Calls;
+
+impl Session {
+    pub fn listener(&self) -> &Arc<Listener> {
+        &self.place.listener
+    }
+
+    /// Whether its client is to get notifications now. They are held back during a transaction.
+    pub fn receives_notifications(&self) -> bool {
+        self.listener().is_listening() && !self.is_in_transaction()
+    }
+
+    pub(super) async fn run_notification(
+        &self,
+        statement: &NotificationStatement,
+        tag: &'static str,
+        limits: &Deadline,
+    ) -> Result<Execution> {
+        let queue = |outbox: &Outbox, command| match statement {
+            NotificationStatement::Notify { channel, payload } => {
+                outbox.notify(command, vec![notification(channel, payload)?])
+            }
+            NotificationStatement::Listen(channel) => {
+                if self.activity().origin.protocol != Protocol::Postgres {
+                    return Err(Failure::unsupported("LISTEN over this protocol")
+                        .with_hint("Connect with a PostgreSQL driver."));
+                }
+                let listen = Subscription::Listen(channel.clone());
+                outbox.subscribe(command, self.listener(), listen)
+            }
+            NotificationStatement::Unlisten(channel) => {
+                let unlisten = Subscription::Unlisten(channel.clone());
+                outbox.subscribe(command, self.listener(), unlisten)
+            }
+        };
+        self.queue_for_commit(limits, queue).await?;
+        Ok(Execution::done(Tag::Plain(tag)))
+    }
+
+    /// Runs a statement that calls `pg_notify` to its end, then queues its notifications.
+    pub(super) async fn run_notifying(
+        &self,
+        run: impl Future<Output = Result<Execution>>,
+        calls: &Calls,
+        limits: &Deadline,
+    ) -> Result<Execution> {
+        calls.notifications.open();
+        let mut execution = run.await?;
+        execution.buffer(self.worker.node.account()).await?;
+        // A write that has committed by itself has sent them already.
+        let all = calls.notifications.take();
+        let queue = |outbox: &Outbox, command| outbox.notify(command, all);
+        self.queue_for_commit(limits, queue).await?;
+        Ok(execution)
+    }
+
+    /// Calls `queue` as a command of the session's transaction, or of one that commits at once.
+    async fn queue_for_commit(
+        &self,
+        limits: &Deadline,
+        queue: impl FnOnce(&Outbox, CommandNumber) -> Result<()>,
+    ) -> Result<()> {
+        let caller = self.caller([].into(), limits);
+        if let Some(open) = self.transaction() {
+            let command = open.command(caller.patience);
+            return queue(&open.outbox, command.within.command);
+        }
+        let open = Transaction::new(&self.worker, Isolation::ReadCommitted);
+        queue(&open.outbox, 1)?;
+        open.commit(&caller).await
+    }
+}

@@ -1,0 +1,179 @@
+//! The notifications and subscriptions that a transaction publishes at its commit.
+//!
+//! Each has the number of its command, so a rollback to a savepoint or a retry of a statement takes it back. Equal
+//! notifications are sent once, at the place of the first.
+
+use std::cell::RefCell;
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use nodedb_bridge::plan::CommandNumber;
+use nodedb_types::limits::{
+    LISTEN_CHANNELS_MAX, NAME_BYTES_MAX, NOTIFY_PAYLOAD_BYTES_MAX, NOTIFY_TRANSACTION_BYTES_MAX,
+};
+use nodedb_types::{CommitTs, Failure, Result, SessionId, SqlState};
+
+use crate::node::notifications::{Listener, Notification, Publication, Subscription, Ticket};
+
+/// Fails with 22023 unless the channel and the payload are valid.
+pub fn notification(channel: &str, payload: &str) -> Result<Arc<Notification>> {
+    let message = if channel.is_empty() {
+        "channel name cannot be empty"
+    } else if channel.len() > NAME_BYTES_MAX {
+        "channel name too long"
+    } else if payload.len() > NOTIFY_PAYLOAD_BYTES_MAX {
+        "payload string too long"
+    } else {
+        return Ok(Arc::new(Notification {
+            channel: channel.to_owned(),
+            payload: payload.to_owned(),
+        }));
+    };
+    Err(Failure::new(SqlState::InvalidParameterValue, message))
+}
+
+/// Distinct notifications in their order.
+#[derive(Default)]
+struct Distinct {
+    list: Vec<(CommandNumber, Arc<Notification>)>,
+    seen: HashSet<Arc<Notification>>,
+    bytes: usize,
+}
+
+impl Distinct {
+    fn add(&mut self, command: CommandNumber, notification: Arc<Notification>) -> Result<()> {
+        if self.seen.contains(&notification) {
+            return Ok(());
+        }
+        if self.bytes + notification.bytes() > NOTIFY_TRANSACTION_BYTES_MAX {
+            return Err(too_many());
+        }
+        self.bytes += notification.bytes();
+        self.seen.insert(notification.clone());
+        self.list.push((command, notification));
+        Ok(())
+    }
+
+    fn into_list(self) -> Vec<Arc<Notification>> {
+        self.list.into_iter().map(|(_, one)| one).collect()
+    }
+}
+
+fn too_many() -> Failure {
+    let message = "too many notifications in one transaction";
+    let detail = format!("They may take at most {NOTIFY_TRANSACTION_BYTES_MAX} bytes.");
+    Failure::new(SqlState::ProgramLimitExceeded, message).with_detail(detail)
+}
+
+/// What a transaction has queued. Most have nothing, and pay for one pointer.
+#[derive(Default)]
+pub struct Outbox(RefCell<Option<Box<Queued>>>);
+
+#[derive(Default)]
+struct Queued {
+    notifications: Distinct,
+    subscriptions: Vec<(CommandNumber, Arc<Listener>, Subscription)>,
+}
+
+impl Outbox {
+    pub fn is_empty(&self) -> bool {
+        self.0.borrow().is_none()
+    }
+
+    /// `command` must not be lower than that of an earlier call. Fails with 54000 beyond the limit.
+    pub fn notify(
+        &self,
+        command: CommandNumber,
+        notifications: Vec<Arc<Notification>>,
+    ) -> Result<()> {
+        let mut queued = self.0.borrow_mut();
+        notifications.into_iter().try_for_each(|notification| {
+            let queued = queued.get_or_insert_default();
+            queued.notifications.add(command, notification)
+        })
+    }
+
+    /// Fails with 54000 if the session could have too many channels.
+    pub fn subscribe(
+        &self,
+        command: CommandNumber,
+        listener: &Arc<Listener>,
+        subscription: Subscription,
+    ) -> Result<()> {
+        let mut queued = self.0.borrow_mut();
+        let pending = &mut queued.get_or_insert_default().subscriptions;
+        let is_new =
+            matches!(&subscription, Subscription::Listen(name) if !listener.has_channel(name));
+        let channels = if is_new { listener.channel_count() } else { 0 };
+        if channels + pending.len() >= LISTEN_CHANNELS_MAX {
+            let message = format!("a session can listen to at most {LISTEN_CHANNELS_MAX} channels");
+            return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
+        }
+        pending.push((command, listener.clone(), subscription));
+        Ok(())
+    }
+
+    /// Forgets what the commands from this number on have queued.
+    pub(super) fn undo(&self, from: CommandNumber) {
+        let mut queued = self.0.borrow_mut();
+        let Some(queued) = queued.as_mut() else {
+            return;
+        };
+        queued.subscriptions.retain(|(command, ..)| *command < from);
+        let Distinct { list, seen, bytes } = &mut queued.notifications;
+        while let Some((_, notification)) = list.pop_if(|(command, _)| *command >= from) {
+            seen.remove(&notification);
+            *bytes -= notification.bytes();
+        }
+    }
+
+    /// Publishes all of it for a transaction that has committed, and waits until the listeners have it.
+    pub(super) async fn publish(&self, ticket: Ticket<'_>, at: CommitTs, session: SessionId) {
+        let Some(queued) = self.0.take() else {
+            return;
+        };
+        let subscriptions = queued.subscriptions.into_iter();
+        let publication = Publication {
+            session,
+            subscriptions: subscriptions.map(|(_, to, change)| (to, change)).collect(),
+            notifications: queued.notifications.into_list(),
+        };
+        // The queue never drops a committed ticket.
+        let _ = ticket.commit(at, publication).await;
+    }
+}
+
+/// The calls of `pg_notify` in one statement, which any thread may make. They join the transaction when the statement
+/// has succeeded. `None`: the statement is of a kind that does not send them.
+#[derive(Default)]
+pub struct StatementNotifications(Mutex<Option<Distinct>>);
+
+impl StatementNotifications {
+    fn lock(&self) -> MutexGuard<'_, Option<Distinct>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Accepts notifications from now on. The caller must [`take`](Self::take) them.
+    pub fn open(&self) {
+        *self.lock() = Some(Distinct::default());
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.lock().is_some()
+    }
+
+    pub(super) fn add(&self, notification: Arc<Notification>) -> Result<()> {
+        match &mut *self.lock() {
+            Some(all) => all.add(0, notification),
+            None => Err(Failure::unsupported(
+                "pg_notify() in this kind of statement",
+            )),
+        }
+    }
+
+    /// Those that were added since the last call.
+    pub fn take(&self) -> Vec<Arc<Notification>> {
+        let all = self.lock().as_mut().map(std::mem::take);
+        all.map_or_else(Vec::new, Distinct::into_list)
+    }
+}

@@ -1,0 +1,85 @@
+//! Runs the queries that check written rows against row policies with subqueries and check options of views.
+
+use arrow::array::RecordBatch;
+use nodedb_bridge::plan::{Expected, RowAction, RowWrite, StagedRow};
+use nodedb_query::plan::{CheckQueries, Checked, CheckedRows, Command};
+use nodedb_types::Result;
+
+use crate::execute::read;
+use crate::transaction::StatementContext;
+
+/// Bytes of rows that one query checks, about. They are copied for it.
+const CHUNK_BYTES: usize = 4 << 20;
+
+/// Checks the rows that an `INSERT` proposes.
+pub(super) async fn proposed(
+    caller: &StatementContext,
+    checks: &CheckQueries,
+    writes: &[RowWrite],
+) -> Result<()> {
+    let rows = writes.iter().filter_map(|write| match &write.action {
+        RowAction::Insert { row, .. } | RowAction::Put { row } => Some(&**row),
+        RowAction::Rewrite(_) => None,
+    });
+    encoded(caller, checks, Checked::Proposed, rows).await
+}
+
+/// Checks the existing rows that an upsert has found, before any of its expressions sees them.
+pub(super) async fn conflicting(
+    caller: &StatementContext,
+    checks: &CheckQueries,
+    existing: &[RecordBatch],
+) -> Result<()> {
+    let kind = Checked::Conflicting;
+    for batch in existing.iter().filter(|_| checks.covers(kind)) {
+        run(caller, checks, kind, CheckedRows::Batch(batch.clone())).await?;
+    }
+    Ok(())
+}
+
+/// Checks the rows that a command is about to stage.
+pub(super) async fn staged(
+    caller: &StatementContext,
+    checks: &CheckQueries,
+    command: Command,
+    rows: &[StagedRow],
+) -> Result<()> {
+    // An UPDATE that changes a key stages a row that does not exist yet.
+    let kind_of = |row: &StagedRow| match (command, row.expected) {
+        (Command::Update, _) | (_, Expected::Version { .. }) => Checked::Updated,
+        (_, Expected::Absent) => Checked::Inserted,
+    };
+    for kind in [Checked::Inserted, Checked::Updated] {
+        let own = rows.iter().filter(|row| kind_of(row) == kind);
+        encoded(caller, checks, kind, own.filter_map(|r| r.row.as_deref())).await?;
+    }
+    Ok(())
+}
+
+async fn encoded(
+    caller: &StatementContext,
+    checks: &CheckQueries,
+    kind: Checked,
+    rows: impl Iterator<Item = &[u8]>,
+) -> Result<()> {
+    let mut rows = rows.peekable();
+    while checks.covers(kind) && rows.peek().is_some() {
+        let (mut chunk, mut bytes) = (Vec::new(), 0);
+        while let Some(row) = rows.next_if(|_| bytes < CHUNK_BYTES) {
+            bytes += row.len();
+            chunk.push(row.into());
+        }
+        run(caller, checks, kind, CheckedRows::Encoded(chunk)).await?;
+    }
+    Ok(())
+}
+
+async fn run(
+    caller: &StatementContext,
+    checks: &CheckQueries,
+    kind: Checked,
+    rows: CheckedRows,
+) -> Result<()> {
+    let found = Box::pin(read::collect(caller.clone(), checks.plan(kind, rows)?)).await?;
+    checks.verify(kind, &found)
+}

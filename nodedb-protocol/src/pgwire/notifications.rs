@@ -1,0 +1,39 @@
+//! Sends a session's notifications: before it reports that it is ready, and at once while it is idle.
+
+use std::pin::pin;
+
+use bytes::{BufMut, BytesMut};
+use futures::future::{Either, select};
+use nodedb_control::session::Session;
+
+use super::frame::Frame;
+use super::reply::{message, string};
+use super::socket::{End, OUT_BYTES, Socket};
+
+/// Writes unread notifications until the output buffer is full. The rest follows when the connection is idle.
+pub fn write(out: &mut BytesMut, session: &Session) {
+    if !session.receives_notifications() {
+        return;
+    }
+    session.listener().read(|process_id, notification| {
+        message(out, b'A', |out| {
+            out.put_u32(process_id);
+            string(out, &notification.channel);
+            string(out, &notification.payload);
+        });
+        out.len() < OUT_BYTES
+    });
+}
+
+/// The next message of a client that listens. Notifications are sent while it is awaited.
+pub async fn next_frame(socket: &mut Socket, session: &Session) -> Result<Frame, End> {
+    loop {
+        // A client that does not read stops this here, so its backlog stays in the queue, which has a limit.
+        socket.flush_if_full().await?;
+        let arrived = pin!(session.listener().arrived());
+        if let Either::Left((frame, _)) = select(pin!(socket.frame()), arrived).await {
+            return frame;
+        }
+        write(&mut socket.out, session);
+    }
+}

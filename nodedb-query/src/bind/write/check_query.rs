@@ -1,0 +1,118 @@
+//! Binds the conditions on written rows that a query checks ([`CheckQuery`]).
+
+use std::sync::Arc;
+
+use nodedb_types::{DataType, Failure, Result, Value};
+
+use super::target::Target;
+use crate::bind::{Binder, Query, RowCheck};
+use crate::catalog::ResultColumn;
+use crate::expr::Expr;
+use crate::plan::{CheckQuery, Checked, Violation};
+use crate::rel::{ColumnId, Rel, Scan};
+
+/// Conditions over the target's scan, each with the rows that must satisfy it.
+#[derive(Default)]
+pub(super) struct Conditions(Vec<(Checked, Violation, Expr)>);
+
+/// Whether a condition needs more than the row and the evaluator.
+fn needs_query(condition: &Expr) -> bool {
+    condition.has_subquery()
+}
+
+impl Conditions {
+    /// Takes the checks of row policies if one needs a query. Returns what is left to check row by row.
+    pub fn take_policies(&mut self, rows: Checked, policies: Vec<RowCheck>) -> Vec<RowCheck> {
+        if !policies.iter().any(|(_, e)| needs_query(e)) {
+            return policies;
+        }
+        let policies = policies.into_iter();
+        let checks = policies.map(|(name, e)| (rows, Violation::Policy(name), e));
+        self.0.extend(checks);
+        vec![(None, Expr::bool(true))]
+    }
+
+    /// The same for the condition of the existing rows that an upsert may change.
+    pub fn take_allowed(&mut self, allowed: Expr) -> Option<Expr> {
+        if !needs_query(&allowed) {
+            return Some(allowed);
+        }
+        let check = (Checked::Conflicting, Violation::Hidden, allowed);
+        self.0.push(check);
+        None
+    }
+
+    pub fn add_check_options(&mut self, rows: Checked, target: &Target) {
+        let checks = target.check_options().into_iter();
+        self.0.extend(checks.map(|(view, e)| (rows, view, e)));
+    }
+}
+
+impl Binder<'_> {
+    /// One query for each kind of row that has conditions.
+    pub(super) fn check_queries(
+        &mut self,
+        scan: &Scan,
+        conditions: Conditions,
+    ) -> Result<Option<Arc<[CheckQuery]>>> {
+        let (mut queries, mut rest) = (Vec::new(), conditions.0);
+        while let Some(&(rows, ..)) = rest.first() {
+            let own = rest.extract_if(.., |(of, ..)| *of == rows);
+            let (violations, conditions) = own.map(|(_, violation, e)| (violation, e)).unzip();
+            queries.push(CheckQuery {
+                rows,
+                query: self.check_query(scan, conditions)?,
+                violations,
+            });
+        }
+        Ok((!queries.is_empty()).then(|| queries.into()))
+    }
+
+    /// A row for which a condition is not true, with the position of the first such condition in its last column.
+    fn check_query(&mut self, scan: &Scan, conditions: Vec<Expr>) -> Result<Query> {
+        let mut read = conditions.iter().flat_map(Expr::columns);
+        if read.any(|(id, _)| scan.position(id).is_none()) {
+            let what = "a text search in a condition that written rows must satisfy";
+            return Err(Failure::unsupported(what));
+        }
+        let branch = |(condition, at): (Expr, i32)| {
+            let holds = Expr::Coalesce(vec![condition, Expr::bool(false)], DataType::Bool);
+            let position = Expr::Constant(Value::Int4(at), DataType::Int4);
+            (holds.negate(), position)
+        };
+        let first_failed = Expr::Case {
+            branches: conditions.into_iter().zip(0..).map(branch).collect(),
+            otherwise: Box::new(Expr::Constant(Value::Null, DataType::Int4)),
+            data_type: DataType::Int4,
+        };
+        let row = Rel::Scan(scan.clone()).columns();
+        let (failed, own) = (self.column_id(), row.iter());
+        let own = own.map(|(id, data_type)| (*id, Expr::column(*id, *data_type)));
+        let expressions: Vec<(ColumnId, Expr)> = own.chain([(failed, first_failed)]).collect();
+        let columns = expressions.iter().map(|(id, e)| {
+            let column = ResultColumn {
+                name: format!("{id:?}"),
+                data_type: e.data_type(),
+                shown_as: None,
+            };
+            (*id, column)
+        });
+        let columns = columns.collect();
+        // The rows to check take its place.
+        let input = Box::new(Rel::Values {
+            columns: row,
+            rows: Vec::new(),
+        });
+        let violations = Rel::Filter {
+            input: Box::new(Rel::Project { input, expressions }),
+            predicate: Expr::IsNull(Box::new(Expr::column(failed, DataType::Int4))).negate(),
+        };
+        let mut rel = Rel::Limit {
+            input: Box::new(violations),
+            limit: Some(Expr::Constant(Value::Int8(1), DataType::Int8)),
+            offset: None,
+        };
+        self.attach_extras(&mut rel);
+        Ok(Query { rel, columns })
+    }
+}

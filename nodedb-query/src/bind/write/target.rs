@@ -1,0 +1,565 @@
+//! The target of a write: a table, or an automatically updatable view over one.
+//!
+//! A write to a view is bound as a write to the table below it. The view's columns stand for expressions over the
+//! table's scan, and its `WHERE` filters the rows that `UPDATE` and `DELETE` find. Each view is written with the
+//! privileges of the view above it, and the table with the privileges and row policies of the innermost view (S1, S2).
+
+use std::sync::Arc;
+
+use nodedb_sql::name::ident;
+use nodedb_sql::parse;
+use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
+use nodedb_types::schema::View;
+use nodedb_types::view::CheckOption;
+use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
+use sqlparser::ast;
+
+use crate::bind::aggregate::Grouping;
+use crate::bind::from::named;
+use crate::bind::name::{
+    NamedColumn, NamedRelation, Scope, fold_case, name_parts, schema_and_name,
+};
+use crate::bind::permit::{Relation, denied};
+use crate::bind::{BindContext, Binder};
+use crate::expr::Expr;
+use crate::plan::{Command, Violation};
+use crate::rel::{ColumnId, Rel, Scan};
+
+const NO_SINGLE_TABLE: &str = "that do not select from a single table or view";
+const WINDOWS: &str = "that return window functions";
+
+pub(super) struct Target {
+    pub scan: Scan,
+    /// The table under its own column names, for its constraints and generated columns.
+    pub table: NamedRelation,
+    /// The table or view as the statement sees it.
+    pub relation: NamedRelation,
+    /// From the view that the statement names down to the one over the table.
+    views: Vec<Level>,
+}
+
+/// A view that a write passes through.
+struct Level {
+    view: Arc<View>,
+    /// The role that needs privileges on it.
+    who: Arc<Authority>,
+    columns: Vec<ColumnId>,
+    /// For each column, the table's column that it is.
+    positions: Vec<Option<usize>>,
+    /// Its `WHERE`, over the table's scan.
+    condition: Option<Expr>,
+    /// The columns of the relation below that its query names.
+    reads: Vec<ColumnId>,
+}
+
+/// A view's query, bound over the target below it.
+struct Definition {
+    below: Target,
+    values: Vec<Expr>,
+    condition: Option<Expr>,
+    reads: Vec<ColumnId>,
+}
+
+/// For each column of a view, whether it can be written. Fails with 55000 if the view is not automatically updatable;
+/// the detail says why. `command`: `DELETE` needs no column that can be written.
+pub fn updatable_columns(
+    view: &Arc<View>,
+    command: Command,
+    context: &BindContext<'_>,
+) -> Result<Vec<bool>> {
+    let mut binder = Binder::new(context, &[]);
+    binder.defines_view = true;
+    let target = binder.view_target(view, command)?;
+    let positions = target.views.iter().take(1).flat_map(|v| &v.positions);
+    Ok(positions.map(Option::is_some).collect())
+}
+
+impl Target {
+    pub fn is_view(&self) -> bool {
+        !self.views.is_empty()
+    }
+
+    pub fn scope(&self) -> Scope {
+        Scope {
+            relations: vec![self.relation.clone()],
+            merged: Vec::new(),
+        }
+    }
+
+    /// The rows that `UPDATE` and `DELETE` can find, before row policies.
+    pub fn rows(&self) -> Rel {
+        let mut rel = Rel::Scan(self.scan.clone());
+        for level in self.views.iter().rev() {
+            if let Some(predicate) = level.condition.clone() {
+                let input = Box::new(rel);
+                rel = Rel::Filter { input, predicate };
+                if level.view.options.is_barrier() {
+                    rel = rel.barrier();
+                }
+            }
+        }
+        rel
+    }
+
+    /// The conditions that `WITH CHECK OPTION` puts on written rows, the innermost view's first.
+    pub fn check_options(&self) -> Vec<(Violation, Expr)> {
+        let (mut checks, mut is_cascaded) = (Vec::new(), false);
+        for Level {
+            view, condition, ..
+        } in &self.views
+        {
+            if let Some(condition) = condition
+                && (is_cascaded || view.options.check.is_some())
+            {
+                checks.push((Violation::View(view.name.clone()), condition.clone()));
+            }
+            is_cascaded |= view.options.check == Some(CheckOption::Cascaded);
+        }
+        checks.reverse();
+        checks
+    }
+
+    /// The table's columns that the view's first columns are, as far as they can be written. `None` for a table.
+    pub fn leading_columns(&self) -> Option<Vec<usize>> {
+        let positions = self.views.first()?.positions.iter();
+        Some(positions.map_while(|position| *position).collect())
+    }
+
+    /// Fails unless an `INSERT` without a column list can write the view's first `width` columns.
+    pub fn check_leading(&self, width: usize) -> Result<()> {
+        let Some(level) = self.views.first() else {
+            return Ok(());
+        };
+        let columns = 0..width.min(level.positions.len());
+        let positions = columns.map(|at| level.position(at, Command::Insert));
+        self.check_once(&positions.collect::<Result<Vec<_>>>()?)
+    }
+
+    /// The column list of an `INSERT` into a view, with the table's names.
+    pub fn inserted_names(&self, columns: &[ast::ObjectName]) -> Result<Vec<ast::ObjectName>> {
+        let mut names = columns.to_vec();
+        let mut positions = Vec::new();
+        for (at, name) in names.iter_mut().enumerate() {
+            let is_repeated = columns[..at].contains(name);
+            let position = self.rename(name, Command::Insert)?;
+            // A name that is given twice has its own error.
+            positions.extend(position.filter(|_| !is_repeated && name.0.len() == 1));
+        }
+        self.check_once(&positions)?;
+        Ok(names)
+    }
+
+    /// The `SET` list of a write to a view, with the table's names on the left sides.
+    pub fn assigned_names(&self, list: &[ast::Assignment]) -> Result<Vec<ast::Assignment>> {
+        let mut list = list.to_vec();
+        for assignment in &mut list {
+            let names = match &mut assignment.target {
+                ast::AssignmentTarget::ColumnName(name) => std::slice::from_mut(name),
+                ast::AssignmentTarget::Tuple(names) => names,
+            };
+            for name in names {
+                self.rename(name, Command::Update)?;
+            }
+        }
+        Ok(list)
+    }
+
+    /// Replaces the name of a view's column by that of the table's, and returns its position there.
+    fn rename(&self, name: &mut ast::ObjectName, command: Command) -> Result<Option<usize>> {
+        let (Some(level), Some(ast::ObjectNamePart::Identifier(first))) =
+            (self.views.first(), name.0.first_mut())
+        else {
+            return Ok(None);
+        };
+        let (column, view) = (fold_case(first), &level.view);
+        let Some(at) = view.columns.iter().position(|(known, _)| *known == column) else {
+            let view = &view.name;
+            let message = format!("column \"{column}\" of relation \"{view}\" does not exist");
+            return Err(Failure::new(SqlState::UndefinedColumn, message));
+        };
+        let position = level.position(at, command)?;
+        *first = ast::Ident {
+            span: first.span,
+            ..ident(&self.scan.collection.columns[position].name)
+        };
+        Ok(Some(position))
+    }
+
+    /// Fails with 42601 if two columns of the view are the same column of the table.
+    fn check_once(&self, positions: &[usize]) -> Result<()> {
+        let mut all = positions.iter().enumerate();
+        let Some((_, twice)) = all.find(|(at, one)| positions[..*at].contains(one)) else {
+            return Ok(());
+        };
+        let name = &self.scan.collection.columns[*twice].name;
+        let message = format!("multiple assignments to same column \"{name}\"");
+        Err(Failure::new(SqlState::SyntaxError, message))
+    }
+}
+
+impl Level {
+    /// The table's column that a column of the view is. Fails with 0A000 for a computed one.
+    fn position(&self, at: usize, command: Command) -> Result<usize> {
+        self.positions[at].ok_or_else(|| {
+            let (column, view) = (&self.view.columns[at].0, &self.view.name);
+            let (verb, ..) = words(command);
+            let message = format!("cannot {verb} column \"{column}\" of view \"{view}\"");
+            Failure::new(SqlState::FeatureNotSupported, message).with_detail(
+                "View columns that are not columns of their base relation are not updatable.",
+            )
+        })
+    }
+
+    /// Whether the role may write the view in this way, or its columns that are these of the table.
+    fn allows(&self, how: Privilege, written: &[usize]) -> bool {
+        let access = &self.view.access;
+        let may = |at: usize| access.allows_part(Part::Column(at), &self.who).has(how);
+        let all = || 0..self.positions.len();
+        let may_write =
+            |column: &usize| all().any(|at| self.positions[at] == Some(*column) && may(at));
+        access.allows(ObjectKind::Table, &self.who).has(how)
+            || match written {
+                [] => how == Privilege::Insert && all().any(may),
+                some => some.iter().all(may_write),
+            }
+    }
+}
+
+impl Binder<'_> {
+    pub(super) fn target_factor(
+        &mut self,
+        factor: &ast::TableFactor,
+        command: Command,
+    ) -> Result<Target> {
+        match factor {
+            ast::TableFactor::Table {
+                name,
+                alias,
+                args: None,
+                ..
+            } => self.target(name, alias.as_ref().map(|a| fold_case(&a.name)), command),
+            other => Err(Failure::unsupported(format!("writing \"{other}\""))),
+        }
+    }
+
+    /// The relation that is written, under its name in the statement.
+    pub(super) fn target(
+        &mut self,
+        name: &ast::ObjectName,
+        alias: Option<String>,
+        command: Command,
+    ) -> Result<Target> {
+        let (schema, table, span) = schema_and_name(name)?;
+        if let Some("pg_catalog" | "information_schema") = schema.as_deref() {
+            let message = format!("permission denied: \"{table}\" is a system catalog");
+            let failure = Failure::new(SqlState::InsufficientPrivilege, message);
+            return Err(self.at(failure, span));
+        }
+        let found = self.relation_name(schema.as_deref(), &table);
+        let catalog = &self.context.catalog;
+        let is_materialized = |table: Arc<Collection>| table.materialized.is_some();
+        if let Some(schema) = schema.filter(|_| catalog.has_relation(&found)) {
+            self.may_use(&schema).map_err(|f| self.at(f, span))?;
+        }
+        if catalog.collection(&found).is_some_and(is_materialized)
+            && !self.who().unrestricted_tables.contains(&found)
+        {
+            let message = format!("cannot change materialized view \"{table}\"");
+            return Err(Failure::new(SqlState::WrongObjectType, message));
+        }
+        let target = self.named_target(&found, command)?;
+        let mut target = target.ok_or_else(|| self.at(self.no_table(name, &table), span))?;
+        if let Some(alias) = alias {
+            (target.relation.name, target.relation.schema) = (alias, None);
+        }
+        Ok(target)
+    }
+
+    /// `None` if there is no table or view of this name.
+    fn named_target(&mut self, name: &RelationName, command: Command) -> Result<Option<Target>> {
+        if let Some(view) = self.context.catalog.view(name) {
+            let mut target = self.view_target(&view, command)?;
+            let width = self.width_in_view(name, view.columns.len());
+            target.relation.columns.truncate(width);
+            return Ok(Some(target));
+        }
+        let Some(collection) = self.context.catalog.collection(name) else {
+            return Ok(None);
+        };
+        // Its constraints also name columns that are younger than the view.
+        let view = self.view.take();
+        let scanned = self.scan_of(&collection);
+        self.view = view;
+        let (scan, table) = scanned?;
+        let mut relation = table.clone();
+        if self.view.is_some() {
+            let width = self.width_in_view(name, scan.columns.len());
+            let is_known = |column: &NamedColumn| scan.position(column.id) < Some(width);
+            relation.columns.retain(is_known);
+        }
+        self.notes_names |= self.is_guarded(&collection);
+        self.reads(Relation::Table(collection), &scan.columns, true);
+        Ok(Some(Target {
+            scan,
+            table,
+            relation,
+            views: Vec::new(),
+        }))
+    }
+
+    fn view_target(&mut self, view: &Arc<View>, command: Command) -> Result<Target> {
+        if command == Command::Merge {
+            let message = format!("cannot execute MERGE on relation \"{}\"", view.name);
+            return Err(Failure::new(SqlState::FeatureNotSupported, message)
+                .with_detail("This operation is not supported for views."));
+        }
+        self.relation_id()?;
+        self.notes_names = true;
+        let query = parse::query(&view.query)?;
+        let definition = self.in_view(view, |binder| binder.definition(view, &query, command))?;
+        let mut target = definition.below;
+        let (mut columns, mut positions) = (Vec::new(), Vec::new());
+        for ((name, _), value) in view.columns.iter().zip(definition.values) {
+            positions.push(match &value {
+                Expr::Column { id, .. } => target.scan.position(*id),
+                _ => None,
+            });
+            columns.push(self.column_for(name, value));
+        }
+        if command != Command::Delete && positions.iter().all(Option::is_none) {
+            let why = "that have no updatable columns";
+            return Err(not_updatable(view, command, why));
+        }
+        let level = Level {
+            view: view.clone(),
+            who: self.who(),
+            columns: columns.iter().map(|column| column.id).collect(),
+            positions,
+            condition: definition.condition,
+            reads: definition.reads,
+        };
+        self.reads(Relation::View(view.clone()), &level.columns, true);
+        target.views.insert(0, level);
+        target.relation = named(view.name.to_string(), columns, None)?;
+        target.relation.schema = Some(view.name.schema().to_owned());
+        Ok(target)
+    }
+
+    /// A column whose name stands for an expression.
+    fn column_for(&mut self, name: &str, value: Expr) -> NamedColumn {
+        let column = NamedColumn {
+            name: name.to_owned(),
+            id: self.column_id(),
+            data_type: value.data_type(),
+        };
+        self.merged_values.insert(column.id, value);
+        column
+    }
+
+    fn definition(
+        &mut self,
+        view: &View,
+        query: &ast::Query,
+        command: Command,
+    ) -> Result<Definition> {
+        let refused = |why| not_updatable(view, command, why);
+        let select = plain_select(query).map_err(refused)?;
+        let (name, alias) = single_table(select).ok_or_else(|| refused(NO_SINGLE_TABLE))?;
+        let (schema, table, _) = schema_and_name(name)?;
+        let is_file = matches!(name_parts(name)?[..], [file] if file.quote_style == Some('\''));
+        let is_system = schema.is_none() && table.starts_with("pg_");
+        let name = self.relation_name(schema.as_deref(), &table);
+        let stored = self.context.catalog.collection(&name);
+        if is_file || is_system || stored.is_some_and(|table| table.materialized.is_some()) {
+            return Err(refused(NO_SINGLE_TABLE));
+        }
+        let below = self.named_target(&name, command)?;
+        let below = below.ok_or_else(|| refused(NO_SINGLE_TABLE))?;
+        let mut relation = below.relation.clone();
+        if alias.is_some() {
+            let aliased = named(table, relation.columns, alias)?;
+            (relation.name, relation.columns) = (aliased.name, aliased.columns);
+            relation.schema = None;
+        }
+        self.scopes.push(Scope {
+            relations: vec![relation.clone()],
+            merged: Vec::new(),
+        });
+        // The columns that it names need SELECT only if the statement reads the view.
+        let (bound, reads) = self.defining(&relation, |binder| {
+            let before = binder.named.len();
+            let bound = binder.clauses_of_view(query, select, &refused);
+            let named = binder.named[before..].iter().flatten();
+            (bound, named.copied().collect())
+        });
+        self.scopes.pop();
+        let (values, condition) = bound?;
+        Ok(Definition {
+            below,
+            values,
+            condition,
+            reads,
+        })
+    }
+
+    /// The select list and the condition of a view whose `FROM` is in scope.
+    fn clauses_of_view(
+        &mut self,
+        query: &ast::Query,
+        select: &ast::Select,
+        refused: &dyn Fn(&'static str) -> Failure,
+    ) -> Result<(Vec<Expr>, Option<Expr>)> {
+        let condition = select.selection.as_ref();
+        let condition = condition.map(|e| self.clause_condition(e, "WHERE", "WHERE"));
+        let condition = condition.transpose()?;
+        self.grouping = Some(Grouping::default());
+        self.windows = Some(Vec::new());
+        let around = self.sets.replace(Vec::new());
+        let items = self.select_list(&select.projection);
+        let sets = std::mem::replace(&mut self.sets, around).unwrap_or_default();
+        let items = items?;
+        if let Some(ast::OrderByKind::Expressions(keys)) = query.order_by.as_ref().map(|o| &o.kind)
+        {
+            // An aggregate here also groups the query. A plain name may be one of the select list.
+            for key in keys {
+                if !matches!(key.expr, ast::Expr::Identifier(_)) {
+                    self.expr(&key.expr)?;
+                }
+            }
+        }
+        if self.grouping.take().is_some_and(|g| !g.calls.is_empty()) {
+            return Err(refused("that return aggregate functions"));
+        }
+        if self.windows.take().is_some_and(|calls| !calls.is_empty()) {
+            return Err(refused(WINDOWS));
+        }
+        if !sets.is_empty() {
+            return Err(refused("that return set-returning functions"));
+        }
+        Ok((items.into_iter().map(|(_, e)| e).collect(), condition))
+    }
+
+    /// Calls `bind` with the role whose privileges and row policies apply to the target's table.
+    pub(super) fn as_writer_of<T>(
+        &mut self,
+        target: &Target,
+        bind: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let innermost = target.views.last().map(|level| level.view.clone());
+        let around = std::mem::replace(&mut self.view, innermost);
+        let bound = bind(self);
+        self.view = around;
+        bound
+    }
+
+    /// Fails with 42501 unless the target may be written in this way. `columns`: of its table.
+    pub(super) fn may_write_target(
+        &mut self,
+        target: &Target,
+        how: Privilege,
+        columns: &[usize],
+    ) -> Result<()> {
+        if let Some(level) = target.views.iter().find(|v| !v.allows(how, columns)) {
+            return Err(denied("view", &level.view.name));
+        }
+        let table = &target.scan.collection;
+        self.as_writer_of(target, |binder| binder.may_write(table, how, columns))
+    }
+
+    /// A statement that reads a view's columns reads all that the view's query names. Call this once all of the
+    /// statement's expressions are bound.
+    pub(super) fn read_through_views(&mut self, target: &Target) {
+        for level in &target.views {
+            if self.has_named(&level.columns) {
+                level.reads.iter().for_each(|column| self.names(*column));
+            }
+        }
+    }
+
+    /// The relation `excluded` of an upsert into a view. `proposed`: the table's columns in the proposed row.
+    pub(super) fn excluded_of_view(
+        &mut self,
+        target: &Target,
+        proposed: &[ColumnId],
+    ) -> Result<NamedRelation> {
+        let of_proposed = |part: &Expr| match part {
+            Expr::Column { id, data_type, .. } => {
+                let at = target.scan.position(*id)?;
+                Some(Expr::column(proposed[at], *data_type))
+            }
+            _ => None,
+        };
+        let mut columns = Vec::new();
+        for column in &target.relation.columns {
+            let value = self.value_of(column, false).replace(&of_proposed);
+            columns.push(self.column_for(&column.name, value));
+        }
+        named("excluded".to_owned(), columns, None)
+    }
+}
+
+/// The `SELECT` of a query whose rows are rows of its `FROM`, or what is in the way.
+fn plain_select(query: &ast::Query) -> Result<&ast::Select, &'static str> {
+    if query.with.is_some() {
+        return Err("containing WITH");
+    }
+    let select = match &*query.body {
+        ast::SetExpr::Select(select) => select,
+        ast::SetExpr::Query(inner) => plain_select(inner)?,
+        ast::SetExpr::SetOperation { .. } => return Err("containing UNION, INTERSECT, or EXCEPT"),
+        _ => return Err(NO_SINGLE_TABLE),
+    };
+    let is_ungrouped =
+        matches!(&select.group_by, ast::GroupByExpr::Expressions(keys, _) if keys.is_empty());
+    if !matches!(select.distinct, None | Some(ast::Distinct::All)) {
+        Err("containing DISTINCT")
+    } else if !is_ungrouped {
+        Err("containing GROUP BY")
+    } else if select.having.is_some() {
+        Err("containing HAVING")
+    } else if query.limit_clause.is_some() || query.fetch.is_some() {
+        Err("containing LIMIT or OFFSET")
+    } else if select.qualify.is_some() || !select.named_window.is_empty() {
+        Err(WINDOWS)
+    } else {
+        Ok(select)
+    }
+}
+
+fn single_table(select: &ast::Select) -> Option<(&ast::ObjectName, Option<&ast::TableAlias>)> {
+    match &select.from[..] {
+        [
+            ast::TableWithJoins {
+                relation:
+                    ast::TableFactor::Table {
+                        name,
+                        alias,
+                        args: None,
+                        ..
+                    },
+                joins,
+            },
+        ] if joins.is_empty() => Some((name, alias.as_ref())),
+        _ => None,
+    }
+}
+
+/// A command in messages: as a verb, as a gerund, and as a keyword.
+fn words(command: Command) -> (&'static str, &'static str, &'static str) {
+    match command {
+        Command::Update => ("update", "updating", "UPDATE"),
+        Command::Delete => ("delete from", "deleting from", "DELETE"),
+        _ => ("insert into", "inserting into", "INSERT"),
+    }
+}
+
+/// The 55000 for a view of a kind that cannot be written.
+fn not_updatable(view: &View, command: Command, kind: &str) -> Failure {
+    let (verb, gerund, keyword) = words(command);
+    let message = format!("cannot {verb} view \"{}\"", view.name);
+    Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+        .with_detail(format!("Views {kind} are not automatically updatable."))
+        .with_hint(format!(
+            "To enable {gerund} the view, provide an INSTEAD OF {keyword} trigger."
+        ))
+}

@@ -1,0 +1,138 @@
+//! `CREATE VIEW`, and `CREATE` and `REFRESH` of materialized views. `ALTER` of both has the grammar of `ALTER TABLE`.
+
+use nodedb_types::view::CHECK_OPTION;
+use sqlparser::ast::{self, Ident, ObjectName};
+use sqlparser::parser::Parser;
+
+use super::Statement;
+use super::schema::SchemaStatement;
+use super::table::{Options, options, persistence, put_options};
+use crate::grammar::{Grammar, ParseResult};
+use crate::print::{Print, Printer, items, when};
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct CreateView {
+    pub name: ObjectName,
+    pub or_replace: bool,
+    pub is_temporary: bool,
+    /// Names for its first columns.
+    pub columns: Vec<Ident>,
+    /// `WITH CHECK OPTION` is one of them.
+    pub options: Options,
+    pub query: Box<ast::Query>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct CreateMaterializedView {
+    pub name: ObjectName,
+    pub if_not_exists: bool,
+    /// Names for its first columns.
+    pub columns: Vec<Ident>,
+    pub query: Box<ast::Query>,
+    pub with_data: bool,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Refresh {
+    pub name: ObjectName,
+    pub is_concurrent: bool,
+    pub with_data: bool,
+}
+
+const CHECK_OPTIONS: [(&str, &str); 3] = [
+    ("with check option", "cascaded"),
+    ("with cascaded check option", "cascaded"),
+    ("with local check option", "local"),
+];
+
+pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("create")?;
+    let (or_replace, is_temporary) = (parser.eat("or replace"), persistence(parser)?);
+    parser.need("view")?;
+    parser.refuse(&["if not exists"], " in CREATE VIEW")?;
+    let (name, columns) = (parser.qualified_name()?, parser.optional_names()?);
+    let mut options = parser.after("with", options)?.unwrap_or_default();
+    parser.need("as")?;
+    let query = parser.parse_query()?;
+    let check = parser.choose(&CHECK_OPTIONS);
+    options.extend(check.map(|check| (CHECK_OPTION.to_owned(), check.to_owned())));
+    Ok(SchemaStatement::CreateView(CreateView {
+        name,
+        or_replace,
+        is_temporary,
+        columns,
+        options,
+        query,
+    })
+    .into())
+}
+
+pub(super) fn create_materialized(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("create materialized view")?;
+    let if_not_exists = parser.eat("if not exists");
+    let (name, columns) = (parser.qualified_name()?, parser.optional_names()?);
+    parser.refuse(
+        &["using", "with (", "tablespace"],
+        " in CREATE MATERIALIZED VIEW",
+    )?;
+    parser.need("as")?;
+    let query = parser.parse_query()?;
+    Ok(
+        SchemaStatement::CreateMaterializedView(CreateMaterializedView {
+            name,
+            if_not_exists,
+            columns,
+            query,
+            with_data: with_data(parser),
+        })
+        .into(),
+    )
+}
+
+pub(super) fn refresh(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("refresh materialized view")?;
+    let (is_concurrent, name) = (parser.eat("concurrently"), parser.qualified_name()?);
+    Ok(SchemaStatement::Refresh(Refresh {
+        name,
+        is_concurrent,
+        with_data: with_data(parser),
+    })
+    .into())
+}
+
+fn with_data(parser: &mut Parser) -> bool {
+    parser.choose(&[("with data", true), ("with no data", false)]) != Some(false)
+}
+
+impl Print for CreateView {
+    fn print(&self, out: &mut Printer<'_>) {
+        out.put((
+            "CREATE ",
+            when(self.or_replace, "OR REPLACE "),
+            when(self.is_temporary, "TEMPORARY "),
+        ));
+        out.put(("VIEW ", &self.name, items(" (", &self.columns, ")")));
+        put_options(" WITH (", &self.options, out);
+        out.put((" AS ", &self.query));
+    }
+}
+
+impl Print for CreateMaterializedView {
+    fn print(&self, out: &mut Printer<'_>) {
+        let condition = when(self.if_not_exists, "IF NOT EXISTS ");
+        out.put(("CREATE MATERIALIZED VIEW ", condition, &self.name));
+        out.put((items(" (", &self.columns, ")"), " AS ", &self.query));
+        out.put(when(!self.with_data, " WITH NO DATA"));
+    }
+}
+
+impl Print for Refresh {
+    fn print(&self, out: &mut Printer<'_>) {
+        out.put((
+            "REFRESH MATERIALIZED VIEW ",
+            when(self.is_concurrent, "CONCURRENTLY "),
+            &self.name,
+            when(!self.with_data, " WITH NO DATA"),
+        ));
+    }
+}

@@ -1,0 +1,134 @@
+//! The options of a view, and the definition of a materialized view.
+
+use crate::failure::{Failure, Result};
+use crate::name::RelationName;
+use crate::schema::{Collection, View};
+use crate::sqlstate::SqlState;
+
+pub const CHECK_OPTION: &str = "check_option";
+const SECURITY_BARRIER: &str = "security_barrier";
+const SECURITY_INVOKER: &str = "security_invoker";
+
+/// Which conditions a row must satisfy when it is written through a view.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CheckOption {
+    /// That of the view itself.
+    Local,
+    /// Also those of all views below it.
+    Cascaded,
+}
+
+impl CheckOption {
+    pub fn name(self) -> &'static str {
+        match self {
+            CheckOption::Local => "local",
+            CheckOption::Cascaded => "cascaded",
+        }
+    }
+}
+
+/// `CREATE VIEW … WITH (…)`. An option that was never set is `None`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ViewOptions {
+    pub check: Option<CheckOption>,
+    barrier: Option<bool>,
+    invoker: Option<bool>,
+}
+
+impl ViewOptions {
+    /// Whether the conditions of a statement must not see the rows that the view filters out.
+    pub fn is_barrier(&self) -> bool {
+        self.barrier == Some(true)
+    }
+
+    /// Whether the view uses the privileges and row policies of the current role instead of its owner's.
+    pub fn is_invoker(&self) -> bool {
+        self.invoker == Some(true)
+    }
+
+    /// Sets an option, or resets it without a value. Fails with 22023 for an unknown name or an invalid value.
+    pub fn set(&mut self, name: &str, value: Option<&str>) -> Result<()> {
+        let invalid = |message: String| Failure::new(SqlState::InvalidParameterValue, message);
+        let boolean = |value: &str| match value.to_lowercase().as_str() {
+            "true" | "on" | "yes" | "1" => Ok(true),
+            "false" | "off" | "no" | "0" => Ok(false),
+            _ => Err(invalid(format!(
+                "invalid value for boolean option \"{name}\": {value}"
+            ))),
+        };
+        let check = |value: &str| {
+            let mut all = [CheckOption::Local, CheckOption::Cascaded].into_iter();
+            let found = all.find(|check| check.name().eq_ignore_ascii_case(value));
+            found.ok_or_else(|| {
+                invalid(format!("invalid value for enum option \"{name}\": {value}"))
+                    .with_detail("Valid values are \"local\" and \"cascaded\".")
+            })
+        };
+        match name {
+            CHECK_OPTION => self.check = value.map(check).transpose()?,
+            SECURITY_BARRIER => self.barrier = value.map(boolean).transpose()?,
+            SECURITY_INVOKER => self.invoker = value.map(boolean).transpose()?,
+            _ => return Err(invalid(format!("unrecognized parameter \"{name}\""))),
+        }
+        Ok(())
+    }
+
+    /// The options that are set, as names and values.
+    pub fn list(&self) -> Vec<(&'static str, &'static str)> {
+        let word = |is_on: bool| if is_on { "true" } else { "false" };
+        let all = [
+            (SECURITY_BARRIER, self.barrier.map(word)),
+            (SECURITY_INVOKER, self.invoker.map(word)),
+            (CHECK_OPTION, self.check.map(CheckOption::name)),
+        ];
+        let set = all.into_iter();
+        set.filter_map(|(name, value)| Some((name, value?)))
+            .collect()
+    }
+}
+
+/// What makes a collection a materialized view.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Materialized {
+    /// As [`View::query`].
+    pub query: String,
+    /// As [`View::reads`].
+    pub reads: Vec<(RelationName, usize)>,
+    /// False after `WITH NO DATA`: reading it is an error.
+    pub is_populated: bool,
+}
+
+impl Collection {
+    /// `"table"` or `"materialized view"`, for messages.
+    pub fn kind_name(&self) -> &'static str {
+        match self.materialized {
+            Some(_) => "materialized view",
+            None => "table",
+        }
+    }
+
+    /// For a materialized view, a plain view with the same name, owner and query.
+    pub fn defining_view(&self) -> Option<View> {
+        let materialized = self.materialized.as_ref()?;
+        let columns = self.shown().map(|(_, c)| (c.name.clone(), c.data_type));
+        Some(View {
+            id: self.id,
+            name: self.name.clone(),
+            query: materialized.query.clone(),
+            columns: columns.collect(),
+            reads: materialized.reads.clone(),
+            comments: Default::default(),
+            access: self.access.clone(),
+            options: ViewOptions::default(),
+        })
+    }
+
+    /// Fails with 42809 for a materialized view.
+    pub fn require_table(&self) -> Result<()> {
+        if self.materialized.is_none() {
+            return Ok(());
+        }
+        let message = format!("\"{}\" is not a table", self.name);
+        Err(Failure::new(SqlState::WrongObjectType, message))
+    }
+}
