@@ -106,8 +106,8 @@ impl Sql {
 
     /// A type, as in a cast or a column's definition.
     pub fn data_type(data_type: &nodedb_types::DataType) -> Sql {
-        // The names of types are the server's own words and numbers.
-        let tokens = tokenize(&data_type.name()).expect("the name of a type is SQL");
+        // The names of types are the server's own words and numbers, or quoted.
+        let tokens = tokenize(&data_type.sql_name()).expect("the name of a type is SQL");
         Sql(tokens.into_iter().map(|t| Item::Token(t.token)).collect())
     }
 

@@ -24,6 +24,7 @@
 
 use std::any::TypeId;
 
+use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{self, BinaryOperator, CastKind, Expr, UnaryOperator};
 use sqlparser::dialect::{Dialect, PostgreSqlDialect, Precedence};
 use sqlparser::keywords::Keyword;
@@ -198,6 +199,7 @@ impl Dialect for NodeDialect {
             Token::AtSign => (UnaryOperator::PGAbs, other),
             Token::PGSquareRoot => (UnaryOperator::PGSquareRoot, other),
             Token::PGCubeRoot => (UnaryOperator::PGCubeRoot, other),
+            Token::LParen => return expanded_row(parser),
             Token::LBrace => return Some(object(parser)),
             token if is(token, "interval") => return rounded_interval(parser),
             token if is(token, "trim") => return trim_blanks(parser),
@@ -315,6 +317,47 @@ fn symmetric_range(
             high: Box::new(parser.parse_subexpr(precedence)?),
         })
     }))
+}
+
+/// `(row).*` and `(row).field.*`, which sqlparser allows only after a name. It becomes a last step of access.
+fn expanded_row(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+    let tokens = (parser.index()..).map(|at| &parser.token_at(at).token);
+    let mut tokens = tokens.filter(|token| !matches!(token, Token::Whitespace(_)));
+    let mut depth = 0usize;
+    tokens.find(|token| {
+        nodedb_types::budget::tick();
+        depth += usize::from(**token == Token::LParen);
+        depth -= usize::from(**token == Token::RParen);
+        depth == 0 || **token == Token::EOF
+    });
+    loop {
+        match (tokens.next()?, tokens.next()?) {
+            (Token::Period, Token::Mul) => break,
+            (Token::Period, Token::Word(_)) => {}
+            _ => return None,
+        }
+    }
+    let access = |root, field| Expr::CompoundFieldAccess {
+        root: Box::new(root),
+        access_chain: vec![ast::AccessExpr::Dot(field)],
+    };
+    let mut parse = || {
+        parser.advance_token();
+        let mut row = match parser.sees("select") || parser.sees("with") {
+            true => Expr::Subquery(parser.parse_query()?),
+            false => Expr::Nested(Box::new(parser.parse_expr()?)),
+        };
+        parser.expect_token(&Token::RParen)?;
+        loop {
+            parser.expect_token(&Token::Period)?;
+            if parser.peek_token_ref().token == Token::Mul {
+                let star = AttachedToken(parser.next_token());
+                return Ok(access(row, Expr::Wildcard(star)));
+            }
+            row = access(row, Expr::Identifier(parser.parse_identifier()?));
+        }
+    };
+    Some(parse())
 }
 
 /// `TRIM([side] FROM text)`, which names no characters.

@@ -16,7 +16,6 @@ const CONSTRUCTS: &[(&str, &str)] = &[
     (") search breadth first", "SEARCH in a recursive query"),
     (") cycle _", "CYCLE in a recursive query"),
     ("where current of _", "WHERE CURRENT OF"),
-    (") . *", "expanding a row value"),
     ("_ . * ::", "a cast of a whole row"),
     (") as ( _ _", "a column definition list"),
     ("collation for (", "COLLATION FOR"),

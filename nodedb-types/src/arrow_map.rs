@@ -17,6 +17,7 @@
 //! | vector(n), vector | FixedSizeList(Float32, n), List(Float32) | yes |
 //! | geometry, geography | Binary, EWKB | yes |
 //! | array | Binary, the bytes of [`Array`](crate::value::Array) | yes |
+//! | row | Binary, the bytes of [`Record`](crate::value::Record) | yes |
 //! | logical types | that of the physical type | yes |
 //!
 //! Where Arrow cannot tell a type from another, the field's metadata carries its spelling under
@@ -29,6 +30,7 @@
 //! make of the arrays too (views, dictionaries, other units).
 
 mod builder;
+mod portable;
 mod read;
 
 use std::sync::Arc;
@@ -42,6 +44,7 @@ use crate::numeric::{DIGITS_MAX, NUMERIC_BYTES, Numeric, OPEN_SCALE};
 use crate::value::DataType;
 
 pub use builder::BatchBuilder;
+pub use portable::{portable, portable_type};
 pub use read::{bytes, text, value_at};
 
 /// Key of the field metadata that carries a type's spelling.
@@ -67,9 +70,11 @@ pub fn arrow_type(data_type: &DataType) -> Arrow {
         Physical::Numeric(Some((precision, scale))) => Arrow::Decimal128(precision, scale as i8),
         Physical::Numeric(None) => OPEN_NUMERIC,
         Physical::Text | Physical::Jsonb => Arrow::Utf8,
-        Physical::Bytea | Physical::Geometry | Physical::Geography | Physical::Array(_) => {
-            Arrow::Binary
-        }
+        Physical::Bytea
+        | Physical::Geometry
+        | Physical::Geography
+        | Physical::Array(_)
+        | Physical::Record(_) => Arrow::Binary,
         Physical::Uuid => Arrow::FixedSizeBinary(16),
         Physical::Date => Arrow::Date32,
         Physical::Timestamp => Arrow::Timestamp(TimeUnit::Microsecond, None),
@@ -113,6 +118,7 @@ pub fn field(name: &str, data_type: &DataType, nullable: bool) -> Field {
             | DataType::Geography(_)
             | DataType::Array(_)
             | DataType::Logical(_)
+            | DataType::Record(_)
     );
     if !needs_metadata {
         return field;

@@ -21,7 +21,7 @@ use crate::budget;
 use crate::datetime::{self, TimeZone};
 use crate::failure::Result;
 use crate::text;
-use crate::value::Value;
+use crate::value::{Record, Value};
 
 /// Deepest nesting of arrays and objects; the reader uses the stack of its caller's thread.
 pub const DEPTH_MAX: usize = 512;
@@ -151,9 +151,18 @@ pub fn write_value(value: &Value, out: &mut String) {
                 if at > 0 {
                     out.push_str(", ");
                 }
-                write_value(&array.get(at).unwrap_or(Value::Null), out);
+                write_value(&array.shown(at), out);
             }
             out.push(']');
+        }
+        Value::Record(record) => {
+            let mut members = Vec::new();
+            record.shown(|_, field, value| members.push((field.name.clone(), value)));
+            // The last of equal keys is kept.
+            members.reverse();
+            members.sort_by(|(a, _), (b, _)| key_order(a, b));
+            members.dedup_by(|(a, _), (b, _)| a == b);
+            out.push_str(&object(members.iter().map(|(key, value)| (&**key, value))));
         }
         Value::Timestamp(us) => quote(&iso_8601(*us, ""), out),
         Value::TimestampTz(us) => quote(&iso_8601(*us, "+00:00"), out),
@@ -178,6 +187,41 @@ pub fn write_value(value: &Value, out: &mut String) {
             quote(&plain, out);
         }
     }
+}
+
+/// Appends a value as `to_json` writes it: without blanks, fields in their order, and documents as they are.
+pub fn write_text(value: &Value, out: &mut String) {
+    match value {
+        Value::Float4(v) if v.is_finite() => text::format(value, out),
+        Value::Float8(v) if v.is_finite() => text::format(value, out),
+        Value::Logical(v) if v.data_type().is_json() => v.output(out),
+        Value::Array(array) => {
+            out.push('[');
+            for at in 0..array.len() {
+                if at > 0 {
+                    out.push(',');
+                }
+                write_text(&array.shown(at), out);
+            }
+            out.push(']');
+        }
+        Value::Record(record) => write_fields(record, ",", out),
+        other => write_value(other, out),
+    }
+}
+
+/// The same for a row, with `separator` between its fields.
+pub fn write_fields(record: &Record, separator: &str, out: &mut String) {
+    out.push('{');
+    record.shown(|at, field, value| {
+        if at > 0 {
+            out.push_str(separator);
+        }
+        quote(&field.name, out);
+        out.push(':');
+        write_text(&value, out);
+    });
+    out.push('}');
 }
 
 /// A T between date and time, then the zone's offset, the era last.

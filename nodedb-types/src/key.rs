@@ -19,10 +19,10 @@
 //! | numeric | `40` negative, `80` zero, `C0` positive; then exponent + 64 and pairs of digits + 1, ended by `00`; complemented for negative |
 //! | text, bytea | the bytes, `00` as `00 FF`, ended by `00 01`; text thus sorts by code point |
 //! | uuid | its 16 bytes |
-//! | array | the keys of its elements, ended by `00` |
+//! | array, row | the keys of its elements or fields, ended by `00` |
 //! | jsonb | see [`crate::json::order`] |
 //!
-//! Vectors and spatial types have no key form: 0A000.
+//! Vectors and spatial types have a key form only inside of arrays and rows. Such keys are not stored or decoded.
 
 mod decimal;
 
@@ -45,16 +45,24 @@ const END: u8 = 0x00;
 /// True for types that a primary key or a B-tree index can have.
 pub fn is_key_type(data_type: &DataType) -> bool {
     data_type.definition().comparison == Comparison::Order
-        && !matches!(data_type, DataType::Vector(_))
+        && !matches!(
+            data_type.element_or_self(),
+            DataType::Vector(_) | DataType::Record(_)
+        )
 }
 
 /// Appends the key bytes of a value. 0A000 for a type without a key form, when nothing is
 /// appended. The length is not limited here, see [`check_length`].
 pub fn encode(value: &Value, out: &mut Vec<u8>) -> Result<()> {
     if let Value::Vector(_) | Value::Geometry(_) | Value::Geography(_) = value {
-        let name = value.data_type_hint().map_or("unknown", |t| t.plain_name());
+        let name = value.type_name();
         return Err(Failure::unsupported(format_args!("a key of type {name}")));
     }
+    encode_any(value, out)
+}
+
+/// The same for any type. Arrays and rows are grouped and sorted by these bytes, whatever they hold.
+fn encode_any(value: &Value, out: &mut Vec<u8>) -> Result<()> {
     out.push(if value.is_null() { TAG_NULL } else { TAG_VALUE });
     match value {
         Value::Null => {}
@@ -81,21 +89,22 @@ pub fn encode(value: &Value, out: &mut Vec<u8>) -> Result<()> {
         Value::Bytea(v) => escape(v, out),
         Value::Uuid(v) => out.extend(v),
         Value::Interval(v) => out.extend((v.span() ^ i128::MIN).to_be_bytes()),
-        Value::Array(v) => {
-            for item in v.items()? {
-                encode(&item, out)?;
-            }
-            out.push(END);
-        }
+        Value::Array(v) => encode_list(v.items()?, out)?,
+        Value::Record(v) => encode_list(v.values()?, out)?,
         Value::Jsonb(v) => order::encode(v, out)?,
         Value::Logical(v) => match v.datum() {
             Datum::Int8(number) => out.extend((number ^ i64::MIN).to_be_bytes()),
             Datum::Text(text) => escape(text.as_bytes(), out),
         },
-        Value::Vector(_) | Value::Geometry(_) | Value::Geography(_) => {
-            unreachable!("refused above")
-        }
+        Value::Vector(v) => encode_list(v.iter().copied().map(Value::Float4).collect(), out)?,
+        Value::Geometry(v) | Value::Geography(v) => escape(v, out),
     }
+    Ok(())
+}
+
+fn encode_list(items: Vec<Value>, out: &mut Vec<u8>) -> Result<()> {
+    items.iter().try_for_each(|item| encode_any(item, out))?;
+    out.push(END);
     Ok(())
 }
 
@@ -228,7 +237,10 @@ impl Rest<'_> {
                 document.write(&mut text);
                 Value::Jsonb(text)
             }
-            Physical::Vector(_) | Physical::Geometry | Physical::Geography => {
+            Physical::Vector(_)
+            | Physical::Geometry
+            | Physical::Geography
+            | Physical::Record(_) => {
                 let name = data_type.plain_name();
                 return Err(Failure::unsupported(format_args!("a key of type {name}")));
             }

@@ -49,6 +49,12 @@ pub const GEOMETRY_DEPTH_MAX: usize = 64;
 pub const COLUMNS_MAX: usize = 1600;
 /// Most entries of a select list: PostgreSQL's figure. `*` can double them in each subquery.
 pub const SELECT_LIST_MAX: usize = 1664;
+/// Deepest nesting of rows and arrays in a value: readers recurse, and each level doubles the quotes of the text form.
+pub const ROW_DEPTH_MAX: usize = 16;
+/// Most labels of an enum: all of them are in one row of the catalog.
+pub const ENUM_LABELS_MAX: usize = 4096;
+/// New definitions of row types and enums between two sweeps of their registry, bytes. Unused ones take about twice this.
+pub const TYPE_SWEEP_BYTES: usize = 2 << 20;
 /// Longest name, bytes: PostgreSQL's figure.
 pub const NAME_BYTES_MAX: usize = 63;
 /// Most access tokens of a role: they are in its row, and a login compares all of them.

@@ -141,6 +141,11 @@ impl SearchPath {
         }
     }
 
+    /// Whether the names come from a stored definition, and not from a user.
+    pub fn is_of_definitions(&self) -> bool {
+        self.is_of_definitions
+    }
+
     /// The same with the schema of a session's temporary tables.
     #[must_use]
     pub fn with_temporary(mut self, temporary: Option<Arc<str>>) -> SearchPath {

@@ -27,6 +27,7 @@
 //! | interval | 16: months (4), days (4), microseconds (8) |
 //! | vector | 4 per element |
 //! | array | see [`Array`](crate::value::Array) |
+//! | row | another row like this one, see [`Record`](crate::value::Record) |
 
 mod value_ref;
 
@@ -228,6 +229,7 @@ fn length_bound(value: &Value) -> usize {
         Value::Vector(elements) => elements.len() * 4,
         Value::Array(array) => array.bytes().len(),
         Value::Logical(value) => value.byte_length(),
+        Value::Record(record) => record.bytes().len() + 5,
     }
 }
 
@@ -266,12 +268,13 @@ pub(crate) fn append(value: &Value, data_type: &DataType, row: &mut Vec<u8>) -> 
         (Value::Array(v), DataType::Array(element)) if v.element() == *element => {
             row.extend(v.bytes());
         }
+        (Value::Record(v), DataType::Record(of)) if v.view().fits(*of) => v.view().write(*of, row),
         (Value::Logical(v), _) if v.data_type() == *data_type => match v.datum() {
             Datum::Int8(number) => row.extend(number.to_le_bytes()),
             Datum::Text(text) => row.extend(text.as_bytes()),
         },
         (other, _) => {
-            let found = other.data_type_hint().map_or("unknown", |t| t.plain_name());
+            let found = other.type_name();
             let message = format!(
                 "a value of type {found} in a column of type {}",
                 data_type.name()

@@ -9,7 +9,7 @@ use crate::id::{CollectionId, IndexId, NamespaceId, SchemaVersion, ShardId, Stre
 use crate::name::{PUBLIC, RelationName};
 use crate::row::{RowView, ValueRef};
 use crate::sqlstate::SqlState;
-use crate::value::DataType;
+use crate::value::{DataType, Value};
 use crate::view::{Materialized, ViewOptions};
 use crate::{key, text};
 
@@ -81,6 +81,8 @@ pub enum Identity {
 pub struct Column {
     pub name: String,
     pub data_type: DataType,
+    /// The domain that it was declared with. `data_type` is the domain's base type then.
+    pub domain: Option<CollectionId>,
     pub not_null: bool,
     /// What it gets when no value is given, as SQL; cores do not know it.
     pub default: Option<String>,
@@ -99,6 +101,7 @@ impl Column {
         Column {
             name: name.into(),
             data_type,
+            domain: None,
             not_null: false,
             default: None,
             identity: None,
@@ -343,6 +346,9 @@ impl Collection {
         let named = |column: &&usize| !self.columns[**column].name.is_empty();
         for column in columns.iter().filter(named) {
             let (value, used) = key::decode(rest, &self.columns[*column].data_type)?;
+            if !has_labels(&value) {
+                return Err(Failure::internal("a key with an enum that is not linked"));
+            }
             let mut value_text = String::new();
             text::format(&value, &mut value_text);
             shown.push(value_text);
@@ -409,6 +415,15 @@ impl Collection {
     pub fn column(&self, name: &str) -> Option<usize> {
         let mut shown = self.shown();
         shown.find(|(_, c)| c.name == name).map(|(at, _)| at)
+    }
+}
+
+/// Whether the labels of all enum values in a key are known. A core may not have them.
+fn has_labels(key: &Value) -> bool {
+    match key {
+        Value::Logical(value) if value.data_type().is_enum() => value.label().is_some(),
+        Value::Array(array) => array.items().is_ok_and(|all| all.iter().all(has_labels)),
+        _ => true,
     }
 }
 

@@ -8,6 +8,7 @@
 mod array;
 mod bytes;
 mod float;
+mod record;
 
 use std::fmt::Write;
 
@@ -55,6 +56,7 @@ pub fn parse(text: &str, data_type: &DataType) -> Result<Value> {
         DataType::Geography(kind) => geo::parse_text(text, true, *kind).map(Value::Geography),
         DataType::Array(element) => array::parse(text, *element, parse),
         DataType::Logical(logical) => logical.input(text),
+        DataType::Record(of) => record::parse(text, *of, parse),
     }
 }
 
@@ -65,6 +67,7 @@ pub fn parse_in(text: &str, data_type: &DataType, zone: &TimeZone) -> Result<Val
         DataType::Array(element) => array::parse(text, *element, |text, data_type| {
             parse_in(text, data_type, zone)
         }),
+        DataType::Record(of) => record::parse(text, *of, |text, of| parse_in(text, of, zone)),
         other => parse(text, other),
     }
 }
@@ -74,6 +77,7 @@ pub fn format_in(value: &Value, zone: &TimeZone, out: &mut String) {
     match value {
         Value::TimestampTz(v) if !zone.is_utc() => datetime::format_timestamptz_in(*v, zone, out),
         Value::Array(v) => array::format(v, out, |item, out| format_in(item, zone, out)),
+        Value::Record(v) => record::format(v, out, |field, out| format_in(field, zone, out)),
         other => format(other, out),
     }
 }
@@ -101,6 +105,7 @@ pub fn format(value: &Value, out: &mut String) {
         Value::Geometry(v) | Value::Geography(v) => geo::push_hex(v, out),
         Value::Array(v) => array::format(v, out, format),
         Value::Logical(v) => v.output(out),
+        Value::Record(v) => record::format(v, out, format),
     }
 }
 
@@ -152,13 +157,13 @@ fn parse_integer<T: TryFrom<i64>>(text: &str, data_type: &DataType) -> Result<T>
     let trimmed = trim(text);
     let digits = trimmed.strip_prefix(['+', '-']).unwrap_or(trimmed);
     if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
-        return Err(invalid(name, text));
+        return Err(invalid(&name, text));
     }
     // Only the size can be wrong now.
     let wide = trimmed
         .parse::<i64>()
-        .map_err(|_| out_of_range(name, text))?;
-    T::try_from(wide).map_err(|_| out_of_range(name, text))
+        .map_err(|_| out_of_range(&name, text))?;
+    T::try_from(wide).map_err(|_| out_of_range(&name, text))
 }
 
 #[cfg(test)]

@@ -6,14 +6,17 @@
 
 mod array;
 mod coerce;
+mod record;
 
 #[cfg(test)]
 pub(crate) use crate::datatype::ALL_TYPES;
 pub use crate::datatype::{DataType, oid};
 pub use array::{Array, ArrayView, Element};
+pub use record::{Record, RecordView};
 
 use crate::datatype::LogicalValue;
 use crate::datetime::Interval;
+use crate::limits::CHARACTERS_MAX;
 use crate::numeric::Numeric;
 
 /// One cell. Dates count days and timestamps microseconds since 1970-01-01.
@@ -46,6 +49,7 @@ pub enum Value {
     Geography(Vec<u8>),
     Array(Array),
     Logical(LogicalValue),
+    Record(Record),
 }
 
 impl Value {
@@ -77,7 +81,28 @@ impl Value {
             Value::Geography(_) => DataType::Geography(None),
             Value::Array(array) => DataType::Array(array.element()),
             Value::Logical(value) => value.data_type(),
+            Value::Record(record) => DataType::Record(record.row_type()),
         })
+    }
+
+    /// The name of [`Value::data_type_hint`], for messages.
+    pub fn type_name(&self) -> std::borrow::Cow<'static, str> {
+        let of = self.data_type_hint();
+        of.map_or("unknown".into(), |of| of.plain_name())
+    }
+
+    /// An element or a field as it is written out: a `char(n)` gets its trailing blanks back.
+    #[must_use]
+    pub fn padded(self, of: &DataType) -> Value {
+        match (self, *of) {
+            (Value::Text(mut text), DataType::Char(length @ ..CHARACTERS_MAX)) => {
+                let missing = (length as usize).saturating_sub(text.chars().count());
+                crate::budget::reserve(missing);
+                text.extend(std::iter::repeat_n(' ', missing));
+                Value::Text(text)
+            }
+            (value, _) => value,
+        }
     }
 }
 

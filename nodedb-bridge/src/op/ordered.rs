@@ -159,7 +159,7 @@ fn is_own_class(class: &str, data_type: DataType) -> bool {
             let name = name.map(|name| name.strip_suffix("_pattern").unwrap_or(name));
             matches!(name, Some("text" | "varchar" | "bpchar"))
         }
-        other => name == Some(other.catalog_name()),
+        other => name == Some(&*other.catalog_name()),
     }
 }
 

@@ -202,7 +202,7 @@ fn is_native(data_type: &DataType) -> bool {
     use DataType::*;
     match data_type {
         Numeric(None) | Interval | Uuid | Array(_) | Geometry(_) | Geography(_) | Vector(None)
-        | Logical(_) => false,
+        | Logical(_) | Record(_) => false,
         Bool | Int2 | Int4 | Int8 | Float4 | Float8 | Numeric(Some(_)) | Text(_) | Char(_)
         | Jsonb | Bytea | Date | Timestamp | TimestampTz | Vector(Some(_)) => true,
     }

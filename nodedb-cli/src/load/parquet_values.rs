@@ -371,7 +371,7 @@ fn exact(value: Value, to: &DataType) -> Result<Value> {
         return value.coerce(to);
     }
     let (code, kind) = match to {
-        DataType::Date => (SqlState::DatetimeFormat, "date"),
+        DataType::Date => (SqlState::DatetimeFormat, "date".into()),
         to => (SqlState::InvalidTextRepresentation, to.plain_name()),
     };
     let message = format!(

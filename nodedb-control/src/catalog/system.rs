@@ -226,6 +226,9 @@ pub fn collection_row(c: &Collection) -> Result<Vec<Value>> {
                     Identity::ByDefault => BY_DEFAULT,
                 });
             }
+            if let Some(domain) = column.domain {
+                json["domain"] = json!(domain.0);
+            }
             if column.is_generated {
                 json["generated"] = json!(true);
             }
@@ -354,6 +357,10 @@ pub fn read_collection(row: &[Value]) -> Result<Collection> {
             Ok(Column {
                 name: string("name")?.to_owned(),
                 data_type: DataType::from_spelling(string("type")?).ok_or_else(bad)?,
+                domain: column
+                    .get("domain")
+                    .and_then(Json::as_u64)
+                    .map(|id| CollectionId(id as u32)),
                 not_null: column
                     .get("not_null")
                     .and_then(Json::as_bool)
@@ -674,6 +681,7 @@ mod tests {
             identity: not_null.then_some(Identity::ByDefault),
             is_generated: !not_null,
             is_hidden: !not_null,
+            domain: not_null.then_some(CollectionId(7)),
         };
         let collection = Collection {
             id: CollectionId(1024),

@@ -7,7 +7,7 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use nodedb_types::datatype::LogicalType;
+use nodedb_types::datatype::{LogicalType, RowType};
 use nodedb_types::geo::Kind;
 use nodedb_types::limits::COLUMNS_MAX;
 use nodedb_types::schema::{ColumnOrder, IndexState};
@@ -326,6 +326,8 @@ fn tag_and_modifier(data_type: DataType) -> (u8, u32) {
         DataType::Geometry(kind) => (17, shape(kind)),
         DataType::Geography(kind) => (18, shape(kind)),
         DataType::Char(length) => (19, length),
+        DataType::Logical(logical) if logical.is_enum() => (32, logical.oid()),
+        DataType::Record(row) => (33, row.oid()),
         DataType::Logical(logical) => (20, logical.oid()),
         DataType::Array(element) => {
             let (tag, modifier) = tag_and_modifier(element.into());
@@ -386,6 +388,8 @@ fn plain_type(tag: u8, modifier: u32) -> Result<DataType> {
         20 => DataType::Logical(
             LogicalType::from_oid(modifier).ok_or_else(|| malformed("an unknown type"))?,
         ),
+        32 => DataType::Logical(LogicalType::unlinked_enum(modifier)),
+        33 => DataType::Record(RowType::unlinked(modifier)),
         _ => return Err(malformed("an unknown type")),
     })
 }

@@ -310,9 +310,21 @@ fn value_json(value: &Value, out: &mut String) {
                 if at > 0 {
                     out.push(',');
                 }
-                value_json(&array.get(at).unwrap_or(Value::Null), out);
+                value_json(&array.shown(at), out);
             }
             out.push(']');
+        }
+        Value::Record(row) => {
+            out.push('{');
+            row.shown(|at, field, value| {
+                if at > 0 {
+                    out.push(',');
+                }
+                nodedb_types::json::quote(&field.name, out);
+                out.push(':');
+                value_json(&value, out);
+            });
+            out.push('}');
         }
         other => {
             let mut written = String::new();

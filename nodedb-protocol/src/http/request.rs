@@ -319,6 +319,18 @@ fn parameter(json: &Json, data_type: &DataType) -> Result<Value> {
             let items = items.collect::<Result<Vec<Value>>>()?;
             return Array::new(*element, &items).map(Value::Array);
         }
+        Json::Object(members)
+            if let DataType::Record(of) = data_type
+                && let Some(fields) = of.fields()
+                && members
+                    .keys()
+                    .all(|key| fields.iter().any(|field| field.name == *key)) =>
+        {
+            let values = fields.iter();
+            let values = values.map(|field| parameter(&json[&field.name], &field.data_type));
+            let values = values.collect::<Result<Vec<Value>>>()?;
+            return nodedb_types::value::Record::new(*of, &values).map(Value::Record);
+        }
         Json::Array(_) | Json::Object(_) => {
             return Err(Failure::new(
                 SqlState::DatatypeMismatch,

@@ -26,7 +26,7 @@ impl RowWriter {
     pub(super) fn new(columns: Arc<[ResultColumn]>) -> Result<RowWriter> {
         let fields: Vec<Field> = columns
             .iter()
-            .map(|c| arrow_map::field(&c.name, &c.data_type, true))
+            .map(|c| arrow_map::field(&c.name, &arrow_map::portable_type(c.data_type), true))
             .collect();
         let schema = Arc::new(Schema::new(fields));
         let stream = StreamWriter::try_new(Vec::new(), &schema).map_err(internal)?;
@@ -45,16 +45,11 @@ impl RowWriter {
             .iter()
             .zip(self.columns.iter().zip(self.schema.fields()))
             .map(|(array, (column, field))| {
-                if array.data_type() == field.data_type() {
-                    return Ok(array.clone());
+                match array.data_type() == field.data_type() && !column.data_type.needs_definition()
+                {
+                    true => Ok(array.clone()),
+                    false => arrow_map::portable(array, column.data_type),
                 }
-                let one = [(column.name.clone(), column.data_type)];
-                let mut builder = arrow_map::BatchBuilder::new(&one);
-                for row in 0..array.len() {
-                    builder.push_value(0, &arrow_map::value_at(array, row, &column.data_type)?)?;
-                    builder.end_row();
-                }
-                Ok(builder.finish()?.column(0).clone())
             })
             .collect::<Result<_>>()?;
         let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));

@@ -69,6 +69,15 @@ fn fit_one(value: Value, data_type: &DataType) -> Result<Value> {
         Value::Text(text) if !matches!(data_type, DataType::Text(_) | DataType::Char(_)) => {
             nodedb_types::text::parse(&text, data_type)
         }
+        Value::Array(texts)
+            if let DataType::Array(element) = data_type
+                && data_type.needs_definition() =>
+        {
+            let items = texts.items()?.into_iter();
+            let items = items.map(|item| fit_one(item, &(*element).into()));
+            let items = items.collect::<Result<Vec<_>>>()?;
+            nodedb_types::value::Array::new(*element, &items).map(Value::Array)
+        }
         value => value.coerce(data_type),
     }
 }

@@ -14,6 +14,9 @@
 //! | geometry, geography | EWKB |
 //! | logical types | defined by their `Methods` |
 //! | array | i32 dimensions, i32 whether there are NULLs, u32 OID of the elements' type; i32 length and i32 first place of each dimension; each element as i32 length (-1 for NULL) and its bytes |
+//! | row | i32 fields; each as u32 OID of its type, i32 length (-1 for NULL) and its bytes |
+
+mod record;
 
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{DataType as Arrow, Int16Type, Int32Type, Int64Type};
@@ -158,6 +161,7 @@ pub fn decode_binary(bytes: &[u8], data_type: &DataType) -> Result<Value> {
             let item = |bytes: &[u8]| decode_binary(bytes, &DataType::from(*element));
             Value::Array(decode_array(bytes, *element, item)?)
         }
+        DataType::Record(of) => return record::decode(bytes, *of),
     };
     value.coerce(data_type)
 }
@@ -431,10 +435,7 @@ fn encode_items(
 
 /// Whether the text of a value depends on the session's zone.
 fn is_of_zone(data_type: DataType) -> bool {
-    matches!(
-        data_type,
-        DataType::TimestampTz | DataType::Array(Element::TimestampTz)
-    )
+    data_type.has_time_zone()
 }
 
 /// Writes an encoded row as a DataRow message: what [`data_rows`] writes for a batch of it.
@@ -624,10 +625,10 @@ fn encode_value(out: &mut BytesMut, value: &Value) {
         }
         Value::Array(v) => {
             let of = DataType::from(v.element()).oid();
-            // What the builder of a batch has written can be read.
-            let items = v.items().unwrap_or_default();
+            let items: Vec<Value> = (0..v.len()).map(|at| v.shown(at)).collect();
             encode_items(out, &items, of, 1, encode_value);
         }
+        Value::Record(v) => record::encode(out, v),
     }
 }
 

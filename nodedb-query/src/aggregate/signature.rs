@@ -110,9 +110,9 @@ pub(super) fn boolean(given: &Given) -> Result<Signature> {
 }
 
 pub(super) fn min_max(given: &Given) -> Result<Signature> {
-    use DataType::{Array, Bool, Bytea, Interval, Jsonb, Uuid, Vector};
+    use DataType::{Array, Bool, Bytea, Interval, Jsonb, Record, Uuid, Vector};
     match given.single_or_text()? {
-        Bool | Uuid | Bytea | Jsonb | Vector(_) => Err(given.undefined()),
+        Bool | Uuid | Bytea | Jsonb | Record(_) | Vector(_) => Err(given.undefined()),
         Array(_) => Err(Failure::unsupported("min and max of arrays")),
         Interval => Err(Failure::unsupported("min and max of intervals")),
         t if is_ordered(t) => unary(t, t),

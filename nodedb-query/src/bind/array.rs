@@ -107,6 +107,7 @@ impl Binder<'_> {
             if let Some(inner @ DataType::Array(_)) = type_of(&item) {
                 of(inner)?;
             }
+            self.check_cast(&item, element.into(), sqlparser::tokenizer::Span::empty())?;
             arguments.push(self.convert(item, element.into(), true)?);
         }
         Ok(Expr::Call {
@@ -155,11 +156,11 @@ impl Binder<'_> {
             Some(parts) => self.array_operand(&ast::Expr::CompoundIdentifier(parts))?,
             None => self.array_operand(root)?,
         };
-        let is_array = matches!(type_of(&value), Some(DataType::Array(_)));
-        if is_array && matches!(chain, [_, ast::AccessExpr::Subscript(_), ..]) {
-            return Err(Failure::unsupported("a subscript of several dimensions"));
-        }
-        for access in chain {
+        for (at, access) in chain.iter().enumerate() {
+            let is_array = matches!(type_of(&value), Some(DataType::Array(_)));
+            if is_array && matches!(chain.get(at + 1), Some(ast::AccessExpr::Subscript(_))) {
+                return Err(Failure::unsupported("a subscript of several dimensions"));
+            }
             let is_field = self.is_field(&value);
             let subscript = match access {
                 ast::AccessExpr::Subscript(ast::Subscript::Index { index }) if is_field => {
@@ -173,6 +174,12 @@ impl Binder<'_> {
                     continue;
                 }
                 ast::AccessExpr::Subscript(subscript) => subscript,
+                ast::AccessExpr::Dot(ast::Expr::Identifier(name)) => {
+                    let field = self.row_field(value, &fold_case(name));
+                    value = field.map_err(|f| self.at(f, span))?;
+                    continue;
+                }
+                ast::AccessExpr::Dot(ast::Expr::Wildcard(_)) => continue,
                 ast::AccessExpr::Dot(_) => {
                     return Err(Failure::unsupported("a field of a value"));
                 }

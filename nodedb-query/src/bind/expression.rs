@@ -4,7 +4,8 @@ use nodedb_types::limits::CHARACTERS_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, BinaryOperator, Spanned, UnaryOperator};
 
-use super::row::row_of;
+use super::record::with_whole_rows;
+use super::row::{is_row_call, row_of};
 use super::start::Start;
 use super::{Binder, Clause, common_type_of, type_of};
 use crate::expr::types::{is_number, plain};
@@ -62,7 +63,9 @@ impl Binder<'_> {
 
     /// An expression; a literal or parameter may still be of unknown type.
     pub(super) fn expr(&mut self, e: &ast::Expr) -> Result<Expr> {
-        self.nested(|binder| binder.expr_node(e))
+        let bound = self.nested(|binder| binder.expr_node(e))?;
+        self.pin_type(bound.data_type());
+        Ok(bound)
     }
 
     fn expr_node(&mut self, e: &ast::Expr) -> Result<Expr> {
@@ -84,11 +87,8 @@ impl Binder<'_> {
             E::Interval(interval) => self.interval(interval),
             E::BinaryOp { left, op, right } => self.binary(left, op, right),
             E::UnaryOp { op, expr } => self.unary(*op, expr),
-            E::IsNull(e) => self.is_null(e),
-            E::IsNotNull(e) => match row_of(e) {
-                Some(items) => self.row_is_null(&items, true),
-                None => Ok(self.is_null(e)?.negate()),
-            },
+            E::IsNull(e) => self.null_test(e, true),
+            E::IsNotNull(e) => self.null_test(e, false),
             E::IsTrue(e) => self.is_bool(e, "IS TRUE", true),
             E::IsNotTrue(e) => Ok(self.is_bool(e, "IS NOT TRUE", true)?.negate()),
             E::IsFalse(e) => self.is_bool(e, "IS FALSE", false),
@@ -231,9 +231,8 @@ impl Binder<'_> {
                 self.function_of("overlay", &arguments, e.start())
             }
             E::Collate { expr, collation } => self.collate(expr, collation),
-            E::Function(_) if row_of(e).is_some() => {
-                Err(Failure::unsupported("a row constructor here"))
-            }
+            E::Function(function) if let Some(call) = with_whole_rows(function) => self.expr(&call),
+            E::Function(function) if is_row_call(function) => self.row_constructor(e),
             E::Function(function) => self.function(function),
             E::Case {
                 operand,
@@ -249,7 +248,8 @@ impl Binder<'_> {
             }
             E::Subquery(query) => self.scalar_subquery(query),
             E::CompoundFieldAccess { root, access_chain } => self.subscript(root, access_chain),
-            E::Tuple(_) => Err(Failure::unsupported("a row constructor here")),
+            E::Tuple(_) => self.row_constructor(e),
+            E::QualifiedWildcard(name, _) => self.starred_row(name),
             E::Array(array) => self.array(&array.elem, e.start()),
             E::Prefixed { .. } => Err(Failure::unsupported("this kind of literal")),
             other => {
@@ -320,15 +320,6 @@ impl Binder<'_> {
         }
     }
 
-    fn is_null(&mut self, e: &ast::Expr) -> Result<Expr> {
-        if let Some(items) = row_of(e) {
-            return self.row_is_null(&items, false);
-        }
-        let bound = self.expr(e)?;
-        let bound = self.of_any_type(bound)?;
-        Ok(Expr::IsNull(Box::new(bound)))
-    }
-
     fn is_bool(&mut self, e: &ast::Expr, what: &str, wanted: bool) -> Result<Expr> {
         let e = self.condition(e, what)?;
         Ok(Expr::Same(Box::new(e), Box::new(Expr::bool(wanted))))
@@ -370,7 +361,9 @@ impl Binder<'_> {
         }
         // One common type makes one list; else each item is compared by itself.
         match common_type_of("IN", std::iter::once(&operand).chain(&items)) {
-            Ok(data_type) if has_equality(data_type) => {
+            Ok(data_type)
+                if has_equality(data_type) && !matches!(data_type, DataType::Record(_)) =>
+            {
                 let data_type = match data_type {
                     DataType::Char(_) if operand.is_unknown() => DataType::Char(CHARACTERS_MAX),
                     number if is_number(number) => number,

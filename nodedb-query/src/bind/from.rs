@@ -113,6 +113,7 @@ impl Binder<'_> {
         if matches!(kind, JoinKind::Right | JoinKind::Full) {
             refuse_dependent(&left_scope, &right)?;
         }
+        self.note_nullable(kind, &left_scope, &right_scope);
         let mut alias = None;
         let using = match constraint {
             ast::JoinConstraint::Using(list) => {

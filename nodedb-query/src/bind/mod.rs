@@ -25,6 +25,7 @@ mod name;
 mod operator;
 mod permit;
 mod policy;
+mod record;
 mod registry;
 mod relation;
 mod resolution;
@@ -37,6 +38,7 @@ mod shared;
 mod special;
 mod start;
 mod trial;
+mod type_name;
 mod view;
 mod window;
 mod with;
@@ -85,6 +87,7 @@ pub(crate) use resolution::{is_policy_shadowed, is_view_shadowed};
 pub use resolve::{Rename, renamed_condition, renamed_expression, renamed_view};
 pub use special::{data_type, digits as numeric_digits};
 pub use trial::Trial;
+pub use type_name::{check_column_type, resolve_type};
 pub use view::{view_of, view_types};
 pub use write::{NewRow, RowMaker, updatable_columns};
 
@@ -112,6 +115,8 @@ pub struct Bound {
     /// Expressions and columns that it was bound to.
     parts: usize,
     _permitted: Permitted,
+    /// The definitions of its enums and row types.
+    _types: Vec<nodedb_types::datatype::Pin>,
 }
 
 enum Template {
@@ -165,6 +170,7 @@ fn bind_statement(
         statement => binder.write(statement)?,
     };
     let template = binder.with_earlier_parts(template);
+    binder.check_markers()?;
     let parameters = binder.parameters()?;
     binder.parameters_shown.resize(parameters.len(), None);
     let permitted = binder.permit()?;
@@ -181,6 +187,7 @@ fn bind_statement(
         notifies: binder.effects.notifies,
         parts: binder.expressions + binder.next_column as usize,
         _permitted: permitted,
+        _types: binder.rows.pins,
     })
 }
 
@@ -409,6 +416,7 @@ pub(crate) struct Binder<'a> {
     windows: Option<Vec<(ColumnId, crate::rel::WindowCall)>>,
     /// Of the query that is bound, when it has a row for every bucket of time.
     gaps: Option<gaps::Gaps>,
+    rows: record::Rows,
     /// Calls of functions that give rows, while a select list is bound.
     sets: Option<Vec<(ColumnId, crate::rel::SetCall)>>,
     /// Types of the columns that the next select list goes into: literals in it take them.
@@ -482,6 +490,7 @@ impl<'a> Binder<'a> {
             clause: Clause::Other,
             windows: None,
             gaps: None,
+            rows: record::Rows::default(),
             sets: None,
             into: None,
             named_windows: Vec::new(),
@@ -617,6 +626,9 @@ impl<'a> Binder<'a> {
         let pin = (collection.id, collection.version);
         if !self.schema_versions.contains(&pin) {
             self.schema_versions.push(pin);
+            for column in &collection.columns {
+                self.pin_type(column.data_type);
+            }
         }
     }
 
@@ -734,6 +746,9 @@ impl<'a> Binder<'a> {
                 true => self.field_into(e, to, true),
                 false => self.field_as(e, to),
             },
+            e if let (DataType::Record(_), DataType::Record(to)) = (e.data_type(), to) => {
+                self.convert_row(e, to, explicit)
+            }
             // An integer literal where a wider number is wanted.
             Expr::Constant(value, from)
                 if crate::expr::types::is_number(from) && crate::expr::types::is_number(to) =>

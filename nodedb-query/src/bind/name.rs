@@ -257,6 +257,11 @@ impl Binder<'_> {
                 }
             }
         }
+        if relation.is_none()
+            && let Some(row) = self.whole_row(parts)?
+        {
+            return Ok(row);
+        }
         Err(self.at(
             self.no_column(schema.as_deref(), relation.as_deref(), &name),
             span,

@@ -99,6 +99,8 @@ impl Binder<'_> {
         }
         let l = self.beside_registered(l, &r)?;
         let r = self.beside_registered(r, &l)?;
+        let l = self.beside_row(l, &r)?;
+        let r = self.beside_row(r, &l)?;
         self.show_parameter(&l, self.shown_as(&r));
         self.show_parameter(&r, self.shown_as(&l));
         // A literal beside a `CHAR` has no blanks at its end either.
@@ -248,11 +250,11 @@ impl Binder<'_> {
     /// `pg_typeof`: a NULL has the type of its expression too.
     fn type_name(&mut self, e: &Expr) -> Result<Expr> {
         let name = match (self.registry_of(e), e) {
-            (Some(registry), _) => registry.type_name(),
-            (None, Expr::Unknown(Unknown::Null | Unknown::Text(..))) => "unknown",
+            (Some(registry), _) => registry.type_name().into(),
+            (None, Expr::Unknown(Unknown::Null | Unknown::Text(..))) => "unknown".into(),
             (None, e) => self.resolve_unknown(e.clone())?.data_type().plain_name(),
         };
-        Ok(Expr::Constant(name.into(), DataType::Text(None)))
+        Ok(Expr::Constant((*name).into(), DataType::Text(None)))
     }
 
     pub(super) fn like(

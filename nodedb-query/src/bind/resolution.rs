@@ -3,6 +3,7 @@
 //! Two texts with equal lists of resolutions mean the same. That verifies what [`resolve`](super::resolve) stores, and it
 //! tells which definitions a schema change affects: they are bound before and after it.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use nodedb_types::access::Condition;
@@ -21,7 +22,7 @@ pub enum Resolution {
         origin: Origin,
         position: Option<usize>,
         /// Its type's family, which decides how it compares: `n > '10'` means something else for a text.
-        family: Option<&'static str>,
+        family: Option<Cow<'static, str>>,
     },
     /// A top-level field of a document, or the whole document if `name` is `None`.
     Field {
@@ -147,11 +148,11 @@ fn resolution(scope: &Scope, depth: usize, column: ColumnId, field: Option<&Stri
     }
 }
 
-fn family(data_type: DataType) -> &'static str {
+fn family(data_type: DataType) -> Cow<'static, str> {
     use DataType::{Int2, Int4, Int8, Text};
     match data_type {
-        Int2 | Int4 | Int8 => "integer",
-        Text(_) => "text",
+        Int2 | Int4 | Int8 => "integer".into(),
+        Text(_) => "text".into(),
         other => other.plain_name(),
     }
 }

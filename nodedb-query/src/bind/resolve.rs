@@ -334,6 +334,17 @@ impl Binder<'_> {
         }
     }
 
+    /// Notes that a name means the whole row of a relation.
+    pub(super) fn note_whole_row(&mut self, written: &Ident, relation: &NamedRelation) {
+        if let Some(resolver) = &mut self.resolver
+            && let (Some(RenamedTable::Own), Some(rename)) =
+                (relation.renamed.table, &resolver.rename)
+        {
+            let name = vec![ident(&rename.to)];
+            resolver.edits.names.insert(written.span.start, name);
+        }
+    }
+
     /// Notes the columns that a `*` stands for. `of`: the relation before it.
     pub(super) fn note_star(
         &mut self,

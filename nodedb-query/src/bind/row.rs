@@ -1,7 +1,7 @@
 //! Row constructors, `(a, b)` and `ROW(a, b)`, and ranges.
 //!
-//! There is no composite type. A row can only be compared, tested for NULL or searched in a list or a
-//! subquery, and is split into its columns there.
+//! Two constructors that are compared, tested for NULL or searched in a list or a subquery are split into their columns,
+//! which the planner and indexes understand. Elsewhere a constructor is a value ([`super::record`]).
 
 use nodedb_sql::extension::lower_bound;
 use nodedb_types::budget;
@@ -9,39 +9,40 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
 use super::Binder;
-use super::name::fold_case;
+use super::record::expanded_row;
 use super::select::exact;
 use crate::expr::{CompareOp, Expr};
 use crate::rel::{Rel, Subquery, SubqueryKind};
 
-/// The columns of a row constructor, however it is written.
+/// Whether a call is `ROW(…)`.
+pub(super) fn is_row_call(call: &ast::Function) -> bool {
+    matches!(
+        (&call.name.0[..], &call.args),
+        ([ast::ObjectNamePart::Identifier(name)], ast::FunctionArguments::List(_))
+            if name.quote_style.is_none() && name.value.eq_ignore_ascii_case("row")
+    )
+}
+
+/// The columns of a row constructor, however it is written. `None` if it has a `.*` to expand.
 pub(super) fn row_of(e: &ast::Expr) -> Option<Vec<&ast::Expr>> {
-    match e {
-        ast::Expr::Tuple(items) => Some(items.iter().collect()),
-        ast::Expr::Nested(inner) => match &**inner {
-            tuple @ ast::Expr::Tuple(_) => row_of(tuple),
-            _ => None,
-        },
-        ast::Expr::Function(call) => {
-            let [ast::ObjectNamePart::Identifier(name)] = &call.name.0[..] else {
-                return None;
-            };
+    let items: Vec<&ast::Expr> = match e {
+        ast::Expr::Tuple(items) => items.iter().collect(),
+        ast::Expr::Nested(inner) => return row_of(inner),
+        ast::Expr::Function(call) if is_row_call(call) => {
             let ast::FunctionArguments::List(list) = &call.args else {
                 return None;
             };
-            if name.quote_style.is_some() || fold_case(name) != "row" {
-                return None;
-            }
-            list.args
-                .iter()
-                .map(|argument| match argument {
-                    ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(e)) => Some(e),
-                    _ => None,
-                })
-                .collect()
+            let items = list.args.iter().map(|argument| match argument {
+                ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(e)) => Some(e),
+                _ => None,
+            });
+            items.collect::<Option<_>>()?
         }
-        _ => None,
-    }
+        _ => return None,
+    };
+    let is_star =
+        |e: &&ast::Expr| matches!(e, ast::Expr::QualifiedWildcard(..)) || expanded_row(e).is_some();
+    (!items.iter().any(is_star)).then_some(items)
 }
 
 fn unequal() -> Failure {

@@ -416,6 +416,7 @@ impl Binder<'_> {
         let is_distinct = matches!(select.distinct, Some(ast::Distinct::Distinct)) || on.is_some();
         let mut keys = self.order_keys(tail.order, &items)?;
 
+        self.add_markers(&mut rel);
         let mut windows = self.windows.take().unwrap_or_default();
         let aggregates = self.grouping.take().unwrap_or_default();
         let is_grouped = grouped.is_some()
@@ -504,6 +505,9 @@ impl Binder<'_> {
         let mut list = Vec::new();
         for item in items {
             match item {
+                ast::SelectItem::UnnamedExpr(e) if super::record::expanded_row(e).is_some() => {
+                    list.extend(self.expanded_item(e)?.unwrap_or_default());
+                }
                 ast::SelectItem::UnnamedExpr(e) => {
                     let name = output_name(e);
                     let place = into.get(list.len());
@@ -550,11 +554,9 @@ impl Binder<'_> {
                         return Err(self.at(failure, span));
                     }
                     let Some(found) = self.relation_in_scope(schema.as_deref(), &relation) else {
-                        let failure = Failure::new(
-                            SqlState::UndefinedTable,
-                            format!("missing FROM-clause entry for table \"{relation}\""),
-                        );
-                        return Err(self.at(failure, span));
+                        let row = self.starred_row(name)?;
+                        list.extend(self.row_fields(row)?);
+                        continue;
                     };
                     for c in &found.columns {
                         list.push((c.name.clone(), self.value_of(c, called == 0)));

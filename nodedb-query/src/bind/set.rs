@@ -254,6 +254,13 @@ impl Binder<'_> {
                 data_type: element,
             });
         }
+        let is_row = matches!(
+            columns[..],
+            [NamedColumn {
+                data_type: DataType::Record(_),
+                ..
+            }]
+        );
         if let ([column], Some(alias)) = (&mut columns[..], alias) {
             column.name = fold_case(&alias.name);
         }
@@ -278,8 +285,18 @@ impl Binder<'_> {
             }),
             expressions: shown,
         };
-        let mut relation = named("unnest".to_owned(), columns, alias)?;
-        relation.scalar = arrays.len() == 1 && !with_ordinality;
+        let (mut rel, mut spread) = (rel, Vec::new());
+        for column in columns {
+            if !matches!(column.data_type, DataType::Record(_)) {
+                spread.push(column);
+                continue;
+            }
+            let fields;
+            (rel, fields) = self.spread_row(rel, Expr::column(column.id, column.data_type))?;
+            spread.extend(fields);
+        }
+        let mut relation = named("unnest".to_owned(), spread, alias)?;
+        relation.scalar = arrays.len() == 1 && !with_ordinality && !is_row;
         Ok((rel, relation))
     }
 

@@ -228,7 +228,7 @@ impl Binder<'_> {
             _ => None,
         };
         let shown = shown_type(to);
-        let to = data_type(to)?;
+        let to = self.resolve_type(to)?;
         if let (DataType::Array(element), Some(items)) = (to, super::array::items_of(e)) {
             return self.array_of(items, element);
         }

@@ -53,6 +53,7 @@ fn columns_of(
     names: &[String],
 ) -> Result<Vec<(String, DataType)>> {
     let bound = binder.query(query)?;
+    binder.check_markers()?;
     let bound = binder.show_names(bound)?;
     if !binder.parameters.is_empty() {
         let message = "there is no parameter $1";
@@ -69,6 +70,7 @@ fn columns_of(
             let message = format!("column \"{name}\" specified more than once");
             return Err(Failure::new(SqlState::DuplicateColumn, message));
         }
+        super::check_column_type(name, column.data_type)?;
         columns.push((name.clone(), column.data_type));
     }
     Ok(columns)

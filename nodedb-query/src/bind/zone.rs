@@ -12,6 +12,7 @@ use sqlparser::tokenizer::Span;
 use super::Binder;
 use crate::expr::Expr;
 use crate::expr::types::plain;
+use crate::function::record::{READ_IN_ZONE, SHOWN_IN_ZONE, TEXT_IN_ZONE, type_in_zone};
 use crate::function::{Function, zone};
 
 const TEXT: DataType = DataType::Text(None);
@@ -37,6 +38,18 @@ impl Binder<'_> {
         let zone = Value::Text(self.context.session.time_zone.name().to_owned());
         arguments.push(Expr::Constant(zone, TEXT));
         self.call(name, arguments, Span::empty())
+    }
+
+    /// A call of a function of rows, whose second argument is the session's zone.
+    fn call_on_rows(
+        &self,
+        function: &'static Function,
+        mut arguments: Vec<Expr>,
+        returns: DataType,
+    ) -> Expr {
+        let zone = Value::Text(self.context.session.time_zone.name().to_owned());
+        arguments.insert(1, Expr::Constant(zone, TEXT));
+        super::record::call(function, arguments, returns)
     }
 
     /// A cast whose result depends on the zone. Any other expression is handed back.
@@ -88,6 +101,11 @@ impl Binder<'_> {
             (DataType::Array(Element::Date | Element::Timestamp | Element::Text(_)), MOMENTS) => {
                 self.call_session("session_elements", vec![raw_cast(e, TEXT)])?
             }
+            (from, TEXT) if from.has_time_zone() => {
+                let text = self.call_on_rows(&TEXT_IN_ZONE, vec![e], TEXT);
+                self.convert(text, to, explicit)?
+            }
+            (TEXT, rows) if rows.has_time_zone() => self.call_on_rows(&READ_IN_ZONE, vec![e], to),
             _ => return Ok(Err(e)),
         };
         Ok(Ok(cast))
@@ -154,6 +172,12 @@ impl Binder<'_> {
             (DataType::TimestampTz, name) => name,
             (MOMENTS, "session_text") => "session_texts",
             (MOMENTS, name) => name,
+            (rows, name) if rows.needs_definition() && rows.has_time_zone() => {
+                let given = std::mem::replace(e, Expr::bool(true));
+                let arguments = vec![given, Expr::bool(name == "session_json")];
+                *e = self.call_on_rows(&SHOWN_IN_ZONE, arguments, type_in_zone(rows));
+                return Ok(());
+            }
             _ => return Ok(()),
         };
         let moment = std::mem::replace(e, Expr::bool(true));

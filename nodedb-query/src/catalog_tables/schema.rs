@@ -198,8 +198,8 @@ fn column_row(
 ) -> Row {
     let is_own = data_type.oid() >= 16_384;
     let shown = match data_type {
-        DataType::Array(_) => "ARRAY",
-        _ if is_own => "USER-DEFINED",
+        DataType::Array(_) => "ARRAY".into(),
+        _ if is_own => "USER-DEFINED".into(),
         other => other.plain_name(),
     };
     let [length, precision, radix, scale, time] = sizes(data_type);
@@ -211,7 +211,7 @@ fn column_row(
         int(at as i32 + 1),
         default,
         text(if is_required { "NO" } else { "YES" }),
-        text(shown),
+        text(&*shown),
         length,
         NULL,
         precision,
@@ -220,7 +220,7 @@ fn column_row(
         time,
         text(&snapshot.session.database),
         text(if is_own { "public" } else { "pg_catalog" }),
-        text(data_type.catalog_name()),
+        text(&*data_type.catalog_name()),
     ]
 }
 

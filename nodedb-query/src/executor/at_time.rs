@@ -145,6 +145,7 @@ impl Accumulator for Extreme {
     fn size(&self) -> usize {
         let text = |value: &Value| match value {
             Value::Text(text) | Value::Jsonb(text) => text.capacity(),
+            Value::Record(row) => row.bytes().len(),
             Value::Logical(value) => value.byte_length(),
             Value::Bytea(bytes) | Value::Geometry(bytes) | Value::Geography(bytes) => bytes.len(),
             Value::Vector(elements) => elements.len() * size_of::<f32>(),

@@ -85,7 +85,9 @@ impl Column {
             }
             Physical::Vector(_) => vectors(array, data_type)?,
             Physical::Jsonb => documents(array),
-            Physical::Array(_) => Column::new(&super::key::of(array, &data_type), DataType::Bytea)?,
+            Physical::Array(_) | Physical::Record(_) => {
+                Column::new(&super::key::of(array, &data_type), DataType::Bytea)?
+            }
         })
     }
 
@@ -98,7 +100,9 @@ impl Column {
             DataType::Interval => Ok(Column::Wide(
                 array.as_primitive::<Decimal128Type>().values().clone(),
             )),
-            DataType::Jsonb | DataType::Array(_) => Column::new(array, DataType::Bytea),
+            DataType::Jsonb | DataType::Array(_) | DataType::Record(_) => {
+                Column::new(array, DataType::Bytea)
+            }
             _ => Column::new(array, data_type),
         }
     }

@@ -33,7 +33,11 @@ pub(super) fn type_of_key(data_type: &DataType) -> Arrow {
 pub(super) fn is_its_key(data_type: DataType) -> bool {
     let has_form = matches!(
         data_type,
-        DataType::Interval | DataType::Jsonb | DataType::Numeric(None) | DataType::Array(_)
+        DataType::Interval
+            | DataType::Jsonb
+            | DataType::Numeric(None)
+            | DataType::Array(_)
+            | DataType::Record(_)
     );
     !has_form && !has_canonical(data_type)
 }

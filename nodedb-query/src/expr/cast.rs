@@ -33,6 +33,10 @@ pub(crate) fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value>
             let items = items.map(|item| cast(item, &to, explicit));
             Array::new(*element, &items.collect::<Result<Vec<_>>>()?).map(Value::Array)
         }
+        (Value::Record(row), DataType::Record(to)) => {
+            let converted = row.converted(*to, |field, to| cast(field, to, explicit));
+            converted.map(Value::Record)
+        }
         (Value::Array(array), DataType::Vector(_)) => vector_of(&array)?.coerce(to),
         (Value::Bool(b), DataType::Int4) => Ok(Value::Int4(i32::from(b))),
         (Value::Int4(i), DataType::Bool) => Ok(Value::Bool(i != 0)),

@@ -196,7 +196,11 @@ impl Preparation {
 pub(super) fn may_be_long(data_type: &DataType) -> bool {
     matches!(
         data_type.physical(),
-        Physical::Text | Physical::Jsonb | Physical::Bytea | Physical::Array(_)
+        Physical::Text
+            | Physical::Jsonb
+            | Physical::Bytea
+            | Physical::Array(_)
+            | Physical::Record(_)
     )
 }
 
@@ -213,6 +217,7 @@ pub(crate) fn bytes(value: &Value) -> usize {
         Value::Bytea(bytes) | Value::Geometry(bytes) | Value::Geography(bytes) => bytes.len(),
         Value::Vector(elements) => elements.len() * size_of::<f32>(),
         Value::Array(array) => array.bytes().len(),
+        Value::Record(row) => row.bytes().len(),
         _ => 0,
     }
 }

@@ -33,6 +33,7 @@ pub(crate) fn is_same_in_arrow(data_type: &DataType) -> bool {
         | DataType::Geometry(_)
         | DataType::Geography(_)
         | DataType::Array(_)
+        | DataType::Record(_)
         | DataType::Logical(_) => true,
     }
 }

@@ -4,7 +4,7 @@
 //! Numbers of known scale keep it (`numeric(p, s)` inside the engine), so that sums and products
 //! print the digits that PostgreSQL prints.
 
-use nodedb_types::datatype::Cast;
+use nodedb_types::datatype::{Cast, RowType};
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
@@ -18,7 +18,10 @@ pub(crate) fn plain(data_type: DataType) -> DataType {
         DataType::Geography(_) => DataType::Geography(None),
         DataType::Array(element) => DataType::Array(match element {
             Element::Numeric(_) => Element::Numeric(None),
-            Element::Text(_) => Element::Text(None),
+            Element::Text(_) | Element::Char(_) => Element::Text(None),
+            Element::Vector(_) => Element::Vector(None),
+            Element::Geometry(_) => Element::Geometry(None),
+            Element::Geography(_) => Element::Geography(None),
             other => other,
         }),
         other => other,
@@ -70,6 +73,10 @@ pub(crate) fn casts_implicitly(from: DataType, to: DataType) -> bool {
     if let (DataType::Array(from), DataType::Array(to)) = (from, to) {
         return casts_implicitly(from.into(), to.into());
     }
+    if let (DataType::Record(from), DataType::Record(to)) = (from, to) {
+        // A table's row type has another version after ALTER TABLE.
+        return from.is_anonymous() || to.is_anonymous() || from.oid() == to.oid();
+    }
     matches!((from, to), (DataType::Geometry(_), DataType::Geography(_)))
         || Cast::find(from, to).is_some_and(|cast| cast.is_implicit)
 }
@@ -96,10 +103,24 @@ pub(crate) fn is_preferred(data_type: DataType) -> bool {
     !matches!(data_type, DataType::Array(_)) && data_type.definition().is_preferred
 }
 
+/// `record` for two row types, and `record[]` for two arrays of rows. It takes the values of both as they are.
+fn any_rows(left: DataType, right: DataType) -> Option<DataType> {
+    match (left, right) {
+        (DataType::Record(_), DataType::Record(_)) => Some(DataType::Record(RowType::ANY)),
+        (DataType::Array(Element::Record(_)), DataType::Array(Element::Record(_))) => {
+            Some(DataType::Array(Element::Record(RowType::ANY)))
+        }
+        _ => None,
+    }
+}
+
 /// The type in which values of two types are compared, if they can be.
 pub(crate) fn comparison_type(left: DataType, right: DataType) -> Option<DataType> {
     if left == right {
         return Some(left);
+    }
+    if let Some(any) = any_rows(left, right) {
+        return Some(any);
     }
     if let (Some(a), Some(b)) = (number_rank(left), number_rank(right)) {
         return Some(if a.max(b) >= 4 {
@@ -158,6 +179,13 @@ pub(crate) fn common_type(
             None => data_type,
             Some(have) if have == data_type => have,
             Some(have) if plain(have) == plain(data_type) => plain(have),
+            Some(have)
+                if let Some(any) = any_rows(have, data_type)
+                    && unifies(data_type, have) =>
+            {
+                let mut named = [have, data_type].into_iter().filter(|of| !of.is_pseudo());
+                named.next().unwrap_or(any)
+            }
             Some(have) if unifies(data_type, have) => plain(have),
             Some(have) if unifies(have, data_type) => plain(data_type),
             Some(have) => {

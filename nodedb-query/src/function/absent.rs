@@ -76,7 +76,6 @@ static ABSENT: &[&str] = &[
     "range_agg",
     "range_intersect_agg",
     "range_merge",
-    "row_to_json",
     "set_config",
     "setseed",
     "setweight",

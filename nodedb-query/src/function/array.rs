@@ -284,7 +284,7 @@ fn trimmed(values: &[Value], returns: &DataType) -> Result<Value> {
 fn to_text(array: &Array, separator: &str, null: Option<&str>) -> Result<Value> {
     let mut out = String::new();
     let mut is_first = true;
-    for item in array.items()? {
+    for item in (0..array.len()).map(|at| array.shown(at)) {
         if item.is_null() && null.is_none() {
             continue;
         }

@@ -39,7 +39,8 @@ pub(crate) fn compare(
         | DataType::Vector(_)
         | DataType::Geometry(_)
         | DataType::Geography(_)
-        | DataType::Array(_) => by_value(op, l, r, data_type, rows),
+        | DataType::Array(_)
+        | DataType::Record(_) => by_value(op, l, r, data_type, rows),
         DataType::Float4 | DataType::Float8 => {
             by_arrow(op, &canonical_operand(l), &canonical_operand(r), rows)
         }
@@ -112,7 +113,7 @@ pub(crate) fn sortable(array: &ArrayRef) -> ArrayRef {
 /// The form in which equal values have equal bits and the order is SQL's.
 pub(crate) fn key_form(array: &ArrayRef, data_type: &DataType) -> ArrayRef {
     match data_type {
-        DataType::Array(_) | DataType::Jsonb => {
+        DataType::Array(_) | DataType::Record(_) | DataType::Jsonb => {
             let mut keys = BinaryBuilder::with_capacity(array.len(), 0);
             for row in 0..array.len() {
                 // What is no array or document cannot come from a builder of ours.
@@ -228,6 +229,7 @@ pub(crate) fn order(a: &Value, b: &Value) -> Result<Ordering> {
         (Value::Interval(a), Value::Interval(b)) => a.span().cmp(&b.span()),
         (Value::Vector(a), Value::Vector(b)) => nodedb_types::vector::compare(a, b),
         (Value::Array(a), Value::Array(b)) => super::array::compared(a, b)?,
+        (Value::Record(a), Value::Record(b)) => super::record::compared(a, b)?,
         (Value::Logical(a), Value::Logical(b)) if a.data_type() == b.data_type() => {
             a.datum().cmp(&b.datum())
         }
@@ -246,12 +248,12 @@ fn floats(a: f64, b: f64) -> Ordering {
 
 /// Whether rows may be sorted by the type.
 pub(crate) fn is_ordered(data_type: DataType) -> bool {
-    data_type.definition().comparison == Comparison::Order
+    data_type.comparison() == Comparison::Order
 }
 
 /// Whether the type has the operator `=`.
 pub(crate) fn has_equality(data_type: DataType) -> bool {
-    data_type.definition().comparison != Comparison::None
+    data_type.comparison() != Comparison::None
 }
 
 /// Fails with 42883 if one of the types cannot be grouped or deduplicated.

@@ -252,7 +252,7 @@ fn extract_time(unit: &str, value: &Value) -> Result<Value> {
             SqlState::FeatureNotSupported,
             format!("unit \"{unit}\" not supported for type {of}"),
         )),
-        _ => Err(unknown_unit(unit, of)),
+        _ => Err(unknown_unit(unit, &of)),
     }
 }
 

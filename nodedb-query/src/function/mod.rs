@@ -30,6 +30,7 @@ mod posix;
 mod power;
 mod privilege;
 mod quote;
+pub(crate) mod record;
 mod regexp;
 pub(crate) mod registry;
 pub(crate) mod resolve;
@@ -174,7 +175,7 @@ impl Function {
         self
     }
 
-    const fn variadic(mut self) -> Function {
+    pub(crate) const fn variadic(mut self) -> Function {
         self.variadic = true;
         self
     }
@@ -350,6 +351,7 @@ static TABLES: &[&[Function]] = &[
     vector::FUNCTIONS,
     spatial::FUNCTIONS,
     array::FUNCTIONS,
+    record::FUNCTIONS,
     system::FUNCTIONS,
     registry::FUNCTIONS,
     privilege::FUNCTIONS,

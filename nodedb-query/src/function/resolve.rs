@@ -249,15 +249,16 @@ fn finish(function: &'static Function, types: &[Option<DataType>]) -> Result<Res
 fn argument_type(wanted: DataType, given: Option<DataType>) -> DataType {
     match (wanted, given) {
         (DataType::Numeric(None), Some(given)) => DataType::Numeric(digits(given)),
+        (DataType::Record(_), Some(given @ DataType::Record(_))) => given,
         (wanted, Some(given)) if plain(given) == wanted => given,
         (wanted, _) => wanted,
     }
 }
 
 fn signature(name: &str, types: &[Option<DataType>]) -> String {
-    let spelled: Vec<&str> = types
+    let spelled: Vec<_> = types
         .iter()
-        .map(|t| t.map_or("unknown", |t| t.plain_name()))
+        .map(|t| t.map_or("unknown".into(), |t| t.plain_name()))
         .collect();
     let is_function = name.starts_with(|c: char| c.is_alphabetic() || c == '_');
     match (is_function, &spelled[..]) {

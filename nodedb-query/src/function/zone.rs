@@ -37,7 +37,7 @@ pub(crate) fn counterpart(function: &Function) -> Option<&'static str> {
 }
 
 /// The zone that the binder has named.
-fn session(name: &str) -> Result<TimeZone> {
+pub(super) fn session(name: &str) -> Result<TimeZone> {
     TimeZone::named(name).ok_or_else(|| {
         let message = format!("time zone \"{name}\" not recognized");
         Failure::new(SqlState::InvalidParameterValue, message)
@@ -276,6 +276,7 @@ pub(crate) fn shown_for(function: &Function) -> Option<&'static str> {
     let is_any = |a: &Argument| matches!(a, Argument::Any | Argument::Array);
     let takes_any = function.arguments.iter().any(is_any);
     match function.returns {
+        _ if function.name == "row_to_json" => Some("session_json"),
         _ if !takes_any => None,
         Is(DataType::Text(_)) => Some("session_text"),
         Is(DataType::Jsonb) => Some("session_json"),

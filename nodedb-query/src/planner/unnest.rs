@@ -79,6 +79,7 @@ fn has_equal_forms(data_type: DataType) -> bool {
             | DataType::Interval
             | DataType::Jsonb
             | DataType::Array(_)
+            | DataType::Record(_)
     )
 }
 

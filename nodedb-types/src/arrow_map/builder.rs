@@ -14,7 +14,7 @@ use arrow::array::{
 use arrow::datatypes::{Field, Schema, SchemaRef};
 
 use super::{NANOS_PER_MICRO, arrow_type, field, item};
-use crate::datatype::Physical;
+use crate::datatype::{Physical, RowType};
 use crate::datetime::Interval;
 use crate::failure::{Failure, Result};
 use crate::numeric::NUMERIC_BYTES;
@@ -125,6 +125,8 @@ enum ColumnBuilder {
     /// Stored bytes are checked to be UTF-8 together, when the array is made.
     Text(BinaryBuilder),
     Bytes(BinaryBuilder),
+    /// With the declared type.
+    Record(BinaryBuilder, RowType),
     Uuid(FixedSizeBinaryBuilder),
     Date(PrimitiveBuilder<Date32Type>),
     Timestamp(PrimitiveBuilder<TimestampMicrosecondType>),
@@ -157,6 +159,9 @@ impl ColumnBuilder {
             }
             Physical::Bytea | Physical::Geometry | Physical::Geography | Physical::Array(_) => {
                 ColumnBuilder::Bytes(BinaryBuilder::with_capacity(ROWS, BYTES))
+            }
+            Physical::Record(of) => {
+                ColumnBuilder::Record(BinaryBuilder::with_capacity(ROWS, BYTES), of)
             }
             Physical::Uuid => ColumnBuilder::Uuid(FixedSizeBinaryBuilder::with_capacity(ROWS, 16)),
             Physical::Date => ColumnBuilder::Date(PrimitiveBuilder::with_capacity(ROWS)),
@@ -202,7 +207,9 @@ impl ColumnBuilder {
                 null(b, FixedSizeBinaryBuilder::append_null, NUMERIC_BYTES)
             }
             ColumnBuilder::Text(b) => null(b, BinaryBuilder::append_null, 4),
-            ColumnBuilder::Bytes(b) => null(b, BinaryBuilder::append_null, 4),
+            ColumnBuilder::Bytes(b) | ColumnBuilder::Record(b, _) => {
+                null(b, BinaryBuilder::append_null, 4)
+            }
             ColumnBuilder::Uuid(b) => null(b, FixedSizeBinaryBuilder::append_null, 16),
             ColumnBuilder::Date(b) => null(b, PrimitiveBuilder::append_null, 4),
             ColumnBuilder::Timestamp(b) => null(b, PrimitiveBuilder::append_null, 8),
@@ -271,6 +278,12 @@ impl ColumnBuilder {
                 b.append_value(v.bytes());
                 v.bytes().len() + size_of::<i32>()
             }
+            (ColumnBuilder::Record(b, of), ValueRef::Record(v)) if v.fits(*of) => {
+                let mut bytes = Vec::new();
+                v.write(*of, &mut bytes);
+                b.append_value(&bytes);
+                bytes.len() + size_of::<i32>()
+            }
             (ColumnBuilder::Uuid(b), ValueRef::Uuid(v)) => {
                 b.append_value(v).expect("the builder is for 16 bytes");
                 v.len()
@@ -311,6 +324,7 @@ impl ColumnBuilder {
             ColumnBuilder::Decimal(..) | ColumnBuilder::OpenDecimal(_) => "numerics",
             ColumnBuilder::Text(_) => "text",
             ColumnBuilder::Bytes(_) => "bytes",
+            ColumnBuilder::Record(..) => "rows",
             ColumnBuilder::Uuid(_) => "uuids",
             ColumnBuilder::Date(_) => "dates",
             ColumnBuilder::Timestamp(_) => "timestamps",
@@ -330,7 +344,7 @@ impl ColumnBuilder {
             ColumnBuilder::Decimal(b, ..) => b,
             ColumnBuilder::OpenDecimal(b) => b,
             ColumnBuilder::Text(b) => return texts(b),
-            ColumnBuilder::Bytes(b) => b,
+            ColumnBuilder::Bytes(b) | ColumnBuilder::Record(b, _) => b,
             ColumnBuilder::Uuid(b) => b,
             ColumnBuilder::Date(b) => b,
             ColumnBuilder::Timestamp(b) => b,

@@ -16,7 +16,7 @@ use crate::datetime::{DAY_US, Interval};
 use crate::failure::{Failure, Result};
 use crate::numeric::Numeric;
 use crate::sqlstate::SqlState;
-use crate::value::{ArrayView, DataType, Value};
+use crate::value::{ArrayView, DataType, RecordView, Value};
 
 /// Reads one cell as a value of `data_type`, which is what [`super::data_type_of`] tells of the
 /// array's field. XX000 when the array cannot hold that type, 22003 and 22008 when the cell is
@@ -50,6 +50,7 @@ pub fn value_at(array: &dyn Array, row: usize, data_type: &DataType) -> Result<V
         Physical::Array(element) => {
             Value::Array(ArrayView::new(element, bytes(array, row)?)?.to_owned())
         }
+        Physical::Record(of) => RecordView::read(of, bytes(array, row)?)?.to_owned(),
         Physical::Uuid => {
             let uuid = bytes(array, row)?.try_into();
             Value::Uuid(uuid.map_err(|_| mismatch(array, "uuid"))?)

@@ -1,7 +1,10 @@
 //! Names, OIDs and modifiers of types as PostgreSQL has them, and a short stable spelling for the
 //! catalog and for Arrow metadata.
 
+use std::borrow::Cow;
+
 use super::table::{ArrayDefinition, TYPES};
+use super::{LogicalType, RowType};
 use crate::geo::{Kind, SRID_WGS84};
 use crate::limits::VECTOR_DIMENSIONS_MAX;
 use crate::numeric::DIGITS_MAX;
@@ -31,6 +34,19 @@ pub mod oid {
     pub const GEOMETRY: u32 = 16386;
     pub const GEOGRAPHY: u32 = 16387;
     pub const VARCHAR_ARRAY: u32 = 1015;
+    pub const RECORD: u32 = 2249;
+    /// Types that users define, and the row types of relations, have OIDs from here on.
+    pub const FIRST_USER: u32 = 3 << 28;
+
+    /// The OID of the type that a catalog object defines. That of its array type is one more.
+    pub fn of_type(id: crate::CollectionId) -> u32 {
+        FIRST_USER + 2 * id.0
+    }
+
+    /// The catalog object that defines a type or the elements of an array type.
+    pub fn object_of(oid: u32) -> Option<crate::CollectionId> {
+        Some(crate::CollectionId(oid.checked_sub(FIRST_USER)? / 2))
+    }
 }
 
 /// PostgreSQL adds the size of a length word to the modifiers of varchar and numeric.
@@ -60,20 +76,31 @@ impl DataType {
     }
 
     /// The name without length, precision or subtype, as error messages show it.
-    pub fn plain_name(&self) -> &'static str {
-        let array = self.array_definition();
-        array.map_or(self.definition().name, |array| array.name)
+    pub fn plain_name(&self) -> Cow<'static, str> {
+        match (self.written_user_name(), self.array_definition()) {
+            (Some(name), Some(_)) => (name + "[]").into(),
+            (Some(name), None) => name.into(),
+            (None, Some(array)) => array.name.into(),
+            (None, None) => self.definition().name.into(),
+        }
     }
 
     /// The name in `pg_type`, such as `int4`.
-    pub fn catalog_name(&self) -> &'static str {
-        let array = self.array_definition();
-        array.map_or(self.definition().catalog_name, |array| array.catalog_name)
+    pub fn catalog_name(&self) -> Cow<'static, str> {
+        match (self.user_name(), self.array_definition()) {
+            (Some(name), Some(_)) => format!("_{name}").into(),
+            (Some(name), None) => name.to_string().into(),
+            (None, Some(array)) => array.catalog_name.into(),
+            (None, None) => self.definition().catalog_name.into(),
+        }
     }
 
     /// OID of the type; see [`oid`].
     pub fn oid(&self) -> u32 {
         let array = self.array_definition();
+        if let Some(oid) = self.user_oid() {
+            return oid + u32::from(array.is_some());
+        }
         array.map_or(self.definition().oid, |array| array.oid)
     }
 
@@ -139,11 +166,14 @@ impl DataType {
                 )
             }
             DataType::Array(element) => format!("{}[]", DataType::from(*element).spelling()),
+            DataType::Logical(of) if of.is_enum() => format!("enum({})", of.oid()),
+            DataType::Record(of) if !of.is_anonymous() => format!("row({})", of.oid()),
             plain => plain.catalog_name().to_string(),
         }
     }
 
-    /// The type that [`DataType::spelling`] wrote; None for any other text.
+    /// The type that [`DataType::spelling`] wrote; None for any other text. An enum or a row type is not linked to its
+    /// definition yet, see [`DataType::linked`].
     pub fn from_spelling(text: &str) -> Option<DataType> {
         if let Some(element) = text.strip_suffix("[]") {
             let element = Element::of(DataType::from_spelling(element)?)?;
@@ -167,6 +197,13 @@ impl DataType {
                 let (precision, scale) = (precision.parse().ok()?, scale.parse().ok()?);
                 let valid = (1..=DIGITS_MAX).contains(&precision) && scale <= precision;
                 DataType::Numeric(Some(valid.then_some((precision, scale))?))
+            }
+            ("enum" | "row", Some(oid)) => {
+                let oid = oid.parse().ok().filter(|oid| *oid >= oid::FIRST_USER)?;
+                match name {
+                    "enum" => DataType::Logical(LogicalType::unlinked_enum(oid)),
+                    _ => DataType::Record(RowType::unlinked(oid)),
+                }
             }
             ("varchar", Some(limit)) => DataType::Text(Some(limit.parse().ok()?)),
             ("char", Some(length)) => DataType::Char(length.parse().ok()?),
@@ -241,7 +278,7 @@ pub(crate) mod tests {
             "numeric(39,0)",
             "numeric(3)",
             "geometry(cube)",
-            "jsonb[]",
+            "void[]",
             "int4[][]",
         ] {
             assert_eq!(DataType::from_spelling(bad), None, "{bad}");

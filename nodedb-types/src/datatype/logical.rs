@@ -4,7 +4,9 @@
 //! ([`LogicalValue`]), so code that expects a `bigint` or a `text` cannot accept it by mistake.
 //! Values are compared and sorted by their datums.
 
-use super::{DataType, TYPES, TypeDefinition};
+use super::enumeration::Version;
+use super::table::pseudo::ENUM_DEFINITION;
+use super::{DataType, Enum, TYPES, TypeDefinition};
 use crate::failure::{Failure, Result};
 use crate::row::ValueRef;
 use crate::value::Value;
@@ -14,6 +16,8 @@ use crate::value::Value;
 pub enum Storage {
     Int8,
     Text,
+    /// An `int8` that stands for a label.
+    Enum(Version),
 }
 
 /// A type that is identified by its OID and encoded as a physical type.
@@ -65,7 +69,7 @@ impl Cast {
     /// The cast between two types without modifiers, of which at least one is a logical type.
     pub fn find(from: DataType, to: DataType) -> Option<&'static Cast> {
         let mut casts = [from, to].into_iter().flat_map(|side| match side {
-            DataType::Logical(logical) => logical.methods().casts,
+            DataType::Logical(logical) if !logical.is_enum() => logical.methods().casts,
             _ => &[],
         });
         casts.find(|cast| cast.from == from && cast.to == to)
@@ -78,6 +82,15 @@ impl Cast {
 }
 
 impl LogicalType {
+    pub fn is_enum(self) -> bool {
+        matches!(self.storage, Storage::Enum(_))
+    }
+
+    fn as_enum(self) -> Result<Enum> {
+        let found = Enum::of(DataType::Logical(self));
+        found.ok_or_else(|| Failure::internal("an enum without its definition"))
+    }
+
     /// The logical type that has this OID.
     pub fn from_oid(oid: u32) -> Option<LogicalType> {
         match DataType::from_oid(oid)? {
@@ -91,6 +104,9 @@ impl LogicalType {
     }
 
     pub(super) fn definition(self) -> &'static TypeDefinition {
+        if self.is_enum() {
+            return &ENUM_DEFINITION;
+        }
         let found = TYPES.iter().find(|known| known.oid == self.oid);
         found.expect("every logical type is in the table")
     }
@@ -102,11 +118,17 @@ impl LogicalType {
 
     /// Reads the text form of a value.
     pub fn input(self, text: &str) -> Result<Value> {
+        if self.is_enum() {
+            return self.as_enum()?.input(text);
+        }
         (self.methods().input)(text).map(|datum| self.value(datum))
     }
 
     /// Reads PostgreSQL's binary form of a value.
     pub fn receive(self, bytes: &[u8]) -> Result<Value> {
+        if self.is_enum() {
+            return self.input(&String::from_utf8_lossy(bytes));
+        }
         (self.methods().receive)(bytes).map(|datum| self.value(datum))
     }
 
@@ -147,13 +169,26 @@ impl<T: AsRef<str>> LogicalValue<T> {
         }
     }
 
+    /// The label of an enum value. `None` if its type is not linked to the catalog.
+    pub fn label(&self) -> Option<std::sync::Arc<str>> {
+        Enum::of(self.data_type())?.text(self.number()?)
+    }
+
     /// Appends the text form.
     pub fn output(&self, out: &mut String) {
+        if self.of.is_enum() {
+            return out.push_str(&self.label().expect("a stored enum value has a label"));
+        }
         (self.of.methods().output)(self.datum(), out);
     }
 
     /// PostgreSQL's binary form.
     pub fn send(&self) -> Vec<u8> {
+        if self.of.is_enum() {
+            let mut label = String::new();
+            self.output(&mut label);
+            return label.into_bytes();
+        }
         (self.of.methods().send)(self.datum())
     }
 

@@ -6,17 +6,27 @@
 //! Every type has a [`Physical`] type, which decides how its values are encoded in rows, keys, Arrow
 //! arrays and column segments. A [`LogicalType`] reuses the encoding of a physical type and takes its
 //! text form, binary form and casts from its definition. So it needs no change to any codec.
+//!
+//! Enums and row types have their definitions in a registry, where a handle in the `DataType` finds them.
 
 mod describe;
+mod enumeration;
 mod logical;
 mod physical;
+mod registry;
+mod row_type;
 pub mod table;
+mod user;
 
 pub use describe::oid;
 #[cfg(test)]
 pub(crate) use describe::tests::ALL as ALL_TYPES;
+pub use enumeration::{Enum, Label};
 pub use logical::{Cast, Datum, LogicalType, LogicalValue, Methods, Storage};
 pub use physical::Physical;
+pub use registry::Pin;
+pub(crate) use row_type::too_deep;
+pub use row_type::{Field, RowType};
 pub use table::{Comparison, TYPES, TypeDefinition};
 
 use crate::value::Element;
@@ -51,6 +61,7 @@ pub enum DataType {
     /// Geometry on the WGS 84 ellipsoid.
     Geography(Option<crate::geo::Kind>),
     Array(Element),
-    /// A type that the table of types defines on top of a physical type.
+    /// An enum, or a type that the table of types defines on top of a physical type.
     Logical(LogicalType),
+    Record(RowType),
 }

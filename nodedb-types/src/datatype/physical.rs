@@ -1,6 +1,6 @@
 //! Physical types: the encodings that rows, keys, Arrow arrays and column segments know.
 
-use super::{DataType, Storage};
+use super::{DataType, RowType, Storage};
 use crate::value::Element;
 
 /// How the values of a type are encoded. It keeps only the modifiers that change the encoding.
@@ -27,6 +27,7 @@ pub enum Physical {
     Geometry,
     Geography,
     Array(Element),
+    Record(RowType),
 }
 
 impl DataType {
@@ -53,8 +54,9 @@ impl DataType {
             DataType::Geometry(_) => Physical::Geometry,
             DataType::Geography(_) => Physical::Geography,
             DataType::Array(element) => Physical::Array(element),
+            DataType::Record(row) => Physical::Record(row),
             DataType::Logical(logical) => match logical.storage {
-                Storage::Int8 => Physical::Int8,
+                Storage::Int8 | Storage::Enum(_) => Physical::Int8,
                 Storage::Text => Physical::Text,
             },
         }

@@ -8,6 +8,7 @@
 //! are entries of the function table in `nodedb-query`.
 
 pub mod json;
+pub mod pseudo;
 pub mod time;
 
 use super::{DataType, Methods, oid};
@@ -37,10 +38,13 @@ pub static TYPES: &[&TypeDefinition] = &[
     &VARCHAR,
     &time::DEFINITION,
     &json::DEFINITION,
+    &pseudo::RECORD_DEFINITION,
+    &pseudo::VOID_DEFINITION,
+    &pseudo::TRIGGER_DEFINITION,
 ];
 
 /// The comparison operators of a type.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Comparison {
     /// None: values cannot be compared, grouped, sorted or indexed.
     None,
@@ -150,6 +154,7 @@ impl DataType {
             DataType::Text(Some(_)) => &VARCHAR,
             DataType::Array(element) => DataType::from(*element).definition(),
             DataType::Logical(logical) => logical.definition(),
+            DataType::Record(_) => &pseudo::RECORD_DEFINITION,
         }
     }
 }
@@ -290,23 +295,27 @@ static UUID: TypeDefinition = TypeDefinition {
 
 static JSONB: TypeDefinition = TypeDefinition {
     summary: "a JSON document with sorted, unique keys",
+    array: array(3807, "jsonb[]", "_jsonb"),
     is_json: true,
     ..TypeDefinition::new(DataType::Jsonb, oid::JSONB, "jsonb")
 };
 
 static VECTOR: TypeDefinition = TypeDefinition {
     summary: "a vector of 32-bit floating-point numbers",
+    array: array(16388, "vector[]", "_vector"),
     ..TypeDefinition::new(DataType::Vector(None), oid::VECTOR, "vector")
 };
 
 static GEOMETRY: TypeDefinition = TypeDefinition {
     summary: "a shape in the plane",
+    array: array(16389, "geometry[]", "_geometry"),
     comparison: Comparison::Equality,
     ..TypeDefinition::new(DataType::Geometry(None), oid::GEOMETRY, "geometry")
 };
 
 static GEOGRAPHY: TypeDefinition = TypeDefinition {
     summary: "a shape on the WGS 84 ellipsoid",
+    array: array(16390, "geography[]", "_geography"),
     comparison: Comparison::Equality,
     ..TypeDefinition::new(DataType::Geography(None), oid::GEOGRAPHY, "geography")
 };
@@ -315,6 +324,7 @@ static BPCHAR: TypeDefinition = TypeDefinition {
     catalog_name: "bpchar",
     aliases: &["char"],
     summary: "text that is padded with blanks to a fixed length",
+    array: array(1014, "character[]", "_bpchar"),
     category: "S",
     ..TypeDefinition::new(DataType::Char(CHARACTERS_MAX), oid::BPCHAR, "character")
 };

@@ -5,7 +5,7 @@ use crate::datetime::Interval;
 use crate::failure::Result;
 use crate::numeric::Numeric;
 use crate::simd::distance::bytes_of;
-use crate::value::{ArrayView, DataType, Value};
+use crate::value::{ArrayView, DataType, RecordView, Value};
 
 use super::malformed;
 
@@ -35,6 +35,7 @@ pub enum ValueRef<'a> {
     Geography(&'a [u8]),
     Array(ArrayView<'a>),
     Logical(LogicalValue<&'a str>),
+    Record(RecordView<'a>),
 }
 
 /// The elements of a vector as little-endian bytes without alignment. Compared bit by bit.
@@ -116,6 +117,7 @@ impl<'a> From<&'a Value> for ValueRef<'a> {
             Value::Geography(v) => ValueRef::Geography(v),
             Value::Array(v) => ValueRef::Array(v.view()),
             Value::Logical(v) => ValueRef::Logical(v.borrowed()),
+            Value::Record(v) => ValueRef::Record(v.view()),
         }
     }
 }
@@ -149,6 +151,7 @@ impl<'a> ValueRef<'a> {
             ValueRef::Geography(v) => Value::Geography(v.to_vec()),
             ValueRef::Array(v) => Value::Array(v.to_owned()),
             ValueRef::Logical(v) => v.to_value(),
+            ValueRef::Record(v) => Value::Record(v.to_owned()),
         }
     }
 
@@ -189,6 +192,7 @@ impl<'a> ValueRef<'a> {
             Physical::Geometry => ValueRef::Geometry(bytes),
             Physical::Geography => ValueRef::Geography(bytes),
             Physical::Array(element) => ValueRef::Array(ArrayView::new(element, bytes)?),
+            Physical::Record(of) => RecordView::read(of, bytes)?,
         })
     }
 }

@@ -6,7 +6,7 @@ use crate::sqlstate::SqlState;
 use crate::value::{Array, DataType, Element, Value};
 
 /// Blanks as PostgreSQL has them between elements.
-fn is_blank(c: char) -> bool {
+pub(super) fn is_blank(c: char) -> bool {
     matches!(c, ' ' | '\t' | '\n' | '\r' | '\x0b' | '\x0c')
 }
 
@@ -121,8 +121,7 @@ pub(super) fn format(array: &Array, out: &mut String, show: impl Fn(&Value, &mut
         if at > 0 {
             out.push(',');
         }
-        // Bytes that are no value are shown like NULL: output cannot fail.
-        match array.get(at).unwrap_or(Value::Null) {
+        match array.shown(at) {
             Value::Null => out.push_str("NULL"),
             value => {
                 shown.clear();

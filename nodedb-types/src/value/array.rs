@@ -9,8 +9,9 @@
 //! | … | … | the elements' bytes, each as a row has it ([`crate::row`]), one behind another |
 
 use crate::budget;
-use crate::datatype::LogicalType;
+use crate::datatype::{LogicalType, RowType};
 use crate::failure::{Failure, Result};
+use crate::geo::Kind;
 use crate::row::{self, ValueRef};
 use crate::sqlstate::SqlState;
 use crate::value::{DataType, Value};
@@ -32,7 +33,13 @@ pub enum Element {
     Timestamp,
     TimestampTz,
     Interval,
+    Char(u32),
+    Jsonb,
+    Vector(Option<u16>),
+    Geometry(Option<Kind>),
+    Geography(Option<Kind>),
     Logical(LogicalType),
+    Record(RowType),
 }
 
 macro_rules! elements {
@@ -54,13 +61,7 @@ macro_rules! elements {
                     DataType::Logical(logical) if data_type.definition().array.is_some() => {
                         Element::Logical(logical)
                     }
-                    DataType::Logical(_)
-                    | DataType::Char(_)
-                    | DataType::Jsonb
-                    | DataType::Vector(_)
-                    | DataType::Geometry(_)
-                    | DataType::Geography(_)
-                    | DataType::Array(_) => return None,
+                    DataType::Logical(_) | DataType::Array(_) => return None,
                 })
             }
         }
@@ -69,7 +70,8 @@ macro_rules! elements {
 
 elements! {
     Bool, Int2, Int4, Int8, Float4, Float8, Numeric(size), Text(limit), Bytea, Uuid,
-    Date, Timestamp, TimestampTz, Interval,
+    Date, Timestamp, TimestampTz, Interval, Char(length), Jsonb, Vector(dimensions),
+    Geometry(kind), Geography(kind), Record(row),
 }
 
 /// Set in an element's end when it is NULL.
@@ -161,6 +163,12 @@ impl Array {
             true => Ok(self.view().get(at)?.to_owned()),
             false => Ok(Value::Null),
         }
+    }
+
+    /// The same as it is written out. Bytes that are no value are shown like NULL, because output cannot fail.
+    pub fn shown(&self, at: usize) -> Value {
+        let value = self.get(at).unwrap_or(Value::Null);
+        value.padded(&self.element.into())
     }
 }
 

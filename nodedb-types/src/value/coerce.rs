@@ -35,6 +35,9 @@ impl Value {
             }
             (value, DataType::Text(limit)) => limited(as_text(&value), *limit),
 
+            (Value::Record(record), DataType::Record(to)) => {
+                record.converted(*to, Value::coerce).map(Value::Record)
+            }
             (Value::Logical(value), to) if value.data_type() == *to => Ok(Value::Logical(value)),
             (value @ Value::Logical(_), _) | (value, DataType::Logical(_)) => {
                 match value
@@ -142,14 +145,15 @@ impl Value {
                 | DataType::Vector(_)
                 | DataType::Geometry(_)
                 | DataType::Geography(_)
-                | DataType::Array(_),
+                | DataType::Array(_)
+                | DataType::Record(_),
             ) => Err(mismatch(&value, to)),
         }
     }
 }
 
 fn mismatch(value: &Value, to: &DataType) -> Failure {
-    let from = value.data_type_hint().map_or("unknown", |t| t.plain_name());
+    let from = value.type_name();
     Failure::new(
         SqlState::DatatypeMismatch,
         format!(

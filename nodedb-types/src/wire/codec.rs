@@ -109,6 +109,12 @@ impl Writer {
             }
             Value::Geometry(v) => self.tagged_bytes(17, v),
             Value::Geography(v) => self.tagged_bytes(18, v),
+            // The reader has no definition of the type. It parses the text as the type that it needs.
+            Value::Record(_) => self.as_text(value),
+            Value::Logical(v) if v.data_type().is_enum() => self.as_text(value),
+            Value::Array(v) if DataType::from(v.element()).needs_definition() => {
+                self.as_text(value)
+            }
             Value::Array(v) => {
                 self.u8(19);
                 self.text(&DataType::from(v.element()).spelling());
@@ -119,6 +125,12 @@ impl Writer {
                 self.bytes(&v.send());
             }
         }
+    }
+
+    fn as_text(&mut self, value: &Value) {
+        let mut text = String::new();
+        crate::text::format(value, &mut text);
+        self.tagged_bytes(8, text.as_bytes());
     }
 
     fn tagged(&mut self, tag: u8, bytes: &[u8]) {
@@ -291,18 +303,28 @@ impl<'a> Reader<'a> {
 
     /// Written again, so that the bytes are those of values for certain.
     fn elements(&mut self) -> Result<Array> {
-        let element = DataType::from_spelling(&self.text()?).and_then(Element::of);
+        let element = DataType::from_spelling(&self.text()?);
+        let element = element
+            .filter(|of| !of.needs_definition())
+            .and_then(Element::of);
         let element = element.ok_or_else(|| violation("an array of an unknown type"))?;
         let items = ArrayView::new(element, self.bytes()?).and_then(|array| array.items());
         let items = items.map_err(|_| violation("a malformed array"))?;
-        for item in &items {
-            match item {
-                Value::Text(text) => crate::text::check_text(text)?,
-                Value::Logical(v) => drop(v.logical_type().receive(&v.send())?),
-                _ => {}
+        let checked = |item: Value| match item {
+            Value::Text(ref text) => crate::text::check_text(text).map(|()| item),
+            Value::Logical(v) => v.logical_type().receive(&v.send()),
+            Value::Jsonb(text) => crate::json::canonical(&text).map(Value::Jsonb),
+            Value::Vector(_) | Value::Geometry(_) | Value::Geography(_) => {
+                let mut text = String::new();
+                crate::text::format(&item, &mut text);
+                crate::text::parse(&text, &element.into())
             }
-        }
-        Array::new(element, &items)
+            other => Ok(other),
+        };
+        let items = items
+            .into_iter()
+            .map(|item| checked(item)?.coerce(&element.into()));
+        Array::new(element, &items.collect::<Result<Vec<_>>>()?)
     }
 
     fn ewkb(&mut self) -> Result<Vec<u8>> {

@@ -512,6 +512,7 @@ async fn set_type(
     let mut changed = Collection::clone(collection);
     let column = &mut changed.columns[at];
     let (name, from) = (column.name.clone(), column.data_type);
+    nodedb_query::check_column_type(&name, to)?;
     column.data_type = to;
     pin_default_type(column, from)?;
     create::check_key_types(&changed)?;

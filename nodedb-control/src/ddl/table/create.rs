@@ -175,6 +175,7 @@ pub fn collection_as(
             }
             other => other,
         };
+        nodedb_query::check_column_type(&column.name, column.data_type)?;
     }
     timeseries::apply(&mut collection)?;
     Ok(collection)
@@ -202,6 +203,7 @@ pub(super) fn column(
         key_name: None,
     };
     let column = &mut defined.column;
+    nodedb_query::check_column_type(&column.name, column.data_type)?;
     for clause in &definition.clauses {
         match clause {
             ColumnClause::NotNull => column.not_null = true,

@@ -27,7 +27,15 @@ fn strong_name(e: &ast::Expr) -> Option<String> {
         E::Identifier(ident) => fold_case(ident),
         E::CompoundIdentifier(parts) => fold_case(parts.last()?),
         E::Nested(inner) | E::Collate { expr: inner, .. } => return strong_name(inner),
-        E::CompoundFieldAccess { root, .. } => return strong_name(root),
+        E::CompoundFieldAccess { root, access_chain } => {
+            let field = access_chain.iter().rev().find_map(|step| match step {
+                ast::AccessExpr::Dot(E::Identifier(name)) => Some(fold_case(name)),
+                _ => None,
+            });
+            return field.or_else(|| strong_name(root));
+        }
+        E::QualifiedWildcard(name, _) => schema_and_name(name).ok()?.1,
+        E::Tuple(_) => "row".to_owned(),
         E::Cast { expr, .. } => return strong_name(expr),
         E::Function(f) => schema_and_name(&f.name).ok()?.1,
         E::Case { else_result, .. } => return strong_name(else_result.as_deref()?),
@@ -62,8 +70,14 @@ fn strong_name(e: &ast::Expr) -> Option<String> {
 
 fn type_label(declared: &ast::DataType) -> String {
     match crate::bind::special::data_type(declared) {
-        Ok(data_type) => data_type.catalog_name().to_owned(),
+        Ok(data_type) => data_type.catalog_name().into_owned(),
         Err(_) if matches!(declared, ast::DataType::Interval { .. }) => "interval".to_owned(),
-        Err(_) => declared.to_string().to_lowercase(),
+        Err(_) => match declared {
+            ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {
+                type_label(element)
+            }
+            ast::DataType::Custom(name, _) if let Ok((_, name, _)) = schema_and_name(name) => name,
+            _ => declared.to_string().to_lowercase(),
+        },
     }
 }

@@ -3,7 +3,7 @@
 //! It accepts the documents that `jsonb` accepts, so the cast to `jsonb` cannot fail. A [`Fragment`]
 //! finds members and elements as slices of the text.
 
-use super::{Comparison, TypeDefinition};
+use super::{Comparison, TypeDefinition, array};
 use crate::budget;
 use crate::datatype::{Cast, DataType, Datum, LogicalType, Methods, Storage};
 use crate::failure::{Failure, Result};
@@ -20,6 +20,7 @@ pub const JSON: DataType = DataType::Logical(LOGICAL);
 
 pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
     summary: "a JSON document that keeps its text",
+    array: array(199, "json[]", "_json"),
     comparison: Comparison::None,
     is_json: true,
     methods: Some(&Methods {

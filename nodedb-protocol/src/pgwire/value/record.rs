@@ -1,0 +1,59 @@
+//! The binary form of row values.
+
+use bytes::{BufMut, BytesMut};
+use nodedb_types::datatype::RowType;
+use nodedb_types::value::Record;
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+
+use super::{bad_binary, decode_binary, encode_value};
+
+pub(super) fn encode(out: &mut BytesMut, record: &Record) {
+    out.put_u32(record.fields().len() as u32);
+    record.shown(|_, field, value| {
+        out.put_u32(field.data_type.oid());
+        let at = out.len();
+        out.put_i32(-1);
+        if !value.is_null() {
+            encode_value(out, &value);
+            let length = (out.len() - at - 4) as u32;
+            out[at..at + 4].copy_from_slice(&length.to_be_bytes());
+        }
+    });
+}
+
+/// Fails with 42804 if the fields are not those of the type.
+pub(super) fn decode(mut bytes: &[u8], of: RowType) -> Result<Value> {
+    let Some(fields) = of.fields().filter(|_| !of.is_anonymous()) else {
+        return Err(Failure::unsupported("input of anonymous composite types"));
+    };
+    let bad = || bad_binary(&DataType::Record(of));
+    let word = |bytes: &mut &[u8]| {
+        let taken = bytes.split_off(..4).and_then(|word| word.try_into().ok());
+        taken.map(i32::from_be_bytes).ok_or_else(bad)
+    };
+    let mismatch = |message| Err(Failure::new(SqlState::DatatypeMismatch, message));
+    let (given, expected) = (word(&mut bytes)?, fields.len());
+    if given as usize != expected {
+        return mismatch(format!(
+            "wrong number of columns: {given}, expected {expected}"
+        ));
+    }
+    let mut values = Vec::with_capacity(expected);
+    for field in fields.iter() {
+        let (given, expected) = (word(&mut bytes)? as u32, field.data_type.oid());
+        if DataType::from_oid(given) != DataType::from_oid(expected) {
+            return mismatch(format!("wrong data type: {given}, expected {expected}"));
+        }
+        values.push(match usize::try_from(word(&mut bytes)?) {
+            Ok(length) => {
+                let own = bytes.split_off(..length).ok_or_else(bad)?;
+                decode_binary(own, &field.data_type)?
+            }
+            Err(_) => Value::Null,
+        });
+    }
+    match bytes.is_empty() {
+        true => Record::new(of, &values).map(Value::Record),
+        false => Err(bad()),
+    }
+}

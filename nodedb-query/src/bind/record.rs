@@ -1,0 +1,517 @@
+//! Row values: `ROW(…)`, the whole row of a relation, and access to fields.
+//!
+//! The whole row of a relation on the nullable side of an outer join is NULL where the join found no match. A NOT NULL
+//! column tells that. If the relation has none, it gets a constant column for the purpose, a *marker*.
+
+use std::collections::HashSet;
+
+use nodedb_types::datatype::table::pseudo::RECORD;
+use nodedb_types::datatype::{Field, Pin, RowType};
+use nodedb_types::value::Record;
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use sqlparser::ast;
+use sqlparser::ast::helpers::attached_token::AttachedToken;
+use sqlparser::tokenizer::Span;
+
+use super::name::{NamedRelation, Scope, fold_case, name_parts};
+use super::row::row_of;
+use super::{Binder, type_of};
+use crate::expr::types::{casts_on_assignment, plain};
+use crate::expr::{Expr, Unknown};
+use crate::function::Function;
+use crate::function::record::{FIELD_AT, FIELDS_ARE_NULL, ROW};
+use crate::rel::{ColumnId, JoinKind, Rel};
+
+/// What the binder remembers about row values.
+#[derive(Default)]
+pub(super) struct Rows {
+    /// The definitions of the statement's enums and row types.
+    pub pins: Vec<Pin>,
+    /// The first column of each relation on the nullable side of an outer join.
+    nullable: HashSet<ColumnId>,
+    /// Markers that are not in the plan yet, each with the first column of its relation.
+    markers: Vec<(ColumnId, ColumnId)>,
+    /// Parameters that are text only because they stand in a constructor.
+    open_parameters: HashSet<usize>,
+}
+
+pub(super) fn call(function: &'static Function, arguments: Vec<Expr>, returns: DataType) -> Expr {
+    Expr::Call {
+        function,
+        arguments,
+        returns,
+    }
+}
+
+/// The fields of an expression that is a constructor.
+fn constructed(e: Expr) -> std::result::Result<Vec<Expr>, Expr> {
+    match e {
+        Expr::Call {
+            function,
+            arguments,
+            ..
+        } if std::ptr::eq(function, &ROW) => Ok(arguments),
+        other => Err(other),
+    }
+}
+
+/// The row before the `.*` of `(row).*`.
+pub(super) fn expanded_row(e: &ast::Expr) -> Option<&ast::Expr> {
+    let ast::Expr::CompoundFieldAccess { root, access_chain } = e else {
+        return None;
+    };
+    matches!(
+        access_chain[..],
+        [ast::AccessExpr::Dot(ast::Expr::Wildcard(_))]
+    )
+    .then_some(root)
+}
+
+/// A call in which each argument `t.*` is an expression. `None` if it has no such argument.
+pub(super) fn with_whole_rows(call: &ast::Function) -> Option<ast::Expr> {
+    use ast::{FunctionArg::Unnamed, FunctionArgExpr as Argument, FunctionArguments::List};
+    let is_star = |argument| matches!(argument, &Unnamed(Argument::QualifiedWildcard(_)));
+    if !matches!(&call.args, List(list) if list.args.iter().any(is_star)) {
+        return None;
+    }
+    let mut call = call.clone();
+    if let List(list) = &mut call.args {
+        for argument in &mut list.args {
+            if let Unnamed(Argument::QualifiedWildcard(name)) = argument {
+                let row = ast::Expr::QualifiedWildcard(name.clone(), AttachedToken::empty());
+                *argument = Unnamed(Argument::Expr(row));
+            }
+        }
+    }
+    Some(ast::Expr::Function(call))
+}
+
+/// A field without the digits or length of the expression that it was made of.
+fn field_type(of: DataType) -> DataType {
+    match of {
+        DataType::Numeric(_) | DataType::Text(_) => plain(of),
+        other => other,
+    }
+}
+
+fn fields_of(row: &Expr) -> Option<std::sync::Arc<[Field]>> {
+    match row.data_type() {
+        DataType::Record(of) => of.fields(),
+        _ => None,
+    }
+}
+
+impl Binder<'_> {
+    /// Keeps the definition of a type for as long as the bound statement.
+    pub(super) fn pin_type(&mut self, data_type: DataType) {
+        if let Some(pin) = data_type.pin().filter(|pin| !self.rows.pins.contains(pin)) {
+            nodedb_types::budget::spend(self.rows.pins.len() / 8);
+            self.rows.pins.push(pin);
+        }
+    }
+
+    /// A row of one expression per field. Each is converted as by an assignment.
+    pub(super) fn make_row(&mut self, of: RowType, fields: Vec<Expr>) -> Result<Expr> {
+        self.row_as(RowType::ANY, fields, of, false)
+    }
+
+    fn row_as(
+        &mut self,
+        from: RowType,
+        given: Vec<Expr>,
+        to: RowType,
+        explicit: bool,
+    ) -> Result<Expr> {
+        Record::check_width(from, given.len(), to)?;
+        let returns = DataType::Record(to);
+        self.pin_type(returns);
+        let fields = to.fields().unwrap_or_default();
+        let mut arguments = Vec::with_capacity(given.len());
+        for (e, field) in given.into_iter().zip(fields.iter()) {
+            let fits = match type_of(&e) {
+                Some(_) if explicit => self.check_cast(&e, field.data_type, Span::empty()).is_ok(),
+                Some(of) => self.is_field(&e) || casts_on_assignment(of, field.data_type),
+                None => true,
+            };
+            if !fits {
+                let (from, to) = (DataType::Record(from).name(), returns.name());
+                let (given, wanted) = (e.data_type().plain_name(), field.data_type.plain_name());
+                let column = arguments.len() + 1;
+                let message = format!("cannot cast type {from} to {to}");
+                let detail = format!("Cannot cast type {given} to {wanted} in column {column}.");
+                return Err(Failure::new(SqlState::CannotCoerce, message).with_detail(detail));
+            }
+            arguments.push(self.convert(e, field.data_type, explicit)?);
+        }
+        Ok(call(&ROW, arguments, returns))
+    }
+
+    fn anonymous_row(&mut self, fields: Vec<(String, Expr)>) -> Result<Expr> {
+        let types = fields.iter();
+        let of =
+            RowType::anonymous(types.map(|(name, e)| (name.clone(), field_type(e.data_type()))))?;
+        self.pin_type(DataType::Record(of));
+        let arguments = fields.into_iter().map(|(_, e)| e).collect();
+        Ok(call(&ROW, arguments, DataType::Record(of)))
+    }
+
+    /// `ROW(…)` and `(a, b)`. An item `t.*` or `(row).*` stands for its fields.
+    pub(super) fn row_constructor(&mut self, e: &ast::Expr) -> Result<Expr> {
+        let items = match e {
+            ast::Expr::Function(function) => self.plain_arguments(function)?,
+            ast::Expr::Tuple(items) => items.iter().collect(),
+            _ => return Err(Failure::internal("not a row constructor")),
+        };
+        let mut fields = Vec::with_capacity(items.len());
+        for item in items {
+            if let Some(all) = self.expanded_item(item)? {
+                fields.extend(all.into_iter().map(|(_, e)| e));
+                continue;
+            }
+            let bound = self.expr(item)?;
+            if let Expr::Unknown(Unknown::Parameter(index)) = bound {
+                self.rows.open_parameters.insert(index);
+            }
+            let bound = self.resolve_unknown(bound)?;
+            fields.push(self.as_name(bound)?);
+        }
+        let named = fields.into_iter().zip(1..);
+        self.anonymous_row(named.map(|(e, number)| (format!("f{number}"), e)).collect())
+    }
+
+    /// The fields that `t.*` or `(row).*` stands for in a list. `None` for any other item.
+    pub(super) fn expanded_item(
+        &mut self,
+        item: &ast::Expr,
+    ) -> Result<Option<Vec<(String, Expr)>>> {
+        let row = match (item, expanded_row(item)) {
+            (_, Some(row)) => self.expr(row)?,
+            (ast::Expr::QualifiedWildcard(..), _) => self.expr(item)?,
+            _ => return Ok(None),
+        };
+        self.row_fields(row).map(Some)
+    }
+
+    /// A field of a constructor as it was written: a literal or a parameter has no type again.
+    fn reopened(&mut self, field: Expr) -> Expr {
+        match field {
+            Expr::Constant(Value::Null, DataType::Text(None)) => Expr::Unknown(Unknown::Null),
+            Expr::Constant(Value::Text(text), DataType::Text(None)) => {
+                Expr::Unknown(Unknown::Text(text, 0))
+            }
+            Expr::Parameter(index, _) if self.rows.open_parameters.remove(&index) => {
+                self.parameters[index] = None;
+                Expr::Unknown(Unknown::Parameter(index))
+            }
+            other => other,
+        }
+    }
+
+    /// A row as one of another type.
+    pub(super) fn convert_row(&mut self, e: Expr, to: RowType, explicit: bool) -> Result<Expr> {
+        let from = match e.data_type() {
+            DataType::Record(from) => from,
+            _ => RowType::ANY,
+        };
+        let operand = match constructed(e) {
+            Ok(fields) if to != RowType::ANY => {
+                let fields = fields.into_iter().map(|e| self.reopened(e)).collect();
+                return self.row_as(from, fields, to, explicit);
+            }
+            Ok(fields) => call(&ROW, fields, DataType::Record(from)),
+            Err(other) => other,
+        };
+        if let (Some(fields), true) = (from.fields(), to != RowType::ANY) {
+            // Only for the errors: the cast converts the fields.
+            let null = |field: &Field| Expr::Constant(Value::Null, field.data_type);
+            self.row_as(from, fields.iter().map(null).collect(), to, explicit)?;
+        }
+        Ok(Expr::Cast {
+            operand: Box::new(operand),
+            to: DataType::Record(to),
+            explicit,
+        })
+    }
+
+    /// A constructor that is compared with `other`: its literals take the types of the other's fields.
+    pub(super) fn beside_row(&mut self, e: Expr, other: &Expr) -> Result<Expr> {
+        let (Some(own), Some(others)) = (fields_of(&e), fields_of(other)) else {
+            return Ok(e);
+        };
+        if own.len() != others.len() || e.data_type() == other.data_type() {
+            return Ok(e);
+        }
+        let given = match constructed(e) {
+            Ok(given) => given,
+            Err(e) => return Ok(e),
+        };
+        let mut fields = Vec::with_capacity(given.len());
+        for ((e, own), other) in given.into_iter().zip(own.iter()).zip(others.iter()) {
+            let e = match self.reopened(e) {
+                open @ Expr::Unknown(_) => self.coerce(open, plain(other.data_type))?,
+                typed => typed,
+            };
+            fields.push((own.name.clone(), e));
+        }
+        self.anonymous_row(fields)
+    }
+
+    /// `(row).name`.
+    pub(super) fn row_field(&mut self, row: Expr, name: &str) -> Result<Expr> {
+        let of = row.data_type();
+        let DataType::Record(row_type) = of else {
+            let of = type_of(&row).map_or("unknown".into(), |of| of.plain_name());
+            let message = format!(
+                "column notation .{name} applied to type {of}, which is not a composite type"
+            );
+            return Err(Failure::new(SqlState::WrongObjectType, message));
+        };
+        let fields = row_type.fields().unwrap_or_default();
+        let mut named = (0..fields.len()).filter(|at| fields[*at].name == name);
+        let (code, message) = match (named.next(), named.next()) {
+            (Some(at), None) => return Ok(field_at(row, at, fields[at].data_type)),
+            (Some(_), Some(_)) => (
+                SqlState::AmbiguousColumn,
+                format!("column reference \"{name}\" is ambiguous"),
+            ),
+            (None, _) if row_type.is_anonymous() => (
+                SqlState::UndefinedColumn,
+                format!("could not identify column \"{name}\" in record data type"),
+            ),
+            (None, _) => (
+                SqlState::UndefinedColumn,
+                format!("column \"{name}\" not found in data type {}", of.name()),
+            ),
+        };
+        Err(Failure::new(code, message))
+    }
+
+    /// `(row).*`. As in PostgreSQL, the row is evaluated for each field.
+    pub(super) fn row_fields(&mut self, row: Expr) -> Result<Vec<(String, Expr)>> {
+        let Some(fields) = fields_of(&row) else {
+            let message = match row.data_type() {
+                DataType::Record(_) => "record type has not been registered".to_owned(),
+                other => format!("type {} is not composite", other.plain_name()),
+            };
+            return Err(Failure::new(SqlState::WrongObjectType, message));
+        };
+        let names = fields.iter().map(|field| field.name.clone());
+        let row = match constructed(row) {
+            Ok(given) => return Ok(names.zip(given).collect()),
+            Err(row) => row,
+        };
+        let mut all = Vec::with_capacity(fields.len());
+        for (at, field) in fields.iter().enumerate() {
+            all.push(field_at(self.copy(&row)?, at, field.data_type));
+        }
+        Ok(names.zip(all).collect())
+    }
+
+    /// `IS NULL` or `IS NOT NULL`. A row is NULL if all of its fields are, and not NULL if none is.
+    pub(super) fn null_test(&mut self, e: &ast::Expr, is_null: bool) -> Result<Expr> {
+        if let Some(items) = row_of(e) {
+            return self.row_is_null(&items, !is_null);
+        }
+        let bound = self.expr(e)?;
+        let bound = self.of_any_type(bound)?;
+        Ok(match (bound.data_type(), is_null) {
+            (DataType::Record(_), _) => {
+                let arguments = vec![bound, Expr::bool(is_null)];
+                call(&FIELDS_ARE_NULL, arguments, DataType::Bool)
+            }
+            (_, true) => Expr::IsNull(Box::new(bound)),
+            (_, false) => Expr::IsNull(Box::new(bound)).negate(),
+        })
+    }
+
+    /// `t.*` as a value. `t` may also be a variable.
+    pub(super) fn starred_row(&mut self, name: &ast::ObjectName) -> Result<Expr> {
+        let parts: Vec<ast::Ident> = name_parts(name)?.into_iter().cloned().collect();
+        if let Some(row) = self.whole_row(&parts)? {
+            return Ok(row);
+        }
+        self.column(&parts).map_err(|failure| match failure.code() {
+            SqlState::UndefinedColumn => {
+                let name = parts.last().map(fold_case).unwrap_or_default();
+                let message = format!("missing FROM-clause entry for table \"{name}\"");
+                self.at(
+                    Failure::new(SqlState::UndefinedTable, message),
+                    parts[0].span,
+                )
+            }
+            _ => failure,
+        })
+    }
+
+    /// The row of the relation with this name, if one is in scope.
+    pub(super) fn whole_row(&mut self, parts: &[ast::Ident]) -> Result<Option<Expr>> {
+        let (schema, written) = match parts {
+            [name] => (None, name),
+            [schema, name] => (Some(fold_case(schema)), name),
+            _ => return Ok(None),
+        };
+        let name = fold_case(written);
+        let find = |(depth, scope): (usize, &Scope)| {
+            let mut relations = scope.relations.iter();
+            let found = relations.find(|r| r.is_called(schema.as_deref(), &name));
+            found.map(|relation| (depth, relation.clone()))
+        };
+        let Some((depth, relation)) = self.scopes.iter().rev().enumerate().find_map(find) else {
+            return Ok(None);
+        };
+        // Its value would change with `ADD COLUMN`.
+        if self.defines {
+            let failure = Failure::unsupported("a whole row in the definition of a table");
+            return Err(self.at(failure, written.span));
+        }
+        self.count_expressions(relation.columns.len())?;
+        self.names_all(&relation.columns);
+        self.record_star(&relation.columns);
+        self.note_whole_row(written, &relation);
+        let columns = relation.columns.iter();
+        let fields: Vec<_> = columns
+            .map(|c| (c.name.clone(), self.value_of(c, depth > 0)))
+            .collect();
+        let row = match table_type(&relation)? {
+            Some(of) => self.make_row(of, fields.into_iter().map(|(_, e)| e).collect())?,
+            None => self.anonymous_row(fields)?,
+        };
+        let Some((id, data_type)) = self.match_marker(&relation) else {
+            return Ok(Some(row));
+        };
+        let outer = depth > 0;
+        let marker = Expr::Column {
+            id,
+            data_type,
+            outer,
+        };
+        let data_type = row.data_type();
+        Ok(Some(Expr::Case {
+            branches: vec![(
+                Expr::IsNull(Box::new(marker)),
+                Expr::Constant(Value::Null, data_type),
+            )],
+            otherwise: Box::new(row),
+            data_type,
+        }))
+    }
+
+    /// Notes the relations that a join extends with NULLs.
+    pub(super) fn note_nullable(&mut self, kind: JoinKind, left: &Scope, right: &Scope) {
+        let left = matches!(kind, JoinKind::Right | JoinKind::Full).then_some(left);
+        let right = matches!(kind, JoinKind::Left | JoinKind::Full).then_some(right);
+        let relations = left
+            .into_iter()
+            .chain(right)
+            .flat_map(|side| &side.relations);
+        let first = relations.filter_map(|relation| relation.columns.first());
+        self.rows.nullable.extend(first.map(|column| column.id));
+    }
+
+    /// A column that is NULL exactly where an outer join found no row of the relation. `None` if that cannot happen.
+    fn match_marker(&mut self, relation: &NamedRelation) -> Option<(ColumnId, DataType)> {
+        let first = relation.columns.first()?.id;
+        if !self.rows.nullable.contains(&first) {
+            return None;
+        }
+        let is_not_null = |id| {
+            let scan = relation.scan.as_ref()?;
+            Some(scan.collection.columns[scan.position(id)?].not_null)
+        };
+        if let Some(column) = relation
+            .columns
+            .iter()
+            .find(|c| is_not_null(c.id) == Some(true))
+        {
+            return Some((column.id, column.data_type));
+        }
+        let known = self.rows.markers.iter().find(|(of, _)| *of == first);
+        let marker = known.map(|(_, marker)| *marker).unwrap_or_else(|| {
+            let marker = self.column_id();
+            self.rows.markers.push((first, marker));
+            marker
+        });
+        Some((marker, DataType::Bool))
+    }
+
+    /// Adds the markers that were asked for to the relations of a FROM clause, with its WHERE clause.
+    pub(super) fn add_markers(&mut self, rel: &mut Rel) {
+        match rel {
+            _ if self.rows.markers.is_empty() => {}
+            Rel::Filter { input, .. } if matches!(**input, Rel::Join { .. }) => {
+                self.add_markers(input)
+            }
+            Rel::Join { left, right, .. } => {
+                self.add_markers(left);
+                self.add_markers(right);
+            }
+            relation => {
+                let columns = relation.columns();
+                let is_own =
+                    |(first, _): &mut (ColumnId, ColumnId)| columns.iter().any(|c| c.0 == *first);
+                for (_, marker) in self.rows.markers.extract_if(.., is_own) {
+                    let kept = relation.columns().into_iter();
+                    let kept = kept.map(|(id, data_type)| (id, Expr::column(id, data_type)));
+                    *relation = Rel::Project {
+                        expressions: kept.chain([(marker, Expr::bool(true))]).collect(),
+                        input: Box::new(std::mem::replace(relation, super::set::no_columns())),
+                    };
+                }
+            }
+        }
+    }
+
+    /// Fails if a marker was asked for where none can be added.
+    pub(super) fn check_markers(&self) -> Result<()> {
+        match self.rows.markers.is_empty() {
+            true => Ok(()),
+            false => Err(Failure::unsupported(
+                "the whole row of a relation on the nullable side of an outer join here",
+            )),
+        }
+    }
+
+    /// Turns a relation whose only column is a row, such as a function in FROM, into one with a column for each field.
+    pub(super) fn spread_row(
+        &mut self,
+        rel: Rel,
+        row: Expr,
+    ) -> Result<(Rel, Vec<super::name::NamedColumn>)> {
+        if row.data_type() == RECORD {
+            let message = "a column definition list is required for functions returning \"record\"";
+            return Err(Failure::new(SqlState::SyntaxError, message));
+        }
+        let kept = rel.columns().into_iter();
+        let mut expressions: Vec<_> = kept.map(|(id, of)| (id, Expr::column(id, of))).collect();
+        let mut columns = Vec::new();
+        for (name, e) in self.row_fields(row)? {
+            let (id, data_type) = (self.column_id(), e.data_type());
+            columns.push(super::name::NamedColumn {
+                name,
+                id,
+                data_type,
+            });
+            expressions.push((id, e));
+        }
+        let input = Box::new(rel);
+        Ok((Rel::Project { input, expressions }, columns))
+    }
+}
+
+fn field_at(row: Expr, at: usize, data_type: DataType) -> Expr {
+    match constructed(row) {
+        Ok(mut fields) => fields.swap_remove(at),
+        Err(row) => {
+            let at = Expr::Constant(Value::Int4(at as i32), DataType::Int4);
+            call(&FIELD_AT, vec![row, at], data_type)
+        }
+    }
+}
+
+/// The row type of a table, if a relation has its columns under their own names.
+fn table_type(relation: &NamedRelation) -> Result<Option<RowType>> {
+    let table = relation.scan.as_ref().map(|scan| &scan.collection);
+    let names = || relation.columns.iter().map(|column| &column.name);
+    let table = table.filter(|table| table.shown().map(|(_, column)| &column.name).eq(names()));
+    table.map(|table| RowType::of_table(table)).transpose()
+}

@@ -1,0 +1,177 @@
+//! Functions of row values: the constructor, access to fields, and the forms in a time zone.
+
+use std::cmp::Ordering;
+
+use nodedb_types::datatype::RowType;
+use nodedb_types::datatype::table::json::JSON;
+use nodedb_types::datatype::table::pseudo::RECORD;
+use nodedb_types::datetime::TimeZone;
+use nodedb_types::json::{moment_in, write_fields};
+use nodedb_types::value::{Array, Element, Record};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
+
+use super::compare::{order, require_comparison};
+use super::zone::session;
+use super::{
+    Argument, BOOL, Function, INT4, Kernel, Returns, TEXT, TEXT_TYPE, arguments, row,
+    wrong_arguments,
+};
+
+const ANY_ROW: Argument = Argument::Is(RECORD);
+
+/// A function that only the binder calls, and whose result type it tells.
+pub(super) const fn internal(
+    name: &'static str,
+    arguments: &'static [Argument],
+    kernel: fn(&[Value], &DataType) -> Result<Value>,
+) -> Function {
+    Function::new(name, arguments, Returns::Same, Kernel::Typed(kernel), "")
+}
+
+/// `ROW(…)` and whole rows.
+pub(crate) static ROW: Function = internal("ROW", &[Argument::Any], |values, returns| {
+    let DataType::Record(of) = returns else {
+        return Err(wrong_arguments(values));
+    };
+    Record::new(*of, values).map(Value::Record)
+})
+.variadic()
+.sees_null();
+
+/// The field at a position that counts from 0.
+pub(crate) static FIELD_AT: Function = internal(
+    "row_field",
+    &[ANY_ROW, INT4],
+    |values, _| arguments!(values, Value::Record(row), Value::Int4(at) => row.get(*at as usize)),
+);
+
+/// `IS NULL` of a row if the second argument is true, else `IS NOT NULL`.
+pub(crate) static FIELDS_ARE_NULL: Function =
+    internal("row_is_null", &[ANY_ROW, BOOL], |values, _| match values {
+        [Value::Record(row), Value::Bool(wanted)] => {
+            let fields = row.values()?;
+            Ok(fields.iter().all(|v| v.is_null() == *wanted).into())
+        }
+        [_, wanted] => Ok(wanted.clone()),
+        other => Err(wrong_arguments(other)),
+    })
+    .sees_null();
+
+/// The cast of a row, or of an array of rows, to text in a time zone.
+pub(crate) static TEXT_IN_ZONE: Function =
+    internal("session_row_text", &[Argument::Any, TEXT], |values, _| {
+        arguments!(values, value, Value::Text(zone) => {
+            let mut out = String::new();
+            text::format_in(value, &session(zone)?, &mut out);
+            Ok(Value::Text(out))
+        })
+    });
+
+/// The opposite cast.
+pub(crate) static READ_IN_ZONE: Function =
+    internal("session_row", &[TEXT, TEXT], |values, returns| {
+        arguments!(values, Value::Text(written), Value::Text(zone) => {
+            text::parse_in(written, returns, &session(zone)?)
+        })
+    });
+
+/// A row, or an array of rows, in which each `timestamptz` is replaced by its text in a time zone. The last argument
+/// selects the text that JSON has.
+pub(crate) static SHOWN_IN_ZONE: Function = internal(
+    "session_fields",
+    &[Argument::Any, TEXT, BOOL],
+    |values, _| {
+        arguments!(values, value, Value::Text(zone), Value::Bool(is_json) => {
+            in_zone(value.clone(), &session(zone)?, *is_json)
+        })
+    },
+);
+
+pub(super) static FUNCTIONS: &[Function] = &[
+    row(
+        "row_to_json",
+        &[ANY_ROW],
+        JSON,
+        |v| arguments!(v, Value::Record(row) => to_json(row, false)),
+        "an object with a member for each field",
+    ),
+    row(
+        "row_to_json",
+        &[ANY_ROW, BOOL],
+        JSON,
+        |v| arguments!(v, Value::Record(row), Value::Bool(pretty) => to_json(row, *pretty)),
+        "the same, with a line for each member if true",
+    ),
+];
+
+fn to_json(row: &Record, is_pretty: bool) -> Result<Value> {
+    let mut object = String::new();
+    write_fields(row, if is_pretty { ",\n " } else { "," }, &mut object);
+    text::parse(&object, &JSON)
+}
+
+/// The type of what [`SHOWN_IN_ZONE`] makes of a value.
+pub(crate) fn type_in_zone(of: DataType) -> DataType {
+    match of {
+        _ if !of.has_time_zone() => of,
+        DataType::Record(_) => RECORD,
+        DataType::Array(Element::Record(_)) => DataType::Array(Element::Record(RowType::ANY)),
+        DataType::Array(_) => super::array::TEXTS,
+        _ => TEXT_TYPE,
+    }
+}
+
+fn in_zone(value: Value, zone: &TimeZone, is_json: bool) -> Result<Value> {
+    let each = |values: Vec<Value>| -> Result<Vec<Value>> {
+        let values = values.into_iter();
+        values.map(|value| in_zone(value, zone, is_json)).collect()
+    };
+    let Some(of) = value.data_type_hint().filter(DataType::has_time_zone) else {
+        return Ok(value);
+    };
+    match (&value, type_in_zone(of)) {
+        (Value::Record(row), _) => {
+            let fields = row.fields();
+            let fields = fields.iter();
+            let fields = fields.map(|field| (field.name.clone(), type_in_zone(field.data_type)));
+            Record::anonymous(fields, &each(row.values()?)?).map(Value::Record)
+        }
+        (Value::Array(array), DataType::Array(element)) => {
+            Array::new(element, &each(array.items()?)?).map(Value::Array)
+        }
+        (Value::TimestampTz(micros), _) if is_json => moment_in(*micros, zone).map(Value::Text),
+        _ => {
+            let mut out = String::new();
+            text::format_in(&value, zone, &mut out);
+            Ok(Value::Text(out))
+        }
+    }
+}
+
+/// The order of two rows: by their first fields that differ, NULLs last. Fails with 42804 for rows whose fields have
+/// other types.
+pub(super) fn compared(a: &Record, b: &Record) -> Result<Ordering> {
+    let (left, right) = (a.fields(), b.fields());
+    let mismatch = |message| Err(Failure::new(SqlState::DatatypeMismatch, message));
+    for (at, (l, r)) in left.iter().zip(right.iter()).enumerate() {
+        let [l, r] = [l, r].map(|field| crate::expr::types::plain(field.data_type));
+        if l != r && l.oid() != r.oid() {
+            let (l, r, column) = (l.name(), r.name(), at + 1);
+            return mismatch(format!(
+                "cannot compare dissimilar column types {l} and {r} at record column {column}"
+            ));
+        }
+        require_comparison(l, "an equality operator")?;
+        let ordering = match (a.get(at)?, b.get(at)?) {
+            (a, b) if a.is_null() || b.is_null() => a.is_null().cmp(&b.is_null()),
+            (a, b) => order(&a, &b)?,
+        };
+        if ordering.is_ne() {
+            return Ok(ordering);
+        }
+    }
+    match left.len() == right.len() {
+        true => Ok(Ordering::Equal),
+        false => mismatch("cannot compare record types with different numbers of columns".into()),
+    }
+}

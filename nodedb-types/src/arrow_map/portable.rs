@@ -1,0 +1,54 @@
+//! Columns for other processes, which do not have the definitions of enums and row types.
+//!
+//! An enum value becomes its label, and a row becomes a `json` object. Arrays become arrays of those.
+
+use arrow::array::{Array as ArrowArray, ArrayRef};
+
+use super::{BatchBuilder, value_at};
+use crate::datatype::table::json::JSON;
+use crate::failure::Result;
+use crate::value::{Array, DataType, Element, Value};
+use crate::{json, text};
+
+/// The type that a column has outside of the server.
+pub fn portable_type(data_type: DataType) -> DataType {
+    match data_type {
+        DataType::Record(_) => JSON,
+        DataType::Array(element) => {
+            Element::of(portable_type(element.into())).map_or(data_type, DataType::Array)
+        }
+        _ if data_type.is_enum() => DataType::Text(None),
+        _ => data_type,
+    }
+}
+
+/// A column as one of its [`portable_type`], in the Arrow layout of that type.
+pub fn portable(array: &dyn ArrowArray, data_type: DataType) -> Result<ArrayRef> {
+    let to = portable_type(data_type);
+    let mut builder = BatchBuilder::new(&[(String::new(), to)]);
+    for row in 0..array.len() {
+        let value = value_at(array, row, &data_type)?;
+        match data_type.needs_definition() {
+            true => builder.push_value(0, &converted(value, to)?)?,
+            false => builder.push_value(0, &value)?,
+        }
+        builder.end_row();
+    }
+    Ok(builder.finish()?.column(0).clone())
+}
+
+fn converted(value: Value, to: DataType) -> Result<Value> {
+    match (value, to) {
+        (row @ Value::Record(_), _) => {
+            let mut object = String::new();
+            json::write_text(&row, &mut object);
+            text::parse(&object, &to)
+        }
+        (Value::Array(array), DataType::Array(element)) => {
+            let items = array.items()?.into_iter();
+            let items = items.map(|item| converted(item, element.into()));
+            Array::new(element, &items.collect::<Result<Vec<_>>>()?).map(Value::Array)
+        }
+        (other, _) => other.coerce(&to),
+    }
+}

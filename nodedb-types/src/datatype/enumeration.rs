@@ -1,0 +1,203 @@
+//! Enums: logical types whose values are numbers with a label each.
+//!
+//! The numbers ascend in the order of the labels and have wide gaps. A new label takes a number in a gap, so stored
+//! values and indexes never change, and a core sorts them as any `int8`.
+
+use std::hash::{Hash, Hasher};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use super::registry::{self, Body, Handle, Pin};
+use super::{DataType, Datum, LogicalType, Storage};
+use crate::failure::{Failure, Result};
+use crate::limits::{ENUM_LABELS_MAX, NAME_BYTES_MAX};
+use crate::name::RelationName;
+use crate::sqlstate::SqlState;
+use crate::value::Value;
+
+/// Between the numbers of labels that are added at either end.
+const GAP: i64 = 1 << 48;
+/// A label between two others is at most so far from the first. Labels are mostly added one after the other, and this
+/// leaves room for thousands of them.
+const INNER_GAP: i64 = 1 << 36;
+
+/// Finds the labels of an enum. All versions of an enum are the same type, so any two compare equal.
+#[derive(Clone, Copy, Eq, Debug)]
+pub struct Version(pub(super) Handle);
+
+impl PartialEq for Version {
+    fn eq(&self, _: &Version) -> bool {
+        true
+    }
+}
+
+impl Hash for Version {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Label {
+    /// The stored value.
+    pub number: i64,
+    pub text: Arc<str>,
+}
+
+#[derive(Debug)]
+pub(super) struct Labels {
+    /// By number.
+    all: Arc<[Label]>,
+    /// Positions in `all`, by text.
+    by_text: Vec<usize>,
+    /// Those of the newest version of the type. A statement can read a row that was written after it was bound.
+    newest: Arc<RwLock<Arc<[Label]>>>,
+}
+
+impl Labels {
+    pub(super) fn bytes(&self) -> usize {
+        self.all.len() * (size_of::<Label>() + size_of::<usize>() + NAME_BYTES_MAX)
+    }
+}
+
+/// One version of an enum type.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Enum(Pin);
+
+impl Enum {
+    /// `labels` are in the order of their numbers.
+    pub fn new(oid: u32, name: RelationName, labels: Vec<Label>) -> Enum {
+        Enum::registered(oid, name, labels.into(), Arc::default())
+    }
+
+    fn registered(
+        oid: u32,
+        name: RelationName,
+        all: Arc<[Label]>,
+        newest: Arc<RwLock<Arc<[Label]>>>,
+    ) -> Enum {
+        let mut by_text: Vec<usize> = (0..all.len()).collect();
+        by_text.sort_by_key(|at| &all[*at].text);
+        *newest.write().unwrap_or_else(PoisonError::into_inner) = all.clone();
+        let labels = Labels {
+            all,
+            by_text,
+            newest,
+        };
+        Enum(registry::register(oid, Some(name), Body::Enum(labels)))
+    }
+
+    /// The next version of the type.
+    #[must_use]
+    pub fn changed(&self, name: RelationName, labels: Vec<Label>) -> Enum {
+        let newest = self.own().newest.clone();
+        Enum::registered(self.0.0.oid, name, labels.into(), newest)
+    }
+
+    /// The enum behind a type. `None` for other types, and if it is not linked to its definition.
+    pub fn of(data_type: DataType) -> Option<Enum> {
+        match data_type {
+            DataType::Logical(_) => data_type.pin().map(Enum),
+            _ => None,
+        }
+    }
+
+    fn own(&self) -> &Labels {
+        match &self.0.0.body {
+            Body::Enum(labels) => labels,
+            Body::Row(_) => unreachable!("the handle of an enum has labels"),
+        }
+    }
+
+    fn logical_type(&self) -> LogicalType {
+        LogicalType {
+            oid: self.0.0.oid,
+            storage: Storage::Enum(Version(self.0.0.handle)),
+        }
+    }
+
+    pub fn data_type(&self) -> DataType {
+        DataType::Logical(self.logical_type())
+    }
+
+    /// In their order.
+    pub fn labels(&self) -> &[Label] {
+        &self.own().all
+    }
+
+    pub fn value(&self, label: &Label) -> Value {
+        self.logical_type().value(Datum::Int8(label.number))
+    }
+
+    /// The position of a label in [`Enum::labels`].
+    pub fn position(&self, text: &str) -> Option<usize> {
+        let Labels { all, by_text, .. } = self.own();
+        let found = by_text.binary_search_by(|at| (*all[*at].text).cmp(text));
+        found.ok().map(|at| by_text[at])
+    }
+
+    /// Reads a label. 22P02 if the type has no such label.
+    pub(super) fn input(&self, text: &str) -> Result<Value> {
+        let Some(at) = self.position(text) else {
+            let name = self.data_type().name();
+            let message = format!("invalid input value for enum {name}: \"{text}\"");
+            return Err(Failure::new(SqlState::InvalidTextRepresentation, message));
+        };
+        Ok(self.value(&self.labels()[at]))
+    }
+
+    /// The label of a stored value.
+    pub(super) fn text(&self, number: i64) -> Option<Arc<str>> {
+        let find = |labels: &[Label]| {
+            let at = labels.binary_search_by_key(&number, |label| label.number);
+            at.ok().map(|at| labels[at].text.clone())
+        };
+        let newest = &self.own().newest;
+        find(self.labels()).or_else(|| find(&newest.read().unwrap_or_else(PoisonError::into_inner)))
+    }
+}
+
+impl Label {
+    /// Fails with 42602 for a text that is too long for a label.
+    pub fn check(text: &str) -> Result<()> {
+        if text.len() <= NAME_BYTES_MAX {
+            return Ok(());
+        }
+        let message = format!("invalid enum label \"{text}\"");
+        let detail = format!("Labels must be {NAME_BYTES_MAX} bytes or less.");
+        Err(Failure::new(SqlState::InvalidName, message).with_detail(detail))
+    }
+
+    /// Inserts a label at a position. Fails with 54000 if there are too many, or if its neighbours leave no number.
+    pub fn insert(labels: &mut Vec<Label>, at: usize, text: &str) -> Result<()> {
+        Label::check(text)?;
+        if labels.len() >= ENUM_LABELS_MAX {
+            let message = format!("an enum can have at most {ENUM_LABELS_MAX} labels");
+            return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
+        }
+        let before = at.checked_sub(1).map(|at| labels[at].number);
+        let number = match (before, labels.get(at).map(|label| label.number)) {
+            (None, None) => 0,
+            (Some(last), None) => last + GAP,
+            (None, Some(first)) => first - GAP,
+            (Some(low), Some(high)) if high - low > 1 => low + INNER_GAP.min((high - low) / 2),
+            _ => {
+                let message = "too many enum labels were added at this position";
+                return Err(Failure::new(SqlState::ProgramLimitExceeded, message)
+                    .with_hint("Create a new type with all labels, and convert the columns."));
+            }
+        };
+        let text = text.into();
+        labels.insert(at, Label { number, text });
+        Ok(())
+    }
+}
+
+impl LogicalType {
+    /// An enum as cores and stored rows know it: without its labels.
+    pub fn unlinked_enum(oid: u32) -> LogicalType {
+        LogicalType {
+            oid,
+            storage: Storage::Enum(Version(Handle::NONE)),
+        }
+    }
+}
+
+const _: () = assert!((ENUM_LABELS_MAX as i64) < i64::MAX / GAP);

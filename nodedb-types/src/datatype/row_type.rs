@@ -1,0 +1,237 @@
+//! Row types: composite types, the rows of tables and views, and anonymous rows.
+
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+use super::registry::{self, Body, Handle, Pin};
+use super::{Comparison, DataType, oid};
+use crate::failure::{Failure, Result};
+use crate::limits::{ROW_DEPTH_MAX, SELECT_LIST_MAX};
+use crate::name::RelationName;
+use crate::schema::{Collection, View};
+use crate::sqlstate::SqlState;
+
+/// The type of a row value.
+///
+/// All versions of a composite type are equal, because they read each other's values. Other row types are equal if they
+/// have the same name and fields.
+#[derive(Clone, Copy, Debug)]
+pub struct RowType {
+    oid: u32,
+    pub(super) handle: Handle,
+    is_composite: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Field {
+    pub name: String,
+    pub data_type: DataType,
+    /// Its position in the bytes of a value. A dropped attribute of a composite type leaves a gap.
+    pub slot: usize,
+}
+
+/// The fields of a row type, and what follows from them.
+#[derive(Debug)]
+pub(super) struct Fields {
+    all: Arc<[Field]>,
+    /// The definitions of the fields' types.
+    nested: Vec<Pin>,
+    comparison: Comparison,
+    has_time_zone: bool,
+    /// Levels of rows and arrays, at least 1. `None` if it has a field of type `record`, whose values may differ in this.
+    depth: Option<usize>,
+}
+
+impl PartialEq for Fields {
+    fn eq(&self, other: &Fields) -> bool {
+        self.all == other.all && self.nested == other.nested
+    }
+}
+
+impl Hash for Fields {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.all.hash(state);
+        self.nested.iter().for_each(|pin| pin.0.handle.hash(state));
+    }
+}
+
+impl Fields {
+    fn new(all: Vec<Field>) -> Result<Fields> {
+        if all.len() > SELECT_LIST_MAX {
+            let message = format!("ROW expressions can have at most {SELECT_LIST_MAX} entries");
+            return Err(Failure::new(SqlState::TooManyColumns, message));
+        }
+        let types = || all.iter().map(|field| field.data_type);
+        let depth = types().try_fold(1, |most, of| Some(most.max(1 + of.depth()?)));
+        if depth.is_some_and(|depth| depth > ROW_DEPTH_MAX) {
+            return Err(too_deep());
+        }
+        let comparison = types().map(|of| of.comparison()).min();
+        Ok(Fields {
+            nested: types().filter_map(|of| of.pin()).collect(),
+            comparison: comparison.unwrap_or(Comparison::Order),
+            has_time_zone: types().any(|of| of.has_time_zone()),
+            depth,
+            all: all.into(),
+        })
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        let each = self.all.iter();
+        each.map(|field| size_of::<Field>() + field.name.len())
+            .sum()
+    }
+}
+
+pub(crate) fn too_deep() -> Failure {
+    let message = format!("rows can be nested at most {ROW_DEPTH_MAX} levels deep");
+    Failure::new(SqlState::StatementTooComplex, message)
+}
+
+impl PartialEq for RowType {
+    fn eq(&self, other: &RowType) -> bool {
+        self.identity() == other.identity()
+    }
+}
+
+impl Eq for RowType {}
+
+impl Hash for RowType {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.identity().hash(state);
+    }
+}
+
+fn in_order(fields: impl IntoIterator<Item = (String, DataType)>) -> Vec<Field> {
+    let field = |(slot, (name, data_type))| Field {
+        name,
+        data_type,
+        slot,
+    };
+    fields.into_iter().enumerate().map(field).collect()
+}
+
+impl RowType {
+    /// The pseudo-type `record`. Each of its values has a type of its own.
+    pub const ANY: RowType = RowType {
+        oid: oid::RECORD,
+        handle: Handle::NONE,
+        is_composite: false,
+    };
+
+    fn identity(&self) -> (u32, Handle) {
+        match self.is_composite {
+            true => (self.oid, Handle::NONE),
+            false => (self.oid, self.handle),
+        }
+    }
+
+    fn registered(oid: u32, name: Option<&RelationName>, fields: Vec<Field>) -> Result<RowType> {
+        let pin = registry::register(oid, name.cloned(), Body::Row(Fields::new(fields)?));
+        Ok(RowType::of_pin(&pin))
+    }
+
+    fn of_pin(pin: &Pin) -> RowType {
+        RowType {
+            oid: pin.0.oid,
+            handle: pin.0.handle,
+            is_composite: false,
+        }
+    }
+
+    /// A type without a name. Fails with 54011 for too many fields, and with 54001 if rows are nested too deeply.
+    pub fn anonymous(fields: impl IntoIterator<Item = (String, DataType)>) -> Result<RowType> {
+        RowType::registered(oid::RECORD, None, in_order(fields))
+    }
+
+    /// The visible columns of a table.
+    pub fn of_table(table: &Collection) -> Result<RowType> {
+        let columns = table.shown().map(|(_, c)| (c.name.clone(), c.data_type));
+        RowType::registered(oid::of_type(table.id), Some(&table.name), in_order(columns))
+    }
+
+    pub fn of_view(view: &View) -> Result<RowType> {
+        let fields = in_order(view.columns.iter().cloned());
+        RowType::registered(oid::of_type(view.id), Some(&view.name), fields)
+    }
+
+    /// One version of a composite type. The slots of `fields` ascend.
+    pub fn composite(oid: u32, name: &RelationName, fields: Vec<Field>) -> Result<RowType> {
+        Ok(RowType {
+            is_composite: true,
+            ..RowType::registered(oid, Some(name), fields)?
+        })
+    }
+
+    /// A composite type as cores and stored rows know it: without its fields.
+    pub fn unlinked(oid: u32) -> RowType {
+        RowType {
+            oid,
+            handle: Handle::NONE,
+            is_composite: true,
+        }
+    }
+
+    pub fn oid(self) -> u32 {
+        self.oid
+    }
+
+    /// Whether `CREATE TYPE` has made it. Only values of such row types are stored.
+    pub fn is_composite(self) -> bool {
+        self.is_composite
+    }
+
+    /// Whether it is shown as `record`.
+    pub fn is_anonymous(self) -> bool {
+        self.oid == oid::RECORD
+    }
+
+    /// `None` for [`RowType::ANY`].
+    pub fn fields(self) -> Option<Arc<[Field]>> {
+        self.read(|fields| fields.all.clone())
+    }
+
+    fn read<T>(self, read: impl FnOnce(&Fields) -> T) -> Option<T> {
+        Some(read(registry::find(self.handle)?.row()?))
+    }
+
+    pub(super) fn comparison(self) -> Comparison {
+        let known = self.read(|fields| fields.comparison);
+        known.unwrap_or(Comparison::Order)
+    }
+
+    pub(super) fn has_time_zone(self) -> bool {
+        self.read(|fields| fields.has_time_zone).unwrap_or(true)
+    }
+
+    pub(super) fn depth(self) -> Option<usize> {
+        self.read(|fields| fields.depth)?
+    }
+
+    /// What precedes a value of this type where the declared type is [`RowType::ANY`].
+    pub(crate) fn tag(self) -> [u8; 5] {
+        let [a, b, c, d] = self.handle.0.to_le_bytes();
+        [a, b, c, d, u8::from(self.is_composite)]
+    }
+
+    pub(crate) fn from_tag([a, b, c, d, is_composite]: [u8; 5]) -> Option<RowType> {
+        let pin = registry::find(Handle(u32::from_le_bytes([a, b, c, d])))?;
+        pin.row().map(|_| RowType {
+            is_composite: is_composite != 0,
+            ..RowType::of_pin(&pin)
+        })
+    }
+}
+
+impl Pin {
+    fn row(&self) -> Option<&Fields> {
+        match &self.0.body {
+            Body::Row(fields) => Some(fields),
+            Body::Enum(_) => None,
+        }
+    }
+
+    pub(crate) fn fields(&self) -> Option<&Arc<[Field]>> {
+        self.row().map(|fields| &fields.all)
+    }
+}

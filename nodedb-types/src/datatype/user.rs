@@ -1,0 +1,120 @@
+//! What a `DataType` says about enums and row types, alone or as the elements of an array.
+
+use super::registry::{self, Handle, Pin};
+use super::{Comparison, DataType, LogicalType, Storage};
+use crate::name::{PUBLIC, RelationName};
+use crate::quote::quoted;
+use crate::value::Element;
+
+impl DataType {
+    /// The type of an array's elements. Any other type is returned as it is.
+    pub fn element_or_self(&self) -> DataType {
+        match *self {
+            DataType::Array(element) => element.into(),
+            other => other,
+        }
+    }
+
+    pub fn is_enum(&self) -> bool {
+        matches!(self, DataType::Logical(logical) if logical.is_enum())
+    }
+
+    /// Whether it is an enum, a row type or an array of those. Other processes cannot read the Arrow form of its values.
+    pub fn needs_definition(&self) -> bool {
+        let own = self.element_or_self();
+        own.is_enum() || matches!(own, DataType::Record(_))
+    }
+
+    /// Whether it is `void`, `trigger`, `record` or an array of records. No column has such a type.
+    pub fn is_pseudo(&self) -> bool {
+        match self.element_or_self() {
+            DataType::Record(row) => row.is_anonymous(),
+            other => other.definition().category == "P",
+        }
+    }
+
+    /// The OID of the enum or named row type that this is, or is an array of.
+    pub fn user_oid(&self) -> Option<u32> {
+        match self.element_or_self() {
+            DataType::Logical(logical) if logical.is_enum() => Some(logical.oid),
+            DataType::Record(row) if !row.is_anonymous() => Some(row.oid()),
+            _ => None,
+        }
+    }
+
+    /// The name of that type.
+    pub fn user_name(&self) -> Option<RelationName> {
+        self.pin()?.0.name.clone()
+    }
+
+    /// Keeps its definition alive. `None` for a type that has none.
+    pub fn pin(&self) -> Option<Pin> {
+        registry::find(self.handle())
+    }
+
+    fn handle(&self) -> Handle {
+        match self.element_or_self() {
+            DataType::Logical(LogicalType {
+                storage: Storage::Enum(version),
+                ..
+            }) => version.0,
+            DataType::Record(row) => row.handle,
+            _ => Handle::NONE,
+        }
+    }
+
+    /// The same type with the definition that `find` returns for its [`DataType::user_oid`]. `None` if that changes
+    /// nothing.
+    pub fn linked(&self, find: impl FnOnce(u32) -> Option<DataType>) -> Option<DataType> {
+        let found = find(self.user_oid()?).filter(|found| found.handle() != self.handle())?;
+        match self {
+            DataType::Array(_) => Element::of(found).map(DataType::Array),
+            _ => Some(found),
+        }
+    }
+
+    /// The name of an enum or a named row type as SQL, with its schema unless that is `public`.
+    pub(super) fn written_user_name(&self) -> Option<String> {
+        let oid = self.user_oid()?;
+        Some(match self.user_name() {
+            Some(name) if name.schema() == PUBLIC || name.is_temporary() => quoted(&name),
+            Some(name) => [quoted(name.schema()), quoted(&name)].join("."),
+            None => oid.to_string(),
+        })
+    }
+
+    /// The name as SQL that means this type under any search path.
+    pub fn sql_name(&self) -> String {
+        match self.user_name() {
+            Some(name) if name.schema() == PUBLIC || name.is_temporary() => {
+                [quoted(name.schema()), self.name()].join(".")
+            }
+            _ => self.name(),
+        }
+    }
+
+    /// The comparison operators of the type. A row has those that all of its fields have.
+    pub fn comparison(&self) -> Comparison {
+        match self.element_or_self() {
+            DataType::Record(row) => row.comparison(),
+            other => other.definition().comparison,
+        }
+    }
+
+    /// Whether the text form of a value can depend on the session's time zone.
+    pub fn has_time_zone(&self) -> bool {
+        match self.element_or_self() {
+            DataType::Record(row) => row.has_time_zone(),
+            other => other == DataType::TimestampTz,
+        }
+    }
+
+    /// Levels of rows and arrays in a value. `None` if only the value tells.
+    pub(crate) fn depth(&self) -> Option<usize> {
+        match *self {
+            DataType::Record(row) => row.depth(),
+            DataType::Array(element) => Some(1 + DataType::from(element).depth()?),
+            _ => Some(0),
+        }
+    }
+}

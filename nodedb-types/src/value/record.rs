@@ -1,0 +1,233 @@
+//! Row values.
+//!
+//! A [`Record`] keeps its fields as an encoded row ([`crate::row`]), each at the slot that its type gives. Slots beyond
+//! the encoded ones are NULL, so `ADD ATTRIBUTE` changes no stored value.
+//!
+//! Where the declared type is `record`, five bytes before the row identify the value's own type. They are valid in this
+//! process only. No column and no parameter of the native protocol has that type.
+
+use std::sync::Arc;
+
+use crate::budget;
+use crate::datatype::{Field, Pin, RowType, too_deep};
+use crate::failure::{Failure, Result};
+use crate::limits::{ROW_DEPTH_MAX, STATEMENT_BYTES_MAX};
+use crate::row::{self, RowView, ValueRef};
+use crate::sqlstate::SqlState;
+use crate::value::{DataType, Value};
+
+/// A row value with bytes of its own.
+#[derive(Clone, Debug)]
+pub struct Record {
+    of: RowType,
+    bytes: Box<[u8]>,
+    /// `None` on a core, which copies values without looking into them.
+    definition: Option<Pin>,
+}
+
+/// A row value whose bytes are somewhere else.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct RecordView<'a> {
+    of: RowType,
+    bytes: &'a [u8],
+}
+
+impl PartialEq for Record {
+    fn eq(&self, other: &Record) -> bool {
+        self.view() == other.view()
+    }
+}
+
+fn undefined() -> Failure {
+    Failure::internal("a row value without the definition of its type")
+}
+
+impl Record {
+    /// Of one value per field, each NULL or of the field's type already. XX000 for others, 54001 and 54000 for rows
+    /// that are nested too deeply, or too large for their depth.
+    pub fn new(of: RowType, values: &[Value]) -> Result<Record> {
+        let definition = DataType::Record(of).pin();
+        let fields = definition.as_ref().and_then(Pin::fields);
+        let fields = fields.ok_or_else(undefined)?;
+        if fields.len() != values.len() {
+            return Err(Failure::internal(
+                "a row value with other fields than its type",
+            ));
+        }
+        let mut data = Vec::new();
+        let mut ranges = vec![None; fields.last().map_or(0, |last| last.slot + 1)];
+        for (field, value) in fields.iter().zip(values).filter(|(_, v)| !v.is_null()) {
+            budget::tick();
+            let start = data.len();
+            row::append(value, &field.data_type, &mut data)?;
+            ranges[field.slot] = Some(start..data.len());
+        }
+        let depth = match DataType::Record(of).depth() {
+            Some(depth) => depth,
+            None => 1 + deepest(values)?,
+        };
+        if depth > ROW_DEPTH_MAX {
+            return Err(too_deep());
+        }
+        // Each level can double the quotes in the text form.
+        if data.len() + ranges.len() > STATEMENT_BYTES_MAX >> (depth - 1) {
+            let message = "row value is too large";
+            return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
+        }
+        let cells = ranges.into_iter().map(|range| Some(&data[range?]));
+        let bytes = row::of_cells(&cells.collect::<Vec<_>>())?.into();
+        Ok(Record {
+            of,
+            bytes,
+            definition,
+        })
+    }
+
+    /// [`Record::new`] with a type that has no name.
+    pub fn anonymous(
+        fields: impl IntoIterator<Item = (String, DataType)>,
+        values: &[Value],
+    ) -> Result<Record> {
+        Record::new(RowType::anonymous(fields)?, values)
+    }
+
+    /// Never [`RowType::ANY`].
+    pub fn row_type(&self) -> RowType {
+        self.of
+    }
+
+    /// Panics for a value that was decoded with a type that is not linked to the catalog.
+    pub fn fields(&self) -> Arc<[Field]> {
+        let fields = self.own_fields();
+        fields.expect("the type of a row value is linked").clone()
+    }
+
+    fn own_fields(&self) -> Result<&Arc<[Field]>> {
+        let fields = self.definition.as_ref().and_then(Pin::fields);
+        fields.ok_or_else(undefined)
+    }
+
+    /// The position of the first field with this name.
+    pub fn position(&self, name: &str) -> Option<usize> {
+        let fields = self.own_fields().ok()?;
+        fields.iter().position(|field| field.name == name)
+    }
+
+    /// The field at a position that counts from 0.
+    pub fn get(&self, at: usize) -> Result<Value> {
+        let field = self.own_fields()?.get(at).ok_or_else(undefined)?;
+        let value = RowView::new(&self.bytes)?.column(field.slot, &field.data_type)?;
+        Ok(value.to_owned())
+    }
+
+    /// One value per field.
+    pub fn values(&self) -> Result<Vec<Value>> {
+        let (fields, row) = (self.own_fields()?, RowView::new(&self.bytes)?);
+        budget::spend(fields.len());
+        let value = |field: &Field| Ok(row.column(field.slot, &field.data_type)?.to_owned());
+        fields.iter().map(value).collect()
+    }
+
+    /// Each field with its value as it is written out: `char(n)` has its blanks. Bytes that are no value are shown like
+    /// NULL, because output cannot fail.
+    pub fn shown(&self, mut show: impl FnMut(usize, &Field, Value)) {
+        for (at, field) in self.fields().iter().enumerate() {
+            let value = self.get(at).unwrap_or(Value::Null);
+            show(at, field, value.padded(&field.data_type));
+        }
+    }
+
+    /// A copy in which one field has another value.
+    pub fn with(&self, at: usize, value: Value) -> Result<Record> {
+        let mut values = self.values()?;
+        *values.get_mut(at).ok_or_else(undefined)? = value;
+        Record::new(self.of, &values)
+    }
+
+    /// The same fields as a row of another type, by position. 42846 for another number of fields.
+    pub fn converted(
+        self,
+        to: RowType,
+        convert: impl Fn(Value, &DataType) -> Result<Value>,
+    ) -> Result<Record> {
+        if to == RowType::ANY || to == self.of {
+            return Ok(self);
+        }
+        let (values, fields) = (self.values()?, to.fields().ok_or_else(undefined)?);
+        Record::check_width(self.of, values.len(), to)?;
+        let pairs = values.into_iter().zip(fields.iter());
+        let values = pairs.map(|(value, field)| convert(value, &field.data_type));
+        Record::new(to, &values.collect::<Result<Vec<_>>>()?)
+    }
+
+    /// Fails with 42846 unless `to` has `given` fields.
+    pub fn check_width(from: RowType, given: usize, to: RowType) -> Result<()> {
+        let detail = match to.fields().map(|fields| given.cmp(&fields.len())) {
+            Some(std::cmp::Ordering::Less) => "Input has too few columns.",
+            Some(std::cmp::Ordering::Greater) => "Input has too many columns.",
+            _ => return Ok(()),
+        };
+        let [from, to] = [from, to].map(|of| DataType::Record(of).name());
+        let message = format!("cannot cast type {from} to {to}");
+        Err(Failure::new(SqlState::CannotCoerce, message).with_detail(detail))
+    }
+
+    pub fn view(&self) -> RecordView<'_> {
+        RecordView {
+            of: self.of,
+            bytes: &self.bytes,
+        }
+    }
+
+    /// The encoded row.
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// Levels of rows and arrays in the deepest of these values.
+fn deepest(values: &[Value]) -> Result<usize> {
+    values.iter().try_fold(0, |most, value| {
+        let depth = match (value.data_type_hint().map(|of| of.depth()), value) {
+            (Some(Some(depth)), _) => depth,
+            (_, Value::Record(record)) => 1 + deepest(&record.values()?)?,
+            (_, Value::Array(array)) => 1 + deepest(&array.items()?)?,
+            _ => 0,
+        };
+        Ok(most.max(depth))
+    })
+}
+
+impl<'a> RecordView<'a> {
+    /// From the bytes of a value whose declared type is `declared`.
+    pub(crate) fn read(declared: RowType, bytes: &'a [u8]) -> Result<ValueRef<'a>> {
+        let (of, bytes) = match bytes.split_first_chunk() {
+            _ if declared != RowType::ANY => (declared, bytes),
+            Some((tag, rest)) => (RowType::from_tag(*tag).ok_or_else(undefined)?, rest),
+            None => return Err(row::malformed("a record without its type")),
+        };
+        RowView::new(bytes)?;
+        Ok(ValueRef::Record(RecordView { of, bytes }))
+    }
+
+    /// Whether it can stand where the declared type is `declared`.
+    pub(crate) fn fits(&self, declared: RowType) -> bool {
+        declared == self.of || declared == RowType::ANY
+    }
+
+    /// Appends what [`RecordView::read`] reads.
+    pub(crate) fn write(&self, declared: RowType, out: &mut Vec<u8>) {
+        if declared == RowType::ANY {
+            out.extend(self.of.tag());
+        }
+        out.extend(self.bytes);
+    }
+
+    pub fn to_owned(&self) -> Record {
+        Record {
+            of: self.of,
+            bytes: self.bytes.into(),
+            definition: DataType::Record(self.of).pin(),
+        }
+    }
+}
