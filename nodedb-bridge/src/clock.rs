@@ -18,6 +18,10 @@ use nodedb_types::CommitTs;
 pub trait TimeSource: Send + Sync {
     /// Milliseconds since the Unix epoch.
     fn unix_ms(&self) -> u64;
+    /// Microseconds since the Unix epoch.
+    fn unix_us(&self) -> i64 {
+        self.unix_ms() as i64 * 1000
+    }
     /// Nanoseconds of a clock that never goes back, from an arbitrary start.
     fn monotonic_ns(&self) -> u64;
 }

@@ -139,6 +139,9 @@ pub trait Sessions: Send + Sync {
     fn notification_queue_usage(&self) -> f64 {
         0.0
     }
+
+    /// The node's clock, in microseconds since 1970.
+    fn now_us(&self) -> i64;
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

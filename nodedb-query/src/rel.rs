@@ -188,7 +188,7 @@ impl Scan {
     /// tell.
     pub(crate) fn visible(&self) -> Vec<(ColumnId, DataType)> {
         let own = self.columns.iter().zip(&self.collection.columns);
-        let own = own.map(|(id, c)| (*id, c.data_type));
+        let own = own.map(|(id, c)| (*id, c.data_type.unrounded()));
         let identity = self.identity.into_iter().zip([
             DataType::Int8,
             DataType::Int8,
@@ -601,7 +601,7 @@ impl Rel {
         match self {
             Rel::Scan(scan) => {
                 let own = scan.columns.iter().zip(&scan.collection.columns);
-                own.map(|(id, c)| (*id, c.data_type)).collect()
+                own.map(|(id, c)| (*id, c.data_type.unrounded())).collect()
             }
             Rel::Virtual { table, columns } => {
                 let types = table.table.columns();

@@ -783,7 +783,7 @@ pub(crate) fn merge_keys(
                 };
                 MergeKey {
                     column: place(OutputColumn::Column(*column)),
-                    data_type: scan.collection.columns[*column].data_type,
+                    data_type: scan.collection.columns[*column].data_type.unrounded(),
                     descending: order.descending,
                     nulls_first: order.nulls_first,
                 }

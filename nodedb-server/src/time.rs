@@ -25,10 +25,14 @@ impl Default for MachineTime {
 
 impl TimeSource for MachineTime {
     fn unix_ms(&self) -> u64 {
+        self.unix_us() as u64 / 1000
+    }
+
+    fn unix_us(&self) -> i64 {
         // A clock before 1970 counts as 1970; the commit clock stays monotone regardless.
         SystemTime::now()
             .duration_since(UNIX_EPOCH)
-            .map_or(0, |d| d.as_millis() as u64)
+            .map_or(0, |d| d.as_micros() as i64)
     }
 
     fn monotonic_ns(&self) -> u64 {

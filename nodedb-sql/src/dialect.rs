@@ -32,6 +32,7 @@ use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
 
 use crate::backtracking::Backtracking;
+use crate::data_type::{cast_call, national_cast};
 use crate::extension;
 use crate::grammar::{Grammar, is};
 use crate::object::object;
@@ -202,6 +203,9 @@ impl Dialect for NodeDialect {
             Token::LParen => return expanded_row(parser),
             Token::LBrace => return Some(object(parser)),
             token if is(token, "interval") => return rounded_interval(parser),
+            Token::Word(word) if word.keyword == Keyword::CAST && parser.sees("cast (") => {
+                return Some(cast_call(parser));
+            }
             token if is(token, "trim") => return trim_blanks(parser),
             Token::Word(word) if matches!(word.keyword, Keyword::NoKeyword | Keyword::NAME) => {
                 return typed_literal(parser);
@@ -236,6 +240,9 @@ impl Dialect for NodeDialect {
                     .parse_object_name(false)
                     .map(|collation| Expr::Collate { expr, collation }),
             );
+        }
+        if let Some(cast) = national_cast(parser, left) {
+            return Some(cast);
         }
         if let Some(range) = symmetric_range(parser, left, precedence) {
             return Some(range);

@@ -11,6 +11,7 @@
 
 mod backtracking;
 pub mod build;
+mod data_type;
 mod dialect;
 pub mod extension;
 mod grammar;

@@ -111,6 +111,7 @@ pub fn field(name: &str, data_type: &DataType, nullable: bool) -> Field {
         data_type,
         DataType::Text(Some(_))
             | DataType::Char(_)
+            | DataType::Rounded(..)
             | DataType::Uuid
             | DataType::Jsonb
             | DataType::Vector(_)
@@ -123,7 +124,7 @@ pub fn field(name: &str, data_type: &DataType, nullable: bool) -> Field {
     if !needs_metadata {
         return field;
     }
-    field.with_metadata([(TYPE_KEY.to_owned(), data_type.spelling())].into())
+    field.with_metadata([(TYPE_KEY.to_owned(), data_type.unrounded().spelling())].into())
 }
 
 /// The type of a field: from its metadata, else the natural one for its Arrow type.

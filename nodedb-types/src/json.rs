@@ -228,6 +228,9 @@ pub fn write_fields(record: &Record, separator: &str, out: &mut String) {
 fn iso_8601(local_micros: i64, offset: &str) -> String {
     let mut stamp = String::new();
     datetime::format_timestamp(local_micros, &mut stamp);
+    if !datetime::is_finite(local_micros) {
+        return stamp;
+    }
     let (time, era) = match stamp.strip_suffix(" BC") {
         Some(time) => (time, " BC"),
         None => (stamp.as_str(), ""),

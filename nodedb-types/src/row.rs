@@ -273,6 +273,7 @@ pub(crate) fn append(value: &Value, data_type: &DataType, row: &mut Vec<u8>) -> 
             Datum::Int8(number) => row.extend(number.to_le_bytes()),
             Datum::Text(text) => row.extend(text.as_bytes()),
         },
+        (value, DataType::Rounded(of, _)) => return append(value, &of.data_type(), row),
         (other, _) => {
             let found = other.type_name();
             let message = format!(
@@ -420,6 +421,7 @@ pub(crate) mod tests {
                 })
                 .boxed(),
             DataType::Text(_) | DataType::Char(_) => ".{0,9}".prop_map(Value::Text).boxed(),
+            DataType::Rounded(of, _) => any_value(of.data_type()),
             DataType::Jsonb => "[0-9]{1,9}".prop_map(Value::Jsonb).boxed(),
             DataType::Bytea => any::<Vec<u8>>().prop_map(Value::Bytea).boxed(),
             DataType::Uuid => any::<[u8; 16]>().prop_map(Value::Uuid).boxed(),

@@ -400,7 +400,7 @@ impl Collection {
             return None;
         }
         let column = self.column(EXPIRES_AT)?;
-        (self.columns[column].data_type == DataType::TimestampTz).then_some(column)
+        (self.columns[column].data_type.unrounded() == DataType::TimestampTz).then_some(column)
     }
 
     /// Whether a row has expired by `now_us`, microseconds since 1970. XX001 when it is malformed.

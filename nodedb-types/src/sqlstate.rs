@@ -80,6 +80,7 @@ states! {
     InvalidCatalogName = "3D000", "no such database";
     InvalidCursorName = "34000", "no such portal";
     InvalidSchemaName = "3F000", "no such schema";
+    ExternalRoutineInvocationException = "39000", "a function of an extension refused its argument";
     InvalidSavepoint = "3B001", "no such savepoint";
     SerializationFailure = "40001", "concurrent statements kept each other from finishing";
     StatementCompletionUnknown = "40003", "it is unknown whether the statement took effect";

@@ -13,6 +13,7 @@ mod record;
 use std::fmt::Write;
 
 use crate::budget;
+use crate::datatype::table::timetz;
 use crate::datetime::{self, TimeZone};
 use crate::failure::{Failure, Result};
 use crate::geo;
@@ -50,6 +51,7 @@ pub fn parse(text: &str, data_type: &DataType) -> Result<Value> {
         DataType::Timestamp => datetime::parse_timestamp(text).map(Value::Timestamp),
         DataType::TimestampTz => datetime::parse_timestamptz(text).map(Value::TimestampTz),
         DataType::Interval => datetime::parse_interval(text).map(Value::Interval),
+        DataType::Rounded(of, _) => parse(text, &of.data_type())?.coerce(data_type),
         DataType::Jsonb => json::canonical(text).map(Value::Jsonb),
         DataType::Vector(_) => Value::Vector(vector::parse(text)?).coerce(data_type),
         DataType::Geometry(kind) => geo::parse_text(text, false, *kind).map(Value::Geometry),
@@ -64,6 +66,8 @@ pub fn parse(text: &str, data_type: &DataType) -> Result<Value> {
 pub fn parse_in(text: &str, data_type: &DataType, zone: &TimeZone) -> Result<Value> {
     match data_type {
         DataType::TimestampTz => datetime::parse_timestamptz_in(text, zone).map(Value::TimestampTz),
+        &timetz::TIMETZ => timetz::parse_in(text, zone, None),
+        DataType::Rounded(of, _) => parse_in(text, &of.data_type(), zone)?.coerce(data_type),
         DataType::Array(element) => array::parse(text, *element, |text, data_type| {
             parse_in(text, data_type, zone)
         }),

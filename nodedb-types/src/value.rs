@@ -16,7 +16,6 @@ pub use record::{Record, RecordView};
 
 use crate::datatype::LogicalValue;
 use crate::datetime::Interval;
-use crate::limits::CHARACTERS_MAX;
 use crate::numeric::Numeric;
 
 /// One cell. Dates count days and timestamps microseconds since 1970-01-01.
@@ -95,7 +94,7 @@ impl Value {
     #[must_use]
     pub fn padded(self, of: &DataType) -> Value {
         match (self, *of) {
-            (Value::Text(mut text), DataType::Char(length @ ..CHARACTERS_MAX)) => {
+            (Value::Text(mut text), DataType::Char(length @ 1..)) => {
                 let missing = (length as usize).saturating_sub(text.chars().count());
                 crate::budget::reserve(missing);
                 text.extend(std::iter::repeat_n(' ', missing));

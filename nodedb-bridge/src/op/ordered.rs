@@ -216,6 +216,7 @@ pub fn exact(value: &Value, data_type: &DataType) -> Option<Value> {
         _ => None,
     };
     match (value, data_type) {
+        (_, DataType::Rounded(of, _)) => exact(value, &of.data_type()),
         (_, DataType::Int2) => integer?.try_into().ok().map(Value::Int2),
         (_, DataType::Int4) => integer?.try_into().ok().map(Value::Int4),
         (_, DataType::Int8) => integer.map(Value::Int8),

@@ -203,6 +203,7 @@ fn is_native(data_type: &DataType) -> bool {
     match data_type {
         Numeric(None) | Interval | Uuid | Array(_) | Geometry(_) | Geography(_) | Vector(None)
         | Logical(_) | Record(_) => false,
+        Rounded(of, _) => is_native(&of.data_type()),
         Bool | Int2 | Int4 | Int8 | Float4 | Float8 | Numeric(Some(_)) | Text(_) | Char(_)
         | Jsonb | Bytea | Date | Timestamp | TimestampTz | Vector(Some(_)) => true,
     }

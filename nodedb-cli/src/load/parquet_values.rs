@@ -21,7 +21,7 @@ use arrow::array::types::{
 };
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType as Arrow, Field, FieldRef, Schema, TimeUnit};
-use nodedb_types::datetime::{DAY_US, check_timestamp};
+use nodedb_types::datetime::{DAY_US, check_timestamp, is_finite};
 use nodedb_types::limits::VECTOR_DIMENSIONS_MAX;
 use nodedb_types::numeric::{DIGITS_MAX, Numeric};
 use nodedb_types::value::{self, Element};
@@ -364,7 +364,9 @@ fn exact(value: Value, to: &DataType) -> Result<Value> {
             );
             return Err(Failure::new(SqlState::NumericOutOfRange, message));
         }
-        (Value::Timestamp(us) | Value::TimestampTz(us), DataType::Date) => us % DAY_US == 0,
+        (Value::Timestamp(us) | Value::TimestampTz(us), DataType::Date) => {
+            us % DAY_US == 0 || !is_finite(*us)
+        }
         _ => true,
     };
     if is_kept {

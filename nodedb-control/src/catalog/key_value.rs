@@ -70,7 +70,7 @@ pub fn apply(collection: &mut Collection, is_new: bool) -> Result<()> {
             default: Some(default),
             ..Column::new(EXPIRES_AT, DataType::TimestampTz)
         }),
-        Some(at) if collection.columns[at].data_type == DataType::TimestampTz => {
+        Some(at) if collection.columns[at].data_type.unrounded() == DataType::TimestampTz => {
             collection.columns[at].default = Some(default);
         }
         _ => {

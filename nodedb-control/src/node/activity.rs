@@ -237,7 +237,7 @@ impl Activity {
 
 /// Microseconds since 1970.
 pub fn now_us(clock: &Clock) -> i64 {
-    clock.time().unix_ms() as i64 * 1000
+    clock.time().unix_us()
 }
 
 /// Failures that an operator should look at.

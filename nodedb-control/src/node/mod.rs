@@ -180,6 +180,10 @@ impl Node {
 }
 
 impl Sessions for Node {
+    fn now_us(&self) -> i64 {
+        self.clock.time().unix_us()
+    }
+
     fn signal(&self, by: RoleId, process_id: i32, signal: Signal) -> Result<bool> {
         let who = self.catalog.load().authority(by);
         let is_superuser = |role| self.catalog.load().authority(role).is_superuser;
@@ -280,9 +284,10 @@ impl Worker {
 
     /// What a statement's values depend on besides its parameters, for one execution.
     pub fn environment(&self, session: &Arc<SessionInfo>) -> Environment {
-        let now_ms = self.node.clock.time().unix_ms();
+        let now_us = self.node.clock.time().unix_us();
         Environment {
-            now_us: now_ms as i64 * 1000,
+            now_us,
+            statement_us: now_us,
             random_seed: self.node.clock.next().0,
             key_seed: self.node.facts.key_seed,
             shards: self.node.facts.shards,

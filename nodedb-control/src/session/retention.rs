@@ -98,7 +98,7 @@ impl Pass {
     /// Begins a pass that is due, or continues one.
     async fn advance(&mut self, context: &JobContext) -> Result<()> {
         let worker = &context.worker;
-        let now = worker.node.clock.time().unix_ms() as i64 * 1000;
+        let now = worker.node.clock.time().unix_us();
         let (Some(time), Some(retention)) = (
             timeseries::time_column(&self.table),
             timeseries::retention(&self.table)?,
@@ -135,7 +135,7 @@ impl Pass {
             oldest = sql!("time_bucket($2, {})", oldest);
             intervals.push(Value::Interval(period));
         }
-        let data_type = Sql::data_type(&self.table.columns[time].data_type);
+        let data_type = Sql::data_type(&self.table.columns[time].data_type.unrounded());
         let oldest = sql!("SELECT ({})::{}", oldest, data_type);
         let oldest = ask(session, oldest, &intervals).await?.pop();
         oldest.ok_or_else(|| Failure::internal("an expression without a value"))

@@ -170,7 +170,7 @@ impl Transaction {
             lost: Rc::default(),
             shards: RefCell::default(),
             written: Cell::new(0),
-            now_us: clock.time().unix_ms() as i64 * 1000,
+            now_us: clock.time().unix_us(),
             schema: Pending::default(),
             deferred: Deferred::default(),
             outbox: Outbox::default(),

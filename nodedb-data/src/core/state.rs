@@ -279,7 +279,7 @@ impl State {
 
     /// Microseconds since 1970, by which rows expire.
     pub fn now_us(&self) -> i64 {
-        self.clock.time().unix_ms() as i64 * 1000
+        self.clock.time().unix_us()
     }
 
     /// Spends units on work that cannot be cancelled. A large amount is spread over several turns.

@@ -321,6 +321,7 @@ fn tag_and_modifier(data_type: DataType) -> (u8, u32) {
         DataType::Timestamp => (12, 0),
         DataType::TimestampTz => (13, 0),
         DataType::Interval => (14, 0),
+        DataType::Rounded(_, digits) => (21, data_type.oid() << 8 | u32::from(digits)),
         DataType::Jsonb => (15, 0),
         DataType::Vector(n) => (16, n.map_or(0, |n| u32::from(n) + 1)),
         DataType::Geometry(kind) => (17, shape(kind)),
@@ -385,6 +386,9 @@ fn plain_type(tag: u8, modifier: u32) -> Result<DataType> {
         17 => DataType::Geometry(shape()?),
         18 => DataType::Geography(shape()?),
         19 => DataType::Char(modifier),
+        21 => DataType::from_oid(modifier >> 8)
+            .and_then(|of| of.with_precision(modifier as u8))
+            .ok_or_else(|| malformed("a type's modifier"))?,
         20 => DataType::Logical(
             LogicalType::from_oid(modifier).ok_or_else(|| malformed("an unknown type"))?,
         ),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nodedb_types::datetime::{check_timestamp, date_of_timestamp};
+use nodedb_types::datetime::check_timestamp;
 use nodedb_types::name::RelationName;
 use nodedb_types::numeric::Numeric;
 use nodedb_types::schema::POINT_ID;
@@ -123,7 +123,7 @@ pub(super) async fn write(
     let clock = &session.worker.node.clock;
     let request = &Request {
         precision: target.precision,
-        now: clock.time().unix_ms() as i64 * 1000,
+        now: clock.time().unix_us(),
         number: clock.next().0,
         mode,
     };
@@ -395,7 +395,7 @@ impl Writer {
         };
         let (columns, table) = (&self.layout.columns, &self.table);
         let time_column = timeseries::time_column(table).unwrap_or_default();
-        if table.columns[time_column].data_type == DataType::Date {
+        if let DataType::Date | DataType::Rounded(_, ..6) = table.columns[time_column].data_type {
             return Ok(0);
         }
         let mut values: Vec<Plain<'_>> = Vec::with_capacity(columns.len());
@@ -464,11 +464,8 @@ impl Writer {
         }
         let time = request.time_of(point.time)?;
         let time_column = timeseries::time_column(&self.table).unwrap_or_default();
-        self.values[self.time] = match self.table.columns[time_column].data_type {
-            DataType::Date => Value::Date(date_of_timestamp(time)),
-            DataType::Timestamp => Value::Timestamp(time),
-            _ => Value::TimestampTz(time),
-        };
+        let time_type = &self.table.columns[time_column].data_type;
+        self.values[self.time] = Value::TimestampTz(time).coerce(time_type)?;
         Ok(())
     }
 }

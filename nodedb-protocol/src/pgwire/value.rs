@@ -7,7 +7,7 @@
 //! | numeric | u16 digits, i16 weight, u16 sign, u16 display scale, base-10000 digits |
 //! | text, varchar | UTF-8 |
 //! | bytea, uuid | the bytes |
-//! | date, timestamp, timestamptz | i32 days, i64 microseconds since 2000-01-01 |
+//! | date, timestamp, timestamptz | i32 days, i64 microseconds since 2000-01-01; the least and the greatest number are the infinities |
 //! | interval | i64 microseconds, i32 days, i32 months |
 //! | jsonb | byte 1, then text |
 //! | vector | u16 dimensions, u16 zero, float4 each |
@@ -22,7 +22,9 @@ use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{DataType as Arrow, Int16Type, Int32Type, Int64Type};
 use bytes::{BufMut, BytesMut};
 use nodedb_query::catalog::{CatalogType, ResultColumn};
-use nodedb_types::datetime::{Interval, TimeZone};
+use nodedb_types::datetime::{
+    DATE_MAX, DATE_MIN, Interval, TimeZone, check_timestamp, is_finite, is_finite_date,
+};
 use nodedb_types::numeric::Numeric;
 use nodedb_types::row::{RowView, ValueRef};
 use nodedb_types::value::{self, Element};
@@ -130,10 +132,8 @@ pub fn decode_binary(bytes: &[u8], data_type: &DataType) -> Result<Value> {
         DataType::Text(_) | DataType::Char(_) | DataType::Uuid | DataType::Bytea => {
             decode_bytes(bytes, data_type)?
         }
-        DataType::Date => i32::from_be_bytes(fixed(bytes, data_type)?)
-            .checked_add(EPOCH_DAYS)
-            .map(Value::Date)
-            .ok_or_else(|| out_of_range("date"))?,
+        DataType::Date => Value::Date(date(bytes, data_type)?),
+        DataType::Rounded(of, _) => decode_binary(bytes, &of.data_type())?,
         DataType::Timestamp => Value::Timestamp(timestamp(bytes, data_type)?),
         DataType::TimestampTz => Value::TimestampTz(timestamp(bytes, data_type)?),
         DataType::Interval => {
@@ -215,11 +215,20 @@ fn out_of_range(what: &str) -> Failure {
     Failure::new(SqlState::DatetimeOverflow, format!("{what} out of range"))
 }
 
+fn date(bytes: &[u8], data_type: &DataType) -> Result<i32> {
+    match i32::from_be_bytes(fixed(bytes, data_type)?) {
+        days if !is_finite_date(days) => Ok(days),
+        days => (days.checked_add(EPOCH_DAYS))
+            .filter(|days| (DATE_MIN..=DATE_MAX).contains(days))
+            .ok_or_else(|| out_of_range("date")),
+    }
+}
+
 fn timestamp(bytes: &[u8], data_type: &DataType) -> Result<i64> {
-    let micros = i64::from_be_bytes(fixed(bytes, data_type)?)
-        .checked_add(EPOCH_US)
-        .ok_or_else(|| out_of_range("timestamp"))?;
-    nodedb_types::datetime::check_timestamp(micros)
+    match i64::from_be_bytes(fixed(bytes, data_type)?) {
+        micros if !is_finite(micros) => Ok(micros),
+        micros => check_timestamp(micros.saturating_add(EPOCH_US)),
+    }
 }
 
 fn decode_vector(bytes: &[u8], data_type: &DataType) -> Result<Vec<f32>> {
@@ -605,6 +614,8 @@ fn encode_value(out: &mut BytesMut, value: &Value) {
         Value::Bytea(v) | Value::Geometry(v) | Value::Geography(v) => out.put_slice(v),
         Value::Uuid(v) => out.put_slice(v),
         Value::Logical(v) => out.put_slice(&v.send()),
+        Value::Date(v) if !is_finite_date(*v) => out.put_i32(*v),
+        Value::Timestamp(v) | Value::TimestampTz(v) if !is_finite(*v) => out.put_i64(*v),
         Value::Date(v) => out.put_i32(v.wrapping_sub(EPOCH_DAYS)),
         Value::Timestamp(v) | Value::TimestampTz(v) => out.put_i64(v.wrapping_sub(EPOCH_US)),
         Value::Interval(v) => {

@@ -14,7 +14,7 @@ use nodedb_types::{DataType, Result, Value};
 
 /// The transition, combine and final functions of an aggregate.
 pub(crate) struct Fold {
-    /// Identifies the fold.
+    /// The name of its aggregate, which identifies the fold.
     pub name: &'static str,
     /// The state of no rows. Its values are not NULL, have a fixed size and keep their types.
     pub initial: &'static [Value],

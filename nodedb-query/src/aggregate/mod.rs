@@ -7,6 +7,7 @@
 
 mod correlation;
 mod fold;
+mod interval;
 mod signature;
 
 use nodedb_types::{DataType, Result};
@@ -24,10 +25,10 @@ pub static AGGREGATES: &[Aggregate] = &[
         .summary("the number of rows, or of values that are not NULL"),
     Aggregate::new("sum", AggregateKind::Sum, signature::sum)
         .fields(NUMBERS)
-        .summary("the sum of numbers or vectors"),
+        .summary("the sum of numbers, intervals or vectors"),
     Aggregate::new("avg", AggregateKind::Avg, signature::average)
         .fields(NUMBERS)
-        .summary("the mean of numbers or vectors"),
+        .summary("the mean of numbers, intervals or vectors"),
     Aggregate::new("min", AggregateKind::Min, signature::min_max)
         .fields(Fields::Refused)
         .summary("the least value"),
@@ -59,6 +60,14 @@ pub static AGGREGATES: &[Aggregate] = &[
         signature::jsonb_object_agg,
     )
     .summary("keys and values as a JSON object"),
+    Aggregate::new("json_agg", AggregateKind::JsonAgg, signature::json_agg)
+        .summary("the values as a JSON array"),
+    Aggregate::new(
+        "json_object_agg",
+        AggregateKind::JsonObjectAgg,
+        signature::json_object_agg,
+    )
+    .summary("keys and values as a JSON object, in their order"),
     Aggregate::new("stddev", AggregateKind::StddevSample, signature::statistic)
         .aliases(&["stddev_samp"])
         .fields(NUMBERS)
@@ -197,6 +206,8 @@ pub(crate) enum AggregateKind {
     ArrayAgg,
     JsonbAgg,
     JsonbObjectAgg,
+    JsonAgg,
+    JsonObjectAgg,
     StddevSample,
     StddevPopulation,
     VarianceSample,
@@ -272,8 +283,17 @@ impl Aggregate {
 impl AggregateKind {
     pub(crate) fn definition(self) -> &'static Aggregate {
         let mut all = AGGREGATES.iter().chain([&COUNT_STAR]);
-        let found = all.find(|aggregate| aggregate.kind == self);
+        let found = all.find(|aggregate| match self {
+            AggregateKind::Fold(fold) => aggregate.name == fold.name,
+            kind => aggregate.kind == kind,
+        });
         found.expect("every kind of aggregate is in the table")
+    }
+
+    /// Whether it writes its arguments as JSON.
+    pub(crate) fn is_json(self) -> bool {
+        use AggregateKind::{JsonAgg, JsonObjectAgg, JsonbAgg, JsonbObjectAgg};
+        matches!(self, JsonAgg | JsonObjectAgg | JsonbAgg | JsonbObjectAgg)
     }
 
     /// Whether the result for no rows is 0 instead of NULL.

@@ -1,6 +1,7 @@
 //! Argument and result types of aggregates.
 
-use nodedb_types::{DataType, Failure, Result, SqlState};
+use nodedb_types::datatype::table::json::JSON;
+use nodedb_types::{DataType, Failure, Result};
 
 use crate::expr::types::{casts_implicitly, is_integer, is_number, plain};
 use crate::function::compare::{has_equality, is_ordered};
@@ -69,7 +70,7 @@ pub(super) fn sum(given: &Given) -> Result<Signature> {
         float @ (DataType::Float4 | DataType::Float8) => unary(DataType::Float8, float),
         vector @ DataType::Vector(_) => unary(vector, vector),
         t if casts_implicitly(t, DataType::Interval) => {
-            Err(Failure::unsupported("the sum of intervals"))
+            unary(DataType::Interval, DataType::Interval)
         }
         _ => Err(given.undefined()),
     }
@@ -79,7 +80,7 @@ pub(super) fn average(given: &Given) -> Result<Signature> {
     match given.single()? {
         vector @ DataType::Vector(_) => unary(vector, vector),
         t if casts_implicitly(t, DataType::Interval) => {
-            Err(Failure::unsupported("the average of intervals"))
+            unary(DataType::Interval, DataType::Interval)
         }
         _ => statistic(given),
     }
@@ -110,11 +111,10 @@ pub(super) fn boolean(given: &Given) -> Result<Signature> {
 }
 
 pub(super) fn min_max(given: &Given) -> Result<Signature> {
-    use DataType::{Array, Bool, Bytea, Interval, Jsonb, Record, Uuid, Vector};
+    use DataType::{Array, Bool, Bytea, Jsonb, Record, Uuid, Vector};
     match given.single_or_text()? {
         Bool | Uuid | Bytea | Jsonb | Record(_) | Vector(_) => Err(given.undefined()),
         Array(_) => Err(Failure::unsupported("min and max of arrays")),
-        Interval => Err(Failure::unsupported("min and max of intervals")),
         t if is_ordered(t) => unary(t, t),
         _ => Err(given.undefined()),
     }
@@ -138,14 +138,17 @@ pub(super) fn jsonb_agg(given: &Given) -> Result<Signature> {
     unary(given.single_or_text()?, DataType::Jsonb)
 }
 
+pub(super) fn json_agg(given: &Given) -> Result<Signature> {
+    unary(given.single_or_text()?, JSON)
+}
+
 pub(super) fn jsonb_object_agg(given: &Given) -> Result<Signature> {
-    match given.exactly()? {
-        [Some(key), _] if key.is_json() => Err(Failure::new(
-            SqlState::InvalidParameterValue,
-            "key value must be scalar, not array, composite, or json",
-        )),
-        [_, value] => Ok((vec![TEXT, value.unwrap_or(TEXT)], DataType::Jsonb)),
-    }
+    let types = given.exactly::<2>()?.map(|given| given.unwrap_or(TEXT));
+    Ok((types.to_vec(), DataType::Jsonb))
+}
+
+pub(super) fn json_object_agg(given: &Given) -> Result<Signature> {
+    jsonb_object_agg(given).map(|(types, _)| (types, JSON))
 }
 
 /// A value of any type and what it is ordered by.

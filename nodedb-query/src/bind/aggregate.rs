@@ -335,9 +335,8 @@ impl Binder<'_> {
                 ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(e)) => {
                     let bound = self.expr(e)?;
                     arguments.push(match kind {
-                        AggregateKind::ArrayAgg
-                        | AggregateKind::JsonbAgg
-                        | AggregateKind::JsonbObjectAgg => self.as_name(bound)?,
+                        AggregateKind::ArrayAgg => self.as_name(bound)?,
+                        _ if kind.is_json() => self.json_argument(bound)?,
                         _ => bound,
                     });
                 }
@@ -355,14 +354,30 @@ impl Binder<'_> {
         if distinct && aggregate.distinct == Distinct::Refused {
             return Err(Failure::unsupported(format!("DISTINCT in {name}()")));
         }
-        let distinct = distinct && aggregate.distinct == Distinct::Applied;
+        let mut distinct = distinct && aggregate.distinct == Distinct::Applied;
         let (arguments, returns) = self.aggregate_types(name, aggregate, arguments)?;
+        if returns == DataType::Interval {
+            distinct &= !matches!(kind, AggregateKind::Min | AggregateKind::Max);
+            if distinct {
+                return Err(Failure::unsupported(format!(
+                    "DISTINCT in {name}() of intervals"
+                )));
+            }
+            kind = kind.of_intervals();
+        }
         if distinct {
             require_equality(arguments.iter().map(Expr::data_type))?;
         }
         // An argument may have been cast to the type that the aggregate takes.
         let is_argument = |e: &Expr| {
             arguments.iter().any(|argument| match argument {
+                Expr::Call {
+                    function,
+                    arguments,
+                    ..
+                } if kind.is_json() && matches!(function.name, "rpad" | "session_json") => {
+                    arguments[0] == *e || argument == e
+                }
                 Expr::Cast {
                     operand,
                     explicit: false,
@@ -391,6 +406,13 @@ impl Binder<'_> {
         })
     }
 
+    /// An argument of an aggregate that writes JSON, in the form in which it is shown.
+    fn json_argument(&mut self, e: Expr) -> Result<Expr> {
+        let e = self.as_name(e)?;
+        let e = self.padded(e)?;
+        self.json_moment(e)
+    }
+
     /// Binds the condition of FILTER, in which neither aggregates nor window functions are allowed.
     fn aggregate_filter(&mut self, e: &ast::Expr) -> Result<Expr> {
         let grouping = self.grouping.take();
@@ -406,16 +428,9 @@ impl Binder<'_> {
         &mut self,
         name: &str,
         aggregate: &Aggregate,
-        mut arguments: Vec<Expr>,
+        arguments: Vec<Expr>,
     ) -> Result<(Vec<Expr>, DataType)> {
         let kind = aggregate.kind;
-        if matches!(
-            kind,
-            AggregateKind::JsonbAgg | AggregateKind::JsonbObjectAgg
-        ) && let Some(value) = arguments.pop()
-        {
-            arguments.push(self.json_moment(value)?);
-        }
         let arguments = self.aggregated_fields(aggregate.fields, arguments)?;
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
         let (wanted, returns) = (aggregate.signature)(&Given {

@@ -8,6 +8,8 @@ use super::resolution::policy_resolutions;
 use super::resolve::Resolver;
 use nodedb_sql::{parse, print};
 use nodedb_types::access::Condition;
+use nodedb_types::datatype::table::time::TIME;
+use nodedb_types::datatype::table::timetz::TIMETZ;
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::text::parse_in;
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState, Value};
@@ -302,7 +304,7 @@ pub fn is_default_volatile(
 pub(super) fn check_lasts(text: &str, data_type: DataType) -> Result<()> {
     let is_moment = matches!(
         data_type,
-        DataType::Date | DataType::Timestamp | DataType::TimestampTz
+        DataType::Date | DataType::Timestamp | DataType::TimestampTz | TIME | TIMETZ
     );
     let named = ["now", "today", "tomorrow", "yesterday"];
     if is_moment && named.contains(&text.trim().to_lowercase().as_str()) {
@@ -311,16 +313,17 @@ pub(super) fn check_lasts(text: &str, data_type: DataType) -> Result<()> {
                 .with_hint("Use now() or current_date, which are computed for each row."),
         );
     }
-    if data_type != DataType::TimestampTz {
+    if !matches!(data_type, DataType::TimestampTz | TIMETZ) {
         return Ok(());
     }
     let read = |offset| parse_in(text, &data_type, &TimeZone::of_offset(offset)).ok();
     if read(0) == read(3600) {
         return Ok(());
     }
-    Err(Failure::unsupported(
-        "a timestamptz literal without a time zone in the definition of a table",
-    )
+    Err(Failure::unsupported(format!(
+        "a {} literal without a time zone in the definition of a table",
+        data_type.catalog_name()
+    ))
     .with_hint(format!("Write the time zone as well, such as '{text}+00'.")))
 }
 

@@ -1,9 +1,10 @@
 //! Fields and precision of interval literals and casts: the unit of bare numbers, and truncation.
 
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast::{self, DateTimeField, IntervalFields, Spanned};
 
 use super::Binder;
+use super::time::with_precision;
 use crate::expr::{Expr, Unknown};
 
 /// Fields from the largest to the smallest.
@@ -151,11 +152,7 @@ impl Binder<'_> {
             let unit = Expr::Constant(last.name().into(), DataType::Text(None));
             value = self.call("date_trunc", vec![unit, value], span)?;
         }
-        if let Some(digits @ 0..6) = digits {
-            let digits = Expr::Constant(Value::Int4(digits as i32), DataType::Int4);
-            value = self.call("interval_digits", vec![value, digits], span)?;
-        }
-        Ok(value)
+        self.convert(value, with_precision(DataType::Interval, digits), true)
     }
 }
 

@@ -1,6 +1,5 @@
 //! Binds and types scalar expressions.
 
-use nodedb_types::limits::CHARACTERS_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, BinaryOperator, Spanned, UnaryOperator};
 
@@ -365,7 +364,7 @@ impl Binder<'_> {
                 if has_equality(data_type) && !matches!(data_type, DataType::Record(_)) =>
             {
                 let data_type = match data_type {
-                    DataType::Char(_) if operand.is_unknown() => DataType::Char(CHARACTERS_MAX),
+                    DataType::Char(_) if operand.is_unknown() => DataType::BPCHAR,
                     number if is_number(number) => number,
                     other => plain(other),
                 };

@@ -37,6 +37,7 @@ mod set;
 mod shared;
 mod special;
 mod start;
+mod time;
 mod trial;
 mod type_name;
 mod view;
@@ -53,7 +54,6 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use nodedb_bridge::plan::GetRow;
 use nodedb_types::budget;
-use nodedb_types::limits::CHARACTERS_MAX;
 use nodedb_types::name::SearchPath;
 use nodedb_types::schema::View;
 use nodedb_types::{
@@ -702,6 +702,14 @@ impl<'a> Binder<'a> {
 
     fn convert(&mut self, e: Expr, to: DataType, explicit: bool) -> Result<Expr> {
         match e {
+            e if matches!(to, DataType::Rounded(..)) => self.round_seconds(e, to, explicit),
+            // The cast keeps the blanks of a `char(n)`.
+            e if explicit
+                && to == DataType::BPCHAR
+                && matches!(e.data_type(), DataType::Char(_)) =>
+            {
+                Ok(e)
+            }
             Expr::Unknown(Unknown::Null) => Ok(Expr::Constant(Value::Null, to)),
             Expr::Unknown(Unknown::Text(text, position)) => {
                 if self.defines {
@@ -725,7 +733,7 @@ impl<'a> Binder<'a> {
             }
             Expr::Unknown(Unknown::Parameter(index)) => {
                 let wanted = match to {
-                    DataType::Char(_) => DataType::Char(CHARACTERS_MAX),
+                    DataType::Char(_) => DataType::BPCHAR,
                     other => plain(other),
                 };
                 let declared = *self.parameters[index].get_or_insert(wanted);
@@ -771,31 +779,6 @@ impl<'a> Binder<'a> {
                 }),
             },
         }
-    }
-
-    /// `'today'` and its like, which depend on when the statement runs.
-    fn named_moment(&mut self, text: &str, to: DataType) -> Result<Option<Expr>> {
-        if !matches!(
-            to,
-            DataType::Date | DataType::Timestamp | DataType::TimestampTz
-        ) {
-            return Ok(None);
-        }
-        let span = Span::empty();
-        let days = match text.trim().to_lowercase().as_str() {
-            "now" => {
-                let now = self.call("now", Vec::new(), span)?;
-                return self.convert(now, to, true).map(Some);
-            }
-            "today" => 0,
-            "tomorrow" => 1,
-            "yesterday" => -1,
-            _ => return Ok(None),
-        };
-        let today = self.call("current_date", Vec::new(), span)?;
-        let days = Expr::Constant(Value::Int4(days), DataType::Int4);
-        let day = self.call("+", vec![today, days], span)?;
-        self.convert(day, to, true).map(Some)
     }
 
     /// An operand that may be of any type.

@@ -1,7 +1,6 @@
 //! Binds operators. Comparisons are expression nodes of their own; all other operators are function
 //! calls.
 
-use nodedb_types::limits::CHARACTERS_MAX;
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, BinaryOperator};
@@ -104,7 +103,7 @@ impl Binder<'_> {
         self.show_parameter(&l, self.shown_as(&r));
         self.show_parameter(&r, self.shown_as(&l));
         // A literal beside a `CHAR` has no blanks at its end either.
-        let blank_padded = DataType::Char(CHARACTERS_MAX);
+        let blank_padded = DataType::BPCHAR;
         let is_char = |e: &Expr| matches!(type_of(e), Some(DataType::Char(_)));
         let (l, r) = match (is_char(&l), is_char(&r)) {
             (true, false) if r.is_unknown() => (l, self.coerce(r, blank_padded)?),
@@ -147,6 +146,9 @@ impl Binder<'_> {
         right: &ast::Expr,
     ) -> Result<Expr> {
         let span = left.start();
+        if *op == BinaryOperator::Overlaps {
+            return self.overlaps(left, right, span);
+        }
         let symbol = symbol(op)?;
         let (l, r) = (self.expr(left)?, self.expr(right)?);
         let (symbol, negated) = match symbol.as_str() {
@@ -232,19 +234,23 @@ impl Binder<'_> {
         let padded = match name {
             "~~" | "~~*" | "~" | "~*" | "octet_length" => 0..1,
             "concat_ws" | "format" => 1..arguments.len(),
-            "concat" | "to_jsonb" | "jsonb_build_array" | "jsonb_build_object" => {
-                0..arguments.len()
-            }
+            "concat" | "to_jsonb" | "jsonb_build_array" | "jsonb_build_object" | "to_json"
+            | "json_build_array" | "json_build_object" => 0..arguments.len(),
             _ => return Ok(arguments),
         };
         for e in arguments.get_mut(padded).unwrap_or_default() {
-            if let DataType::Char(length @ ..CHARACTERS_MAX) = e.data_type() {
-                let length = Expr::Constant(Value::Int4(length as i32), DataType::Int4);
-                let text = std::mem::replace(e, Expr::bool(true));
-                *e = self.call("rpad", vec![text, length], Span::empty())?;
-            }
+            *e = self.padded(std::mem::replace(e, Expr::bool(true)))?;
         }
         Ok(arguments)
+    }
+
+    /// A `CHAR(n)` with its blanks; everything else as it is.
+    pub(super) fn padded(&mut self, e: Expr) -> Result<Expr> {
+        let DataType::Char(length @ 1..) = e.data_type() else {
+            return Ok(e);
+        };
+        let length = Expr::Constant(Value::Int4(length as i32), DataType::Int4);
+        self.call("rpad", vec![e, length], Span::empty())
     }
 
     /// `pg_typeof`: a NULL has the type of its expression too.

@@ -190,7 +190,7 @@ impl Binder<'_> {
         let named = collection.shown().map(|(at, column)| NamedColumn {
             name: column.name.clone(),
             id: columns[at],
-            data_type: column.data_type,
+            data_type: column.data_type.unrounded(),
         });
         let named: Vec<NamedColumn> = named.collect();
         let own = NamedRelation {
@@ -335,7 +335,7 @@ impl RowTest for PolicyTest {
     fn holds(&self, row: &[u8]) -> Result<bool> {
         let mut guard = self.folded.lock().unwrap_or_else(PoisonError::into_inner);
         let (test, environment) = &mut *guard;
-        let now_us = self.time.as_ref().map(|time| time.unix_ms() as i64 * 1000);
+        let now_us = self.time.as_ref().map(|time| time.unix_us());
         if let Some(now_us) = now_us.filter(|now_us| *now_us != environment.now_us) {
             environment.now_us = now_us;
             *test = folded(&self.scan, &self.allowed, environment)?;

@@ -112,7 +112,7 @@ impl Binder<'_> {
             .map(|c| NamedColumn {
                 name: c.name,
                 id: self.column_id(),
-                data_type: c.data_type,
+                data_type: c.data_type.unrounded(),
             })
             .collect();
         self.relation_id()?;
@@ -244,7 +244,7 @@ impl Binder<'_> {
         let named = columns.map(|c| NamedColumn {
             name: c.name.clone(),
             id: self.column_id(),
-            data_type: c.data_type,
+            data_type: c.data_type.unrounded(),
         });
         named.collect()
     }

@@ -197,7 +197,10 @@ impl Binder<'_> {
             .ok_or_else(|| Failure::internal("a function without a result"))?;
         // An alias of the relation names its only column too; jsonb's elements are values.
         let own = match function.as_str() {
-            "jsonb_array_elements" | "jsonb_array_elements_text" => "value".to_owned(),
+            "jsonb_array_elements"
+            | "jsonb_array_elements_text"
+            | "json_array_elements"
+            | "json_array_elements_text" => "value".to_owned(),
             _ => function.clone(),
         };
         let shown = match alias {

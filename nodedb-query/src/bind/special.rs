@@ -2,7 +2,8 @@
 //! table because they look at more than their arguments' values.
 
 use nodedb_bridge::op::text::{self, TextFunction};
-use nodedb_types::datatype::TYPES;
+use nodedb_types::datatype::PRECISION_MAX;
+use nodedb_types::datatype::table::{json, time, timetz};
 use nodedb_types::geo::Kind;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, limits};
 use sqlparser::ast::{self, Spanned};
@@ -10,6 +11,7 @@ use sqlparser::tokenizer::Span;
 
 use super::name::{fold_case, name_parts, schema_and_name};
 use super::start::Start;
+use super::time::with_precision;
 use super::{Binder, type_of};
 use crate::aggregate::Aggregate;
 use crate::catalog::CatalogType;
@@ -25,7 +27,7 @@ use crate::rel::Extra;
 /// The type that a declaration or cast names.
 /// Fails with 42704 for unknown names, 0A000 for types that exist elsewhere.
 pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
-    use ast::DataType as T;
+    use ast::{DataType as T, TimezoneInfo as Zone};
     Ok(match declared {
         T::Bool | T::Boolean => DataType::Bool,
         T::SmallInt(None) | T::Int2(None) => DataType::Int2,
@@ -50,42 +52,30 @@ pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
         T::Bytea => DataType::Bytea,
         T::Uuid => DataType::Uuid,
         T::Date => DataType::Date,
-        T::Timestamp(_, ast::TimezoneInfo::None | ast::TimezoneInfo::WithoutTimeZone) => {
-            DataType::Timestamp
+        T::Time(digits, Zone::None | Zone::WithoutTimeZone) => with_precision(time::TIME, *digits),
+        T::Time(digits, _) => with_precision(timetz::TIMETZ, *digits),
+        T::Timestamp(digits, Zone::None | Zone::WithoutTimeZone) => {
+            with_precision(DataType::Timestamp, *digits)
         }
-        T::Timestamp(..) => DataType::TimestampTz,
-        T::Interval { fields: None, .. } => DataType::Interval,
+        T::Timestamp(digits, _) => with_precision(DataType::TimestampTz, *digits),
+        T::Interval {
+            fields: None,
+            precision,
+        } => with_precision(DataType::Interval, *precision),
+        T::JSON => json::JSON,
         T::JSONB => DataType::Jsonb,
         T::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {
-            if let T::Timestamp(Some(..6), _)
-            | T::Interval {
-                precision: Some(..6),
-                ..
-            } = **element
-            {
-                return Err(Failure::unsupported(format!("the type {declared}")));
-            }
-            super::array::of(data_type(element)?)?
+            super::array::of(match data_type(element)? {
+                DataType::Rounded(of, PRECISION_MAX) => of.data_type(),
+                DataType::Rounded(..) => {
+                    return Err(Failure::unsupported(format!("the type {declared}")));
+                }
+                element => element,
+            })?
         }
         T::Custom(name, modifiers) => return custom(name, modifiers),
-        other => {
-            logical_type(other).ok_or_else(|| Failure::unsupported(format!("the type {other}")))?
-        }
+        other => return Err(Failure::unsupported(format!("the type {other}"))),
     })
-}
-
-/// The logical type that a declaration names with keywords. Its full precision may be written out.
-fn logical_type(declared: &ast::DataType) -> Option<DataType> {
-    let written = declared.to_string().to_lowercase();
-    let mut logical = TYPES.iter().filter(|known| known.methods.is_some());
-    let found = logical.find(|known| {
-        let name = match known.datetime_precision {
-            Some(digits) => written.replacen(&format!("({digits})"), "", 1),
-            None => written.clone(),
-        };
-        known.names().any(|known| known == name)
-    });
-    found.map(|known| known.data_type)
 }
 
 /// Precision and scale of `NUMERIC(p, s)`; `None` where it is unbounded. 22023 for what PostgreSQL
@@ -161,11 +151,21 @@ fn custom(name: &ast::ObjectName, modifiers: &[String]) -> Result<DataType> {
         ("geometry", modifiers) => DataType::Geometry(shape(modifiers, false)?),
         ("geography", modifiers) => DataType::Geography(shape(modifiers, true)?),
         ("oid", []) => DataType::Int8,
+        ("nchar", []) => DataType::Char(1),
+        ("nchar" | "bpchar", [length]) => {
+            let length = length.parse().map_err(|_| bad_modifier("character"))?;
+            let length = ast::CharacterLength::IntegerLength { length, unit: None };
+            DataType::Char(characters(Some(&length))?.unwrap_or(1))
+        }
+        (name @ ("time" | "timetz" | "timestamp" | "timestamptz" | "interval"), [digits]) => {
+            let digits = digits.parse().map_err(|_| bad_modifier(name))?;
+            let of = DataType::from_spelling(name).ok_or_else(|| bad_modifier(name))?;
+            with_precision(of, Some(digits))
+        }
         ("name" | "varchar" | "char", []) => DataType::Text(None),
         (
             "money" | "xml" | "inet" | "cidr" | "macaddr" | "point" | "tsvector" | "tsquery"
-            | "hstore" | "citext" | "timetz" | "bit" | "varbit" | "bpchar" | "halfvec"
-            | "sparsevec",
+            | "hstore" | "citext" | "bit" | "varbit" | "halfvec" | "sparsevec",
             _,
         ) => return Err(Failure::unsupported(format!("the type {name}"))),
         (name, modifiers) => match DataType::from_spelling(name) {
@@ -223,10 +223,6 @@ impl Binder<'_> {
             return self.interval_cast(e, fields.map(super::duration::range), *precision);
         }
         let span = e.start();
-        let digits = match to {
-            ast::DataType::Timestamp(Some(digits), _) => Some(*digits),
-            _ => None,
-        };
         let shown = shown_type(to);
         let to = self.resolve_type(to)?;
         if let (DataType::Array(element), Some(items)) = (to, super::array::items_of(e)) {
@@ -247,14 +243,7 @@ impl Binder<'_> {
         if shown == Some(CatalogType::Name) && self.shown_as(&cast) != shown {
             return self.call("name", vec![cast], span);
         }
-        match digits {
-            // Microseconds are all that there is.
-            None | Some(6..) => Ok(cast),
-            Some(digits) => {
-                let digits = Expr::Constant(Value::Int4(digits as i32), DataType::Int4);
-                self.call("timestamp_digits", vec![cast, digits], span)
-            }
-        }
+        Ok(cast)
     }
 
     /// 42846 if there is no such cast.
@@ -409,6 +398,9 @@ impl Binder<'_> {
                 let items = self.without_sets(|binder| binder.exprs(arguments))?;
                 let (items, data_type) = self.unified("COALESCE", items)?;
                 Expr::Coalesce(items, data_type).check_branches()
+            }
+            ("current_timestamp" | "current_time" | "localtimestamp" | "localtime", [digits]) => {
+                self.rounded_now(&name, digits)
             }
             ("nullif", [a, b]) => self.nullif(a, b),
             // The form is a word of the grammar.

@@ -4,16 +4,18 @@
 //! expressions are replaced by calls that name the zone (`function::zone`). So a bound statement is valid
 //! only for the time zone that it was bound in.
 
+use nodedb_types::datatype::table::time::TIME;
+use nodedb_types::datatype::table::timetz::TIMETZ;
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::value::Element;
-use nodedb_types::{DataType, Result, Value};
+use nodedb_types::{DataType, Failure, Result, Value};
 use sqlparser::tokenizer::Span;
 
 use super::Binder;
 use crate::expr::Expr;
 use crate::expr::types::plain;
 use crate::function::record::{READ_IN_ZONE, SHOWN_IN_ZONE, TEXT_IN_ZONE, type_in_zone};
-use crate::function::{Function, zone};
+use crate::function::{Function, Volatility, zone};
 
 const TEXT: DataType = DataType::Text(None);
 const MOMENTS: DataType = DataType::Array(Element::TimestampTz);
@@ -66,7 +68,11 @@ impl Binder<'_> {
             (DataType::TimestampTz, DataType::Timestamp) => {
                 self.call_session("session_local", vec![e])?
             }
-            (DataType::TimestampTz, DataType::Date | DataType::Logical(_)) => {
+            (DataType::TimestampTz | TIME | TEXT, TIMETZ) => {
+                let now = self.call("now", Vec::new(), Span::empty())?;
+                self.call_session("session_timetz", vec![e, now])?
+            }
+            (DataType::TimestampTz, DataType::Date | TIME) => {
                 raw_cast(self.call_session("session_local", vec![e])?, to)
             }
             (DataType::TimestampTz, TEXT) => {
@@ -98,6 +104,12 @@ impl Binder<'_> {
                 MOMENTS,
                 DataType::Array(Element::Date | Element::Timestamp | Element::Logical(_)),
             ) => raw_cast(self.call_session("session_text", vec![e])?, to),
+            (DataType::Array(from), DataType::Array(to))
+                if DataType::from(from) == TIME && DataType::from(to) == TIMETZ =>
+            {
+                let what = "a cast from time[] to timetz[] in a time zone other than UTC";
+                return Err(Failure::unsupported(what));
+            }
             (DataType::Array(Element::Date | Element::Timestamp | Element::Text(_)), MOMENTS) => {
                 self.call_session("session_elements", vec![raw_cast(e, TEXT)])?
             }
@@ -118,6 +130,13 @@ impl Binder<'_> {
         function: &'static Function,
         arguments: &mut Vec<Expr>,
     ) -> Result<Option<Expr>> {
+        if function.name == "timezone" && function.volatility == Volatility::Stable {
+            let mut arguments = std::mem::take(arguments);
+            arguments.push(self.call("now", Vec::new(), Span::empty())?);
+            return self
+                .call("session_at_zone", arguments, Span::empty())
+                .map(Some);
+        }
         if self.zone().is_none() {
             return Ok(None);
         }
@@ -126,11 +145,7 @@ impl Binder<'_> {
             if name == "session_add" && arguments[0].data_type() == DataType::Interval {
                 arguments.swap(0, 1);
             }
-            let call = self.call_session(name, arguments)?;
-            return Ok(Some(match function.name {
-                "date_part" => raw_cast(call, DataType::Float8),
-                _ => call,
-            }));
+            return self.call_session(name, arguments).map(Some);
         }
         if let Some(name) = zone::shown_for(function) {
             for argument in arguments.iter_mut() {

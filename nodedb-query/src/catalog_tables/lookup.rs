@@ -472,6 +472,7 @@ fn sized(data_type: DataType, modifier: i32) -> DataType {
             element.map_or(data_type, DataType::Array)
         }
         DataType::Vector(_) if modifier > 0 => DataType::Vector(u16::try_from(modifier).ok()),
+        other if modifier >= 0 => other.with_precision(modifier as u8).unwrap_or(other),
         other => other,
     }
 }

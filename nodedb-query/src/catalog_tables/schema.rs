@@ -167,7 +167,9 @@ fn sizes(data_type: DataType) -> [Value; 5] {
         [NULL, int(precision), int(radix), int(scale), NULL]
     };
     match data_type {
-        DataType::Text(Some(n)) | DataType::Char(n) => [int(n as i32), NULL, NULL, NULL, NULL],
+        DataType::Text(Some(n)) | DataType::Char(n @ 1..) => {
+            [int(n as i32), NULL, NULL, NULL, NULL]
+        }
         DataType::Int2 => number(16, 2, 0),
         DataType::Int4 => number(32, 2, 0),
         DataType::Int8 => number(64, 2, 0),
@@ -175,6 +177,7 @@ fn sizes(data_type: DataType) -> [Value; 5] {
         DataType::Float8 => [NULL, int(53), int(2), NULL, NULL],
         DataType::Numeric(Some((p, s))) => number(i32::from(p), 10, i32::from(s)),
         DataType::Array(_) => [NULL; 5],
+        DataType::Rounded(_, digits) => [NULL, NULL, NULL, NULL, int(digits.into())],
         other => {
             let digits = other.definition().datetime_precision;
             [

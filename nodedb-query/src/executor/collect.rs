@@ -1,5 +1,5 @@
 //! Aggregates that keep every value until the end: `string_agg` of text and bytes, `array_agg`,
-//! `jsonb_agg`, `jsonb_object_agg`.
+//! and the aggregates that write JSON.
 //!
 //! ORDER BY and DISTINCT inside the call are done here: the keys of the order come as further
 //! arguments, so that calls of different orders do not meet in one sort of the input.
@@ -23,7 +23,8 @@ use super::error::wrap;
 use super::stop;
 use crate::expr::Expr;
 use crate::expr::builder::array_of;
-use crate::function::compare;
+use crate::function::json_text::{aggregated_array, aggregated_object};
+use crate::function::{compare, key_of};
 use crate::rel::{AggregateCall, AggregateKind};
 
 /// How the values of a call are put together.
@@ -55,13 +56,7 @@ impl Hash for Collect {
 }
 
 pub(super) fn is_collecting(kind: AggregateKind) -> bool {
-    matches!(
-        kind,
-        AggregateKind::StringAgg
-            | AggregateKind::ArrayAgg
-            | AggregateKind::JsonbAgg
-            | AggregateKind::JsonbObjectAgg
-    )
+    matches!(kind, AggregateKind::StringAgg | AggregateKind::ArrayAgg) || kind.is_json()
 }
 
 /// The function for a call; its arguments are those of the call and then the keys of its order.
@@ -270,7 +265,17 @@ impl Collected {
                 let items = items.collect::<nodedb_types::Result<Vec<Json>>>()?;
                 Ok(written(&Json::Array(items)))
             }
+            (AggregateKind::JsonAgg, _) => aggregated_array(rows.iter().map(|row| &row[0])),
+            (AggregateKind::JsonbObjectAgg | AggregateKind::JsonObjectAgg, _)
+                if rows.iter().any(|row| row[0].is_null()) =>
+            {
+                let message = "field name must not be null";
+                Err(Failure::new(SqlState::InvalidParameterValue, message))
+            }
             (AggregateKind::JsonbObjectAgg, _) => object(&rows),
+            (AggregateKind::JsonObjectAgg, _) => {
+                aggregated_object(rows.iter().map(|row| (&row[0], &row[1])))
+            }
             (other, _) => Err(Failure::internal(format!("{other:?} collects nothing"))),
         }
     }
@@ -318,16 +323,10 @@ fn written(document: &Json) -> Value {
 fn object(rows: &[&Vec<Value>]) -> nodedb_types::Result<Value> {
     let mut out = String::from("{");
     for (i, row) in rows.iter().enumerate() {
-        let Value::Text(key) = &row[0] else {
-            return Err(Failure::new(
-                SqlState::NullValueNotAllowed,
-                "field name must not be null",
-            ));
-        };
         if i > 0 {
             out.push(',');
         }
-        Json::String(key.clone()).write(&mut out);
+        json::quote(&key_of(&row[0], json::write_value)?, &mut out);
         out.push(':');
         json_of(&row[1])?.write(&mut out);
     }

@@ -366,6 +366,8 @@ fn function(call: &AggregateCall) -> Arc<AggregateUDF> {
         AggregateKind::BoolOr => aggregates::bool_and_or::bool_or_udaf(),
         AggregateKind::StringAgg
         | AggregateKind::ArrayAgg
+        | AggregateKind::JsonAgg
+        | AggregateKind::JsonObjectAgg
         | AggregateKind::JsonbAgg
         | AggregateKind::JsonbObjectAgg => collect::of(call),
         AggregateKind::StddevSample => variance::of(Statistic::StddevSample),

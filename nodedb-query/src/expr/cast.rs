@@ -19,7 +19,10 @@ pub(crate) fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value>
         }
         return Ok(Value::Text(text));
     }
-    if explicit && let DataType::Char(length) = to {
+    if let DataType::Rounded(of, _) = to {
+        return cast(value, &of.data_type(), explicit)?.coerce(to);
+    }
+    if explicit && let DataType::Char(length @ 1..) = to {
         let cut = cast(value, &DataType::Text(Some(*length)), true)?;
         return cut.coerce(to);
     }

@@ -143,6 +143,9 @@ pub(crate) fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
                 Kernel::Volatile(kernel) => (0..rows)
                     .map(|_| kernel(state.numbers.fetch_add(1, Ordering::Relaxed)))
                     .collect(),
+                Kernel::PerRow(kernel) => {
+                    per_row(arguments, batch, |row| kernel(row, &*state.sessions))?
+                }
                 Kernel::Session(kernel) => {
                     let by = state.role;
                     per_row(arguments, batch, |row| kernel(row, by, &*state.sessions))?

@@ -217,7 +217,7 @@ impl Expr {
             | Expr::Case { data_type, .. }
             | Expr::Coalesce(_, data_type)
             | Expr::Shared(data_type)
-            | Expr::Cast { to: data_type, .. } => *data_type,
+            | Expr::Cast { to: data_type, .. } => data_type.unrounded(),
             Expr::Unknown(_) => DataType::Text(None),
             Expr::Compare(..)
             | Expr::Same(..)
@@ -240,7 +240,7 @@ impl Expr {
     pub(crate) fn column(id: ColumnId, data_type: DataType) -> Expr {
         Expr::Column {
             id,
-            data_type,
+            data_type: data_type.unrounded(),
             outer: false,
         }
     }

@@ -24,7 +24,7 @@ pub(crate) fn plain(data_type: DataType) -> DataType {
             Element::Geography(_) => Element::Geography(None),
             other => other,
         }),
-        other => other,
+        other => other.unrounded(),
     }
 }
 

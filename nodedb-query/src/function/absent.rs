@@ -2,12 +2,8 @@
 //! refused as unsupported (0A000) and not as unknown (42883), so that a user does not look for a
 //! typing mistake.
 
-use nodedb_types::DataType;
-use nodedb_types::datatype::table::time::TIME;
-
 /// Ascending.
 static ABSENT: &[&str] = &[
-    "array_to_json",
     "array_to_tsvector",
     "binary_quantize",
     "box",
@@ -17,7 +13,6 @@ static ABSENT: &[&str] = &[
     "convert_to",
     "covar_pop",
     "covar_samp",
-    "current_time",
     "daterange",
     "enum_first",
     "enum_last",
@@ -29,24 +24,12 @@ static ABSENT: &[&str] = &[
     "inet_server_port",
     "int4range",
     "int8range",
-    "json_agg",
-    "json_array_elements",
-    "json_array_elements_text",
-    "json_build_array",
-    "json_each",
-    "json_each_text",
-    "json_object",
-    "json_object_agg",
-    "json_object_keys",
     "json_populate_record",
     "json_populate_recordset",
-    "json_strip_nulls",
     "json_to_record",
     "json_to_recordset",
-    "jsonb_object",
     "jsonb_populate_record",
     "jsonb_populate_recordset",
-    "jsonb_set_lax",
     "jsonb_to_record",
     "jsonb_to_recordset",
     "mode",
@@ -144,7 +127,6 @@ static ABSENT: &[&str] = &[
     "st_z",
     "timeofday",
     "to_ascii",
-    "to_json",
     "to_number",
     "to_tsquery",
     "to_tsvector",
@@ -165,15 +147,6 @@ static FAMILIES: &[&str] = &["jsonb_path_", "lo_", "pg_stat_get_", "regr_", "xml
 /// Whether the function exists elsewhere.
 pub(crate) fn is_absent(name: &str) -> bool {
     ABSENT.binary_search(&name).is_ok() || FAMILIES.iter().any(|f| name.starts_with(f))
-}
-
-/// Whether a function that exists here has an overload for these types only elsewhere.
-pub(crate) fn is_absent_overload(name: &str, types: &[Option<DataType>]) -> bool {
-    // `AT TIME ZONE` of a time is a `time with time zone`, and `localtime(p)` is a `time(p)`.
-    matches!(
-        (name, types),
-        ("timezone", [_, Some(TIME)]) | ("localtime", [_])
-    )
 }
 
 #[cfg(test)]

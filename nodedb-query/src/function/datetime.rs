@@ -1,4 +1,4 @@
-//! Dates, times, timestamps and intervals. These functions compute in UTC; [`super::zone`] has those that
+//! Dates, timestamps and intervals. These functions compute in UTC; [`super::zone`] has those that
 //! depend on the session's time zone.
 
 use std::sync::Arc;
@@ -6,18 +6,17 @@ use std::sync::Arc;
 use arrow::array::types::TimestampMicrosecondType;
 use arrow::array::{Array, ArrayRef, AsArray, PrimitiveArray};
 use nodedb_types::arrow_map::arrow_type;
-use nodedb_types::datatype::table::time;
 use nodedb_types::datetime::{
-    Interval, TimeZone, check_timestamp, civil_from_days, date_of_timestamp, days_from_civil,
-    days_in_month, timestamp_of_date,
+    DATE_MAX, DATE_MIN, Interval, TimeZone, check_timestamp, civil_from_days, date_of_timestamp,
+    days_from_civil, days_in_month, is_finite, is_finite_date, timestamp_of_date,
 };
 use nodedb_types::numeric::Numeric;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::arithmetic::divide_numeric;
 use super::{
-    Argument, DATE, FLOAT8, Function, INT4, INTERVAL, NUMERIC_TYPE, TEXT, TIMESTAMP, TIMESTAMPTZ,
-    arguments, array, row, stable,
+    DATE, FLOAT8, Function, INT4, INTERVAL, NUMERIC_TYPE, TEXT, TIMESTAMP, TIMESTAMPTZ, arguments,
+    array, row, wrong_arguments,
 };
 use crate::expr::eval::Evaluated;
 
@@ -26,8 +25,6 @@ const HOUR_US: i64 = 3_600_000_000;
 const MINUTE_US: i64 = 60_000_000;
 const SECOND_US: i64 = 1_000_000;
 pub(super) const JULIAN_DAY_OF_1970: i64 = 2_440_588;
-/// 2000-01-01, from which PostgreSQL counts time.
-const YEAR_2000_US: i64 = 10_957 * DAY_US;
 
 fn overflow(what: &str) -> Failure {
     Failure::new(SqlState::DatetimeOverflow, format!("{what} out of range"))
@@ -35,6 +32,9 @@ fn overflow(what: &str) -> Failure {
 
 /// A time that is later (`sign` is 1) or earlier (-1).
 pub(crate) fn add_interval(micros: i64, interval: Interval, sign: i64) -> Result<i64> {
+    if !is_finite(micros) {
+        return Ok(micros);
+    }
     let days = micros.div_euclid(DAY_US);
     let time = micros.rem_euclid(DAY_US);
     let (year, month, day) = civil_from_days(days);
@@ -56,13 +56,32 @@ pub(super) fn timestamp_at(days: i64, time: i64) -> Result<i64> {
 }
 
 fn add_days(date: i32, days: i64) -> Result<Value> {
-    let sum = i64::from(date) + days;
-    let date = i32::try_from(sum).map_err(|_| overflow("date"))?;
-    timestamp_of_date(date).map_err(|_| overflow("date"))?;
-    Ok(Value::Date(date))
+    if !is_finite_date(date) {
+        return Ok(Value::Date(date));
+    }
+    match i32::try_from(i64::from(date) + days) {
+        Ok(date @ DATE_MIN..=DATE_MAX) => Ok(Value::Date(date)),
+        _ => Err(overflow("date")),
+    }
+}
+
+fn infinite_operand(what: &str) -> Failure {
+    let message = format!("cannot subtract infinite {what}");
+    Failure::new(SqlState::DatetimeOverflow, message)
+}
+
+fn days_between(a: i32, b: i32) -> Result<Value> {
+    if !is_finite_date(a) || !is_finite_date(b) {
+        return Err(infinite_operand("dates"));
+    }
+    let days = a.checked_sub(b).ok_or_else(|| overflow("date"))?;
+    Ok(Value::Int4(days))
 }
 
 fn difference(a: i64, b: i64) -> Result<Value> {
+    if !is_finite(a) || !is_finite(b) {
+        return Err(infinite_operand("timestamps"));
+    }
     let us = a.checked_sub(b).ok_or_else(|| overflow("interval"))?;
     Ok(Value::Interval(Interval {
         months: 0,
@@ -71,24 +90,25 @@ fn difference(a: i64, b: i64) -> Result<Value> {
     }))
 }
 
-fn combine(a: Interval, b: Interval, sign: i32) -> Result<Value> {
+/// The sum (`sign` is 1) or the difference (-1).
+pub(crate) fn combine(a: Interval, b: Interval, sign: i32) -> Result<Interval> {
     let part = |x: i32, y: i32| y.checked_mul(sign).and_then(|y| x.checked_add(y));
     let micros = b
         .micros
         .checked_mul(i64::from(sign))
         .and_then(|y| a.micros.checked_add(y));
     match (part(a.months, b.months), part(a.days, b.days), micros) {
-        (Some(months), Some(days), Some(micros)) => Ok(Value::Interval(Interval {
+        (Some(months), Some(days), Some(micros)) => Ok(Interval {
             months,
             days,
             micros,
-        })),
+        }),
         _ => Err(overflow("interval")),
     }
 }
 
 /// Applies `scale` to each part. Fractions of months become days of thirty, those of days time.
-fn scaled(a: Interval, scale: impl Fn(f64) -> f64) -> Result<Value> {
+pub(crate) fn scaled(a: Interval, scale: impl Fn(f64) -> f64) -> Result<Interval> {
     let to_micros = |x: f64| (x * 1e6).round_ties_even() / 1e6;
     let (months, days) = (scale(a.months.into()), scale(a.days.into()));
     let month_days = to_micros(months.fract() * 30.0);
@@ -99,11 +119,11 @@ fn scaled(a: Interval, scale: impl Fn(f64) -> f64) -> Result<Value> {
     if !(fits(months, 31) && fits(days, 31) && fits(micros, 63)) {
         return Err(overflow("interval"));
     }
-    Ok(Value::Interval(Interval {
+    Ok(Interval {
         months: months as i32,
         days: days as i32,
         micros: micros as i64,
-    }))
+    })
 }
 
 pub(super) fn unknown_unit(unit: &str, of: &str) -> Failure {
@@ -117,7 +137,7 @@ fn decimal(micros: i128, scale: u8) -> Result<Value> {
     Numeric::new(micros, scale).map(Value::Numeric)
 }
 
-fn whole(n: i64) -> Result<Value> {
+pub(super) fn whole(n: i64) -> Result<Value> {
     Ok(Value::Numeric(Numeric::from_i64(n)))
 }
 
@@ -136,7 +156,67 @@ fn iso_week(days: i64) -> (i64, i64) {
     (year, (days - iso_year_start(year)) / 7 + 1)
 }
 
+/// Whether a timestamp has a field of this name.
+pub(super) fn is_unit(unit: &str) -> bool {
+    extract_timestamp(unit, 0, WITH).is_ok()
+}
+
+/// A field of an infinite timestamp: an infinite float if the field grows with time, else NULL.
+fn extract_infinite(unit: &str, micros: i64, of: &str) -> Result<Value> {
+    extract_timestamp(unit, 0, of)?;
+    let grows = [
+        "epoch",
+        "julian",
+        "isoyear",
+        "year",
+        "decade",
+        "century",
+        "millennium",
+    ];
+    Ok(
+        match grows.contains(&unit.strip_suffix('s').unwrap_or(unit)) {
+            true => Value::Float8(f64::INFINITY.copysign(micros as f64)),
+            false => Value::Null,
+        },
+    )
+}
+
+/// A field as `extract` returns it.
+pub(super) fn exact_field(field: Value) -> Result<Value> {
+    match field {
+        Value::Float8(_) => Err(Failure::unsupported("an infinite value of type numeric")
+            .with_hint("Use date_part(), which returns double precision.")),
+        exact => Ok(exact),
+    }
+}
+
+/// A field of a date, a timestamp or an interval. It is a numeric, or an infinite float.
+fn field(values: &[Value]) -> Result<Value> {
+    let [Value::Text(unit), value] = values else {
+        return Err(wrong_arguments(values));
+    };
+    let unit = &unit.to_lowercase();
+    match value {
+        Value::Timestamp(micros) => extract_timestamp(unit, *micros, WITHOUT),
+        Value::TimestampTz(micros) => extract_timestamp(unit, *micros, WITH),
+        Value::Date(date) => extract_date(unit, *date),
+        Value::Interval(interval) => extract_interval(unit, *interval),
+        _ => Err(wrong_arguments(values)),
+    }
+}
+
+fn extract(values: &[Value]) -> Result<Value> {
+    exact_field(field(values)?)
+}
+
+fn date_part(values: &[Value]) -> Result<Value> {
+    field(values)?.coerce(&DataType::Float8)
+}
+
 fn extract_timestamp(unit: &str, micros: i64, of: &str) -> Result<Value> {
+    if !is_finite(micros) {
+        return extract_infinite(unit, micros, of);
+    }
     let days = micros.div_euclid(DAY_US);
     let time = micros.rem_euclid(DAY_US);
     let (year, month, day) = civil_from_days(days);
@@ -183,7 +263,7 @@ fn extract_timestamp(unit: &str, micros: i64, of: &str) -> Result<Value> {
 pub(super) fn extract_in(zone: &TimeZone, unit: &str, micros: i64) -> Result<Value> {
     let offset = i64::from(zone.offset_at(micros.div_euclid(SECOND_US)));
     match unit {
-        "epoch" => extract_timestamp(unit, micros, WITH),
+        _ if unit == "epoch" || !is_finite(micros) => extract_timestamp(unit, micros, WITH),
         "timezone" => whole(offset),
         "timezone_hour" => whole(offset / 3600),
         "timezone_minute" => whole(offset % 3600 / 60),
@@ -210,13 +290,13 @@ fn extract_date(unit: &str, date: i32) -> Result<Value> {
         ));
     }
     match unit {
-        "epoch" => whole(i64::from(date) * (DAY_US / SECOND_US)),
-        "julian" => whole(i64::from(date) + JULIAN_DAY_OF_1970),
+        "epoch" if is_finite_date(date) => whole(i64::from(date) * (DAY_US / SECOND_US)),
+        "julian" if is_finite_date(date) => whole(i64::from(date) + JULIAN_DAY_OF_1970),
         _ => extract_timestamp(unit, timestamp_of_date(date)?, "date"),
     }
 }
 
-fn extract_interval(unit: &str, i: Interval) -> Result<Value> {
+pub(super) fn extract_interval(unit: &str, i: Interval) -> Result<Value> {
     let time = i.micros;
     match unit {
         "year" | "years" => whole(i64::from(i.months / 12)),
@@ -241,32 +321,10 @@ fn extract_interval(unit: &str, i: Interval) -> Result<Value> {
     }
 }
 
-/// A time has only the fields below a day.
-fn extract_time(unit: &str, value: &Value) -> Result<Value> {
-    let (micros, of) = (time::micros(value)?, time::TIME.plain_name());
-    match unit.strip_suffix('s').unwrap_or(unit) {
-        "hour" | "minute" | "second" | "millisecond" | "microsecond" | "epoch" => {
-            extract_interval(unit, time::interval(micros))
-        }
-        _ if extract_timestamp(unit, 0, WITH).is_ok() => Err(Failure::new(
-            SqlState::FeatureNotSupported,
-            format!("unit \"{unit}\" not supported for type {of}"),
-        )),
-        _ => Err(unknown_unit(unit, &of)),
-    }
-}
-
-/// A time that is later (`sign` is 1) or earlier (-1). It wraps around at midnight.
-fn shift_time(value: &Value, by: &Interval, sign: i64) -> Result<Value> {
-    let shifted = time::micros(value)? + sign * (by.micros % DAY_US);
-    Ok(time::after_midnight(shifted))
-}
-
-fn date_at_time(date: i32, value: &Value) -> Result<Value> {
-    timestamp_at(date.into(), time::micros(value)?).map(Value::Timestamp)
-}
-
 pub(super) fn truncate(unit: &str, micros: i64) -> Result<i64> {
+    if !is_finite(micros) {
+        return Ok(micros);
+    }
     let days = micros.div_euclid(DAY_US);
     let time = |step: i64| micros - micros.rem_euclid(step);
     Ok(match unit {
@@ -355,24 +413,11 @@ pub(super) fn truncate_by<C: Fn(&str, i64) -> Result<i64>>(
     Ok(Arc::new(starts.with_data_type(arrow_type(returns))))
 }
 
-/// The nearest time with so many digits of a second, halves away from zero.
-pub(super) fn rounded(micros: i64, digits: i32) -> Result<i64> {
-    let step = 10i64.pow(6u32.saturating_sub(digits.clamp(0, 6) as u32));
-    let half = if micros < 0 { -(step / 2) } else { step / 2 };
-    let moved = micros
-        .checked_add(half)
-        .ok_or_else(|| Failure::new(SqlState::DatetimeOverflow, "timestamp out of range"))?;
-    Ok(moved / step * step)
-}
-
-/// [`rounded`] for a timestamp: halves go away from the year 2000, as in PostgreSQL.
-fn rounded_timestamp(micros: i64, digits: i32) -> Result<i64> {
-    let rounded = rounded(micros - YEAR_2000_US, digits)?.checked_add(YEAR_2000_US);
-    rounded.ok_or_else(|| overflow("timestamp"))
-}
-
 /// Years, months and days between two timestamps, as a person counts them.
 fn age(later: i64, earlier: i64) -> Result<Value> {
+    if !is_finite(later) || !is_finite(earlier) {
+        return Err(overflow("timestamp"));
+    }
     if later < earlier {
         let Value::Interval(i) = age(earlier, later)? else {
             return Ok(Value::Null);
@@ -421,6 +466,13 @@ fn make_date(year: i32, month: i32, day: i32) -> Result<Value> {
 }
 
 fn of_epoch(seconds: f64) -> Result<Value> {
+    if seconds.is_infinite() {
+        return Ok(Value::TimestampTz(if seconds < 0.0 {
+            i64::MIN
+        } else {
+            i64::MAX
+        }));
+    }
     let micros = seconds * SECOND_US as f64;
     if !micros.is_finite() || micros.abs() > 9.2e18 {
         return Err(overflow("timestamp"));
@@ -432,7 +484,6 @@ const TS: DataType = DataType::Timestamp;
 const TZ: DataType = DataType::TimestampTz;
 const IV: DataType = DataType::Interval;
 const D: DataType = DataType::Date;
-const TIME: Argument = Argument::Is(time::TIME);
 const WITHOUT: &str = "timestamp without time zone";
 const WITH: &str = "timestamp with time zone";
 
@@ -462,7 +513,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "-",
         &[DATE, DATE],
         DataType::Int4,
-        |v| arguments!(v, Value::Date(a), Value::Date(b) => a.checked_sub(*b).map(Value::Int4).ok_or_else(|| overflow("date"))),
+        |v| arguments!(v, Value::Date(a), Value::Date(b) => days_between(*a, *b)),
         "days between",
     ),
     row(
@@ -546,84 +597,84 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "+",
         &[INTERVAL, INTERVAL],
         IV,
-        |v| arguments!(v, Value::Interval(a), Value::Interval(b) => combine(*a, *b, 1)),
+        |v| arguments!(v, Value::Interval(a), Value::Interval(b) => combine(*a, *b, 1).map(Value::Interval)),
         "sum",
     ),
     row(
         "-",
         &[INTERVAL, INTERVAL],
         IV,
-        |v| arguments!(v, Value::Interval(a), Value::Interval(b) => combine(*a, *b, -1)),
+        |v| arguments!(v, Value::Interval(a), Value::Interval(b) => combine(*a, *b, -1).map(Value::Interval)),
         "difference",
     ),
     row(
         "-",
         &[INTERVAL],
         IV,
-        |v| arguments!(v, Value::Interval(a) => combine(Interval { months: 0, days: 0, micros: 0 }, *a, -1)),
+        |v| arguments!(v, Value::Interval(a) => combine(Interval::default(), *a, -1).map(Value::Interval)),
         "negation",
     ),
     row(
         "*",
         &[INTERVAL, FLOAT8],
         IV,
-        |v| arguments!(v, Value::Interval(a), Value::Float8(x) => scaled(*a, |part| part * x)),
+        |v| arguments!(v, Value::Interval(a), Value::Float8(x) => scaled(*a, |part| part * x).map(Value::Interval)),
         "multiple",
     ),
     row(
         "*",
         &[FLOAT8, INTERVAL],
         IV,
-        |v| arguments!(v, Value::Float8(x), Value::Interval(a) => scaled(*a, |part| part * x)),
+        |v| arguments!(v, Value::Float8(x), Value::Interval(a) => scaled(*a, |part| part * x).map(Value::Interval)),
         "multiple",
     ),
     row(
         "/",
         &[INTERVAL, FLOAT8],
         IV,
-        |v| arguments!(v, Value::Interval(a), Value::Float8(x) => if *x == 0.0 { Err(super::arithmetic::division_by_zero()) } else { scaled(*a, |part| part / x) }),
+        |v| arguments!(v, Value::Interval(a), Value::Float8(x) => if *x == 0.0 { Err(super::arithmetic::division_by_zero()) } else { scaled(*a, |part| part / x).map(Value::Interval) }),
         "part",
     ),
     row(
         "extract",
         &[TEXT, TIMESTAMP],
         NUMERIC_TYPE,
-        |v| arguments!(v, Value::Text(u), Value::Timestamp(t) => extract_timestamp(u, *t, WITHOUT)),
+        extract,
         "a field of a timestamp",
     ),
     row(
         "extract",
         &[TEXT, TIMESTAMPTZ],
         NUMERIC_TYPE,
-        |v| arguments!(v, Value::Text(u), Value::TimestampTz(t) => extract_timestamp(u, *t, WITH)),
+        extract,
         "a field of a timestamp",
     ),
     row(
         "extract",
         &[TEXT, DATE],
         NUMERIC_TYPE,
-        |v| arguments!(v, Value::Text(u), Value::Date(d) => extract_date(u, *d)),
+        extract,
         "a field of a date",
     ),
     row(
         "extract",
         &[TEXT, INTERVAL],
         NUMERIC_TYPE,
-        |v| arguments!(v, Value::Text(u), Value::Interval(i) => extract_interval(u, *i)),
+        extract,
         "a field of an interval",
     ),
     row(
         "date_part",
         &[TEXT, TIMESTAMP],
         DataType::Float8,
-        |v| arguments!(v, Value::Text(u), Value::Timestamp(t) => extract_timestamp(&u.to_lowercase(), *t, WITHOUT)?.coerce(&DataType::Float8)),
+        date_part,
         "a field of a timestamp",
     ),
     row(
         "date_part",
         &[TEXT, TIMESTAMPTZ],
         DataType::Float8,
-        |v| arguments!(v, Value::Text(u), Value::TimestampTz(t) => extract_timestamp(&u.to_lowercase(), *t, WITH)?.coerce(&DataType::Float8)),
+        date_part,
         "a field of a timestamp",
     ),
     row(
@@ -637,22 +688,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "date_part",
         &[TEXT, INTERVAL],
         DataType::Float8,
-        |v| arguments!(v, Value::Text(u), Value::Interval(i) => extract_interval(&u.to_lowercase(), *i)?.coerce(&DataType::Float8)),
+        date_part,
         "a field of an interval",
-    ),
-    row(
-        "timestamp_digits",
-        &[TIMESTAMP, INT4],
-        TS,
-        |v| arguments!(v, Value::Timestamp(t), Value::Int4(n) => rounded_timestamp(*t, *n).map(Value::Timestamp)),
-        "rounded to so many digits of a second, as `timestamp(n)` does",
-    ),
-    row(
-        "timestamp_digits",
-        &[TIMESTAMPTZ, INT4],
-        TZ,
-        |v| arguments!(v, Value::TimestampTz(t), Value::Int4(n) => rounded_timestamp(*t, *n).map(Value::TimestampTz)),
-        "rounded to so many digits of a second, as `timestamptz(n)` does",
     ),
     array(
         "date_trunc",
@@ -709,126 +746,5 @@ pub(super) static FUNCTIONS: &[Function] = &[
         D,
         |v| arguments!(v, Value::TimestampTz(t) => Ok(Value::Date(date_of_timestamp(*t)))),
         "the day",
-    ),
-    stable(
-        "now",
-        &[],
-        TZ,
-        |_, e| Ok(Value::TimestampTz(e.now_us)),
-        "when the statement began",
-    ),
-    stable(
-        "current_timestamp",
-        &[],
-        TZ,
-        |_, e| Ok(Value::TimestampTz(e.now_us)),
-        "when the statement began",
-    ),
-    stable(
-        "transaction_timestamp",
-        &[],
-        TZ,
-        |_, e| Ok(Value::TimestampTz(e.now_us)),
-        "when the statement began",
-    ),
-    stable(
-        "statement_timestamp",
-        &[],
-        TZ,
-        |_, e| Ok(Value::TimestampTz(e.now_us)),
-        "when the statement began",
-    ),
-    stable(
-        "clock_timestamp",
-        &[],
-        TZ,
-        |_, e| Ok(Value::TimestampTz(e.now_us)),
-        "when the statement began",
-    ),
-    stable(
-        "localtimestamp",
-        &[],
-        TS,
-        |_, e| e.session.time_zone.local(e.now_us).map(Value::Timestamp),
-        "when the statement began",
-    ),
-    stable(
-        "current_date",
-        &[],
-        D,
-        |_, e| {
-            Ok(Value::Date(date_of_timestamp(
-                e.session.time_zone.local(e.now_us)?,
-            )))
-        },
-        "the day when the statement began",
-    ),
-    stable(
-        "localtime",
-        &[],
-        time::TIME,
-        |_, e| {
-            e.session
-                .time_zone
-                .local(e.now_us)
-                .map(time::after_midnight)
-        },
-        "the time of day when the statement began",
-    ),
-    row(
-        "+",
-        &[TIME, INTERVAL],
-        time::TIME,
-        |v| arguments!(v, t, Value::Interval(i) => shift_time(t, i, 1)),
-        "later",
-    ),
-    row(
-        "+",
-        &[INTERVAL, TIME],
-        time::TIME,
-        |v| arguments!(v, Value::Interval(i), t => shift_time(t, i, 1)),
-        "later",
-    ),
-    row(
-        "-",
-        &[TIME, INTERVAL],
-        time::TIME,
-        |v| arguments!(v, t, Value::Interval(i) => shift_time(t, i, -1)),
-        "earlier",
-    ),
-    row(
-        "-",
-        &[TIME, TIME],
-        IV,
-        |v| arguments!(v, a, b => Ok(Value::Interval(time::interval(time::micros(a)? - time::micros(b)?)))),
-        "time between",
-    ),
-    row(
-        "+",
-        &[DATE, TIME],
-        TS,
-        |v| arguments!(v, Value::Date(d), t => date_at_time(*d, t)),
-        "the time on that day",
-    ),
-    row(
-        "+",
-        &[TIME, DATE],
-        TS,
-        |v| arguments!(v, t, Value::Date(d) => date_at_time(*d, t)),
-        "the time on that day",
-    ),
-    row(
-        "extract",
-        &[TEXT, TIME],
-        NUMERIC_TYPE,
-        |v| arguments!(v, Value::Text(u), t => extract_time(u, t)),
-        "a field of a time",
-    ),
-    row(
-        "date_part",
-        &[TEXT, TIME],
-        DataType::Float8,
-        |v| arguments!(v, Value::Text(u), t => extract_time(&u.to_lowercase(), t)?.coerce(&DataType::Float8)),
-        "a field of a time",
     ),
 ];

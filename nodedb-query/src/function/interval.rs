@@ -1,10 +1,12 @@
 //! Intervals, times and timestamps from their parts, and the `justify` functions.
 
 use nodedb_types::datatype::table::time;
-use nodedb_types::datetime::{Interval, TimeZone, days_from_civil, days_in_month};
+use nodedb_types::datetime::{
+    Interval, TimeZone, days_from_civil, days_in_month, is_finite, is_finite_date,
+};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::datetime::{rounded, timestamp_at, unknown_unit};
+use super::datetime::{timestamp_at, unknown_unit};
 use super::{DATE, FLOAT8, Function, INT4, INTERVAL, TEXT, TIMESTAMP, TIMESTAMPTZ, arguments, row};
 
 const DAY_US: i64 = 86_400_000_000;
@@ -186,6 +188,14 @@ fn make_interval(values: &[Value]) -> Result<Value> {
     made(part(0) * 12 + part(1), part(2) * 7 + part(3), micros).map(Value::Interval)
 }
 
+fn is_finite_value(values: &[Value]) -> Result<Value> {
+    Ok(Value::Bool(match values {
+        [Value::Date(days)] => is_finite_date(*days),
+        [Value::Timestamp(micros) | Value::TimestampTz(micros)] => is_finite(*micros),
+        _ => true,
+    }))
+}
+
 const IV: DataType = DataType::Interval;
 
 macro_rules! make_interval {
@@ -200,8 +210,8 @@ macro_rules! finite {
             "isfinite",
             &[$argument],
             DataType::Bool,
-            |_| Ok(Value::Bool(true)),
-            "is no infinity, of which there are none here",
+            is_finite_value,
+            "is neither infinity nor -infinity",
         )
     };
 }
@@ -262,13 +272,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
         IV,
         |v| arguments!(v, Value::Text(unit), Value::Interval(i) => truncate(unit, *i).map(Value::Interval)),
         "without the parts that are smaller than the unit",
-    ),
-    row(
-        "interval_digits",
-        &[INTERVAL, INT4],
-        IV,
-        |v| arguments!(v, Value::Interval(i), Value::Int4(n) => Ok(Value::Interval(Interval { micros: rounded(i.micros, *n)?, ..*i }))),
-        "rounded to so many digits of a second, as `interval(n)` does",
     ),
     make_interval!(),
     make_interval!(INT4),

@@ -1,8 +1,7 @@
-//! Functions of `jsonb` and `json`: members, elements, containment.
+//! Functions of `jsonb`: members, elements, containment.
 
 use nodedb_types::budget;
-use nodedb_types::datatype::table::json::{self as json_type, Fragment};
-use nodedb_types::json::Json;
+use nodedb_types::json::{Json, write_value};
 use nodedb_types::value::Array;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
@@ -210,34 +209,41 @@ fn to_jsonb(values: &[Value]) -> Result<Value> {
         return Err(super::wrong_arguments(values));
     };
     let mut out = String::new();
-    nodedb_types::json::write_value(value, &mut out);
+    write_value(value, &mut out);
     nodedb_types::json::canonical(&out).map(Value::Jsonb)
 }
 
-/// A value as the key of a member: its text in JSON.
-fn key_of(value: &Value) -> Result<String> {
+/// A value that is not NULL as the key of a member: its text in JSON.
+pub(crate) fn key_of(value: &Value, write: fn(&Value, &mut String)) -> Result<String> {
     if let Value::Text(key) = value {
         return Ok(key.clone());
     }
     let mut text = String::new();
-    nodedb_types::json::write_value(value, &mut text);
+    write(value, &mut text);
+    let is_json = value.data_type_hint().is_some_and(|of| of.is_json());
     match Json::parse(&text)? {
-        Json::String(key) => Ok(key),
-        Json::Array(_) | Json::Object(_) => Err(Failure::new(
+        Json::String(key) if !is_json => Ok(key),
+        Json::Number(_) | Json::Bool(_) if !is_json => Ok(text),
+        _ => Err(Failure::new(
             SqlState::InvalidParameterValue,
             "key value must be scalar, not array, composite, or json",
         )),
-        _ => Ok(text),
     }
 }
 
-fn build_object(values: &[Value]) -> Result<Value> {
-    if values.len() % 2 == 1 {
-        return Err(Failure::new(
-            SqlState::InvalidParameterValue,
-            "argument list must have even number of elements",
-        ));
+/// Fails with 22023 unless the arguments of a function are pairs of a key and a value.
+pub(super) fn check_pairs(values: &[Value], function: &str) -> Result<()> {
+    if values.len().is_multiple_of(2) {
+        return Ok(());
     }
+    let message = "argument list must have even number of elements";
+    let hint =
+        format!("The arguments of {function}() must consist of alternating keys and values.");
+    Err(Failure::new(SqlState::InvalidParameterValue, message).with_hint(hint))
+}
+
+fn build_object(values: &[Value]) -> Result<Value> {
+    check_pairs(values, "jsonb_build_object")?;
     let mut out = String::from("{");
     for (i, pair) in values.chunks(2).enumerate() {
         if pair[0].is_null() {
@@ -249,9 +255,9 @@ fn build_object(values: &[Value]) -> Result<Value> {
         if i > 0 {
             out.push_str(", ");
         }
-        nodedb_types::json::quote(&key_of(&pair[0])?, &mut out);
+        nodedb_types::json::quote(&key_of(&pair[0], write_value)?, &mut out);
         out.push_str(": ");
-        nodedb_types::json::write_value(&pair[1], &mut out);
+        write_value(&pair[1], &mut out);
     }
     out.push('}');
     nodedb_types::json::canonical(&out).map(Value::Jsonb)
@@ -263,46 +269,12 @@ fn build_array(values: &[Value]) -> Result<Value> {
         if i > 0 {
             out.push_str(", ");
         }
-        nodedb_types::json::write_value(value, &mut out);
+        write_value(value, &mut out);
     }
     out.push(']');
     nodedb_types::json::canonical(&out).map(Value::Jsonb)
 }
 
-/// The part of a `json` document that the other arguments select: an index, keys, or a path.
-fn fragment(values: &[Value]) -> Result<Option<Fragment<'_>>> {
-    let Some((document, selectors)) = values.split_first() else {
-        return Err(super::wrong_arguments(values));
-    };
-    let document = Fragment::of(document)?;
-    let steps = match selectors {
-        [Value::Int4(index)] => return Ok(document.element(*index)),
-        [Value::Array(path)] => path.items()?,
-        steps => steps.to_vec(),
-    };
-    Ok(steps.iter().try_fold(document, |at, step| match step {
-        Value::Text(step) => at.step(step),
-        _ => None,
-    }))
-}
-
-fn part_as_json(values: &[Value]) -> Result<Value> {
-    Ok(fragment(values)?.map_or(Value::Null, Fragment::to_json))
-}
-
-fn part_as_text(values: &[Value]) -> Result<Value> {
-    Ok(fragment(values)?.map_or(Value::Null, Fragment::to_text))
-}
-
-/// Calls a kernel of `jsonb` for a `json` argument.
-fn as_jsonb(values: &[Value], kernel: fn(&Json) -> Result<Value>) -> Result<Value> {
-    arguments!(values, value => match value.clone().coerce(&J)? {
-        Value::Jsonb(text) => kernel(&Json::parse(&text)?),
-        _ => Err(super::wrong_arguments(values)),
-    })
-}
-
-const JSON: Argument = Argument::Is(json_type::JSON);
 const J: DataType = DataType::Jsonb;
 const T: DataType = TEXT_TYPE;
 const B: DataType = DataType::Bool;
@@ -424,16 +396,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
     )
     .variadic()
     .sees_null(),
-    // Unlike in PostgreSQL, the result is jsonb.
-    row(
-        "json_build_object",
-        &[Argument::Any],
-        J,
-        build_object,
-        "the same as jsonb_build_object",
-    )
-    .variadic()
-    .sees_null(),
     row(
         "jsonb_build_object",
         &[],
@@ -450,70 +412,5 @@ pub(super) static FUNCTIONS: &[Function] = &[
     )
     .variadic()
     .sees_null(),
-    row(
-        "->",
-        &[JSON, TEXT],
-        json_type::JSON,
-        |v| arguments!(v, j, Value::Text(k) => Ok(Fragment::of(j)?.member(k).map_or(Value::Null, Fragment::to_json))),
-        "member",
-    ),
-    row(
-        "->>",
-        &[JSON, TEXT],
-        T,
-        |v| arguments!(v, j, Value::Text(k) => Ok(Fragment::of(j)?.member(k).map_or(Value::Null, Fragment::to_text))),
-        "member as text",
-    ),
-    row(
-        "->",
-        &[JSON, INT4],
-        json_type::JSON,
-        part_as_json,
-        "element",
-    ),
-    row("->>", &[JSON, INT4], T, part_as_text, "element as text"),
-    row(
-        "#>",
-        &[JSON, TEXTS],
-        json_type::JSON,
-        part_as_json,
-        "the value at a path",
-    ),
-    row(
-        "#>>",
-        &[JSON, TEXTS],
-        T,
-        part_as_text,
-        "the value at a path, as text",
-    ),
-    row(
-        "json_extract_path",
-        &[JSON, TEXT],
-        json_type::JSON,
-        part_as_json,
-        "the value at a path",
-    )
-    .variadic(),
-    row(
-        "json_extract_path_text",
-        &[JSON, TEXT],
-        T,
-        part_as_text,
-        "the value at a path, as text",
-    )
-    .variadic(),
-    row(
-        "json_typeof",
-        &[JSON],
-        T,
-        |v| as_jsonb(v, |j| Ok(kind(j).into())),
-        "kind of value",
-    ),
-    row(
-        "json_array_length",
-        &[JSON],
-        DataType::Int4,
-        |v| as_jsonb(v, array_length),
-        "number of elements",
-    ),
+    row("jsonb_build_array", &[], J, build_array, "an empty array"),
 ];

@@ -280,6 +280,36 @@ fn keys(j: &str, keys: &Array, all: bool) -> Result<Value> {
     }))
 }
 
+const LAX: &str = "`jsonb_set` with a choice of what a NULL value does";
+
+/// The last argument says what to do if the new value is NULL.
+fn set_lax(values: &[Value]) -> Result<Value> {
+    let creates = values.get(3).unwrap_or(&Value::Bool(true));
+    let ([Value::Jsonb(target), Value::Array(path), new, ..], Value::Bool(creates)) =
+        (values, creates)
+    else {
+        return Ok(Value::Null);
+    };
+    let treatment = match values.get(4) {
+        None => Some("use_json_null"),
+        Some(Value::Text(treatment)) => Some(treatment.as_str()),
+        Some(_) => None,
+    };
+    match (new, treatment) {
+        (Value::Jsonb(new), Some(_)) => set(target, path, new, *creates),
+        (_, Some("use_json_null")) => set(target, path, "null", *creates),
+        (_, Some("delete_key")) => edited(target, path, &Edit::Remove),
+        (_, Some("return_target")) => Ok(values[0].clone()),
+        (_, Some("raise_exception")) => Err(Failure::new(
+            SqlState::NullValueNotAllowed,
+            "JSON value must not be null",
+        )),
+        _ => Err(invalid(
+            "null_value_treatment must be \"delete_key\", \"return_target\", \"use_json_null\", or \"raise_exception\"",
+        )),
+    }
+}
+
 pub(super) static FUNCTIONS: &[Function] = &[
     row(
         "?|",
@@ -344,6 +374,23 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, Value::Jsonb(j), Value::Array(p), Value::Jsonb(n), Value::Bool(c) => set(j, p, n, *c)),
         "with another value where a path leads",
     ),
+    row("jsonb_set_lax", &[JSONB, TEXTS, JSONB], J, set_lax, LAX).sees_null(),
+    row(
+        "jsonb_set_lax",
+        &[JSONB, TEXTS, JSONB, BOOL],
+        J,
+        set_lax,
+        LAX,
+    )
+    .sees_null(),
+    row(
+        "jsonb_set_lax",
+        &[JSONB, TEXTS, JSONB, BOOL, TEXT],
+        J,
+        set_lax,
+        LAX,
+    )
+    .sees_null(),
     row(
         "jsonb_insert",
         &[JSONB, TEXTS, JSONB],

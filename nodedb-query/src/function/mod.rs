@@ -19,6 +19,7 @@ mod hash;
 mod interval;
 mod json;
 mod json_edit;
+pub(crate) mod json_text;
 mod math;
 mod normal;
 pub(crate) mod notification;
@@ -42,12 +43,13 @@ pub mod spatial;
 mod string;
 mod system;
 mod template;
+mod time;
 pub(crate) mod time_bucket;
 mod trigonometry;
 mod vector;
 pub(crate) mod zone;
 
-pub(crate) use json::jsonb_of;
+pub(crate) use json::{jsonb_of, key_of};
 pub use quote::quoted;
 pub use zone::add_in;
 
@@ -114,6 +116,8 @@ pub(crate) enum Kernel {
     Stable(fn(&[Value], &Environment) -> Result<Value>),
     /// From a number that is different for every row.
     Volatile(fn(u64) -> Value),
+    /// Called anew for each row, without an effect: it reads the clock or draws random bytes.
+    PerRow(fn(&[Value], &dyn Sessions) -> Result<Value>),
     /// Acts on other sessions.
     Session(fn(&[Value], RoleId, &dyn Sessions) -> Result<Value>),
     /// Acts on sequences: rows one by one, and calls of a row from left to right.
@@ -158,6 +162,7 @@ impl Function {
                 Kernel::Row(_) | Kernel::Typed(_) | Kernel::Array(_) => Volatility::Immutable,
                 Kernel::Stable(_) | Kernel::Access(_) => Volatility::Stable,
                 Kernel::Volatile(_)
+                | Kernel::PerRow(_)
                 | Kernel::Session(_)
                 | Kernel::Sequence(_)
                 | Kernel::Notify(_)
@@ -336,6 +341,7 @@ static TABLES: &[&[Function]] = &[
     pattern::FUNCTIONS,
     regexp::FUNCTIONS,
     datetime::FUNCTIONS,
+    time::FUNCTIONS,
     template::FUNCTIONS,
     number_template::FUNCTIONS,
     interval::FUNCTIONS,
@@ -343,6 +349,7 @@ static TABLES: &[&[Function]] = &[
     time_bucket::FUNCTIONS,
     sketch::FUNCTIONS,
     json::FUNCTIONS,
+    json_text::FUNCTIONS,
     document::FUNCTIONS,
     patch::FUNCTIONS,
     json_edit::FUNCTIONS,

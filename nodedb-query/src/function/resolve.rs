@@ -7,7 +7,6 @@
 use nodedb_bridge::op::text;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
-use super::absent::is_absent_overload;
 use super::{Argument, Function, Returns, names, overloads};
 use crate::catalog::similar;
 use crate::expr::types::{casts_implicitly, category, common_type, digits, is_preferred, plain};
@@ -28,9 +27,6 @@ pub(crate) fn resolve(name: &str, types: &[Option<DataType>]) -> Result<Resolved
     }
     let fits: Vec<&'static Function> = all.iter().copied().filter(|f| fits(f, types)).collect();
     let function = match fits[..] {
-        [] if is_absent_overload(name, types) => {
-            return Err(Failure::unsupported(signature(name, types)));
-        }
         [] => return Err(undefined(name, types)),
         [one] => one,
         _ => best(name, fits, types)?,

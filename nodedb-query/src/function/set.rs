@@ -7,7 +7,8 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::array::TEXTS;
 use super::json::{json, plain};
-use super::{TEXT_TYPE, arguments};
+use super::{TEXT_TYPE, arguments, json_text};
+use nodedb_types::datatype::table::json::JSON;
 use nodedb_types::json::Json;
 
 /// A function of several values.
@@ -55,6 +56,22 @@ static FUNCTIONS: &[SetFunction] = &[
     set(EACH_TEXT, &[J], T, |v| {
         Ok(members(v)?.iter().map(|(_, j)| plain(j)).collect())
     }),
+    set("json_array_elements", &[JSON], JSON, |v| {
+        json_text::elements(v, false)
+    }),
+    set("json_array_elements_text", &[JSON], T, |v| {
+        json_text::elements(v, true)
+    }),
+    set("json_object_keys", &[JSON], T, json_text::object_keys),
+    set(JSON_KEY, &[JSON], T, |v| {
+        json_text::each(v, |(key, _)| Value::Text(key))
+    }),
+    set(JSON_VALUE, &[JSON], JSON, |v| {
+        json_text::each(v, |(_, value)| value.to_json())
+    }),
+    set(JSON_TEXT, &[JSON], T, |v| {
+        json_text::each(v, |(_, value)| value.to_text())
+    }),
     // The columns of jsonb_fields.
     set(FIELD_PATH, &[J], T, |v| {
         let fields = super::document::fields(v)?.into_iter();
@@ -95,6 +112,9 @@ static FUNCTIONS: &[SetFunction] = &[
 const EACH_KEY: &str = "jsonb_each.key";
 const EACH_VALUE: &str = "jsonb_each.value";
 const EACH_TEXT: &str = "jsonb_each_text.value";
+const JSON_KEY: &str = "json_each.key";
+const JSON_VALUE: &str = "json_each.value";
+const JSON_TEXT: &str = "json_each_text.value";
 const FIELD_PATH: &str = "jsonb_fields.path";
 const FIELD_TYPE: &str = "jsonb_fields.type";
 
@@ -104,6 +124,8 @@ pub(crate) fn record(name: &str) -> Option<&'static [(&'static str, &'static str
     match name {
         "jsonb_each" => Some(&[("key", EACH_KEY), ("value", EACH_VALUE)]),
         "jsonb_each_text" => Some(&[("key", EACH_KEY), ("value", EACH_TEXT)]),
+        "json_each" => Some(&[("key", JSON_KEY), ("value", JSON_VALUE)]),
+        "json_each_text" => Some(&[("key", JSON_KEY), ("value", JSON_TEXT)]),
         "jsonb_fields" => Some(&[("path", FIELD_PATH), ("type", FIELD_TYPE)]),
         _ => None,
     }

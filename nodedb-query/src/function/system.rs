@@ -47,6 +47,12 @@ fn format_type(values: &[Value]) -> Result<Value> {
     let [Value::Int8(oid), modifier] = values else {
         return Ok(Value::Null);
     };
+    // `character` would be read as `character(1)`.
+    if *oid == i64::from(DataType::BPCHAR.oid())
+        && matches!(modifier, Value::Int4(-1) | Value::Int8(-1))
+    {
+        return text(DataType::BPCHAR.name());
+    }
     let modifier = match modifier {
         Value::Int4(m) => i64::from(*m),
         Value::Int8(m) => *m,

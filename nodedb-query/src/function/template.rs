@@ -8,7 +8,9 @@
 mod input;
 
 use nodedb_types::budget;
-use nodedb_types::datetime::{DAY_US, Interval, TimeZone, civil_from_days, days_from_civil};
+use nodedb_types::datetime::{
+    DAY_US, Interval, TimeZone, civil_from_days, days_from_civil, is_finite,
+};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::datetime::JULIAN_DAY_OF_1970;
@@ -444,6 +446,9 @@ fn print(template: &str, moment: &Moment) -> Result<Value> {
 
 /// A moment as a template has it in a time zone.
 pub(super) fn print_in(zone: &TimeZone, moment: i64, template: &str) -> Result<Value> {
+    if !is_finite(moment) {
+        return Ok(Value::Null);
+    }
     let (seconds, abbreviation) = zone.at(moment.div_euclid(SECOND_US));
     let shown = Zone {
         seconds,
@@ -451,6 +456,13 @@ pub(super) fn print_in(zone: &TimeZone, moment: i64, template: &str) -> Result<V
     };
     let local = zone.local(moment)?;
     print(template, &Moment::of_timestamp(local, Some(shown)))
+}
+
+fn print_timestamp(micros: i64, template: &str) -> Result<Value> {
+    match is_finite(micros) {
+        true => print(template, &Moment::of_timestamp(micros, None)),
+        false => Ok(Value::Null),
+    }
 }
 
 fn to_date(text: &str, template: &str) -> Result<Value> {
@@ -468,7 +480,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "to_char",
         &[TIMESTAMP, TEXT],
         T,
-        |v| arguments!(v, Value::Timestamp(t), Value::Text(p) => print(p, &Moment::of_timestamp(*t, None))),
+        |v| arguments!(v, Value::Timestamp(t), Value::Text(p) => print_timestamp(*t, p)),
         "printed by a template",
     ),
     row(

@@ -13,8 +13,8 @@ use arrow::array::types::{
 };
 use nodedb_types::arrow_map::arrow_type;
 use nodedb_types::datetime::{
-    DAY_US, Interval, TimeZone, check_timestamp, civil_from_days, days_from_civil,
-    timestamp_of_date,
+    DAY_US, Interval, TimeZone, check_timestamp, civil_from_days, date_of_timestamp,
+    days_from_civil, is_finite, timestamp_of_date,
 };
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
@@ -83,6 +83,15 @@ impl Width {
 
     /// The start of the bucket of a local time.
     pub(crate) fn start(self, at: i64, origin: Option<i64>) -> Result<i64> {
+        if !is_finite(at) {
+            return Ok(at);
+        }
+        if origin.is_some_and(|origin| !is_finite(origin)) {
+            return Err(Failure::new(
+                SqlState::DatetimeOverflow,
+                "origin out of range",
+            ));
+        }
         let start = match self {
             Width::Micros(width) => floor(at, width, origin.unwrap_or(MONDAY * DAY_US)),
             Width::Months(width) => {
@@ -164,9 +173,7 @@ fn moved(width: Interval, at: i64, offset: Interval) -> Result<i64> {
 }
 
 fn date(micros: i64) -> Result<Value> {
-    i32::try_from(micros.div_euclid(DAY_US))
-        .map(Value::Date)
-        .map_err(|_| overflow())
+    Ok(Value::Date(date_of_timestamp(micros)))
 }
 
 fn date_moved(width: Interval, at: i32, offset: Interval) -> Result<Value> {
@@ -264,8 +271,10 @@ impl Steps {
 /// A time or an integer as a number, and back.
 fn place(value: &Value) -> Result<i64> {
     Ok(match value {
-        Value::Timestamp(at) | Value::TimestampTz(at) | Value::Int8(at) => *at,
-        Value::Date(day) => timestamp_of_date(*day)?,
+        // No gap next to an infinite time can be filled.
+        Value::Timestamp(at) | Value::TimestampTz(at) => check_timestamp(*at)?,
+        Value::Date(day) => check_timestamp(timestamp_of_date(*day)?)?,
+        Value::Int8(at) => *at,
         Value::Int4(at) => i64::from(*at),
         Value::Int2(at) => i64::from(*at),
         _ => {

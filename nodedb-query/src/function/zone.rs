@@ -9,7 +9,7 @@ use nodedb_types::json::moment_in;
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::datetime::{add_interval, extract_in, truncate, truncate_by};
+use super::datetime::{add_interval, exact_field, extract_in, truncate, truncate_by};
 use super::{
     Argument, Function, INTERVAL, NUMERIC_TYPE, TEXT, TEXT_TYPE, TIMESTAMP, TIMESTAMPTZ, arguments,
     array, row, template,
@@ -29,8 +29,10 @@ pub(crate) fn counterpart(function: &Function) -> Option<&'static str> {
     Some(match (function.name, function.arguments) {
         ("+", [_, _]) => "session_add",
         ("-", [TIMESTAMPTZ, INTERVAL]) => "session_subtract",
-        ("extract" | "date_part", _) => "session_extract",
+        ("extract", _) => "session_extract",
+        ("date_part", _) => "session_part",
         ("date_trunc", [TEXT, TIMESTAMPTZ]) => "session_trunc",
+        ("overlaps", _) if function.arguments.contains(&INTERVAL) => "session_overlaps",
         ("to_char", _) => "session_char",
         _ => return None,
     })
@@ -45,7 +47,7 @@ pub(super) fn session(name: &str) -> Result<TimeZone> {
 }
 
 /// An interval that stands for a zone is an offset east of UTC.
-fn offset(interval: Interval) -> Result<TimeZone> {
+pub(super) fn offset(interval: Interval) -> Result<TimeZone> {
     if interval.months != 0 || interval.days != 0 {
         let mut shown = String::new();
         nodedb_types::datetime::format_interval(interval, &mut shown);
@@ -246,7 +248,14 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "session_extract",
         &[TEXT, TIMESTAMPTZ, TEXT],
         NUMERIC_TYPE,
-        |v| arguments!(v, Value::Text(u), Value::TimestampTz(t), Value::Text(z) => extract_in(&session(z)?, &u.to_lowercase(), *t)),
+        |v| arguments!(v, Value::Text(u), Value::TimestampTz(t), Value::Text(z) => extract_in(&session(z)?, &u.to_lowercase(), *t).and_then(exact_field)),
+        "a field of a timestamp in the session's zone",
+    ),
+    row(
+        "session_part",
+        &[TEXT, TIMESTAMPTZ, TEXT],
+        DataType::Float8,
+        |v| arguments!(v, Value::Text(u), Value::TimestampTz(t), Value::Text(z) => extract_in(&session(z)?, &u.to_lowercase(), *t)?.coerce(&DataType::Float8)),
         "a field of a timestamp in the session's zone",
     ),
     array(
@@ -279,7 +288,7 @@ pub(crate) fn shown_for(function: &Function) -> Option<&'static str> {
         _ if function.name == "row_to_json" => Some("session_json"),
         _ if !takes_any => None,
         Is(DataType::Text(_)) => Some("session_text"),
-        Is(DataType::Jsonb) => Some("session_json"),
+        Is(returns) if returns.is_json() => Some("session_json"),
         _ => None,
     }
 }

@@ -36,6 +36,8 @@ pub(crate) use write::{
 pub struct Environment {
     /// Microseconds since 1970-01-01 UTC: `now()` of the whole statement.
     pub now_us: i64,
+    /// When the statement began. In a transaction that is later than `now()`.
+    pub statement_us: i64,
     /// Seed of `random()` and `gen_random_uuid()` in this statement.
     pub random_seed: u64,
     /// Seed of the key hash and number of shards, as the data directory's manifest says.

@@ -102,7 +102,7 @@ impl KeyRead {
                 return None;
             };
             positions.push(scan.position(*id).filter(|position| {
-                let data_type = &scan.collection.columns[*position].data_type;
+                let data_type = &scan.collection.columns[*position].data_type.unrounded();
                 *data_type == shown.data_type
                     && shown.shown_as.is_none()
                     && is_same_in_arrow(data_type)

@@ -155,6 +155,10 @@ type Rows = BTreeMap<(u32, Vec<u8>), Vec<Value>>;
 struct NoSessions;
 
 impl crate::catalog::Sessions for NoSessions {
+    fn now_us(&self) -> i64 {
+        0
+    }
+
     fn signal(&self, _: RoleId, _: i32, _: crate::catalog::Signal) -> Result<bool> {
         Ok(false)
     }
@@ -254,6 +258,7 @@ impl Db {
         let ids = std::sync::atomic::AtomicU64::new(1);
         Environment {
             now_us: 1_704_164_645_000_000,
+            statement_us: 1_704_164_645_000_000,
             random_seed: 1,
             sessions: Arc::new(NoSessions),
             sequences: None,

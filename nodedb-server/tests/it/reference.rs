@@ -22,8 +22,8 @@ const UPDATE: &str = "NODEDB_TEST_UPDATE=1 cargo test --workspace --test it refe
 /// Prefixes of the functions that the binder uses to implement syntax. They are not documented.
 #[rustfmt::skip]
 const INTERNAL: &[&str] = &[
-    "ARRAY", "array_element", "array_slice", "document_", "field", "interpolated", "interval_digits",
-    "json_number", "json_scalar", "registered_", "row_count", "row_offset", "session_", "timestamp_digits",
+    "ARRAY", "array_element", "array_slice", "document_", "field", "interpolated",
+    "json_number", "json_scalar", "registered_", "row_count", "row_offset", "session_",
 ];
 
 #[test]

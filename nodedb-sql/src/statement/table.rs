@@ -309,21 +309,8 @@ pub(super) fn column(parser: &mut Parser) -> ParseResult<ColumnDefinition> {
     }
 }
 
-/// A type, also as `type ARRAY`.
 pub(super) fn data_type(parser: &mut Parser) -> ParseResult<ast::DataType> {
-    let element = parser.parse_data_type()?;
-    if !parser.eat("array") {
-        return Ok(element);
-    }
-    let mut length = None;
-    if parser.consume_token(&Token::LBracket) {
-        length = Some(parser.parse_literal_uint()?);
-        parser.expect_token(&Token::RBracket)?;
-    }
-    Ok(ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(
-        Box::new(element),
-        length,
-    )))
+    Ok(crate::data_type::data_type(parser)?)
 }
 
 pub(super) fn sees_constraint(parser: &Parser) -> bool {

@@ -58,7 +58,9 @@ impl DataType {
         match self {
             DataType::Numeric(Some((precision, scale))) => format!("numeric({precision},{scale})"),
             DataType::Text(Some(limit)) => format!("character varying({limit})"),
+            DataType::Char(0) => self.catalog_name().into_owned(),
             DataType::Char(length) => format!("character({length})"),
+            DataType::Rounded(of, digits) => of.name(*digits),
             DataType::Vector(Some(dimensions)) => format!("vector({dimensions})"),
             DataType::Geometry(Some(kind)) => format!("geometry({})", kind.name()),
             DataType::Geography(Some(kind)) => format!("geography({},{SRID_WGS84})", kind.name()),
@@ -139,7 +141,8 @@ impl DataType {
             DataType::Numeric(Some((precision, scale))) => {
                 (i32::from(*precision) << 16 | i32::from(*scale)) + MODIFIER_OFFSET
             }
-            DataType::Text(Some(limit)) | DataType::Char(limit) => i32::try_from(*limit)
+            DataType::Rounded(of, digits) => of.modifier(*digits),
+            DataType::Text(Some(limit)) | DataType::Char(limit @ 1..) => i32::try_from(*limit)
                 .unwrap_or(i32::MAX)
                 .saturating_add(MODIFIER_OFFSET),
             DataType::Vector(Some(dimensions)) => i32::from(*dimensions),
@@ -156,7 +159,8 @@ impl DataType {
         match self {
             DataType::Numeric(Some((precision, scale))) => format!("numeric({precision},{scale})"),
             DataType::Text(Some(limit)) => format!("varchar({limit})"),
-            DataType::Char(length) => format!("char({length})"),
+            DataType::Char(length @ 1..) => format!("char({length})"),
+            DataType::Rounded(_, digits) => format!("{}({digits})", self.catalog_name()),
             DataType::Vector(Some(dimensions)) => format!("vector({dimensions})"),
             DataType::Geometry(Some(kind)) | DataType::Geography(Some(kind)) => {
                 format!(
@@ -184,8 +188,8 @@ impl DataType {
             None => (text, None),
         };
         Some(match (name, argument) {
-            // Their spellings always have a length.
-            ("varchar" | "bpchar", None) => return None,
+            // Its spelling always has a length.
+            ("varchar", None) => return None,
             (name, None) => {
                 TYPES
                     .iter()
@@ -207,6 +211,9 @@ impl DataType {
             }
             ("varchar", Some(limit)) => DataType::Text(Some(limit.parse().ok()?)),
             ("char", Some(length)) => DataType::Char(length.parse().ok()?),
+            ("time" | "timetz" | "timestamp" | "timestamptz" | "interval", Some(digits)) => {
+                DataType::from_spelling(name)?.with_precision(digits.parse().ok()?)?
+            }
             ("vector", Some(dimensions)) => {
                 let dimensions: u16 = dimensions.parse().ok()?;
                 let valid = (1..=VECTOR_DIMENSIONS_MAX).contains(&usize::from(dimensions));

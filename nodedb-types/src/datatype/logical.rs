@@ -219,7 +219,7 @@ impl Value {
     /// For a decoder: turns a value of the physical type of `data_type` into one of `data_type`.
     #[inline(always)]
     pub(crate) fn with_type(self, data_type: &DataType) -> Value {
-        match (self, data_type) {
+        match (self, data_type.unrounded()) {
             (Value::Int8(number), DataType::Logical(of)) => of.value(Datum::Int8(number)),
             (Value::Text(text), DataType::Logical(of)) => of.value(Datum::Text(text)),
             (value, _) => value,
@@ -231,7 +231,7 @@ impl<'a> ValueRef<'a> {
     /// [`Value::with_type`] for a borrowed value.
     #[inline(always)]
     pub(crate) fn with_type(self, data_type: &DataType) -> ValueRef<'a> {
-        let (of, datum) = match (self, *data_type) {
+        let (of, datum) = match (self, data_type.unrounded()) {
             (ValueRef::Int8(number), DataType::Logical(of)) => (of, Datum::Int8(number)),
             (ValueRef::Text(text), DataType::Logical(of)) => (of, Datum::Text(text)),
             _ => return self,

@@ -14,6 +14,7 @@ mod enumeration;
 mod logical;
 mod physical;
 mod registry;
+mod rounded;
 mod row_type;
 pub mod table;
 mod user;
@@ -25,6 +26,7 @@ pub use enumeration::{Enum, Label};
 pub use logical::{Cast, Datum, LogicalType, LogicalValue, Methods, Storage};
 pub use physical::Physical;
 pub use registry::Pin;
+pub use rounded::{PRECISION_MAX, Temporal};
 pub(crate) use row_type::too_deep;
 pub use row_type::{Field, RowType};
 pub use table::{Comparison, TYPES, TypeDefinition};
@@ -45,7 +47,7 @@ pub enum DataType {
     /// `TEXT`, or `VARCHAR(n)` with its limit in characters.
     Text(Option<u32>),
     /// `CHAR(n)`: text whose trailing blanks are not significant. Values are stored without them, and
-    /// results are padded to n characters.
+    /// results are padded to n characters. With n = 0 it is `bpchar`, which has no limit.
     Char(u32),
     Bytea,
     Uuid,
@@ -53,6 +55,9 @@ pub enum DataType {
     Timestamp,
     TimestampTz,
     Interval,
+    /// `timestamp(n)` and its like, with n fractional digits of a second. Only declarations and casts
+    /// have such a type; values and expressions have the [unrounded](DataType::unrounded) one.
+    Rounded(Temporal, u8),
     Jsonb,
     /// `VECTOR(n)`; `None` for an expression whose dimension is not known.
     Vector(Option<u16>),
@@ -64,4 +69,9 @@ pub enum DataType {
     /// An enum, or a type that the table of types defines on top of a physical type.
     Logical(LogicalType),
     Record(RowType),
+}
+
+impl DataType {
+    /// `bpchar` without a length.
+    pub const BPCHAR: DataType = DataType::Char(0);
 }

@@ -1,6 +1,6 @@
 //! Physical types: the encodings that rows, keys, Arrow arrays and column segments know.
 
-use super::{DataType, RowType, Storage};
+use super::{DataType, RowType, Storage, Temporal};
 use crate::value::Element;
 
 /// How the values of a type are encoded. It keeps only the modifiers that change the encoding.
@@ -38,7 +38,9 @@ impl DataType {
             DataType::Bool => Physical::Bool,
             DataType::Int2 => Physical::Int2,
             DataType::Int4 => Physical::Int4,
-            DataType::Int8 => Physical::Int8,
+            DataType::Int8 | DataType::Rounded(Temporal::Time | Temporal::TimeTz, _) => {
+                Physical::Int8
+            }
             DataType::Float4 => Physical::Float4,
             DataType::Float8 => Physical::Float8,
             DataType::Numeric(size) => Physical::Numeric(size),
@@ -46,9 +48,11 @@ impl DataType {
             DataType::Bytea => Physical::Bytea,
             DataType::Uuid => Physical::Uuid,
             DataType::Date => Physical::Date,
-            DataType::Timestamp => Physical::Timestamp,
-            DataType::TimestampTz => Physical::TimestampTz,
-            DataType::Interval => Physical::Interval,
+            DataType::Timestamp | DataType::Rounded(Temporal::Timestamp, _) => Physical::Timestamp,
+            DataType::TimestampTz | DataType::Rounded(Temporal::TimestampTz, _) => {
+                Physical::TimestampTz
+            }
+            DataType::Interval | DataType::Rounded(Temporal::Interval, _) => Physical::Interval,
             DataType::Jsonb => Physical::Jsonb,
             DataType::Vector(dimensions) => Physical::Vector(dimensions),
             DataType::Geometry(_) => Physical::Geometry,

@@ -10,6 +10,7 @@
 pub mod json;
 pub mod pseudo;
 pub mod time;
+pub mod timetz;
 
 use super::{DataType, Methods, oid};
 use crate::limits::CHARACTERS_MAX;
@@ -37,6 +38,7 @@ pub static TYPES: &[&TypeDefinition] = &[
     &BPCHAR,
     &VARCHAR,
     &time::DEFINITION,
+    &timetz::DEFINITION,
     &json::DEFINITION,
     &pseudo::RECORD_DEFINITION,
     &pseudo::VOID_DEFINITION,
@@ -144,6 +146,7 @@ impl DataType {
             DataType::Timestamp => &TIMESTAMP,
             DataType::TimestampTz => &TIMESTAMPTZ,
             DataType::Interval => &INTERVAL,
+            DataType::Rounded(of, _) => of.data_type().definition(),
             DataType::Numeric(_) => &NUMERIC,
             DataType::Uuid => &UUID,
             DataType::Jsonb => &JSONB,
@@ -326,7 +329,7 @@ static BPCHAR: TypeDefinition = TypeDefinition {
     summary: "text that is padded with blanks to a fixed length",
     array: array(1014, "character[]", "_bpchar"),
     category: "S",
-    ..TypeDefinition::new(DataType::Char(CHARACTERS_MAX), oid::BPCHAR, "character")
+    ..TypeDefinition::new(DataType::BPCHAR, oid::BPCHAR, "character")
 };
 
 static VARCHAR: TypeDefinition = TypeDefinition {

@@ -105,7 +105,7 @@ impl DataType {
     pub fn has_time_zone(&self) -> bool {
         match self.element_or_self() {
             DataType::Record(row) => row.has_time_zone(),
-            other => other == DataType::TimestampTz,
+            other => other.unrounded() == DataType::TimestampTz,
         }
     }
 

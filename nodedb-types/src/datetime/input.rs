@@ -1,4 +1,4 @@
-//! Reads dates and timestamps as PostgreSQL's input functions do.
+//! Reads dates, times and timestamps as PostgreSQL's input functions do.
 //!
 //! The text is cut into fields (numbers, dates with separators, times, words, zone offsets), each
 //! field says what it sets, and a field that sets something twice is an error. Slashes and
@@ -35,10 +35,13 @@ const WEEKDAYS: [&str; 7] = [
     "saturday",
 ];
 /// Farthest offset from UTC, seconds: just under 16 hours, as PostgreSQL.
-const ZONE_SECONDS_MAX: i64 = 16 * 3600 - 1;
+pub const ZONE_SECONDS_MAX: i64 = 16 * 3600 - 1;
 
 /// Days since 1970-01-01. A time and a zone are allowed and ignored. 22007, 22008.
 pub fn parse_date(text: &str) -> Result<i32> {
+    if let Some(micros) = infinite(text) {
+        return Ok(super::date_of_timestamp(micros));
+    }
     let fields = Fields::read("date", text)?;
     let days = fields.days()?;
     fields.time_of_day()?;
@@ -53,7 +56,10 @@ pub fn parse_date(text: &str) -> Result<i32> {
 
 /// Microseconds since 1970-01-01 00:00; a zone is allowed and ignored. 22007, 22008.
 pub fn parse_timestamp(text: &str) -> Result<i64> {
-    Fields::read("timestamp", text)?.micros()
+    match infinite(text) {
+        Some(micros) => Ok(micros),
+        None => Fields::read("timestamp", text)?.micros(),
+    }
 }
 
 /// Microseconds since 1970-01-01 00:00 UTC; without a zone the text is in UTC. 22007, 22008, 22023
@@ -64,6 +70,9 @@ pub fn parse_timestamptz(text: &str) -> Result<i64> {
 
 /// [`parse_timestamptz`] with another zone for a text that has none.
 pub fn parse_timestamptz_in(text: &str, zone: &TimeZone) -> Result<i64> {
+    if let Some(micros) = infinite(text) {
+        return Ok(micros);
+    }
     let fields = Fields::read("timestamp with time zone", text)?;
     let local = fields.micros()?;
     if fields.epoch {
@@ -78,6 +87,48 @@ pub fn parse_timestamptz_in(text: &str, zone: &TimeZone) -> Result<i64> {
         None => zone.moment(local).ok(),
     };
     moment.ok_or_else(|| fields.out_of_range())
+}
+
+/// The timestamp of `infinity` and `-infinity`.
+fn infinite(text: &str) -> Option<i64> {
+    let text = text.trim_ascii();
+    let (word, micros) = match text.strip_prefix('-') {
+        Some(word) => (word.trim_ascii_start(), i64::MIN),
+        None => (text, i64::MAX),
+    };
+    word.eq_ignore_ascii_case("infinity").then_some(micros)
+}
+
+/// What the text of a `time` or a `timetz` says.
+pub struct TimeOfDay {
+    /// Microseconds since midnight.
+    pub micros: i64,
+    /// Seconds east of UTC, if it has a zone.
+    pub offset: Option<i32>,
+    /// The start of its date as a timestamp, if it has one.
+    pub midnight: Option<i64>,
+}
+
+/// Reads a time of day. A zone whose offset varies needs a date. `kind`: the type's name in errors.
+pub fn parse_time(kind: &'static str, text: &str) -> Result<TimeOfDay> {
+    let fields = Fields::read_as(kind, text, true)?;
+    let has_date = fields.year.is_some() || fields.month.is_some() || fields.day.is_some();
+    let days = has_date.then(|| fields.days()).transpose()?;
+    if fields.time.is_none() || fields.epoch {
+        return Err(fields.invalid());
+    }
+    let micros = fields.time_of_day()?;
+    let offset = match &fields.zone {
+        None => None,
+        Some(Zone::Offset(seconds)) => Some(*seconds as i32),
+        Some(Zone::Named(zone)) if has_date => Some(zone.offset_of_local(fields.micros()?)?),
+        Some(Zone::Named(zone)) => Some(zone.fixed_offset().ok_or_else(|| fields.invalid())?),
+    };
+    Ok(TimeOfDay {
+        micros,
+        offset,
+        midnight: days.map(|days| days.saturating_mul(DAY_US)),
+    })
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -112,11 +163,18 @@ struct Fields<'a> {
     zone: Option<Zone>,
     before_christ: Option<bool>,
     epoch: bool,
+    /// A packed time needs no date before it.
+    is_time: bool,
 }
 
 impl<'a> Fields<'a> {
     fn read(kind: &'static str, text: &'a str) -> Result<Fields<'a>> {
+        Fields::read_as(kind, text, false)
+    }
+
+    fn read_as(kind: &'static str, text: &'a str, is_time: bool) -> Result<Fields<'a>> {
         let mut fields = Fields {
+            is_time,
             kind,
             text,
             year: None,
@@ -168,8 +226,10 @@ impl<'a> Fields<'a> {
 
     fn number(&mut self, scan: &mut Scan) -> Result<()> {
         let first = scan.digits().ok_or_else(|| self.overflow())?;
+        let is_packed = self.is_time && first.digits == 6;
         match scan.rest.first() {
             Some(b':') => self.clock(first, scan),
+            _ if is_packed => self.bare(first, scan),
             Some(&separator @ (b'-' | b'/' | b'.')) if !self.has_date() => {
                 self.separated(first, separator, scan)
             }
@@ -253,7 +313,7 @@ impl<'a> Fields<'a> {
     /// A number that stands alone: a packed date or time, or a part of `Jan 8 1999`.
     fn bare(&mut self, number: Number, scan: &mut Scan) -> Result<()> {
         let Number { value, digits } = number;
-        if self.has_date() && self.time.is_none() && matches!(digits, 4 | 6) {
+        if (self.is_time || self.has_date()) && self.time.is_none() && matches!(digits, 4 | 6) {
             let (hours, rest) = if digits == 6 {
                 (value / 10_000, value % 10_000)
             } else {
@@ -323,10 +383,15 @@ impl<'a> Fields<'a> {
                 self.epoch = true;
                 Ok(())
             }
-            "allballs" => Fields::set(&mut self.time, 0, failure),
-            "infinity" | "inf" | "now" | "today" | "tomorrow" | "yesterday" => Err(
-                Failure::unsupported(format_args!("\"{word}\" as a value of type {}", self.kind)),
-            ),
+            "allballs" => {
+                self.zone = Some(Zone::Offset(0));
+                Fields::set(&mut self.time, 0, failure)
+            }
+            "today" | "tomorrow" | "yesterday" if self.is_time => Err(failure),
+            "now" | "today" | "tomorrow" | "yesterday" => Err(Failure::unsupported(format_args!(
+                "\"{word}\" as a value of type {}",
+                self.kind
+            ))),
             _ if WEEKDAYS.iter().any(|day| abbreviates(&word, day)) => {
                 scan.take(b'.');
                 Ok(())
@@ -354,12 +419,6 @@ impl<'a> Fields<'a> {
     fn offset(&mut self, scan: &mut Scan) -> Result<()> {
         let negative = scan.rest[0] == b'-';
         scan.rest = &scan.rest[1..];
-        if matches!(scan.rest, [b'i' | b'I', ..]) {
-            return Err(Failure::unsupported(format_args!(
-                "\"-infinity\" as a value of type {}",
-                self.kind
-            )));
-        }
         if self.time.is_none() && !self.has_date() {
             return Err(self.invalid());
         }
@@ -690,8 +749,8 @@ mod tests {
             ("2024-01-01 10:00 foo", "22007"),
             ("2024-01-01 10:00 Mars/Olympus", "22023"),
             ("99999999999999999999-01-01", "22008"),
-            ("infinity", "0A000"),
-            ("-infinity", "0A000"),
+            ("inf", "22007"),
+            ("+infinity", "22007"),
             ("now", "0A000"),
         ] {
             assert_eq!(

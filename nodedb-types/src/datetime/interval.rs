@@ -214,14 +214,6 @@ impl Sum {
 /// 22007 for other text, 22008 for what an interval cannot hold.
 pub fn parse_interval(text: &str) -> Result<Interval> {
     let trimmed = text.trim_matches(|c: char| c.is_ascii_whitespace());
-    if matches!(
-        trimmed.to_ascii_lowercase().as_str(),
-        "infinity" | "-infinity" | "inf" | "-inf"
-    ) {
-        return Err(Failure::unsupported(format_args!(
-            "\"{trimmed}\" as a value of type interval"
-        )));
-    }
     let sum = match trimmed.strip_prefix(['P', 'p']) {
         Some(designators) => iso_8601(designators, text)?,
         None => verbose(trimmed, text)?,
@@ -555,7 +547,7 @@ mod tests {
             ("10:99:00", "22015"),
             ("99999999999 years", "22015"),
             ("99999999999999999999 days", "22015"),
-            ("infinity", "0A000"),
+            ("infinity", "22007"),
         ] {
             assert_eq!(
                 parse_interval(text).unwrap_err().code().code(),

@@ -5,9 +5,12 @@
 //! days and microseconds apart, because a month has no fixed length. `input.rs` reads dates and
 //! timestamps, `interval.rs` has intervals, `zone.rs` time zones, [`calendar`] the arithmetic of days.
 //!
+//! The least and the greatest integer stand for `-infinity` and `infinity`. So comparisons, keys and
+//! zone maps need no special case, but arithmetic does.
+//!
 //! Where this differs from PostgreSQL:
-//! * `infinity` is refused with 0A000 everywhere (Arrow has no such timestamps), and so are words
-//!   that ask the clock (`now`, `today`, …): nothing in this crate reads a clock.
+//! * Words that ask the clock (`now`, `today`, …) are refused with 0A000: nothing in this crate reads a
+//!   clock. The binder replaces such literals.
 //! * The epoch is 1970, so timestamps end in the year 294247 instead of 294276.
 
 mod abbreviation;
@@ -19,7 +22,10 @@ mod zone;
 use std::fmt::Write;
 
 pub use calendar::{DAY_US, civil_from_days, days_from_civil, days_in_month};
-pub use input::{parse_date, parse_timestamp, parse_timestamptz, parse_timestamptz_in};
+pub use input::{
+    TimeOfDay, ZONE_SECONDS_MAX, parse_date, parse_time, parse_timestamp, parse_timestamptz,
+    parse_timestamptz_in,
+};
 pub use interval::{Interval, format_interval, parse_interval};
 pub use zone::TimeZone;
 
@@ -33,7 +39,21 @@ pub const DATE_MAX: i32 = 2_145_042_905;
 /// First microsecond of [`DATE_MIN`].
 pub const TIMESTAMP_MIN: i64 = DATE_MIN as i64 * DAY_US;
 /// Last microsecond accepted.
-pub const TIMESTAMP_MAX: i64 = i64::MAX;
+pub const TIMESTAMP_MAX: i64 = i64::MAX - 1;
+
+/// Whether a timestamp is neither `infinity` nor `-infinity`.
+pub const fn is_finite(micros: i64) -> bool {
+    !matches!(micros, i64::MIN | i64::MAX)
+}
+
+/// The same for a date.
+pub const fn is_finite_date(days: i32) -> bool {
+    !matches!(days, i32::MIN | i32::MAX)
+}
+
+fn write_infinity(is_negative: bool, out: &mut String) {
+    out.push_str(if is_negative { "-infinity" } else { "infinity" });
+}
 
 fn invalid(kind: &str, text: &str) -> Failure {
     Failure::new(
@@ -49,9 +69,9 @@ fn field_overflow(text: &str) -> Failure {
     )
 }
 
-/// 22008 outside the years that PostgreSQL knows.
+/// Checks a computed timestamp, which must be finite. 22008 outside the years that PostgreSQL knows.
 pub fn check_timestamp(micros: i64) -> Result<i64> {
-    if micros < TIMESTAMP_MIN {
+    if !(TIMESTAMP_MIN..=TIMESTAMP_MAX).contains(&micros) {
         return Err(Failure::new(
             SqlState::DatetimeOverflow,
             "timestamp out of range",
@@ -62,6 +82,9 @@ pub fn check_timestamp(micros: i64) -> Result<i64> {
 
 /// Midnight of a date; 22008 where the timestamp type ends before the date type does.
 pub fn timestamp_of_date(days: i32) -> Result<i64> {
+    if !is_finite_date(days) {
+        return Ok(if days < 0 { i64::MIN } else { i64::MAX });
+    }
     i64::from(days)
         .checked_mul(DAY_US)
         .filter(|us| *us >= TIMESTAMP_MIN)
@@ -75,6 +98,9 @@ pub fn timestamp_of_date(days: i32) -> Result<i64> {
 
 /// The date on which a timestamp lies.
 pub fn date_of_timestamp(micros: i64) -> i32 {
+    if !is_finite(micros) {
+        return if micros < 0 { i32::MIN } else { i32::MAX };
+    }
     i32::try_from(micros.div_euclid(DAY_US)).expect("i64 microseconds are fewer than i32 days")
 }
 
@@ -99,7 +125,9 @@ fn write_time(micros: u64, out: &mut String) {
 
 /// Appends `YYYY-MM-DD`, with ` BC` before the year 1.
 pub fn format_date(days: i32, out: &mut String) {
-    if write_date(i64::from(days), out) {
+    if !is_finite_date(days) {
+        write_infinity(days < 0, out);
+    } else if write_date(i64::from(days), out) {
         out.push_str(" BC");
     }
 }
@@ -116,6 +144,9 @@ pub fn format_timestamptz(micros: i64, out: &mut String) {
 
 /// Appends the local time of a zone with its offset: `YYYY-MM-DD HH:MM:SS[.ffffff]+HH[:MM[:SS]]`.
 pub fn format_timestamptz_in(micros: i64, zone: &TimeZone, out: &mut String) {
+    if !is_finite(micros) {
+        return write_infinity(micros < 0, out);
+    }
     let seconds = zone.offset_at(micros.div_euclid(1_000_000));
     let mut offset = String::new();
     format_offset(seconds, false, &mut offset);
@@ -140,6 +171,9 @@ pub fn format_offset(seconds: i32, minutes: bool, out: &mut String) {
 }
 
 fn write_timestamp(micros: i64, zone: &str, out: &mut String) {
+    if !is_finite(micros) {
+        return write_infinity(micros < 0, out);
+    }
     let (days, time) = (micros.div_euclid(DAY_US), micros.rem_euclid(DAY_US));
     write_moment(days, time as u64, zone, out);
 }
@@ -179,6 +213,7 @@ mod tests {
             show(days_from_civil(-43, 3, 15) * DAY_US),
             "0044-03-15 00:00:00+00 BC"
         );
-        assert_eq!(show(i64::MAX), "294247-01-10 04:00:54.775807+00");
+        assert_eq!(show(TIMESTAMP_MAX), "294247-01-10 04:00:54.775806+00");
+        assert_eq!(show(i64::MAX), "infinity");
     }
 }

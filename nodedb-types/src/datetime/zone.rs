@@ -164,6 +164,19 @@ impl TimeZone {
         }
     }
 
+    /// Seconds east of UTC, if they have always been the same.
+    pub fn fixed_offset(&self) -> Option<i32> {
+        // A zone of a place began with local mean time. The others change twice a year or never.
+        let [first, winter, summer] = [i64::MIN, KNOWN_UNTIL - 1, KNOWN_UNTIL - DAY_SECONDS * 183]
+            .map(|at| self.offset_at(at));
+        (first == winter && winter == summer).then_some(first)
+    }
+
+    /// Seconds east of UTC by which [`TimeZone::moment`] reads a local time.
+    pub fn offset_of_local(&self, local_micros: i64) -> Result<i32> {
+        Ok(((local_micros - self.moment(local_micros)?) / 1_000_000) as i32)
+    }
+
     /// The local time of a moment, both in microseconds since 1970-01-01 00:00. 22008 where it is
     /// out of range.
     pub fn local(&self, micros: i64) -> Result<i64> {
@@ -186,6 +199,9 @@ impl TimeZone {
 }
 
 fn shifted(micros: i64, seconds: i64) -> Result<i64> {
+    if !super::is_finite(micros) {
+        return Ok(micros);
+    }
     micros
         .checked_add(seconds * 1_000_000)
         .ok_or_else(|| Failure::new(SqlState::DatetimeOverflow, "timestamp out of range"))

@@ -61,7 +61,7 @@ macro_rules! elements {
                     DataType::Logical(logical) if data_type.definition().array.is_some() => {
                         Element::Logical(logical)
                     }
-                    DataType::Logical(_) | DataType::Array(_) => return None,
+DataType::Logical(_) | DataType::Rounded(..) | DataType::Array(_) => return None,
                 })
             }
         }

@@ -25,6 +25,9 @@ impl Value {
     pub fn coerce(self, to: &DataType) -> Result<Value> {
         match (self, to) {
             (Value::Null, _) => Ok(Value::Null),
+            (value, DataType::Rounded(of, digits)) => {
+                value.coerce(&of.data_type())?.rounded(*digits)
+            }
             (Value::Text(string), DataType::Text(limit)) => limited(string, *limit),
             (value, DataType::Char(length)) => {
                 let string = match value {
@@ -263,7 +266,7 @@ fn limited(mut string: String, limit: Option<u32>) -> Result<Value> {
 /// A value of `CHAR(n)`: 22001 when more than blanks is too much.
 fn blank_padded(mut string: String, length: u32) -> Result<Value> {
     string.truncate(string.trim_end_matches(' ').len());
-    match string.len() > length as usize && string.chars().count() > length as usize {
+    match length > 0 && string.len() > length as usize && string.chars().count() > length as usize {
         false => Ok(Value::Text(string)),
         true => Err(Failure::new(
             SqlState::StringTooLong,

@@ -150,6 +150,7 @@ fn value(data_type: DataType, random: &mut Random) -> String {
         DataType::Uuid => &["md5(#::text)"],
         DataType::Date | DataType::Timestamp | DataType::TimestampTz => MOMENTS,
         DataType::Interval => INTERVALS,
+        DataType::Rounded(of, _) => return value(of.data_type(), random),
         DataType::Jsonb => DOCUMENTS,
         DataType::Logical(_) if data_type.is_json() => DOCUMENTS,
         DataType::Logical(_) => &["left('24:00:00', #)", "left('00:00:00.000001', #)"],

@@ -451,7 +451,7 @@ fn pin_default_type(column: &mut Column, old: DataType) -> Result<()> {
     {
         let old = match old {
             DataType::Numeric(_) => DataType::Numeric(None),
-            other => other,
+            other => other.unrounded(),
         };
         *default =
             stored_expression(&sql!("{}::{}", Sql::string(text), Sql::data_type(&old)).expr()?)?;

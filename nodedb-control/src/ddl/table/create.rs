@@ -375,8 +375,7 @@ pub(super) fn key_columns(names: &[Ident], columns: &[Column]) -> Result<Vec<usi
 /// A column's type. 0A000 for one that only a cast may name.
 pub fn data_type(written: &SqlType) -> Result<DataType> {
     let is_for_casts = match written {
-        SqlType::Timestamp(precision, _) => precision.is_some(),
-        SqlType::Interval { fields, precision } => fields.is_some() || precision.is_some(),
+        SqlType::Interval { fields, .. } => fields.is_some(),
         // Types of the system catalog, which is computed with as others.
         SqlType::Custom(name, _) => matches!(
             name.to_string().to_lowercase().as_str(),

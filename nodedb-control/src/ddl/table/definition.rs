@@ -1,6 +1,7 @@
 //! Computes a table's new definition for `ALTER TABLE`.
 
 use nodedb_sql::statement::table::{ColumnDefinition, CreateTable};
+use nodedb_types::datatype::PRECISION_MAX;
 use nodedb_types::schema::{DOCUMENT, Reference};
 use nodedb_types::sequence::Sequence;
 use nodedb_types::{Collection, DataType, Failure, Index, RelationName, Result};
@@ -132,9 +133,14 @@ pub fn with_options(collection: &Collection, given: options::Given) -> Result<Co
 pub fn is_wider(old: DataType, new: DataType) -> bool {
     match (old, new) {
         (DataType::Text(_), DataType::Text(None))
+        | (DataType::Char(_), DataType::BPCHAR)
         | (DataType::Numeric(_), DataType::Numeric(None)) => true,
         (DataType::Text(Some(old)), DataType::Text(Some(new)))
-        | (DataType::Char(old), DataType::Char(new)) => old <= new,
+        | (DataType::Char(old @ 1..), DataType::Char(new)) => old <= new,
+        (DataType::Rounded(of, old), DataType::Rounded(same, new)) => of == same && old <= new,
+        (DataType::Rounded(of, _), new) | (new, DataType::Rounded(of, PRECISION_MAX)) => {
+            of.data_type() == new
+        }
         (DataType::Numeric(Some((old, scale))), DataType::Numeric(Some((new, same)))) => {
             old <= new && scale == same
         }

@@ -175,7 +175,7 @@ pub fn check(collection: &Collection) -> Result<()> {
         let message = format!("the time column \"{name}\" of relation \"{table}\" does not exist");
         return Err(Failure::new(SqlState::UndefinedColumn, message));
     };
-    match collection.columns[at].data_type {
+    match collection.columns[at].data_type.unrounded() {
         DataType::TimestampTz | DataType::Timestamp | DataType::Date => Ok(()),
         other => {
             let message = format!(

@@ -193,7 +193,7 @@ fn new_references(
         for at in &order {
             let column = &to.columns[reference.to_columns[*at]];
             let value = after[*at].clone();
-            let Ok(value) = value.coerce(&column.data_type) else {
+            let Ok(value) = value.coerce(&column.data_type.unrounded()) else {
                 return Err(not_present(&written.collection, reference, &to, &after));
             };
             key::encode(&value, &mut bytes)?;

@@ -55,6 +55,10 @@ fn strong_name(e: &ast::Expr) -> Option<String> {
         E::Ceil { .. } => "ceil".to_owned(),
         E::Floor { .. } => "floor".to_owned(),
         E::AtTimeZone { .. } => "timezone".to_owned(),
+        E::BinaryOp {
+            op: ast::BinaryOperator::Overlaps,
+            ..
+        } => "overlaps".to_owned(),
         E::Array(_) => "array".to_owned(),
         E::Subquery(query) => match &*query.body {
             ast::SetExpr::Select(select) => match select.projection.first()? {

@@ -174,6 +174,8 @@ pub(super) fn of(call: &Call, aggregate: &AggregateCall) -> Result<Box<dyn Funct
         AggregateKind::VariancePopulation => spread(Statistic::VariancePopulation),
         AggregateKind::StringAgg
         | AggregateKind::ArrayAgg
+        | AggregateKind::JsonAgg
+        | AggregateKind::JsonObjectAgg
         | AggregateKind::JsonbAgg
         | AggregateKind::JsonbObjectAgg => framed(call, Collecting::new(columns, aggregate)),
         AggregateKind::Fold(fold) => framed(call, Folding::new(fold, columns, aggregate)),

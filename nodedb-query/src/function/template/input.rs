@@ -6,7 +6,7 @@
 use nodedb_types::datetime::{civil_from_days, days_from_civil, days_in_month};
 use nodedb_types::{Failure, Result, SqlState};
 
-use super::super::datetime::{rounded, timestamp_at};
+use super::super::datetime::timestamp_at;
 use super::{DAYS, MONTHS, Part, SECOND_US, check_template, is_separator, parts, starts_with};
 
 /// Keywords that are read as words. All others begin with a digit.
@@ -217,7 +217,8 @@ impl Fields {
             let message = format!("date/time field value out of range: \"{text}\"");
             Failure::new(SqlState::DatetimeOverflow, message)
         })?;
-        let micros = rounded(micros, self.digits.unwrap_or(6))?;
+        let step = 10i64.pow(6 - self.digits.unwrap_or(6).clamp(0, 6) as u32);
+        let micros = (micros + step / 2) / step * step;
         timestamp_at(
             days,
             ((hour * 60 + minute) * 60 + second) * SECOND_US + micros,

@@ -7,7 +7,7 @@ use super::{Comparison, TypeDefinition, array};
 use crate::budget;
 use crate::datatype::{Cast, DataType, Datum, LogicalType, Methods, Storage};
 use crate::failure::{Failure, Result};
-use crate::json::{Json, canonical};
+use crate::json::{DEPTH_MAX, Json, canonical};
 use crate::sqlstate::SqlState;
 use crate::value::Value;
 
@@ -72,6 +72,39 @@ fn receive(bytes: &[u8]) -> Result<Datum> {
     })?)
 }
 
+/// The value of JSON text that a function has written. Fails with 54001 if it is nested too deeply.
+pub fn from_written(text: String) -> Result<Value> {
+    let mut depth = 0usize;
+    for (_, byte) in punctuation(&text) {
+        match byte {
+            b'[' | b'{' if depth == DEPTH_MAX => {
+                let message = format!("JSON is nested more than {DEPTH_MAX} levels deep");
+                return Err(Failure::new(SqlState::StatementTooComplex, message));
+            }
+            b'[' | b'{' => depth += 1,
+            b']' | b'}' => depth -= 1,
+            _ => {}
+        }
+    }
+    Ok(LOGICAL.value(Datum::Text(text)))
+}
+
+/// The brackets, braces, commas and colons outside of strings, with their offsets.
+fn punctuation(text: &str) -> impl Iterator<Item = (usize, u8)> {
+    budget::scan(text.len());
+    let (mut in_string, mut is_escaped) = (false, false);
+    text.bytes().enumerate().filter(move |(_, byte)| {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = true,
+            b'"' => in_string = !in_string,
+            b'[' | b'{' | b']' | b'}' | b',' | b':' => return !in_string,
+            _ => {}
+        }
+        false
+    })
+}
+
 /// The text of one valid JSON value, without surrounding whitespace.
 #[derive(Clone, Copy)]
 pub struct Fragment<'a>(&'a str);
@@ -85,6 +118,36 @@ impl<'a> Fragment<'a> {
             }
             other => Err(Cast::wrong_value(other)),
         }
+    }
+
+    /// The text as it is written.
+    pub fn text(self) -> &'a str {
+        self.0
+    }
+
+    /// What `json_typeof` returns.
+    pub fn kind(self) -> &'static str {
+        match self.0.as_bytes().first() {
+            Some(b'{') => "object",
+            Some(b'[') => "array",
+            Some(b'"') => "string",
+            Some(b't' | b'f') => "boolean",
+            Some(b'n') => "null",
+            _ => "number",
+        }
+    }
+
+    /// The members of an object in their order, with duplicate keys. Empty for other values.
+    pub fn members(self) -> Vec<(String, Fragment<'a>)> {
+        let children = self.children('{');
+        let members = children.as_chunks().0.iter();
+        let members = members.map(|[key, value]| (key.string().unwrap_or_default(), *value));
+        members.collect()
+    }
+
+    /// The elements of an array. Empty for other values.
+    pub fn elements(self) -> Vec<Fragment<'a>> {
+        self.children('[')
     }
 
     pub fn to_json(self) -> Value {
@@ -124,7 +187,8 @@ impl<'a> Fragment<'a> {
         }
     }
 
-    fn string(self) -> Option<String> {
+    /// The text of a string, without its quotes and escapes.
+    pub fn string(self) -> Option<String> {
         match self.0.starts_with('"').then(|| Json::parse(self.0))? {
             Ok(Json::String(string)) => Some(string),
             _ => None,
@@ -138,15 +202,9 @@ impl<'a> Fragment<'a> {
         let Some(inner) = self.0.strip_prefix(open) else {
             return children;
         };
-        budget::scan(inner.len());
         let (mut start, mut depth) = (0, 0usize);
-        let (mut in_string, mut is_escaped) = (false, false);
-        for (at, byte) in inner.bytes().enumerate() {
+        for (at, byte) in punctuation(inner) {
             match byte {
-                _ if is_escaped => is_escaped = false,
-                b'\\' => is_escaped = true,
-                b'"' => in_string = !in_string,
-                _ if in_string => {}
                 b'[' | b'{' => depth += 1,
                 b']' | b'}' if depth > 0 => depth -= 1,
                 b',' | b':' | b']' | b'}' if depth == 0 => {

@@ -22,7 +22,7 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
     category: "D",
     datetime_precision: Some(6),
     methods: Some(&Methods {
-        input,
+        input: |text| Ok(Datum::Int8(datetime::parse_time("time", text)?.micros)),
         output,
         receive,
         send: |datum| micros_of(datum).to_be_bytes().to_vec(),
@@ -84,55 +84,24 @@ fn micros_of(datum: Datum<&str>) -> i64 {
     }
 }
 
-/// A cast that keeps the time of day of a timestamp or an interval.
+/// A cast that keeps the time of day of a timestamp or an interval. An infinite timestamp has none.
 const fn cast_from(from: DataType) -> Cast {
     Cast {
         from,
         to: TIME,
         is_implicit: false,
         convert: |value| match value {
+            Value::Timestamp(micros) | Value::TimestampTz(micros)
+                if !datetime::is_finite(*micros) =>
+            {
+                Ok(Value::Null)
+            }
             Value::Timestamp(micros)
             | Value::TimestampTz(micros)
             | Value::Interval(Interval { micros, .. }) => Ok(after_midnight(*micros)),
             other => Err(Cast::wrong_value(other)),
         },
     }
-}
-
-/// Reads the time with the parser of timestamps. A date and a zone are allowed and ignored.
-fn input(text: &str) -> Result<Datum> {
-    let time_of = |stamp: &str| -> Result<i64> {
-        let midnight = datetime::timestamp_of_date(datetime::parse_date(stamp)?)?;
-        Ok(datetime::parse_timestamp(stamp)? - midnight)
-    };
-    let word = text.trim().to_ascii_lowercase();
-    let is_clock = |c: char| c.is_ascii_digit();
-    let has_time = word.trim_start_matches('t').starts_with(is_clock) || word == "allballs";
-    let has_date = word.split([':', '+']).next().is_some_and(|before| {
-        before.matches(['-', '/']).count() > 1 || before.contains(char::is_whitespace)
-    });
-    let read = match (has_date && word.contains(':'), has_time) {
-        (true, _) => time_of(text).map_err(|failure| failure.code()),
-        (false, true) => time_of(&format!("2000-01-01 {text}")).map_err(|failure| failure.code()),
-        (false, false) if word == "now" => {
-            return Err(
-                Failure::unsupported("\"now\" as a value of type time").with_hint("Use localtime.")
-            );
-        }
-        (false, false) => Err(SqlState::DatetimeFormat),
-    };
-    read.map(Datum::Int8).map_err(|code| {
-        let (code, what) = match code {
-            SqlState::DatetimeOverflow => (code, "date/time field value out of range"),
-            SqlState::InvalidTimeZoneDisplacement => (code, "time zone displacement out of range"),
-            SqlState::InvalidParameterValue => (code, "time zone not recognized"),
-            _ => (
-                SqlState::DatetimeFormat,
-                "invalid input syntax for type time",
-            ),
-        };
-        Failure::new(code, format!("{what}: \"{text}\""))
-    })
 }
 
 fn output(datum: Datum<&str>, out: &mut String) {

@@ -1,0 +1,97 @@
+//! Precisions of date and time types, `OVERLAPS`, and literals that depend on when a statement runs.
+
+use nodedb_types::datatype::PRECISION_MAX;
+use nodedb_types::datatype::table::time::TIME;
+use nodedb_types::datatype::table::timetz::TIMETZ;
+use nodedb_types::datetime::parse_time;
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use sqlparser::ast;
+use sqlparser::tokenizer::Span;
+
+use super::Binder;
+use super::row::row_of;
+use crate::expr::Expr;
+
+/// A date or time type with its declared precision. More digits than there are mean all of them.
+pub(super) fn with_precision(of: DataType, digits: Option<u64>) -> DataType {
+    let digits = digits.map(|digits| digits.min(PRECISION_MAX.into()) as u8);
+    digits.and_then(|n| of.with_precision(n)).unwrap_or(of)
+}
+
+impl Binder<'_> {
+    /// Converts to a type with a precision: first to the type without it, in the session's time zone.
+    pub(super) fn round_seconds(&mut self, e: Expr, to: DataType, explicit: bool) -> Result<Expr> {
+        Ok(match self.convert(e, to.unrounded(), explicit)? {
+            e if matches!(to, DataType::Rounded(_, PRECISION_MAX)) => e,
+            Expr::Constant(value, of) => Expr::Constant(value.coerce(&to)?, of),
+            e => Expr::Cast {
+                operand: Box::new(e),
+                to,
+                explicit,
+            },
+        })
+    }
+
+    /// `current_timestamp(n)` and its like.
+    pub(super) fn rounded_now(&mut self, name: &str, digits: &ast::Expr) -> Result<Expr> {
+        let (ast::Expr::Value(_), Expr::Constant(Value::Int4(digits), _)) =
+            (digits, self.expr(digits)?)
+        else {
+            let message = format!("syntax error at or near \"{digits}\"");
+            return Err(Failure::new(SqlState::SyntaxError, message));
+        };
+        let now = self.call(name, Vec::new(), Span::empty())?;
+        let to = with_precision(now.data_type(), u64::try_from(digits).ok());
+        self.convert(now, to, true)
+    }
+
+    /// `(start, end) OVERLAPS (start, end)`.
+    pub(super) fn overlaps(
+        &mut self,
+        left: &ast::Expr,
+        right: &ast::Expr,
+        span: Span,
+    ) -> Result<Expr> {
+        let mut arguments = Vec::new();
+        for (side, period) in [("left", left), ("right", right)] {
+            let Some(period) = row_of(period).filter(|period| period.len() == 2) else {
+                let message =
+                    format!("wrong number of parameters on {side} side of OVERLAPS expression");
+                return Err(self.at(Failure::new(SqlState::SyntaxError, message), span));
+            };
+            arguments.extend(period);
+        }
+        self.function_of("overlaps", &arguments, span)
+    }
+
+    /// `'today'` and its like, and a `timetz` whose offset is that of the session's zone today.
+    pub(super) fn named_moment(&mut self, text: &str, to: DataType) -> Result<Option<Expr>> {
+        let has_date = match to {
+            DataType::Date | DataType::Timestamp | DataType::TimestampTz => true,
+            TIME | TIMETZ => false,
+            _ => return Ok(None),
+        };
+        let span = Span::empty();
+        let days = match text.trim().to_lowercase().as_str() {
+            "now" => {
+                let now = self.call("now", Vec::new(), span)?;
+                return self.convert(now, to, true).map(Some);
+            }
+            "today" if has_date => 0,
+            "tomorrow" if has_date => 1,
+            "yesterday" if has_date => -1,
+            _ if to == TIMETZ
+                && self.zone().is_some()
+                && parse_time("", text).is_ok_and(|time| time.offset.is_none()) =>
+            {
+                let text = Expr::Constant(text.into(), DataType::Text(None));
+                return self.convert(text, to, true).map(Some);
+            }
+            _ => return Ok(None),
+        };
+        let today = self.call("current_date", Vec::new(), span)?;
+        let days = Expr::Constant(Value::Int4(days), DataType::Int4);
+        let day = self.call("+", vec![today, days], span)?;
+        self.convert(day, to, true).map(Some)
+    }
+}

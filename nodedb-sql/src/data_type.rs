@@ -1,0 +1,80 @@
+//! Names of types, with the forms that sqlparser does not read, and the casts that name them.
+
+use sqlparser::ast::{ArrayElemTypeDef, CastKind, CharacterLength, DataType, Expr};
+use sqlparser::keywords::Keyword;
+use sqlparser::parser::{Parser, ParserError};
+use sqlparser::tokenizer::Token;
+
+use crate::grammar::Grammar;
+
+/// Other spellings of `character`, with whether they are `varying`. Plain `nchar` is a name like any other.
+const NATIONAL: [(&str, bool); 5] = [
+    ("national character varying", true),
+    ("national char varying", true),
+    ("nchar varying", true),
+    ("national character", false),
+    ("national char", false),
+];
+
+/// A type, also as `type ARRAY`.
+pub(crate) fn data_type(parser: &mut Parser) -> Result<DataType, ParserError> {
+    let element = match parser.choose(&NATIONAL) {
+        Some(is_varying) => national(parser, is_varying)?,
+        None => parser.parse_data_type()?,
+    };
+    if !parser.eat("array") && *parser.ahead(0) != Token::LBracket {
+        return Ok(element);
+    }
+    let mut length = None;
+    if parser.consume_token(&Token::LBracket) && !parser.consume_token(&Token::RBracket) {
+        length = Some(parser.parse_literal_uint()?);
+        parser.expect_token(&Token::RBracket)?;
+    }
+    let array = ArrayElemTypeDef::SquareBracket(Box::new(element), length);
+    Ok(DataType::Array(array))
+}
+
+fn national(parser: &mut Parser, is_varying: bool) -> Result<DataType, ParserError> {
+    let length = parser.parse_optional_precision()?;
+    let length = length.map(|length| CharacterLength::IntegerLength { length, unit: None });
+    Ok(match is_varying {
+        true => DataType::CharacterVarying(length),
+        false => DataType::Character(length),
+    })
+}
+
+fn cast(kind: CastKind, operand: Expr, data_type: DataType) -> Expr {
+    Expr::Cast {
+        kind,
+        expr: Box::new(operand),
+        data_type,
+        format: None,
+        array: false,
+    }
+}
+
+/// `CAST(operand AS type)`.
+pub(crate) fn cast_call(parser: &mut Parser) -> Result<Expr, ParserError> {
+    parser.eat("cast (");
+    let operand = parser.parse_expr()?;
+    parser.expect_keyword_is(Keyword::AS)?;
+    let to = data_type(parser)?;
+    parser.expect_token(&Token::RParen)?;
+    Ok(cast(CastKind::Cast, operand, to))
+}
+
+/// `::national character` and its like. Other types are left to sqlparser, which need not copy the operand.
+pub(crate) fn national_cast(
+    parser: &mut Parser,
+    operand: &Expr,
+) -> Option<Result<Expr, ParserError>> {
+    if *parser.ahead(0) != Token::DoubleColon {
+        return None;
+    }
+    parser.advance_token();
+    if !NATIONAL.iter().any(|(phrase, _)| parser.sees(phrase)) {
+        parser.prev_token();
+        return None;
+    }
+    Some(data_type(parser).map(|to| cast(CastKind::DoubleColon, operand.clone(), to)))
+}

@@ -1,0 +1,121 @@
+//! Date and time types with a precision, such as `timestamp(3)`.
+//!
+//! A precision rounds a value when it is assigned or cast. After that the value is one of the type
+//! without a precision, in every codec and every operator.
+
+use super::DataType;
+use super::table::{time, timetz};
+use crate::datetime::{self, Interval};
+use crate::failure::{Failure, Result};
+use crate::sqlstate::SqlState;
+use crate::value::Value;
+
+/// The most fractional digits of a second.
+pub const PRECISION_MAX: u8 = 6;
+
+/// 2000-01-01. Halves of timestamps are rounded away from it, as in PostgreSQL.
+const YEAR_2000_US: i64 = 10_957 * datetime::DAY_US;
+
+/// The types that can have a precision.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Temporal {
+    Time,
+    TimeTz,
+    Timestamp,
+    TimestampTz,
+    Interval,
+}
+
+impl Temporal {
+    const ALL: [Temporal; 5] = [
+        Temporal::Time,
+        Temporal::TimeTz,
+        Temporal::Timestamp,
+        Temporal::TimestampTz,
+        Temporal::Interval,
+    ];
+
+    #[inline]
+    pub const fn data_type(self) -> DataType {
+        match self {
+            Temporal::Time => time::TIME,
+            Temporal::TimeTz => timetz::TIMETZ,
+            Temporal::Timestamp => DataType::Timestamp,
+            Temporal::TimestampTz => DataType::TimestampTz,
+            Temporal::Interval => DataType::Interval,
+        }
+    }
+
+    /// The name with the precision behind its first word: `time(3) with time zone`.
+    pub(super) fn name(self, digits: u8) -> String {
+        let name = self.data_type().plain_name();
+        let (first, rest) = name.split_at(name.find(' ').unwrap_or(name.len()));
+        format!("{first}({digits}){rest}")
+    }
+
+    /// `atttypmod`. That of an interval also has a mask of its fields, which are all here.
+    pub(super) fn modifier(self, digits: u8) -> i32 {
+        match self {
+            Temporal::Interval => 0x7FFF << 16 | i32::from(digits),
+            _ => i32::from(digits),
+        }
+    }
+}
+
+impl DataType {
+    /// The type with so many fractional digits of a second. `None` if it has no such precision.
+    pub fn with_precision(self, digits: u8) -> Option<DataType> {
+        let mut all = Temporal::ALL.into_iter();
+        let of = all.find(|of| of.data_type() == self.unrounded())?;
+        (digits <= PRECISION_MAX).then_some(DataType::Rounded(of, digits))
+    }
+
+    /// The type without a precision of seconds. Other modifiers stay.
+    #[inline]
+    pub const fn unrounded(self) -> DataType {
+        match self {
+            DataType::Rounded(of, _) => of.data_type(),
+            other => other,
+        }
+    }
+}
+
+impl Value {
+    /// A time, timestamp or interval with at most so many fractional digits of a second.
+    pub(crate) fn rounded(self, digits: u8) -> Result<Value> {
+        let of_timestamp = |micros: i64| match datetime::is_finite(micros) {
+            true => nearest(micros - YEAR_2000_US, digits)
+                .and_then(|micros| micros.checked_add(YEAR_2000_US))
+                .ok_or_else(|| overflow("timestamp"))
+                .and_then(datetime::check_timestamp),
+            false => Ok(micros),
+        };
+        let of_time = |micros: i64| nearest(micros, digits).ok_or_else(|| overflow("interval"));
+        Ok(match self {
+            Value::Timestamp(micros) => Value::Timestamp(of_timestamp(micros)?),
+            Value::TimestampTz(micros) => Value::TimestampTz(of_timestamp(micros)?),
+            Value::Interval(interval) => Value::Interval(Interval {
+                micros: of_time(interval.micros)?,
+                ..interval
+            }),
+            Value::Logical(ref value) if value.data_type() == time::TIME => {
+                time::from_micros(of_time(time::micros(&self)?)?)?
+            }
+            Value::Logical(_) => {
+                let (micros, offset) = timetz::parts(&self)?;
+                timetz::from_parts(of_time(micros)?, offset)
+            }
+            other => other,
+        })
+    }
+}
+
+/// Rounds halves away from zero.
+fn nearest(micros: i64, digits: u8) -> Option<i64> {
+    let step = 10i64.pow(PRECISION_MAX.saturating_sub(digits).into());
+    Some(micros.checked_add(micros.signum() * (step / 2))? / step * step)
+}
+
+fn overflow(what: &str) -> Failure {
+    Failure::new(SqlState::DatetimeOverflow, format!("{what} out of range"))
+}
