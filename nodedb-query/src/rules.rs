@@ -8,6 +8,7 @@
 //! ([`scan`]).
 
 pub mod composite;
+mod earlier_rows;
 pub mod expression_index;
 mod extreme;
 pub(crate) mod grouped;
@@ -40,6 +41,9 @@ pub(crate) use source::Sources;
 /// The plan of a query, parameters filled in.
 pub(crate) fn plan_query(mut query: Query, given: &Given<'_>) -> Result<Plan> {
     query.rel.prune();
+    if !given.environment.written.is_empty() {
+        earlier_rows::fill_in(&mut query.rel, &given.environment.written)?;
+    }
     query.rel.map_expressions(&mut |e| given.fold_node(e))?;
     let shards = Some((given.environment.shards, given.environment.key_seed));
     let mut folded = Ok(());
@@ -54,17 +58,6 @@ pub(crate) fn plan_query(mut query: Query, given: &Given<'_>) -> Result<Plan> {
         }
     });
     folded?;
-    let written = &given.environment.written;
-    if !written.is_empty() {
-        query.rel.leaves_mut(&mut |leaf| {
-            if let Rel::Virtual { table, .. } = leaf
-                && let Some(at) = table.table.written_by()
-                && let Some(rows) = written.get(at)
-            {
-                table.table = rows.clone();
-            }
-        });
-    }
     if let Some(chain) = chain_of(&query.rel)
         && let Some(plan) = short_path(&query, chain, given)?
     {

@@ -6,11 +6,13 @@
 
 use nodedb_bridge::plan::{Lock, LockWaiting};
 use nodedb_sql::extension::{self, LockStrength};
+use nodedb_types::access::{ObjectKind, Part, PolicyCommand, Privilege};
+use nodedb_types::schema::View;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 
 use super::name::fold_case;
-use super::{Binder, Query, Template};
+use super::{Binder, Query, Template, denied};
 use crate::catalog::ResultColumn;
 use crate::expr::Expr;
 use crate::expr::fold::Given;
@@ -52,6 +54,35 @@ impl Binder<'_> {
         self.computed_first("locked rows", bound, |binder, bound| {
             Ok(binder.lock_template(bound, clause, false)?.0)
         })
+    }
+
+    /// Notes which rows of a table may be locked. That is decided here, where a view's owner is known, but it counts
+    /// only if the locking clause turns out to apply to the scan.
+    pub(super) fn note_lockable_table(&mut self, scan: &Scan) -> Result<()> {
+        let table = &scan.collection;
+        let mut lockable = self.may_lock(table).map(|()| None);
+        if table.materialized.is_some() {
+            let message = format!("cannot lock rows in materialized view \"{}\"", table.name);
+            lockable = Err(Failure::new(SqlState::WrongObjectType, message));
+        } else if lockable.is_ok() && self.is_guarded(table) {
+            let allowed = self.allowed(table, &scan.columns, PolicyCommand::Update)?;
+            lockable = Ok(Some(allowed));
+        }
+        self.effects.lockable.insert(scan.id, lockable);
+        Ok(())
+    }
+
+    /// The same for the scans of a view, on which the role needs UPDATE as well.
+    pub(super) fn note_lockable_view(&mut self, view: &View, rel: &mut Rel) {
+        let (access, who) = (&view.access, self.who());
+        let columns = (0..view.columns.len()).map(|at| access.allows_part(Part::Column(at), &who));
+        let mut all = columns.chain([access.allows(ObjectKind::Table, &who)]);
+        if !all.any(|privileges| privileges.has(Privilege::Update)) {
+            rel.scans_mut(&mut |scan| {
+                let refusal = Err(denied("view", &view.name));
+                self.effects.lockable.insert(scan.id, refusal);
+            });
+        }
     }
 
     fn without_clause<'q>(
@@ -113,12 +144,11 @@ impl Binder<'_> {
         let shown = columns.len();
         let mut targets = Vec::new();
         for scan in scans {
-            if scan.collection.materialized.is_some() {
-                let name = &scan.collection.name;
-                let message = format!("cannot lock rows in materialized view \"{name}\"");
-                return Err(Failure::new(SqlState::WrongObjectType, message));
+            let lockable = self.effects.lockable.remove(&scan.id);
+            let lockable = lockable.ok_or_else(|| refused("this kind of relation"))?;
+            if let Some(allowed) = lockable? {
+                self.guard(&mut query.rel, &scan, &allowed);
             }
-            self.may_lock(&scan.collection)?;
             targets.push(LockTarget {
                 collection: scan.collection.clone(),
                 first: query.columns.len(),

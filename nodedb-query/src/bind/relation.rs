@@ -50,19 +50,17 @@ impl Binder<'_> {
             if let Some(scan) = &relation.scan {
                 self.reads(Relation::Table(collection), &scan.columns, false);
             }
-            let mut rel = self.seen(rel, PolicyCommand::Select)?;
-            if self.effects.locks_rows
-                && let Some(scan) = &relation.scan
-                && self.is_guarded(&scan.collection)
-            {
-                let allowed =
-                    self.allowed(&scan.collection, &scan.columns, PolicyCommand::Update)?;
-                self.guard(&mut rel, scan, &allowed);
+            let rel = self.seen(rel, PolicyCommand::Select)?;
+            if let Some(scan) = relation.scan.as_ref().filter(|_| self.effects.locks_rows) {
+                self.note_lockable_table(scan)?;
             }
             return Ok((rel, relation));
         }
         if let Some(view) = self.context.catalog.view(&relation) {
-            let (rel, mut relation) = self.view(&view, alias)?;
+            let (mut rel, mut relation) = self.view(&view, alias)?;
+            if self.effects.locks_rows {
+                self.note_lockable_view(&view, &mut rel);
+            }
             self.note_relation((name, alias), &view.name, &mut relation)?;
             let columns: Vec<ColumnId> = relation.columns.iter().map(|c| c.id).collect();
             self.reads(Relation::View(view), &columns, false);

@@ -4,6 +4,7 @@
 //! bound. They run once, one after the other at one snapshot, so none sees what another writes but by its RETURNING.
 //! The rows of a part are a relation ([`PartRows`]) that is there when the next part is planned.
 
+use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use arrow::array::RecordBatch;
@@ -18,6 +19,7 @@ use super::from::{Cte, CteBody};
 use super::name::fold_case;
 use super::{Binder, Query, Template};
 use crate::catalog::{ResultColumn, VirtualTable};
+use crate::expr::Expr;
 use crate::expr::eval::arrow_failure;
 use crate::plan::Command;
 use crate::rel::{Rel, VirtualRef};
@@ -29,6 +31,8 @@ pub(super) struct Effects {
     pub is_statement: bool,
     /// The rows of the query that is bound are locked.
     pub locks_rows: bool,
+    /// For each scan below a locking clause, by its id: the condition of the rows that may be locked, or why none may.
+    pub lockable: HashMap<u32, Result<Option<Expr>>>,
     /// Some expression calls `pg_notify`.
     pub notifies: bool,
     pub parts: Vec<Part>,

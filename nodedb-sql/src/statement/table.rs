@@ -26,6 +26,8 @@ pub struct CreateTable {
     pub at_commit: Option<AtCommit>,
     /// `AS query`. There are no columns then.
     pub query: Option<Box<ast::Query>>,
+    /// For the first columns of the query.
+    pub names: Vec<Ident>,
 }
 
 /// Folded names with their values. A name without a value has `true`.
@@ -131,6 +133,7 @@ impl CreateTable {
             constraints: Vec::new(),
             options: Vec::new(),
             at_commit: None,
+            names: Vec::new(),
             query: None,
         }
     }
@@ -172,14 +175,12 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
         ..CreateTable::new(parser.qualified_name()?)
     };
     parser.refuse(&["partition of", "of"], " in CREATE TABLE")?;
+    let has_names = matches!(parser.ahead(1), Token::Word(_)) && is_any(parser.ahead(2), ", )");
+    if has_names && has_query(parser) {
+        table.names = parser.optional_names()?;
+    }
     let has_list = parser.eat("(");
     if has_list && !parser.eat(")") {
-        if matches!(parser.ahead(0), Token::Word(_))
-            && is_any(parser.ahead(1), ", )")
-            && has_query(parser)
-        {
-            return unsupported("a list of names in CREATE TABLE AS");
-        }
         parser.list(|parser| element(parser, &mut table))?;
         parser.need(")")?;
     }
@@ -436,6 +437,7 @@ impl Print for CreateTable {
         };
         out.put(("CREATE ", when(self.is_temporary, "TEMPORARY "), kind));
         out.put((when(self.if_not_exists, "IF NOT EXISTS "), &self.name));
+        out.put(items(" (", &self.names, ")"));
         if self.query.is_none() {
             let mut elements: Vec<&dyn Print> = self.columns.iter().map(|c| c as _).collect();
             for like in self.likes.iter().rev() {

@@ -157,7 +157,13 @@ pub fn collection_as(
     shown: &[ResultColumn],
     catalog: &Snapshot,
 ) -> Result<Collection> {
-    let names = shown.iter().map(|c| Ident::with_quote('"', &c.name));
+    let given = std::mem::take(&mut create.names);
+    let Some(rest) = shown.get(given.len()..) else {
+        let message = "too many column names were specified";
+        return Err(Failure::new(SqlState::SyntaxError, message));
+    };
+    let rest = rest.iter().map(|c| Ident::with_quote('"', &c.name));
+    let names = given.into_iter().chain(rest);
     // The names are checked like those of a definition. The types follow.
     let int = |name| ColumnDefinition {
         name,
