@@ -105,6 +105,11 @@ impl Prepared {
         self.parsed.writes()
     }
 
+    /// Whether it matters which transaction it is part of. The syntax does not show the effects of calls.
+    pub fn acts(&self) -> bool {
+        matches!(&self.kind, Kind::Bound(bound) if bound.has_effects()) || self.parsed.acts()
+    }
+
     /// Whether it receives rows from the client while it runs.
     pub fn is_copy(&self) -> bool {
         matches!(

@@ -416,7 +416,7 @@ impl Connection<'_> {
             reply::empty(&mut self.socket.out, reply::EMPTY_QUERY);
             return Ok(());
         }
-        let are_together = Session::are_together(&all);
+        let (are_several, are_together) = (all.len() > 1, Session::are_together(&all));
         for parsed in all {
             *at = parsed.offset;
             // Statements that never wait must not keep the worker from other sessions.
@@ -444,6 +444,10 @@ impl Connection<'_> {
                     SqlState::UndefinedParameter,
                     "there is no parameter $1",
                 )));
+            }
+            // The statements before it have only read, or the transaction has begun already.
+            if are_several && prepared.acts() {
+                self.session.begin_implicit();
             }
             let none = Arc::default();
             let mut execution = {

@@ -256,7 +256,7 @@ impl Binder<'_> {
 
     fn factor(&mut self, factor: &ast::TableFactor) -> Result<(Rel, Scope)> {
         use ast::TableFactor as F;
-        let (rel, relation) = match factor {
+        let (mut rel, relation) = match factor {
             F::Table {
                 name,
                 alias,
@@ -323,6 +323,7 @@ impl Binder<'_> {
                 return Err(Failure::unsupported(format!("\"{other}\" in FROM")));
             }
         };
+        self.note_lock_name(&mut rel, Some(&relation.name));
         let scope = Scope {
             relations: vec![relation],
             merged: Vec::new(),
@@ -430,6 +431,7 @@ impl Binder<'_> {
         if self.effects.parts.len() > parts {
             query = self.computed_once(at, query)?;
         }
+        self.note_lock_name(&mut query.rel, None);
         if was_named && query.rel.is_volatile() {
             return Err(Failure::unsupported(format!(
                 "more than one reference to the volatile WITH query \"{}\"",

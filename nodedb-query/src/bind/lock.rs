@@ -4,6 +4,8 @@
 //! LIMIT counts locked rows, so it is removed from the query and applied by the caller that runs the plan
 //! ([`LockPlan`]). A subquery with the clause is a part of its statement that runs first ([`super::with`]).
 
+use std::collections::HashMap;
+
 use nodedb_bridge::plan::{Lock, LockWaiting};
 use nodedb_sql::extension::{self, LockStrength};
 use nodedb_types::access::{ObjectKind, Part, PolicyCommand, Privilege};
@@ -85,6 +87,18 @@ impl Binder<'_> {
         }
     }
 
+    /// Notes that the scans of `rel` belong to the item of FROM with this name, or to a WITH query.
+    pub(super) fn note_lock_name(&mut self, rel: &mut Rel, name: Option<&str>) {
+        if self.effects.locks_rows {
+            let names = &mut self.effects.lock_names;
+            rel.scans_mut(&mut |scan| {
+                if names.get(&scan.id) != Some(&None) {
+                    names.insert(scan.id, name.map(str::to_owned));
+                }
+            });
+        }
+    }
+
     fn without_clause<'q>(
         &mut self,
         query: &'q ast::Query,
@@ -130,11 +144,12 @@ impl Binder<'_> {
         }
         let mut carried = Carried {
             names: &names,
+            items: &self.effects.lock_names,
             scans: Vec::new(),
         };
         carried.carry(&mut query.rel, None)?;
-        let scans = carried.scans;
-        if let Some(name) = names.iter().find(|n| !scans.iter().any(|s| s.name == **n)) {
+        let is_found = |name| carried.scans.iter().any(|s| carried.name(s) == Some(name));
+        if let Some(name) = names.iter().find(|name| !is_found(name)) {
             return Err(Failure::new(
                 SqlState::UndefinedTable,
                 format!("relation \"{name}\" in FOR UPDATE clause not found in FROM clause"),
@@ -143,7 +158,7 @@ impl Binder<'_> {
         let columns: Vec<ResultColumn> = query.columns.iter().map(|(_, c)| c.clone()).collect();
         let shown = columns.len();
         let mut targets = Vec::new();
-        for scan in scans {
+        for scan in carried.scans {
             let lockable = self.effects.lockable.remove(&scan.id);
             let lockable = lockable.ok_or_else(|| refused("this kind of relation"))?;
             if let Some(allowed) = lockable? {
@@ -211,19 +226,29 @@ impl LockTemplate {
 struct Carried<'a> {
     /// Those that are to be locked; all when there are none.
     names: &'a [String],
+    items: &'a HashMap<u32, Option<String>>,
     scans: Vec<Scan>,
 }
 
 impl Carried<'_> {
-    /// Whether a table of the `OF` list is read below `rel`.
-    fn has_named(&self, rel: &Rel) -> bool {
-        matches!(rel, Rel::Scan(scan) if self.names.contains(&scan.name))
-            || rel.inputs().into_iter().any(|input| self.has_named(input))
+    fn name(&self, scan: &Scan) -> Option<&String> {
+        self.items.get(&scan.id)?.as_ref()
+    }
+
+    /// Whether the clause applies to something below `rel`.
+    fn applies(&self, rel: &Rel) -> bool {
+        let inputs = rel.inputs();
+        match rel {
+            Rel::Scan(scan) if self.names.is_empty() => self.items.get(&scan.id) != Some(&None),
+            Rel::Scan(scan) => self.name(scan).is_some_and(|n| self.names.contains(n)),
+            _ if inputs.is_empty() => self.names.is_empty(),
+            _ => inputs.into_iter().any(|input| self.applies(input)),
+        }
     }
 
     /// `nullable`: what a row may be missing from.
     fn carry(&mut self, rel: &mut Rel, nullable: Option<&'static str>) -> Result<()> {
-        if !self.names.is_empty() && !self.has_named(rel) {
+        if !self.applies(rel) {
             return Ok(());
         }
         match rel {

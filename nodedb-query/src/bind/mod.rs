@@ -250,6 +250,11 @@ impl Bound {
         self.notifies
     }
 
+    /// Whether it may write, lock or notify although it is written as a plain query.
+    pub fn has_effects(&self) -> bool {
+        self.notifies || matches!(self.template, Template::Parts(..))
+    }
+
     /// A plan for one execution. `parameters`: values of [`Bound::parameters`] types.
     /// Fails when a value does not fit where the plan needs it.
     pub fn instantiate(&self, parameters: &[Value], environment: &Environment) -> Result<Plan> {

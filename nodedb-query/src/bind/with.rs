@@ -33,6 +33,8 @@ pub(super) struct Effects {
     pub locks_rows: bool,
     /// For each scan below a locking clause, by its id: the condition of the rows that may be locked, or why none may.
     pub lockable: HashMap<u32, Result<Option<Expr>>>,
+    /// For the same scans: the name that an `OF` list has for them. `None` within a WITH query, which is not locked.
+    pub lock_names: HashMap<u32, Option<String>>,
     /// Some expression calls `pg_notify`.
     pub notifies: bool,
     pub parts: Vec<Part>,

@@ -1,8 +1,9 @@
 //! Functions of `LISTEN` and `NOTIFY`.
 
+use nodedb_types::datatype::table::pseudo::{VOID, void};
 use nodedb_types::{DataType, Result, Value};
 
-use super::{Function, Kernel, Returns, TEXT, TEXT_TYPE, array, stable};
+use super::{Function, Kernel, Returns, TEXT, array, stable};
 use crate::catalog::Notifications;
 use crate::plan::Environment;
 
@@ -16,7 +17,7 @@ fn notify(values: &[Value], notifications: &dyn Notifications) -> Result<Value> 
         _ => "",
     };
     notifications.notify(text(0), text(1))?;
-    Ok(Value::Text(String::new()))
+    Ok(void())
 }
 
 fn channels(_: &[Value], environment: &Environment) -> Result<Value> {
@@ -28,7 +29,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     Function::new(
         "pg_notify",
         &[TEXT, TEXT],
-        Returns::Is(TEXT_TYPE),
+        Returns::Is(VOID),
         Kernel::Notify(notify),
         "sends a notification to a channel when the transaction commits",
     )

@@ -58,6 +58,8 @@ fn only_what_commits_is_delivered() {
         run(&sender, "BEGIN; NOTIFY c, 'rolled back'; ROLLBACK").await;
         let fails = sender.batch_execute("SELECT pg_notify('c', 'failed'), 1 / 0");
         fails.await.expect_err("divides by zero");
+        let fails = sender.batch_execute("SELECT pg_notify('c', 'together'); SELECT 1 / 0");
+        fails.await.expect_err("divides by zero");
         let sent = "BEGIN; NOTIFY c, 'a'; NOTIFY other, 'x';
             SAVEPOINT s; NOTIFY c, 'b'; SELECT pg_notify('c', 'undone'); ROLLBACK TO s;
             SELECT pg_notify('c', p) FROM unnest(ARRAY['c', 'a', 'b', 'end']) p; COMMIT";

@@ -756,7 +756,7 @@ impl Portal {
     /// It matters which transaction it is part of.
     fn acts(&self) -> bool {
         let statement = self.statement.as_ref();
-        statement.is_some_and(|s| s.parsed.acts())
+        statement.is_some_and(|s| s.acts())
     }
 
     /// It begins or ends a transaction.
