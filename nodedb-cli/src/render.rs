@@ -230,16 +230,27 @@ fn shorten(cell: String) -> String {
 
 /// An error in psql's manner, with a caret under its position.
 pub fn failure(failure: &Failure, statement: &str) -> String {
-    let mut out = format!("ERROR:  {} ({})\n", failure.message(), failure.code());
+    let mut out = format!("ERROR:  {} ({})\n", failure.message(), failure.sqlstate());
     if let Some(position) = failure.position() {
         out.push_str(&caret(statement, position as usize));
     }
-    for (label, text) in [("DETAIL", failure.detail()), ("HINT", failure.hint())] {
-        if let Some(text) = text {
-            out.push_str(&format!("{label}:  {text}\n"));
-        }
+    out.push_str(&details(failure));
+    if let Some(context) = failure.context() {
+        out.push_str(&format!("CONTEXT:  {context}\n"));
     }
     out
+}
+
+/// A notice in psql's manner.
+pub fn notice(notice: &nodedb_client::Notice) -> String {
+    let (level, report) = (notice.level.name(), &notice.report);
+    format!("{level}:  {}\n{}", report.message(), details(report))
+}
+
+fn details(failure: &Failure) -> String {
+    let all = [("DETAIL", failure.detail()), ("HINT", failure.hint())];
+    let line = |(label, text): (&str, Option<&str>)| Some(format!("{label}:  {}\n", text?));
+    all.into_iter().filter_map(line).collect()
 }
 
 /// The statement's line that holds the 1-based character position, and a caret below it.

@@ -170,10 +170,18 @@ impl Shell {
 
     async fn answer(&mut self, statement: &str) -> Result<(), Failure> {
         let mut rows = self.client.sql(statement, &[]).await?;
+        let shown = self.show_rows(&mut rows).await;
+        for notice in rows.notices() {
+            eprint!("{}", render::notice(notice));
+        }
+        shown
+    }
+
+    async fn show_rows(&mut self, rows: &mut nodedb_client::Rows) -> Result<(), Failure> {
         let columns = rows.columns().await?;
         let mut out = BufWriter::new(io::stdout().lock());
         if let Some(lines) = Lines::of(self.format, &columns, &self.zone) {
-            return stream(&lines, &mut rows, &mut out).await;
+            return stream(&lines, rows, &mut out).await;
         }
         let mut all = Vec::new();
         while let Some(row) = rows.next().await? {

@@ -137,7 +137,7 @@ impl Connection {
         match header.kind {
             Kind::Hello => {
                 let chosen = Hello::decode(&payload)?;
-                if chosen.version != wire::VERSION {
+                if !(wire::LOGIN_VERSION..=wire::VERSION).contains(&chosen.version) {
                     return Err(Failure::new(
                         SqlState::ProtocolViolation,
                         format!(
@@ -222,7 +222,7 @@ impl Answer {
                 Err(ended.unwrap_or_else(|| broken("it was closed")))
             }
         };
-        self.over = !matches!(&piece, Ok(p) if p.kind == Kind::Rows);
+        self.over = !matches!(&piece, Ok(p) if matches!(p.kind, Kind::Rows | Kind::Notice));
         piece
     }
 }
@@ -279,7 +279,7 @@ async fn read_answers(mut read: BufReader<Input>, shared: Arc<Shared>) {
                 }))
                 .await;
         }
-        if header.kind != Kind::Rows {
+        if !matches!(header.kind, Kind::Rows | Kind::Notice) {
             lock(&shared.waiting).remove(&header.request);
         }
     };

@@ -64,6 +64,7 @@ use std::sync::Arc;
 
 pub use cell::Cell;
 pub use channel::Channel;
+pub use nodedb_types::notice::{Level, Notice};
 pub use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 pub use query::{
     Filter, IntoValue, Query, between, call, eq, ge, gt, is_in, is_null, le, lt, ne, not,

@@ -7,6 +7,7 @@ use arrow::array::RecordBatch;
 use arrow::buffer::Buffer;
 use arrow::datatypes::SchemaRef;
 use arrow_ipc::reader::StreamDecoder;
+use nodedb_types::notice::Notice;
 use nodedb_types::wire::{Done, Kind, Reader};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, arrow_map};
 
@@ -18,6 +19,7 @@ pub struct Rows {
     decoder: StreamDecoder,
     ready: VecDeque<RecordBatch>,
     done: Option<Done>,
+    notices: Vec<Notice>,
     names: Option<Arc<[(String, DataType)]>>,
     batch: Option<(RecordBatch, usize)>,
 }
@@ -29,6 +31,7 @@ impl Rows {
             decoder: StreamDecoder::new(),
             ready: VecDeque::new(),
             done: None,
+            notices: Vec::new(),
             names: None,
             batch: None,
         }
@@ -107,6 +110,11 @@ impl Rows {
         self.done.as_ref()
     }
 
+    /// The notices that have arrived so far. All are there once the answer has ended or failed.
+    pub fn notices(&self) -> &[Notice] {
+        &self.notices
+    }
+
     async fn receive(&mut self) -> Result<()> {
         let Piece { kind, payload } = self.answer.next().await?;
         match kind {
@@ -123,6 +131,7 @@ impl Rows {
                 }
             }
             Kind::Done => self.done = Some(Done::decode(&payload)?),
+            Kind::Notice => self.notices.push(Reader::new(&payload).notice()?),
             Kind::Failed => return Err(Reader::new(&payload).failure()?),
             Kind::Hello | Kind::Login | Kind::Request | Kind::Cancel => {
                 return Err(Failure::new(

@@ -18,6 +18,11 @@ pub trait Runtime {
 
     /// Nanoseconds of the monotone clock.
     fn now_ns(&self) -> u64;
+
+    /// Ready after the other tasks of this thread have had a chance to run.
+    fn yield_now(&self) -> LocalBoxFuture<'static, ()> {
+        self.sleep_until(self.now_ns() + 1)
+    }
 }
 
 /// Runs `task` until it is done or the clock has reached `deadline_ns`; `None` then.

@@ -316,7 +316,7 @@ impl Registry {
         }
     }
 
-    pub(crate) fn named(type_name: &str) -> Option<Registry> {
+    pub fn named(type_name: &str) -> Option<Registry> {
         use Registry::{Relation, Role, Schema, Type};
         let mut all = [Relation, Type, Schema, Role].into_iter();
         all.find(|registry| registry.type_name() == type_name)

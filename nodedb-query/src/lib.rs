@@ -34,6 +34,10 @@ pub use bind::{
     check_transform, data_type, denied, is_default_volatile, literal_types, numeric_digits,
     policy_condition, reads_of, rows_seen, type_over, view_of, view_types,
 };
+pub use bind::{
+    Conflict, Shape, Variable, VariableUse, Variables, bind_with, no_record_field,
+    unassigned_record,
+};
 pub use bind::{Rename, reads_in, renamed_condition, renamed_expression, renamed_view};
 pub use bind::{Resolution, policy_resolutions, updatable_columns, view_resolutions};
 pub use bind::{check_column_type, resolve_type};
@@ -42,6 +46,7 @@ pub use executor::{
     ScanRun, ScanStream, Scans, TemporaryFiles, TemporaryFilesConfig, run_inline,
 };
 pub use explain::{Analyzed, explain};
+pub use expr::simple::{Inputs, SimpleExpression, assigned, is_same_type, value_bytes};
 pub use expr::types::casts_on_assignment;
 pub use function::{Argument, Function, Returns, Volatility, add_in, reference};
 

@@ -19,6 +19,7 @@ pub mod limits;
 pub mod name;
 mod object;
 pub mod parse;
+pub mod plpgsql;
 pub mod print;
 pub mod query;
 mod rewrite;

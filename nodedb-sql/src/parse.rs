@@ -130,6 +130,7 @@ fn statements(text: &str) -> Result<Vec<Parsed>> {
                 Statement::Schema(change) if matches!(**change, SchemaStatement::Role(_)) => {
                     without_secrets(own).into()
                 }
+                Statement::Do(_) => without_secrets(own).into(),
                 _ => own.into(),
             },
             offset,
@@ -142,7 +143,7 @@ fn statements(text: &str) -> Result<Vec<Parsed>> {
 }
 
 /// The tokens of a text that is within the limits.
-fn tokens(text: &str) -> Result<Vec<TokenWithSpan>> {
+pub(crate) fn tokens(text: &str) -> Result<Vec<TokenWithSpan>> {
     budget::spend(text.len());
     if text.contains('\0') {
         return Err(Failure::new(
@@ -160,9 +161,9 @@ fn tokens(text: &str) -> Result<Vec<TokenWithSpan>> {
 /// Where some tokens came from, for errors.
 #[derive(Default)]
 pub(crate) struct Source<'a> {
-    text: &'a str,
-    /// The semicolon after them.
-    end: Option<TokenWithSpan>,
+    pub text: &'a str,
+    /// The token after them, such as a semicolon.
+    pub end: Option<TokenWithSpan>,
 }
 
 impl Source<'_> {
@@ -340,7 +341,7 @@ fn syntax(text: &str, message: &str, position: Option<u32>, near: Option<&str>) 
     }
 }
 
-fn near(text: &str, token: &TokenWithSpan) -> Failure {
+pub(crate) fn near(text: &str, token: &TokenWithSpan) -> Failure {
     match token.token {
         Token::EOF => Failure::new(SqlState::SyntaxError, "syntax error at end of input").at(text
             .chars()

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::limits::CONTEXT_BYTES_MAX;
 use crate::name::RelationName;
 use crate::sqlstate::SqlState;
 
@@ -22,6 +23,19 @@ struct Body {
     position: Option<u32>,
     retry: bool,
     object: Object,
+    /// Where in routines it happened, one line for each, from the innermost.
+    context: Option<String>,
+    /// The SQLSTATE that a routine has chosen.
+    raised: Option<Box<str>>,
+    names: Option<Box<Names>>,
+}
+
+/// Names that a routine gives a failure. They need not be those of existing objects.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Names {
+    pub schema: Option<String>,
+    pub table: Option<String>,
+    pub data_type: Option<String>,
 }
 
 /// What a constraint violation names.
@@ -43,7 +57,26 @@ impl Failure {
             position: None,
             retry,
             object: Object::default(),
+            context: None,
+            raised: None,
+            names: None,
         }))
+    }
+
+    /// A failure with any SQLSTATE. Clients see that one, but its [`Failure::code`] is [`SqlState::RaiseException`], so
+    /// the server never takes it for a conflict or a fault of its own.
+    pub fn raised(sqlstate: &str, message: impl Into<String>) -> Failure {
+        let mut failure = Failure::new(SqlState::RaiseException, message);
+        failure.0.raised = Some(sqlstate.into());
+        failure
+    }
+
+    /// The failure that a client was told of with this SQLSTATE.
+    pub fn received(sqlstate: &str, message: impl Into<String>) -> Failure {
+        match SqlState::from_code(sqlstate) {
+            Some(code) => Failure::new(code, message),
+            None => Failure::raised(sqlstate, message),
+        }
     }
 
     /// Something that is refused until it is supported (Q1).
@@ -85,6 +118,32 @@ impl Failure {
         self
     }
 
+    /// The same without a position, for a statement whose text the client has not sent.
+    #[must_use]
+    pub fn without_position(mut self) -> Failure {
+        self.0.position = None;
+        self
+    }
+
+    /// Appends a line to the context, up to [`CONTEXT_BYTES_MAX`].
+    #[must_use]
+    pub fn with_context(mut self, line: impl AsRef<str>) -> Failure {
+        let (context, line) = (self.0.context.get_or_insert_default(), line.as_ref());
+        if context.len() < CONTEXT_BYTES_MAX {
+            if !context.is_empty() {
+                context.push('\n');
+            }
+            context.push_str(&line[..line.floor_char_boundary(CONTEXT_BYTES_MAX / 2)]);
+        }
+        self
+    }
+
+    #[must_use]
+    pub fn with_names(mut self, names: Names) -> Failure {
+        self.0.names = Some(Box::new(names));
+        self
+    }
+
     /// The statement may succeed when it is simply run again.
     #[must_use]
     pub fn retryable(mut self) -> Failure {
@@ -108,6 +167,38 @@ impl Failure {
     pub fn code(&self) -> SqlState {
         self.0.code
     }
+    /// The five characters that clients see.
+    pub fn sqlstate(&self) -> &str {
+        self.0.raised.as_deref().unwrap_or(self.0.code.code())
+    }
+    pub fn context(&self) -> Option<&str> {
+        self.0.context.as_deref()
+    }
+    pub fn schema_name(&self) -> Option<&str> {
+        let given = || self.0.names.as_ref()?.schema.as_deref();
+        let own = self.0.object.table.as_ref().map(RelationName::schema);
+        own.or_else(given)
+    }
+    pub fn table_name(&self) -> Option<&str> {
+        let given = || self.0.names.as_ref()?.table.as_deref();
+        self.0.object.table.as_deref().or_else(given)
+    }
+    pub fn type_name(&self) -> Option<&str> {
+        self.0.names.as_ref()?.data_type.as_deref()
+    }
+
+    /// About how much memory it takes, bytes.
+    pub fn bytes(&self) -> usize {
+        let Object {
+            column, constraint, ..
+        } = &self.0.object;
+        let texts = [self.detail(), self.hint(), self.context()];
+        let names = [self.schema_name(), self.table_name(), self.type_name()];
+        let all = texts.into_iter().chain(names);
+        let all = all.chain([column.as_deref(), constraint.as_deref()]);
+        size_of::<Body>() + self.0.message.len() + all.flatten().map(str::len).sum::<usize>()
+    }
+
     pub fn message(&self) -> &str {
         &self.0.message
     }
@@ -139,14 +230,14 @@ impl Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({})", self.0.message, self.0.code)
+        write!(f, "{} ({})", self.0.message, self.sqlstate())
     }
 }
 
 impl fmt::Debug for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let b = &self.0;
-        write!(f, "Failure({} {:?}", b.code, b.message)?;
+        write!(f, "Failure({} {:?}", self.sqlstate(), b.message)?;
         for (name, value) in [("detail", &b.detail), ("hint", &b.hint)] {
             if let Some(value) = value {
                 write!(f, ", {name}: {value:?}")?;

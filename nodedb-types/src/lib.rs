@@ -21,6 +21,7 @@ pub mod json;
 pub mod key;
 pub mod limits;
 pub mod name;
+pub mod notice;
 pub mod numeric;
 pub mod quote;
 pub mod role;

@@ -124,6 +124,16 @@ pub const NOTIFY_QUEUE_BYTES_MAX: usize = 4 * NOTIFY_TRANSACTION_BYTES_MAX;
 pub const LISTEN_CHANNELS_MAX: usize = 10_000;
 /// Threads of the executor that wait for their clients without counting as queries that run.
 pub const PAUSED_QUERIES_MAX: usize = 8 * CURSORS_PER_SESSION_MAX;
+
+/// Most routines that run inside one another in a session. Each level takes a part of the worker's stack. A deeper call
+/// fails with 54001.
+pub const ROUTINE_DEPTH_MAX: usize = 512;
+
+/// Most bytes of notices that wait for a client. Further notices are dropped, and a warning says how many.
+pub const NOTICE_BYTES_MAX: usize = 1 << 20;
+
+/// Longest context of a failure, bytes. The lines of further outer routines are left out.
+pub const CONTEXT_BYTES_MAX: usize = 16 << 10;
 /// Bytes of the settings of one session, names included. Every statement that is bound gets a copy.
 pub const SETTINGS_BYTES_MAX: usize = 1 << 20;
 /// Advisory locks that one session holds at a time; each is an entry of a table that all sessions share.

@@ -4,7 +4,7 @@ use std::fmt;
 
 macro_rules! states {
     ($($name:ident = $code:literal, $text:literal;)*) => {
-        /// A five-character SQLSTATE. Only codes of the table exist.
+        /// A five-character SQLSTATE. Routines can raise others, see [`crate::Failure::raised`].
         #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
         pub enum SqlState { $(#[doc = $text] $name,)* }
 
@@ -28,6 +28,7 @@ macro_rules! states {
 
 states! {
     SuccessfulCompletion = "00000", "no failure: a notice";
+    Warning = "01000", "a warning";
     PrivilegeNotGranted = "01007", "a warning: no privileges were granted";
     PrivilegeNotRevoked = "01006", "a warning: no privileges were revoked";
     ProtocolViolation = "08P01", "a message broke the protocol";
@@ -35,11 +36,14 @@ states! {
     InvalidGrantor = "0L000", "the role cannot grant that privilege";
     InvalidGrantOperation = "0LP01", "an invalid privilege or grantee";
     InvalidRole = "0P000", "no role that can be taken";
+    NoActiveHandler = "0Z002", "only allowed in an exception handler";
+    CaseNotFound = "20000", "no branch of a CASE statement applies";
     CardinalityViolation = "21000", "a subquery or ON CONFLICT met a row more than once";
     DataException = "22000", "a value does not fit, such as a vector of another dimension";
     StringTooLong = "22001", "a string is longer than its type allows";
     NumericOutOfRange = "22003", "a number is out of its type's range";
     NullValueNotAllowed = "22004", "a NULL where a value is needed";
+    ErrorInAssignment = "22005", "an assignment to a constant";
     DatetimeFormat = "22007", "not a date or time";
     DatetimeOverflow = "22008", "a date or time is out of range";
     InvalidTimeZoneDisplacement = "22009", "a time zone's offset is out of range";
@@ -77,6 +81,8 @@ states! {
     InvalidStatementName = "26000", "no such prepared statement";
     InvalidAuthorization = "28000", "the connection is not allowed";
     InvalidPassword = "28P01", "the password is wrong, or there is no such user";
+    InvalidTransactionTermination = "2D000", "the routine cannot commit or roll back here";
+    NoReturnStatement = "2F005", "a function has ended without RETURN";
     InvalidCatalogName = "3D000", "no such database";
     InvalidCursorName = "34000", "no such portal";
     InvalidSchemaName = "3F000", "no such schema";
@@ -114,6 +120,7 @@ states! {
     InvalidForeignKey = "42830", "a foreign key does not fit the keys that it refers to";
     InvalidRecursion = "42P19", "the recursive reference stands where it must not";
     InvalidColumnReference = "42P10", "the column cannot be referenced here";
+    InvalidCursorDefinition = "42P11", "the statement cannot be read as a cursor";
     InvalidObjectDefinition = "42P17", "the definition of an object is not possible";
     InvalidTableDefinition = "42P16", "the definition of a relation contradicts itself";
     WrongObjectType = "42809", "the object is of another kind";
@@ -138,6 +145,10 @@ states! {
     UndefinedFile = "58P01", "there is no such file on the server";
     IoError = "58030", "an I/O error; the outcome of a write is unknown";
     SnapshotTooOld = "72000", "the history that the statement reads has been trimmed";
+    RaiseException = "P0001", "a routine has raised an error";
+    NoDataFound = "P0002", "INTO STRICT found no row";
+    TooManyRows = "P0003", "INTO found more than one row";
+    AssertFailure = "P0004", "an assertion of a routine has failed";
     Internal = "XX000", "an internal error";
     DataCorrupted = "XX001", "stored bytes failed their check";
 }

@@ -22,7 +22,7 @@ use sqlparser::ast;
 use super::read;
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
-use crate::node::plans::{Kind, Prepared};
+use crate::node::plans::{Declared, Kind, Prepared};
 use crate::transaction::StatementContext;
 use crate::transaction::sequence_calls::Calls;
 
@@ -138,7 +138,13 @@ impl RunAs {
         let info = self.session_info(&catalog, caller);
         let (cache, rights) = (&caller.worker.nested_plans, self.cache_key());
         let hints = hints(&parameters);
-        let cached = cache.get(&parsed.text, &hints, &rights, &info, catalog.version());
+        let cached = cache.get(
+            &parsed.text,
+            Declared::types(&hints),
+            &rights,
+            &info,
+            catalog.version(),
+        );
         if let Some(Kind::Bound(bound)) = cached.as_ref().map(|prepared| &prepared.kind) {
             return self.instantiate(catalog, caller, bound, &parameters);
         }
@@ -150,6 +156,7 @@ impl RunAs {
             let prepared = Prepared {
                 parsed: Arc::new(parsed),
                 hints,
+                variables: None,
                 kind: Kind::Bound(bound.clone()),
                 parameters: bound.parameters().to_vec(),
                 columns: None,

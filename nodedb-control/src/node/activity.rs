@@ -157,7 +157,7 @@ impl Activity {
             }
             _ => without_secrets(statement),
         };
-        let (code, detail) = (failure.code().code(), failure.detail());
+        let (code, detail) = (failure.sqlstate(), failure.detail());
         let message = match (&shown, failure.code()) {
             // It quotes what stands there.
             (Cow::Owned(_), SqlState::SyntaxError) => "syntax error",

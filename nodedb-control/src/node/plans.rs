@@ -1,6 +1,6 @@
 //! Prepared statements and the plan cache.
 //!
-//! The key is the text, the declared parameter types, and the session's role, time zone and search path. An entry is
+//! The key is the text, the declared parameter types or variables, and the session's role, time zone and search path. An entry is
 //! valid for one version of the catalog. Each worker has its own cache, which is bounded in entries and bytes and
 //! evicts the least recently used entry. A statement is cached from its second use on, so statements that run once
 //! evict nothing (the doorkeeper of TinyLFU: Einziger, Friedman and Manes, 2017).
@@ -12,8 +12,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
-use nodedb_query::Bound;
 use nodedb_query::catalog::{CatalogType, ResultColumn, SessionInfo};
+use nodedb_query::{Bound, VariableUse, Variables};
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::limits::{
     PLAN_CACHE_BYTES, PLAN_CACHE_ENTRIES, PLAN_CACHE_ENTRY_BYTES_MAX, PLAN_CACHE_SEEN_MAX,
@@ -23,11 +23,42 @@ use nodedb_types::{DataType, Failure, Result, RoleId, SqlState};
 
 use nodedb_sql::parse::{Parsed, Statement};
 
+/// What is known of a statement's parameters before it is bound.
+#[derive(Clone, Copy)]
+pub struct Declared<'a> {
+    /// The types that a client has declared.
+    pub hints: &'a [Option<DataType>],
+    /// The variables of the routine that the statement belongs to.
+    pub variables: Option<&'a Arc<Variables>>,
+}
+
+impl<'a> Declared<'a> {
+    pub fn types(hints: &'a [Option<DataType>]) -> Declared<'a> {
+        Declared {
+            hints,
+            variables: None,
+        }
+    }
+
+    pub fn bind(
+        self,
+        statement: &sqlparser::ast::Statement,
+        context: &nodedb_query::BindContext<'_>,
+    ) -> Result<Bound> {
+        match self.variables {
+            Some(variables) => nodedb_query::bind_with(statement, variables, context),
+            None => nodedb_query::bind(statement, self.hints, context),
+        }
+    }
+}
+
 /// A statement that is ready to be given parameters.
 pub struct Prepared {
     pub parsed: Arc<Parsed>,
     /// As the client declared them.
     pub hints: Vec<Option<DataType>>,
+    /// Set for a statement of a routine.
+    pub variables: Option<Box<BoundVariables>>,
     pub kind: Kind,
     pub parameters: Vec<DataType>,
     /// `None` when it gives no rows.
@@ -43,6 +74,13 @@ pub struct Prepared {
     pub row_security: bool,
     /// Of what it was bound to, if that is large.
     pub memory: Option<Charge>,
+}
+
+/// The variables that a statement was bound with.
+pub struct BoundVariables {
+    pub all: Arc<Variables>,
+    /// The one behind each parameter.
+    pub uses: Vec<VariableUse>,
 }
 
 pub enum Kind {
@@ -63,6 +101,18 @@ const STATEMENT_BYTES: usize = 4 << 10;
 const COPIES_OF_LITERALS: usize = 3;
 
 impl Prepared {
+    pub fn declared(&self) -> Declared<'_> {
+        Declared {
+            hints: &self.hints,
+            variables: self.variables.as_ref().map(|variables| &variables.all),
+        }
+    }
+
+    /// The variable behind each parameter of a routine's statement.
+    pub fn variable_uses(&self) -> &[VariableUse] {
+        self.variables.as_ref().map_or(&[], |bound| &bound.uses)
+    }
+
     /// About how much memory it takes, bytes: its text, the tree of it, and what it was bound to.
     fn weight(&self) -> usize {
         self.parsed.text.len() * (TREE_BYTES_PER_TEXT_BYTE + 1) + self.bound_bytes()
@@ -83,7 +133,11 @@ impl Prepared {
             Kind::Utility => 0,
         };
         let measured = self.memory.as_ref().map_or(0, Charge::bytes);
-        bound.max(measured) + self.hints.len() * size_of::<Option<DataType>>()
+        let variables = self
+            .variables
+            .as_ref()
+            .map_or(0, |v| size_of_val(&v.all.list[..]));
+        bound.max(measured) + variables + self.hints.len() * size_of::<Option<DataType>>()
     }
 
     /// Fails with 0A000 unless its parameters and columns are those that its client was told.
@@ -133,6 +187,7 @@ impl Prepared {
 struct Key {
     text: Arc<str>,
     hints: Vec<Option<DataType>>,
+    variables: Option<Arc<Variables>>,
     user: Arc<str>,
     time_zone: TimeZone,
     path: Arc<SearchPath>,
@@ -198,14 +253,15 @@ impl PlanCache {
     pub fn get(
         &self,
         text: &Arc<str>,
-        hints: &[Option<DataType>],
+        declared: Declared<'_>,
         user: &Arc<str>,
         session: &SessionInfo,
         catalog_version: u64,
     ) -> Option<Rc<Prepared>> {
         let key = Key {
             text: text.clone(),
-            hints: hints.to_vec(),
+            hints: declared.hints.to_vec(),
+            variables: declared.variables.cloned(),
             user: user.clone(),
             time_zone: session.time_zone.clone(),
             path: session.path.clone(),
@@ -226,6 +282,7 @@ impl PlanCache {
         let key = Key {
             text,
             hints: prepared.hints.clone(),
+            variables: prepared.declared().variables.cloned(),
             user,
             time_zone: prepared.time_zone.clone(),
             path: prepared.path.clone(),
@@ -271,6 +328,7 @@ mod tests {
         let prepared = Prepared {
             parsed: Arc::new(all.remove(0)),
             hints: Vec::new(),
+            variables: None,
             kind: Kind::Utility,
             parameters: Vec::new(),
             columns: None,
@@ -298,7 +356,7 @@ mod tests {
             row_security: true,
         };
         cache
-            .get(&text.into(), &[], &"u".into(), &session, 1)
+            .get(&text.into(), Declared::types(&[]), &"u".into(), &session, 1)
             .is_some()
     }
 

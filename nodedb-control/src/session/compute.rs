@@ -23,7 +23,7 @@ use crate::execute::bulk;
 use crate::execute::compute::offload;
 use crate::node::Worker;
 use crate::node::cancel::Deadline;
-use crate::node::plans::Prepared;
+use crate::node::plans::{Declared, Prepared};
 use crate::transaction::sequence_calls::Calls;
 
 /// A statement that was bound on another thread.
@@ -56,8 +56,12 @@ pub(super) fn only_one(mut all: Vec<Parsed>) -> Result<Option<Arc<Parsed>>> {
 }
 
 impl Session {
-    /// Begins a statement's limits: forgets old cancels, starts the clock.
+    /// Begins a statement's limits: forgets old cancels, starts the clock. In a routine they are those of the client's
+    /// statement.
     pub(super) fn limits(&self) -> Deadline {
+        if let Some(limits) = self.inner.limits() {
+            return limits;
+        }
         self.place.cancel.clear();
         let timeout = self.timeout_ns.or(self.settings.statement_timeout_ns());
         let left = timeout.map(|ns| ns.saturating_sub(self.preparing_ns.get()));
@@ -104,7 +108,7 @@ impl Session {
         Ok(all.into_iter().map(Arc::new).collect())
     }
 
-    async fn parse_aside(&self, text: &str) -> Result<Vec<Parsed>> {
+    pub(super) async fn parse_aside(&self, text: &str) -> Result<Vec<Parsed>> {
         nodedb_sql::limits::check_length(text)?;
         let text = text.to_owned();
         let (mut all, memory) = self.prepare_aside(move || parse::parse(&text)).await?;
@@ -129,7 +133,7 @@ impl Session {
         self.forget_preparing();
         let aside = async || match only_one(self.parse_aside(text).await?)? {
             Some(parsed) => {
-                let prepared = self.bind_aside(&parsed, hints).await?;
+                let prepared = self.bind_aside(&parsed, Declared::types(hints)).await?;
                 self.remember(text.into(), &prepared);
                 Ok(Some(prepared))
             }
@@ -160,20 +164,35 @@ impl Session {
         parsed: &Arc<Parsed>,
         hints: &[Option<DataType>],
     ) -> Result<Rc<Prepared>> {
-        let prepared = self.prepare_quietly(parsed, hints).await;
+        let prepared = self.prepare_declared(parsed, Declared::types(hints)).await;
         prepared.inspect_err(|f| self.activity().failed(&parsed.text, f))
     }
 
-    /// The same without a line in the log when it fails.
-    pub(super) async fn prepare_quietly(
+    /// Prepares a part of a prepared statement, or all of it again, with the same parameters.
+    pub(super) async fn prepare_part(
+        &self,
+        part: &Arc<Parsed>,
+        of: &Prepared,
+    ) -> Result<Rc<Prepared>> {
+        let prepared = self.prepare_declared(part, of.declared()).await?;
+        match prepared.variable_uses() == of.variable_uses() {
+            true => Ok(prepared),
+            false => Err(Failure::unsupported(
+                "a change of a statement's variables while it runs",
+            )),
+        }
+    }
+
+    /// Prepares a statement without a line in the log when that fails.
+    pub(super) async fn prepare_declared(
         &self,
         parsed: &Arc<Parsed>,
-        hints: &[Option<DataType>],
+        declared: Declared<'_>,
     ) -> Result<Rc<Prepared>> {
-        if let Some(prepared) = budget::attempt(|| self.prepared(parsed, hints)) {
+        if let Some(prepared) = budget::attempt(|| self.prepared(parsed, declared)) {
             return prepared;
         }
-        let prepared = Box::pin(self.bind_aside(parsed, hints)).await?;
+        let prepared = Box::pin(self.bind_aside(parsed, declared)).await?;
         self.remember(parsed.text.clone(), &prepared);
         Ok(prepared)
     }
@@ -208,14 +227,15 @@ impl Session {
     async fn bind_aside(
         &self,
         parsed: &Arc<Parsed>,
-        hints: &[Option<DataType>],
+        declared: Declared<'_>,
     ) -> Result<Rc<Prepared>> {
         if bindable(&parsed.statement).is_none() {
-            return self.bind(parsed.clone(), hints, None);
+            return self.bind(parsed.clone(), declared, None);
         }
         let snapshot = self.catalog();
         let (catalog, info) = (self.session_catalog(snapshot.clone()), self.info.clone());
-        let (own, types) = (parsed.clone(), hints.to_vec());
+        let (own, types) = (parsed.clone(), declared.hints.to_vec());
+        let variables = declared.variables.cloned();
         let bind = move || {
             let context = BindContext {
                 catalog,
@@ -224,7 +244,11 @@ impl Session {
             };
             let statement = bindable(&own.statement);
             let statement = statement.ok_or_else(|| Failure::internal("nothing to bind"))?;
-            nodedb_query::bind(statement, &types, &context).map(Arc::new)
+            let declared = Declared {
+                hints: &types,
+                variables: variables.as_ref(),
+            };
+            declared.bind(statement, &context).map(Arc::new)
         };
         let (bound, memory) = self.prepare_aside(bind).await?;
         let offloaded = Offloaded {
@@ -232,7 +256,7 @@ impl Session {
             bound,
             memory,
         };
-        self.bind(parsed.clone(), hints, Some(offloaded))
+        self.bind(parsed.clone(), declared, Some(offloaded))
     }
 }
 

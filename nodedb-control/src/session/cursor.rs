@@ -14,7 +14,6 @@ use nodedb_bridge::plan::CommandNumber;
 use nodedb_query::catalog::ResultColumn;
 use nodedb_types::limits::PREPARED_PER_SESSION_MAX;
 use nodedb_types::{Failure, Result, SqlState, Value};
-use sqlparser::ast::Ident;
 
 use super::Session;
 use super::execution::{Execution, Tag};
@@ -187,6 +186,8 @@ impl Cursor {
 #[derive(Default)]
 pub(super) struct Named {
     cursors: BTreeMap<String, Cursor>,
+    /// Cursors that routines have opened without a name.
+    unnamed: u64,
     pub statements: BTreeMap<String, (KeptStatement, Charge)>,
 }
 
@@ -255,9 +256,15 @@ impl Session {
                 query,
             } => {
                 let parsed = Session::declared(&prepared.parsed.text, query)?;
-                let query = self.prepare(&parsed, &prepared.hints).await?;
-                self.declare(name, (*scrolls, *is_held), &query, parameters, limits)
-                    .await
+                let query = self.prepare_part(&parsed, prepared).await?;
+                self.declare(
+                    fold(name)?,
+                    (*scrolls, *is_held),
+                    &query,
+                    parameters,
+                    limits,
+                )
+                .await
             }
             CursorStatement::Fetch {
                 name,
@@ -269,24 +276,46 @@ impl Session {
                 Ok(Execution::done(Tag::Plain("CLOSE CURSOR ALL")))
             }
             CursorStatement::Close { name: Some(name) } => {
-                let name = fold(name)?;
-                match self.named.cursors.remove(&name) {
-                    Some(_) => Ok(Execution::done(Tag::Plain("CLOSE CURSOR"))),
-                    None => Err(no_cursor(&name)),
-                }
+                self.close_cursor(&fold(name)?)?;
+                Ok(Execution::done(Tag::Plain("CLOSE CURSOR")))
             }
         }
     }
 
-    async fn declare(
+    pub(super) fn close_cursor(&mut self, name: &str) -> Result<()> {
+        let cursor = self.named.cursors.remove(name);
+        cursor.map(drop).ok_or_else(|| no_cursor(name))
+    }
+
+    /// A name for a cursor that a routine opens without one.
+    pub(super) fn unused_cursor_name(&mut self) -> String {
+        loop {
+            self.named.unnamed += 1;
+            let name = format!("<unnamed portal {}>", self.named.unnamed);
+            if !self.named.cursors.contains_key(&name) {
+                return name;
+            }
+        }
+    }
+
+    /// Reads all rows of a cursor, so that it outlives its transaction however that ends.
+    pub(super) async fn hold_cursor(&mut self, name: &str, limits: &Deadline) -> Result<()> {
+        let cursor = self.named.cursors.remove(name);
+        let mut cursor = cursor.ok_or_else(|| no_cursor(name))?;
+        limits.guard(cursor.read_to(None, self)).await??;
+        (cursor.is_held, cursor.declared_in) = (true, None);
+        self.named.cursors.insert(name.to_owned(), cursor);
+        Ok(())
+    }
+
+    pub(super) async fn declare(
         &mut self,
-        name: &Ident,
+        name: String,
         (scrolls, is_held): (bool, bool),
         query: &Rc<Prepared>,
         parameters: &Arc<[Value]>,
         limits: &Deadline,
     ) -> Result<Execution> {
-        let name = fold(name)?;
         if self.transaction().is_none() && !is_held {
             return Err(Failure::new(
                 SqlState::NoActiveTransaction,
@@ -338,7 +367,7 @@ impl Session {
         Ok(Execution::done(Tag::Plain("DECLARE CURSOR")))
     }
 
-    async fn fetch(
+    pub(super) async fn fetch(
         &mut self,
         name: &str,
         direction: Direction,

@@ -18,6 +18,8 @@
 //! | [`cursor`], [`prepared`] | cursors, and statements that SQL prepares |
 //! | [`writable_cte`] | statements whose WITH clause writes |
 //! | [`notification`] | `LISTEN`, `NOTIFY` and `pg_notify` |
+//! | `inner`, `plpgsql` | statements that routines run, and the interpreter of PL/pgSQL |
+//! | [`notices`] | messages that do not end a statement |
 //! | [`retention`] | old rows of time series |
 //! | [`compute`] | parsing, binding and planning |
 //! | [`kept`] | memory that stays between statements |
@@ -34,9 +36,12 @@ mod cursor;
 mod document;
 pub mod execution;
 pub mod explain;
+mod inner;
 pub mod kept;
 pub mod key_operation;
+pub mod notices;
 mod notification;
+mod plpgsql;
 mod prepared;
 pub mod retention;
 mod row_size;
@@ -73,7 +78,7 @@ use crate::catalog::{DATABASE, Snapshot, system};
 use crate::execute::read;
 use crate::node::activity::{Activity, Origin};
 use crate::node::cancel::{self, Deadline};
-use crate::node::plans::{Kind, Prepared};
+use crate::node::plans::{BoundVariables, Declared, Kind, Prepared};
 use crate::node::registry::Registered;
 use crate::node::{Counters, Worker};
 use crate::persist::audit;
@@ -114,6 +119,7 @@ pub struct Session {
     /// Time that offloaded parsing and binding have taken of the next statement's timeout.
     preparing_ns: Cell<u64>,
     kept: kept::Kept,
+    inner: Rc<inner::Inner>,
     /// The statement that begins can be paused by its client.
     pub is_pausing: bool,
 }
@@ -166,6 +172,7 @@ impl Session {
             is_of_node: false,
             preparing_ns: Cell::new(0),
             kept: kept::Kept::new(node),
+            inner: Rc::default(),
             is_pausing: false,
         };
         session.settings_changed();
@@ -242,36 +249,36 @@ impl Session {
     ) -> Result<Option<Rc<Prepared>>> {
         let key: Arc<str> = text.into();
         let version = self.catalog_version();
-        let plans = &self.worker.plans;
-        if let Some(found) = plans.get(&key, hints, &self.role, &self.info, version) {
+        let (plans, declared) = (&self.worker.plans, Declared::types(hints));
+        if let Some(found) = plans.get(&key, declared, &self.role, &self.info, version) {
             return Ok(Some(found));
         }
         let Some(parsed) = compute::only_one(parse::parse(text)?)? else {
             return Ok(None);
         };
-        let prepared = self.bind(parsed, hints, None)?;
+        let prepared = self.bind(parsed, declared, None)?;
         self.remember(key, &prepared);
         Ok(Some(prepared))
     }
 
-    fn prepared(&self, parsed: &Arc<Parsed>, hints: &[Option<DataType>]) -> Result<Rc<Prepared>> {
+    fn prepared(&self, parsed: &Arc<Parsed>, declared: Declared<'_>) -> Result<Rc<Prepared>> {
         let version = self.catalog_version();
         let plans = &self.worker.plans;
         let text = &parsed.text;
-        if let Some(found) = plans.get(text, hints, &self.role, &self.info, version) {
+        if let Some(found) = plans.get(text, declared, &self.role, &self.info, version) {
             return Ok(found);
         }
-        let prepared = self.bind(parsed.clone(), hints, None)?;
+        let prepared = self.bind(parsed.clone(), declared, None)?;
         self.remember(parsed.text.clone(), &prepared);
         Ok(prepared)
     }
 
-    /// Only what reads collections is worth keeping, and not what reads the catalog beside them.
+    /// Only what reads collections or belongs to a routine is worth keeping, and not what reads the catalog beside them.
     fn remember(&self, text: Arc<str>, prepared: &Rc<Prepared>) {
         let has_own_schema = self.transaction().is_some_and(|o| !o.schema.is_empty());
         if let Kind::Bound(bound) = &prepared.kind
             && !has_own_schema
-            && !bound.schema_versions().is_empty()
+            && (!bound.schema_versions().is_empty() || prepared.variables.is_some())
             && !bound.is_of_session()
         {
             self.worker.plans.put(text, self.role.clone(), prepared);
@@ -281,7 +288,7 @@ impl Session {
     fn bind(
         &self,
         parsed: Arc<Parsed>,
-        hints: &[Option<DataType>],
+        declared: Declared<'_>,
         offloaded: Option<Offloaded>,
     ) -> Result<Rc<Prepared>> {
         let (snapshot, known, memory) = match offloaded {
@@ -289,9 +296,15 @@ impl Session {
             None => (self.catalog(), None, None),
         };
         let catalog_version = snapshot.version();
+        let (hints, uses) = (declared.hints, Cell::new(Vec::new()));
+        let variables = |all: &Arc<nodedb_query::Variables>| {
+            let (all, uses) = (all.clone(), uses.take());
+            Box::new(BoundVariables { all, uses })
+        };
         let prepared = |kind, parameters: Vec<DataType>, columns| Prepared {
             parsed: parsed.clone(),
             hints: hints.to_vec(),
+            variables: declared.variables.map(variables),
             kind,
             parameters,
             columns,
@@ -309,8 +322,10 @@ impl Session {
             text: &parsed.text,
         };
         let bound = |statement: &ast::Statement| -> Result<Arc<Bound>> {
-            let bind = || nodedb_query::bind(statement, hints, &context).map(Arc::new);
-            known.clone().map_or_else(bind, Ok)
+            let bind = || declared.bind(statement, &context).map(Arc::new);
+            let bound = known.clone().map_or_else(bind, Ok)?;
+            uses.set(bound.variable_uses().to_vec());
+            Ok(bound)
         };
         Ok(Rc::new(match &parsed.statement {
             Statement::Sql(statement) => {
@@ -409,7 +424,10 @@ impl Session {
         };
         self.forget_preparing();
         match run {
-            Ok(execution) => Ok(execution.with_running(running)),
+            Ok(mut execution) => {
+                self.queue_notices(&mut execution);
+                Ok(execution.with_running(running))
+            }
             Err(failure) => {
                 Counters::add(&self.worker.node.counters.failures, 1);
                 running.failed(&failure);
@@ -523,7 +541,7 @@ impl Session {
         if self.is_current(&prepared) || matches!(prepared.kind, Kind::Utility) {
             return Ok(prepared);
         }
-        let again = Box::pin(self.prepare_quietly(&prepared.parsed, &prepared.hints)).await?;
+        let again = Box::pin(self.prepare_part(&prepared.parsed, &prepared)).await?;
         again.check_shape(&prepared.parameters, prepared.columns.as_deref())?;
         Ok(again)
     }
@@ -723,6 +741,7 @@ impl Session {
     ) -> StatementContext {
         self.asked_all.set(false);
         let patience = self.settings.patience();
+        let next = || self.transaction().map(|open| open.command(patience));
         StatementContext {
             worker: self.worker.clone(),
             info: self.info.clone(),
@@ -733,7 +752,7 @@ impl Session {
             schema_versions,
             catalog_version: self.catalog_version(),
             asked_all: self.asked_all.clone(),
-            command: self.transaction().map(|open| open.command(patience)),
+            command: self.inner.reads_as().or_else(next),
             patience,
             isolation: self.settings.isolation(),
             shared: None,

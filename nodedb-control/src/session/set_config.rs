@@ -10,17 +10,21 @@ use super::Session;
 use super::execution::{Execution, Tag};
 use super::utility::{rows, set_config_columns};
 use crate::node::cancel::Deadline;
+use crate::node::plans::Prepared;
+use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::setting::SetConfig;
 
 impl Session {
     pub(super) async fn set_config(
         &mut self,
+        prepared: &Prepared,
         set: &SetConfig,
         parameters: &Arc<[Value]>,
         limits: &Deadline,
     ) -> Result<Execution> {
         let shape = nodedb_sql::build::cache_key(&set.arguments);
-        let query = self.prepare_tree(shape, set.arguments.clone(), &[]).await?;
+        let query = Parsed::new(&shape, Statement::Sql(Box::new(set.arguments.clone())));
+        let query = self.prepare_part(&Arc::new(query), prepared).await?;
         let given = Box::pin(self.run_counted(&query, parameters, limits.clone()));
         let given = given.await?.collect().await?;
         let given = given.first().filter(|row| row.num_rows() == 1);

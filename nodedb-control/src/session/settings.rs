@@ -10,6 +10,7 @@ use nodedb_query::catalog::{Setting, names_in, similar};
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::limits::SETTINGS_BYTES_MAX;
 use nodedb_types::name::SearchPath;
+use nodedb_types::notice::Level;
 use nodedb_types::{Failure, Result, SqlState};
 
 use crate::transaction::LockTimeouts;
@@ -430,12 +431,14 @@ impl Settings {
         self.store(known(name), value.to_owned());
     }
 
-    /// Whether a NOTICE is sent.
-    pub fn wants_notices(&self) -> bool {
-        !matches!(
-            self.values.get("client_min_messages").map(String::as_str),
-            Some("warning" | "error")
-        )
+    /// Whether `client_min_messages` lets a notice of this level through. `INFO` always passes.
+    pub fn sends(&self, level: Level) -> bool {
+        let least = match self.values.get("client_min_messages").map(String::as_str) {
+            None => Some(Level::Notice),
+            Some(name) if name.starts_with("debug") => Some(Level::Debug),
+            Some(name) => Level::named(name),
+        };
+        level == Level::Info || least.is_some_and(|least| level >= least)
     }
 }
 
@@ -554,7 +557,8 @@ fn message_level(value: &str) -> Checked {
     only(
         value,
         &[
-            "debug5", "debug4", "debug3", "debug2", "debug1", "log", "notice", "warning", "error",
+            "debug5", "debug4", "debug3", "debug2", "debug1", "log", "info", "notice", "warning",
+            "error",
         ],
         &[],
     )

@@ -270,7 +270,7 @@ impl Session {
         }
     }
 
-    async fn commit(&mut self, limits: &Deadline) -> Result<()> {
+    pub(super) async fn commit(&mut self, limits: &Deadline) -> Result<()> {
         if self.at_commit
             && let Err(failure) = Box::pin(self.before_commit(limits)).await
         {
@@ -377,27 +377,13 @@ impl Session {
                 if commits { "COMMIT" } else { "ROLLBACK" }
             }
             Control::Savepoint(name) => {
-                let memory = self.keep(self.savepoint_bytes(name))?;
-                self.block_for("SAVEPOINT")?.savepoint(name.clone());
-                let savepoint = Savepoint {
-                    name: name.clone(),
-                    settings: self.settings.clone(),
-                    local: self.block.local.clone(),
-                    is_read_only: self.block.is_read_only,
-                    _memory: Rc::new(memory),
-                };
-                self.block.savepoints.push(savepoint);
+                self.block_for("SAVEPOINT")?;
+                self.savepoint(name)?;
                 "SAVEPOINT"
             }
             Control::Release(name) => {
-                self.block_for("RELEASE SAVEPOINT")?.release(name)?;
-                let savepoints = &mut self.block.savepoints;
-                if let Some(at) = savepoints.iter().rposition(|s| s.name == *name) {
-                    // As in PostgreSQL, an access mode ends with the savepoint after which it was set.
-                    self.block.is_read_only = savepoints[at].is_read_only;
-                    savepoints.truncate(at);
-                    self.show_modes();
-                }
+                self.block_for("RELEASE SAVEPOINT")?;
+                self.release_savepoint(name)?;
                 "RELEASE"
             }
             Control::RollbackTo(name) => {
@@ -407,20 +393,8 @@ impl Session {
                         format!("savepoint \"{name}\" does not exist"),
                     ));
                 }
-                let open = self.block_for("ROLLBACK TO SAVEPOINT")?.clone();
-                let from = Box::pin(open.roll_back_to(name)).await?;
-                self.named.undo(from);
-                let savepoints = &mut self.block.savepoints;
-                if let Some(at) = savepoints.iter().rposition(|s| s.name == *name) {
-                    savepoints.truncate(at + 1);
-                    let savepoint = savepoints[at].clone();
-                    self.settings.go_back_to(savepoint.settings);
-                    self.block.local = savepoint.local;
-                    self.block.is_read_only = savepoint.is_read_only;
-                    self.show_modes();
-                    self.settings_changed();
-                }
-                self.block.has_failed = false;
+                self.block_for("ROLLBACK TO SAVEPOINT")?;
+                Box::pin(self.roll_back_to(name)).await?;
                 "ROLLBACK"
             }
             Control::Set(modes) => {
@@ -455,6 +429,88 @@ impl Session {
             }
         };
         Ok(Execution::done(Tag::Plain(tag)).with_notices(notices))
+    }
+
+    fn require_transaction(&self) -> Result<&Rc<Transaction>> {
+        let open = self.transaction();
+        open.ok_or_else(|| Failure::internal("a savepoint outside of a transaction"))
+    }
+
+    /// Sets a savepoint in the open transaction.
+    pub(super) fn savepoint(&mut self, name: &str) -> Result<()> {
+        let memory = self.keep(self.savepoint_bytes(name))?;
+        self.require_transaction()?.savepoint(name.to_owned());
+        let savepoint = Savepoint {
+            name: name.to_owned(),
+            settings: self.settings.clone(),
+            local: self.block.local.clone(),
+            is_read_only: self.block.is_read_only,
+            _memory: Rc::new(memory),
+        };
+        self.block.savepoints.push(savepoint);
+        Ok(())
+    }
+
+    /// Forgets the newest savepoint of this name, and those after it.
+    pub(super) fn release_savepoint(&mut self, name: &str) -> Result<()> {
+        self.require_transaction()?.release(name)?;
+        let savepoints = &mut self.block.savepoints;
+        if let Some(at) = savepoints.iter().rposition(|s| s.name == *name) {
+            // As in PostgreSQL, an access mode ends with the savepoint after which it was set.
+            self.block.is_read_only = savepoints[at].is_read_only;
+            savepoints.truncate(at);
+            self.show_modes();
+        }
+        Ok(())
+    }
+
+    /// Undoes everything since the newest savepoint of this name, which stays.
+    pub(super) async fn roll_back_to(&mut self, name: &str) -> Result<()> {
+        let open = self.require_transaction()?.clone();
+        let from = open.roll_back_to(name).await?;
+        self.named.undo(from);
+        let savepoints = &mut self.block.savepoints;
+        if let Some(at) = savepoints.iter().rposition(|s| s.name == *name) {
+            savepoints.truncate(at + 1);
+            let savepoint = savepoints[at].clone();
+            self.settings.go_back_to(savepoint.settings);
+            self.block.local = savepoint.local;
+            self.block.is_read_only = savepoint.is_read_only;
+            self.show_modes();
+            self.settings_changed();
+        }
+        self.block.has_failed = false;
+        Ok(())
+    }
+
+    /// `COMMIT` or `ROLLBACK` in a routine. The next transaction begins at once, with the same modes if `chain` is set.
+    pub(super) async fn end_and_begin(
+        &mut self,
+        commits: bool,
+        chain: bool,
+        limits: &Deadline,
+    ) -> Result<()> {
+        if self.require_transaction()?.has_savepoints() {
+            let what = if commits { "commit" } else { "roll back" };
+            let message = format!("cannot {what} while a subtransaction is active");
+            return Err(Failure::new(
+                SqlState::InvalidTransactionTermination,
+                message,
+            ));
+        }
+        let modes = if chain {
+            self.modes()
+        } else {
+            Modes::default()
+        };
+        let mut ended = Ok(());
+        match commits {
+            true => ended = self.commit(limits).await,
+            false => self.roll_back().await,
+        }
+        self.begin(modes);
+        self.block.is_implicit = true;
+        ended
     }
 
     /// By statements transactions begin and end over PostgreSQL's protocol only: elsewhere other

@@ -173,6 +173,7 @@ impl Session {
             Statement::ExplainAlter(altered) => {
                 Box::pin(self.explain_alter(altered, &limits)).await
             }
+            Statement::Do(block) => Box::pin(self.run_do(block, &limits)).await,
             Statement::Lock(lock) => Box::pin(self.lock_tables(lock, &limits)).await,
             Statement::Notification(statement) => {
                 Box::pin(self.run_notification(statement, tag, &limits)).await
@@ -196,7 +197,9 @@ impl Session {
             Statement::Prepared(statement) => {
                 Box::pin(self.run_prepared(&parsed.text, statement, &limits)).await
             }
-            Statement::SetConfig(set) => Box::pin(self.set_config(set, parameters, &limits)).await,
+            Statement::SetConfig(set) => {
+                Box::pin(self.set_config(prepared, set, parameters, &limits)).await
+            }
             Statement::ReadStream(read) => {
                 Box::pin(stream::read(self, read, parameters, limits)).await
             }

@@ -343,11 +343,18 @@ impl Transaction {
             savepoints.truncate(at + 1);
             savepoints[at].command
         };
-        self.lost.borrow_mut().push((from, self.last.get()));
+        self.lose(from);
         self.undo(from, false).await?;
         // It may have been a deadlock victim, and it still holds other locks.
         self.worker.node.victims.remove(self.id);
         Ok(from)
+    }
+
+    /// Ends the cursors of the statements from this number on. The list stays short in a loop that catches errors.
+    fn lose(&self, from: CommandNumber) {
+        let (reading, mut lost) = (self.reading.borrow(), self.lost.borrow_mut());
+        lost.push((from, self.last.get()));
+        lost.retain(|(from, to)| from <= to && reading.range(*from..=*to).next().is_some());
     }
 
     pub fn has_savepoints(&self) -> bool {

@@ -48,4 +48,8 @@ impl Runtime for TokioRuntime {
     fn now_ns(&self) -> u64 {
         self.time.monotonic_ns()
     }
+
+    fn yield_now(&self) -> LocalBoxFuture<'static, ()> {
+        Box::pin(tokio::task::yield_now())
+    }
 }

@@ -30,9 +30,15 @@ pub(super) async fn answer(session: &mut Session, query: &Query, mut body: Body)
     }
     Counters::add(&node.counters.rows_sent, body.rows);
     if let Some(ended) = ended {
-        let refusal = |failure| Refusal::from(failure).in_statement(statement);
+        let refusal = |failure| {
+            Refusal::from(failure)
+                .in_statement(statement)
+                .after(session.notices())
+        };
         body.end(ended.map_err(refusal)).await;
     }
+    // What is left must not reach the session's next request.
+    session.notices().take();
 }
 
 /// `at`: the statement of a list that runs, from 1.
@@ -85,7 +91,7 @@ pub(super) async fn write(
             return Err(Failure::unsupported("CREATE TOKEN with an Idempotency-Key")
                 .with_detail("The reply would be stored with the token in it."));
         }
-        body.result(&mut execution).await?;
+        body.result(&mut execution, session.notices()).await?;
     }
     *at = None;
     if is_document {

@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 
 use crate::buffers::{Buffers, Counted};
 use nodedb_control::session::execution::Execution;
+use nodedb_control::session::notices::Notices;
 
 /// Largest JSON document, bytes; NDJSON has no limit.
 const DOCUMENT_BYTES_MAX: usize = 256 << 20;
@@ -101,6 +102,8 @@ pub struct Refusal {
     pub statement: Option<usize>,
     /// Unless it follows from the failure.
     pub status: Option<StatusCode>,
+    /// Those that were raised before the failure.
+    notices: Option<Box<Json>>,
 }
 
 impl From<Failure> for Refusal {
@@ -109,6 +112,7 @@ impl From<Failure> for Refusal {
             failure,
             statement: None,
             status: None,
+            notices: None,
         }
     }
 }
@@ -120,10 +124,19 @@ impl Refusal {
         self
     }
 
+    #[must_use]
+    pub fn after(mut self, notices: &Notices) -> Refusal {
+        self.notices = notices_json(notices).map(Box::new);
+        self
+    }
+
     pub fn json(&self) -> Json {
         let mut json = failure_json(&self.failure);
         if let Some(statement) = self.statement {
             json["statement"] = statement.into();
+        }
+        if let Some(notices) = &self.notices {
+            json["notices"] = Json::clone(notices);
         }
         json
     }
@@ -152,7 +165,7 @@ impl Body {
     }
 
     /// Writes what a statement gives. Of a document nothing is sent before it is whole.
-    pub async fn result(&mut self, execution: &mut Execution) -> Result<()> {
+    pub async fn result(&mut self, execution: &mut Execution, notices: &Notices) -> Result<()> {
         let columns = execution.columns.clone().unwrap_or_else(|| [].into());
         let names = columns_json(&columns);
         match self.shape {
@@ -191,13 +204,14 @@ impl Body {
             }
         }
         let command = execution.tag.text(rows);
-        match self.shape {
-            Shape::Json => {
-                let end = format!("],\"command\":{}}}", json!(command));
-                self.text.push_str(&end);
-            }
-            Shape::Lines => self.line(&json!({"end": {"command": command}})),
+        let mut end = format!("\"command\":{}", json!(command));
+        if let Some(notices) = notices_json(notices) {
+            end.push_str(&format!(",\"notices\":{notices}"));
         }
+        self.text.push_str(&match self.shape {
+            Shape::Json => format!("],{end}}}"),
+            Shape::Lines => format!("{{\"end\":{{{end}}}}}\n"),
+        });
         Ok(())
     }
 
@@ -334,17 +348,28 @@ fn value_json(value: &Value, out: &mut String) {
     }
 }
 
+/// Takes the notices that wait. `None` if there are none.
+fn notices_json(notices: &Notices) -> Option<Json> {
+    let all = notices.take().into_iter().map(|notice| {
+        let mut json = failure_json(&notice.report);
+        json["level"] = notice.level.name().into();
+        json
+    });
+    (all.len() > 0).then(|| all.collect())
+}
+
 /// The members that describe a failure in problem documents and error lines.
 pub fn failure_json(failure: &Failure) -> Json {
     let mut json = json!({
-        "code": failure.code().code(),
+        "code": failure.sqlstate(),
         "message": failure.message(),
     });
     let optional = [
         ("detail", failure.detail().map(Json::from)),
         ("hint", failure.hint().map(Json::from)),
         ("position", failure.position().map(Json::from)),
-        ("table", failure.object().table.as_deref().map(Json::from)),
+        ("table", failure.table_name().map(Json::from)),
+        ("context", failure.context().map(Json::from)),
         ("column", failure.object().column.clone().map(Json::from)),
         (
             "constraint",

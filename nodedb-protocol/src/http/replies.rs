@@ -120,9 +120,10 @@ pub(super) async fn answer(session: &mut Session, query: &Query, key: &Key, mut 
     }
     Counters::add(&node.counters.rows_sent, body.rows);
     if let Some(ended) = ended {
-        body.end(ended.map_err(|refusal| refusal.in_statement(statement)))
-            .await;
+        let whole = |refusal: Refusal| refusal.in_statement(statement).after(session.notices());
+        body.end(ended.map_err(whole)).await;
     }
+    session.notices().take();
 }
 
 async fn run(

@@ -77,6 +77,7 @@ pub async fn serve(stream: TcpStream, worker: Rc<Worker>) {
         write: BufWriter::new(write),
         origin,
         certified,
+        version: 0,
         buffers: worker.node.shared().buffers.clone(),
     };
     let mut read = BufReader::new(read);
@@ -140,6 +141,8 @@ struct Connection {
     origin: Origin,
     /// The user that the client's certificate names.
     certified: Option<String>,
+    /// Of the protocol, once it is agreed on.
+    version: u16,
     buffers: Arc<Buffers>,
 }
 
@@ -193,6 +196,9 @@ impl Connection {
                         answer.await?
                     }
                 };
+                if !session.notices().is_empty() {
+                    Box::pin(self.send_notices(number, &session)).await?;
+                }
                 match outcome {
                     Ok(done) => self.send(number, Kind::Done, &done.encode()).await?,
                     Err(Failed { failure, was_read }) => {
@@ -234,8 +240,8 @@ impl Connection {
             .opening(self.origin.client)
             .map_err(End::Broken)?;
         let known = async {
-            let version = self.greet(read).await?;
-            self.authenticate(read, worker, version).await
+            self.version = self.greet(read).await?;
+            self.authenticate(read, worker, self.version).await
         };
         // reason: a client that says nothing holds a connection.
         let known = tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, known).await;
@@ -334,6 +340,19 @@ impl Connection {
             .map_err(End::Broken)?;
         let frame = wire::frame(number, kind, payload).map_err(End::Broken)?;
         Ok(self.write.write_all(&frame).await?)
+    }
+
+    async fn send_notices(&mut self, number: u32, session: &Session) -> Result<(), End> {
+        let notices = session.notices().take();
+        if self.version < wire::NOTICE_VERSION {
+            return Ok(());
+        }
+        for notice in notices {
+            let mut writer = Writer::new();
+            writer.notice(&notice);
+            self.send(number, Kind::Notice, &writer.finish()).await?;
+        }
+        Ok(())
     }
 
     async fn fail(&mut self, number: u32, failure: &Failure) -> Result<(), End> {

@@ -59,6 +59,7 @@ pub async fn serve(stream: TcpStream, worker: Rc<Worker>, secret: [u8; 32]) {
             Counters::add(&worker.node.counters.connections, 1);
             let _connected = session.activity().connected();
             let idle = Cell::new(false);
+            socket.notices = session.notices().clone();
             let mut connection = Connection {
                 extended: Extended::default(),
                 socket,
@@ -456,7 +457,8 @@ impl Connection<'_> {
             };
             show(&mut self.socket, &self.session, &mut execution).await?;
         }
-        self.session.end_implicit().await?;
-        Ok(())
+        let ended = self.session.end_implicit().await;
+        self.socket.put_notices();
+        Ok(ended?)
     }
 }

@@ -3,6 +3,7 @@
 use bytes::{BufMut, BytesMut};
 use nodedb_query::catalog::ResultColumn;
 use nodedb_types::Failure;
+use nodedb_types::notice::Level;
 
 use super::frame::Format;
 use nodedb_control::session::transaction::Status;
@@ -209,8 +210,7 @@ pub fn copy_done(out: &mut BytesMut) {
 /// How bad it is.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Severity {
-    Notice,
-    Warning,
+    Notice(Level),
     Error,
     /// The connection ends.
     Fatal,
@@ -219,8 +219,7 @@ pub enum Severity {
 impl Severity {
     fn word(self) -> &'static str {
         match self {
-            Severity::Notice => "NOTICE",
-            Severity::Warning => "WARNING",
+            Severity::Notice(level) => level.name(),
             Severity::Error => "ERROR",
             Severity::Fatal => "FATAL",
         }
@@ -230,7 +229,7 @@ impl Severity {
 /// `offset`: characters of the query string before the statement that the failure counts from.
 pub fn failure(out: &mut BytesMut, severity: Severity, failure: &Failure, offset: u32) {
     let kind = match severity {
-        Severity::Notice | Severity::Warning => b'N',
+        Severity::Notice(_) => b'N',
         Severity::Error | Severity::Fatal => b'E',
     };
     message(out, kind, |out| {
@@ -240,7 +239,7 @@ pub fn failure(out: &mut BytesMut, severity: Severity, failure: &Failure, offset
         };
         field(b'S', severity.word());
         field(b'V', severity.word());
-        field(b'C', failure.code().code());
+        field(b'C', failure.sqlstate());
         field(b'M', failure.message());
         if let Some(detail) = failure.detail() {
             field(b'D', detail);
@@ -252,11 +251,14 @@ pub fn failure(out: &mut BytesMut, severity: Severity, failure: &Failure, offset
             field(b'P', &(position + offset).to_string());
         }
         let object = failure.object();
-        if let Some(table) = &object.table {
-            field(b's', table.schema());
-            field(b't', table);
-        }
-        for (code, name) in [(b'c', &object.column), (b'n', &object.constraint)] {
+        for (code, name) in [
+            (b'W', failure.context()),
+            (b's', failure.schema_name()),
+            (b't', failure.table_name()),
+            (b'c', object.column.as_deref()),
+            (b'd', failure.type_name()),
+            (b'n', object.constraint.as_deref()),
+        ] {
             if let Some(name) = name {
                 field(code, name);
             }

@@ -1,15 +1,17 @@
 //! Sends the results of a statement. The simple and the extended protocol share this code.
 
+use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::Poll;
 
 use futures::future::{Either, select};
 use nodedb_control::node::Counters;
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{Failure, Result};
 
-use super::reply::{self, Severity};
+use super::reply;
 use super::socket::{End, OUT_BYTES, Socket};
 use super::value::{self, Form};
 
@@ -32,25 +34,38 @@ impl From<End> for Stop {
     }
 }
 
-/// Awaits work unless the client goes away first.
+/// Awaits work unless the client goes away first. Notices are sent whenever the work waits or yields.
 pub(super) async fn watched<T>(
     socket: &mut Socket,
-    work: Pin<&mut impl Future<Output = T>>,
+    mut work: Pin<&mut impl Future<Output = T>>,
 ) -> Result<T, End> {
-    let gone = std::pin::pin!(socket.gone());
-    match select(work, gone).await {
-        Either::Left((output, _)) => Ok(output),
-        Either::Right(((), _)) => Err(End::Gone),
+    let notices = socket.notices.clone();
+    loop {
+        let next = poll_fn(|cx| match work.as_mut().poll(cx) {
+            Poll::Pending if notices.is_empty() => Poll::Pending,
+            Poll::Pending => Poll::Ready(None),
+            Poll::Ready(output) => Poll::Ready(Some(output)),
+        });
+        let output = match select(next, pin!(socket.gone())).await {
+            Either::Left((output, _)) => output,
+            Either::Right(((), _)) => return Err(End::Gone),
+        };
+        socket.put_notices();
+        if let Some(output) = output {
+            return Ok(output);
+        }
+        Box::pin(socket.flush()).await?;
+        // Work that has yielded would otherwise go on at once.
+        tokio::task::yield_now().await;
     }
 }
 
-/// Sends notices, rows as text, and the tag.
+/// Sends rows as text, and the tag.
 pub(super) async fn show(
     socket: &mut Socket,
     session: &Session,
     execution: &mut Execution,
 ) -> Result<(), Stop> {
-    notices(socket, session, execution);
     let columns = execution.columns.clone();
     let mut sent = 0;
     if let Some(columns) = &columns {
@@ -86,18 +101,6 @@ pub(super) async fn show(
     count_rows(session, sent);
     complete(socket, &execution.tag, sent);
     Ok(())
-}
-
-pub(super) fn notices(socket: &mut Socket, session: &Session, execution: &mut Execution) {
-    for notice in execution.notices.drain(..) {
-        let severity = match notice.code() {
-            SqlState::ActiveTransaction | SqlState::NoActiveTransaction => Severity::Warning,
-            _ => Severity::Notice,
-        };
-        if severity == Severity::Warning || session.settings.wants_notices() {
-            reply::failure(&mut socket.out, severity, &notice, 0);
-        }
-    }
 }
 
 pub(super) fn count_rows(session: &Session, sent: u64) {

@@ -1,14 +1,17 @@
 //! A client's socket with its two buffers.
 
 use std::io;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
+use nodedb_control::session::notices::Notices;
 use nodedb_types::limits::MESSAGE_BYTES_MAX;
 use nodedb_types::{Failure, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::frame::{self, Frame, Opening};
+use super::reply::{self, Severity};
 use crate::buffers::{Buffers, UNCOUNTED_BYTES_MAX};
 use crate::stream::Stream;
 
@@ -42,6 +45,8 @@ pub struct Socket {
     pub out: BytesMut,
     /// Both buffers are counted here while the socket waits for its client.
     buffers: Arc<Buffers>,
+    /// Those of the session, once there is one.
+    pub notices: Rc<Notices>,
 }
 
 const ROOM_BYTES_MIN: usize = 8 << 10;
@@ -54,6 +59,18 @@ impl Socket {
             room: ROOM_BYTES_MIN,
             out: BytesMut::with_capacity(8 << 10),
             buffers,
+            notices: Rc::default(),
+        }
+    }
+
+    /// Moves the session's notices to the output buffer.
+    pub fn put_notices(&mut self) {
+        if self.notices.is_empty() {
+            return;
+        }
+        for notice in self.notices.take() {
+            let severity = Severity::Notice(notice.level);
+            reply::failure(&mut self.out, severity, &notice.report, 0);
         }
     }
 

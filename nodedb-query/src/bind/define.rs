@@ -343,7 +343,7 @@ impl Binder<'_> {
         self.scopes.push(Scope::default());
         // It is kept with names that do not depend on who reads them.
         let path = std::mem::take(&mut self.path);
-        let bound = self.expr(&written);
+        let bound = self.without_variables(|binder| binder.expr(&written));
         self.path = path;
         self.scopes.pop();
         // No column is in scope, so each reference to one is a name that does not exist.

@@ -270,6 +270,9 @@ impl Binder<'_> {
     }
 
     fn placeholder(&mut self, name: &str) -> Result<Expr> {
+        if let Some(variable) = self.numbered_variable(name)? {
+            return Ok(variable);
+        }
         let number = name
             .strip_prefix('$')
             .and_then(|digits| digits.parse::<usize>().ok())

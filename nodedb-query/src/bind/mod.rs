@@ -40,6 +40,7 @@ mod start;
 mod time;
 mod trial;
 mod type_name;
+mod variable;
 mod view;
 mod window;
 mod with;
@@ -65,6 +66,7 @@ use sqlparser::tokenizer::Span;
 
 use crate::catalog::{Catalog, CatalogType, Registry, ResultColumn, SessionInfo, VirtualTable};
 use crate::expr::fold::{Given, Preparation};
+use crate::expr::simple::SimpleExpression;
 use crate::expr::types::plain;
 use crate::expr::{Expr, Unknown};
 use crate::plan::{Command, Environment, Plan};
@@ -88,6 +90,9 @@ pub use resolve::{Rename, renamed_condition, renamed_expression, renamed_view};
 pub use special::{data_type, digits as numeric_digits};
 pub use trial::Trial;
 pub use type_name::{check_column_type, resolve_type};
+pub use variable::{
+    Conflict, Shape, Variable, VariableUse, Variables, no_record_field, unassigned_record,
+};
 pub use view::{view_of, view_types};
 pub use write::{NewRow, RowMaker, updatable_columns};
 
@@ -104,6 +109,7 @@ pub struct BindContext<'a> {
 pub struct Bound {
     parameters: Vec<DataType>,
     parameters_shown: Vec<Option<CatalogType>>,
+    variable_uses: Vec<VariableUse>,
     columns: Vec<ResultColumn>,
     command: Command,
     schema_versions: Arc<[(CollectionId, SchemaVersion)]>,
@@ -144,15 +150,21 @@ pub fn bind(
     parameter_types: &[Option<DataType>],
     context: &BindContext<'_>,
 ) -> Result<Bound> {
-    budget::scope(|| bind_statement(statement, parameter_types, context))
+    budget::scope(|| bind_statement(statement, Binder::new(context, parameter_types)))
 }
 
-fn bind_statement(
+/// Binds a statement of a routine. The variables that it names are its parameters.
+pub fn bind_with(
     statement: &ast::Statement,
-    parameter_types: &[Option<DataType>],
+    variables: &Arc<Variables>,
     context: &BindContext<'_>,
 ) -> Result<Bound> {
-    let mut binder = Binder::new(context, parameter_types);
+    let mut binder = Binder::new(context, &[]);
+    binder.notes.variables = Some(variables.clone());
+    budget::scope(|| bind_statement(statement, binder))
+}
+
+fn bind_statement(statement: &ast::Statement, mut binder: Binder<'_>) -> Result<Bound> {
     binder.effects.is_statement = true;
     let (command, template, columns) = match statement {
         ast::Statement::Query(query) if nodedb_sql::query::writes(query) => {
@@ -177,6 +189,7 @@ fn bind_statement(
     Ok(Bound {
         parameters,
         parameters_shown: binder.parameters_shown,
+        variable_uses: binder.notes.uses,
         columns,
         command,
         schema_versions: binder.schema_versions.into(),
@@ -208,6 +221,26 @@ impl Bound {
     /// What a client is told that a parameter is, where it is not of its own type.
     pub fn parameters_shown(&self) -> &[Option<CatalogType>] {
         &self.parameters_shown
+    }
+
+    /// The variable behind each parameter, after [`bind_with`].
+    pub fn variable_uses(&self) -> &[VariableUse] {
+        &self.variable_uses
+    }
+
+    /// The expression that the statement selects, if that is all it does.
+    pub fn simple_expression(&self) -> Option<SimpleExpression> {
+        let Template::Query(query, _) = &self.template else {
+            return None;
+        };
+        let Rel::Project { input, expressions } = &query.rel else {
+            return None;
+        };
+        let is_one_row = matches!(&**input, Rel::Values { columns, rows } if columns.is_empty() && rows.len() == 1);
+        match (&expressions[..], &query.columns[..]) {
+            ([(_, e)], [_]) if is_one_row && !self.calls_sequences => SimpleExpression::of(e),
+            _ => None,
+        }
     }
 
     /// The result columns; none for a write without `RETURNING`.
@@ -399,8 +432,7 @@ pub(crate) struct Binder<'a> {
     /// Characters of the text before each of its lines.
     line_starts: OnceCell<Vec<usize>>,
     parameters: Vec<Option<DataType>>,
-    /// Those that stand where any type will do, before anything has told theirs.
-    untyped: Vec<usize>,
+    notes: variable::ParameterNotes,
     next_column: u32,
     next_scan: u32,
     /// Expressions that were bound, those within others too.
@@ -482,7 +514,7 @@ impl<'a> Binder<'a> {
             context,
             line_starts: OnceCell::new(),
             parameters: parameter_types.to_vec(),
-            untyped: Vec::new(),
+            notes: variable::ParameterNotes::default(),
             next_column: 0,
             next_scan: 0,
             expressions: 0,
@@ -544,7 +576,7 @@ impl<'a> Binder<'a> {
     /// type was known.
     fn parameters(&self) -> Result<Vec<DataType>> {
         let is_late = |at: &&usize| self.parameters[**at].is_some();
-        if let Some(at) = self.untyped.iter().find(is_late) {
+        if let Some(at) = self.notes.untyped.iter().find(is_late) {
             return Err(Failure::new(
                 SqlState::AmbiguousParameter,
                 format!("could not determine data type of parameter ${}", at + 1),
@@ -790,7 +822,7 @@ impl<'a> Binder<'a> {
     fn of_any_type(&mut self, e: Expr) -> Result<Expr> {
         match e {
             Expr::Unknown(Unknown::Parameter(index)) if self.parameters[index].is_none() => {
-                self.untyped.push(index);
+                self.notes.untyped.push(index);
                 Ok(Expr::Parameter(index, DataType::Text(None)))
             }
             e => self.resolve_unknown(e),

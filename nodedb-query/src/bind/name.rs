@@ -201,6 +201,9 @@ impl Binder<'_> {
 
     /// A column reference of one or more parts.
     pub(super) fn column(&mut self, parts: &[Ident]) -> Result<Expr> {
+        if let Some(variable) = self.variable(parts)? {
+            return Ok(variable);
+        }
         let (schema, relation, column) = match parts {
             [column] => (None, None, column),
             [relation, column] => (None, Some(fold_case(relation)), column),
@@ -279,6 +282,18 @@ impl Binder<'_> {
         Err(Failure::unsupported(
             "a column name of more than three parts",
         ))
+    }
+
+    /// Whether a name means a declared column of any relation in scope.
+    pub(super) fn has_column(&self, parts: &[String]) -> bool {
+        let (relation, name) = match parts {
+            [name] => (None, name),
+            [relation, name] => (Some((None, &**relation)), name),
+            [schema, relation, name] => (Some((Some(&**schema), &**relation)), name),
+            _ => return false,
+        };
+        let mut scopes = self.scopes.iter();
+        scopes.any(|scope| !scope.find(relation, name).is_empty())
     }
 
     /// Whether a name alone stands for a column of the innermost query's relations.

@@ -112,7 +112,7 @@ impl Binder<'_> {
         bind: impl FnOnce(&mut Self) -> T,
     ) -> T {
         let before = self.named.len();
-        let bound = bind(self);
+        let bound = self.without_variables(bind);
         let own = |id: &ColumnId| {
             relation.document == Some(*id) || relation.columns.iter().any(|column| column.id == *id)
         };

@@ -208,7 +208,7 @@ impl Binder<'_> {
     /// Binds another text than the one that is being resolved.
     pub(super) fn unresolved<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
         let resolver = self.resolver.take();
-        let bound = bind(self);
+        let bound = self.without_variables(bind);
         self.resolver = resolver;
         bound
     }

@@ -543,6 +543,10 @@ impl Binder<'_> {
                 ) => {
                     refuse_wildcard_options(options)?;
                     let (schema, relation, span) = schema_and_name(name)?;
+                    if let Some(fields) = self.variable_fields(schema.as_deref(), &relation)? {
+                        list.extend(fields);
+                        continue;
+                    }
                     let own = self.scopes.last().map_or(&[][..], |scope| &scope.relations);
                     let called = own
                         .iter()

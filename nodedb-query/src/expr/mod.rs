@@ -14,6 +14,7 @@ pub(crate) mod fold;
 pub(crate) mod list;
 pub(crate) mod rewrite;
 pub(crate) mod scalar;
+pub(crate) mod simple;
 pub(crate) mod types;
 pub(crate) mod volatile;
 

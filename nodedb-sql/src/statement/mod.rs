@@ -6,6 +6,7 @@
 
 pub mod access_token;
 pub mod alter_table;
+pub mod block;
 pub mod comment;
 pub mod copy;
 pub mod cursor;
@@ -55,6 +56,7 @@ pub enum Statement {
     Setting(Box<setting::SettingStatement>),
     Cursor(Box<cursor::CursorStatement>),
     Prepared(Box<cursor::PreparedStatement>),
+    Do(Box<block::Do>),
     Transaction(transaction::Control),
     Lock(Box<transaction::Lock>),
     Notification(Box<notification::NotificationStatement>),
@@ -80,6 +82,7 @@ impl Print for Statement {
             Statement::Cursor(statement) => out.put(statement),
             Statement::Prepared(statement) => out.put(statement),
             Statement::Transaction(statement) => out.put(statement),
+            Statement::Do(statement) => out.put(statement),
             Statement::Lock(statement) => out.put(statement),
             Statement::Notification(statement) => out.put(statement),
             Statement::Maintenance(statement) => out.put(statement),

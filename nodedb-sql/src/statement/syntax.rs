@@ -4,8 +4,9 @@ use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use super::{
-    Statement, access_token, alter_table, comment, copy, cursor, data, grant, index, maintenance,
-    notification, policy, role, schema, sequence, setting, stream, table, transaction, view,
+    Statement, access_token, alter_table, block, comment, copy, cursor, data, grant, index,
+    maintenance, notification, policy, role, schema, sequence, setting, stream, table, transaction,
+    view,
 };
 use crate::grammar::{Grammar, ParseResult, is, is_any, unsupported};
 use Class::{Data, Inspection, Prepared, Schema, Session, Superuser, Transaction};
@@ -19,7 +20,7 @@ pub enum Class {
     Schema,
     /// Begins, ends or configures a transaction.
     Transaction,
-    /// Prepares or runs a named statement, which may write.
+    /// Prepares or runs other statements, which may write.
     Prepared,
     /// Concerns only the state of its session.
     Session,
@@ -97,6 +98,7 @@ pub const STATEMENTS: &[Syntax] = &[
     row("close", cursor::close, "CLOSE CURSOR", Session, "Closes a cursor."),
     row("prepare", cursor::prepare, "PREPARE", Prepared, "Names a statement with parameters."),
     row("execute", cursor::execute, "EXECUTE", Prepared, "Runs a prepared statement."),
+    row("do", block::anonymous, "DO", Prepared, "Runs a block of PL/pgSQL."),
     row("deallocate", cursor::deallocate, "DEALLOCATE", Session, "Forgets a prepared statement."),
     row("create table", table::create, "CREATE TABLE", Schema, "Creates a table, also from a query."),
     row("create collection", table::create, "CREATE TABLE", Schema, "The same. Without columns it creates a collection of documents."),
@@ -166,7 +168,7 @@ pub(crate) const QUERY: &Syntax = &STATEMENTS[0];
 /// The leading words of PostgreSQL's other statements. They get 0A000 (law Q1).
 #[rustfmt::skip]
 pub const UNSUPPORTED: &[&str] = &[
-    "call", "checkpoint", "cluster", "do", "import foreign schema", "load",
+    "call", "checkpoint", "cluster", "import foreign schema", "load",
     "reindex", "security label",
 ];
 

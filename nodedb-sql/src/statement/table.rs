@@ -310,7 +310,7 @@ pub(super) fn column(parser: &mut Parser) -> ParseResult<ColumnDefinition> {
     }
 }
 
-pub(super) fn data_type(parser: &mut Parser) -> ParseResult<ast::DataType> {
+pub(crate) fn data_type(parser: &mut Parser) -> ParseResult<ast::DataType> {
     Ok(crate::data_type::data_type(parser)?)
 }
 

@@ -9,6 +9,7 @@
 
 pub mod json;
 pub mod pseudo;
+pub mod refcursor;
 pub mod time;
 pub mod timetz;
 
@@ -43,6 +44,7 @@ pub static TYPES: &[&TypeDefinition] = &[
     &pseudo::RECORD_DEFINITION,
     &pseudo::VOID_DEFINITION,
     &pseudo::TRIGGER_DEFINITION,
+    &refcursor::DEFINITION,
 ];
 
 /// The comparison operators of a type.

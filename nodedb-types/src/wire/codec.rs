@@ -6,6 +6,7 @@ use super::violation;
 use crate::datatype::LogicalType;
 use crate::datetime::Interval;
 use crate::failure::Object;
+use crate::notice::{Level, Notice};
 use crate::numeric::Numeric;
 use crate::value::{Array, ArrayView, Element};
 use crate::yield_point;
@@ -144,7 +145,7 @@ impl Writer {
     }
 
     pub fn failure(&mut self, failure: &Failure) {
-        self.text(failure.code().code());
+        self.text(failure.sqlstate());
         self.text(failure.message());
         self.option(failure.detail(), Writer::text);
         self.option(failure.hint(), Writer::text);
@@ -155,6 +156,15 @@ impl Writer {
         for part in [&table, &object.column, &object.constraint] {
             self.option(part.as_deref(), Writer::text);
         }
+        // Last, and only if there is one, because clients of version 2 do not read it.
+        if let Some(context) = failure.context() {
+            self.text(context);
+        }
+    }
+
+    pub fn notice(&mut self, notice: &Notice) {
+        self.text(notice.level.name());
+        self.failure(&notice.report);
     }
 }
 
@@ -332,8 +342,7 @@ impl<'a> Reader<'a> {
     }
 
     pub fn failure(&mut self) -> Result<Failure> {
-        let code = SqlState::from_code(&self.text()?).unwrap_or(SqlState::Internal);
-        let mut failure = Failure::new(code, self.text()?);
+        let mut failure = Failure::received(&self.text()?, self.text()?);
         if let Some(detail) = self.option(Reader::text)? {
             failure = failure.with_detail(detail);
         }
@@ -348,10 +357,19 @@ impl<'a> Reader<'a> {
         }
         let (table, column) = (self.option(Reader::text)?, self.option(Reader::text)?);
         let constraint = self.option(Reader::text)?;
+        if !self.0.is_empty() {
+            failure = failure.with_context(self.text()?);
+        }
         Ok(failure.with_object(Object {
             table: table.map(|name| RelationName::from_spelling(&name)),
             column,
             constraint,
         }))
+    }
+
+    pub fn notice(&mut self) -> Result<Notice> {
+        let level = Level::named(&self.text()?).unwrap_or(Level::Notice);
+        let report = self.failure()?;
+        Ok(Notice { level, report })
     }
 }

@@ -31,7 +31,9 @@ pub const MAGIC: u32 = u32::from_le_bytes(*b"NDB1");
 /// The protocol's name in a TLS handshake (ALPN).
 pub const ALPN: &[u8] = b"ndb";
 /// The version spoken by this build.
-pub const VERSION: u16 = 2;
+pub const VERSION: u16 = 3;
+/// From this version on clients get notices.
+pub const NOTICE_VERSION: u16 = 3;
 /// From this version on clients say who they are.
 pub const LOGIN_VERSION: u16 = 2;
 /// Bytes of a frame's header.
@@ -57,6 +59,8 @@ pub enum Kind {
     Done = 17,
     /// To the client: a [`Failure`].
     Failed = 18,
+    /// To the client, before the last frame of an answer: a [`Notice`](crate::notice::Notice).
+    Notice = 19,
 }
 
 impl Kind {
@@ -69,6 +73,7 @@ impl Kind {
             Kind::Rows,
             Kind::Done,
             Kind::Failed,
+            Kind::Notice,
         ]
         .into_iter()
         .find(|kind| *kind as u8 == byte)

@@ -322,6 +322,7 @@ impl Extended {
         let mut run = self.run_deferred(socket, session, 1).await;
         if run.is_ok() {
             run = session.end_implicit().await.map_err(Stop::Failed);
+            socket.put_notices();
         }
         self.ended(run, socket, session)
     }

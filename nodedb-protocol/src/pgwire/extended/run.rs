@@ -8,7 +8,7 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use super::{Portal, Run};
 use crate::pgwire::reply;
-use crate::pgwire::results::{Stop, complete, count_rows, notices, watched};
+use crate::pgwire::results::{Stop, complete, count_rows, watched};
 use crate::pgwire::socket::{OUT_BYTES, Socket};
 use crate::pgwire::value::{self, Form};
 use nodedb_control::session::Session;
@@ -37,9 +37,7 @@ pub(in crate::pgwire) async fn execute(
                 watched(socket, run).await
             };
             session.is_pausing = false;
-            let mut execution = run??;
-            notices(socket, session, &mut execution);
-            (execution, None)
+            (run??, None)
         }
         Run::Open {
             execution, rest, ..

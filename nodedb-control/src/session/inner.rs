@@ -1,0 +1,268 @@
+//! Inner statements: those that a routine runs while a statement of the client is running.
+//!
+//! They take the path of a client's statement, so they can do whatever those do, with the rights of the current role.
+//! They share the deadline and the cancel flag of the outermost statement. Each is a new command of its transaction,
+//! except in a function that is not volatile, which reads what the calling statement reads.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nodedb_bridge::account::MemoryAccount;
+use nodedb_query::Variables;
+use nodedb_sql::parse::{Parsed, Statement};
+use nodedb_sql::statement::transaction::Control;
+use nodedb_types::limits::{ROUTINE_DEPTH_MAX, TURN_TARGET_US};
+use nodedb_types::{Failure, Result, SqlState, Value, budget};
+use sqlparser::ast;
+
+use super::Session;
+use super::authority::redacted;
+use super::execution::Execution;
+use super::notices::Notices;
+use crate::node::cancel::Deadline;
+use crate::node::plans::{Declared, Kind, Prepared};
+use crate::transaction::Command;
+
+/// What a session knows of the routines that are running in it.
+#[derive(Default)]
+pub(super) struct Inner {
+    /// One for each of them, the outermost first.
+    levels: RefCell<Vec<RoutineLevel>>,
+    /// The next `CALL` or `DO` may end the transaction.
+    passes_commit: Cell<bool>,
+    /// When the routines have to yield the worker, nanoseconds of the monotone clock.
+    turn_end_ns: Cell<u64>,
+    savepoints: Cell<u64>,
+    pub notices: Rc<Notices>,
+}
+
+struct RoutineLevel {
+    limits: Deadline,
+    reads_as: Option<Command>,
+    /// For the variables of all levels.
+    account: Arc<MemoryAccount>,
+    /// Tells where the routine is, as a line of a failure's context.
+    position: Option<Rc<dyn Fn() -> String>>,
+}
+
+/// Counts one running routine until it is dropped.
+#[must_use]
+pub(super) struct Nested {
+    inner: Rc<Inner>,
+    depth: usize,
+}
+
+impl Drop for Nested {
+    fn drop(&mut self) {
+        self.inner.levels.borrow_mut().truncate(self.depth);
+    }
+}
+
+impl Inner {
+    /// The limits of the outermost statement, while a routine runs.
+    pub fn limits(&self) -> Option<Deadline> {
+        let levels = self.levels.borrow();
+        levels.last().map(|level| level.limits.clone())
+    }
+
+    /// The command of the calling statement, in a function that is not volatile.
+    pub fn reads_as(&self) -> Option<Command> {
+        self.levels.borrow().last()?.reads_as.clone()
+    }
+
+    pub fn account(&self) -> Result<Arc<MemoryAccount>> {
+        let levels = self.levels.borrow();
+        let level = levels.last().ok_or_else(no_routine)?;
+        Ok(level.account.clone())
+    }
+
+    /// Says how the innermost routine tells its position.
+    pub fn set_position(&self, position: Rc<dyn Fn() -> String>) {
+        if let Some(level) = self.levels.borrow_mut().last_mut() {
+            level.position = Some(position);
+        }
+    }
+
+    /// The positions of the routines around the innermost one, from the inside.
+    pub fn outer_positions(&self) -> Vec<String> {
+        let levels = self.levels.borrow();
+        let outer = levels.iter().rev().skip(1);
+        outer.filter_map(|l| Some(l.position.as_ref()?())).collect()
+    }
+
+    /// A new name for a savepoint, which no client can write.
+    pub fn savepoint_name(&self) -> String {
+        format!("\0{}", self.savepoints.replace(self.savepoints.get() + 1))
+    }
+
+    /// Lets the next inner statement, a `CALL` or a `DO`, end the transaction or not.
+    pub fn pass_commit(&self, may_commit: bool) {
+        self.passes_commit.set(may_commit);
+    }
+}
+
+fn no_routine() -> Failure {
+    Failure::internal("an inner statement outside of a routine")
+}
+
+impl Prepared {
+    /// The parameters of a statement that was bound with variables, from one value for each slot.
+    pub fn arguments(&self, slots: &[Value]) -> Result<Arc<[Value]>> {
+        let value = |used: &nodedb_query::VariableUse| match (slots.get(used.slot), used.field) {
+            (Some(Value::Record(row)), Some(field)) => row.get(field),
+            (Some(value), _) => Ok(value.clone()),
+            _ => Err(Failure::internal("a variable without a value")),
+        };
+        self.variable_uses().iter().map(value).collect()
+    }
+}
+
+impl Session {
+    /// Begins a call of a routine. Fails with 54001 beyond [`ROUTINE_DEPTH_MAX`].
+    ///
+    /// `reads_as`: the command of the calling statement, if the routine is not volatile.
+    pub(super) fn enter_routine(
+        &self,
+        limits: &Deadline,
+        reads_as: Option<Command>,
+    ) -> Result<Nested> {
+        let mut levels = self.inner.levels.borrow_mut();
+        let depth = levels.len();
+        if depth >= ROUTINE_DEPTH_MAX {
+            let detail = format!("Routines can be nested at most {ROUTINE_DEPTH_MAX} levels deep.");
+            let failure = Failure::new(SqlState::StatementTooComplex, "stack depth limit exceeded");
+            return Err(failure.with_detail(detail));
+        }
+        let account = match levels.last() {
+            Some(outer) => outer.account.clone(),
+            None => limits.account(&self.worker.node),
+        };
+        levels.push(RoutineLevel {
+            limits: limits.clone(),
+            reads_as,
+            account,
+            position: None,
+        });
+        let inner = self.inner.clone();
+        Ok(Nested { inner, depth })
+    }
+
+    /// Fails with 57014 if the statement is cancelled or late. Otherwise it lets the worker's other tasks run, if the
+    /// routines have had their turn.
+    pub(super) async fn pace(&self, limits: &Deadline) -> Result<()> {
+        limits.check()?;
+        let (runtime, inner) = (&self.worker.runtime, &self.inner);
+        let now_ns = runtime.now_ns();
+        // The first call of a statement only starts the clock.
+        let end_ns = inner.turn_end_ns.get();
+        if now_ns < end_ns {
+            return Ok(());
+        }
+        if end_ns != 0 {
+            runtime.yield_now().await;
+        }
+        inner
+            .turn_end_ns
+            .set(runtime.now_ns() + TURN_TARGET_US * 1000);
+        Ok(())
+    }
+
+    /// Runs `work` in the session's transaction, or in one of its own. It is told whether it may commit.
+    pub(super) async fn in_transaction<T>(
+        &mut self,
+        limits: &Deadline,
+        work: impl AsyncFnOnce(&mut Session, bool) -> Result<T>,
+    ) -> Result<T> {
+        let is_passed = self.inner.passes_commit.take();
+        if self.is_in_transaction() {
+            let is_inner = !self.inner.levels.borrow().is_empty();
+            return work(self, is_passed && is_inner).await;
+        }
+        self.inner.turn_end_ns.set(0);
+        self.begin_implicit();
+        match work(self, true).await {
+            Ok(done) => self.commit(limits).await.map(|()| done),
+            Err(failure) => {
+                self.roll_back_block().await;
+                Err(failure)
+            }
+        }
+    }
+
+    /// Prepares a statement of a routine, as a rule from the worker's plan cache.
+    pub(super) async fn prepare_inner(
+        &self,
+        parsed: &Arc<Parsed>,
+        variables: &Arc<Variables>,
+    ) -> Result<Rc<Prepared>> {
+        let declared = Declared {
+            hints: &[],
+            variables: Some(variables),
+        };
+        let prepared = self.prepare_declared(parsed, declared).await;
+        prepared.map_err(Failure::without_position)
+    }
+
+    /// The statements of a text that a routine has computed.
+    pub(super) async fn parse_inner(&self, text: &str) -> Result<Vec<Parsed>> {
+        let all = match budget::attempt(|| nodedb_sql::parse::parse(text)) {
+            Some(all) => all,
+            None => Box::pin(self.parse_aside(text)).await,
+        };
+        all.map_err(Failure::without_position)
+    }
+
+    /// Runs a statement of a routine, after [`Session::enter_routine`] and in a transaction.
+    pub(super) async fn run_inner(
+        &mut self,
+        prepared: &Rc<Prepared>,
+        parameters: &Arc<[Value]>,
+    ) -> Result<Execution> {
+        let limits = self.inner.limits().ok_or_else(no_routine)?;
+        self.admit_inner(prepared)?;
+        self.pace(&limits).await?;
+        match Box::pin(self.run_counted(prepared, parameters, limits)).await {
+            Ok(mut execution) => {
+                self.queue_notices(&mut execution);
+                Ok(execution)
+            }
+            // A handler can read the detail, so it is removed here and not only for the client.
+            Err(failure) => {
+                Err(redacted(&self.catalog(), self.info.role, failure).without_position())
+            }
+        }
+    }
+
+    /// Fails with 0A000 for a statement that cannot run in the innermost routine.
+    pub(super) fn admit_inner(&self, prepared: &Prepared) -> Result<()> {
+        let refused = |message: String| Err(Failure::new(SqlState::FeatureNotSupported, message));
+        let parsed = &prepared.parsed;
+        let tag = match (&parsed.statement, &prepared.kind) {
+            (Statement::Transaction(Control::Set(_) | Control::SetConstraints { .. }), _) => {
+                parsed.syntax.tag
+            }
+            (Statement::Transaction(_), _) => {
+                return refused(format!("{} is not allowed in a routine", parsed.syntax.tag));
+            }
+            (Statement::Copy(_), _) => {
+                return refused("cannot COPY from the client in a routine".into());
+            }
+            (Statement::CopyTo(copy), _) if copy.file.is_none() => {
+                return refused("cannot COPY to the client in a routine".into());
+            }
+            (Statement::SetConfig(_) | Statement::ReadStream(_), _) => return Ok(()),
+            (Statement::Sql(tree), Kind::Bound(_)) => match &**tree {
+                ast::Statement::Query(_) if !parsed.acts() => return Ok(()),
+                ast::Statement::Query(_) if !parsed.writes() => "SELECT FOR UPDATE",
+                _ => parsed.syntax.tag,
+            },
+            _ => parsed.syntax.tag,
+        };
+        let levels = self.inner.levels.borrow();
+        match levels.last().is_some_and(|level| level.reads_as.is_some()) {
+            true => refused(format!("{tag} is not allowed in a non-volatile function")),
+            false => Ok(()),
+        }
+    }
+}

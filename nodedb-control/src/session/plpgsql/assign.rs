@@ -1,0 +1,254 @@
+//! Assignments to variables, fields and elements, and of rows to lists of targets.
+
+use std::sync::Arc;
+
+use nodedb_query::{VariableUse, Variables, assigned, no_record_field, unassigned_record};
+use nodedb_sql::plpgsql::{Access, Slot, SqlId, Target};
+use nodedb_types::datetime::TimeZone;
+use nodedb_types::value::{Array, Element, Record};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
+
+use super::compiled::{CastType, Layout, VariableType};
+use super::cursor::RowReader;
+use super::frame::{Content, Row};
+use super::machine::Machine;
+
+/// A step into a value, with its subscripts evaluated.
+enum Key<'a> {
+    Field(&'a str),
+    Element(Value),
+    Slice(Option<Value>, Option<Value>),
+}
+
+impl Machine<'_> {
+    /// Assigns a value to a target.
+    #[inline]
+    pub async fn assign(&mut self, target: &Target, value: Value) -> Result<()> {
+        match target.path.is_empty()
+            && !matches!(self.code.types[target.slot], VariableType::Cast(_))
+        {
+            true => self.frame.set(target.slot, value, self.session.time_zone()),
+            false => Box::pin(self.assign_part(target.slot, &target.path, value)).await,
+        }
+    }
+
+    /// The same for a part of a variable, or a variable whose type has a cast.
+    pub async fn assign_part(&mut self, slot: Slot, path: &[Access], value: Value) -> Result<()> {
+        let keys = self.keys(path).await?;
+        let (code, zone) = (self.code, self.session.time_zone().clone());
+        let name = &code.body.variables[slot].name;
+        if let (Content::Row(row), [Key::Field(field), rest @ ..]) =
+            (self.frame.get(slot), &keys[..])
+        {
+            let layout = row.layout.as_ref().ok_or_else(|| unassigned_record(name))?;
+            let at = layout
+                .position(field)
+                .ok_or_else(|| no_record_field(name, field))?;
+            let old = || {
+                self.frame.value(VariableUse {
+                    slot,
+                    field: Some(at),
+                })
+            };
+            let value = updated(&old, layout.fields[at].data_type, rest, value, &zone)?;
+            return self.frame.set_field(slot, at, value);
+        }
+        let old = || self.frame.get(slot).to_value();
+        let value = match &code.types[slot] {
+            VariableType::Scalar(data_type) => updated(&old, *data_type, &keys, value, &zone)?,
+            VariableType::Cast(cast) => {
+                let value = match cast.registry {
+                    Some(_) if keys.is_empty() => value,
+                    _ => updated(&old, cast.data_type, &keys, value, &zone)?,
+                };
+                self.cast(cast, value).await?
+            }
+            _ if keys.is_empty() => value,
+            _ => return Err(not_subscriptable("record")),
+        };
+        self.frame.set(slot, value, &zone)
+    }
+
+    async fn keys<'p>(&mut self, path: &'p [Access]) -> Result<Vec<Key<'p>>> {
+        let mut keys = Vec::with_capacity(path.len());
+        for access in path {
+            keys.push(match access {
+                Access::Field(name) => Key::Field(name),
+                Access::Element(position) => Key::Element(self.value(*position).await?),
+                Access::Slice(from, to) => {
+                    Key::Slice(self.optional(*from).await?, self.optional(*to).await?)
+                }
+            });
+        }
+        Ok(keys)
+    }
+
+    /// The value of an expression, if there is one.
+    pub async fn optional(&mut self, id: Option<SqlId>) -> Result<Option<Value>> {
+        match id {
+            Some(id) => self.value(id).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    async fn cast(&mut self, cast: &CastType, value: Value) -> Result<Value> {
+        let from = value.data_type_hint().unwrap_or(cast.data_type);
+        let variables = Arc::new(Variables::of_arguments("", [("", from)]));
+        let prepared = self
+            .session
+            .prepare_inner(&cast.statement, &variables)
+            .await?;
+        let execution = self.session.run_inner(&prepared, &[value].into()).await?;
+        let row = RowReader::new(execution, None)?.next().await?;
+        Ok(row.and_then(|mut row| row.pop()).unwrap_or(Value::Null))
+    }
+
+    /// Assigns a row to one row variable, or its values to scalars.
+    pub async fn assign_row(&mut self, targets: &[Target], row: Row) -> Result<()> {
+        let code = self.code;
+        let is_row = |target: &Target| {
+            target.path.is_empty()
+                && matches!(
+                    code.types[target.slot],
+                    VariableType::Row(_) | VariableType::Record
+                )
+        };
+        match targets {
+            [only] if is_row(only) => {
+                return self.frame.set_row(only.slot, row, self.session.time_zone());
+            }
+            [first, ..] if is_row(first) => {
+                let message = "record variable cannot be part of multiple-item INTO list";
+                return Err(Failure::new(SqlState::SyntaxError, message));
+            }
+            _ => {}
+        }
+        let mut values = row.values.into_iter().flatten();
+        for target in targets {
+            self.assign(target, values.next().unwrap_or(Value::Null))
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+fn not_subscriptable(type_name: &str) -> Failure {
+    let message =
+        format!("cannot subscript type {type_name} because it does not support subscripting");
+    Failure::new(SqlState::DatatypeMismatch, message)
+}
+
+/// The value of type `of` in which the part that `keys` name is `new`.
+fn updated(
+    old: &dyn Fn() -> Result<Value>,
+    of: DataType,
+    keys: &[Key<'_>],
+    new: Value,
+    zone: &TimeZone,
+) -> Result<Value> {
+    match (keys, of) {
+        ([], _) => assigned(new, &of, zone),
+        ([Key::Field(name), rest @ ..], DataType::Record(row)) => {
+            let layout = Layout::new(row);
+            let at = layout
+                .position(name)
+                .ok_or_else(|| no_record_field(&of.name(), name))?;
+            let mut values = match old()? {
+                Value::Record(record) => record.values()?,
+                _ => vec![Value::Null; layout.fields.len()],
+            };
+            values[at] = updated(
+                &|| Ok(values[at].clone()),
+                layout.fields[at].data_type,
+                rest,
+                new,
+                zone,
+            )?;
+            Record::new(row, &values).map(Value::Record)
+        }
+        ([Key::Field(name), ..], _) => {
+            let name_of_type = of.plain_name();
+            let message = format!(
+                "cannot assign to field \"{name}\" because its type {name_of_type} is not a composite type"
+            );
+            Err(Failure::new(SqlState::DatatypeMismatch, message))
+        }
+        ([_, Key::Element(_) | Key::Slice(..), ..], DataType::Array(_)) => {
+            Err(Failure::unsupported("a subscript of several dimensions"))
+        }
+        ([key, rest @ ..], DataType::Array(element)) => budget::scope(|| {
+            let mut items = match old()? {
+                Value::Array(array) => array.items()?,
+                _ => Vec::new(),
+            };
+            update_items(&mut items, element, (key, rest), new, zone)?;
+            Array::new(element, &items).map(Value::Array)
+        }),
+        (_, DataType::Jsonb) => Err(Failure::unsupported(
+            "an assignment to a subscript of jsonb",
+        )),
+        _ => Err(not_subscriptable(&of.plain_name())),
+    }
+}
+
+/// Replaces an element or a slice. An array grows at its end, with NULLs in a gap.
+fn update_items(
+    items: &mut Vec<Value>,
+    element: Element,
+    (key, rest): (&Key<'_>, &[Key<'_>]),
+    new: Value,
+    zone: &TimeZone,
+) -> Result<()> {
+    let position = |value: &Value| match assigned(value.clone(), &DataType::Int4, zone)? {
+        Value::Int4(position) => Ok(i64::from(position)),
+        _ => {
+            let message = "array subscript in assignment must not be null";
+            Err(Failure::new(SqlState::NullValueNotAllowed, message))
+        }
+    };
+    let (from, to) = match key {
+        Key::Slice(from, to) => (
+            from.as_ref().map_or(Ok(1), position)?,
+            to.as_ref().map_or(Ok(items.len() as i64), position)?,
+        ),
+        Key::Element(at) => position(at).map(|at| (at, at))?,
+        Key::Field(_) => return Err(Failure::internal("a field of an array")),
+    };
+    if from < 1 || (items.is_empty() && from > 1) {
+        return Err(Failure::unsupported(
+            "an array whose first subscript is not 1",
+        ));
+    }
+    if to < from {
+        return Err(Failure::new(
+            SqlState::ArraySubscriptError,
+            "upper bound cannot be less than lower bound",
+        ));
+    }
+    let range = from as usize - 1..to as usize;
+    let new = match key {
+        Key::Element(_) => {
+            let old = || Ok(items.get(range.start).cloned().unwrap_or(Value::Null));
+            vec![updated(&old, element.into(), rest, new, zone)?]
+        }
+        _ => match assigned(new, &DataType::Array(element), zone)? {
+            Value::Array(array) if array.len() >= range.len() => array.items()?,
+            Value::Array(_) => {
+                return Err(Failure::new(
+                    SqlState::ArraySubscriptError,
+                    "source array too small",
+                ));
+            }
+            _ => return Ok(()),
+        },
+    };
+    if items.len() < range.end {
+        budget::reserve(range.end * size_of::<Value>());
+        items.resize(range.end, Value::Null);
+    }
+    items[range]
+        .iter_mut()
+        .zip(new)
+        .for_each(|(item, value)| *item = value);
+    Ok(())
+}

@@ -1,0 +1,227 @@
+//! A parsed body with the types of its variables, and the plans of its statements.
+//!
+//! A statement is prepared when it is first reached, and again when the catalog, the role, the search path or the fields
+//! of a record that it names have changed.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nodedb_query::catalog::{Registry, ResultColumn};
+use nodedb_query::{BindContext, Shape, SimpleExpression, no_record_field};
+use nodedb_sql::build::Sql;
+use nodedb_sql::parse::Parsed;
+use nodedb_sql::plpgsql::{Body, INITIALIZATION, Slot, Type, compilation_context};
+use nodedb_sql::sql;
+use nodedb_types::datatype::{Field, Pin, RowType};
+use nodedb_types::{DataType, Failure, Result, SessionId, SqlState};
+use sqlparser::ast;
+
+use crate::node::plans::Prepared;
+use crate::session::Session;
+
+/// A row type with its fields at hand.
+pub(super) struct Layout {
+    pub of: RowType,
+    pub fields: Arc<[Field]>,
+    _pin: Option<Pin>,
+}
+
+impl Layout {
+    pub fn new(of: RowType) -> Rc<Layout> {
+        Rc::new(Layout {
+            of,
+            _pin: DataType::Record(of).pin(),
+            fields: of.fields().unwrap_or_default(),
+        })
+    }
+
+    pub fn of_columns(columns: &[ResultColumn]) -> Result<Rc<Layout>> {
+        RowType::anonymous(columns.iter().map(|c| (c.name.clone(), c.data_type))).map(Layout::new)
+    }
+
+    pub fn position(&self, name: &str) -> Option<usize> {
+        self.fields.iter().position(|field| field.name == name)
+    }
+}
+
+/// The resolved type of a variable.
+#[derive(Clone)]
+pub(super) enum VariableType {
+    Scalar(DataType),
+    /// A type that has checks or a lookup besides its values. Assignments run its cast as a statement.
+    Cast(Rc<CastType>),
+    Row(Rc<Layout>),
+    /// A row with the fields of whatever was assigned last.
+    Record,
+    /// A scalar with the type of whatever was assigned last.
+    Operand,
+}
+
+pub(super) struct CastType {
+    pub data_type: DataType,
+    pub registry: Option<Registry>,
+    /// `SELECT CAST($1 AS type)`.
+    pub statement: Arc<Parsed>,
+}
+
+impl VariableType {
+    pub fn of(data_type: DataType) -> VariableType {
+        match data_type {
+            DataType::Record(of) if of == RowType::ANY => VariableType::Record,
+            DataType::Record(of) => VariableType::Row(Layout::new(of)),
+            other => VariableType::Scalar(other),
+        }
+    }
+
+    fn pin(&self) -> Option<Pin> {
+        match self {
+            VariableType::Scalar(data_type) => data_type.pin(),
+            VariableType::Cast(cast) => cast.data_type.pin(),
+            _ => None,
+        }
+    }
+}
+
+/// A prepared statement of a body.
+pub(super) struct Plan {
+    pub prepared: Rc<Prepared>,
+    pub simple: Option<SimpleExpression>,
+    /// Of its rows.
+    pub layout: Option<Rc<Layout>>,
+    /// The variables that it names and whose types can change, as they were.
+    pub shapes: Vec<(Slot, Shape)>,
+    /// Set if it shows the settings of one session.
+    pub session: Option<SessionId>,
+    /// The epoch in which it was last found to be valid.
+    pub checked: Cell<u64>,
+}
+
+/// A body that is ready to run. The sessions of a worker share it.
+pub(super) struct Compiled {
+    pub body: Arc<Body>,
+    /// The routine, as contexts name it.
+    pub name: String,
+    pub types: Vec<VariableType>,
+    pub plans: Vec<RefCell<Option<Rc<Plan>>>>,
+    epochs: Cell<u64>,
+    _pins: Vec<Pin>,
+}
+
+impl Compiled {
+    /// `given`: the types of the first slots, which the call brings.
+    pub fn new(
+        session: &Session,
+        body: Arc<Body>,
+        name: String,
+        given: Vec<VariableType>,
+    ) -> Result<Compiled> {
+        let context = BindContext {
+            catalog: session.session_catalog(session.catalog()),
+            session: &session.info,
+            text: "",
+        };
+        let mut types = given;
+        for variable in &body.variables[types.len()..] {
+            let resolved =
+                resolve(&variable.data_type, &types, session, &context).map_err(|failure| {
+                    let plain = name.split('(').next().unwrap_or_default();
+                    let line = compilation_context(plain, variable.line);
+                    failure.without_position().with_context(line)
+                });
+            types.push(resolved?);
+        }
+        Ok(Compiled {
+            plans: body.sql.iter().map(|_| RefCell::default()).collect(),
+            _pins: types.iter().filter_map(VariableType::pin).collect(),
+            body,
+            name,
+            types,
+            epochs: Cell::new(0),
+        })
+    }
+
+    /// A number that no call of this body has used. A call takes a new one whenever plans may have become invalid.
+    pub fn next_epoch(&self) -> u64 {
+        self.epochs.set(self.epochs.get() + 1);
+        self.epochs.get()
+    }
+
+    /// The line of a context for a step.
+    pub fn context(&self, step: usize) -> String {
+        let (name, step) = (&self.name, &self.body.steps[step]);
+        match (step.line, step.what) {
+            (0, _) => format!("PL/pgSQL function {name}"),
+            (line, INITIALIZATION) => {
+                format!("PL/pgSQL function {name} line {line} during {INITIALIZATION}")
+            }
+            (line, what) => format!("PL/pgSQL function {name} line {line} at {what}"),
+        }
+    }
+}
+
+/// `known`: the types of the variables before this one.
+fn resolve(
+    declared: &Type,
+    known: &[VariableType],
+    session: &Session,
+    context: &BindContext<'_>,
+) -> Result<VariableType> {
+    Ok(match declared {
+        Type::Given => return Err(Failure::internal("a parameter without a type")),
+        Type::Known(data_type) => VariableType::Scalar(*data_type),
+        Type::Record => VariableType::Record,
+        Type::Operand => VariableType::Operand,
+        Type::Named(written) => match nodedb_query::resolve_type(written, context) {
+            Ok(data_type) => VariableType::of(data_type),
+            Err(_) => VariableType::Cast(Rc::new(cast_type(written, context)?)),
+        },
+        Type::OfVariable(slot, None) => known[*slot].clone(),
+        Type::OfVariable(slot, Some(field)) => {
+            let found = match &known[*slot] {
+                VariableType::Row(layout) => {
+                    layout.position(field).map(|at| layout.fields[at].data_type)
+                }
+                _ => None,
+            };
+            VariableType::of(found.ok_or_else(|| no_record_field("variable", field))?)
+        }
+        Type::RowOf(table) => VariableType::Row(relation_layout(table, session)?),
+        Type::OfColumn(table, column) => {
+            let layout = relation_layout(table, session)?;
+            let at = layout.position(column).ok_or_else(|| {
+                let message = format!("column \"{column}\" of relation {table} does not exist");
+                Failure::new(SqlState::UndefinedColumn, message)
+            })?;
+            VariableType::of(layout.fields[at].data_type)
+        }
+    })
+}
+
+/// A type that only a cast knows, such as `regclass`.
+fn cast_type(written: &ast::DataType, context: &BindContext<'_>) -> Result<CastType> {
+    let cast = ast::Expr::Cast {
+        kind: ast::CastKind::Cast,
+        expr: Box::new(Sql::parameter(1).expr()?),
+        data_type: written.clone(),
+        array: false,
+        format: None,
+    };
+    let query = sql!("SELECT {}", Sql::expression(&cast));
+    let bound = nodedb_query::bind(&query.tree()?, &[], context)?;
+    let name = written.to_string().to_lowercase();
+    Ok(CastType {
+        data_type: bound.columns()[0].data_type,
+        registry: name.rsplit('.').next().and_then(Registry::named),
+        statement: Arc::new(query.statement()?),
+    })
+}
+
+fn relation_layout(name: &ast::ObjectName, session: &Session) -> Result<Rc<Layout>> {
+    let catalog = session.catalog();
+    let name = catalog.relation(name)?;
+    Ok(Layout::new(match catalog.view(&name) {
+        Some(view) => RowType::of_view(view)?,
+        None => RowType::of_table(catalog.require(&name)?)?,
+    }))
+}

@@ -1,0 +1,273 @@
+//! The variables of one call.
+//!
+//! A row is kept as one value for each field, so that reading or assigning a field decodes nothing. The memory of the
+//! values is charged to the account of the outermost statement.
+
+use std::rc::Rc;
+
+use nodedb_bridge::account::Charge;
+use nodedb_query::{Shape, VariableUse, assigned, value_bytes};
+use nodedb_sql::plpgsql::Slot;
+use nodedb_types::datatype::table::pseudo::RECORD;
+use nodedb_types::datetime::TimeZone;
+use nodedb_types::value::Record;
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+
+use super::compiled::{Compiled, Layout, VariableType};
+
+/// Memory is charged in steps of this size, and the first one is free.
+const CHARGE_BYTES: usize = 16 << 10;
+
+/// A row, or the NULL of a row type.
+#[derive(Clone, Default)]
+pub(super) struct Row {
+    /// `None` for a record to which nothing was assigned.
+    pub layout: Option<Rc<Layout>>,
+    /// `None`: the row is NULL, and so is each of its fields.
+    pub values: Option<Vec<Value>>,
+}
+
+/// What a variable holds.
+#[derive(Clone)]
+pub(super) enum Content {
+    Scalar(Value),
+    /// With its type, which the declaration does not tell.
+    Operand(Value, DataType),
+    Row(Row),
+}
+
+impl Row {
+    /// The row that a value is. Fails with 42804 for a scalar.
+    pub fn of_value(value: Value) -> Result<Row> {
+        match value {
+            Value::Null => Ok(Row::default()),
+            Value::Record(row) => Ok(Row {
+                layout: Some(Layout::new(row.row_type())),
+                values: Some(row.values()?),
+            }),
+            _ => {
+                let message = "cannot assign non-composite value to a record variable";
+                Err(Failure::new(SqlState::DatatypeMismatch, message))
+            }
+        }
+    }
+
+    pub fn to_value(&self) -> Result<Value> {
+        match (&self.layout, &self.values) {
+            (Some(layout), Some(values)) => Record::new(layout.of, values).map(Value::Record),
+            _ => Ok(Value::Null),
+        }
+    }
+
+    fn data_type(&self) -> DataType {
+        self.layout
+            .as_ref()
+            .map_or(RECORD, |layout| DataType::Record(layout.of))
+    }
+
+    /// The row with other fields, by position. Missing ones are NULL, and further ones are left out.
+    pub fn converted(self, to: &Rc<Layout>, zone: &TimeZone) -> Result<Row> {
+        let is_same = self.layout.as_ref().is_some_and(|own| own.of == to.of);
+        let values = match self.values {
+            Some(values) if !is_same => {
+                let values = values.into_iter().chain(std::iter::repeat(Value::Null));
+                let values = values.zip(to.fields.iter());
+                Some(
+                    values
+                        .map(|(value, to)| assigned(value, &to.data_type, zone))
+                        .collect::<Result<_>>()?,
+                )
+            }
+            values => values,
+        };
+        let layout = Some(to.clone());
+        Ok(Row { layout, values })
+    }
+}
+
+impl Content {
+    fn bytes(&self) -> usize {
+        match self {
+            Content::Scalar(value) | Content::Operand(value, _) => value_bytes(value),
+            Content::Row(row) => row.values.iter().flatten().map(value_bytes).sum(),
+        }
+    }
+
+    pub fn to_value(&self) -> Result<Value> {
+        match self {
+            Content::Scalar(value) | Content::Operand(value, _) => Ok(value.clone()),
+            Content::Row(row) => row.to_value(),
+        }
+    }
+}
+
+pub(super) struct Frame<'a> {
+    code: &'a Compiled,
+    slots: Vec<Content>,
+    /// Plans that were found valid in this epoch still are.
+    pub epoch: u64,
+    bytes: usize,
+    memory: Charge,
+}
+
+impl<'a> Frame<'a> {
+    /// All variables are NULL, but for `FOUND`.
+    pub fn new(code: &'a Compiled, memory: Charge) -> Frame<'a> {
+        let null = |data_type: &VariableType| match data_type {
+            VariableType::Scalar(_) | VariableType::Cast(_) => Content::Scalar(Value::Null),
+            VariableType::Operand => Content::Operand(Value::Null, DataType::Text(None)),
+            VariableType::Record => Content::Row(Row::default()),
+            VariableType::Row(layout) => Content::Row(Row {
+                layout: Some(layout.clone()),
+                values: None,
+            }),
+        };
+        let mut frame = Frame {
+            code,
+            slots: code.types.iter().map(null).collect(),
+            epoch: code.next_epoch(),
+            bytes: code.types.len() * size_of::<Content>(),
+            memory,
+        };
+        frame.set_found(false);
+        frame
+    }
+
+    /// Plans must be checked again before they are used.
+    pub fn invalidate(&mut self) {
+        self.epoch = self.code.next_epoch();
+    }
+
+    pub fn get(&self, slot: Slot) -> &Content {
+        &self.slots[slot]
+    }
+
+    pub fn set_found(&mut self, found: bool) {
+        self.slots[self.code.body.found] = Content::Scalar(Value::Bool(found));
+    }
+
+    /// The value of a parameter of a statement.
+    #[inline]
+    pub fn value(&self, used: VariableUse) -> Result<Value> {
+        match (&self.slots[used.slot], used.field) {
+            (Content::Row(row), Some(at)) => Ok(row
+                .values
+                .as_ref()
+                .map_or(Value::Null, |values| values[at].clone())),
+            (content, _) => content.to_value(),
+        }
+    }
+
+    /// A variable as the binder sees it.
+    pub fn shape(&self, slot: Slot) -> Shape {
+        match (&self.code.types[slot], &self.slots[slot]) {
+            (VariableType::Scalar(data_type), _) | (_, Content::Operand(_, data_type)) => {
+                Shape::Value(*data_type)
+            }
+            (VariableType::Cast(cast), _) => cast
+                .registry
+                .map_or(Shape::Value(cast.data_type), Shape::Registered),
+            (_, Content::Row(row)) => Shape::Value(row.data_type()),
+            (_, Content::Scalar(_)) => Shape::Value(RECORD),
+        }
+    }
+
+    /// Counts memory that the call holds. Fails with 53200 at the statement's limit.
+    #[inline]
+    pub fn charge(&mut self, bytes: usize) -> Result<()> {
+        let needed = self.bytes + bytes;
+        if needed > self.memory.bytes() + CHARGE_BYTES {
+            self.memory.add(needed - self.memory.bytes())?;
+        }
+        self.bytes = needed;
+        Ok(())
+    }
+
+    #[inline]
+    fn store(&mut self, slot: Slot, content: Content) -> Result<()> {
+        let (old, new) = (self.slots[slot].bytes(), content.bytes());
+        self.charge(new.saturating_sub(old))?;
+        self.bytes -= old.saturating_sub(new);
+        self.slots[slot] = content;
+        Ok(())
+    }
+
+    fn check_not_null(&self, slot: Slot) -> Result<()> {
+        let variable = &self.code.body.variables[slot];
+        if !variable.is_not_null {
+            return Ok(());
+        }
+        let name = &variable.name;
+        let message =
+            format!("null value cannot be assigned to variable \"{name}\" declared NOT NULL");
+        Err(Failure::new(SqlState::NullValueNotAllowed, message))
+    }
+
+    /// Assigns a value to a whole variable. For a [`VariableType::Cast`] it has passed the cast.
+    #[inline]
+    pub fn set(&mut self, slot: Slot, value: Value, zone: &TimeZone) -> Result<()> {
+        match (&mut self.slots[slot], &value) {
+            (Content::Scalar(Value::Int4(old)), Value::Int4(new)) => *old = *new,
+            (Content::Scalar(Value::Int8(old)), Value::Int8(new)) => *old = *new,
+            _ => return self.convert_and_set(slot, value, zone),
+        }
+        Ok(())
+    }
+
+    fn convert_and_set(&mut self, slot: Slot, value: Value, zone: &TimeZone) -> Result<()> {
+        if value.is_null() {
+            self.check_not_null(slot)?;
+        }
+        let value = match &self.code.types[slot] {
+            VariableType::Scalar(data_type) => assigned(value, data_type, zone)?,
+            VariableType::Cast(_) | VariableType::Operand => value,
+            VariableType::Row(layout) if !matches!(value, Value::Record(_)) => {
+                let value = assigned(value, &DataType::Record(layout.of), zone)?;
+                return self.set_row(slot, Row::of_value(value)?, zone);
+            }
+            VariableType::Row(_) | VariableType::Record => {
+                return self.set_row(slot, Row::of_value(value)?, zone);
+            }
+        };
+        self.store(slot, Content::Scalar(value))
+    }
+
+    /// Assigns the operand of a `CASE` statement.
+    pub fn set_operand(&mut self, slot: Slot, value: Value, data_type: DataType) -> Result<()> {
+        if self.shape(slot) != Shape::Value(data_type) {
+            self.invalidate();
+        }
+        self.store(slot, Content::Operand(value, data_type))
+    }
+
+    /// Assigns a row to a row variable or a record.
+    pub fn set_row(&mut self, slot: Slot, row: Row, zone: &TimeZone) -> Result<()> {
+        if row.values.is_none() && row.layout.is_none() {
+            self.check_not_null(slot)?;
+        }
+        let row = match (&self.code.types[slot], &self.slots[slot]) {
+            (VariableType::Row(layout), _) => row.converted(layout, zone)?,
+            (_, Content::Row(old)) if old.data_type() == row.data_type() => row,
+            _ => {
+                self.invalidate();
+                row
+            }
+        };
+        self.store(slot, Content::Row(row))
+    }
+
+    /// Replaces a field of a row that has a layout. The value has the field's type.
+    pub fn set_field(&mut self, slot: Slot, at: usize, value: Value) -> Result<()> {
+        self.charge(value_bytes(&value))?;
+        let Content::Row(Row {
+            layout: Some(layout),
+            values,
+        }) = &mut self.slots[slot]
+        else {
+            return Err(Failure::internal("a field of no row"));
+        };
+        let values = values.get_or_insert_with(|| vec![Value::Null; layout.fields.len()]);
+        self.bytes -= value_bytes(&std::mem::replace(&mut values[at], value));
+        Ok(())
+    }
+}

@@ -1,0 +1,59 @@
+//! The interpreter of PL/pgSQL.
+//!
+//! It runs in the session, on its worker, and steps through the flat list that [`nodedb_sql::plpgsql`] makes of a body.
+//! Expressions without a query are evaluated directly. Everything else is an inner statement ([`super::inner`]).
+//!
+//! | file | holds |
+//! |---|---|
+//! | `compiled` | a body with the types of its variables and the plans of its statements |
+//! | `frame`, `assign` | the variables of one call, and assignments to them |
+//! | `machine` | the loop over the steps, loops, and exception handlers |
+//! | `sql` | expressions and statements |
+//! | `cursor` | cursors, and readers of rows |
+//! | `raise` | `RAISE`, `ASSERT` and `GET DIAGNOSTICS` |
+
+mod assign;
+mod compiled;
+mod cursor;
+mod frame;
+mod machine;
+mod raise;
+mod sql;
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nodedb_sql::plpgsql::{self, ANONYMOUS, Signature};
+use nodedb_sql::statement::block::Do;
+use nodedb_types::{Result, budget};
+
+use super::Session;
+use super::execution::{Execution, Tag};
+use crate::node::cancel::Deadline;
+use compiled::Compiled;
+use machine::Machine;
+
+impl Session {
+    /// Runs a `DO` block, in a transaction of its own if there is none.
+    pub(super) async fn run_do(&mut self, block: &Do, limits: &Deadline) -> Result<Execution> {
+        let parse = |source: &str| plpgsql::parse(source, &Signature::anonymous());
+        let (body, _memory) = match budget::attempt(|| parse(&block.body)) {
+            Some(body) => (body?, None),
+            None => {
+                let source = block.body.clone();
+                self.prepare_aside(move || parse(&source)).await?
+            }
+        };
+        let run = async move |session: &mut Session, may_commit| {
+            let _nested = session.enter_routine(limits, None)?;
+            let code = Compiled::new(session, Arc::new(body), ANONYMOUS.to_owned(), Vec::new())?;
+            let code = Rc::new(code);
+            Machine::new(session, &code, may_commit)?
+                .run()
+                .await
+                .map(drop)
+        };
+        self.in_transaction(limits, run).await?;
+        Ok(Execution::done(Tag::Plain("DO")))
+    }
+}

@@ -1,0 +1,250 @@
+//! The variables of a routine, in the statements of its body.
+//!
+//! Each variable or field of a record that a statement names becomes one parameter. So `WHERE id = NEW.id` gets the plan
+//! of `WHERE id = $1`. Stored definitions (views, policies, defaults, checks) never see variables.
+
+use std::sync::Arc;
+
+use nodedb_types::datatype::Field;
+use nodedb_types::{DataType, Failure, Result, SqlState, budget};
+use sqlparser::ast::Ident;
+
+use super::Binder;
+use super::name::fold_case;
+use crate::catalog::Registry;
+use crate::expr::Expr;
+
+/// The variables that a statement can name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Variables {
+    /// A later one hides an earlier one of the same name.
+    pub list: Vec<Variable>,
+    pub conflict: Conflict,
+}
+
+/// A name of a variable. `$1` is a name like any other.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Variable {
+    /// The block or routine that can qualify the name.
+    pub label: Option<Arc<str>>,
+    pub name: Arc<str>,
+    /// Identifies the variable for the caller. Several names may have one slot.
+    pub slot: usize,
+    pub shape: Shape,
+}
+
+/// What a variable holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Shape {
+    /// A record to which nothing was assigned has the type `record`, without fields.
+    Value(DataType),
+    /// An object identifier such as a `regclass`. Its value is the object's name.
+    Registered(Registry),
+}
+
+/// What a name means that is both a variable and a column.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Conflict {
+    #[default]
+    Error,
+    UseVariable,
+    UseColumn,
+}
+
+/// Where the value of a parameter comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VariableUse {
+    pub slot: usize,
+    /// The position of a field. `None`: the whole variable.
+    pub field: Option<usize>,
+}
+
+/// What the binder knows of parameters besides their types.
+#[derive(Default)]
+pub(super) struct ParameterNotes {
+    /// Those that stand where any type will do, before anything has told theirs.
+    pub untyped: Vec<usize>,
+    /// `None` outside of a routine, and while a stored definition is bound.
+    pub variables: Option<Arc<Variables>>,
+    /// For each parameter, if there are variables.
+    pub uses: Vec<VariableUse>,
+}
+
+impl Variable {
+    /// The fields of a record. Fails with 55000 if it has none yet.
+    fn fields(&self) -> Result<Arc<[Field]>> {
+        let fields = match self.shape {
+            Shape::Value(DataType::Record(of)) => of.fields(),
+            _ => None,
+        };
+        fields.ok_or_else(|| unassigned_record(&self.name))
+    }
+}
+
+impl Variables {
+    /// The arguments of a routine in SQL: `$n`, `name` and `routine.name`. The slot of an argument is its position, and
+    /// its name may be empty. A column hides an argument.
+    pub fn of_arguments<'a>(
+        routine: &str,
+        arguments: impl IntoIterator<Item = (&'a str, DataType)>,
+    ) -> Variables {
+        let label: Arc<str> = routine.into();
+        let mut list = Vec::new();
+        for (slot, (name, data_type)) in arguments.into_iter().enumerate() {
+            let number = format!("${}", slot + 1);
+            let names = [&*number, name].into_iter().filter(|name| !name.is_empty());
+            list.extend(names.map(|name| Variable {
+                label: Some(label.clone()),
+                name: name.into(),
+                slot,
+                shape: Shape::Value(data_type),
+            }));
+        }
+        Variables {
+            list,
+            conflict: Conflict::UseColumn,
+        }
+    }
+
+    /// The variable that a name of up to three parts begins with, and the name of a field behind it.
+    fn find<'n>(&self, parts: &'n [String]) -> Option<(&Variable, Option<&'n str>)> {
+        budget::spend(self.list.len());
+        self.list.iter().rev().find_map(|variable| {
+            let is_named = |name: &String| *variable.name == **name;
+            let is_labeled = |label: &String| variable.label.as_deref() == Some(label);
+            let is_record = matches!(variable.shape, Shape::Value(DataType::Record(_)));
+            match parts {
+                [name] if is_named(name) => Some((variable, None)),
+                [name, field] if is_record && is_named(name) => Some((variable, Some(&**field))),
+                [label, name] if is_labeled(label) && is_named(name) => Some((variable, None)),
+                [label, name, field] if is_record && is_labeled(label) && is_named(name) => {
+                    Some((variable, Some(&**field)))
+                }
+                _ => None,
+            }
+        })
+    }
+}
+
+/// The 55000 for a field of a record that has none yet.
+pub fn unassigned_record(name: &str) -> Failure {
+    let message = format!("record \"{name}\" is not assigned yet");
+    Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+        .with_detail("The tuple structure of a not-yet-assigned record is indeterminate.")
+}
+
+/// The 42703 for a field that a record does not have.
+pub fn no_record_field(name: &str, field: &str) -> Failure {
+    let message = format!("record \"{name}\" has no field \"{field}\"");
+    Failure::new(SqlState::UndefinedColumn, message)
+}
+
+impl Binder<'_> {
+    /// Binds a stored definition, which must not see the variables of the statement.
+    pub(super) fn without_variables<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
+        let variables = self.notes.variables.take();
+        let bound = bind(self);
+        self.notes.variables = variables;
+        bound
+    }
+
+    /// The variable that a name means. `None` if it is left to the columns.
+    pub(super) fn variable(&mut self, written: &[Ident]) -> Result<Option<Expr>> {
+        let Some(variables) = self.notes.variables.clone() else {
+            return Ok(None);
+        };
+        let parts: Vec<String> = written.iter().map(fold_case).collect();
+        let Some((variable, field)) = variables.find(&parts) else {
+            return Ok(None);
+        };
+        // Any name can be a field of a document, so only declared columns compete with a variable.
+        if !self.has_column(&parts) {
+            return self.variable_value(variable, field).map(Some);
+        }
+        let exists = match (variable.fields(), field) {
+            (Ok(fields), Some(field)) => fields.iter().any(|known| known.name == field),
+            _ => true,
+        };
+        match variables.conflict {
+            _ if !exists => Ok(None),
+            Conflict::UseColumn => Ok(None),
+            Conflict::UseVariable => self.variable_value(variable, field).map(Some),
+            Conflict::Error => {
+                let message = format!("column reference \"{}\" is ambiguous", parts.join("."));
+                Err(Failure::new(SqlState::AmbiguousColumn, message)
+                    .with_detail("It could refer to either a PL/pgSQL variable or a table column."))
+            }
+        }
+    }
+
+    /// The variable `$n`. `None` outside of a routine.
+    pub(super) fn numbered_variable(&mut self, name: &str) -> Result<Option<Expr>> {
+        let Some(variables) = self.notes.variables.clone() else {
+            return Ok(None);
+        };
+        let parts = [name.to_owned()];
+        let Some((variable, _)) = variables.find(&parts) else {
+            let message = format!("there is no parameter {name}");
+            return Err(Failure::new(SqlState::UndefinedParameter, message));
+        };
+        self.variable_value(variable, None).map(Some)
+    }
+
+    /// The fields of `[label.]name.*`, if that is a record and no relation.
+    pub(super) fn variable_fields(
+        &mut self,
+        label: Option<&str>,
+        name: &str,
+    ) -> Result<Option<Vec<(String, Expr)>>> {
+        let variables = self.notes.variables.clone();
+        let Some(variables) = variables.filter(|_| self.relation_in_scope(label, name).is_none())
+        else {
+            return Ok(None);
+        };
+        let parts: Vec<String> = label.into_iter().chain([name]).map(str::to_owned).collect();
+        let Some((variable, None)) = variables.find(&parts) else {
+            return Ok(None);
+        };
+        if !matches!(variable.shape, Shape::Value(DataType::Record(_))) {
+            return Ok(None);
+        }
+        let field = |(at, field): (usize, &Field)| {
+            let value = self.parameter_for(variable.slot, Some(at), field.data_type);
+            (field.name.clone(), value)
+        };
+        Ok(Some(
+            variable.fields()?.iter().enumerate().map(field).collect(),
+        ))
+    }
+
+    fn variable_value(&mut self, variable: &Variable, field: Option<&str>) -> Result<Expr> {
+        let slot = variable.slot;
+        match (variable.shape, field) {
+            (_, Some(field)) => {
+                let fields = variable.fields()?;
+                let at = fields.iter().position(|known| known.name == field);
+                let at = at.ok_or_else(|| no_record_field(&variable.name, field))?;
+                Ok(self.parameter_for(slot, Some(at), fields[at].data_type))
+            }
+            (Shape::Value(data_type), None) => Ok(self.parameter_for(slot, None, data_type)),
+            (Shape::Registered(registry), None) => {
+                let name = self.parameter_for(slot, None, DataType::Text(None));
+                self.registered(name, registry, true)
+            }
+        }
+    }
+
+    fn parameter_for(&mut self, slot: usize, field: Option<usize>, data_type: DataType) -> Expr {
+        let data_type = data_type.unrounded();
+        self.pin_type(data_type);
+        let (uses, wanted) = (&mut self.notes.uses, VariableUse { slot, field });
+        budget::spend(uses.len());
+        let known = uses.iter().position(|used| *used == wanted);
+        let index = known.unwrap_or(uses.len());
+        if known.is_none() {
+            uses.push(wanted);
+            self.parameters.push(Some(data_type));
+        }
+        Expr::Parameter(index, data_type)
+    }
+}

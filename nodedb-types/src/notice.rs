@@ -1,0 +1,40 @@
+//! Messages to a client that do not end its statement.
+
+use crate::failure::Failure;
+
+/// The severity of a notice, from the lowest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Level {
+    Debug,
+    Log,
+    Info,
+    Notice,
+    Warning,
+}
+
+impl Level {
+    /// The word that clients see.
+    pub fn name(self) -> &'static str {
+        match self {
+            Level::Debug => "DEBUG",
+            Level::Log => "LOG",
+            Level::Info => "INFO",
+            Level::Notice => "NOTICE",
+            Level::Warning => "WARNING",
+        }
+    }
+
+    /// The level of this name, in any case.
+    pub fn named(name: &str) -> Option<Level> {
+        use Level::{Debug, Info, Log, Notice, Warning};
+        let mut all = [Debug, Log, Info, Notice, Warning].into_iter();
+        all.find(|level| level.name().eq_ignore_ascii_case(name))
+    }
+}
+
+/// A notice. It has the fields of a failure.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Notice {
+    pub level: Level,
+    pub report: Failure,
+}
