@@ -20,6 +20,8 @@ use nodedb_types::{
     Collection, CollectionId, DataType, Index, RelationName, Result, RoleId, SequenceId,
 };
 
+use crate::routine::Routine;
+
 pub use nodedb_types::name::similar;
 
 /// A snapshot of the catalog.
@@ -70,6 +72,16 @@ pub trait Catalog: Send + Sync {
         let mut all = self.views();
         all.extend(materialized.map(Arc::new));
         all
+    }
+
+    /// The functions and procedures of one name.
+    fn routines_named(&self, _name: &RelationName) -> Vec<Arc<Routine>> {
+        Vec::new()
+    }
+
+    /// Every function and procedure that a user has created, by name.
+    fn routines(&self) -> Vec<Arc<Routine>> {
+        Vec::new()
     }
 
     /// Every change stream, by name.
@@ -304,6 +316,10 @@ pub enum Registry {
     Type,
     Schema,
     Role,
+    /// A routine by its name alone.
+    Routine,
+    /// A routine with the types of its arguments.
+    Signature,
 }
 
 impl Registry {
@@ -313,12 +329,14 @@ impl Registry {
             Registry::Type => "regtype",
             Registry::Schema => "regnamespace",
             Registry::Role => "regrole",
+            Registry::Routine => "regproc",
+            Registry::Signature => "regprocedure",
         }
     }
 
     pub fn named(type_name: &str) -> Option<Registry> {
-        use Registry::{Relation, Role, Schema, Type};
-        let mut all = [Relation, Type, Schema, Role].into_iter();
+        use Registry::{Relation, Role, Routine, Schema, Signature, Type};
+        let mut all = [Relation, Type, Schema, Role, Routine, Signature].into_iter();
         all.find(|registry| registry.type_name() == type_name)
     }
 }

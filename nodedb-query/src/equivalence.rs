@@ -134,6 +134,16 @@ impl Pairs {
                     ..
                 },
             ) => std::ptr::eq(*f, *g) && self.exprs(a, b),
+            (
+                Expr::Routine {
+                    callee: f,
+                    arguments: a,
+                },
+                Expr::Routine {
+                    callee: g,
+                    arguments: b,
+                },
+            ) => f.routine.id == g.routine.id && self.exprs(a, b),
             (Expr::Compare(o, a, c), Expr::Compare(p, b, d)) => {
                 o == p && self.expr(a, b) && self.expr(c, d)
             }
@@ -217,9 +227,11 @@ impl Pairs {
     }
 
     fn set_call(&mut self, a: &SetCall, b: &SetCall) -> bool {
-        let same_kind = match (a.kind, b.kind) {
-            (SetCallKind::Series, SetCallKind::Series) => true,
-            (SetCallKind::Function(f), SetCallKind::Function(g)) => std::ptr::eq(f, g),
+        let same_kind = match (&a.kind, &b.kind) {
+            (SetCallKind::Series, SetCallKind::Series)
+            | (SetCallKind::Ordinality, SetCallKind::Ordinality) => true,
+            (SetCallKind::Routine(f), SetCallKind::Routine(g)) => f.routine.id == g.routine.id,
+            (SetCallKind::Function(f), SetCallKind::Function(g)) => std::ptr::eq(*f, *g),
             _ => false,
         };
         same_kind && a.returns == b.returns && self.exprs(&a.arguments, &b.arguments)

@@ -19,6 +19,7 @@ use nodedb_types::{Collection, DataType, Index, Value};
 use crate::catalog::VirtualTable;
 use crate::expr::{CompareOp, Expr};
 use crate::function::set::SetFunction;
+use crate::routine::Callee;
 
 pub(crate) use crate::aggregate::AggregateKind;
 pub(crate) use crate::expr::ColumnId;
@@ -391,11 +392,25 @@ pub(crate) struct SetCall {
     pub returns: DataType,
 }
 
-#[derive(Clone, Copy, Debug)]
+impl SetCall {
+    pub(crate) fn ordinality() -> SetCall {
+        SetCall {
+            kind: SetCallKind::Ordinality,
+            arguments: Vec::new(),
+            returns: DataType::Int8,
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
 pub(crate) enum SetCallKind {
     /// `generate_series(start, stop, step)`.
     Series,
     Function(&'static SetFunction),
+    /// The session runs it. One that returns no set gives one row.
+    Routine(Arc<Callee>),
+    /// Numbers the rows that the other calls give for one input row.
+    Ordinality,
 }
 
 /// A query used as a value.

@@ -7,6 +7,7 @@
 //! an ordered index. Other queries go to the relational executor, whose scans are planned here too
 //! ([`scan`]).
 
+mod calls;
 pub mod composite;
 mod earlier_rows;
 pub mod expression_index;
@@ -63,6 +64,7 @@ pub(crate) fn plan_query(mut query: Query, given: &Given<'_>) -> Result<Plan> {
     {
         return Ok(plan);
     }
+    calls::compute_once(&mut query.rel);
     extreme::rewrite_extremes(&mut query.rel);
     number_copies(&mut query);
     let plan = RelationalPlan::new(query, given.environment.clone());
@@ -183,7 +185,7 @@ pub(crate) fn chain_of(rel: &Rel) -> Option<Chain> {
             let mut meaning = Vec::with_capacity(expressions.len());
             for (id, e) in expressions {
                 let e = chain.resolve(e.clone());
-                if e.has_subquery() {
+                if e.has_subquery() || e.calls_routine() {
                     return None;
                 }
                 meaning.push((*id, e));
@@ -296,6 +298,7 @@ fn is_outside(e: &Expr) -> bool {
             Expr::Subquery(_)
                 | Expr::Volatile { .. }
                 | Expr::Access { .. }
+                | Expr::Routine { .. }
                 | Expr::Column { outer: true, .. }
         )
     })

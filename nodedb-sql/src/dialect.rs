@@ -151,6 +151,10 @@ impl Dialect for NodeDialect {
         supports_xml_expressions
     }
 
+    fn supports_named_fn_args_with_assignment_operator(&self) -> bool {
+        true
+    }
+
     fn get_next_precedence(&self, parser: &Parser) -> Option<Result<u8, ParserError>> {
         let other = || Some(Ok(self.prec_value(Precedence::PgOther)));
         match &parser.peek_token_ref().token {
@@ -165,6 +169,8 @@ impl Dialect for NodeDialect {
             | Token::Ampersand
             | Token::Pipe => other(),
             Token::Word(word) if word.keyword == Keyword::OPERATOR => other(),
+            // It follows the name of an argument.
+            Token::Assignment => Some(Ok(self.prec_unknown())),
             // It is a constraint of a column, and no operator.
             _ if parser.sees("not null") => Some(Ok(self.prec_unknown())),
             token if is(token, "isnull") => Some(Ok(self.prec_value(Precedence::Is))),
@@ -205,6 +211,10 @@ impl Dialect for NodeDialect {
             token if is(token, "interval") => return rounded_interval(parser),
             Token::Word(word) if word.keyword == Keyword::CAST && parser.sees("cast (") => {
                 return Some(cast_call(parser));
+            }
+            token if is(token, "variadic") => {
+                parser.advance_token();
+                return Some(parser.parse_expr().map(extension::as_variadic));
             }
             token if is(token, "trim") => return trim_blanks(parser),
             Token::Word(word) if matches!(word.keyword, Keyword::NoKeyword | Keyword::NAME) => {

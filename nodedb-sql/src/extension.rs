@@ -14,6 +14,7 @@
 //! | `OVERRIDING … VALUE` | the list of columns | [`insert_columns`] |
 //! | `ON CONFLICT (expression) WHERE …` | the conflict target | [`arbiter`] |
 //! | `UNSET field` | the assigned value | [`is_unset`] |
+//! | `VARIADIC` before an argument | the argument | [`variadic`] |
 
 use sqlparser::ast::{
     ConflictTarget, Expr, FunctionArg, FunctionArgExpr, FunctionArgOperator, Ident, LockClause,
@@ -37,6 +38,7 @@ pub(crate) enum Tag {
     Overriding(Overriding),
     Arbiter,
     Unset,
+    Variadic,
 }
 
 impl Tag {
@@ -52,6 +54,7 @@ impl Tag {
             Tag::Overriding(overriding) => overriding.words(),
             Tag::Arbiter => "ON CONFLICT",
             Tag::Unset => "UNSET",
+            Tag::Variadic => "VARIADIC",
         }
     }
 
@@ -91,6 +94,18 @@ pub fn lower_bound(low: &Expr) -> (&Expr, bool) {
             (&pair[1], true)
         }
         low => (low, false),
+    }
+}
+
+pub(crate) fn as_variadic(operand: Expr) -> Expr {
+    Expr::Tuple(vec![Tag::Variadic.expr(), operand])
+}
+
+/// What follows `VARIADIC`, if the expression has that word.
+pub fn variadic(argument: &Expr) -> Option<&Expr> {
+    match argument {
+        Expr::Tuple(pair) if pair.len() == 2 && Tag::Variadic.is_expr(&pair[0]) => Some(&pair[1]),
+        _ => None,
     }
 }
 

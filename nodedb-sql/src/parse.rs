@@ -104,10 +104,7 @@ fn statements(text: &str) -> Result<Vec<Parsed>> {
     let mut rest = tokens(text)?.into_iter();
     while let Some(first) = rest.as_slice().first() {
         let from = starts.byte(first.span.start);
-        let count = rest
-            .as_slice()
-            .iter()
-            .position(|token| token.token == Token::SemiColon);
+        let count = statement_length(rest.as_slice());
         let own: Vec<_> = match count {
             Some(count) => rest.by_ref().take(count).collect(),
             None => std::mem::take(&mut rest).collect(),
@@ -140,6 +137,23 @@ fn statements(text: &str) -> Result<Vec<Parsed>> {
         });
     }
     Ok(parsed)
+}
+
+/// The tokens before the semicolon that ends the first statement. Those between `BEGIN ATOMIC` and its `END` do not.
+fn statement_length(tokens: &[TokenWithSpan]) -> Option<usize> {
+    let is_end = |token: &TokenWithSpan| token.token == Token::SemiColon;
+    let first = tokens.iter().position(is_end)?;
+    let is_atomic =
+        |pair: &[TokenWithSpan]| is(&pair[0].token, "begin") && is(&pair[1].token, "atomic");
+    if !is(&tokens[0].token, "create") || !tokens[..first].windows(2).any(is_atomic) {
+        return Some(first);
+    }
+    // No statement of such a body begins with END.
+    let closes = |pair: &[TokenWithSpan]| {
+        (is_end(&pair[0]) || is(&pair[0].token, "atomic")) && is(&pair[1].token, "end")
+    };
+    let end = tokens.windows(2).position(closes)? + 1;
+    Some(end + tokens[end..].iter().position(is_end)?)
 }
 
 /// The tokens of a text that is within the limits.

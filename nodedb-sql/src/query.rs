@@ -22,7 +22,7 @@ pub fn writes(query: &ast::Query) -> bool {
 }
 
 /// Whether a query is a select list and nothing else.
-pub(crate) fn is_bare_select(query: &ast::Query) -> bool {
+pub fn is_bare_select(query: &ast::Query) -> bool {
     let ast::SetExpr::Select(select) = &*query.body else {
         return false;
     };

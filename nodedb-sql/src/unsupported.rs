@@ -10,8 +10,6 @@ use crate::grammar::is;
 /// The tokens of a construct, and its name in the message. `_` is any word, and `'` any string.
 const CONSTRUCTS: &[(&str, &str)] = &[
     ("rows from (", "ROWS FROM"),
-    ("( variadic", "VARIADIC"),
-    (", variadic", "VARIADIC"),
     (") search depth first", "SEARCH in a recursive query"),
     (") search breadth first", "SEARCH in a recursive query"),
     (") cycle _", "CYCLE in a recursive query"),

@@ -24,6 +24,7 @@ pub enum Privilege {
     Truncate,
     References,
     Trigger,
+    Execute,
     Usage,
     Create,
     Temporary,
@@ -32,7 +33,7 @@ pub enum Privilege {
 
 impl Privilege {
     /// In the order in which PostgreSQL shows them.
-    pub const ALL: [Privilege; 11] = [
+    pub const ALL: [Privilege; 12] = [
         Privilege::Insert,
         Privilege::Select,
         Privilege::Update,
@@ -40,6 +41,7 @@ impl Privilege {
         Privilege::Truncate,
         Privilege::References,
         Privilege::Trigger,
+        Privilege::Execute,
         Privilege::Usage,
         Privilege::Create,
         Privilege::Temporary,
@@ -55,6 +57,7 @@ impl Privilege {
             Privilege::Truncate => "TRUNCATE",
             Privilege::References => "REFERENCES",
             Privilege::Trigger => "TRIGGER",
+            Privilege::Execute => "EXECUTE",
             Privilege::Usage => "USAGE",
             Privilege::Create => "CREATE",
             Privilege::Temporary => "TEMPORARY",
@@ -79,6 +82,7 @@ impl Privilege {
             Privilege::Truncate => 'D',
             Privilege::References => 'x',
             Privilege::Trigger => 't',
+            Privilege::Execute => 'X',
             Privilege::Usage => 'U',
             Privilege::Create => 'C',
             Privilege::Temporary => 'T',
@@ -164,6 +168,8 @@ pub enum ObjectKind {
     Schema,
     Database,
     Stream,
+    /// A function or a procedure.
+    Routine,
 }
 
 impl ObjectKind {
@@ -185,6 +191,7 @@ impl ObjectKind {
             ObjectKind::Schema => &[P::Usage, P::Create],
             ObjectKind::Database => &[P::Create, P::Temporary, P::Connect],
             ObjectKind::Stream => &[P::Select],
+            ObjectKind::Routine => &[P::Execute],
         };
         let one = |all: Privileges, privilege: &Privilege| all.with(*privilege);
         list.iter().fold(Privileges::NONE, one)
@@ -194,6 +201,7 @@ impl ObjectKind {
     pub fn of_public(self) -> Privileges {
         match self {
             ObjectKind::Database => Privileges::of(Privilege::Temporary).with(Privilege::Connect),
+            ObjectKind::Routine => Privileges::of(Privilege::Execute),
             _ => Privileges::NONE,
         }
     }

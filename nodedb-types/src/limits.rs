@@ -134,6 +134,12 @@ pub const NOTICE_BYTES_MAX: usize = 1 << 20;
 
 /// Longest context of a failure, bytes. The lines of further outer routines are left out.
 pub const CONTEXT_BYTES_MAX: usize = 16 << 10;
+/// Query threads that wait for a routine. Like paused ones they do not count as running, because the routine may need
+/// a thread itself. A further call fails with 53000.
+pub const CALLING_QUERIES_MAX: usize = 2048;
+
+/// Parameters of one routine, as in PostgreSQL.
+pub const ROUTINE_PARAMETERS_MAX: usize = 100;
 /// Bytes of the settings of one session, names included. Every statement that is bound gets a copy.
 pub const SETTINGS_BYTES_MAX: usize = 1 << 20;
 /// Advisory locks that one session holds at a time; each is an entry of a table that all sessions share.

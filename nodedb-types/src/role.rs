@@ -93,6 +93,13 @@ pub struct DefaultGrant {
 }
 
 impl Role {
+    /// Whether its new objects of this kind lack the privileges that everybody gets by default.
+    pub fn withholds(&self, kind: ObjectKind) -> bool {
+        self.defaults
+            .iter()
+            .any(|grant| grant.kind == kind && grant.what.is_empty())
+    }
+
     /// [`RoleId::OWNER`] as a new database has it.
     pub fn owner() -> Role {
         Role {

@@ -102,6 +102,9 @@ states! {
     UndefinedObject = "42704", "no such type, index or stream";
     UndefinedColumn = "42703", "no such column";
     UndefinedFunction = "42883", "no such function or operator";
+    DuplicateFunction = "42723", "a routine with these argument types exists already";
+    InvalidFunctionDefinition = "42P13", "the definition of a routine contradicts itself";
+    TriggeredDataChangeViolation = "27000", "a routine that the statement called has changed the row";
     AmbiguousFunction = "42725", "several functions or operators fit equally well";
     UndefinedTable = "42P01", "no such collection";
     InvalidName = "42602", "text that is not a name";

@@ -89,6 +89,8 @@ pub type CommandNumber = u32;
 pub struct TransactionRef {
     pub txn: TxnId,
     pub command: CommandNumber,
+    /// The number under which the statement reads. It is lower than `command` if routines have run statements since.
+    pub first: CommandNumber,
     /// Numbers that savepoints and cursors refer to, ascending: what statements with them see is kept.
     pub points: Arc<[CommandNumber]>,
     /// The transaction reads at one snapshot. A row that was changed after it cannot be written

@@ -190,7 +190,8 @@ pub(crate) fn memberships(definition: &Json) -> Option<Vec<Membership>> {
     all.as_array()?.iter().map(one).collect()
 }
 
-const KINDS: [(ObjectKind, &str); 3] = [
+const KINDS: [(ObjectKind, &str); 4] = [
+    (ObjectKind::Routine, "routine"),
     (ObjectKind::Table, "table"),
     (ObjectKind::Sequence, "sequence"),
     (ObjectKind::Schema, "schema"),

@@ -9,6 +9,7 @@ use nodedb_types::access::Policy;
 use nodedb_types::{Collection, RelationName};
 
 use super::object::Kind;
+use super::routines::callers_of_routine;
 use super::{Snapshot, serial};
 
 /// A node of the graph. It is displayed as PostgreSQL's messages name it.
@@ -29,6 +30,7 @@ pub enum Part {
     /// The default of the column of that name.
     Default,
     Constraint,
+    Index,
     Policy,
     Stream,
 }
@@ -46,6 +48,15 @@ impl Address {
             }
             other => other.to_string(),
         }
+    }
+
+    /// Whether it is a part of a table that is stored as an expression.
+    pub fn is_expression(&self) -> bool {
+        use Part::{Column, Constraint, Default, Index, Policy};
+        matches!(
+            self,
+            Address::Part(_, Column | Constraint | Default | Index | Policy, _)
+        )
     }
 
     /// Whether it is one of `targets`, or a part of one.
@@ -70,6 +81,7 @@ impl fmt::Display for Address {
                     Part::Column => write!(f, "column {name} of table {table}"),
                     Part::Default => write!(f, "default value for column {name} of table {table}"),
                     Part::Constraint => write!(f, "constraint {name} on table {table}"),
+                    Part::Index => write!(f, "index {name}"),
                     Part::Policy => write!(f, "policy {name} on table {table}"),
                     Part::Stream => write!(f, "change stream {name}"),
                 }
@@ -101,6 +113,9 @@ pub fn edges_to(catalog: &Snapshot, required: &Address) -> Vec<Edge> {
         Address::Schema(name) => contents(catalog, name),
         Address::Sequence(name) => callers(catalog, name),
         Address::Object(kind, name) if kind.is_relation() => readers(catalog, name),
+        Address::Object(Kind::Routine, key) if let Some(routine) = catalog.routine(key) => {
+            callers_of_routine(catalog, routine)
+        }
         Address::Object(..) | Address::Part(..) => Vec::new(),
         Address::Table(name) => {
             let Some(table) = catalog.collection(name) else {

@@ -8,6 +8,7 @@
 //! | [`pending`] | the uncommitted schema changes of a transaction |
 //! | [`system`] | the system collections, and the rows of tables, indexes and streams |
 //! | [`object`] | the rows of `sys.objects`: views, and any other kind that is only a definition |
+//! | [`routines`] | looking up functions and procedures, and what calls them |
 //! | [`dependency`] | what depends on an object |
 //! | [`role`], [`namespace`], [`sequence`], `access`, `comment` | the rows of other objects, and their parts |
 //! | [`serial`], [`key_value`] | defaults that call sequences, and the options of key-value tables |
@@ -24,6 +25,7 @@ pub mod namespace;
 pub mod object;
 pub mod pending;
 pub mod role;
+pub mod routines;
 pub mod sequence;
 pub mod serial;
 pub mod snapshot;

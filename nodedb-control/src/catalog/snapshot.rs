@@ -7,6 +7,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use nodedb_query::catalog::{Catalog, Files, SequenceState, Setting, SystemTable, VirtualTable};
 use nodedb_query::denied;
+use nodedb_query::routine::Routine;
 use nodedb_sql::name;
 use nodedb_types::access::{Access, Authority, ObjectKind, Privilege};
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC, SearchPath};
@@ -499,6 +500,20 @@ impl Snapshot {
         self.by_kind.get(&kind)?.get(name)
     }
 
+    /// Those of one kind, in the order of their names, from this name on.
+    pub(super) fn objects_from(
+        &self,
+        kind: Kind,
+        name: &RelationName,
+    ) -> impl Iterator<Item = &Object> + use<'_> {
+        let of_kind = self.by_kind.get(&kind).map(|all| all.range(name..));
+        of_kind.into_iter().flatten().map(|(_, object)| object)
+    }
+
+    pub(super) fn path(&self) -> &SearchPath {
+        &self.path
+    }
+
     pub fn all_objects(&self) -> impl Iterator<Item = &Object> {
         self.by_kind.values().flat_map(BTreeMap::values)
     }
@@ -755,6 +770,14 @@ impl Catalog for SessionCatalog {
 
     fn views(&self) -> Vec<Arc<View>> {
         self.snapshot.all_views().cloned().collect()
+    }
+
+    fn routines_named(&self, name: &RelationName) -> Vec<Arc<Routine>> {
+        self.snapshot.routines_named(name).cloned().collect()
+    }
+
+    fn routines(&self) -> Vec<Arc<Routine>> {
+        self.snapshot.all_routines().cloned().collect()
     }
 
     fn streams(&self) -> Vec<Arc<Stream>> {

@@ -138,7 +138,7 @@ async fn lock(ddl: &DdlContext, address: &Address, stop: &mut Stop) -> Result<()
         Address::Table(name) => change::lock_to_drop(ddl, name, stop).await.map(drop),
         Address::Sequence(name) => sequence::lock_named(ddl, name).await.map(drop),
         Address::Object(kind, name) => object::lock(ddl, *kind, name, stop).await.map(drop),
-        Address::Part(table, Part::Column | Part::Constraint, _) => {
+        Address::Part(table, Part::Column | Part::Constraint | Part::Index, _) => {
             ddl.table(table, |_| Ok(()), stop).await.map(drop)
         }
         // Writers of the table are not blocked.
@@ -210,8 +210,12 @@ async fn delete_part(
         Part::Constraint => {
             let mut changed = Collection::clone(&found);
             changed.references.retain(|key| key.name != name);
+            changed.checks.retain(|check| check.name != name);
             ddl.replace(changed).await
         }
+        Part::Index => change::drop_index(ddl, &table.beside(name), true, stop)
+            .await
+            .map(drop),
         Part::Policy => {
             let mut changed = Collection::clone(&found);
             changed.policies.all.retain(|policy| policy.name != name);

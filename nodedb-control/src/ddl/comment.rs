@@ -10,7 +10,7 @@ use nodedb_types::{Collection, CollectionId, Failure, Index, RelationName, Resul
 use sqlparser::ast::ObjectName;
 
 use super::change::{DdlContext, Outcome};
-use super::object::view;
+use super::object::{routine, view};
 use super::stop::Stop;
 use super::{locks, namespace, sequence};
 use crate::catalog::pending::Change;
@@ -85,6 +85,11 @@ pub async fn comment(ddl: &DdlContext, comment: Comment, stop: &mut Stop) -> Res
             constraint(ddl, &name, &table, text, stop).await?;
         }
         Subject::View(name) => view(ddl, &relation(name)?, None, text, stop).await?,
+        Subject::Routine(signature) => {
+            let mut changed = Arc::unwrap_or_clone(routine::owned(ddl, signature, stop).await?);
+            set(&mut changed.comments, Described::Object, text);
+            routine::replace(ddl, changed).await?;
+        }
         Subject::Schema(name) => namespace::describe(ddl, &fold(name)?, text, stop).await?,
         Subject::Sequence(name) => {
             sequence::describe(ddl, &relation(name)?, text, stop).await?;
@@ -104,7 +109,7 @@ fn check_may(ddl: &DdlContext, catalog: &Snapshot, subject: &Subject) -> Result<
             of.0.pop();
             of
         }
-        Subject::Schema(_) => return Ok(()),
+        Subject::Schema(_) | Subject::Routine(_) => return Ok(()),
     };
     match name.0.is_empty() {
         true => Ok(()),

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use nodedb_query::denied;
+use nodedb_query::routine::{Routine, RoutineKind};
 use nodedb_types::access::{
     Access, Authority, Grant, ObjectKind, Part, Privilege, Privileges, merge,
 };
@@ -13,7 +14,7 @@ use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::Ident;
 
 use super::change::{DdlContext, Outcome};
-use super::object::view;
+use super::object::{routine, view};
 use super::stop::Stop;
 use super::{comment, namespace, owner, role, sequence};
 use crate::catalog::DATABASE;
@@ -26,6 +27,7 @@ pub(super) enum Object {
     Table(RelationName),
     View(RelationName),
     Sequence(RelationName),
+    Routine(Arc<Routine>),
     Schema(String),
     Database,
 }
@@ -35,6 +37,7 @@ impl Object {
         match self {
             Object::Table(_) | Object::View(_) => ObjectKind::Table,
             Object::Sequence(_) => ObjectKind::Sequence,
+            Object::Routine(_) => ObjectKind::Routine,
             Object::Schema(_) => ObjectKind::Schema,
             Object::Database => ObjectKind::Database,
         }
@@ -46,6 +49,7 @@ impl Object {
             Object::Table(name) => ("table", name),
             Object::View(name) => ("view", name),
             Object::Sequence(name) => ("sequence", name),
+            Object::Routine(routine) => (routine.kind.name(), &routine.name),
             Object::Schema(name) => ("schema", name),
             Object::Database => ("database", DATABASE),
         }
@@ -147,6 +151,7 @@ impl DdlContext {
             .collect();
         if !grants.is_empty() {
             let mut whole = access.whole(kind);
+            whole.retain(|grant| grant.to != RoleId::PUBLIC || !role.withholds(kind));
             whole.extend(grants);
             merge(&mut whole);
             access.whole = Some(whole);
@@ -250,6 +255,16 @@ pub(super) async fn change<T>(
         Object::Sequence(name) => {
             sequence::change(ddl, name, |sequence| change(&mut sequence.access), stop).await
         }
+        Object::Routine(named) => {
+            let Some(held) = routine::lock(ddl, &named.key(), stop).await? else {
+                let message = format!("function {} does not exist", named.signature());
+                return Err(Failure::new(SqlState::UndefinedFunction, message));
+            };
+            let mut changed = Routine::clone(&held);
+            let done = change(&mut changed.access)?;
+            routine::replace(ddl, changed).await?;
+            Ok(done)
+        }
         Object::Schema(name) => {
             namespace::redefine(ddl, name, |schema| change(&mut schema.access), stop).await
         }
@@ -264,6 +279,7 @@ pub(super) fn access_of(catalog: &crate::catalog::Snapshot, object: &Object) -> 
         Object::Table(name) => catalog.collection(name)?.access.clone(),
         Object::View(name) => catalog.view(name)?.access.clone(),
         Object::Sequence(name) => catalog.sequence(name)?.definition.access.clone(),
+        Object::Routine(routine) => catalog.routine(&routine.key())?.access.clone(),
         Object::Schema(name) => catalog.schema(name)?.access.clone(),
         Object::Database => catalog.database().access.clone(),
     })
@@ -309,6 +325,12 @@ fn all_in(ddl: &DdlContext, kind: ObjectKind, schemas: &[Ident]) -> Result<Vec<O
         catalog.check_uses(Some(&schema))?;
         let is_in = |name: &&RelationName| name.schema() == schema;
         match kind {
+            ObjectKind::Routine => {
+                let routines = catalog
+                    .all_routines()
+                    .filter(|routine| is_in(&&routine.name));
+                found.extend(routines.cloned().map(Object::Routine));
+            }
             ObjectKind::Sequence => {
                 let names = catalog.all_sequences().map(|s| &s.definition.name);
                 found.extend(names.filter(is_in).cloned().map(Object::Sequence));
@@ -351,7 +373,23 @@ async fn on_objects(
         Objects::Schemas(names) => names.iter().map(schema).collect::<Result<_>>()?,
         Objects::Databases(names) => names.iter().map(database).collect::<Result<_>>()?,
         Objects::AllIn(kind, schemas) => all_in(ddl, *kind, schemas)?,
-        Objects::Streams(_) | Objects::Nothing => Vec::new(),
+        Objects::Routines(signatures) => {
+            let routines = signatures
+                .iter()
+                .map(|signature| routine::find(ddl, signature));
+            routines
+                .map(|found| found.map(Object::Routine))
+                .collect::<Result<_>>()?
+        }
+        Objects::RoutinesIn(kind, schemas) => {
+            let is_other = |of: RoutineKind| kind.is_some_and(|kind| kind != of);
+            let mut all = all_in(ddl, ObjectKind::Routine, schemas)?;
+            all.retain(
+                |object| !matches!(object, Object::Routine(routine) if is_other(routine.kind)),
+            );
+            all
+        }
+        Objects::Streams(_) => Vec::new(),
     };
     let mut notices = Vec::new();
     for object in &objects {
@@ -764,7 +802,9 @@ fn change_default(
             }
         }
     }
-    if !grant.what.is_empty() {
+    // An empty entry takes away what everybody gets by default.
+    let is_withheld = schema.is_none() && to == RoleId::PUBLIC && !kind.of_public().is_empty();
+    if grant.what.is_empty() == is_withheld {
         all.push(grant);
     }
 }

@@ -5,6 +5,7 @@
 //! the old definition. They are table locks, under ids that no collection has.
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use nodedb_types::{CollectionId, NamespaceId, RelationName, Result, RoleId, SequenceId, SqlState};
 
@@ -17,6 +18,7 @@ use crate::transaction::locks::table;
 const DEFINITIONS: u32 = 1 << 30;
 const SEQUENCES: u32 = DEFINITIONS | 1 << 28;
 const SCHEMAS: u32 = DEFINITIONS | 2 << 28;
+const ROUTINE_NAMES: u32 = DEFINITIONS | 3 << 28;
 const ROLES: u32 = 2 << 30;
 const EXISTING_ROLES: u32 = ROLES | 1 << 28;
 const ID_MASK: u32 = (1 << 28) - 1;
@@ -32,6 +34,12 @@ pub(super) fn sequence(id: SequenceId) -> CollectionId {
 
 pub(super) fn schema(id: NamespaceId) -> CollectionId {
     CollectionId(SCHEMAS | id.0 & ID_MASK)
+}
+
+/// The right to create a routine of this name. Two names may share a lock.
+pub(super) fn routine_name(name: &RelationName) -> CollectionId {
+    let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(name);
+    CollectionId(ROUTINE_NAMES | hash as u32 & ID_MASK)
 }
 
 pub(super) fn role(id: RoleId) -> CollectionId {

@@ -10,6 +10,7 @@ use sqlparser::ast::Ident;
 
 use super::change::{DdlContext, Outcome};
 use super::grant::{Object, access_of, change, database, relation, schema, settle};
+use super::object::routine;
 use super::stop::Stop;
 use super::{cascade, comment, role};
 use crate::catalog::DATABASE;
@@ -24,26 +25,25 @@ fn may_own(ddl: &DdlContext, object: &Object, who: &Authority, to: RoleId) -> Re
         return Ok(());
     }
     let (catalog, create) = (ddl.catalog(), Privilege::Create);
-    match object {
+    let name = match object {
         Object::Schema(_) => {
             let may = catalog.database().access.allows(ObjectKind::Database, who);
-            match may.has(create) {
+            return match may.has(create) {
                 true => Ok(()),
                 false => Err(denied("database", DATABASE)),
-            }
-        }
-        Object::Database => Ok(()),
-        Object::Table(name) | Object::View(name) | Object::Sequence(name) => {
-            let schema = catalog.schema(name.schema());
-            let owner = catalog.authority(to);
-            let may = |schema: &Arc<nodedb_types::schema::Namespace>| {
-                schema.access.allows(ObjectKind::Schema, &owner).has(create)
             };
-            match schema.is_none_or(|schema| may(&schema)) {
-                true => Ok(()),
-                false => Err(denied("schema", name.schema())),
-            }
         }
+        Object::Database => return Ok(()),
+        Object::Table(name) | Object::View(name) | Object::Sequence(name) => name,
+        Object::Routine(routine) => &routine.name,
+    };
+    let (schema, owner) = (catalog.schema(name.schema()), catalog.authority(to));
+    let may = |schema: &Arc<nodedb_types::schema::Namespace>| {
+        schema.access.allows(ObjectKind::Schema, &owner).has(create)
+    };
+    match schema.is_none_or(|schema| may(&schema)) {
+        true => Ok(()),
+        false => Err(denied("schema", name.schema())),
     }
 }
 
@@ -69,6 +69,7 @@ pub(super) async fn give(
             }
             relation(ddl, name)?
         }
+        Owned::Routine(signature) => Object::Routine(routine::find(ddl, signature)?),
         Owned::Schema(name) => schema(name)?,
         Owned::Database(name) => database(name)?,
     };
@@ -114,6 +115,8 @@ fn all_objects(catalog: &crate::catalog::Snapshot) -> Vec<(Object, Access)> {
     all.extend(tables.map(|c| (Object::Table(c.name.clone()), c.access.clone())));
     let views = catalog.all_views();
     all.extend(views.map(|v| (Object::View(v.name.clone()), v.access.clone())));
+    let routines = catalog.all_routines();
+    all.extend(routines.map(|r| (Object::Routine(r.clone()), r.access.clone())));
     let sequences = catalog.all_sequences().map(|s| &s.definition);
     all.extend(sequences.map(|s| (Object::Sequence(s.name.clone()), s.access.clone())));
     let schemas = catalog
@@ -125,6 +128,7 @@ fn all_objects(catalog: &crate::catalog::Snapshot) -> Vec<(Object, Access)> {
     let is_temporary = |object: &Object| match object {
         Object::Table(name) | Object::View(name) | Object::Sequence(name) => name.is_temporary(),
         Object::Schema(name) => RelationName::new(name, "").is_temporary(),
+        Object::Routine(routine) => routine.name.is_temporary(),
         Object::Database => false,
     };
     all.retain(|(object, _)| !is_temporary(object));
@@ -236,6 +240,7 @@ pub(super) async fn drop_owned(
             Object::View(name) => Some(Address::Object(Kind::View, name)),
             Object::Sequence(name) => Some(Address::Sequence(name)),
             Object::Schema(name) => Some(Address::Schema(name)),
+            Object::Routine(routine) => Some(Address::Object(Kind::Routine, routine.key())),
             Object::Database => None,
         });
         addresses.collect()

@@ -85,7 +85,13 @@ pub async fn relational(
 ) -> Result<Rows> {
     let (statement, guard) = caller.snapshot();
     let (asks, mut waiting) = mpsc::channel(ASKS);
+    let routines = caller.routines.as_ref().filter(|_| plan.calls_routines());
+    if let (Some(routines), Some(command)) = (routines, &caller.command) {
+        routines.read_as(command.clone().at(guard.clone()));
+    }
+    let is_inline = routines.is_some() && explain.is_none() && plan.is_only_calls();
     let context = RunContext {
+        routines: routines.map(|routines| routines.port()),
         scans: std::sync::Arc::new(Port { asks }),
         account: statement.account.clone(),
         explain,
@@ -110,8 +116,8 @@ pub async fn relational(
         }
     }));
     let mut rows: BoxStream<'static, Result<RecordBatch>> = match &worker.node.executor {
-        Some(executor) => executor.run(plan, context)?.boxed(),
-        None => nodedb_query::run_inline(plan, context),
+        Some(executor) if !is_inline => executor.run(plan, context)?.boxed(),
+        _ => nodedb_query::run_inline(plan, context),
     };
     let first = rows.next().await.transpose()?;
     let first = futures::stream::iter(first.map(Ok));

@@ -123,6 +123,7 @@ impl Session {
     pub(super) fn take_role(&mut self) {
         let catalog = self.worker.node.catalog.load();
         let (id, name) = match self.settings.role() {
+            _ if let Some(definer) = &self.definer => definer.clone(),
             None => self.login.clone(),
             Some(name) if *name == *self.role && self.info.role != self.login.0 => {
                 (self.info.role, self.role.clone())
@@ -170,6 +171,10 @@ impl Session {
 
     /// Gives a setting a value. The role can only be one that the login's role belongs to.
     pub(super) fn set_setting(&mut self, name: &str, value: &str) -> Result<()> {
+        if name.eq_ignore_ascii_case("role") && self.definer.is_some() {
+            let message = "cannot set parameter \"role\" within security-definer function";
+            return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+        }
         if name.eq_ignore_ascii_case("role") && value != "none" {
             self.may_take(value)?;
         }

@@ -204,13 +204,7 @@ impl Session {
         limits: &'a Deadline,
         sequences: Option<&'a Arc<Calls>>,
     ) -> Planner<'a> {
-        Planner {
-            worker: &self.worker,
-            limits,
-            bound,
-            parameters,
-            sequences,
-        }
+        Planner::new(&self.worker, bound, parameters, limits, sequences)
     }
 
     /// What the session's statements are bound against.
@@ -270,7 +264,23 @@ pub(super) struct Planner<'a> {
     sequences: Option<&'a Arc<Calls>>,
 }
 
-impl Planner<'_> {
+impl<'a> Planner<'a> {
+    pub fn new(
+        worker: &'a Worker,
+        bound: &'a Arc<Bound>,
+        parameters: &'a Arc<[Value]>,
+        limits: &'a Deadline,
+        sequences: Option<&'a Arc<Calls>>,
+    ) -> Planner<'a> {
+        Planner {
+            worker,
+            limits,
+            bound,
+            parameters,
+            sequences,
+        }
+    }
+
     /// The plan of the statement.
     pub async fn plan(&self, environment: &Environment) -> Result<Plan> {
         self.plan_by(environment, Bound::instantiate).await

@@ -20,6 +20,7 @@
 //! | [`notification`] | `LISTEN`, `NOTIFY` and `pg_notify` |
 //! | `inner`, `plpgsql` | statements that routines run, and the interpreter of PL/pgSQL |
 //! | [`notices`] | messages that do not end a statement |
+//! | [`routine`] | functions and procedures, and the statements that call them |
 //! | [`retention`] | old rows of time series |
 //! | [`compute`] | parsing, binding and planning |
 //! | [`kept`] | memory that stays between statements |
@@ -44,6 +45,7 @@ mod notification;
 mod plpgsql;
 mod prepared;
 pub mod retention;
+mod routine;
 mod row_size;
 mod schema;
 mod set_config;
@@ -101,6 +103,8 @@ pub struct Session {
     pub(crate) info: Arc<SessionInfo>,
     /// Whose rights count: that of the login, or the one that `SET ROLE` has named.
     role: Arc<str>,
+    /// Overrides that role while a `SECURITY DEFINER` routine runs.
+    definer: routine::Definer,
     /// The role that has logged in.
     login: (RoleId, Arc<str>),
     place: Registered,
@@ -160,6 +164,7 @@ impl Session {
             settings_version: 0,
             info: Arc::new(info),
             role: role.name.clone(),
+            definer: None,
             login: (role.id, role.name.clone()),
             place,
             timeout_ns: None,
@@ -278,7 +283,9 @@ impl Session {
         let has_own_schema = self.transaction().is_some_and(|o| !o.schema.is_empty());
         if let Kind::Bound(bound) = &prepared.kind
             && !has_own_schema
-            && (!bound.schema_versions().is_empty() || prepared.variables.is_some())
+            && (!bound.schema_versions().is_empty()
+                || prepared.variables.is_some()
+                || bound.calls_routines())
             && !bound.is_of_session()
         {
             self.worker.plans.put(text, self.role.clone(), prepared);
@@ -331,8 +338,8 @@ impl Session {
             Statement::Sql(statement) => {
                 let bound = bound(statement)?;
                 let columns = (!bound.columns().is_empty()
-                    || bound.command() == plan::Command::Select)
-                    .then(|| bound.columns().into());
+                    || bound.command() == plan::Command::Select && bound.procedure().is_none())
+                .then(|| bound.columns().into());
                 prepared(
                     Kind::Bound(bound.clone()),
                     bound.parameters().to_vec(),
@@ -465,8 +472,8 @@ impl Session {
         for attempt in 0.. {
             prepared = self.current(prepared).await?;
             let sequences = match &prepared.kind {
-                Kind::Bound(bound) => self.sequence_calls(bound, false),
-                Kind::Explain { .. } | Kind::Utility => None,
+                Kind::Bound(bound) if !bound.calls_routines() => self.sequence_calls(bound, false),
+                _ => None,
             };
             let run = match &prepared.kind {
                 Kind::Utility
@@ -480,6 +487,10 @@ impl Session {
                 }
                 Kind::Explain { bound, analyze } => {
                     Box::pin(self.explain(bound, *analyze, parameters, &limits)).await
+                }
+                Kind::Bound(bound) if bound.calls_routines() => {
+                    let columns = prepared.columns.clone();
+                    Box::pin(self.run_calling(bound, columns, parameters, &limits)).await
                 }
                 Kind::Bound(bound) => {
                     let columns = prepared.columns.clone();
@@ -757,6 +768,7 @@ impl Session {
             isolation: self.settings.isolation(),
             shared: None,
             sequences: None,
+            routines: None,
             locks: self.locks.clone(),
             depth: 0,
         }

@@ -65,7 +65,7 @@ const fn setting(
 const TABLE: &[Definition] = &[
     setting("application_name", "", true, Some(any), "Name of the client program."),
     setting("bytea_output", "hex", false, Some(|v| only(v, &["hex"], &["escape"])), "Output format of bytea."),
-    setting("check_function_bodies", "on", false, Some(on_or_off), "For functions, of which there are none."),
+    setting("check_function_bodies", "on", false, Some(on_or_off), "Whether CREATE FUNCTION checks the body."),
     setting("client_encoding", "UTF8", true, Some(encoding), "Encoding of text on the wire."),
     setting("client_min_messages", "notice", false, Some(message_level), "Least severe message that is sent."),
     setting("DateStyle", "ISO, MDY", true, Some(date_style), "Format of dates."),

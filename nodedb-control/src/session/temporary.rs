@@ -72,7 +72,7 @@ impl Session {
         Ok(statement)
     }
 
-    fn begin_temporary(&mut self) {
+    pub(super) fn begin_temporary(&mut self) {
         if self.info.path.temporary.is_none() {
             self.look_up_in(Some(temporary_schema(self.place.id.0)));
         }

@@ -305,6 +305,12 @@ impl Session {
         local.retain(|(known, _)| !known.eq_ignore_ascii_case(name));
     }
 
+    /// Whether the transaction has changed a setting until its end only.
+    pub(super) fn is_local(&self, name: &str) -> bool {
+        let mut local = self.block.local.iter();
+        local.any(|(known, _)| known.eq_ignore_ascii_case(name))
+    }
+
     /// Remembers a setting that `SET LOCAL` is about to change; false outside of a transaction.
     pub(super) fn set_local(&mut self, name: &str) -> Result<bool> {
         if !self.is_in_transaction() {

@@ -170,6 +170,9 @@ impl Session {
             Statement::Schema(statement) => {
                 Box::pin(self.run_schema_change(statement, tag, &limits)).await
             }
+            Statement::Routine(statement) => {
+                Box::pin(self.change_routine(statement, tag, &limits)).await
+            }
             Statement::ExplainAlter(altered) => {
                 Box::pin(self.explain_alter(altered, &limits)).await
             }
@@ -361,7 +364,12 @@ impl Session {
     }
 
     /// `value`: `None` for the default.
-    fn set(&mut self, name: &str, value: Option<&str>, is_local: bool) -> Result<Execution> {
+    pub(super) fn set(
+        &mut self,
+        name: &str,
+        value: Option<&str>,
+        is_local: bool,
+    ) -> Result<Execution> {
         if !is_local {
             self.set_for_good(name);
         } else if !self.set_local(name)? {

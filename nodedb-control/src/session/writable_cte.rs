@@ -16,10 +16,20 @@ use crate::transaction::sequence_calls::Calls;
 use crate::write::word;
 use crate::write::writable_cte::{self, Parts};
 
-struct Planned<'a> {
+pub(super) struct Planned<'a> {
     planner: Planner<'a>,
     environment: Environment,
     before: usize,
+}
+
+impl<'a> Planned<'a> {
+    pub fn new(planner: Planner<'a>, environment: Environment, before: usize) -> Planned<'a> {
+        Planned {
+            planner,
+            environment,
+            before,
+        }
+    }
 }
 
 impl Parts for Planned<'_> {
@@ -42,11 +52,26 @@ impl Parts for Planned<'_> {
     }
 
     fn again(&self) {
-        self.planner.give_back();
+        // A routine may have used the values.
+        if !self.planner.bound.calls_routines() {
+            self.planner.give_back();
+        }
     }
 }
 
 impl Session {
+    /// Fails for a statement of several parts that cannot run now.
+    pub(super) fn check_parts(&self, bound: &Bound, writes: &[Command]) -> Result<()> {
+        let mut commands = std::iter::once(bound.command()).chain(writes.iter().copied());
+        let write = commands.find(|command| *command != Command::Select);
+        self.check_writable(write.map_or("SELECT FOR UPDATE", word))?;
+        if bound.takes_locks() {
+            let what = "an advisory lock in a statement whose WITH clause writes or whose subquery locks rows";
+            return Err(Failure::unsupported(what));
+        }
+        Ok(())
+    }
+
     /// `writes`: the commands of the parts that run first.
     pub(super) async fn run_writable_cte(
         &self,
@@ -57,13 +82,7 @@ impl Session {
         limits: &Deadline,
         sequences: Option<Arc<Calls>>,
     ) -> Result<Execution> {
-        let mut commands = std::iter::once(bound.command()).chain(writes.iter().copied());
-        let write = commands.find(|command| *command != Command::Select);
-        self.check_writable(write.map_or("SELECT FOR UPDATE", word))?;
-        if bound.takes_locks() {
-            let what = "an advisory lock in a statement whose WITH clause writes or whose subquery locks rows";
-            return Err(Failure::unsupported(what));
-        }
+        self.check_parts(bound, writes)?;
         let mut environment = self.environment();
         environment.sequences = sequences.clone().map(|calls| calls as _);
         let mut caller = self.caller(bound.schema_versions().clone(), limits);

@@ -12,6 +12,7 @@ use nodedb_types::{CollectionId, Failure, Result, SchemaVersion};
 
 use super::locks::advisory::SessionLocks;
 use super::read_set::Reads;
+use super::routine_calls::RoutineCalls;
 use super::sequence_calls::Calls;
 use super::{Command, LockTimeouts};
 use crate::node::Worker;
@@ -47,6 +48,8 @@ pub struct StatementContext {
     pub shared: Option<Rc<dyn Any>>,
     /// Set for a statement that calls sequences.
     pub(crate) sequences: Option<Arc<Calls>>,
+    /// Set if the session serves calls of routines while the statement runs.
+    pub routines: Option<RoutineCalls>,
     /// The session's advisory locks.
     pub locks: Arc<SessionLocks>,
     /// The number of statements that this one is nested in.
@@ -58,6 +61,12 @@ impl StatementContext {
     pub(crate) fn require_command(&self) -> Result<&Command> {
         let command = self.command.as_ref();
         command.ok_or_else(|| Failure::internal("a nested statement has no transaction"))
+    }
+
+    /// Fails with 0A000 for a statement whose session does not serve calls.
+    pub(crate) fn require_routines(&self) -> Result<&RoutineCalls> {
+        let routines = self.routines.as_ref();
+        routines.ok_or_else(|| Failure::unsupported("calling a routine in this statement"))
     }
 
     /// The read set of its transaction, if that is serializable.
@@ -102,7 +111,10 @@ impl StatementContext {
 
     /// A statement that writes within its transaction, and looks at what that has read.
     pub(crate) fn within_statement(&self) -> Arc<Statement> {
-        let within = self.command.as_ref().map(|command| command.within.clone());
+        let within = self.command.as_ref().map(|command| match &self.routines {
+            Some(routines) if routines.have_passed(command) => command.renumbered(),
+            _ => command.within.clone(),
+        });
         let snapshot = match &self.command {
             Some(command) if command.within.keeps_snapshot => command.open.snapshot().snapshot(),
             _ => self.worker.node.clock.now(),

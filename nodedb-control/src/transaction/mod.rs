@@ -12,6 +12,7 @@ pub mod deferred;
 pub mod locks;
 pub mod notifications;
 pub mod read_set;
+pub mod routine_calls;
 pub mod sequence_calls;
 pub mod two_phase;
 
@@ -252,6 +253,7 @@ impl Transaction {
         let within = TransactionRef {
             txn: self.id,
             command,
+            first: command,
             points: points.into_iter().collect(),
             keeps_snapshot: self.isolation() != Isolation::ReadCommitted,
             lock_timeout_ns: patience.lock_timeout_ns,
@@ -633,6 +635,19 @@ impl Command {
             true => changed_meanwhile(),
             false => failure.without_retry(),
         }
+    }
+
+    /// The same, reading at this snapshot.
+    pub(crate) fn at(mut self, snapshot: SnapshotGuard) -> Command {
+        self.snapshot = Some(snapshot);
+        self
+    }
+
+    /// What it writes under after routines have run statements, because the cores need ascending numbers.
+    fn renumbered(&self) -> Arc<TransactionRef> {
+        let mut within = Arc::unwrap_or_clone(self.again().within);
+        within.first = self.within.command;
+        Arc::new(within)
     }
 
     /// The statement that runs in its place, at a new snapshot.

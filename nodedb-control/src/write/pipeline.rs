@@ -17,7 +17,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use nodedb_query::plan::{self, WritePlan};
+use nodedb_query::plan::{self, Returning, WritePlan};
 use nodedb_types::{Collection, Result};
 
 use super::tracked::{self, Written};
@@ -27,7 +27,14 @@ use crate::transaction::{Command, StatementContext};
 
 /// Whether a write has work for the stages after the first.
 pub(super) fn is_needed(plan: &WritePlan) -> bool {
-    plan.is_tracked() || plan.collection.is_audited
+    plan.is_tracked() || plan.collection.is_audited || calling_returning(plan).is_some()
+}
+
+/// The `RETURNING` clause of a write, if it calls routines.
+fn calling_returning(plan: &WritePlan) -> Option<&Arc<Returning>> {
+    plan.returning
+        .as_ref()
+        .filter(|returning| returning.calls.is_some())
 }
 
 /// Runs a statement that has a single write through all stages, once.
@@ -80,13 +87,26 @@ impl Pipeline {
     ) -> Result<Done> {
         let (collection, watched) = (plan.collection.clone(), plan.watched.clone());
         let kind = plan.command;
-        let (done, changes) = match form {
+        let returning = calling_returning(&plan).cloned();
+        let (mut done, changes) = match form {
             Form::InPlace => (
                 staged::write_in_place(caller, command, plan).await?,
                 Vec::new(),
             ),
             Form::Tracked => tracked::write(caller, command, plan).await?,
         };
+        if let Some(calls) = returning
+            .as_ref()
+            .and_then(|returning| returning.calls.as_ref())
+        {
+            let routines = caller.require_routines()?.port();
+            for rows in &mut done.returning {
+                *rows = calls.call(rows, &*routines).await?;
+                if let Some(memory) = &mut done.memory {
+                    memory.add(rows.get_array_memory_size())?;
+                }
+            }
+        }
         self.queue.push_back(Written {
             collection,
             command: kind,

@@ -89,6 +89,9 @@ pub(crate) async fn try_again(
     }
     *command = command.again();
     caller.command = Some(command.clone());
+    if let Some(routines) = &caller.routines {
+        routines.read_as(command.clone());
+    }
     Ok(())
 }
 

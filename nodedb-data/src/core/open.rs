@@ -115,7 +115,7 @@ struct LockableRow {
     newest: Option<NewestVersion>,
     /// The transaction holds it already.
     is_own: bool,
-    /// This very statement has written it.
+    /// This very statement has written it, or a routine that it called.
     is_again: bool,
 }
 
@@ -570,7 +570,10 @@ impl Writer<'_> {
         LockableRow {
             newest,
             is_own: row.is_some_and(|row| row.is_changed()),
-            is_again: row.is_some_and(|row| row.is_written_by(self.within.command)),
+            is_again: row.is_some_and(|row| match self.within.first < self.within.command {
+                true => row.is_written_since(self.within.first),
+                false => row.is_written_by(self.within.command),
+            }),
         }
     }
 
@@ -793,6 +796,11 @@ impl Writer<'_> {
             (Expected::Absent, Some(_)) => {
                 return Err(self.noted(table.collection().duplicate_key(&key), &free));
             }
+            (Expected::Version { .. }, _)
+                if free.is_again && self.within.first < self.within.command =>
+            {
+                return Err(changed_by_routine(row.row.is_none()));
+            }
             // Parts of one statement see the row as it was before all of them.
             (Expected::Version { .. }, _) if free.is_again => return Err(changed_twice()),
             // The transaction may have given the key of a row that it still sees to another.
@@ -826,6 +834,16 @@ fn changed_twice() -> Failure {
     )
     .with_hint(
         "A row can be changed by only one part of a statement with a data-modifying WITH clause.",
+    )
+}
+
+fn changed_by_routine(is_delete: bool) -> Failure {
+    let verb = if is_delete { "deleted" } else { "updated" };
+    let message = format!(
+        "tuple to be {verb} was already modified by an operation triggered by the current command"
+    );
+    Failure::new(SqlState::TriggeredDataChangeViolation, message).with_hint(
+        "Consider using an AFTER trigger instead of a BEFORE trigger to propagate changes to other rows.",
     )
 }
 

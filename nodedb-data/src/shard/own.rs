@@ -68,6 +68,11 @@ impl OwnRow {
         self.versions.last().is_some_and(|(at, _)| *at == command)
     }
 
+    /// Whether a statement from this number on has written it.
+    pub fn is_written_since(&self, command: CommandNumber) -> bool {
+        self.versions.last().is_some_and(|(at, _)| *at >= command)
+    }
+
     /// What its intent says.
     pub fn intent_row(&self) -> IntentRow {
         IntentRow {

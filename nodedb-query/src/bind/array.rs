@@ -89,6 +89,21 @@ impl Binder<'_> {
         self.call(MADE, items, span)
     }
 
+    /// The arguments of a variadic parameter as its array.
+    pub(super) fn packed(&mut self, items: Vec<Expr>, element: Element) -> Result<Expr> {
+        let [function] = overloads(MADE) else {
+            return Err(Failure::internal("arrays have one constructor"));
+        };
+        let items = items
+            .into_iter()
+            .map(|item| self.coerce_exactly(item, element.into()));
+        Ok(Expr::Call {
+            function,
+            arguments: items.collect::<Result<_>>()?,
+            returns: DataType::Array(element),
+        })
+    }
+
     /// `ARRAY[…]::type[]`: the cast is one of each element.
     pub(super) fn array_of(&mut self, items: &[ast::Expr], element: Element) -> Result<Expr> {
         let returns = DataType::Array(element);

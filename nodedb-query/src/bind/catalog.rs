@@ -34,8 +34,17 @@ impl Binder<'_> {
             "pg_get_constraintdef" => tables::constraint_definitions(catalog),
             "pg_get_viewdef" => tables::view_definitions(catalog),
             "pg_table_is_visible" => return self.is_visible(arguments),
+            "pg_function_is_visible" => {
+                let names = self.routine_names().into_iter();
+                let entry = |name: tables::RoutineName| {
+                    (
+                        tables::routine_oid(&name.routine),
+                        Value::Bool(name.is_visible),
+                    )
+                };
+                names.map(entry).collect()
+            }
             "pg_type_is_visible"
-            | "pg_function_is_visible"
             | "pg_opclass_is_visible"
             | "pg_operator_is_visible"
             | "pg_collation_is_visible" => {
@@ -56,10 +65,6 @@ impl Binder<'_> {
             | "pg_get_statisticsobjdef_columns"
             | "pg_get_partkeydef"
             | "pg_get_partition_constraintdef"
-            | "pg_get_function_result"
-            | "pg_get_function_arguments"
-            | "pg_get_function_identity_arguments"
-            | "pg_get_functiondef"
             | "pg_tablespace_location" => {
                 return self.constant_for(arguments, Value::Null, TEXT);
             }
@@ -82,16 +87,21 @@ impl Binder<'_> {
             | "has_any_column_privilege"
             | "has_column_privilege"
             | "has_sequence_privilege"
+            | "has_function_privilege"
             | "has_schema_privilege"
             | "has_database_privilege" => return self.privilege_call(name, arguments).map(Some),
-            "to_regclass" | "to_regtype" | "to_regnamespace" | "to_regrole" => {
+            "to_regclass" | "to_regtype" | "to_regnamespace" | "to_regrole" | "to_regproc"
+            | "to_regprocedure" => {
                 let (Some(registry), [e]) = (Registry::named(&name[3..]), arguments) else {
                     return Ok(None);
                 };
                 let bound = self.expr(e)?;
                 return self.registered(bound, registry, false).map(Some);
             }
-            _ => return Ok(None),
+            _ => match tables::routine_texts(name, catalog) {
+                Some(entries) => entries,
+                None => return Ok(None),
+            },
         };
         let Some(first) = arguments.first() else {
             return Ok(None);
@@ -108,7 +118,11 @@ impl Binder<'_> {
         {
             return self.index_column(operand, column).map(Some);
         }
-        Ok(Some(case_of(operand, entries, TEXT, null(TEXT))))
+        let data_type = match name {
+            "pg_function_is_visible" => DataType::Bool,
+            _ => TEXT,
+        };
+        Ok(Some(case_of(operand, entries, data_type, null(data_type))))
     }
 
     /// `obj_description(object [, catalog])` and `col_description(table, column)`.

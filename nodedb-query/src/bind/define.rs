@@ -297,7 +297,7 @@ pub fn is_default_volatile(
     context: &BindContext<'_>,
 ) -> Result<bool> {
     let default = Binder::new(context, &[]).default_of(collection, target)?;
-    Ok(default.any(|e| matches!(e, Expr::Volatile { .. })))
+    Ok(default.is_volatile() || default.calls_routine())
 }
 
 /// Refuses a literal that another session or another day would read differently.
@@ -388,7 +388,7 @@ impl Binder<'_> {
         written: &ast::Expr,
     ) -> Result<Expr> {
         self.scopes.push(own_scope(collection, relation));
-        let bound = self.defining(relation, |binder| binder.expr(written));
+        let bound = self.of_row(false, |b| b.defining(relation, |b| b.expr(written)));
         self.scopes.pop();
         bound
     }
@@ -427,7 +427,9 @@ impl Binder<'_> {
         let own = collection.shown().map(|(at, _)| all[at].clone());
         let mut own = named(collection.name.to_string(), own.collect(), None)?;
         own.document = collection.document().map(|at| all[at].id);
-        let generated = self.generated_of(collection, &own)?.into_iter();
+        let generated = self
+            .of_row(true, |b| b.generated_of(collection, &own))?
+            .into_iter();
         let computed = generated.filter(|(at, _)| is_computed(at));
         Ok(computed.map(|(at, e)| (all[at].id, e)).collect())
     }
@@ -443,7 +445,9 @@ impl Binder<'_> {
             let written = parse::expression(&check.condition)?;
             self.scopes.push(own_scope(collection, relation));
             let bound = self.defining(relation, |binder| {
-                binder.clause_condition(&written, "CHECK", "check constraints")
+                binder.of_row(false, |b| {
+                    b.clause_condition(&written, "CHECK", "check constraints")
+                })
             });
             self.scopes.pop();
             let bound = bound?;

@@ -30,6 +30,7 @@ mod registry;
 mod relation;
 mod resolution;
 mod resolve;
+mod routine;
 mod row;
 mod select;
 mod sequence;
@@ -71,6 +72,7 @@ use crate::expr::types::plain;
 use crate::expr::{Expr, Unknown};
 use crate::plan::{Command, Environment, Plan};
 use crate::rel::{ColumnId, Extra, Rel, SubqueryKind};
+use crate::routine::ProcedureCall;
 use crate::rules;
 
 use aggregate::Grouping;
@@ -87,6 +89,10 @@ pub use policy::rows_seen;
 pub use resolution::{Resolution, policy_resolutions, view_resolutions};
 pub(crate) use resolution::{is_policy_shadowed, is_view_shadowed};
 pub use resolve::{Rename, renamed_condition, renamed_expression, renamed_view};
+pub use routine::body::{check_body, result_of};
+pub use routine::callers::Caller;
+pub use routine::define::{declared_type, routine_of};
+pub use routine::is_built_in;
 pub use special::{data_type, digits as numeric_digits};
 pub use trial::Trial;
 pub use type_name::{check_column_type, resolve_type};
@@ -118,6 +124,8 @@ pub struct Bound {
     calls_sequences: bool,
     takes_locks: bool,
     notifies: bool,
+    calls_routines: bool,
+    procedure: Option<ProcedureCall>,
     /// Expressions and columns that it was bound to.
     parts: usize,
     _permitted: Permitted,
@@ -166,7 +174,13 @@ pub fn bind_with(
 
 fn bind_statement(statement: &ast::Statement, mut binder: Binder<'_>) -> Result<Bound> {
     binder.effects.is_statement = true;
+    let mut procedure = None;
     let (command, template, columns) = match statement {
+        ast::Statement::Call(call) => {
+            let (template, columns, call) = binder.procedure_call(call)?;
+            procedure = Some(call);
+            (Command::Select, template, columns)
+        }
         ast::Statement::Query(query) if nodedb_sql::query::writes(query) => {
             binder.behind_with(query)?
         }
@@ -198,6 +212,8 @@ fn bind_statement(statement: &ast::Statement, mut binder: Binder<'_>) -> Result<
         calls_sequences: binder.calls_sequences,
         takes_locks: binder.takes_locks,
         notifies: binder.effects.notifies,
+        calls_routines: binder.calls_routines || procedure.is_some(),
+        procedure,
         parts: binder.expressions + binder.next_column as usize,
         _permitted: permitted,
         _types: binder.rows.pins,
@@ -238,7 +254,9 @@ impl Bound {
         };
         let is_one_row = matches!(&**input, Rel::Values { columns, rows } if columns.is_empty() && rows.len() == 1);
         match (&expressions[..], &query.columns[..]) {
-            ([(_, e)], [_]) if is_one_row && !self.calls_sequences => SimpleExpression::of(e),
+            ([(_, e)], [_]) if is_one_row && !self.calls_sequences && !self.calls_routines => {
+                SimpleExpression::of(e)
+            }
             _ => None,
         }
     }
@@ -285,7 +303,17 @@ impl Bound {
 
     /// Whether it may write, lock or notify although it is written as a plain query.
     pub fn has_effects(&self) -> bool {
-        self.notifies || matches!(self.template, Template::Parts(..))
+        self.notifies || self.calls_routines || matches!(self.template, Template::Parts(..))
+    }
+
+    /// Whether its session must serve calls of routines while it runs.
+    pub fn calls_routines(&self) -> bool {
+        self.calls_routines
+    }
+
+    /// For a `CALL`, the procedure. [`Bound::columns`] are its output parameters, and the plan gives its arguments.
+    pub fn procedure(&self) -> Option<&ProcedureCall> {
+        self.procedure.as_ref()
     }
 
     /// A plan for one execution. `parameters`: values of [`Bound::parameters`] types.
@@ -481,6 +509,9 @@ pub(crate) struct Binder<'a> {
     calls_sequences: bool,
     /// Some expression calls a function of advisory locks.
     takes_locks: bool,
+    /// The statement needs its session to run routines.
+    calls_routines: bool,
+    routines: routine::RoutineState,
     /// Of the INSERT that is bound.
     overriding: Option<nodedb_sql::extension::Overriding>,
     /// Whose query is bound.
@@ -543,6 +574,8 @@ impl<'a> Binder<'a> {
             reads_catalog: false,
             calls_sequences: false,
             takes_locks: false,
+            calls_routines: false,
+            routines: routine::RoutineState::default(),
             overriding: None,
             view: None,
             policy_reads: None,

@@ -300,6 +300,7 @@ pub fn rows_seen(
         let what = "a change stream of a table with a subquery in its row policies";
         return Err(Failure::unsupported(what));
     }
+    allowed.refuse_calls("in a row policy of a change stream's table")?;
     let read = allowed.columns();
     let columns = read.iter().filter_map(|(id, _)| scan.position(*id));
     Ok(Some(Arc::new(PolicyTest {
@@ -357,7 +358,7 @@ impl fmt::Debug for PolicyTest {
 /// The rows of a scan for which a condition holds. What the statement says comes to no others, also where the
 /// condition needs more than the row.
 fn under(mut scan: Rel, allowed: Expr) -> Rel {
-    let mut is_plain = !allowed.has_subquery();
+    let mut is_plain = !allowed.has_subquery() && !allowed.calls_routine();
     if let Rel::Scan(scan) = &mut scan {
         // What an index says of a row is not in the row.
         is_plain &= allowed

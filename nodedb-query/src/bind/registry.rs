@@ -62,7 +62,7 @@ impl Binder<'_> {
     /// A cast to an object identifier type or to another type of the catalog.
     pub(super) fn registered_cast(&mut self, e: &ast::Expr, name: &str) -> Result<Expr> {
         let bound = self.expr(e)?;
-        if let Some(registry) = Registry::named(name) {
+        if let Some(registry) = Registry::named(name).filter(|r| self.may_name(*r, &bound)) {
             return self.registered(bound, registry, true);
         }
         match (name, self.shown_as(&bound)) {
@@ -73,9 +73,25 @@ impl Binder<'_> {
                 self.call(name, vec![number], Span::empty())
             }
             ("char", _) => self.call(name, vec![bound], Span::empty()),
-            // Functions and plain names show as they are.
+            // Built-in functions and plain names show as they are.
             _ => self.convert(bound, TEXT, true),
         }
+    }
+
+    /// Built-in functions have no OIDs, so `regproc` leaves a text as it is unless it names a user's routine.
+    fn may_name(&self, registry: Registry, e: &Expr) -> bool {
+        match e {
+            _ if registry != Registry::Routine => true,
+            Expr::Unknown(Unknown::Text(name, _)) => {
+                let found = |[names, oids]: [Array; 2]| oid_of(registry, name, true, &names, &oids);
+                self.accepted_names(registry).and_then(found).is_ok()
+            }
+            _ => type_of(e).is_some_and(is_integer),
+        }
+    }
+
+    pub(super) fn routine_names(&self) -> Vec<tables::RoutineName> {
+        tables::RoutineName::all(&self.context.catalog, self.context.session)
     }
 
     /// A name or a number as a value of an object identifier type. An unknown name is NULL unless `must_exist`.
@@ -139,6 +155,13 @@ impl Binder<'_> {
             Registry::Schema => quoted(tables::namespace_names(catalog)),
             Registry::Role => quoted(tables::role_names(catalog)),
             Registry::Type => tables::type_names(),
+            Registry::Routine | Registry::Signature => {
+                let has_types = registry == Registry::Signature;
+                let names = self.routine_names().into_iter();
+                names
+                    .map(|name| (tables::routine_oid(&name.routine), name.shown(has_types)))
+                    .collect()
+            }
             Registry::Relation => {
                 let names = self.visible_names().into_iter();
                 let shown = names.map(|(oid, name, is_visible)| match is_visible {
@@ -152,6 +175,19 @@ impl Binder<'_> {
 
     /// Every spelling by which an object is found, and the OIDs in the same order.
     fn accepted_names(&self, registry: Registry) -> Result<[Array; 2]> {
+        if let Registry::Routine | Registry::Signature = registry {
+            let spellings = |name: tables::RoutineName| {
+                let oid = tables::routine_oid(&name.routine);
+                let all = name.accepted(registry == Registry::Signature).into_iter();
+                all.map(move |spelling| (oid, spelling))
+            };
+            return lists(
+                self.routine_names()
+                    .into_iter()
+                    .flat_map(spellings)
+                    .collect(),
+            );
+        }
         let mut all = self.shown_names(registry);
         if registry == Registry::Relation {
             for (oid, name) in tables::relation_names(&self.context.catalog) {

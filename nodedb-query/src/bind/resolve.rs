@@ -62,6 +62,8 @@ pub(super) struct Resolver {
     pub edits: Edits,
     /// Names of columns are qualified where at least so many scopes are open. `None`: nowhere.
     qualifies_from: Option<usize>,
+    /// Names in `public` get their schema too, for a text that is bound with the search path of its reader.
+    pub qualifies_public: bool,
     rename: Option<Rename>,
     /// The renamed column keeps its old name by a list of aliases.
     keeps_name: bool,
@@ -75,6 +77,13 @@ impl Resolver {
     pub(super) fn qualifying(from: Option<usize>) -> Box<Resolver> {
         Box::new(Resolver {
             qualifies_from: from,
+            ..Resolver::default()
+        })
+    }
+
+    pub(super) fn with_every_schema() -> Box<Resolver> {
+        Box::new(Resolver {
+            qualifies_public: true,
             ..Resolver::default()
         })
     }
@@ -247,7 +256,8 @@ impl Binder<'_> {
         let own = new.map_or(&**name, |rename| &*rename.to);
         // A new name could be that of a WITH query, or of a table of the system.
         let is_taken = own.starts_with("pg_") || self.ctes.iter().any(|cte| cte.name == own);
-        let needs_schema = parts.len() == 1 && (name.schema() != PUBLIC || is_taken);
+        let is_needed = name.schema() != PUBLIC || is_taken || resolver.qualifies_public;
+        let needs_schema = parts.len() == 1 && is_needed;
         let schema = needs_schema.then(|| ident(name.schema()));
         resolver
             .edits

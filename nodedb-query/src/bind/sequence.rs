@@ -53,7 +53,7 @@ pub(super) fn called_last(mut query: Query) -> Query {
         return query;
     };
     let is_last = |(id, e): &(ColumnId, Expr)| {
-        e.sequence_calls() > 0 && !used.contains(id) && !e.has_subquery()
+        (e.sequence_calls() > 0 || e.calls_routine()) && !used.contains(id) && !e.has_subquery()
     };
     if !expressions.iter().any(is_last) {
         return query;

@@ -21,7 +21,8 @@ pub(super) fn expanded(rel: Rel, mut calls: Vec<(ColumnId, SetCall)>) -> Rel {
         return rel;
     }
     let is_fixed = |e: &Expr| {
-        !e.has_subquery() && !e.is_volatile() && !e.any(|e| matches!(e, Expr::Column { .. }))
+        let varies = |e: &Expr| matches!(e, Expr::Column { .. } | Expr::Routine { .. });
+        !e.has_subquery() && !e.is_volatile() && !e.any(varies)
     };
     if let [(column, call)] = &mut calls[..]
         && matches!(call.kind, SetCallKind::Series)
@@ -158,6 +159,9 @@ impl Binder<'_> {
         with_ordinality: bool,
         alias: Option<&ast::TableAlias>,
     ) -> Result<(Rel, NamedRelation)> {
+        if let Some(bound) = self.routine_relation(name, arguments, with_ordinality, alias)? {
+            return Ok(bound);
+        }
         let (_, function, span) = schema_and_name(name)?;
         // The one that psql asks has no rows to count.
         if with_ordinality && function != "pg_partition_ancestors" {
@@ -354,7 +358,7 @@ impl Binder<'_> {
     }
 
     /// An argument of a relation, which refers to others as a query inside would.
-    fn beside(&mut self, e: &ast::Expr) -> Result<Expr> {
+    pub(super) fn beside(&mut self, e: &ast::Expr) -> Result<Expr> {
         let grouping = self.grouping.take();
         let windows = self.windows.take();
         self.scopes.push(Scope::default());
@@ -438,7 +442,7 @@ fn relation_of(column: ColumnId, call: SetCall) -> Rel {
             data_type: call.returns,
             arguments: call.arguments,
         },
-        SetCallKind::Function(_) => Rel::Expand {
+        _ => Rel::Expand {
             input: Box::new(no_columns()),
             calls: vec![(column, call)],
         },

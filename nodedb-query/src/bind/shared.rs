@@ -79,7 +79,14 @@ impl Binder<'_> {
 
     /// What stands for an operand at each of its uses, and the value for [`with_shared`].
     pub(super) fn share(&self, e: Expr) -> (Expr, Option<Expr>) {
-        let is_costly = || e.any(|part| matches!(part, Expr::Volatile { .. } | Expr::Subquery(_)));
+        let is_costly = || {
+            e.any(|part| {
+                matches!(
+                    part,
+                    Expr::Volatile { .. } | Expr::Routine { .. } | Expr::Subquery(_)
+                )
+            })
+        };
         // A field of a document is compared by rules of its own, which look at its form.
         match (nodes(&e) > COPIED_NODES_MAX || is_costly()) && !self.is_field(&e) {
             true => (Expr::Shared(e.data_type()), Some(e)),

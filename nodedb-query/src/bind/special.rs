@@ -326,6 +326,9 @@ impl Binder<'_> {
     pub(super) fn function(&mut self, function: &ast::Function) -> Result<Expr> {
         let span = function.name.span();
         let (schema, name, _) = schema_and_name(&function.name)?;
+        if let Some(call) = self.routine_call(function)? {
+            return Ok(call);
+        }
         if let Some(bucket) = self.named_bucket(&name, function)? {
             return Ok(bucket);
         }

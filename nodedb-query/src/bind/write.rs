@@ -199,7 +199,8 @@ impl Binder<'_> {
         for row in rows {
             full.push(self.full_row(collection, targets, row)?);
         }
-        if full.iter().flatten().any(Expr::has_subquery) {
+        let needs_plan = |e: &Expr| e.has_subquery() || e.calls_routine();
+        if full.iter().flatten().any(needs_plan) {
             let columns: Vec<(ColumnId, DataType)> = collection
                 .columns
                 .iter()
@@ -465,6 +466,12 @@ impl Binder<'_> {
                 (*id, column)
             })
             .collect();
+        if rows.len() > 1 && !rows.iter().flatten().any(Expr::has_subquery) {
+            return Query {
+                rel: Rel::Values { columns, rows },
+                columns: shown,
+            };
+        }
         // A subquery inside VALUES becomes a projection of one row each.
         let mut all: Option<Rel> = None;
         for row in rows {

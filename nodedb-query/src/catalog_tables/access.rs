@@ -148,6 +148,7 @@ fn defaults_of(role: &Role, kind: ObjectKind, schema: Option<NamespaceId>) -> Ve
         None => Access::of(role.id).whole(kind),
         Some(_) => Vec::new(),
     };
+    grants.retain(|grant| grant.to != RoleId::PUBLIC || !role.withholds(kind));
     let is_own = |grant: &&DefaultGrant| (grant.kind, grant.schema) == (kind, schema);
     let own = role.defaults.iter().filter(is_own);
     grants.extend(own.map(|grant| Grant {
@@ -167,6 +168,7 @@ fn defaults(snapshot: &Snapshot) -> Vec<Row> {
         (ObjectKind::Table, "r"),
         (ObjectKind::Sequence, "S"),
         (ObjectKind::Schema, "n"),
+        (ObjectKind::Routine, "f"),
     ];
     let mut rows: Vec<Row> = Vec::new();
     for role in snapshot.catalog.roles() {

@@ -24,6 +24,7 @@ pub(crate) struct Description {
 
 const RELATION: (i64, &str) = (1259, "pg_class");
 const NAMESPACE: (i64, &str) = (2615, "pg_namespace");
+const ROUTINE: (i64, &str) = (1255, "pg_proc");
 const CONSTRAINT: (i64, &str) = (2606, "pg_constraint");
 
 /// Every comment.
@@ -82,6 +83,11 @@ pub(crate) fn descriptions(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
         let definition = &sequence.definition;
         add(&definition.comments, &|_| {
             Some((sequence_oid(definition), RELATION, 0))
+        });
+    }
+    for routine in catalog.routines() {
+        add(&routine.comments, &|_| {
+            Some((super::routine_oid(&routine), ROUTINE, 0))
         });
     }
     all

@@ -15,6 +15,7 @@ mod lookup;
 mod pg_class;
 mod pg_other;
 mod privilege;
+mod routine;
 mod schema;
 mod sequence;
 
@@ -34,6 +35,7 @@ pub(crate) use lookup::{
 };
 pub use lookup::{index_definition, names_in, no_relation, qualified, relation_name};
 pub(crate) use privilege::{AccessLookup, Relation};
+pub(crate) use routine::{RoutineName, routine_oid, routine_texts};
 pub(crate) use sequence::{sequence_of_oid, sequence_table};
 
 /// What a table's rows are made from.
@@ -93,6 +95,7 @@ static TABLES: &[&[Table]] = &[
     schema::TABLES,
     granted::TABLES,
     sequence::TABLES,
+    routine::TABLES,
     definitions::TABLES,
 ];
 

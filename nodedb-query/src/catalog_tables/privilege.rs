@@ -16,9 +16,11 @@ use super::lookup::{
     no_relation, relation_name,
 };
 use super::sequence::sequence_oid;
-use super::{Snapshot, table};
+use super::{RoutineName, Snapshot, routine_oid, table};
 use crate::bind::denied;
-use crate::catalog::{Catalog, SessionInfo};
+use crate::catalog::{Catalog, Registry, SessionInfo};
+use crate::function::registry::{canonical, missing};
+use crate::routine::Routine;
 
 /// A relation with what says who may use it.
 #[derive(Clone)]
@@ -223,6 +225,21 @@ impl AccessLookup {
         match is_system {
             true => Ok(Some(Relation::system(&name))),
             false => Err(no_relation(text)),
+        }
+    }
+
+    /// A routine by its OID; `None` where there is none. Or by its signature; 42883 where there is none.
+    pub(crate) fn routine(&self, named: &Value) -> Result<Option<Arc<Routine>>> {
+        let Snapshot { catalog, session } = &self.snapshot;
+        let Value::Text(text) = named else {
+            let mut all = catalog.routines().into_iter();
+            return Ok(all.find(|routine| *named == Value::Int8(routine_oid(routine))));
+        };
+        let wanted = canonical(Registry::Signature, text)?;
+        let mut names = RoutineName::all(catalog, session).into_iter();
+        match names.find(|name| name.accepted(true).contains(&wanted)) {
+            Some(name) => Ok(Some(name.routine)),
+            None => Err(missing(Registry::Signature, text)),
         }
     }
 

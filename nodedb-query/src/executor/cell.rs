@@ -135,6 +135,10 @@ pub(super) fn compute(input: Input, computed: Computed) -> Input {
         Some(cells) => schema_of_cells(cells),
         None => input.schema(),
     };
+    let cells = computed.cells.iter().flatten().map(|cell| &cell.expr);
+    if cells.chain(&computed.condition).any(Expr::calls_routine) {
+        return super::call::compute(input, computed, schema);
+    }
     let given = schema.clone();
     operator("Compute", vec![input], schema, move |inputs, context| {
         let (computed, schema) = (computed.clone(), given.clone());

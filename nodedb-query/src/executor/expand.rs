@@ -12,12 +12,15 @@ use nodedb_types::arrow_map::{arrow_type, value_at};
 use nodedb_types::budget;
 use nodedb_types::{DataType, Value};
 
+use super::call::Port;
+use super::cell::single_rows;
 use super::error::wrap;
 use super::operator::{Input, operator};
 use super::series::Series;
 use crate::expr::builder::array_of;
 use crate::expr::{Expr, eval};
 use crate::rel::SetCallKind;
+use crate::routine::Routines;
 
 /// Most values that one call may give for one row, which are in memory at once.
 const VALUES_MAX: usize = 1 << 20;
@@ -35,6 +38,7 @@ pub(super) struct Call {
 impl Call {
     fn values(&self, row: &[Value]) -> nodedb_types::Result<Vec<Value>> {
         match self.kind {
+            SetCallKind::Routine(_) | SetCallKind::Ordinality => Ok(Vec::new()),
             SetCallKind::Series => Series::new(self.returns, row)?.values(VALUES_MAX),
             SetCallKind::Function(function)
                 if function.is_strict && row.iter().any(Value::is_null) =>
@@ -61,12 +65,30 @@ pub(super) fn expand(input: Input, calls: Vec<Call>) -> Input {
     }
     let schema: SchemaRef = Arc::new(Schema::new(fields));
     let (given, calls) = (schema.clone(), Arc::new(calls));
+    let has_routines = calls
+        .iter()
+        .any(|call| matches!(call.kind, SetCallKind::Routine(_)));
+    let input = if has_routines {
+        single_rows(input)
+    } else {
+        input
+    };
     operator("Expand", vec![input], schema, move |inputs, context| {
         let (calls, schema) = (calls.clone(), given.clone());
+        let port = has_routines.then(|| Port::of(&context)).transpose()?;
         let rows = inputs[0].execute(0, context)?;
-        let parts = rows.map(move |batch| {
-            let rows = Expansion::new(batch?, calls.clone(), schema.clone())?;
-            Ok::<_, DataFusionError>(stream::iter(rows))
+        let parts = rows.and_then(move |batch| {
+            let (rows, port) = (
+                Expansion::new(batch, calls.clone(), schema.clone()),
+                port.clone(),
+            );
+            async move {
+                let mut rows = rows?;
+                if let Some(port) = port {
+                    rows.call_routines(&port).await.map_err(wrap)?;
+                }
+                Ok::<_, DataFusionError>(stream::iter(rows))
+            }
         });
         Ok(parts.try_flatten().boxed())
     })
@@ -81,6 +103,8 @@ struct Expansion {
     calls: Arc<Vec<Call>>,
     /// Of each call.
     arguments: Vec<Vec<ArrayRef>>,
+    /// For each call that is a routine's, what it has returned. The batch is one row then.
+    returned: Vec<Option<Vec<Value>>>,
     schema: SchemaRef,
     next: usize,
 }
@@ -94,11 +118,30 @@ impl Expansion {
         let arguments = budget::scope(|| arguments.collect()).map_err(wrap)?;
         Ok(Expansion {
             batch,
+            returned: vec![None; calls.len()],
             calls,
             arguments,
             schema,
             next: 0,
         })
+    }
+
+    /// The arguments of one call in one row.
+    fn arguments_of(&self, call: usize, at: usize) -> nodedb_types::Result<Vec<Value>> {
+        let values = self.arguments[call].iter().zip(&self.calls[call].arguments);
+        values
+            .map(|(array, e)| value_at(array, at, &e.data_type()))
+            .collect()
+    }
+
+    async fn call_routines(&mut self, port: &Port) -> nodedb_types::Result<()> {
+        for at in 0..self.calls.len() {
+            if let SetCallKind::Routine(callee) = &self.calls[at].kind {
+                let values = port.call(callee, vec![self.arguments_of(at, 0)?]);
+                self.returned[at] = Some(values.await?);
+            }
+        }
+        Ok(())
     }
 
     /// What each copy of an input row takes.
@@ -115,15 +158,18 @@ impl Expansion {
             let at = self.next;
             self.next += 1;
             let mut lists = Vec::with_capacity(self.calls.len());
-            for (call, arguments) in self.calls.iter().zip(&self.arguments) {
-                let values = arguments.iter().zip(&call.arguments);
-                let row = values
-                    .map(|(array, e)| value_at(array, at, &e.data_type()))
-                    .collect::<nodedb_types::Result<Vec<Value>>>()?;
+            for (number, call) in self.calls.iter().enumerate() {
+                let row = self.arguments_of(number, at)?;
                 eval::pay_for_call(&row);
-                lists.push(call.values(&row)?);
+                let returned = self.returned[number].take();
+                lists.push(returned.map_or_else(|| call.values(&row), Ok)?);
             }
             let longest = lists.iter().map(Vec::len).max().unwrap_or(0);
+            for (call, list) in self.calls.iter().zip(&mut lists) {
+                if matches!(call.kind, SetCallKind::Ordinality) {
+                    list.extend((1..=longest as i64).map(Value::Int8));
+                }
+            }
             if longest > 1 {
                 copied_bytes += longest * self.row_bytes(at);
             }

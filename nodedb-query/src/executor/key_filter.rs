@@ -153,7 +153,7 @@ fn equated(left: &Rel, right: &Rel, on: &Expr) -> Vec<(ColumnId, ColumnId)> {
 
 /// The filters that hold for one input of a relation, given those that hold for the relation.
 pub(super) fn below(rel: &Rel, input: &Rel, filters: &[KeyFilter]) -> Vec<KeyFilter> {
-    let is_volatile = |e: &&Expr| e.any(|e| matches!(e, Expr::Volatile { .. }));
+    let is_volatile = |e: &&Expr| e.is_volatile();
     if filters.is_empty() || rel.expressions().iter().any(is_volatile) {
         return Vec::new();
     }

@@ -10,6 +10,7 @@
 
 mod aggregate;
 mod at_time;
+mod call;
 mod cell;
 mod centroid;
 mod collect;
@@ -59,6 +60,7 @@ use nodedb_types::Result;
 use crate::bind::Query;
 use crate::catalog::ResultColumn;
 use crate::plan::Environment;
+use crate::routine::Routines;
 
 pub use outline::Outline;
 pub use temporary::{TemporaryFiles, TemporaryFilesConfig};
@@ -95,6 +97,17 @@ impl RelationalPlan {
         RelationalPlan { query, environment }
     }
 
+    pub fn calls_routines(&self) -> bool {
+        self.query.rel.calls_routine()
+    }
+
+    /// Whether it is one row of calls with little work around them. Such a plan needs no thread of its own.
+    pub fn is_only_calls(&self) -> bool {
+        let expressions = session::one_row(self).unwrap_or_default();
+        let mut all = expressions.iter().map(|(_, e)| e);
+        all.clone().any(crate::expr::Expr::calls_routine) && all.all(crate::expr::call::is_light)
+    }
+
     pub fn columns(&self) -> Vec<ResultColumn> {
         self.query.columns.iter().map(|(_, c)| c.clone()).collect()
     }
@@ -105,6 +118,8 @@ impl RelationalPlan {
 pub struct RunContext {
     pub scans: Arc<dyn Scans>,
     pub account: Arc<MemoryAccount>,
+    /// Set if the statement's session serves calls of routines.
+    pub routines: Option<Arc<dyn Routines>>,
     /// What is to be reported; see [`Reports`].
     pub explain: Option<Reports>,
 }

@@ -115,6 +115,8 @@ pub(super) struct Physical {
     working: Vec<(String, Arc<Working>)>,
     /// A limit above may stop reading the operator that is being built before its end.
     is_limited: bool,
+    /// The query calls routines in several places, and the order of the calls matters.
+    is_ordered: bool,
 }
 
 impl Physical {
@@ -131,6 +133,7 @@ impl Physical {
             parts: graph.parts.iter().map(|_| None).collect(),
             working: Vec::new(),
             is_limited: false,
+            is_ordered: is_ordered(&graph.root),
             graph,
             context,
             environment,
@@ -166,9 +169,10 @@ impl Physical {
     }
 
     /// The input of expressions. Under a limit, calls with effects get one row at a time, so that they
-    /// do not run for rows that the limit never reads.
+    /// do not run for rows that the limit never reads. So do routines whose order matters.
     fn input_of<'e>(&self, mut input: Built, list: impl IntoIterator<Item = &'e Expr>) -> Built {
-        if self.is_limited && list.into_iter().any(Expr::has_effects) {
+        let is_observed = |e: &Expr| e.has_effects() || e.calls_routine();
+        if (self.is_limited || self.is_ordered) && list.into_iter().any(is_observed) {
             input.rows = single_rows(input.rows);
         }
         input
@@ -548,6 +552,15 @@ impl Physical {
     }
 }
 
+fn is_ordered(root: &Rel) -> bool {
+    let (mut all, mut pending) = (Vec::new(), vec![root]);
+    while let Some(rel) = pending.pop() {
+        all.extend(rel.expressions().into_iter().filter(|e| e.calls_routine()));
+        pending.extend(rel.inputs());
+    }
+    crate::expr::call::is_ordered(all)
+}
+
 fn no_rows() -> Rel {
     Rel::Values {
         columns: Vec::new(),
@@ -644,7 +657,7 @@ fn expanded(input: Built, calls: &[(ColumnId, SetCall)]) -> Result<Built> {
     for (id, call) in calls {
         columns.push((*id, call.returns));
         over.push(expand::Call {
-            kind: call.kind,
+            kind: call.kind.clone(),
             arguments: input.all_over(&call.arguments)?,
             returns: call.returns,
         });

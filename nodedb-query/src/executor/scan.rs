@@ -41,7 +41,7 @@ fn is_for_cores(scan: &Scan, e: &Expr) -> bool {
     let is_outside = |e: &Expr| {
         matches!(
             e,
-            Expr::Volatile { .. } | Expr::Access { .. } | Expr::Subquery(_)
+            Expr::Volatile { .. } | Expr::Access { .. } | Expr::Routine { .. } | Expr::Subquery(_)
         )
     };
     !e.any(is_outside) && e.columns().iter().all(|(id, _)| known(id)) && scan.is_plain(e)

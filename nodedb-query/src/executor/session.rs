@@ -16,6 +16,7 @@ use nodedb_bridge::plan::{SetExpr, SetQuery};
 use nodedb_types::budget;
 use nodedb_types::{Failure, Result};
 
+use super::call::Port;
 use super::error::unwrap;
 use super::memory::AccountPool;
 use super::physical::Physical;
@@ -24,7 +25,7 @@ use super::scan;
 use super::temporary::TemporaryFiles;
 use super::{Outline, RelationalPlan, Reports, RunContext};
 use crate::expr::builder::{batch_of, result_schema, rows_only};
-use crate::expr::{ColumnId, Expr, eval};
+use crate::expr::{ColumnId, Expr, call, eval};
 use crate::plan::Cost;
 use crate::planner::{self, Sizes};
 use crate::rel::Rel;
@@ -68,7 +69,15 @@ async fn start(
     let columns = plan.columns();
     let (query, environment) = (&mut plan.query, &plan.environment);
     probe::evaluate_subqueries(query, environment, &context, files.as_ref()).await?;
-    let task = task(&context.account, files.as_ref()).map_err(unwrap)?;
+    let mut task = task(&context.account, files.as_ref()).map_err(unwrap)?;
+    if let Some(routines) = context.routines.clone() {
+        let config = task
+            .session_config()
+            .clone()
+            .with_extension(Arc::new(Port(routines)));
+        let with_port = TaskContext::default().with_session_config(config);
+        task = Arc::new(with_port.with_runtime(task.runtime_env()));
+    }
     let shown = plan.query.columns.iter();
     let shown = shown.map(|(id, column)| (*id, column.data_type)).collect();
     let sizes = sizes(&mut plan.query.rel, &context).await?;
@@ -120,7 +129,7 @@ pub(super) fn short_constant(
     plan: &RelationalPlan,
     context: &RunContext,
 ) -> Option<Result<RecordBatch>> {
-    let expressions = constant(plan, context)?;
+    let expressions = constant(plan, context).filter(|_| !plan.calls_routines())?;
     let row = || constant_row(plan, expressions);
     match Cost::of(expressions.iter().map(|(_, e)| e)) {
         Cost::Small => Some(budget::scope(row)),
@@ -136,6 +145,11 @@ fn constant<'p>(plan: &'p RelationalPlan, context: &RunContext) -> Option<&'p [(
     if reports.is_some_and(|reports| reports.wanted_outline().is_some()) {
         return None;
     }
+    one_row(plan)
+}
+
+/// The expressions of a query that is a select list without subqueries.
+pub(super) fn one_row(plan: &RelationalPlan) -> Option<&[(ColumnId, Expr)]> {
     let Rel::Project { input, expressions } = &plan.query.rel else {
         return None;
     };
@@ -158,6 +172,23 @@ fn constant_row(plan: &RelationalPlan, expressions: &[(ColumnId, Expr)]) -> Resu
     batch_of(result_schema(&plan.columns()), arrays, 1)
 }
 
+/// The same for expressions that call routines.
+async fn called_row(plan: RelationalPlan, port: Port) -> Result<RecordBatch> {
+    let (ids, expressions): (Vec<_>, Vec<_>) =
+        one_row(&plan).unwrap_or_default().iter().cloned().unzip();
+    let values = call::evaluate_all(&expressions, &rows_only(1)?, &port).await?;
+    let shown = plan.query.columns.iter().map(|(id, _)| {
+        let at = ids.iter().position(|known| known == id);
+        at.map(|at| values[at].clone())
+            .ok_or_else(|| Failure::internal(format!("{id:?} is not computed")))
+    });
+    batch_of(
+        result_schema(&plan.columns()),
+        shown.collect::<Result<_>>()?,
+        1,
+    )
+}
+
 /// The query's rows, computed on the polling thread.
 pub(super) fn run(
     plan: RelationalPlan,
@@ -165,6 +196,9 @@ pub(super) fn run(
     files: Option<TemporaryFiles>,
 ) -> BoxStream<'static, Result<RecordBatch>> {
     if let Some(expressions) = constant(&plan, &context) {
+        if let Some(routines) = context.routines.clone().filter(|_| plan.calls_routines()) {
+            return stream::once(called_row(plan, Port(routines))).boxed();
+        }
         let row = budget::scope(|| constant_row(&plan, expressions));
         return stream::once(async move { row }).boxed();
     }

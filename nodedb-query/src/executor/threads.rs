@@ -8,6 +8,7 @@
 //! Computations that are too long for a session's worker run on separate threads with a still lower
 //! priority ([`Executor::compute`]).
 
+use std::cell::OnceCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crossbeam_channel::{Receiver, Select, Sender};
 use futures::channel::{mpsc as bounded, oneshot};
 use futures::{SinkExt, Stream, StreamExt};
 use nodedb_bridge::schedule;
-use nodedb_types::limits::{PAUSED_QUERIES_MAX, STACK_BYTES};
+use nodedb_types::limits::{CALLING_QUERIES_MAX, PAUSED_QUERIES_MAX, STACK_BYTES};
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::sync::mpsc;
 
@@ -70,7 +71,7 @@ struct Job {
 ///
 /// No query is left without a thread: [`Executor::run`] lowers `spare` before it reads `threads`, and an exiting
 /// thread lowers `threads` before it reads `spare`, so at least one of them sees the other's change.
-/// The same holds for `paused`.
+/// The same holds for `paused` and `calling`.
 struct Pool {
     queries_max: usize,
     files: Option<TemporaryFiles>,
@@ -80,6 +81,38 @@ struct Pool {
     threads: AtomicUsize,
     /// Threads that wait for the readers of their queries.
     paused: AtomicUsize,
+    /// Threads that wait for a routine.
+    calling: AtomicUsize,
+}
+
+thread_local! {
+    /// Set on the threads that run queries.
+    static POOL: OnceCell<Arc<Pool>> = const { OnceCell::new() };
+}
+
+/// Takes its query out of the limit of running queries until it is dropped.
+pub(super) struct Calling(Arc<Pool>);
+
+impl Drop for Calling {
+    fn drop(&mut self) {
+        self.0.calling.fetch_sub(1, SeqCst);
+    }
+}
+
+/// The query of this thread, if it has one, begins to wait for a routine. The routine's own queries may need a thread,
+/// and would wait forever if those that wait for them held all threads. Fails with 53000 beyond [`CALLING_QUERIES_MAX`].
+pub(super) fn calling() -> Result<Option<Calling>> {
+    let Some(pool) = POOL.with(|pool| pool.get().cloned()) else {
+        return Ok(None);
+    };
+    let others = pool.calling.fetch_add(1, SeqCst);
+    let calling = Calling(pool);
+    if others >= CALLING_QUERIES_MAX {
+        let message = "too many queries are waiting for routines";
+        return Err(Failure::new(SqlState::InsufficientResources, message));
+    }
+    calling.0.grow(|| ())?;
+    Ok(Some(calling))
 }
 
 impl Pool {
@@ -87,7 +120,7 @@ impl Pool {
     fn reserve_thread(&self) -> bool {
         let has_room = |threads: usize| {
             let paused = self.paused.load(SeqCst).min(PAUSED_QUERIES_MAX);
-            threads.saturating_sub(paused) < self.queries_max
+            threads.saturating_sub(paused + self.calling.load(SeqCst)) < self.queries_max
         };
         let one_more = |threads| has_room(threads).then_some(threads + 1);
         self.spare.load(SeqCst) < 0 && self.threads.fetch_update(SeqCst, SeqCst, one_more).is_ok()
@@ -108,6 +141,7 @@ impl Pool {
             .build();
         let started = runtime.and_then(|runtime| {
             start("query".to_owned(), priority, move || {
+                POOL.with(|own| drop(own.set(pool.clone())));
                 while let Some(job) = pool.next() {
                     // A panic was reported where it happened; the reader sees that the end is missing.
                     let _ = catch_unwind(AssertUnwindSafe(|| {
@@ -229,6 +263,7 @@ impl Executor {
                 spare: AtomicIsize::new(0),
                 threads: AtomicUsize::new(0),
                 paused: AtomicUsize::new(0),
+                calling: AtomicUsize::new(0),
             }),
             computations,
         })

@@ -94,7 +94,9 @@ impl Names {
             }
             Rel::Expand { calls, .. } => {
                 for (id, call) in calls {
-                    let name = match call.kind {
+                    let name = match &call.kind {
+                        SetCallKind::Routine(callee) => &*callee.routine.name,
+                        SetCallKind::Ordinality => "ordinality",
                         SetCallKind::Series => "generate_series",
                         SetCallKind::Function(function) => function.name,
                     };

@@ -23,6 +23,7 @@ use super::list::ConstantSet;
 use super::{CompareOp, Expr, cast};
 use crate::function::compare::with_one_nan;
 use crate::function::{Kernel, check_length, decimal};
+use crate::routine::not_callable;
 
 /// Rows of an operation over whole arrays that count as one unit of work.
 const ROWS_PER_UNIT: usize = 16;
@@ -185,6 +186,7 @@ pub(crate) fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
             let values = per_row(arguments, batch, |row| kernel(row, lookup))?;
             Evaluated::per_row(array_of(returns, &values)?)
         }
+        Expr::Routine { callee, .. } => return Err(not_callable(callee, "here")),
         Expr::Compare(op, l, r) => compare(*op, l, r, batch)?,
         Expr::Same(l, r) => same(l, r, batch)?,
         Expr::And(terms) => junction(terms, batch, Junction::And)?,

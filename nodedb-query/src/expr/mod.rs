@@ -6,6 +6,7 @@
 //! an expression has one meaning everywhere.
 
 pub(crate) mod builder;
+pub(crate) mod call;
 pub(crate) mod cast;
 pub(crate) mod checks;
 pub(crate) mod compiled;
@@ -29,6 +30,7 @@ use crate::catalog::{Sequences, Sessions};
 use crate::catalog_tables::AccessLookup;
 use crate::function::Function;
 use crate::rel::Subquery;
+use crate::routine::Callee;
 use list::ConstantSet;
 
 /// Names one column of one relation in a statement. In a compiled expression: a position in the
@@ -139,6 +141,11 @@ pub(crate) enum Expr {
         returns: DataType,
         lookup: Arc<AccessLookup>,
     },
+    /// A call of a routine, which the session runs. Only [`call`] evaluates it.
+    Routine {
+        callee: Arc<Callee>,
+        arguments: Vec<Expr>,
+    },
     Compare(CompareOp, Box<Expr>, Box<Expr>),
     /// `IS NOT DISTINCT FROM`.
     Same(Box<Expr>, Box<Expr>),
@@ -181,6 +188,7 @@ macro_rules! operands {
             Expr::Shared(_) => {}
             Expr::Call { arguments, .. }
             | Expr::Volatile { arguments, .. }
+            | Expr::Routine { arguments, .. }
             | Expr::Access { arguments, .. } => list = Some(arguments),
             Expr::Compare(_, l, r) | Expr::Same(l, r) | Expr::InArray(l, r) | Expr::With(l, r) => {
                 (first, last) = (Some($($by)+ **l), Some($($by)+ **r));
@@ -219,6 +227,7 @@ impl Expr {
             | Expr::Coalesce(_, data_type)
             | Expr::Shared(data_type)
             | Expr::Cast { to: data_type, .. } => data_type.unrounded(),
+            Expr::Routine { callee, .. } => callee.returns,
             Expr::Unknown(_) => DataType::Text(None),
             Expr::Compare(..)
             | Expr::Same(..)
@@ -431,6 +440,7 @@ impl Expr {
                     | Expr::Parameter(..)
                     | Expr::Unknown(_)
                     | Expr::Volatile { .. }
+                    | Expr::Routine { .. }
                     | Expr::Subquery(_)
                     | Expr::Shared(_)
             )
@@ -506,6 +516,11 @@ impl Expr {
                 ..
             } => {
                 write!(f, "{}(", function.name)?;
+                list(f, arguments, ", ")?;
+                f.write_str(")")
+            }
+            Expr::Routine { callee, arguments } => {
+                write!(f, "{}(", callee.routine.name.wanted())?;
                 list(f, arguments, ", ")?;
                 f.write_str(")")
             }

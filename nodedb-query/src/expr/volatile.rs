@@ -6,18 +6,53 @@
 use nodedb_types::{Failure, Result};
 
 use super::Expr;
-use crate::function::Function;
-use crate::rel::Rel;
+use crate::rel::{Rel, SetCallKind};
+use crate::routine::{Callee, not_callable};
+
+/// Which calls are looked for.
+#[derive(Clone, Copy, PartialEq)]
+enum Sought {
+    Volatile,
+    Effects,
+    Routines,
+    Notifications,
+}
+
+impl Sought {
+    /// A volatile routine may have any effect.
+    fn includes(self, callee: &Callee) -> bool {
+        match self {
+            Sought::Volatile | Sought::Effects => callee.routine.is_volatile(),
+            Sought::Routines => true,
+            Sought::Notifications => false,
+        }
+    }
+}
 
 impl Expr {
     /// Whether it calls a volatile function, also in a subquery.
     pub(crate) fn is_volatile(&self) -> bool {
-        self.calls(|_| true)
+        self.calls(Sought::Volatile)
     }
 
     /// Whether it calls a function with an effect, also in a subquery.
     pub(crate) fn has_effects(&self) -> bool {
-        self.calls(Function::has_effects)
+        self.calls(Sought::Effects)
+    }
+
+    /// Whether it calls a routine that was not inlined, also in a subquery.
+    pub(crate) fn calls_routine(&self) -> bool {
+        self.calls(Sought::Routines)
+    }
+
+    /// Fails with 0A000 if it calls a routine. `place`: where it stands, such as "in a policy".
+    pub(crate) fn refuse_calls(&self, place: &str) -> Result<()> {
+        match self {
+            Expr::Routine { callee, .. } => Err(not_callable(callee, place)),
+            other => other
+                .children()
+                .try_for_each(|child| child.refuse_calls(place)),
+        }
     }
 
     /// Refuses a `CASE` or `COALESCE` with a subquery that has effects in a branch. Subqueries are
@@ -32,28 +67,41 @@ impl Expr {
         Ok(self)
     }
 
-    fn calls(&self, test: fn(&Function) -> bool) -> bool {
-        match self {
-            Expr::Volatile { function, .. } if test(function) => true,
-            Expr::Subquery(subquery) if subquery.rel.calls(test) => true,
-            other => other.children().any(|child| child.calls(test)),
-        }
+    fn calls(&self, sought: Sought) -> bool {
+        let is_sought = match self {
+            Expr::Volatile { function, .. } => match sought {
+                Sought::Volatile => true,
+                Sought::Effects => function.has_effects(),
+                Sought::Notifications => function.notifies(),
+                Sought::Routines => false,
+            },
+            Expr::Routine { callee, .. } => sought.includes(callee),
+            Expr::Subquery(subquery) => subquery.rel.calls(sought),
+            _ => false,
+        };
+        is_sought || self.children().any(|child| child.calls(sought))
     }
 }
 
 impl Rel {
     /// Whether two evaluations of it may differ within a statement.
     pub(crate) fn is_volatile(&self) -> bool {
-        self.calls(|_| true)
+        self.calls(Sought::Volatile)
+    }
+
+    pub(crate) fn calls_routine(&self) -> bool {
+        self.calls(Sought::Routines)
     }
 
     /// Whether it calls `pg_notify`.
     pub(crate) fn notifies(&self) -> bool {
-        self.calls(Function::notifies)
+        self.calls(Sought::Notifications)
     }
 
-    fn calls(&self, test: fn(&Function) -> bool) -> bool {
-        self.expressions().iter().any(|e| e.calls(test))
-            || self.inputs().iter().any(|input| input.calls(test))
+    fn calls(&self, sought: Sought) -> bool {
+        let is_sought = |kind: &SetCallKind| matches!(kind, SetCallKind::Routine(callee) if sought.includes(callee));
+        matches!(self, Rel::Expand { calls, .. } if calls.iter().any(|(_, call)| is_sought(&call.kind)))
+            || self.expressions().iter().any(|e| e.calls(sought))
+            || self.inputs().iter().any(|input| input.calls(sought))
     }
 }

@@ -30,6 +30,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
     ask("has_column_privilege", THREE, column),
     ask("has_sequence_privilege", ONE, sequence),
     ask("has_sequence_privilege", TWO, sequence),
+    ask("has_function_privilege", ONE, routine),
+    ask("has_function_privilege", TWO, routine),
     ask("has_schema_privilege", ONE, schema),
     ask("has_schema_privilege", TWO, schema),
     ask("has_database_privilege", ONE, database),
@@ -180,6 +182,15 @@ fn sequence(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
         Some(sequence) => Ok(wanted.is_met(&who, sequence.access(), ObjectKind::Sequence, &[])),
         None => Ok(Value::Null),
     }
+}
+
+fn routine(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
+    let (who, [routine], list) = question(values, lookup)?;
+    let routine = lookup.routine(routine)?;
+    let wanted = wanted(list, ObjectKind::Routine)?;
+    Ok(routine.map_or(Value::Null, |routine| {
+        wanted.is_met(&who, &routine.access, ObjectKind::Routine, &[])
+    }))
 }
 
 fn schema(values: &[Value], lookup: &AccessLookup) -> Result<Value> {

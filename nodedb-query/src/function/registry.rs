@@ -18,10 +18,10 @@ pub(crate) const NAME: &str = "registered_name";
 const OIDS: Argument = Argument::Is(DataType::Array(Element::Int8));
 
 /// A name in the spelling in which the binder lists it.
-fn canonical(registry: Registry, text: &str) -> Result<String> {
+pub(crate) fn canonical(registry: Registry, text: &str) -> Result<String> {
     let invalid = || Failure::new(SqlState::InvalidName, "invalid name syntax");
     Ok(match registry {
-        Registry::Relation => match relation_name(text)? {
+        Registry::Relation | Registry::Routine => match relation_name(text)? {
             (Some(schema), name) => [quoted(&schema), quoted(&name)].join("."),
             (None, name) => quoted(&name),
         },
@@ -29,6 +29,17 @@ fn canonical(registry: Registry, text: &str) -> Result<String> {
             Some([name]) => quoted(name),
             _ => return Err(invalid()),
         },
+        Registry::Signature => {
+            let parts = text.trim_end().strip_suffix(')');
+            let (name, types) = parts.and_then(|text| text.split_once('(')).ok_or_else(|| {
+                let state = SqlState::InvalidTextRepresentation;
+                Failure::new(state, "expected a left parenthesis")
+            })?;
+            let types = types.split(',').filter(|one| !one.trim().is_empty());
+            let types = types.map(parameter_type).collect::<Result<Vec<_>>>()?;
+            let name = canonical(Registry::Routine, name)?;
+            format!("{name}({})", types.join(","))
+        }
         // Modifiers such as `(10, 2)` do not change the type.
         Registry::Type => {
             let (before, modifiers) = text.split_once('(').unwrap_or((text, ")"));
@@ -41,12 +52,25 @@ fn canonical(registry: Registry, text: &str) -> Result<String> {
     })
 }
 
-fn missing(registry: Registry, text: &str) -> Failure {
+/// The type of a parameter as a signature shows it.
+fn parameter_type(text: &str) -> Result<String> {
+    let name = canonical(Registry::Type, text)?;
+    let element = name.trim_end_matches("[]");
+    let brackets = if element == name { "" } else { "[]" };
+    Ok(match DataType::from_spelling(element) {
+        Some(DataType::Char(_)) => format!("text{brackets}"),
+        Some(known) => format!("{}{brackets}", known.plain_name()),
+        None => name.strip_prefix("public.").unwrap_or(&name).to_owned(),
+    })
+}
+
+pub(crate) fn missing(registry: Registry, text: &str) -> Failure {
     let (state, what) = match registry {
         Registry::Relation => return no_relation(text),
         Registry::Type => (SqlState::UndefinedObject, "type"),
         Registry::Schema => (SqlState::InvalidSchemaName, "schema"),
         Registry::Role => (SqlState::UndefinedObject, "role"),
+        Registry::Routine | Registry::Signature => (SqlState::UndefinedFunction, "function"),
     };
     Failure::new(state, format!("{what} \"{text}\" does not exist"))
 }
@@ -119,6 +143,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
     marker(Registry::Type),
     marker(Registry::Schema),
     marker(Registry::Role),
+    marker(Registry::Routine),
+    marker(Registry::Signature),
     row(
         "oid",
         &[INT8],

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use crate::catalog::ResultColumn;
 use crate::expr::builder::{batch_of, result_schema};
 use crate::expr::fold::Given;
-use crate::expr::{Expr, eval};
+use crate::expr::{ColumnId, Expr, call, eval};
+use crate::routine::Routines;
 
 /// How long expressions may take. It decides on which thread they are computed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +69,26 @@ impl Projection {
             cost: Cost::of(&expressions),
             expressions,
         }
+    }
+
+    /// Gives the columns of its input, which have these types.
+    pub(crate) fn of_input(types: impl Iterator<Item = nodedb_types::DataType>) -> Projection {
+        let column = |(data_type, at)| {
+            let column = ResultColumn {
+                name: String::new(),
+                data_type,
+                shown_as: None,
+            };
+            (column, Expr::column(ColumnId(at), data_type))
+        };
+        let (columns, expressions) = types.zip(0..).map(column).unzip();
+        Projection::new(columns, expressions)
+    }
+
+    /// As [`Projection::apply`], for expressions that call routines.
+    pub async fn call(&self, batch: &RecordBatch, routines: &dyn Routines) -> Result<RecordBatch> {
+        let arrays = call::evaluate_all(&self.expressions, batch, routines).await?;
+        batch_of(self.schema.clone(), arrays, batch.num_rows())
     }
 
     /// The same with parameters and stable calls such as `now()` replaced by their values.

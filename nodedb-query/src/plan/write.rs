@@ -91,6 +91,8 @@ pub struct Returning {
     pub output: Arc<[OutputColumn]>,
     /// Over these columns.
     pub projection: Arc<Projection>,
+    /// If it calls routines: computes the result from what `projection` gives, after the write.
+    pub calls: Option<Projection>,
 }
 
 pub enum WriteSource {

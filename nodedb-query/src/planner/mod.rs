@@ -7,12 +7,14 @@
 //! 3. [`set_operations`]: set operations and `DISTINCT ON` in terms of other operators; [`operands`]: what
 //!    groupings and windows evaluate for which rows.
 //! 4. [`pushdown`]: conditions move down, inner joins get their [`order`] by [`size`].
+//! 5. [`calls`]: calls of routines move into projections and filters.
 //!
 //! The result is a [`Graph`]: a tree beside which lie the parts that several operators read.
 //! [`demand`] tells which columns each operator must give. Every pass visits each operator a bounded
 //! number of times, and a plan that grows beyond [`OPERATORS_MAX`] is refused (54001), so planning
 //! ends.
 
+mod calls;
 mod demand;
 mod domain;
 mod flatten;
@@ -56,6 +58,7 @@ pub(crate) fn plan(mut rel: Rel, sizes: Sizes) -> Result<Graph> {
     set_operations::lower(&mut graph);
     graph.domains = domain::Domains::new(&graph);
     pushdown::conditions(&mut graph);
+    calls::lift(&mut graph)?;
     check_size(&graph)?;
     Ok(graph)
 }

@@ -57,7 +57,7 @@ fn guard(filter: &Expr, operand: &mut Expr) {
 
 /// Replaces a volatile expression by a new column, and returns that column's definition.
 fn hoist(graph: &mut Graph, e: &mut Expr) -> Option<(ColumnId, Expr)> {
-    e.is_volatile().then(|| {
+    (e.is_volatile() || e.calls_routine()).then(|| {
         let id = graph.fresh();
         let column = Expr::column(id, e.data_type());
         (id, std::mem::replace(e, column))

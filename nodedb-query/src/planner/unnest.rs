@@ -57,7 +57,11 @@ fn rewrite(graph: &mut Graph, mut rel: Rel) -> Result<Rel> {
     if outer.is_empty() {
         return Ok(rel);
     }
-    if rel.inputs().last().is_some_and(|right| right.is_volatile()) {
+    if rel
+        .inputs()
+        .last()
+        .is_some_and(|right| right.is_volatile() || right.calls_routine())
+    {
         return by_row(graph, rel, outer);
     }
     match pull::simple(graph, rel, &outer) {

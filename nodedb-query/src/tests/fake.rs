@@ -379,6 +379,7 @@ impl Db {
             }
             Plan::Relational(plan) => {
                 let context = RunContext {
+                    routines: None,
                     scans: Arc::new(self.clone()),
                     account: Arc::new(MemoryAccount::new(1 << 28)),
                     explain: None,

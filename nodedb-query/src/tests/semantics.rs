@@ -518,6 +518,7 @@ fn a_join_runs_on_the_executors_threads() {
             panic!("{statement} is not relational");
         };
         let context = crate::RunContext {
+            routines: None,
             scans: std::sync::Arc::new(db.clone()),
             account: std::sync::Arc::new(nodedb_bridge::account::MemoryAccount::new(1 << 26)),
             explain: None,

@@ -37,7 +37,10 @@ fn node(e: &Expr, out: &mut Printer<'_>) {
         Expr::TypedString(typed) => out.put((&typed.data_type, " ", &typed.value)),
         Expr::Interval(interval) => out.put(interval),
         Expr::Nested(inner) => out.put(("(", inner, ")")),
-        Expr::Tuple(values) => out.put(("(", values, ")")),
+        Expr::Tuple(values) => match extension::variadic(e) {
+            Some(operand) => out.put(("VARIADIC ", operand)),
+            None => out.put(("(", values, ")")),
+        },
         Expr::Array(array) => out.put((when(array.named, "ARRAY"), "[", &array.elem, "]")),
         Expr::Subquery(query) => out.put(("(", query, ")")),
         Expr::Function(function) => out.put(function),

@@ -12,6 +12,7 @@ impl Print for ast::Statement {
     fn print(&self, out: &mut Printer<'_>) {
         match self {
             ast::Statement::Query(query) => out.put(query),
+            ast::Statement::Call(call) => out.put(("CALL ", call)),
             ast::Statement::Insert(insert) => out.put(insert),
             ast::Statement::Update(update) => {
                 out.put(("UPDATE ", &update.table, Assignments(&update.assignments)));

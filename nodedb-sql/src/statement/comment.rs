@@ -5,6 +5,7 @@ use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use super::Statement;
+use super::routine::{self, Signature};
 use super::schema::SchemaStatement;
 use crate::grammar::{Grammar, ParseResult, unsupported};
 use crate::print::{Literal, Print, Printer};
@@ -24,6 +25,7 @@ pub enum Subject {
         name: Ident,
         table: ObjectName,
     },
+    Routine(Signature),
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -50,6 +52,11 @@ pub(super) fn comment(parser: &mut Parser) -> ParseResult<Statement> {
         "sequence" => Subject::Sequence(parser.qualified_name()?),
         "schema" => Subject::Schema(parser.name()?),
         "column" => Subject::Column(parser.qualified_name()?),
+        "function" | "procedure" | "routine" => {
+            parser.prev_token();
+            let kind = routine::kind(parser)?;
+            Subject::Routine(routine::signature(parser, kind)?)
+        }
         "constraint" => {
             let name = parser.name()?;
             parser.need("on")?;
@@ -83,6 +90,7 @@ impl Print for Comment {
             Subject::Index(name) => out.put(("INDEX ", name)),
             Subject::Sequence(name) => out.put(("SEQUENCE ", name)),
             Subject::Schema(name) => out.put(("SCHEMA ", name)),
+            Subject::Routine(routine) => out.put((routine.word(), " ", routine)),
             Subject::Column(name) => out.put(("COLUMN ", name)),
             Subject::Constraint { name, table } => out.put(("CONSTRAINT ", name, " ON ", table)),
         }

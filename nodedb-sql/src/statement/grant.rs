@@ -7,6 +7,7 @@ use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use super::Statement;
+use super::routine::{self, RoutineKind, Signature};
 use super::schema::SchemaStatement;
 use super::table::phrase_of;
 use crate::grammar::{Grammar, ParseResult, invalid, is, is_any, unsupported};
@@ -78,8 +79,9 @@ pub enum Objects {
     Streams(Vec<Ident>),
     /// All tables or sequences in these schemas.
     AllIn(ObjectKind, Vec<Ident>),
-    /// All functions in schemas, of which there are none.
-    Nothing,
+    Routines(Vec<Signature>),
+    /// All routines in these schemas, or those of one kind.
+    RoutinesIn(Option<RoutineKind>, Vec<Ident>),
 }
 
 /// The object of `ALTER … OWNER TO`.
@@ -89,6 +91,7 @@ pub enum Owned {
     Relation(ObjectName, &'static str),
     Schema(Ident),
     Database(Ident),
+    Routine(Signature),
 }
 
 impl From<GrantStatement> for Statement {
@@ -170,9 +173,7 @@ fn granting(parser: &mut Parser, is_grant: bool) -> ParseResult<GrantStatement> 
 
 fn wanted(parser: &mut Parser) -> ParseResult<Wanted> {
     parser.refuse(&["alter system", "set"], " as a privilege")?;
-    // There are no functions, so all privileges on them are none.
-    let privilege = match parser.eat("all privileges") || parser.eat("all") || parser.eat("execute")
-    {
+    let privilege = match parser.eat("all privileges") || parser.eat("all") {
         true => None,
         false => {
             let name = parser.name()?.value;
@@ -189,33 +190,41 @@ fn wanted(parser: &mut Parser) -> ParseResult<Wanted> {
 }
 
 /// The kinds of objects in `ALL … IN SCHEMA` and in default privileges. `None` where there are no such objects.
-const PLURALS: [(&str, Option<ObjectKind>); 7] = [
+const PLURALS: [(&str, Option<ObjectKind>); 6] = [
     ("TABLES", Some(ObjectKind::Table)),
     ("SEQUENCES", Some(ObjectKind::Sequence)),
     ("SCHEMAS", Some(ObjectKind::Schema)),
-    ("FUNCTIONS", None),
-    ("PROCEDURES", None),
-    ("ROUTINES", None),
+    ("FUNCTIONS", Some(ObjectKind::Routine)),
+    ("ROUTINES", Some(ObjectKind::Routine)),
     ("TYPES", None),
+];
+
+const ROUTINE_PLURALS: [(&str, Option<RoutineKind>); 3] = [
+    ("ALL FUNCTIONS IN SCHEMA", Some(RoutineKind::Function)),
+    ("ALL PROCEDURES IN SCHEMA", Some(RoutineKind::Procedure)),
+    ("ALL ROUTINES IN SCHEMA", None),
 ];
 
 fn objects(parser: &mut Parser) -> ParseResult<Objects> {
     let names = |parser: &mut Parser| parser.list(Grammar::qualified_name);
     let idents = |parser: &mut Parser| parser.list(Grammar::name);
+    if let Some(kind) = parser.choose(&ROUTINE_PLURALS) {
+        return Ok(Objects::RoutinesIn(kind, idents(parser)?));
+    }
     if parser.eat("all") {
-        let Some(kind) = parser
-            .choose(&PLURALS)
-            .filter(|kind| *kind != Some(ObjectKind::Schema))
+        let Some(Some(kind @ (ObjectKind::Table | ObjectKind::Sequence))) = parser.choose(&PLURALS)
         else {
             return parser.unexpected("TABLES or SEQUENCES");
         };
-        parser.need("in")?;
-        parser.need("schema")?;
-        let schemas = idents(parser)?;
-        return Ok(match kind {
-            Some(kind) => Objects::AllIn(kind, schemas),
-            None => Objects::Nothing,
-        });
+        parser.need("in schema")?;
+        return Ok(Objects::AllIn(kind, idents(parser)?));
+    }
+    // A table may be called like a kind of object.
+    let is_named = matches!(parser.ahead(1), Token::Word(_)) && !is_any(parser.ahead(1), "to from");
+    if is_named && is_any(parser.ahead(0), "function procedure routine") {
+        let kind = routine::kind(parser)?;
+        let routines = parser.list(|parser| routine::signature(parser, kind))?;
+        return Ok(Objects::Routines(routines));
     }
     if parser.eat("sequence") {
         return Ok(Objects::Sequences(names(parser)?));
@@ -230,9 +239,6 @@ fn objects(parser: &mut Parser) -> ParseResult<Objects> {
         return Ok(Objects::Streams(idents(parser)?));
     }
     for other in [
-        "function",
-        "procedure",
-        "routine",
         "type",
         "domain",
         "language",
@@ -241,10 +247,7 @@ fn objects(parser: &mut Parser) -> ParseResult<Objects> {
         "tablespace",
         "parameter",
     ] {
-        // A table may have such a name.
-        let next = &parser.peek_nth_token_ref(1).token;
-        let is_kind = matches!(next, Token::Word(_)) && !is(next, "to") && !is(next, "from");
-        if is_kind && parser.eat(other) {
+        if is_named && parser.eat(other) {
             let what = format!("a privilege on a {other}");
             return unsupported(what);
         }
@@ -337,6 +340,7 @@ pub fn privileges(
                 ObjectKind::Schema => "schema",
                 ObjectKind::Database => "database",
                 ObjectKind::Stream => "stream",
+                ObjectKind::Routine => "function",
             };
             let message = format!("invalid privilege type {word} for {of}");
             return Err(Failure::new(SqlState::InvalidGrantOperation, message));
@@ -379,6 +383,9 @@ impl Print for GrantStatement {
                     Owned::Relation(name, tag) => (*tag, name),
                     Owned::Schema(name) => ("ALTER SCHEMA", name),
                     Owned::Database(name) => ("ALTER DATABASE", name),
+                    Owned::Routine(routine) => {
+                        return out.put(("ALTER ", routine.word(), " ", routine, " OWNER TO ", to));
+                    }
                 };
                 out.put((
                     kind,
@@ -443,7 +450,12 @@ impl Print for Objects {
                     schemas,
                 ));
             }
-            Objects::Nothing => out.put("ALL FUNCTIONS IN SCHEMA public"),
+            Objects::Routines(routines) => {
+                out.put((routines.first().map(Signature::word), " ", routines));
+            }
+            Objects::RoutinesIn(kind, schemas) => {
+                out.put((phrase_of(&ROUTINE_PLURALS, kind), " ", schemas));
+            }
         }
     }
 }

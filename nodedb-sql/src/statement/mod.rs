@@ -17,6 +17,7 @@ pub mod maintenance;
 pub mod notification;
 pub mod policy;
 pub mod role;
+pub mod routine;
 pub mod schema;
 pub mod sequence;
 pub mod setting;
@@ -35,7 +36,7 @@ pub(crate) use syntax::{QUERY, find, statement};
 /// A statement's tree.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Statement {
-    /// A query, `INSERT`, `UPDATE`, `DELETE` or `MERGE`.
+    /// A query, `INSERT`, `UPDATE`, `DELETE`, `MERGE` or `CALL`.
     Sql(Box<ast::Statement>),
     /// `EXPLAIN` of such a statement.
     Explain {
@@ -51,6 +52,8 @@ pub enum Statement {
     CopyTo(Box<copy::CopyTo>),
     /// A change of the catalog that is part of a transaction.
     Schema(Box<schema::SchemaStatement>),
+    /// The same for a function or a procedure.
+    Routine(Box<routine::RoutineStatement>),
     Stream(Box<stream::StreamStatement>),
     AccessToken(Box<access_token::TokenStatement>),
     Setting(Box<setting::SettingStatement>),
@@ -76,6 +79,7 @@ impl Print for Statement {
             Statement::Copy(statement) => out.put(statement),
             Statement::CopyTo(statement) => out.put(statement),
             Statement::Schema(statement) => out.put(statement),
+            Statement::Routine(statement) => out.put(statement),
             Statement::Stream(statement) => out.put(statement),
             Statement::AccessToken(statement) => out.put(statement),
             Statement::Setting(statement) => out.put(statement),

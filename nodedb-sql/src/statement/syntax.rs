@@ -5,8 +5,8 @@ use sqlparser::tokenizer::Token;
 
 use super::{
     Statement, access_token, alter_table, block, comment, copy, cursor, data, grant, index,
-    maintenance, notification, policy, role, schema, sequence, setting, stream, table, transaction,
-    view,
+    maintenance, notification, policy, role, routine, schema, sequence, setting, stream, table,
+    transaction, view,
 };
 use crate::grammar::{Grammar, ParseResult, is, is_any, unsupported};
 use Class::{Data, Inspection, Prepared, Schema, Session, Superuser, Transaction};
@@ -75,6 +75,7 @@ pub const STATEMENTS: &[Syntax] = &[
     row("merge", data::any, "MERGE", Data, "Inserts, changes or deletes rows by a join."),
     row("explain", data::explain, "EXPLAIN", Data, "Shows a plan, or what an `ALTER TABLE` would do."),
     row("copy", copy::copy, "COPY", Data, "Loads rows from the client, or writes them to the client or a file."),
+    row("call", routine::call, "CALL", Data, "Runs a procedure."),
     row("start transaction", transaction::begin, "START TRANSACTION", Transaction, "The same as `BEGIN`."),
     row("end", transaction::commit, "COMMIT", Transaction, "The same as `COMMIT`."),
     row("rollback", transaction::rollback, "ROLLBACK", Transaction, "Undoes the transaction, or all after a savepoint."),
@@ -117,6 +118,14 @@ pub const STATEMENTS: &[Syntax] = &[
     row("refresh materialized view", view::refresh, "REFRESH MATERIALIZED VIEW", Schema, "Computes these rows again."),
     row("alter materialized view", alter_table::alter, "ALTER MATERIALIZED VIEW", Schema, "Renames it or a column, or changes its owner."),
     row("drop materialized view", schema::drop, "DROP MATERIALIZED VIEW", Schema, "Drops materialized views."),
+    row("create function", routine::create, "CREATE FUNCTION", Schema, "Creates or replaces a function."),
+    row("create procedure", routine::create, "CREATE PROCEDURE", Schema, "Creates or replaces a procedure."),
+    row("alter function", routine::alter, "ALTER FUNCTION", Schema, "Changes the attributes, the name, the schema or the owner of a function."),
+    row("alter procedure", routine::alter, "ALTER PROCEDURE", Schema, "The same for a procedure."),
+    row("alter routine", routine::alter, "ALTER ROUTINE", Schema, "The same for either."),
+    row("drop function", routine::drop, "DROP FUNCTION", Schema, "Drops functions."),
+    row("drop procedure", routine::drop, "DROP PROCEDURE", Schema, "Drops procedures."),
+    row("drop routine", routine::drop, "DROP ROUTINE", Schema, "Drops functions or procedures."),
     row("create sequence", sequence::create, "CREATE SEQUENCE", Schema, "Creates a sequence."),
     row("alter sequence", sequence::alter, "ALTER SEQUENCE", Schema, "Changes or restarts a sequence."),
     row("drop sequence", schema::drop, "DROP SEQUENCE", Schema, "Drops sequences."),
@@ -168,8 +177,7 @@ pub(crate) const QUERY: &Syntax = &STATEMENTS[0];
 /// The leading words of PostgreSQL's other statements. They get 0A000 (law Q1).
 #[rustfmt::skip]
 pub const UNSUPPORTED: &[&str] = &[
-    "call", "checkpoint", "cluster", "import foreign schema", "load",
-    "reindex", "security label",
+    "checkpoint", "cluster", "import foreign schema", "load", "reindex", "security label",
 ];
 
 /// The kinds of objects for which `CREATE`, `ALTER` and `DROP` get 0A000, unless [`STATEMENTS`] has a row.
@@ -177,8 +185,8 @@ pub const UNSUPPORTED: &[&str] = &[
 pub const UNSUPPORTED_OBJECTS: &[&str] = &[
     "access method", "aggregate", "cast", "collation", "constraint trigger", "conversion", "database",
     "default conversion", "domain", "event trigger", "extension", "foreign data wrapper", "foreign table",
-    "function", "language", "large object", "operator", "procedural language",
-    "procedure", "publication", "recursive view", "routine", "rule", "server", "statistics", "subscription",
+    "language", "large object", "operator", "procedural language",
+    "publication", "recursive view", "rule", "server", "statistics", "subscription",
     "system", "tablespace", "text search", "transform", "trigger", "type",
 ];
 

@@ -12,10 +12,12 @@
 //!
 //! Rows of earlier releases have neither `kind` nor `database`. They are views of the only database.
 
+mod routine;
 mod view;
 
 use std::sync::Arc;
 
+use nodedb_query::routine::Routine;
 use nodedb_types::access::Access;
 use nodedb_types::schema::View;
 use nodedb_types::{CollectionId, DatabaseId, RelationName, Result, Value};
@@ -28,15 +30,18 @@ use super::system::{corrupt, integer, json_of, jsonb, text};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
     View,
+    /// A function or a procedure. Its name includes the types of its arguments.
+    Routine,
 }
 
 impl Kind {
-    const ALL: [Kind; 1] = [Kind::View];
+    const ALL: [Kind; 2] = [Kind::View, Kind::Routine];
 
     /// The name in stored rows and in messages.
     pub fn name(self) -> &'static str {
         match self {
             Kind::View => "view",
+            Kind::Routine => "function",
         }
     }
 
@@ -44,6 +49,7 @@ impl Kind {
     pub fn is_relation(self) -> bool {
         match self {
             Kind::View => true,
+            Kind::Routine => false,
         }
     }
 }
@@ -51,6 +57,8 @@ impl Kind {
 #[derive(Clone, PartialEq, Debug)]
 pub enum Object {
     View(Arc<View>),
+    /// With its [`Routine::key`].
+    Routine(RelationName, Arc<Routine>),
 }
 
 /// What every kind of object has.
@@ -71,9 +79,21 @@ struct Stored<'a> {
 }
 
 impl Object {
+    pub fn routine(routine: Arc<Routine>) -> Object {
+        Object::Routine(routine.key(), routine)
+    }
+
+    pub fn as_routine(&self) -> Option<&Arc<Routine>> {
+        match self {
+            Object::Routine(_, routine) => Some(routine),
+            _ => None,
+        }
+    }
+
     pub fn header(&self) -> Header<'_> {
         match self {
             Object::View(view) => view::header(view),
+            Object::Routine(key, routine) => routine::header(key, routine),
         }
     }
 
@@ -81,12 +101,16 @@ impl Object {
     pub fn requires(&self, relation: &RelationName) -> bool {
         match self {
             Object::View(view) => view.reads.iter().any(|(read, _)| read == relation),
+            Object::Routine(_, routine) => {
+                routine.required_relations().any(|name| name == relation)
+            }
         }
     }
 
     pub fn as_view(&self) -> Option<&Arc<View>> {
         match self {
             Object::View(view) => Some(view),
+            _ => None,
         }
     }
 
@@ -99,6 +123,7 @@ impl Object {
         access::put(&mut definition, header.access);
         let source = match self {
             Object::View(view) => view::encode(view, &mut definition),
+            Object::Routine(_, routine) => routine::encode(routine, &mut definition),
         };
         Ok(vec![
             key(header.id),
@@ -135,6 +160,7 @@ impl Object {
         };
         let object = match kind.ok_or_else(bad)? {
             Kind::View => view::decode(stored),
+            Kind::Routine => routine::decode(stored),
         };
         database.zip(object).ok_or_else(bad)
     }

@@ -37,6 +37,12 @@ pub type Typed<'a> = &'a dyn Fn(&Collection, &str) -> Result<DataType>;
 
 /// A `CREATE INDEX`, checked by its engine's contract.
 pub fn index(create: &CreateIndex, catalog: &Snapshot, typed: Typed<'_>) -> Result<NewIndex> {
+    let create = &mut create.clone();
+    let elements = create.elements.iter_mut().map(|element| &mut element.value);
+    for expression in elements.chain(&mut create.condition) {
+        *expression = catalog.with_routine_schemas(expression)?;
+    }
+    let create = &*create;
     let collection = catalog.require(&catalog.relation(&create.table)?)?;
     let method = create
         .method

@@ -1,5 +1,6 @@
 //! Creates, locks, replaces and deletes the objects of `sys.objects`. Each kind's statements have a module here.
 
+pub mod routine;
 pub mod view;
 
 use nodedb_types::{CollectionId, RelationName, Result};
@@ -16,6 +17,10 @@ use crate::persist::{boot, store};
 /// role may not create objects in its schema.
 async fn reserve(ddl: &DdlContext, name: &RelationName, stop: &mut Stop) -> Result<CollectionId> {
     ddl.name(vec![name.clone()], stop).await?;
+    new_id(ddl, stop).await
+}
+
+async fn new_id(ddl: &DdlContext, stop: &mut Stop) -> Result<CollectionId> {
     let _lock = stop.unless(ddl.worker().node.changes.lock()).await?;
     let first = CollectionId::FIRST_USER.0;
     Ok(CollectionId(

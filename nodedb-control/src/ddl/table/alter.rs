@@ -358,7 +358,7 @@ async fn add(
             if let Some(name) = &added.name {
                 constraint::check_name_is_free(&collection, catalog, &name::fold(name)?)?;
             }
-            let check = create::check_of(&collection, added.name.as_ref(), condition)?;
+            let check = create::check_of(&collection, added.name.as_ref(), condition, catalog)?;
             changed.checks.push(check.clone());
             ddl.check_definitions(&changed)?;
             holds(ddl, &collection, &check).await?;

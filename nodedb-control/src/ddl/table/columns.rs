@@ -522,7 +522,7 @@ async fn set_type(
         return Err(Failure::unsupported("USING for a generated column"));
     }
     if let Some(using) = &using {
-        let text = stored_expression(using)?;
+        let text = stored_expression(&ddl.catalog().with_routine_schemas(using)?)?;
         ddl.bind(|context| nodedb_query::check_transform(collection, &text, context))?;
         let query = sql!(
             "SELECT {} FROM {} LIMIT 0",

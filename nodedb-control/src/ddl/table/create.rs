@@ -88,7 +88,7 @@ fn defined(create: &CreateTable, catalog: &Snapshot) -> Result<Collection> {
         id: CollectionId(0),
         engine,
         version: SchemaVersion(1),
-        checks: named_checks(&name, &columns, checks)?,
+        checks: named_checks(&name, &columns, checks, catalog)?,
         references: Vec::new(),
         key_name,
         added: None,
@@ -221,7 +221,7 @@ pub(super) fn column(
                 return Err(default_and_generated(column));
             }
             ColumnClause::Generated(value) => {
-                column.default = Some(stored_expression(value)?);
+                column.default = Some(stored_expression(&catalog.with_routine_schemas(value)?)?);
                 column.is_generated = true;
             }
             ColumnClause::Constraint(Constraint {
@@ -272,6 +272,7 @@ fn named_checks(
     table: &str,
     columns: &[Column],
     checks: Vec<(Option<Ident>, Expr)>,
+    catalog: &Snapshot,
 ) -> Result<Vec<Check>> {
     let mut named: Vec<Check> = Vec::new();
     for (given, condition) in checks {
@@ -301,16 +302,21 @@ fn named_checks(
         }
         named.push(Check {
             name,
-            condition: stored_expression(&condition)?,
+            condition: stored_expression(&catalog.with_routine_schemas(&condition)?)?,
         });
     }
     Ok(named)
 }
 
 /// A check constraint that a table gets beside those that it has.
-pub fn check_of(collection: &Collection, name: Option<&Ident>, condition: &Expr) -> Result<Check> {
+pub fn check_of(
+    collection: &Collection,
+    name: Option<&Ident>,
+    condition: &Expr,
+    catalog: &Snapshot,
+) -> Result<Check> {
     let given = (name.cloned(), condition.clone());
-    let named = named_checks(&collection.name, &collection.columns, vec![given])?;
+    let named = named_checks(&collection.name, &collection.columns, vec![given], catalog)?;
     let Some(mut check) = named.into_iter().next() else {
         return Err(Failure::internal("a check constraint without a name"));
     };
@@ -351,7 +357,10 @@ pub fn default(value: &Expr, catalog: &Snapshot) -> Result<Option<String>> {
             false => serial::kept(schema, name),
         }
     };
-    let (_, text) = serial::called(&stored_expression(value)?, meant);
+    let (_, text) = serial::called(
+        &stored_expression(&catalog.with_routine_schemas(value)?)?,
+        meant,
+    );
     Ok(Some(text).filter(|text| !text.eq_ignore_ascii_case("null")))
 }
 

@@ -47,7 +47,7 @@ pub fn with_column(
     for (name, condition) in defined.checks {
         changed
             .checks
-            .push(check_of(&changed, name.as_ref(), &condition)?);
+            .push(check_of(&changed, name.as_ref(), &condition, catalog)?);
     }
     let sequences = serial::sequences(&mut changed, &serial, catalog)?;
     let (indexes, references) =

@@ -202,7 +202,12 @@ impl Subject<'_> {
         let collection = self.collection;
         let failing = match &added.kind {
             ConstraintKind::Check(condition) => {
-                let check = create::check_of(collection, added.name.as_ref(), condition)?;
+                let check = create::check_of(
+                    collection,
+                    added.name.as_ref(),
+                    condition,
+                    &self.ddl.catalog(),
+                )?;
                 let mut changed = Collection::clone(collection);
                 changed.checks.push(check.clone());
                 self.ddl.check_definitions(&changed)?;
@@ -310,7 +315,9 @@ impl Subject<'_> {
         let mut changed = Collection::clone(collection);
         changed.columns[at].data_type = to;
         let value = match using {
-            Some(using) => print::stored_expression(using)?,
+            Some(using) => {
+                print::stored_expression(&self.ddl.catalog().with_routine_schemas(using)?)?
+            }
             None => print::text(&name::ident(&collection.columns[at].name)),
         };
         ddl.bind(|context| nodedb_query::check_transform(collection, &value, context))?;

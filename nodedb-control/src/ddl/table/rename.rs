@@ -178,6 +178,7 @@ pub async fn table(
         to: name.to_string(),
     };
     replace(ddl, collection, changed, &rename, stop).await?;
+    crate::ddl::object::routine::follow_rename(ddl, &collection.name, &name, stop).await?;
     Ok(Outcome::Done)
 }
 

@@ -27,7 +27,8 @@ impl Limits {
     /// Whether a count is known only while the query runs.
     fn is_computed(&self) -> bool {
         let counts = [&self.limit, &self.offset];
-        counts.into_iter().flatten().any(Expr::has_subquery)
+        let is_late = |e: &Expr| e.has_subquery() || e.calls_routine();
+        counts.into_iter().flatten().any(is_late)
     }
 }
 

@@ -17,7 +17,7 @@ pub(super) struct Conditions(Vec<(Checked, Violation, Expr)>);
 
 /// Whether a condition needs more than the row and the evaluator.
 fn needs_query(condition: &Expr) -> bool {
-    condition.has_subquery()
+    condition.has_subquery() || condition.calls_routine()
 }
 
 impl Conditions {

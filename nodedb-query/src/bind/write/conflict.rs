@@ -171,6 +171,9 @@ impl Binder<'_> {
             return Err(Failure::unsupported("a subquery in ON CONFLICT DO UPDATE"));
         }
         let mut changes = assignments.iter().map(|(_, e)| e).chain(&condition);
+        changes
+            .clone()
+            .try_for_each(|e| e.refuse_calls("in ON CONFLICT DO UPDATE"))?;
         if changes.any(|e| e.sequence_calls() > 0) {
             // It is computed by a core, which waits for nothing.
             return Err(Failure::unsupported(

@@ -153,10 +153,14 @@ impl WriteTemplate {
     /// `RETURNING` for one execution.
     fn returning(&self, given: &Given<'_>) -> Result<Option<Arc<Returning>>> {
         match &self.returning {
-            Some(returning) if !returning.projection.is_plain() => Ok(Some(Arc::new(Returning {
-                output: returning.output.clone(),
-                projection: Arc::new(returning.projection.folded(given)?),
-            }))),
+            Some(returning) if !returning.projection.is_plain() || returning.calls.is_some() => {
+                let calls = returning.calls.as_ref().map(|calls| calls.folded(given));
+                Ok(Some(Arc::new(Returning {
+                    output: returning.output.clone(),
+                    projection: Arc::new(returning.projection.folded(given)?),
+                    calls: calls.transpose()?,
+                })))
+            }
             plain => Ok(plain.clone()),
         }
     }
@@ -365,7 +369,7 @@ pub(super) fn own_condition(
     let is_own = |e: &Expr| {
         !e.has_subquery()
             && !e.any(|e| match e {
-                Expr::Volatile { .. } | Expr::Access { .. } => true,
+                Expr::Volatile { .. } | Expr::Access { .. } | Expr::Routine { .. } => true,
                 Expr::Column { id, .. } => scan.position(*id).is_none(),
                 _ => false,
             })

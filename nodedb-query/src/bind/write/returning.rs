@@ -31,9 +31,17 @@ impl Binder<'_> {
         let mut output: Vec<usize> = Vec::new();
         let mut columns = Vec::new();
         let mut expressions = Vec::new();
-        for (name, e) in list? {
+        let list = list?;
+        let has_calls = list.iter().any(|(_, e)| e.calls_routine());
+        let mut read = Vec::new();
+        for (name, e) in list {
             let e = self.as_name(e)?;
-            if e.has_subquery() || e.is_volatile() {
+            let new = e
+                .columns()
+                .into_iter()
+                .filter(|column| !read.contains(column));
+            read.extend(new.collect::<Vec<_>>());
+            if e.has_subquery() || e.is_volatile() && !has_calls {
                 return Err(Failure::unsupported(
                     "a subquery or volatile function in RETURNING",
                 ));
@@ -55,9 +63,18 @@ impl Binder<'_> {
                 }))
             })?);
         }
+        let projection = Projection::new(columns.clone(), expressions);
+        let (projection, calls) = match has_calls {
+            true => (
+                Projection::of_input(read.iter().map(|(_, t)| *t)),
+                Some(projection),
+            ),
+            false => (projection, None),
+        };
         let returning = Returning {
             output: output.into_iter().map(OutputColumn::Column).collect(),
-            projection: Arc::new(Projection::new(columns.clone(), expressions)),
+            projection: Arc::new(projection),
+            calls,
         };
         Ok((Some(Arc::new(returning)), columns))
     }

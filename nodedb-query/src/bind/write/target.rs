@@ -269,6 +269,7 @@ impl Binder<'_> {
         }
         let target = self.named_target(&found, command)?;
         let mut target = target.ok_or_else(|| self.at(self.no_table(name, &table), span))?;
+        self.note_relation((name, None), &found, &mut target.relation)?;
         if let Some(alias) = alias {
             (target.relation.name, target.relation.schema) = (alias, None);
         }

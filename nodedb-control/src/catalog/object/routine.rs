@@ -1,0 +1,164 @@
+//! The stored form of a function or a procedure. The name of its row is the key, with the types of the arguments.
+
+use std::sync::Arc;
+
+use nodedb_query::Volatility;
+use nodedb_query::routine::{
+    Attributes, Declared, Form, Language, Mode, Parallel, Parameter, Polymorphic, Requires,
+    Routine, RoutineKind,
+};
+use nodedb_types::{CollectionId, DataType, RelationName};
+use serde_json::{Map, Value as Json, json};
+
+use super::{Header, Kind, Object, Stored};
+use crate::catalog::comment;
+
+const KINDS: [(RoutineKind, &str); 2] = [
+    (RoutineKind::Function, "function"),
+    (RoutineKind::Procedure, "procedure"),
+];
+const FORMS: [(Form, &str); 3] = [
+    (Form::Quoted, "quoted"),
+    (Form::Return, "return"),
+    (Form::Atomic, "atomic"),
+];
+const MODES: [(Mode, &str); 5] = [
+    (Mode::In, "in"),
+    (Mode::Out, "out"),
+    (Mode::InOut, "inout"),
+    (Mode::Variadic, "variadic"),
+    (Mode::Table, "table"),
+];
+const VOLATILITIES: [(Volatility, &str); 3] = [
+    (Volatility::Immutable, "immutable"),
+    (Volatility::Stable, "stable"),
+    (Volatility::Volatile, "volatile"),
+];
+const PARALLEL: [(Parallel, &str); 3] = [
+    (Parallel::Unsafe, "unsafe"),
+    (Parallel::Restricted, "restricted"),
+    (Parallel::Safe, "safe"),
+];
+
+fn word<T: PartialEq>(words: &[(T, &str)], value: T) -> Json {
+    json!(
+        words
+            .iter()
+            .find(|(known, _)| *known == value)
+            .map(|(_, word)| word)
+    )
+}
+
+fn meaning<T: Copy>(words: &[(T, &str)], word: &Json) -> Option<T> {
+    words
+        .iter()
+        .find(|(_, known)| word == known)
+        .map(|(value, _)| *value)
+}
+
+fn list<T>(items: &Json, item: impl Fn(&Json) -> Option<T>) -> Option<Vec<T>> {
+    items.as_array()?.iter().map(item).collect()
+}
+
+pub(super) fn header<'a>(key: &'a RelationName, routine: &'a Routine) -> Header<'a> {
+    Header {
+        kind: Kind::Routine,
+        id: routine.id,
+        name: key,
+        access: &routine.access,
+    }
+}
+
+/// Adds the routine's members to `definition`, and returns its source.
+pub(super) fn encode<'a>(routine: &'a Routine, definition: &mut Map<String, Json>) -> &'a str {
+    let parameter = |p: &Parameter| json!({"name": p.name, "mode": word(&MODES, p.mode), "type": type_json(&p.declared), "default": p.default});
+    let (attributes, requires) = (&routine.attributes, &routine.requires);
+    let own = json!({
+        "name": &*routine.name,
+        "kind": word(&KINDS, routine.kind),
+        "language": routine.language.name(),
+        "form": word(&FORMS, routine.form),
+        "parameters": routine.parameters.iter().map(parameter).collect::<Json>(),
+        "returns": type_json(&routine.returns),
+        "returns_set": routine.returns_set,
+        "volatility": word(&VOLATILITIES, attributes.volatility),
+        "strict": attributes.is_strict,
+        "security_definer": attributes.is_security_definer,
+        "settings": attributes.settings,
+        "leakproof": attributes.is_leakproof,
+        "parallel": word(&PARALLEL, attributes.parallel),
+        "cost": attributes.cost.map(|cost| cost.to_string()),
+        "rows": attributes.rows.map(|rows| rows.to_string()),
+        "relations": requires.relations.iter().map(|name| [name.schema(), name]).collect::<Vec<_>>(),
+        "routines": requires.routines.iter().map(|id| id.0).collect::<Json>(),
+    });
+    definition.insert("routine".to_owned(), own);
+    definition.insert("comments".to_owned(), comment::json(&routine.comments));
+    &routine.source
+}
+
+fn type_json(declared: &Declared) -> Json {
+    match declared {
+        Declared::Is(data_type) => json!(data_type.spelling()),
+        Declared::Polymorphic(polymorphic) => json!(polymorphic.identity().0),
+        Declared::Named { name, is_array } => json!([name.schema(), &**name, is_array]),
+    }
+}
+
+fn name_of(parts: &Json) -> Option<RelationName> {
+    Some(RelationName::new(parts[0].as_str()?, parts[1].as_str()?))
+}
+
+fn type_of(stored: &Json) -> Option<Declared> {
+    let Some(name) = stored.as_str() else {
+        return Some(Declared::Named {
+            name: name_of(stored)?,
+            is_array: stored[2].as_bool()?,
+        });
+    };
+    let polymorphic = Polymorphic::named(name).map(Declared::Polymorphic);
+    polymorphic.or_else(|| DataType::from_spelling(name).map(Declared::Is))
+}
+
+pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
+    let own = stored.definition.get("routine")?;
+    let text = |value: &Json| value.as_str().map(str::to_owned);
+    let number = |value: &Json| value.as_str()?.parse().ok();
+    let parameter = |p: &Json| {
+        Some(Parameter {
+            name: text(&p["name"]),
+            mode: meaning(&MODES, &p["mode"])?,
+            declared: type_of(&p["type"])?,
+            default: text(&p["default"]),
+        })
+    };
+    let id = |id: &Json| Some(CollectionId(id.as_u64()?.try_into().ok()?));
+    Some(Object::routine(Arc::new(Routine {
+        id: stored.id,
+        name: stored.name.beside(own["name"].as_str()?),
+        kind: meaning(&KINDS, &own["kind"])?,
+        language: Language::named(own["language"].as_str()?)?,
+        source: stored.source.to_owned(),
+        form: meaning(&FORMS, &own["form"])?,
+        parameters: list(&own["parameters"], parameter)?,
+        returns: type_of(&own["returns"])?,
+        returns_set: own["returns_set"].as_bool()?,
+        attributes: Attributes {
+            volatility: meaning(&VOLATILITIES, &own["volatility"])?,
+            is_strict: own["strict"].as_bool()?,
+            is_security_definer: own["security_definer"].as_bool()?,
+            settings: list(&own["settings"], |pair| text(&pair[0]).zip(text(&pair[1])))?,
+            is_leakproof: own["leakproof"].as_bool()?,
+            parallel: meaning(&PARALLEL, &own["parallel"])?,
+            cost: number(&own["cost"]),
+            rows: number(&own["rows"]),
+        },
+        requires: Requires {
+            relations: list(&own["relations"], name_of)?,
+            routines: list(&own["routines"], id)?,
+        },
+        access: stored.access,
+        comments: comment::member(stored.definition)?,
+        compiled: Default::default(),
+    })))
+}

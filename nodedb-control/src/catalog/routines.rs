@@ -1,0 +1,227 @@
+//! Routines in a snapshot: finding them, and finding the definitions that call them.
+
+use std::sync::Arc;
+
+use nodedb_query::catalog::{SessionInfo, VirtualTable};
+use nodedb_query::routine::{Language, Routine};
+use nodedb_query::{BindContext, Caller};
+use nodedb_sql::name::{ident, lowered};
+use nodedb_sql::parse;
+use nodedb_sql::print::Edits;
+use nodedb_types::access::Authority;
+use nodedb_types::datetime::TimeZone;
+use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
+use nodedb_types::{Collection, CollectionId, RelationName, Result, RoleId};
+use sqlparser::ast::{Expr, ObjectNamePart};
+
+use super::dependency::{Address, Part};
+use super::object::{Kind, Object};
+use super::snapshot::{SessionCatalog, SessionTables};
+use super::{DATABASE, Snapshot};
+
+impl Snapshot {
+    /// The overloads of a name.
+    pub fn routines_named<'a>(
+        &'a self,
+        name: &'a RelationName,
+    ) -> impl Iterator<Item = &'a Arc<Routine>> {
+        let from = self.objects_from(Kind::Routine, name);
+        let near = from.take_while(move |object| object.header().name.starts_with(&**name));
+        near.filter_map(Object::as_routine)
+            .filter(move |routine| routine.name == *name)
+    }
+
+    /// By its [`Routine::key`].
+    pub fn routine(&self, key: &RelationName) -> Option<&Arc<Routine>> {
+        self.object(Kind::Routine, key)?.as_routine()
+    }
+
+    pub fn routine_by_id(&self, id: CollectionId) -> Option<&Arc<Routine>> {
+        self.all_routines().find(|routine| routine.id == id)
+    }
+
+    pub fn all_routines(&self) -> impl Iterator<Item = &Arc<Routine>> {
+        self.all_objects().filter_map(Object::as_routine)
+    }
+
+    /// The routines that a name can mean, in the order of the search path.
+    pub fn routines_called(&self, schema: Option<&str>, name: &str) -> Result<Vec<Arc<Routine>>> {
+        self.check_uses(schema)?;
+        let names = match schema {
+            Some(_) => vec![self.path().find(schema, name, |_| true)],
+            None => {
+                let schemas = self.path().schemas.iter().map(|schema| &**schema);
+                let usable =
+                    schemas.filter(|s| *s != OWN_TEMPORARY && self.check_uses(Some(s)).is_ok());
+                usable
+                    .map(|schema| RelationName::new(schema, name))
+                    .collect()
+            }
+        };
+        Ok(names
+            .iter()
+            .flat_map(|name| self.routines_named(name))
+            .cloned()
+            .collect())
+    }
+
+    /// An expression of a table's definition, with the schema of each routine outside of `public` (law Q2).
+    pub fn with_routine_schemas(&self, expression: &Expr) -> Result<Expr> {
+        let mut is_changed = false;
+        let text = Edits::default().text_with(expression, &mut |part| {
+            let Expr::Function(call) = part else {
+                return None;
+            };
+            let [ObjectNamePart::Identifier(name)] = &call.name.0[..] else {
+                return None;
+            };
+            let name = lowered(name);
+            let first = self.routines_called(None, &name).ok()?.into_iter().next()?;
+            if first.name.schema() == PUBLIC || nodedb_query::is_built_in(&name) {
+                return None;
+            }
+            let mut call = call.clone();
+            call.name
+                .0
+                .insert(0, ObjectNamePart::Identifier(ident(first.name.schema())));
+            is_changed = true;
+            Some(Expr::Function(call))
+        });
+        match is_changed {
+            true => parse::expression(&text),
+            false => Ok(expression.clone()),
+        }
+    }
+}
+
+/// Definitions do not read the tables of sessions.
+struct NoSessions;
+
+impl SessionTables for NoSessions {
+    fn table(self: Arc<Self>, _: &str, _: &Arc<Authority>) -> Option<Arc<dyn VirtualTable>> {
+        None
+    }
+}
+
+/// Tells whether definitions call one routine.
+struct Search<'a> {
+    catalog: &'a Snapshot,
+    id: CollectionId,
+    /// A text that has none of these words cannot call it, and is not bound.
+    words: Vec<String>,
+    context: BindContext<'a>,
+}
+
+/// The views, routines and parts of tables that call a routine.
+pub fn callers_of_routine(catalog: &Snapshot, routine: &Routine) -> Vec<Address> {
+    let session = SessionInfo {
+        user: String::new(),
+        role: RoleId::OWNER,
+        session_user: String::new(),
+        database: DATABASE.to_owned(),
+        server_version: String::new(),
+        process_id: 0,
+        time_zone: TimeZone::of_offset(0),
+        path: Arc::default(),
+        row_security: true,
+    };
+    let search = Search {
+        catalog,
+        id: routine.id,
+        words: inlining_names(catalog, routine),
+        context: BindContext {
+            catalog: Arc::new(SessionCatalog {
+                snapshot: Arc::new(catalog.clone()),
+                settings: Vec::new(),
+                sessions: Arc::new(NoSessions),
+                files: None,
+                who: Arc::new(Authority::of_node()),
+            }),
+            session: &session,
+            text: "",
+        },
+    };
+    let views = catalog
+        .all_views()
+        .filter(|view| search.finds(Caller::View(view)));
+    let mut all: Vec<Address> = views
+        .map(|view| Address::Object(Kind::View, view.name.clone()))
+        .collect();
+    let routines = catalog
+        .all_routines()
+        .filter(|other| other.id != routine.id && other.requires.routines.contains(&routine.id));
+    all.extend(routines.map(|other| Address::Object(Kind::Routine, other.key())));
+    all.extend(
+        catalog
+            .all_collections()
+            .flat_map(|table| search.parts_of(table)),
+    );
+    all
+}
+
+/// The name of a routine, and those of the functions into which it may be inlined.
+fn inlining_names(catalog: &Snapshot, routine: &Routine) -> Vec<String> {
+    let word = |routine: &Routine| routine.name.to_lowercase().replace('"', "\"\"");
+    let (mut words, mut at) = (vec![word(routine)], 0);
+    while let Some(callee) = words.get(at).cloned() {
+        at += 1;
+        for other in catalog
+            .all_routines()
+            .filter(|other| other.language == Language::Sql)
+        {
+            if other.source.to_lowercase().contains(&callee) && !words.contains(&word(other)) {
+                words.push(word(other));
+            }
+        }
+    }
+    words
+}
+
+impl Search<'_> {
+    fn finds(&self, caller: Caller<'_>) -> bool {
+        let text = caller.text().to_lowercase();
+        self.words.iter().any(|word| text.contains(word))
+            && caller.routines(&self.context).contains(&self.id)
+    }
+
+    fn parts_of(&self, table: &Arc<Collection>) -> Vec<Address> {
+        let part = |part, name: &str| Address::part(&table.name, part, name);
+        let mut all = Vec::new();
+        if table
+            .defining_view()
+            .is_some_and(|view| self.finds(Caller::View(&view)))
+        {
+            all.push(Address::Table(table.name.clone()));
+        }
+        for (at, column) in table.columns.iter().enumerate() {
+            match &column.default {
+                Some(text) if !column.is_generated && self.finds(Caller::Default(text)) => {
+                    all.push(part(Part::Default, &column.name));
+                }
+                Some(text) if column.is_generated && self.finds(Caller::OfRow(table, text)) => {
+                    let indexes = self
+                        .catalog
+                        .indexes_of(table.id)
+                        .filter(|i| i.columns.contains(&at));
+                    match column.is_hidden {
+                        true => all.extend(indexes.map(|index| part(Part::Index, &index.name))),
+                        false => all.push(part(Part::Column, &column.name)),
+                    }
+                }
+                _ => {}
+            }
+        }
+        let checks = table
+            .checks
+            .iter()
+            .filter(|check| self.finds(Caller::OfRow(table, &check.condition)));
+        all.extend(checks.map(|check| part(Part::Constraint, &check.name)));
+        for policy in &table.policies.all {
+            let mut conditions = [&policy.using, &policy.check].into_iter().flatten();
+            if conditions.any(|condition| self.finds(Caller::Policy(table, condition))) {
+                all.push(part(Part::Policy, &policy.name));
+            }
+        }
+        all
+    }
+}

@@ -1,0 +1,455 @@
+//! `CREATE`, `ALTER` and `DROP` of functions and procedures.
+//!
+//! Stored definitions name a routine, and choose among its overloads each time they are bound. So a change that would
+//! make one of them call another routine than before is refused.
+
+use std::sync::Arc;
+
+use nodedb_query::catalog::SessionInfo;
+use nodedb_query::routine::{Declared, Form, Language, Mode, Parameter, Routine, RoutineKind};
+use nodedb_query::{BindContext, declared_type};
+use nodedb_sql::name;
+use nodedb_sql::statement::routine::{Alteration, CreateRoutine, RoutineStatement, Signature};
+use nodedb_types::access::{Authority, ObjectKind};
+use nodedb_types::name::SearchPath;
+use nodedb_types::{CollectionId, Failure, RelationName, Result, SqlState};
+
+use crate::catalog::dependency::Address;
+use crate::catalog::object::{Kind, Object};
+use crate::catalog::pending::Change;
+use crate::catalog::routines::callers_of_routine;
+use crate::ddl::change::{DdlContext, Outcome};
+use crate::ddl::stop::Stop;
+use crate::ddl::{cascade, locks, namespace};
+
+/// `body_path`: the search path with which the body of a new routine is checked. `None`: it is not checked.
+pub async fn run(
+    ddl: &DdlContext,
+    statement: RoutineStatement,
+    body_path: Option<Arc<SearchPath>>,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    match statement {
+        RoutineStatement::Create(new) => create(ddl, &new, body_path, stop).await?,
+        RoutineStatement::Alter(signature, alteration) => {
+            alter(ddl, &signature, &alteration, stop).await?
+        }
+        RoutineStatement::Drop {
+            routines,
+            if_exists,
+            cascade,
+        } => return drop_all(ddl, &routines, if_exists, cascade, stop).await,
+    }
+    Ok(Outcome::Done)
+}
+
+async fn create(
+    ddl: &DdlContext,
+    written: &CreateRoutine,
+    body_path: Option<Arc<SearchPath>>,
+    stop: &mut Stop,
+) -> Result<()> {
+    let name = ddl.catalog().new_relation(&written.name)?;
+    lock_name(ddl, &name, stop).await?;
+    let bind = || {
+        ddl.bind_as(ddl.who(), |context| {
+            nodedb_query::routine_of(name.clone(), written, context)
+        })
+    };
+    ddl.lock_reads(|| Ok(bind()?.required_relations().cloned().collect()), stop)
+        .await?;
+    let mut new = bind()?;
+    check_leakproof(ddl, &new, None)?;
+    let key = new.key();
+    if let Some(old) = ddl.catalog().routine(&key) {
+        if !written.or_replace {
+            let message = format!("function \"{name}\" already exists with same argument types");
+            return Err(Failure::new(SqlState::DuplicateFunction, message));
+        }
+        ddl.owns(&old.access, old.kind.name(), &name)?;
+    }
+    match lock(ddl, &key, stop).await? {
+        Some(old) => {
+            ddl.owns(&old.access, old.kind.name(), &name)?;
+            check_replacement(&old, &new)?;
+            (new.id, new.access, new.comments) = (old.id, old.access.clone(), old.comments.clone());
+            redefine(ddl, &old, new).await?;
+        }
+        None => {
+            new.id = super::new_id(ddl, stop).await?;
+            new.access = ddl.access_of_new(ObjectKind::Routine, name.schema());
+            super::insert(ddl, Object::routine(Arc::new(new))).await?;
+            check_captures_nothing(ddl, &key)?;
+        }
+    }
+    match ddl.catalog().routine(&key) {
+        Some(new) => check_body(ddl, new, body_path),
+        None => Ok(()),
+    }
+}
+
+/// Checks that the role may create a routine of this name, and keeps others from doing so until the commit.
+async fn lock_name(ddl: &DdlContext, name: &RelationName, stop: &mut Stop) -> Result<()> {
+    ddl.may_create_in(name.schema())?;
+    ddl.keep_role(ddl.caller.info.role, stop).await?;
+    namespace::share(ddl, name.schema(), stop).await?;
+    ddl.take(locks::routine_name(name), stop).await
+}
+
+fn check_body(
+    ddl: &DdlContext,
+    routine: &Arc<Routine>,
+    path: Option<Arc<SearchPath>>,
+) -> Result<()> {
+    let own = || (routine.form != Form::Quoted).then(|| ddl.caller.info.path.clone());
+    let Some(path) = path.or_else(own) else {
+        return Ok(());
+    };
+    if routine.language == Language::PlPgSql {
+        return Err(Failure::unsupported("the language plpgsql"));
+    }
+    let session = SessionInfo {
+        path,
+        ..SessionInfo::clone(&ddl.caller.info)
+    };
+    // As in PostgreSQL, privileges are checked when the body runs.
+    ddl.bind_as(Authority::of_node(), |context| {
+        let context = BindContext {
+            catalog: context.catalog.clone(),
+            session: &session,
+            text: &routine.source,
+        };
+        nodedb_query::check_body(routine, &context)
+    })
+}
+
+fn check_leakproof(ddl: &DdlContext, new: &Routine, old: Option<&Routine>) -> Result<()> {
+    let is_new = new.attributes.is_leakproof && !old.is_some_and(|old| old.attributes.is_leakproof);
+    if is_new && !ddl.who().is_superuser {
+        let message = "only superuser can define a leakproof function";
+        return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+    }
+    Ok(())
+}
+
+/// What callers know of a routine must stay when it is replaced.
+fn check_replacement(old: &Routine, new: &Routine) -> Result<()> {
+    let (kind, signature) = (old.kind.name(), old.signature());
+    if old.kind != new.kind {
+        let failure = Failure::new(SqlState::WrongObjectType, "cannot change routine kind");
+        return Err(failure.with_detail(format!("\"{}\" is a {kind}.", old.name)));
+    }
+    let refused = |message: &str| {
+        // reason: the hint is shown to the user and never parsed.
+        let hint = format!("Use DROP {} {signature} first.", kind.to_uppercase());
+        Failure::new(SqlState::InvalidFunctionDefinition, message.to_owned()).with_hint(hint)
+    };
+    const RESULT: &str = "cannot change return type of existing function";
+    if (&old.returns, old.returns_set) != (&new.returns, new.returns_set) {
+        return Err(refused(match old.kind {
+            RoutineKind::Function => RESULT,
+            RoutineKind::Procedure => "cannot change whether a procedure has output parameters",
+        }));
+    }
+    let row = |routine: &Routine| -> Vec<_> {
+        routine
+            .outputs()
+            .map(|p| (p.name.clone(), p.declared.clone()))
+            .collect()
+    };
+    let is_row =
+        |routine: &Routine| routine.kind == RoutineKind::Procedure || routine.outputs().count() > 1;
+    if (is_row(old) || is_row(new)) && row(old) != row(new) {
+        return Err(refused(RESULT).with_detail("Row type defined by OUT parameters is different."));
+    }
+    for (before, after) in old.inputs().zip(new.inputs()) {
+        if let Some(name) = before.name.as_ref().filter(|_| before.name != after.name) {
+            return Err(refused(&format!(
+                "cannot change name of input parameter \"{name}\""
+            )));
+        }
+        if before.default.is_some() && after.default.is_none() {
+            return Err(refused(
+                "cannot remove parameter defaults from existing function",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Stores another definition under the same key. Those that call it must go on doing so.
+async fn redefine(ddl: &DdlContext, old: &Routine, new: Routine) -> Result<()> {
+    let before = callers_of_routine(&ddl.catalog(), old);
+    replace(ddl, new).await?;
+    let after = callers_of_routine(&ddl.catalog(), old);
+    let lost = before.iter().find(|caller| !after.contains(caller));
+    let Some(caller) = lost.or_else(|| after.iter().find(|caller| !before.contains(caller))) else {
+        return Ok(());
+    };
+    let what = format!("changing function {} in this way", old.signature());
+    Err(Failure::unsupported(what)
+        .with_detail(format!("It would change the meaning of {caller}, or make it invalid."))
+        .with_hint("A check constraint, a generated column or an index can only call a function in SQL whose body is one expression."))
+}
+
+/// Fails with 0A000 if a stored definition would call a routine that has just got its name.
+fn check_captures_nothing(ddl: &DdlContext, key: &RelationName) -> Result<()> {
+    let catalog = ddl.catalog();
+    let Some(routine) = catalog.routine(key) else {
+        return Ok(());
+    };
+    let is_by_name = |caller: &Address| {
+        matches!(caller, Address::Object(Kind::View, _) | Address::Table(_))
+            || caller.is_expression()
+    };
+    match callers_of_routine(&catalog, routine)
+        .into_iter()
+        .find(is_by_name)
+    {
+        None => Ok(()),
+        Some(caller) => Err(Failure::unsupported(
+            "an overload that changes the meaning of a definition",
+        )
+        .with_detail(format!("It would be called by {caller}."))
+        .with_hint(
+            "Cast the arguments in that definition to the types of the function that it calls now.",
+        )),
+    }
+}
+
+async fn alter(
+    ddl: &DdlContext,
+    signature: &Signature,
+    alteration: &Alteration,
+    stop: &mut Stop,
+) -> Result<()> {
+    let old = owned(ddl, signature, stop).await?;
+    let mut new = Routine::clone(&old);
+    new.name = match alteration {
+        Alteration::Options(options) => {
+            new.set_options(options)?;
+            check_leakproof(ddl, &new, Some(&old))?;
+            return redefine(ddl, &old, new).await;
+        }
+        Alteration::Rename(to) => old.name.beside(name::fold(to)?),
+        Alteration::SetSchema(schema) => {
+            let moved = vec![schema.clone(), name::ident(&old.name)];
+            ddl.catalog().new_relation(&moved.into())?
+        }
+    };
+    if new.name == old.name && matches!(alteration, Alteration::SetSchema(_)) {
+        return Ok(());
+    }
+    lock_name(ddl, &new.name, stop).await?;
+    let key = new.key();
+    if ddl.catalog().routine(&key).is_some() {
+        let (shown, schema) = (key.replace(',', ", "), key.schema());
+        let message = format!("function {shown} already exists in schema \"{schema}\"");
+        return Err(Failure::new(SqlState::DuplicateFunction, message));
+    }
+    let is_by_name =
+        |caller: &Address| !matches!(caller, Address::Part(..)) || caller.is_expression();
+    if let Some(caller) = callers_of_routine(&ddl.catalog(), &old)
+        .into_iter()
+        .find(is_by_name)
+    {
+        return Err(
+            Failure::unsupported("renaming a function that a definition calls")
+                .with_detail(format!("It is called by {caller}.")),
+        );
+    }
+    ddl.note(Change::DropObject(Object::routine(old)));
+    replace(ddl, new).await?;
+    check_captures_nothing(ddl, &key)
+}
+
+/// Puts the new name of a table or a type into the signatures that have it.
+pub async fn follow_rename(
+    ddl: &DdlContext,
+    from: &RelationName,
+    to: &RelationName,
+    stop: &mut Stop,
+) -> Result<()> {
+    let catalog = ddl.catalog();
+    for routine in catalog
+        .all_routines()
+        .filter(|r| r.required_relations().any(|name| name == from))
+    {
+        let Some(old) = lock(ddl, &routine.key(), stop).await? else {
+            continue;
+        };
+        if old.requires.relations.contains(from) {
+            return Err(Failure::unsupported(
+                "renaming a table that an unquoted function body names",
+            )
+            .with_detail(format!("Function {} names it.", old.signature())));
+        }
+        let mut new = Routine::clone(&old);
+        let types = new.parameters.iter_mut().map(|p| &mut p.declared);
+        for declared in types.chain([&mut new.returns]) {
+            match declared {
+                Declared::Named { name, .. } if name == from => name.clone_from(to),
+                _ => {}
+            }
+        }
+        ddl.note(Change::DropObject(Object::routine(old)));
+        replace(ddl, new).await?;
+    }
+    Ok(())
+}
+
+async fn drop_all(
+    ddl: &DdlContext,
+    signatures: &[Signature],
+    if_exists: bool,
+    cascade: bool,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let (mut targets, mut notices) = (Vec::new(), Vec::new());
+    for signature in signatures {
+        let may_drop = |routine: &Routine| match ddl.catalog().schema(routine.name.schema()) {
+            Some(schema) if schema.access.is_owned_by(&ddl.who()) => Ok(()),
+            _ => ddl.owns(&routine.access, routine.kind.name(), &routine.name),
+        };
+        let missing = [
+            SqlState::UndefinedFunction,
+            SqlState::UndefinedObject,
+            SqlState::InvalidSchemaName,
+        ];
+        match locked(ddl, signature, may_drop, stop).await {
+            Ok(routine) => targets.push(Address::Object(Kind::Routine, routine.key())),
+            Err(failure) if if_exists && missing.contains(&failure.code()) => {
+                let message = match (failure.code(), &signature.parameters) {
+                    (SqlState::UndefinedFunction, None) => {
+                        let what = signature.kind.map_or("routine", RoutineKind::name);
+                        format!("{what} {}() does not exist", signature.name)
+                    }
+                    _ => failure.message().to_owned(),
+                };
+                notices.push(Failure::new(
+                    SqlState::SuccessfulCompletion,
+                    message + ", skipping",
+                ));
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    notices.extend(cascade::drop_all(ddl, &targets, cascade, stop).await?);
+    Ok(Outcome::noted(notices))
+}
+
+/// The routine that a statement names. Fails with 42883 if there is none, 42725 if there are several, and 42809 if it is
+/// of the other kind.
+pub fn find(ddl: &DdlContext, signature: &Signature) -> Result<Arc<Routine>> {
+    let (catalog, (schema, name)) = (ddl.catalog(), name::relation(&signature.name)?);
+    let mut found = catalog.routines_called(schema.as_deref(), &name)?;
+    if let Some(schema) = schema
+        .as_ref()
+        .filter(|s| found.is_empty() && !s.starts_with("pg_temp") && !catalog.has_namespace(s))
+    {
+        return Err(Failure::new(
+            SqlState::InvalidSchemaName,
+            format!("schema \"{schema}\" does not exist"),
+        ));
+    }
+    let what = signature.kind.map_or("function", RoutineKind::name);
+    let name = schema
+        .into_iter()
+        .chain([name])
+        .collect::<Vec<_>>()
+        .join(".");
+    let Some(written) = &signature.parameters else {
+        found.retain(|routine| signature.kind.is_none_or(|kind| kind == routine.kind));
+        return match &found[..] {
+            [] => Err(Failure::new(
+                SqlState::UndefinedFunction,
+                format!("could not find a {what} named \"{name}\""),
+            )),
+            [first, others @ ..] if others.iter().all(|other| *other.key() == *first.key()) => {
+                Ok(first.clone())
+            }
+            _ => Err(Failure::new(
+                SqlState::AmbiguousFunction,
+                format!("{what} name \"{name}\" is not unique"),
+            )
+            .with_hint(format!(
+                "Specify the argument list to select the {what} unambiguously."
+            ))),
+        };
+    };
+    let inputs = written.iter().filter(|p| p.mode.is_none_or(Mode::is_input));
+    let types: Vec<Declared> = ddl.bind_as(ddl.who(), |context| {
+        inputs
+            .map(|p| declared_type(&p.type_name, context))
+            .collect()
+    })?;
+    let declared = |p: &Parameter| p.declared.clone();
+    let by_inputs = found
+        .iter()
+        .find(|r| r.inputs().map(declared).eq(types.clone()));
+    // Without any mode, the list of a procedure may include its output parameters.
+    let is_bare = written.iter().all(|p| p.mode.is_none());
+    let by_all = |r: &&Arc<Routine>| {
+        is_bare
+            && r.kind == RoutineKind::Procedure
+            && r.parameters.iter().map(declared).eq(types.clone())
+    };
+    let types_shown: Vec<String> = types.iter().map(Declared::to_string).collect();
+    let shown = format!("{name}({})", types_shown.join(", "));
+    match by_inputs.or_else(|| found.iter().find(by_all)) {
+        None => Err(Failure::new(
+            SqlState::UndefinedFunction,
+            format!("{what} {shown} does not exist"),
+        )),
+        Some(routine) if signature.kind.is_some_and(|kind| kind != routine.kind) => {
+            Err(Failure::new(
+                SqlState::WrongObjectType,
+                format!("{shown} is not a {what}"),
+            ))
+        }
+        Some(routine) => Ok(routine.clone()),
+    }
+}
+
+/// Finds a routine and locks it. `may` is asked before the lock, so that a role without rights cannot block others.
+async fn locked(
+    ddl: &DdlContext,
+    signature: &Signature,
+    may: impl Fn(&Routine) -> Result<()>,
+    stop: &mut Stop,
+) -> Result<Arc<Routine>> {
+    let mut held: Option<CollectionId> = None;
+    loop {
+        let routine = find(ddl, signature)?;
+        may(&routine)?;
+        if held.replace(routine.id) == Some(routine.id) {
+            return Ok(routine);
+        }
+        lock(ddl, &routine.key(), stop).await?;
+    }
+}
+
+/// The same for a statement that only its owner may run.
+pub async fn owned(
+    ddl: &DdlContext,
+    signature: &Signature,
+    stop: &mut Stop,
+) -> Result<Arc<Routine>> {
+    let owns = |routine: &Routine| ddl.owns(&routine.access, routine.kind.name(), &routine.name);
+    locked(ddl, signature, owns, stop).await
+}
+
+/// Locks a routine until the transaction ends, and returns it as the previous holder of the lock has left it.
+pub async fn lock(
+    ddl: &DdlContext,
+    key: &RelationName,
+    stop: &mut Stop,
+) -> Result<Option<Arc<Routine>>> {
+    let object = super::lock(ddl, Kind::Routine, key, stop).await?;
+    Ok(object.as_ref().and_then(Object::as_routine).cloned())
+}
+
+/// Stores another definition of a locked routine.
+pub async fn replace(ddl: &DdlContext, routine: Routine) -> Result<()> {
+    super::replace(ddl, Object::routine(Arc::new(routine))).await
+}

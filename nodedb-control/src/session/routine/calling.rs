@@ -1,0 +1,246 @@
+//! Statements that call routines, and `CALL`.
+//!
+//! Such a statement has a transaction, and all its rows are collected before the first is sent. It runs as a future that
+//! does not borrow the session, so that the session can serve its calls ([`crate::transaction::routine_calls`]). If it
+//! runs again after a conflict, the statements of its routines are undone with it.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use futures::StreamExt;
+use futures::future::{Either, select};
+use nodedb_bridge::account::Charge;
+use nodedb_query::Bound;
+use nodedb_query::catalog::ResultColumn;
+use nodedb_query::plan::{Command, Plan};
+use nodedb_query::routine::ProcedureCall;
+use nodedb_types::arrow_map::value_at;
+use nodedb_types::{Failure, Result, Value};
+
+use crate::execute::read;
+use crate::node::cancel::Deadline;
+use crate::session::compute::Planner;
+use crate::session::execution::{Execution, Tag};
+use crate::session::writable_cte::Planned;
+use crate::session::{Session, utility, written_again};
+use crate::transaction::StatementContext;
+use crate::transaction::routine_calls::{self, Invocation, Request, Requests, Returned};
+use crate::transaction::sequence_calls::Calls;
+use crate::write::{self, Done};
+
+impl Session {
+    pub(in crate::session) async fn run_calling(
+        &mut self,
+        bound: &Arc<Bound>,
+        columns: Option<Arc<[ResultColumn]>>,
+        parameters: &Arc<[Value]>,
+        limits: &Deadline,
+    ) -> Result<Execution> {
+        let run = async |session: &mut Session, may_commit| {
+            let done = session.run_to_end(bound, parameters, limits).await?;
+            if let Some(procedure) = bound.procedure() {
+                return session
+                    .call_procedure(procedure, &done.returning, columns, limits, may_commit)
+                    .await;
+            }
+            Ok(match bound.command() {
+                Command::Select => {
+                    let columns = columns.unwrap_or_else(|| [].into());
+                    Execution::ready(columns, Tag::Rows("SELECT"), done.returning)
+                        .with_memory(done.memory)
+                }
+                command => session.written(command, columns, done),
+            })
+        };
+        self.in_transaction(limits, run).await
+    }
+
+    /// Runs a statement in the open transaction. It runs again after it has waited for an advisory lock.
+    async fn run_to_end(
+        &mut self,
+        bound: &Arc<Bound>,
+        parameters: &Arc<[Value]>,
+        limits: &Deadline,
+    ) -> Result<Done> {
+        let open = self.transaction().cloned();
+        let open = open.ok_or_else(|| Failure::internal("a call outside of a transaction"))?;
+        self.check_filled(bound)?;
+        let sequences = self.sequence_calls(bound, false);
+        let locking = sequences.as_ref().filter(|_| bound.takes_locks());
+        let done = loop {
+            let first = open.last_command() + 1;
+            let mut caller = self.caller(bound.schema_versions().clone(), limits);
+            caller.sequences.clone_from(&sequences);
+            let done = self
+                .attempt(bound, parameters, caller.clone(), sequences.as_ref())
+                .await;
+            let has_waited = match locking.filter(|_| done.is_err()) {
+                Some(calls) => calls.locks.wait(&caller).await?,
+                None => false,
+            };
+            if has_waited || done.as_ref().is_err_and(Failure::retry) {
+                open.undo(first, false).await?;
+            }
+            if !has_waited {
+                break done;
+            }
+        };
+        if let Some(calls) = locking {
+            open.keep_advisory(calls.locks.finish());
+        }
+        let done = done?;
+        if let Some(calls) = sequences.filter(|_| bound.notifies()) {
+            let command = open.command(self.settings.patience());
+            open.outbox
+                .notify(command.within.command, calls.notifications.take())?;
+        }
+        Ok(done)
+    }
+
+    async fn attempt(
+        &mut self,
+        bound: &Arc<Bound>,
+        parameters: &Arc<[Value]>,
+        mut caller: StatementContext,
+        sequences: Option<&Arc<Calls>>,
+    ) -> Result<Done> {
+        let (worker, limits) = (self.worker.clone(), caller.limits.clone());
+        let mut environment = self.environment();
+        environment.sequences = sequences.map(|calls| calls.clone() as _);
+        if let Some(calls) = sequences.filter(|_| bound.notifies()) {
+            calls.notifications.take();
+            calls.notifications.open();
+        }
+        let planner = Planner::new(&worker, bound, parameters, &limits, sequences);
+        let requests = caller.open_channel();
+        let writes = bound.writes_before();
+        if !writes.is_empty() {
+            self.check_parts(bound, &writes)?;
+            let parts = Planned::new(planner, environment, writes.len());
+            let work = Box::pin(write::writable_cte::run(&caller, &parts));
+            let done = self.serving(requests, &limits, work).await?;
+            return caller.wait_for_sequences().await.map(|()| done);
+        }
+        let plan = planner.plan(&environment).await?;
+        match &plan {
+            Plan::Write(write) => self.check_may_write(write)?,
+            Plan::Lock(_) => self.check_writable("SELECT FOR UPDATE")?,
+            _ => {}
+        }
+        let work = async {
+            let done = match plan {
+                Plan::Write(write) => {
+                    // A routine may have used the values of sequences, so they are not given back.
+                    let again = async || written_again(planner.plan(&environment).await?);
+                    Box::pin(write::write(&caller, *write, again)).await?
+                }
+                Plan::Lock(lock) => Box::pin(write::row_locks::select(&caller, &lock)).await?,
+                plan => collect(&caller, plan).await?,
+            };
+            caller.wait_for_sequences().await.map(|()| done)
+        };
+        self.serving(requests, &limits, work).await
+    }
+
+    /// Awaits `work`, and runs the routines that it asks for meanwhile.
+    pub(in crate::session) async fn serving<T>(
+        &mut self,
+        mut requests: Requests,
+        limits: &Deadline,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let mut work = pin!(work);
+        loop {
+            let Request { calls, answer } = match select(work.as_mut(), requests.queue.next()).await
+            {
+                Either::Left((done, _)) => return done,
+                Either::Right((Some(request), _)) => request,
+                Either::Right((None, _)) => return work.await,
+            };
+            let before = self.transaction().map(|open| open.last_command());
+            let results = Box::pin(self.serve(calls, &requests, limits)).await;
+            let after = self.transaction().map(|open| open.last_command());
+            if let Some(last) = after.filter(|_| after != before) {
+                requests.shared.last_inner.set(last);
+            }
+            // An inner statement has had its own retries. The statement may have failed meanwhile.
+            let _ = answer.send(results.map_err(Failure::without_retry));
+        }
+    }
+
+    async fn serve(
+        &mut self,
+        calls: Vec<Invocation>,
+        requests: &Requests,
+        limits: &Deadline,
+    ) -> Result<Vec<Returned>> {
+        let mut results = Vec::with_capacity(calls.len());
+        for call in calls {
+            results.push(
+                self.invoke(call, limits, requests.shared.reading(), false)
+                    .await?,
+            );
+        }
+        Ok(results)
+    }
+
+    /// `given`: one row with the arguments.
+    async fn call_procedure(
+        &mut self,
+        procedure: &ProcedureCall,
+        given: &[RecordBatch],
+        columns: Option<Arc<[ResultColumn]>>,
+        limits: &Deadline,
+        may_commit: bool,
+    ) -> Result<Execution> {
+        let callee = procedure.callee.clone();
+        let arrays = given.iter().flat_map(RecordBatch::columns);
+        let arguments = arrays
+            .zip(callee.inputs())
+            .map(|(array, (_, of))| value_at(array, 0, &of));
+        let call = Invocation {
+            arguments: arguments.collect::<Result<_>>()?,
+            callee,
+            trigger: None,
+        };
+        let returned = self.invoke(call, limits, None, may_commit).await;
+        let returned = returned.map_err(Failure::without_retry)?;
+        let Some(columns) = columns.filter(|columns| !columns.is_empty()) else {
+            return Ok(Execution::done(Tag::Plain("CALL")));
+        };
+        let values = match returned {
+            Returned::Value(Value::Record(row)) => row.values()?,
+            _ => return Err(Failure::internal("procedure returned null record")),
+        };
+        let rows = utility::rows(&columns, vec![values])?;
+        Ok(Execution::ready(columns, Tag::Plain("CALL"), rows))
+    }
+}
+
+impl StatementContext {
+    /// Gives a statement of a transaction the call channel. Its session must serve the requests.
+    pub(in crate::session) fn open_channel(&mut self) -> Requests {
+        let (calls, requests) = routine_calls::channel();
+        if let Some(command) = &self.command {
+            calls.read_as(command.clone());
+        }
+        self.routines = Some(calls);
+        requests
+    }
+}
+
+/// All rows of a query, charged to its statement.
+async fn collect(caller: &StatementContext, plan: Plan) -> Result<Done> {
+    let mut memory = Charge::new(caller.worker.node.account());
+    let (mut rows, mut returning) = (read::start(caller.clone(), plan).await?, Vec::new());
+    while let Some(batch) = caller.limits.guard(rows.next()).await?.transpose()? {
+        memory.add(batch.get_array_memory_size())?;
+        returning.push(batch);
+    }
+    Ok(Done {
+        affected: 0,
+        returning,
+        memory: Some(memory),
+    })
+}

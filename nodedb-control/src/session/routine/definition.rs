@@ -1,0 +1,61 @@
+//! `CREATE`, `ALTER` and `DROP` of routines. The session checks their `SET` clauses, and `ddl` does the rest.
+
+use nodedb_sql::statement::routine::{Alteration, RoutineOption, RoutineStatement};
+use nodedb_types::Result;
+use nodedb_types::name::{OWN_TEMPORARY, SearchPath};
+
+use crate::ddl::object::routine;
+use crate::node::cancel::Deadline;
+use crate::session::Session;
+use crate::session::execution::Execution;
+use crate::session::settings::Settings;
+
+impl Session {
+    pub(in crate::session) async fn change_routine(
+        &mut self,
+        statement: &RoutineStatement,
+        tag: &'static str,
+        limits: &Deadline,
+    ) -> Result<Execution> {
+        let (mut statement, mut settings) = (statement.clone(), self.settings.clone());
+        match &mut statement {
+            RoutineStatement::Create(new) => {
+                make_canonical(&mut new.options, &mut settings)?;
+                if nodedb_sql::name::relation(&new.name)?.0.as_deref() == Some(OWN_TEMPORARY) {
+                    self.begin_temporary();
+                }
+            }
+            RoutineStatement::Alter(_, Alteration::Options(options)) => {
+                make_canonical(options, &mut settings)?
+            }
+            _ => {}
+        }
+        let checks_body = self.settings.get("check_function_bodies")? == "on";
+        let path = SearchPath::of(settings.path().schemas.clone());
+        let path =
+            checks_body.then(|| path.with_temporary(self.info.path.temporary.clone()).into());
+        let task = move |ddl, mut stop| async move {
+            routine::run(&ddl, statement, path, &mut stop).await
+        };
+        self.change_schema(tag, limits, task).await
+    }
+}
+
+/// Gives `SET` clauses the canonical names and values of their settings, and applies them to `settings`.
+fn make_canonical(options: &mut [RoutineOption], settings: &mut Settings) -> Result<()> {
+    for option in options {
+        let (name, has_value) = match &*option {
+            RoutineOption::Set(name, Some(value)) => {
+                settings.set(name, value).map(|()| (name, true))?
+            }
+            RoutineOption::Set(name, None) => (name, false),
+            RoutineOption::SetFromCurrent(name) => settings
+                .set(name, &settings.get(name)?)
+                .map(|()| (name, true))?,
+            _ => continue,
+        };
+        let value = has_value.then(|| settings.get(name)).transpose()?;
+        *option = RoutineOption::Set(Settings::canonical_name(name)?, value);
+    }
+    Ok(())
+}

@@ -1,0 +1,139 @@
+//! Runs routines: their rights and settings, and then the body in its language.
+//!
+//! | file | holds |
+//! |---|---|
+//! | [`calling`] | statements that call routines, and `CALL` |
+//! | [`sql`] | bodies in SQL |
+//! | [`internal`] | `pg_sleep` and `set_config` |
+//! | [`definition`] | the session's part of `CREATE FUNCTION` |
+
+mod calling;
+mod definition;
+mod internal;
+mod sql;
+
+use std::sync::Arc;
+
+use nodedb_query::routine::{Language, Routine};
+use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
+
+use super::Session;
+use crate::node::cancel::Deadline;
+use crate::transaction::Command;
+use crate::transaction::routine_calls::{Invocation, Returned};
+
+/// The owner of the innermost `SECURITY DEFINER` routine that is running.
+pub(super) type Definer = Option<(RoleId, Arc<str>)>;
+
+impl Session {
+    /// Runs one call in the session's transaction. `caller`: the command under which the calling statement reads.
+    pub(super) async fn invoke(
+        &mut self,
+        call: Invocation,
+        limits: &Deadline,
+        caller: Option<Command>,
+        may_commit: bool,
+    ) -> Result<Returned> {
+        let routine = call.callee.routine.clone();
+        let attributes = &routine.attributes;
+        if attributes.is_strict && call.arguments.iter().any(Value::is_null) {
+            return Ok(match routine.returns_set {
+                true => Returned::Set(Vec::new()),
+                false => Returned::Value(Value::Null),
+            });
+        }
+        if routine.is_trigger() && call.trigger.is_none() {
+            let message = "trigger functions can only be called as triggers";
+            return Err(Failure::new(SqlState::FeatureNotSupported, message));
+        }
+        let _nested = self.enter_routine(limits, caller.filter(|_| !routine.is_volatile()))?;
+        self.pace(limits).await?;
+        let scope = Scope::enter(self, &routine)?;
+        let may_commit = may_commit && !scope.has_changes();
+        let session = &mut *scope.session;
+        match routine.language {
+            Language::Sql => Box::pin(session.run_sql(&call.callee, call.arguments)).await,
+            Language::PlPgSql => Box::pin(session.run_plpgsql(call, may_commit)).await,
+            Language::Internal(function) => {
+                let value = Box::pin(session.run_internal(function, &call.arguments, limits)).await;
+                value.map(Returned::Value)
+            }
+        }
+    }
+
+    async fn run_plpgsql(&mut self, _: Invocation, _may_commit: bool) -> Result<Returned> {
+        Err(Failure::unsupported("the language plpgsql"))
+    }
+}
+
+/// A session with the role and the settings of a routine. Dropping it restores them, also if the call is abandoned.
+struct Scope<'s> {
+    session: &'s mut Session,
+    /// That of the caller, if the routine has changed it.
+    definer: Option<Definer>,
+    settings: Vec<Saved>,
+}
+
+/// A setting as it was before the call.
+struct Saved {
+    name: String,
+    value: String,
+    /// The transaction had changed it by `SET LOCAL`.
+    was_local: bool,
+}
+
+impl<'s> Scope<'s> {
+    fn enter(session: &'s mut Session, routine: &Routine) -> Result<Scope<'s>> {
+        let mut scope = Scope {
+            session,
+            definer: None,
+            settings: Vec::new(),
+        };
+        let session = &mut *scope.session;
+        if routine.attributes.is_security_definer {
+            let owner = session.catalog().role_by_id(routine.access.owner);
+            let owner = owner.ok_or_else(|| Failure::internal("a routine without its owner"))?;
+            scope.definer = Some(session.definer.replace((owner.id, owner.name.clone())));
+        }
+        for (name, value) in &routine.attributes.settings {
+            // As a local change, so that a plain SET inside of the routine can be told from it.
+            scope.settings.push(Saved {
+                name: name.clone(),
+                value: session.settings.get(name).unwrap_or_default(),
+                was_local: session.is_local(name),
+            });
+            session.set_local(name)?;
+            session.set_setting(name, value)?;
+        }
+        if scope.has_changes() {
+            scope.session.settings_changed();
+        }
+        Ok(scope)
+    }
+
+    fn has_changes(&self) -> bool {
+        self.definer.is_some() || !self.settings.is_empty()
+    }
+}
+
+impl Drop for Scope<'_> {
+    fn drop(&mut self) {
+        if !self.has_changes() {
+            return;
+        }
+        let session = &mut *self.session;
+        if let Some(definer) = self.definer.take() {
+            session.definer = definer;
+        }
+        // What the routine has set for good stays, as in PostgreSQL.
+        for saved in self.settings.drain(..).rev() {
+            if session.is_local(&saved.name) {
+                session.settings.restore(&saved.name, &saved.value);
+            }
+            if !saved.was_local {
+                session.set_for_good(&saved.name);
+            }
+        }
+        session.settings_changed();
+    }
+}

@@ -1,0 +1,113 @@
+//! Bodies in SQL: the statements run in order, and the rows of the last one are the result.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use nodedb_bridge::account::Charge;
+use nodedb_query::BindContext;
+use nodedb_query::catalog::ResultColumn;
+use nodedb_query::plan::Projection;
+use nodedb_query::routine::Callee;
+use nodedb_sql::parse::{Parsed, Statement};
+use nodedb_types::arrow_map::value_at;
+use nodedb_types::datatype::table::pseudo;
+use nodedb_types::{Failure, Result, SqlState, Value};
+
+use crate::session::Session;
+use crate::session::execution::Execution;
+use crate::transaction::routine_calls::Returned;
+
+impl Session {
+    pub(super) async fn run_sql(
+        &mut self,
+        callee: &Callee,
+        arguments: Vec<Value>,
+    ) -> Result<Returned> {
+        let routine = &callee.routine;
+        let context = |place: &str, failure: Failure| {
+            let line = format!("SQL function \"{}\" {place}", routine.name);
+            failure.without_position().with_context(line)
+        };
+        let at_startup = |failure| context("during startup", failure);
+        let statements = routine.statements().map_err(at_startup)?;
+        if statements.is_empty() && !callee.returns_void() {
+            self.conversion(callee, None).map_err(at_startup)?;
+        }
+        let mut values = Vec::new();
+        for (at, parsed) in statements.iter().enumerate() {
+            let is_result = at + 1 == statements.len() && !callee.returns_void();
+            let run = async {
+                let mut execution = self.run_statement(callee, parsed, &arguments).await?;
+                if is_result {
+                    return self.result(callee, execution).await;
+                }
+                while execution.next().await?.is_some() {}
+                Ok(Vec::new())
+            };
+            values = run
+                .await
+                .map_err(|failure| context(&format!("statement {}", at + 1), failure))?;
+        }
+        Ok(match routine.returns_set {
+            true => Returned::Set(values),
+            false if callee.returns_void() => Returned::Value(pseudo::void()),
+            false => Returned::Value(values.pop().unwrap_or(Value::Null)),
+        })
+    }
+
+    async fn run_statement(
+        &mut self,
+        callee: &Callee,
+        parsed: &Arc<Parsed>,
+        arguments: &[Value],
+    ) -> Result<Execution> {
+        if matches!(parsed.statement, Statement::Transaction(_)) {
+            let message = format!("{} is not allowed in an SQL function", parsed.syntax.tag);
+            return Err(Failure::new(SqlState::FeatureNotSupported, message));
+        }
+        let prepared = self.prepare_inner(parsed, &callee.variables()?).await?;
+        self.run_inner(&prepared, &prepared.arguments(arguments)?)
+            .await
+    }
+
+    /// The rows of the last statement as values of the result type: all of them for a set, otherwise the first.
+    async fn result(&self, callee: &Callee, mut execution: Execution) -> Result<Vec<Value>> {
+        let conversion = self.conversion(callee, execution.columns.as_deref())?;
+        let (mut values, mut memory) = (Vec::new(), Charge::new(self.inner.account()?));
+        while let Some(batch) = execution.next().await? {
+            let rows = match callee.routine.returns_set {
+                true => batch,
+                false => batch.slice(0, batch.num_rows().min(1)),
+            };
+            let rows: RecordBatch = match &conversion {
+                Some(conversion) => conversion.apply(&rows)?,
+                None => rows,
+            };
+            memory.add(rows.get_array_memory_size() + rows.num_rows() * size_of::<Value>())?;
+            for row in 0..rows.num_rows() {
+                values.push(value_at(rows.column(0), row, &callee.returns)?);
+            }
+            if !callee.routine.returns_set && !values.is_empty() {
+                break;
+            }
+        }
+        Ok(values)
+    }
+
+    /// What makes a result of a row of these columns; `None` if the only column is that already.
+    fn conversion(
+        &self,
+        callee: &Callee,
+        columns: Option<&[ResultColumn]>,
+    ) -> Result<Option<Projection>> {
+        if matches!(columns, Some([only]) if only.data_type == callee.returns) {
+            return Ok(None);
+        }
+        let context = BindContext {
+            catalog: self.session_catalog(self.catalog()),
+            session: &self.info,
+            text: "",
+        };
+        nodedb_query::result_of(callee, columns, &context).map(Some)
+    }
+}

@@ -1,0 +1,182 @@
+//! The call channel: a running statement asks its session to run a routine, and awaits the result.
+//!
+//! The statement does not borrow its session. The session drives the statement and serves its requests in turn
+//! (`session::routine`), so a routine can run any statement of its own, with the session's role and settings.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use futures::channel::{mpsc, oneshot};
+use futures::future::BoxFuture;
+use futures::{FutureExt, SinkExt};
+use nodedb_bridge::plan::CommandNumber;
+use nodedb_query::routine::{Callee, Routines};
+use nodedb_types::{Collection, Failure, Result, Value};
+
+use super::{Command, Cursor};
+
+/// One call of a routine.
+pub struct Invocation {
+    pub callee: Arc<Callee>,
+    /// One for each input parameter, of its actual type.
+    pub arguments: Vec<Value>,
+    pub trigger: Option<TriggerData>,
+}
+
+/// Why a trigger's function is called.
+pub struct TriggerData {
+    pub name: Arc<str>,
+    pub table: Arc<Collection>,
+    pub arguments: Arc<[String]>,
+    pub operation: TriggerOperation,
+    pub timing: TriggerTiming,
+    pub is_per_row: bool,
+    /// One value for each column of the table, hidden ones included.
+    pub old: Option<Vec<Value>>,
+    pub new: Option<Vec<Value>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TriggerOperation {
+    Insert,
+    Update,
+    Delete,
+    Truncate,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TriggerTiming {
+    Before,
+    After,
+    InsteadOf,
+}
+
+/// The result of one call.
+pub enum Returned {
+    Value(Value),
+    Set(Vec<Value>),
+    /// The row that a trigger's function has returned, with a value for each column of the table.
+    Trigger(Option<Vec<Value>>),
+}
+
+/// Calls to be made in order, and where their results go.
+pub(crate) struct Request {
+    pub calls: Vec<Invocation>,
+    pub answer: oneshot::Sender<Result<Vec<Returned>>>,
+}
+
+/// The session's end of the channel.
+pub(crate) struct Requests {
+    pub queue: mpsc::Receiver<Request>,
+    pub shared: Rc<Shared>,
+}
+
+/// The statement's end of the channel.
+#[derive(Clone)]
+pub struct RoutineCalls {
+    port: Arc<Port>,
+    shared: Rc<Shared>,
+}
+
+/// What both ends know of command numbers.
+#[derive(Default)]
+pub(crate) struct Shared {
+    /// The command under which the statement reads now. What it sees is kept while routines write.
+    reading: RefCell<Option<(Command, Cursor)>>,
+    /// The number of the last statement that a routine has run.
+    pub last_inner: Cell<CommandNumber>,
+}
+
+impl Shared {
+    pub fn reading(&self) -> Option<Command> {
+        self.reading
+            .borrow()
+            .as_ref()
+            .map(|(command, _)| command.clone())
+    }
+}
+
+/// The part of the statement's end that a query's thread can use.
+struct Port(mpsc::Sender<Request>);
+
+pub(crate) fn channel() -> (RoutineCalls, Requests) {
+    // Each sender waits for its answer, so the place that every sender has is enough.
+    let (sender, queue) = mpsc::channel(0);
+    let shared = Rc::<Shared>::default();
+    let calls = RoutineCalls {
+        port: Arc::new(Port(sender)),
+        shared: shared.clone(),
+    };
+    (calls, Requests { queue, shared })
+}
+
+impl Port {
+    fn request(
+        &self,
+        calls: Vec<Invocation>,
+    ) -> impl Future<Output = Result<Vec<Returned>>> + use<> {
+        let mut sender = self.0.clone();
+        async move {
+            let gone = || Failure::internal("the session has stopped serving calls");
+            let (answer, results) = oneshot::channel();
+            sender
+                .feed(Request { calls, answer })
+                .await
+                .map_err(|_| gone())?;
+            results.await.map_err(|_| gone())?
+        }
+    }
+}
+
+impl Routines for Port {
+    fn call(
+        &self,
+        callee: &Arc<Callee>,
+        arguments: Vec<Vec<Value>>,
+    ) -> BoxFuture<'static, Result<Vec<Value>>> {
+        let call = |arguments| Invocation {
+            callee: callee.clone(),
+            arguments,
+            trigger: None,
+        };
+        let results = self.request(arguments.into_iter().map(call).collect());
+        async move {
+            let mut values = Vec::new();
+            for returned in results.await? {
+                match returned {
+                    Returned::Value(value) => values.push(value),
+                    Returned::Set(rows) => values.extend(rows),
+                    Returned::Trigger(_) => {
+                        return Err(Failure::internal("a trigger's row in a query"));
+                    }
+                }
+            }
+            Ok(values)
+        }
+        .boxed()
+    }
+}
+
+impl RoutineCalls {
+    pub async fn invoke(&self, call: Invocation) -> Result<Returned> {
+        let returned = self.port.request(vec![call]).await?.pop();
+        returned.ok_or_else(|| Failure::internal("a call without a result"))
+    }
+
+    /// For expressions.
+    pub(crate) fn port(&self) -> Arc<dyn Routines> {
+        self.port.clone()
+    }
+
+    /// From now on the statement reads as this command. So do the functions that it calls, unless they are volatile.
+    pub(crate) fn read_as(&self, command: Command) {
+        let cursor = command.cursor();
+        self.shared.reading.replace(Some((command, cursor)));
+    }
+
+    /// Whether routines have run statements since this command began.
+    pub(super) fn have_passed(&self, command: &Command) -> bool {
+        self.shared.last_inner.get() > command.within.command
+    }
+}

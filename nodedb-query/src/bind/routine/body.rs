@@ -1,0 +1,173 @@
+//! Bodies in SQL: what their last statement must return, and the checks at `CREATE`.
+
+use std::sync::Arc;
+
+use nodedb_sql::parse::Statement;
+use nodedb_types::datatype::RowType;
+use nodedb_types::datatype::table::pseudo::RECORD;
+use nodedb_types::{DataType, Failure, Result, SqlState, budget};
+use sqlparser::ast;
+
+use super::overload::Actual;
+use crate::bind::resolve::Resolver;
+use crate::bind::{BindContext, Binder, Variables, bind_with};
+use crate::catalog::ResultColumn;
+use crate::expr::types::casts_on_assignment;
+use crate::expr::{ColumnId, Expr};
+use crate::plan::Projection;
+use crate::routine::{Callee, Routine, RoutineKind};
+
+impl Callee {
+    /// The names under which a body in SQL finds its arguments.
+    pub fn variables(&self) -> Result<Arc<Variables>> {
+        let make = || Ok(Variables::of_arguments(&self.routine.name, self.inputs()));
+        self.compiled.get_or_try(make)
+    }
+}
+
+/// What turns a row of the last statement into the result, as its only column. `columns`: those of the statement.
+///
+/// Fails with 42P13 if they do not fit the result type.
+pub fn result_of(
+    callee: &Callee,
+    columns: Option<&[ResultColumn]>,
+    context: &BindContext<'_>,
+) -> Result<Projection> {
+    let mismatch = |detail: String| {
+        let declared =
+            match callee.routine.outputs().count() > 1 || callee.routine.returns.is(RECORD) {
+                true => "record".into(),
+                false => callee.returns.plain_name(),
+            };
+        let message = format!("return type mismatch in function declared to return {declared}");
+        Err(Failure::new(SqlState::InvalidFunctionDefinition, message).with_detail(detail))
+    };
+    let Some(columns) = columns else {
+        let detail = "Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING.";
+        return mismatch(detail.to_owned());
+    };
+    let mut binder = Binder::new(context, &[]);
+    let value = |(column, at): (&ResultColumn, u32)| Expr::column(ColumnId(at), column.data_type);
+    let mut values: Vec<Expr> = columns.iter().zip(0..).map(value).collect();
+    let is_procedure = callee.routine.kind == RoutineKind::Procedure;
+    let result = match (callee.returns, columns) {
+        (DataType::Record(_), [only])
+            if !is_procedure
+                && matches!(only.data_type, DataType::Record(_))
+                && casts_on_assignment(only.data_type, callee.returns) =>
+        {
+            binder.coerce(values.remove(0), callee.returns)?
+        }
+        (returns, _) if returns == RECORD => {
+            let fields = columns.iter().map(|c| (c.name.clone(), c.data_type));
+            let row = binder.make_row(RowType::anonymous(fields)?, values)?;
+            binder.coerce(row, RECORD)?
+        }
+        (DataType::Record(row), _) => {
+            for (at, (given, (_, wanted))) in columns.iter().zip(&callee.columns).enumerate() {
+                if !casts_on_assignment(given.data_type, *wanted) {
+                    let (given, wanted) = (given.data_type.plain_name(), wanted.plain_name());
+                    let number = at + 1;
+                    return mismatch(format!(
+                        "Final statement returns {given} instead of {wanted} at column {number}."
+                    ));
+                }
+            }
+            if columns.len() != callee.columns.len() {
+                let amount = if columns.len() > callee.columns.len() {
+                    "many"
+                } else {
+                    "few"
+                };
+                return mismatch(format!("Final statement returns too {amount} columns."));
+            }
+            binder.make_row(row, values)?
+        }
+        (to, [only]) if casts_on_assignment(only.data_type, to) => {
+            binder.coerce(values.remove(0), to)?
+        }
+        (_, [only]) => {
+            return mismatch(format!(
+                "Actual return type is {}.",
+                only.data_type.plain_name()
+            ));
+        }
+        _ => return mismatch("Final statement must return exactly one column.".to_owned()),
+    };
+    let column = ResultColumn {
+        name: String::new(),
+        data_type: result.data_type(),
+        shown_as: None,
+    };
+    Ok(Projection::new(vec![column], vec![result]))
+}
+
+/// Checks a body in SQL as far as that is possible without a call. The routine is in the catalog, so it may call itself.
+pub fn check_body(routine: &Arc<Routine>, context: &BindContext<'_>) -> Result<()> {
+    let statements = routine.statements().map_err(Failure::without_position)?;
+    if routine.is_polymorphic() {
+        return Ok(());
+    }
+    let check = || {
+        let mut binder = Binder::new(context, &[]);
+        let callee = binder.callee(routine.clone(), Actual::default())?;
+        let mut columns = None;
+        for parsed in statements.iter() {
+            columns = match &parsed.statement {
+                Statement::Sql(statement) => {
+                    let bound = bind_with(statement, &callee.variables()?, context)?;
+                    let is_call = matches!(**statement, ast::Statement::Call(_));
+                    Some(bound.columns).filter(|columns| !columns.is_empty() && !is_call)
+                }
+                Statement::SetConfig(set) => Some(vec![TEXT_COLUMN; set.names.len()]),
+                _ => None,
+            };
+        }
+        match callee.returns_void() {
+            true => Ok(()),
+            false => result_of(&callee, columns.as_deref(), context).map(drop),
+        }
+    };
+    let context =
+        |failure: Failure| failure.with_context(format!("SQL function \"{}\"", routine.name));
+    budget::scope(check).map_err(|failure| context(failure.without_position()))
+}
+
+const TEXT_COLUMN: ResultColumn = ResultColumn {
+    name: String::new(),
+    data_type: DataType::Text(None),
+    shown_as: None,
+};
+
+/// A statement of an unquoted body with resolved names. What it names is added to [`Routine::requires`].
+pub(super) fn resolved(
+    routine: &mut Routine,
+    statement: &ast::Statement,
+    context: &BindContext<'_>,
+) -> Result<String> {
+    let mut binder = Binder::new(context, &[]);
+    let callee = binder.callee(Arc::new(routine.clone()), Actual::default())?;
+    binder.notes.variables = Some(callee.variables()?);
+    binder.resolver = Some(Resolver::with_every_schema());
+    match statement {
+        ast::Statement::Query(query) if nodedb_sql::query::writes(query) => {
+            binder.behind_with(query).map(drop)?;
+        }
+        ast::Statement::Query(query) if !query.locks.is_empty() => {
+            binder.locking(query).map(drop)?
+        }
+        ast::Statement::Query(query) => binder.query(query).map(drop)?,
+        write => binder.write(write).map(drop)?,
+    }
+    let requires = &mut routine.requires;
+    requires.routines.extend(binder.routines.named());
+    requires
+        .relations
+        .extend(binder.reads.into_iter().map(|(name, _)| name));
+    if requires.relations.iter().any(|name| name.is_temporary()) {
+        return Err(Failure::unsupported(
+            "a temporary table in an unquoted function body",
+        ));
+    }
+    Ok(binder.resolver.unwrap_or_default().edits.text(statement))
+}

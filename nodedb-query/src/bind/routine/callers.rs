@@ -1,0 +1,78 @@
+//! Which routines the stored definitions call. They are found by binding, since only that chooses among overloads.
+//!
+//! A definition that does not bind calls nothing.
+
+use std::sync::Arc;
+
+use nodedb_sql::parse;
+use nodedb_types::access::Condition;
+use nodedb_types::schema::View;
+use nodedb_types::{Collection, CollectionId, Result, budget};
+
+use super::RoutineState;
+use crate::bind::resolve::Resolver;
+use crate::bind::{BindContext, Binder};
+
+/// A stored text that can call routines.
+#[derive(Clone, Copy)]
+pub enum Caller<'a> {
+    View(&'a View),
+    Policy(&'a Arc<Collection>, &'a Condition),
+    Default(&'a str),
+    /// A check, a generated column or a part of an index.
+    OfRow(&'a Arc<Collection>, &'a str),
+}
+
+impl RoutineState {
+    /// The routines that the text which is being resolved names itself.
+    pub(super) fn named(&self) -> impl Iterator<Item = CollectionId> {
+        let named = self.called.iter().filter(|(_, is_named)| *is_named);
+        named.map(|(id, _)| *id)
+    }
+}
+
+impl Caller<'_> {
+    pub fn text(&self) -> &str {
+        match self {
+            Caller::View(view) => &view.query,
+            Caller::Policy(_, condition) => &condition.text,
+            Caller::Default(text) | Caller::OfRow(_, text) => text,
+        }
+    }
+
+    /// The routines that it names. The cores can evaluate [`Caller::OfRow`] only as long as the functions that those
+    /// call exist too, so these are included.
+    pub fn routines(self, context: &BindContext<'_>) -> Vec<CollectionId> {
+        let mut binder = Binder::new(context, &[]);
+        binder.defines_view = !matches!(self, Caller::OfRow(..));
+        binder.path = Arc::default();
+        binder.resolver = Some(Resolver::qualifying(None));
+        match (budget::scope(|| self.bind(&mut binder)), self) {
+            (Err(_), _) => Vec::new(),
+            (Ok(()), Caller::OfRow(..)) => {
+                binder.routines.called.iter().map(|(id, _)| *id).collect()
+            }
+            (Ok(()), _) => binder.routines.named().collect(),
+        }
+    }
+
+    fn bind(self, binder: &mut Binder<'_>) -> Result<()> {
+        match self {
+            Caller::View(view) => {
+                binder.policy_reads = Some(view.reads.clone());
+                binder.query(&parse::query(&view.query)?).map(drop)
+            }
+            Caller::Policy(table, condition) => {
+                let (scan, _) = binder.scan_of(table)?;
+                binder.policy_reads = Some(condition.reads.clone());
+                let written = parse::expression(&condition.text)?;
+                binder.new_policy(table, &scan.columns, &written).map(drop)
+            }
+            Caller::Default(text) => binder.beside(&parse::expression(text)?).map(drop),
+            Caller::OfRow(table, text) => {
+                let (_, relation) = binder.scan_of(table)?;
+                binder.over(table, &relation, text).map(drop)
+            }
+        }
+    }
+}

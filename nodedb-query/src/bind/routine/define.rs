@@ -1,0 +1,420 @@
+//! `CREATE FUNCTION` and `CREATE PROCEDURE`: from the statement to a definition, with PostgreSQL's rules and messages.
+
+use std::mem::discriminant;
+
+use nodedb_sql::name::fold;
+use nodedb_sql::print;
+use nodedb_sql::statement::routine::{
+    Body, CreateRoutine, Flag, ParameterDefinition, Returns, RoutineOption, TypeName, select,
+};
+use nodedb_types::datatype::table::pseudo::{RECORD, TRIGGER, VOID};
+use nodedb_types::limits::ROUTINE_PARAMETERS_MAX;
+use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState};
+use sqlparser::ast;
+
+use super::body;
+use super::overload::{Actual, Wanted};
+use crate::bind::name::{fold_case, name_parts, schema_and_name};
+use crate::bind::resolve::Resolver;
+use crate::bind::{BindContext, Binder, type_of};
+use crate::expr::types::{casts_on_assignment, plain};
+use crate::function::Volatility;
+use crate::routine::{
+    Attributes, Declared, Form, Language, Mode, Parameter, Polymorphic, Routine, RoutineKind, Shape,
+};
+
+fn invalid<T>(message: impl Into<String>) -> Result<T> {
+    Err(Failure::new(
+        SqlState::InvalidFunctionDefinition,
+        message.into(),
+    ))
+}
+
+/// The routine of a statement. Its id and its owner are not set yet, and a quoted body is not checked.
+pub fn routine_of(
+    name: RelationName,
+    new: &CreateRoutine,
+    context: &BindContext<'_>,
+) -> Result<Routine> {
+    let mut routine = Routine {
+        id: CollectionId(0),
+        name,
+        kind: new.kind,
+        language: language_of(new)?,
+        source: String::new(),
+        form: Form::Quoted,
+        parameters: Vec::new(),
+        returns: Declared::Is(VOID),
+        returns_set: matches!(new.returns, Some(Returns::Set(_) | Returns::Table(_))),
+        attributes: Attributes::default(),
+        requires: Default::default(),
+        access: Default::default(),
+        comments: Default::default(),
+        compiled: Default::default(),
+    };
+    routine.set_options(&new.options)?;
+    let columns = match &new.returns {
+        Some(Returns::Table(columns)) => &columns[..],
+        _ => &[],
+    };
+    if !columns.is_empty()
+        && new
+            .parameters
+            .iter()
+            .any(|p| p.mode.is_some_and(Mode::is_output))
+    {
+        let message = "OUT and INOUT arguments aren't allowed in TABLE functions";
+        return Err(Failure::new(SqlState::SyntaxError, message));
+    }
+    for written in new.parameters.iter().chain(columns) {
+        add_parameter(&mut routine, written, context)?;
+    }
+    routine.returns = result_type(&routine, new.returns.as_ref(), context)?;
+    check_types(&routine)?;
+    set_body(&mut routine, new, context)?;
+    Ok(routine)
+}
+
+fn language_of(new: &CreateRoutine) -> Result<Language> {
+    let named = new.options.iter().find_map(|option| match option {
+        RoutineOption::Language(name) => Some(&**name),
+        _ => None,
+    });
+    match named {
+        None if new.body.is_some() => Ok(Language::Sql),
+        None => invalid("no language specified"),
+        Some(name @ ("c" | "internal")) => {
+            Err(Failure::unsupported(format!("the language {name}")))
+        }
+        Some(name) => Language::named(name).ok_or_else(|| {
+            let message = format!("language \"{name}\" does not exist");
+            Failure::new(SqlState::UndefinedObject, message)
+        }),
+    }
+}
+
+impl Routine {
+    /// Applies the options of `CREATE` or `ALTER`. Settings have their canonical names and values already.
+    pub fn set_options(&mut self, options: &[RoutineOption]) -> Result<()> {
+        for (at, option) in options.iter().enumerate() {
+            if options[..at]
+                .iter()
+                .any(|other| is_same_option(option, other))
+            {
+                let message = "conflicting or redundant options";
+                return Err(Failure::new(SqlState::SyntaxError, message));
+            }
+            let is_of_functions = match option {
+                RoutineOption::Flag(flag) => !matches!(flag, Flag::SecurityDefiner(_)),
+                other => matches!(other, RoutineOption::Cost(_) | RoutineOption::Rows(_)),
+            };
+            if is_of_functions && self.kind == RoutineKind::Procedure {
+                return invalid("invalid attribute in procedure definition");
+            }
+            let attributes = &mut self.attributes;
+            match option {
+                RoutineOption::Flag(Flag::Immutable) => {
+                    attributes.volatility = Volatility::Immutable
+                }
+                RoutineOption::Flag(Flag::Stable) => attributes.volatility = Volatility::Stable,
+                RoutineOption::Flag(Flag::Volatile) => attributes.volatility = Volatility::Volatile,
+                RoutineOption::Flag(Flag::Strict(is)) => attributes.is_strict = *is,
+                RoutineOption::Flag(Flag::Leakproof(is)) => attributes.is_leakproof = *is,
+                RoutineOption::Flag(Flag::SecurityDefiner(is)) => {
+                    attributes.is_security_definer = *is
+                }
+                RoutineOption::Flag(Flag::Parallel(parallel)) => attributes.parallel = *parallel,
+                RoutineOption::Cost(number) => attributes.cost = Some(positive("COST", number)?),
+                RoutineOption::Rows(_) if !self.returns_set => {
+                    let message = "ROWS is not applicable when function does not return a set";
+                    return Err(Failure::new(SqlState::InvalidParameterValue, message));
+                }
+                RoutineOption::Rows(number) => attributes.rows = Some(positive("ROWS", number)?),
+                RoutineOption::Set(name, value) => {
+                    attributes.settings.retain(|(known, _)| known != name);
+                    attributes
+                        .settings
+                        .extend(value.clone().map(|value| (name.clone(), value)));
+                }
+                RoutineOption::ResetAll => attributes.settings.clear(),
+                RoutineOption::SetFromCurrent(_) => {
+                    return Err(Failure::internal("a setting without its value"));
+                }
+                RoutineOption::Language(_) | RoutineOption::As(_) => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether only one of two options may be given.
+fn is_same_option(a: &RoutineOption, b: &RoutineOption) -> bool {
+    let is_volatility =
+        |flag: &Flag| matches!(flag, Flag::Immutable | Flag::Stable | Flag::Volatile);
+    match (a, b) {
+        (RoutineOption::Flag(a), RoutineOption::Flag(b)) => {
+            discriminant(a) == discriminant(b) || is_volatility(a) && is_volatility(b)
+        }
+        (RoutineOption::Set(..) | RoutineOption::ResetAll, _) => false,
+        _ => discriminant(a) == discriminant(b),
+    }
+}
+
+fn positive(what: &str, number: &str) -> Result<f32> {
+    let value = number
+        .parse()
+        .ok()
+        .filter(|value: &f32| *value > 0.0 && value.is_finite());
+    value.ok_or_else(|| {
+        Failure::new(
+            SqlState::InvalidParameterValue,
+            format!("{what} must be positive"),
+        )
+    })
+}
+
+/// The type that a parameter or a result is declared with.
+pub fn declared_type(written: &TypeName, context: &BindContext<'_>) -> Result<Declared> {
+    let mut binder = Binder::new(context, &[]);
+    let data_type = match written {
+        TypeName::Plain(ast::DataType::Custom(name, _))
+            if let Some(polymorphic) = Polymorphic::named(&schema_and_name(name)?.1) =>
+        {
+            return Ok(Declared::Polymorphic(polymorphic));
+        }
+        TypeName::Plain(written) => binder.resolve_type(written)?,
+        TypeName::OfColumn(name) => binder.column_type(name)?,
+    };
+    Ok(match data_type.user_name() {
+        Some(name) => Declared::Named {
+            name,
+            is_array: matches!(data_type, DataType::Array(_)),
+        },
+        None => Declared::Is(plain(data_type)),
+    })
+}
+
+impl Binder<'_> {
+    /// `table.column%TYPE`.
+    fn column_type(&mut self, name: &ast::ObjectName) -> Result<DataType> {
+        let parts = name_parts(name)?;
+        let Some((column, table @ [_, ..])) = parts.split_last() else {
+            let message = format!("improper %TYPE reference (too few dotted names): {name}");
+            return Err(Failure::new(SqlState::SyntaxError, message));
+        };
+        let table: Vec<ast::Ident> = table.iter().map(|part| (*part).clone()).collect();
+        self.defines_view = true;
+        let (_, relation) = self.table(&table.into(), None)?;
+        let column = fold_case(column);
+        let found = relation.columns.iter().find(|known| known.name == column);
+        found.map(|found| found.data_type).ok_or_else(|| {
+            let message = format!(
+                "column \"{column}\" of relation \"{}\" does not exist",
+                relation.name
+            );
+            Failure::new(SqlState::UndefinedColumn, message)
+        })
+    }
+}
+
+fn add_parameter(
+    routine: &mut Routine,
+    written: &ParameterDefinition,
+    context: &BindContext<'_>,
+) -> Result<()> {
+    let (mode, before) = (written.mode.unwrap_or(Mode::In), &routine.parameters);
+    let name = written.name.as_ref().map(fold).transpose()?;
+    let declared = declared_type(&written.type_name, context)?;
+    let is_passed = mode.is_input() || routine.kind == RoutineKind::Procedure;
+    if before.len() >= ROUTINE_PARAMETERS_MAX {
+        let message = format!("functions cannot have more than {ROUTINE_PARAMETERS_MAX} arguments");
+        return Err(Failure::new(SqlState::TooManyArguments, message));
+    }
+    if is_passed && before.iter().any(|p| p.mode == Mode::Variadic) {
+        let of = if mode.is_input() { "input " } else { "" };
+        return invalid(format!("VARIADIC parameter must be the last {of}parameter"));
+    }
+    let is_array = match &declared {
+        Declared::Is(data_type) => matches!(data_type, DataType::Array(_)),
+        Declared::Named { is_array, .. } => *is_array,
+        Declared::Polymorphic(polymorphic) => polymorphic.shape == Shape::Array,
+    };
+    if mode == Mode::Variadic && !is_array {
+        return invalid("VARIADIC parameter must be an array");
+    }
+    // A pure input and a pure output may share a name.
+    let clashes = |p: &Parameter| {
+        p.name == name
+            && (p.mode.is_input() && mode.is_input() || p.mode.is_output() && mode.is_output())
+    };
+    if let Some(name) = name.as_ref().filter(|_| before.iter().any(clashes)) {
+        return invalid(format!("parameter name \"{name}\" used more than once"));
+    }
+    let follows_default = is_passed && before.iter().any(|p| p.default.is_some());
+    let default = match &written.default {
+        Some(_) if !mode.is_input() => {
+            return invalid("only input parameters can have default values");
+        }
+        Some(value) => Some(default_text(routine, value, &declared, context)?),
+        None if follows_default && mode.is_input() => {
+            return invalid(
+                "input parameters after one with a default value must also have defaults",
+            );
+        }
+        None if follows_default => {
+            return invalid(
+                "procedure OUT parameters cannot appear after one with a default value",
+            );
+        }
+        None => None,
+    };
+    routine.parameters.push(Parameter {
+        name,
+        mode,
+        declared,
+        default,
+    });
+    Ok(())
+}
+
+/// A default with resolved names.
+fn default_text(
+    routine: &mut Routine,
+    written: &ast::Expr,
+    declared: &Declared,
+    context: &BindContext<'_>,
+) -> Result<String> {
+    print::stored_expression(written)?;
+    let mut binder = Binder::new(context, &[]);
+    binder.resolver = Some(Resolver::qualifying(None));
+    let value = binder.beside(written)?;
+    if value.has_subquery() {
+        let message = "cannot use subquery in DEFAULT expression";
+        return Err(Failure::new(SqlState::FeatureNotSupported, message));
+    }
+    if !binder.parameters.is_empty() {
+        return Err(Failure::new(
+            SqlState::UndefinedParameter,
+            "there is no parameter $1",
+        ));
+    }
+    let (wanted, given) = (binder.wanted(declared)?, type_of(&value));
+    let fits = match (wanted, given) {
+        (Wanted::Is(to), Some(from)) => casts_on_assignment(from, to),
+        (Wanted::Is(to), None) => binder.coerce(value, to).map(|_| true)?,
+        _ => Actual::of([(wanted, given)].into_iter()).is_some(),
+    };
+    if let Some(from) = given.filter(|_| !fits) {
+        let from = from.plain_name();
+        let message = format!("argument of DEFAULT must be type {declared}, not type {from}");
+        return Err(Failure::new(SqlState::DatatypeMismatch, message));
+    }
+    routine.requires.routines.extend(binder.routines.named());
+    Ok(binder.resolver.unwrap_or_default().edits.text(written))
+}
+
+fn result_type(
+    routine: &Routine,
+    written: Option<&Returns>,
+    context: &BindContext<'_>,
+) -> Result<Declared> {
+    let outputs: Vec<&Parameter> = routine.outputs().collect();
+    let implied = match (routine.kind, &outputs[..]) {
+        (RoutineKind::Procedure, []) => Some(Declared::Is(VOID)),
+        (RoutineKind::Function, []) => None,
+        (RoutineKind::Function, [only]) => Some(only.declared.clone()),
+        _ => Some(Declared::Is(RECORD)),
+    };
+    let declared = match written {
+        Some(Returns::One(name) | Returns::Set(name)) => Some(declared_type(name, context)?),
+        _ => None,
+    };
+    match (implied, declared) {
+        (Some(implied), Some(declared)) if implied != declared => invalid(format!(
+            "function result type must be {implied} because of OUT parameters"
+        )),
+        (Some(result), _) | (None, Some(result)) => Ok(result),
+        (None, None) => invalid("function result type must be specified"),
+    }
+}
+
+/// The rules for polymorphic types and pseudo-types.
+fn check_types(routine: &Routine) -> Result<()> {
+    for result in routine
+        .outputs()
+        .map(|p| &p.declared)
+        .chain([&routine.returns])
+    {
+        let Declared::Polymorphic(wanted) = result else {
+            continue;
+        };
+        let decides = |p: &Parameter| matches!(p.declared, Declared::Polymorphic(given) if given.is_compatible == wanted.is_compatible);
+        if !routine.inputs().any(decides) {
+            let inputs = match wanted.is_compatible {
+                true => {
+                    "anycompatible, anycompatiblearray, anycompatiblenonarray, anycompatiblerange, or anycompatiblemultirange"
+                }
+                false => "anyelement, anyarray, anynonarray, anyenum, anyrange, or anymultirange",
+            };
+            let detail =
+                format!("A result of type {result} requires at least one input of type {inputs}.");
+            return invalid("cannot determine result data type").map_err(|f| f.with_detail(detail));
+        }
+    }
+    let is_sql = routine.language == Language::Sql;
+    let is_refused = |t: &&Declared| t.is(TRIGGER) || t.is(VOID) || is_sql && t.is(RECORD);
+    match routine.inputs().map(|p| &p.declared).find(is_refused) {
+        Some(of) if is_sql => invalid(format!("SQL functions cannot have arguments of type {of}")),
+        Some(of) => {
+            let message = format!("PL/pgSQL functions cannot accept type {of}");
+            Err(Failure::new(SqlState::FeatureNotSupported, message))
+        }
+        None if routine.is_trigger() && is_sql => {
+            invalid("SQL functions cannot return type trigger")
+        }
+        None if routine.is_trigger() && !routine.parameters.is_empty() => {
+            let hint = "The arguments of the trigger can be accessed through TG_NARGS and TG_ARGV instead.";
+            invalid("trigger functions cannot have declared arguments")
+                .map_err(|f| f.with_hint(hint))
+        }
+        None => Ok(()),
+    }
+}
+
+fn set_body(routine: &mut Routine, new: &CreateRoutine, context: &BindContext<'_>) -> Result<()> {
+    let quoted = new.options.iter().find_map(|option| match option {
+        RoutineOption::As(parts) => Some(&parts[..]),
+        _ => None,
+    });
+    match (quoted, &new.body) {
+        (None, None) => return invalid("no function body specified"),
+        (Some(_), Some(_)) => return invalid("duplicate function body specified"),
+        (Some([source]), None) => routine.source.clone_from(source),
+        (Some(_), None) => {
+            let language = routine.language.name();
+            return invalid(format!(
+                "only one AS item needed for language \"{language}\""
+            ));
+        }
+        _ if routine.language != Language::Sql => {
+            return invalid("inline SQL function body only valid for language SQL");
+        }
+        _ if routine.is_polymorphic() => {
+            return invalid(
+                "SQL function with unquoted function body cannot have polymorphic arguments",
+            );
+        }
+        (None, Some(Body::Return(value))) => {
+            routine.form = Form::Return;
+            routine.source = body::resolved(routine, &select(value)?, context)?;
+        }
+        (None, Some(Body::Atomic(statements))) => {
+            routine.form = Form::Atomic;
+            for statement in statements {
+                let text = body::resolved(routine, statement, context)?;
+                routine.source.extend([" ", &text, ";\n"]);
+            }
+        }
+    }
+    Ok(())
+}

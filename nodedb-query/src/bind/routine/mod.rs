@@ -1,0 +1,517 @@
+//! Calls of routines: in expressions, in `FROM`, and by `CALL`.
+//!
+//! | file | holds |
+//! |---|---|
+//! | this | finds the routines of a name, and binds a call of the one that is chosen |
+//! | [`statement`] | calls in `FROM`, and `CALL` |
+//! | [`overload`] | the choice among them, and polymorphic types |
+//! | [`inline`] | simple functions in SQL as expressions |
+//! | [`define`] | `CREATE FUNCTION` and `CREATE PROCEDURE` |
+//! | [`body`] | bodies in SQL and their results |
+//! | [`callers`] | the definitions that call a routine |
+
+pub(super) mod body;
+pub(super) mod callers;
+pub(super) mod define;
+mod inline;
+mod overload;
+mod statement;
+
+use std::sync::Arc;
+
+use nodedb_sql::{extension, name, parse};
+use nodedb_types::access::{ObjectKind, Privilege};
+use nodedb_types::datatype::RowType;
+use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
+use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState};
+use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArgOperator};
+
+use super::name::{Scope, fold_case, name_parts, schema_and_name};
+use super::{Binder, array, denied, type_of};
+use crate::aggregate::Aggregate;
+use crate::catalog_tables::PG_CATALOG;
+use crate::expr::Expr;
+use crate::function::resolve::resolve;
+use crate::function::set::{is_set_function, record};
+use crate::function::{Argument, absent, overloads};
+use crate::rel::{SetCall, SetCallKind};
+use crate::routine::{
+    Callee, Compiled, Declared, Routine, RoutineKind, internal_routines, not_callable,
+};
+use overload::{Actual, Candidate, Given, Wanted};
+
+/// Words of the grammar that look like calls.
+const KEYWORDS: [&str; 7] = [
+    "array", "coalesce", "greatest", "grouping", "least", "nullif", "row",
+];
+
+/// What the binder knows about routines.
+#[derive(Default)]
+pub(super) struct RoutineState {
+    /// The functions whose bodies are being inlined.
+    inlining: Vec<CollectionId>,
+    /// An expression over one row is bound, which the cores evaluate: a check, a generated column or a part of an index.
+    is_of_row: bool,
+    /// That expression is only compared with others, so it needs no privileges.
+    is_unchecked: bool,
+    /// Each routine that was called, and whether the text that is being resolved names it.
+    called: Vec<(CollectionId, bool)>,
+}
+
+/// The arguments of a call.
+struct Written {
+    values: Vec<Expr>,
+    given: Given,
+}
+
+/// The routine of a call with one argument for each input parameter.
+struct Chosen {
+    callee: Callee,
+    arguments: Vec<Expr>,
+    /// For each written argument, the position of its parameter.
+    positions: Vec<usize>,
+}
+
+enum Choice {
+    Routine(Chosen),
+    /// The built-in function is the best one.
+    BuiltIn(Vec<Expr>),
+    /// No routine fits, and the name means something else too.
+    Other,
+}
+
+impl Binder<'_> {
+    /// Binds an expression of a table's definition that the cores evaluate. `is_unchecked`: it is not evaluated at all.
+    pub(super) fn of_row<T>(&mut self, is_unchecked: bool, bind: impl FnOnce(&mut Self) -> T) -> T {
+        let state = &mut self.routines;
+        let around = (state.is_of_row, state.is_unchecked);
+        (state.is_of_row, state.is_unchecked) = (true, is_unchecked || around.1);
+        let bound = bind(self);
+        (self.routines.is_of_row, self.routines.is_unchecked) = around;
+        bound
+    }
+
+    /// A call in an expression; `None` if it is not a routine's.
+    pub(super) fn routine_call(&mut self, call: &ast::Function) -> Result<Option<Expr>> {
+        let ast::FunctionArguments::List(list) = &call.args else {
+            return Ok(None);
+        };
+        let routines = self.routines_called(&call.name)?;
+        if routines.is_empty() {
+            return Ok(None);
+        }
+        let (schema, name, span) = schema_and_name(&call.name)?;
+        let is_plain = call.over.is_none() && call.filter.is_none() && call.within_group.is_empty();
+        if !is_plain || list.duplicate_treatment.is_some() || !list.clauses.is_empty() {
+            if is_built_in(&name) {
+                return Ok(None);
+            }
+            let message = format!("{name} is not an aggregate function");
+            return Err(self.at(Failure::new(SqlState::WrongObjectType, message), span));
+        }
+        if schema.is_none()
+            && let Ok(arguments) = self.plain_arguments(call)
+            && let Some(call) = self.catalog_call(&name, &arguments)?
+        {
+            return Ok(Some(call));
+        }
+        let sets = self.sets.as_ref().map(Vec::len);
+        let written = self.written_arguments(&list.args, Self::expr)?;
+        let chosen = match self.choose(&call.name, &routines, written, RoutineKind::Function)? {
+            Choice::Routine(chosen) => chosen,
+            Choice::BuiltIn(arguments) => return self.call(&name, arguments, span).map(Some),
+            Choice::Other => return Ok(None),
+        };
+        if !chosen.callee.routine.returns_set {
+            return self.scalar_call(chosen).map(Some);
+        }
+        let (id, call) = (self.column_id(), self.routine_rows(chosen));
+        let value = Expr::column(id, call.returns);
+        match &mut self.sets {
+            Some(calls) if Some(calls.len()) == sets => calls.push((id, call)),
+            _ => {
+                let failure = Failure::unsupported("a set-returning function here")
+                    .with_hint("Call it in FROM or in the select list.");
+                return Err(self.at(failure, span));
+            }
+        }
+        Ok(Some(value))
+    }
+
+    fn scalar_call(&mut self, chosen: Chosen) -> Result<Expr> {
+        let (callee, arguments) = (chosen.callee, chosen.arguments);
+        if let Some(inlined) = self.inlined(&callee, &arguments)? {
+            return Ok(inlined);
+        }
+        if self.routines.is_of_row {
+            let place = "in a check constraint, a generated column or an index";
+            return Err(not_callable(&callee, place));
+        }
+        self.calls_routines = true;
+        let callee = Arc::new(callee);
+        Ok(Expr::Routine { callee, arguments })
+    }
+
+    fn routine_rows(&mut self, chosen: Chosen) -> SetCall {
+        self.calls_routines = true;
+        SetCall {
+            returns: chosen.callee.returns,
+            kind: SetCallKind::Routine(Arc::new(chosen.callee)),
+            arguments: chosen.arguments,
+        }
+    }
+
+    /// The routines that a name can mean, each with the place of its schema in the search path.
+    fn routines_called(&self, written: &ast::ObjectName) -> Result<Vec<(usize, Arc<Routine>)>> {
+        let (schema, name, _) = schema_and_name(written)?;
+        let catalog = &self.context.catalog;
+        let named = |schema: &str| match schema {
+            PG_CATALOG => internal_routines(&name).collect(),
+            schema => catalog.routines_named(&RelationName::new(schema, &*name)),
+        };
+        // The names of a stored definition were looked up with the rights of its author.
+        let is_stored = || self.routines.is_of_row || self.path.is_of_definitions();
+        if let Some(schema) = schema {
+            let found = named(self.path.find(Some(&schema), &name, |_| true).schema());
+            if !found.is_empty() && !is_stored() {
+                self.may_use(&schema)?;
+            }
+            return Ok(found.into_iter().map(|routine| (1, routine)).collect());
+        }
+        if KEYWORDS.contains(&&*name) && name_parts(written)?[0].quote_style.is_none() {
+            return Ok(Vec::new());
+        }
+        let path = self.path.schemas.iter().map(|schema| &**schema);
+        let schemas: Vec<&str> = match self.routines.is_of_row && self.routines.inlining.is_empty()
+        {
+            true => vec![PUBLIC],
+            false => path.filter(|schema| *schema != OWN_TEMPORARY).collect(),
+        };
+        let mut all = Vec::new();
+        for (rank, schema) in [PG_CATALOG].into_iter().chain(schemas).enumerate() {
+            let found = named(schema);
+            if !found.is_empty() && (is_stored() || self.may_use(schema).is_ok()) {
+                all.extend(found.into_iter().map(|routine| (rank, routine)));
+            }
+        }
+        Ok(all)
+    }
+
+    fn written_arguments(
+        &mut self,
+        list: &[FunctionArg],
+        bind: fn(&mut Self, &ast::Expr) -> Result<Expr>,
+    ) -> Result<Written> {
+        let invalid = |message: String| Err(Failure::new(SqlState::SyntaxError, message));
+        let (mut values, mut types, mut names) = (Vec::new(), Vec::new(), Vec::new());
+        let mut is_variadic = false;
+        for argument in list {
+            if is_variadic {
+                return invalid("VARIADIC must stand before the last argument".to_owned());
+            }
+            let mut unmarked = |e| {
+                let operand = extension::variadic(e);
+                is_variadic |= operand.is_some();
+                operand.unwrap_or(e)
+            };
+            let (name, value) = match argument {
+                FunctionArg::Unnamed(value) => (None, value),
+                FunctionArg::ExprNamed {
+                    name,
+                    arg,
+                    operator: FunctionArgOperator::RightArrow | FunctionArgOperator::Assignment,
+                } if let ast::Expr::Identifier(name) = unmarked(name) => {
+                    (Some(fold_case(name)), arg)
+                }
+                _ => return invalid(format!("syntax error in the argument {argument}")),
+            };
+            match &name {
+                Some(known) if names.contains(&name) => {
+                    return invalid(format!("argument name \"{known}\" used more than once"));
+                }
+                None if names.iter().any(Option::is_some) => {
+                    return invalid("positional argument cannot follow named argument".to_owned());
+                }
+                _ => names.push(name),
+            }
+            let value = match value {
+                FunctionArgExpr::Expr(e) => bind(self, unmarked(e))?,
+                FunctionArgExpr::QualifiedWildcard(relation) => {
+                    let parts = name_parts(relation)?.into_iter().cloned();
+                    bind(self, &ast::Expr::CompoundIdentifier(parts.collect()))?
+                }
+                _ => return Err(Failure::unsupported("* as the argument of a routine")),
+            };
+            // A field of a document takes the type that is wanted.
+            types.push(type_of(&value).filter(|_| !self.is_field(&value)));
+            values.push(value);
+        }
+        let given = Given {
+            types,
+            names,
+            is_variadic,
+        };
+        Ok(Written { values, given })
+    }
+
+    fn choose(
+        &mut self,
+        written_name: &ast::ObjectName,
+        routines: &[(usize, Arc<Routine>)],
+        written: Written,
+        kind: RoutineKind,
+    ) -> Result<Choice> {
+        let (schema, name, span) = schema_and_name(written_name)?;
+        let given = &written.given;
+        let mut candidates = Vec::new();
+        for (rank, routine) in routines {
+            let declared = self.wanted_by(routine)?;
+            candidates.extend(Candidate::of(routine, *rank, &declared, given));
+        }
+        if schema.is_none() {
+            candidates.extend(built_in(&name, given));
+        }
+        let mut best = overload::best(candidates, &given.types);
+        let shown = || shown_call(schema.as_deref(), &name, given);
+        let what = kind.name();
+        let failure = match (best.pop(), best.is_empty()) {
+            (Some(candidate), true) => match candidate.routine.clone() {
+                Some(routine) if routine.kind == kind => {
+                    self.note_routine(written_name, &routine)?;
+                    let chosen = self.chosen(routine, candidate, written);
+                    return chosen.map(Choice::Routine).map_err(|f| self.at(f, span));
+                }
+                None if kind == RoutineKind::Function => return Ok(Choice::BuiltIn(written.values)),
+                _ if kind == RoutineKind::Function => {
+                    Failure::new(SqlState::WrongObjectType, format!("{} is a procedure", shown()))
+                        .with_hint("To call a procedure, use CALL.")
+                }
+                _ => Failure::new(SqlState::WrongObjectType, format!("{} is not a procedure", shown()))
+                    .with_hint("To call a function, use SELECT."),
+            },
+            (Some(_), false) => {
+                Failure::new(SqlState::AmbiguousFunction, format!("{what} {} is not unique", shown()))
+                    .with_hint(format!(
+                        "Could not choose a best candidate {what}. You might need to add explicit type casts."
+                    ))
+            }
+            (None, _) if kind == RoutineKind::Function && is_built_in(&name) => return Ok(Choice::Other),
+            (None, _) => {
+                Failure::new(SqlState::UndefinedFunction, format!("{what} {} does not exist", shown()))
+                    .with_hint(format!(
+                        "No {what} matches the given name and argument types. You might need to add explicit type casts."
+                    ))
+            }
+        };
+        Err(self.at(failure, span))
+    }
+
+    /// Checks that the role may call a routine, and notes the call for a definition that is being stored.
+    fn note_routine(&mut self, written: &ast::ObjectName, routine: &Routine) -> Result<()> {
+        let who = self.context.catalog.who();
+        let allowed = routine.access.allows(ObjectKind::Routine, &who);
+        // Like PostgreSQL, a view is created without the check, and read with it.
+        let is_evaluated =
+            !self.routines.is_unchecked && !self.defines_view && self.resolver.is_none();
+        if is_evaluated && !allowed.has(Privilege::Execute) {
+            return Err(denied(routine.kind.name(), &routine.name));
+        }
+        if !self.routines.is_unchecked {
+            self.routines
+                .called
+                .push((routine.id, self.resolver.is_some()));
+        }
+        if let (Some(resolver), [only]) = (&mut self.resolver, &name_parts(written)?[..]) {
+            let schema = routine.name.schema();
+            if schema != PG_CATALOG && (schema != PUBLIC || resolver.qualifies_public) {
+                let parts = vec![name::ident(schema), name::ident(&routine.name)];
+                resolver.edits.names.insert(only.span.start, parts);
+            }
+        }
+        if routine.name.is_temporary() && self.resolver.is_some() {
+            return Err(Failure::unsupported("a temporary routine in a definition"));
+        }
+        Ok(())
+    }
+
+    /// The type of each parameter.
+    fn wanted_by(&mut self, routine: &Routine) -> Result<Vec<Wanted>> {
+        let parameters = routine.parameters.iter();
+        parameters.map(|p| self.wanted(&p.declared)).collect()
+    }
+
+    fn wanted(&mut self, declared: &Declared) -> Result<Wanted> {
+        Ok(match declared {
+            Declared::Is(data_type) => Wanted::Is(*data_type),
+            Declared::Polymorphic(polymorphic) => Wanted::Polymorphic(*polymorphic),
+            Declared::Named { name, is_array } => {
+                let element = self.type_named(name)?;
+                Wanted::Is(if *is_array {
+                    array::of(element)?
+                } else {
+                    element
+                })
+            }
+        })
+    }
+
+    /// A type of a signature. Who may use it was checked when the routine was created.
+    fn type_named(&mut self, name: &RelationName) -> Result<DataType> {
+        let mut binder = Binder::new(self.context, &[]);
+        binder.path = Arc::default();
+        let found = binder.resolve_type(&ast::DataType::Custom(name::written(name), Vec::new()))?;
+        self.pin_type(found);
+        Ok(found)
+    }
+
+    /// Puts the arguments into the order of the parameters, with defaults, and converts them.
+    fn chosen(
+        &mut self,
+        routine: Arc<Routine>,
+        candidate: Candidate,
+        written: Written,
+    ) -> Result<Chosen> {
+        let declared = self.wanted_by(&routine)?;
+        let mut values: Vec<Vec<Expr>> = vec![Vec::new(); declared.len()];
+        let mut typed = Vec::new();
+        for (at, value) in written.values.into_iter().enumerate() {
+            typed.push((candidate.wanted[at], type_of(&value)));
+            values[candidate.positions[at]].push(value);
+        }
+        for (at, parameter) in routine.parameters.iter().enumerate() {
+            if let Some(text) = parameter.default.as_ref().filter(|_| values[at].is_empty()) {
+                let value = self.default_argument(&parse::expression(text)?)?;
+                typed.push((declared[at], type_of(&value)));
+                values[at].push(value);
+            }
+        }
+        let actual = Actual::of(typed.into_iter()).ok_or_else(|| {
+            let message = "arguments of polymorphic types are not all alike";
+            Failure::new(SqlState::DatatypeMismatch, message)
+        })?;
+        let callee = self.callee(routine, actual)?;
+        let list = candidate.positions.last().filter(|_| candidate.is_list);
+        let mut arguments = Vec::new();
+        for (at, mut given) in values.into_iter().enumerate() {
+            let to = callee.parameters[at];
+            let value = match to {
+                DataType::Array(element) if list == Some(&at) => self.packed(given, element)?,
+                _ => match given.pop() {
+                    Some(value) => self.coerce_exactly(value, to)?,
+                    None => continue,
+                },
+            };
+            if callee.routine.parameters[at].mode.is_input() {
+                arguments.push(value);
+            }
+        }
+        Ok(Chosen {
+            callee,
+            arguments,
+            positions: candidate.positions,
+        })
+    }
+
+    /// A default sees nothing of the statement that needs it.
+    fn default_argument(&mut self, written: &ast::Expr) -> Result<Expr> {
+        let path = std::mem::take(&mut self.path);
+        let bind = |binder: &mut Self| {
+            binder.scopes.push(Scope::default());
+            let bound = binder.without_sets(|binder| binder.expr(written));
+            binder.scopes.pop();
+            bound
+        };
+        let bound = self.unresolved(|binder| binder.seeing(0, bind));
+        self.path = path;
+        bound
+    }
+
+    fn callee(&mut self, routine: Arc<Routine>, actual: Actual) -> Result<Callee> {
+        let declared = self.wanted_by(&routine)?.into_iter();
+        let parameters: Vec<_> = declared.map(|t| actual.resolve(t)).collect::<Result<_>>()?;
+        let all = routine.parameters.iter().zip(&parameters);
+        let outputs = all.filter(|(parameter, _)| parameter.mode.is_output());
+        let mut columns = Vec::new();
+        for (at, (parameter, data_type)) in outputs.enumerate() {
+            let name = parameter.name.clone();
+            columns.push((
+                name.unwrap_or_else(|| format!("column{}", at + 1)),
+                *data_type,
+            ));
+        }
+        let fewest = if routine.kind == RoutineKind::Procedure {
+            1
+        } else {
+            2
+        };
+        let returns = match columns.len() >= fewest {
+            true => DataType::Record(RowType::anonymous(columns)?),
+            false => actual.resolve(self.wanted(&routine.returns)?)?,
+        };
+        self.pin_type(returns);
+        Ok(Callee {
+            routine,
+            parameters,
+            columns: fields_of(returns),
+            returns,
+            compiled: Compiled::default(),
+        })
+    }
+}
+
+/// The fields of a row type; none for any other.
+fn fields_of(data_type: DataType) -> Vec<(String, DataType)> {
+    let DataType::Record(row) = data_type else {
+        return Vec::new();
+    };
+    let fields = row.fields().unwrap_or_default();
+    fields
+        .iter()
+        .map(|f| (f.name.clone(), f.data_type))
+        .collect()
+}
+
+/// Whether a built-in function has this name.
+pub fn is_built_in(name: &str) -> bool {
+    !overloads(name).is_empty()
+        || Aggregate::named(name).is_some()
+        || is_set_function(name)
+        || record(name).is_some()
+        || super::window::kind(name).is_some()
+        || absent::is_absent(name)
+}
+
+/// The built-in function that would be called if there were no routine.
+fn built_in(name: &str, given: &Given) -> Option<Candidate> {
+    if given.is_variadic || given.names.iter().any(Option::is_some) {
+        return None;
+    }
+    let declared = resolve(name, &given.types).ok()?.function.arguments;
+    let wanted = |at: usize| match declared.get(at).or(declared.last()) {
+        Some(Argument::Is(data_type)) => Wanted::Is(*data_type),
+        _ => Wanted::Any,
+    };
+    Some(Candidate {
+        routine: None,
+        rank: 0,
+        wanted: (0..given.types.len()).map(wanted).collect(),
+        positions: Vec::new(),
+        is_list: false,
+    })
+}
+
+/// A call as errors show it: `f(integer, b => text)`.
+fn shown_call(schema: Option<&str>, name: &str, given: &Given) -> String {
+    let argument = |(name, data_type): (&Option<String>, &Option<DataType>)| {
+        let data_type = data_type.map_or("unknown".into(), |known| known.plain_name());
+        match name {
+            Some(name) => format!("{name} => {data_type}"),
+            None => data_type.to_string(),
+        }
+    };
+    let arguments: Vec<String> = given.names.iter().zip(&given.types).map(argument).collect();
+    let schema = schema
+        .map(|schema| format!("{schema}."))
+        .unwrap_or_default();
+    format!("{schema}{name}({})", arguments.join(", "))
+}

@@ -1,0 +1,258 @@
+//! Chooses among the routines of one name, as in chapter 10.3 of PostgreSQL's documentation.
+//!
+//! Each routine that takes the call's arguments, by position, name or as a variadic list, is a [`Candidate`]. The best
+//! built-in function of the name is one more. The most exact matches win, then preferred types, then the search path.
+
+use std::sync::Arc;
+
+use nodedb_types::{DataType, Failure, Result, SqlState};
+
+use crate::bind::array;
+use crate::expr::types::{casts_implicitly, category, common_type, is_preferred, plain};
+use crate::routine::{Mode, Polymorphic, Routine, RoutineKind, Shape};
+
+/// What an argument is converted to.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) enum Wanted {
+    Is(DataType),
+    Polymorphic(Polymorphic),
+    /// A built-in function has accepted it.
+    Any,
+}
+
+impl Wanted {
+    /// What each item of a variadic list of this type must be.
+    fn element(self) -> Wanted {
+        match self {
+            Wanted::Is(DataType::Array(element)) => Wanted::Is(element.into()),
+            Wanted::Polymorphic(array) => Wanted::Polymorphic(Polymorphic {
+                shape: Shape::Element,
+                ..array
+            }),
+            other => other,
+        }
+    }
+
+    fn category(self) -> Option<&'static str> {
+        match self {
+            Wanted::Is(data_type) => Some(category(data_type)),
+            _ => None,
+        }
+    }
+
+    fn is_preferred(self) -> bool {
+        matches!(self, Wanted::Is(data_type) if is_preferred(data_type))
+    }
+}
+
+/// The arguments of a call, without their values.
+pub(super) struct Given {
+    /// `None` for a literal or a parameter of unknown type.
+    pub types: Vec<Option<DataType>>,
+    pub names: Vec<Option<String>>,
+    /// The last one has the word `VARIADIC`.
+    pub is_variadic: bool,
+}
+
+pub(super) struct Candidate {
+    /// `None` for the built-in function.
+    pub routine: Option<Arc<Routine>>,
+    /// The place of its schema in the search path.
+    pub rank: usize,
+    /// For each argument.
+    pub wanted: Vec<Wanted>,
+    /// For each argument, the position of its parameter.
+    pub positions: Vec<usize>,
+    /// The last arguments are the items of a variadic parameter.
+    pub is_list: bool,
+}
+
+impl Candidate {
+    /// `None` if the number or the names of the arguments do not fit. `declared`: the type of each parameter.
+    pub(super) fn of(
+        routine: &Arc<Routine>,
+        rank: usize,
+        declared: &[Wanted],
+        given: &Given,
+    ) -> Option<Candidate> {
+        let parameters = &routine.parameters;
+        // A CALL also has an argument for each output parameter.
+        let is_passed =
+            |at: &usize| parameters[*at].mode.is_input() || routine.kind == RoutineKind::Procedure;
+        let passed: Vec<usize> = (0..parameters.len()).filter(is_passed).collect();
+        let is_positional = given.names.iter().all(Option::is_none);
+        let variadic = passed.last().copied();
+        let variadic = variadic.filter(|at| parameters[*at].mode == Mode::Variadic);
+        let list = variadic.filter(|_| is_positional && !given.is_variadic);
+        let mut positions = Vec::with_capacity(given.names.len());
+        for (at, name) in given.names.iter().enumerate() {
+            positions.push(match name {
+                None => passed.get(at).copied().or(list)?,
+                Some(_) => {
+                    let found = passed.iter().find(|at| parameters[**at].name == *name);
+                    *found.filter(|at| !positions.contains(*at))?
+                }
+            });
+        }
+        let has_value = |at: &usize| positions.contains(at) || parameters[*at].default.is_some();
+        let names_list = !is_positional && !given.is_variadic;
+        if !passed.iter().all(has_value)
+            || names_list && variadic.is_some_and(|at| positions.contains(&at))
+        {
+            return None;
+        }
+        let wanted = |at: &usize| match list == Some(*at) {
+            true => declared[*at].element(),
+            false => declared[*at],
+        };
+        Some(Candidate {
+            routine: Some(routine.clone()),
+            rank,
+            wanted: positions.iter().map(wanted).collect(),
+            is_list: list.is_some_and(|at| positions.contains(&at)),
+            positions,
+        })
+    }
+
+    fn takes(&self, types: &[Option<DataType>]) -> bool {
+        let pairs = || self.wanted.iter().copied().zip(types.iter().copied());
+        let converts = |pair| match pair {
+            (Wanted::Is(wanted), Some(given)) => casts_implicitly(given, wanted),
+            _ => true,
+        };
+        pairs().all(converts) && Actual::of(pairs()).is_some()
+    }
+}
+
+/// What the polymorphic types stand for in one call.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Actual {
+    element: Option<DataType>,
+    compatible: Option<DataType>,
+}
+
+impl Actual {
+    /// `None` if the arguments contradict each other.
+    pub(super) fn of(
+        arguments: impl Iterator<Item = (Wanted, Option<DataType>)>,
+    ) -> Option<Actual> {
+        let (mut actual, mut compatible) = (Actual::default(), Vec::new());
+        let mut shapes = Vec::new();
+        for (wanted, given) in arguments {
+            let Wanted::Polymorphic(polymorphic) = wanted else {
+                continue;
+            };
+            shapes.push(polymorphic);
+            let element = match (polymorphic.shape, given.map(plain)) {
+                (Shape::Array, Some(DataType::Array(element))) => Some(element.into()),
+                (Shape::Array, Some(_)) => return None,
+                (_, given) => given,
+            };
+            match element {
+                _ if polymorphic.is_compatible => compatible.push(element),
+                Some(element) if *actual.element.get_or_insert(element) != element => return None,
+                _ => {}
+            }
+        }
+        if !compatible.is_empty() {
+            actual.compatible = Some(plain(common_type("", compatible).ok()?));
+        }
+        let has_shape = |p: &Polymorphic| match (p.shape, actual.element_of(*p)) {
+            (Shape::NonArray, Some(DataType::Array(_))) => false,
+            (Shape::Enum, element) => element.is_some_and(|element| category(element) == "E"),
+            _ => true,
+        };
+        shapes.iter().all(has_shape).then_some(actual)
+    }
+
+    fn element_of(self, polymorphic: Polymorphic) -> Option<DataType> {
+        match polymorphic.is_compatible {
+            true => self.compatible,
+            false => self.element,
+        }
+    }
+
+    /// Fails with 42804 if only arguments of unknown type stand for it.
+    pub(super) fn resolve(self, wanted: Wanted) -> Result<DataType> {
+        let polymorphic = match wanted {
+            Wanted::Is(data_type) => return Ok(data_type),
+            Wanted::Polymorphic(polymorphic) => polymorphic,
+            Wanted::Any => return Err(Failure::internal("a parameter without a type")),
+        };
+        match (self.element_of(polymorphic), polymorphic.shape) {
+            (Some(element @ DataType::Array(_)), Shape::Array) => {
+                let message = format!("could not find array type for data type {}", element.name());
+                Err(Failure::new(SqlState::UndefinedObject, message))
+            }
+            (Some(element), Shape::Array) => array::of(element),
+            (Some(element), _) => Ok(element),
+            (None, _) => Err(Failure::new(
+                SqlState::DatatypeMismatch,
+                "could not determine polymorphic type because input has type unknown",
+            )),
+        }
+    }
+}
+
+/// The best candidates for arguments of these types: none if none fits, several if the call is ambiguous.
+pub(super) fn best(mut all: Vec<Candidate>, types: &[Option<DataType>]) -> Vec<Candidate> {
+    all.retain(|candidate| candidate.takes(types));
+    let order = |candidate: &Candidate| (candidate.rank, candidate.is_list);
+    let is_hidden = |c: &Candidate| {
+        all.iter()
+            .any(|o| o.wanted == c.wanted && order(o) < order(c))
+    };
+    let mut hidden = all.iter().map(is_hidden).collect::<Vec<_>>().into_iter();
+    all.retain(|_| hidden.next() == Some(false));
+    let count = |candidate: &Candidate, test: fn(DataType, DataType) -> bool| {
+        let pairs = candidate.wanted.iter().zip(types);
+        let passes = |pair: &(&Wanted, &Option<DataType>)| matches!(pair, (Wanted::Is(wanted), Some(given)) if test(*wanted, plain(*given)));
+        pairs.filter(passes).count()
+    };
+    keep_most(&mut all, |c| count(c, |wanted, given| wanted == given));
+    keep_most(&mut all, |c| {
+        count(c, |wanted, given| {
+            wanted == given || is_preferred(wanted) && category(wanted) == category(given)
+        })
+    });
+    by_category(&mut all, types);
+    // If the known arguments have one type, the unknown ones are assumed to have it too.
+    let mut known = types.iter().flatten().map(|given| plain(*given));
+    if let Some(only) = known
+        .next()
+        .filter(|first| known.all(|other| other == *first))
+    {
+        let assumed = vec![Some(only); types.len()];
+        if all.iter().filter(|c| c.takes(&assumed)).count() == 1 {
+            all.retain(|c| c.takes(&assumed));
+        }
+    }
+    all
+}
+
+/// An argument of unknown type is a string if a candidate takes one. Otherwise all must agree on its category.
+fn by_category(all: &mut Vec<Candidate>, types: &[Option<DataType>]) {
+    let mut chosen = Vec::new();
+    for at in (0..types.len()).filter(|at| types[*at].is_none()) {
+        let categories: Vec<_> = all.iter().map(|c| c.wanted[at].category()).collect();
+        let category = match categories.first() {
+            _ if categories.contains(&Some("S")) => Some("S"),
+            Some(first) if categories.iter().all(|other| other == first) => *first,
+            _ => return,
+        };
+        let is_best =
+            |c: &Candidate| c.wanted[at].category() == category && c.wanted[at].is_preferred();
+        chosen.push((at, category, all.iter().any(is_best)));
+    }
+    keep_most(all, |c| {
+        usize::from(chosen.iter().all(|(at, category, has_preferred)| {
+            let wanted = c.wanted[*at];
+            wanted.category() == *category && (wanted.is_preferred() || !has_preferred)
+        }))
+    });
+}
+
+fn keep_most(all: &mut Vec<Candidate>, score: impl Fn(&Candidate) -> usize) {
+    let most = all.iter().map(&score).max().unwrap_or(0);
+    all.retain(|candidate| score(candidate) == most);
+}

@@ -1,0 +1,164 @@
+//! Routines in `FROM`, and the statement `CALL`.
+
+use std::sync::Arc;
+
+use nodedb_types::datatype::RowType;
+use nodedb_types::datatype::table::pseudo::RECORD;
+use nodedb_types::{DataType, Failure, Result, SqlState};
+use sqlparser::ast::{self, Spanned};
+
+use super::{Choice, Chosen};
+use crate::bind::from::named;
+use crate::bind::name::{NamedColumn, NamedRelation, fold_case};
+use crate::bind::set::no_columns;
+use crate::bind::{Binder, Query, Template};
+use crate::catalog::ResultColumn;
+use crate::expr::Expr;
+use crate::rel::{Rel, SetCall};
+use crate::routine::{Callee, ProcedureCall, RoutineKind};
+
+impl Binder<'_> {
+    /// A call in `FROM`; `None` if it is not a routine's.
+    pub(in crate::bind) fn routine_relation(
+        &mut self,
+        name: &ast::ObjectName,
+        arguments: &[ast::FunctionArg],
+        with_ordinality: bool,
+        alias: Option<&ast::TableAlias>,
+    ) -> Result<Option<(Rel, NamedRelation)>> {
+        let routines = self.routines_called(name)?;
+        if routines.is_empty() {
+            return Ok(None);
+        }
+        let written = self.without_sets(|b| b.written_arguments(arguments, Self::beside))?;
+        let Choice::Routine(mut chosen) =
+            self.choose(name, &routines, written, RoutineKind::Function)?
+        else {
+            return Ok(None);
+        };
+        self.relation_id()?;
+        let defined = self.define_columns(&mut chosen.callee, alias);
+        defined.map_err(|failure| self.at(failure, name.span()))?;
+        let (routine, fields) = (chosen.callee.routine.clone(), chosen.callee.columns.clone());
+        let (id, call) = (self.column_id(), self.routine_rows(chosen));
+        let value = Expr::column(id, call.returns);
+        let mut calls = vec![(id, call)];
+        let mut shown = match fields.is_empty() {
+            false => self.row_fields(value)?,
+            true => {
+                let own = routine.outputs().next().and_then(|p| p.name.clone());
+                let own = own.or_else(|| alias.map(|alias| fold_case(&alias.name)));
+                vec![(own.unwrap_or_else(|| routine.name.to_string()), value)]
+            }
+        };
+        if with_ordinality {
+            let id = self.column_id();
+            calls.push((id, SetCall::ordinality()));
+            shown.push(("ordinality".to_owned(), Expr::column(id, DataType::Int8)));
+        }
+        let (mut columns, mut expressions) = (Vec::new(), Vec::new());
+        for (name, e) in shown {
+            let (id, data_type) = (self.column_id(), e.data_type());
+            expressions.push((id, e));
+            columns.push(NamedColumn {
+                name,
+                id,
+                data_type,
+            });
+        }
+        let input = Box::new(no_columns());
+        let input = Box::new(Rel::Expand { input, calls });
+        let mut relation = named(routine.name.to_string(), columns, alias)?;
+        relation.scalar = fields.is_empty() && !with_ordinality;
+        Ok(Some((Rel::Project { input, expressions }, relation)))
+    }
+
+    /// Gives a function that returns `record` the columns that its alias defines.
+    fn define_columns(
+        &mut self,
+        callee: &mut Callee,
+        alias: Option<&ast::TableAlias>,
+    ) -> Result<()> {
+        let mut columns = Vec::new();
+        for column in alias.iter().flat_map(|alias| &alias.columns) {
+            if let Some(written) = &column.data_type {
+                columns.push((fold_case(&column.name), self.resolve_type(written)?));
+            }
+        }
+        let rule = match (callee.returns == RECORD, columns.is_empty()) {
+            (false, true) => return Ok(()),
+            (true, false) => {
+                callee.returns = DataType::Record(RowType::anonymous(columns.clone())?);
+                callee.columns = columns;
+                return Ok(());
+            }
+            (true, true) => "required for functions returning \"record\"",
+            _ if callee.columns.is_empty() => "only allowed for functions returning \"record\"",
+            _ if callee.routine.outputs().count() > 1 => {
+                "redundant for a function with OUT parameters"
+            }
+            _ => "redundant for a function returning a named composite type",
+        };
+        let message = format!("a column definition list is {rule}");
+        Err(Failure::new(SqlState::SyntaxError, message))
+    }
+
+    /// `CALL`: a query of its arguments, and the columns that the procedure returns.
+    pub(in crate::bind) fn procedure_call(
+        &mut self,
+        call: &ast::Function,
+    ) -> Result<(Template, Vec<ResultColumn>, ProcedureCall)> {
+        let arguments = match &call.args {
+            ast::FunctionArguments::List(list)
+                if list.duplicate_treatment.is_none()
+                    && list.clauses.is_empty()
+                    && call.over.is_none()
+                    && call.filter.is_none() =>
+            {
+                &list.args
+            }
+            _ => return Err(Failure::new(SqlState::SyntaxError, "syntax error in CALL")),
+        };
+        let routines = self.routines_called(&call.name)?;
+        let written = self.written_arguments(arguments, Self::beside)?;
+        if written.values.iter().any(Expr::has_subquery) {
+            let message = "cannot use subquery in CALL argument";
+            return Err(Failure::new(SqlState::FeatureNotSupported, message));
+        }
+        let choice = self.choose(&call.name, &routines, written, RoutineKind::Procedure)?;
+        let Choice::Routine(Chosen {
+            callee,
+            arguments,
+            positions,
+        }) = choice
+        else {
+            return Err(Failure::internal("a CALL without a procedure"));
+        };
+        let column = |name: &str, data_type| ResultColumn {
+            name: name.to_owned(),
+            data_type,
+            shown_as: None,
+        };
+        let expressions: Vec<_> = arguments
+            .into_iter()
+            .map(|e| (self.column_id(), e))
+            .collect();
+        let columns = expressions
+            .iter()
+            .map(|(id, e)| (*id, column("", e.data_type())));
+        let (columns, input) = (columns.collect(), Box::new(no_columns()));
+        let rel = Rel::Project { input, expressions };
+        let (template, _) = self.read_template(Query { rel, columns })?;
+        let parameters = callee.routine.parameters.iter().enumerate();
+        let outputs = parameters.filter(|(_, parameter)| parameter.mode.is_output());
+        let outputs = outputs.map(|(at, _)| positions.iter().position(|known| *known == at));
+        let shown = callee
+            .columns
+            .iter()
+            .map(|(name, t)| column(name, *t))
+            .collect();
+        let outputs = outputs.collect();
+        let callee = Arc::new(callee);
+        Ok((template, shown, ProcedureCall { callee, outputs }))
+    }
+}

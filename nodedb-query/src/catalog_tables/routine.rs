@@ -1,0 +1,367 @@
+//! Functions and procedures as `pg_catalog` and `information_schema` show them. Built-in functions are not listed.
+
+use std::sync::Arc;
+
+use nodedb_types::access::ObjectKind;
+use nodedb_types::datatype::RowType;
+use nodedb_types::name::PUBLIC;
+use nodedb_types::{DataType, RelationName, Value};
+
+use super::access::{Roles, owner_oid};
+use super::lookup::{INFORMATION_SCHEMA, PG_CATALOG, collection_oid, namespace_of};
+use super::{NO, NULL, Row, Snapshot, Table, YES, int, oid, qualified, quoted, table_of, text};
+use crate::catalog::{Catalog, SessionInfo};
+use crate::function::Volatility;
+use crate::routine::{Declared, Form, Language, Mode, Parallel, Parameter, Routine, RoutineKind};
+
+pub(super) static TABLES: &[Table] = &[
+    table_of(
+        PG_CATALOG,
+        "pg_proc",
+        "oid oid, proname name, pronamespace oid, proowner oid, prolang oid, procost float4, prorows float4, provariadic oid, prosupport text, prokind char, prosecdef bool, proleakproof bool, proisstrict bool, proretset bool, provolatile char, proparallel char, pronargs int2, pronargdefaults int2, prorettype oid, proargtypes oidvector, proallargtypes int8[], proargmodes text[], proargnames text[], proargdefaults text, protrftypes int8[], prosrc text, probin text, prosqlbody text, proconfig text[], proacl text[]",
+        procedures,
+    ),
+    table_of(
+        PG_CATALOG,
+        "pg_language",
+        "oid oid, lanname name, lanowner oid, lanispl bool, lanpltrusted bool, lanplcallfoid oid, laninline oid, lanvalidator oid, lanacl text[]",
+        languages,
+    ),
+    table_of(
+        INFORMATION_SCHEMA,
+        "routines",
+        "specific_catalog text, specific_schema text, specific_name text, routine_catalog text, routine_schema text, routine_name text, routine_type text, data_type text, type_udt_schema text, type_udt_name text, routine_body text, routine_definition text, external_name text, external_language text, parameter_style text, is_deterministic text, sql_data_access text, is_null_call text, security_type text",
+        routines,
+    ),
+    table_of(
+        INFORMATION_SCHEMA,
+        "parameters",
+        "specific_catalog text, specific_schema text, specific_name text, ordinal_position int4, parameter_mode text, parameter_name text, data_type text, udt_schema text, udt_name text, parameter_default text",
+        parameters,
+    ),
+];
+
+const LANGUAGES: [(&str, i64); 3] = [("internal", 12), ("sql", 14), ("plpgsql", 13_000)];
+
+pub(crate) fn routine_oid(routine: &Routine) -> i64 {
+    collection_oid(routine.id)
+}
+
+/// What a function such as `pg_get_functiondef` gives for every routine; `None` for the name of another function.
+pub(crate) fn routine_texts(
+    function: &str,
+    catalog: &Arc<dyn Catalog>,
+) -> Option<Vec<(i64, Value)>> {
+    let of: fn(&Routine) -> Option<String> = match function {
+        "pg_get_functiondef" => |routine| Some(routine.definition()),
+        "pg_get_function_arguments" => |routine| Some(routine.arguments_text(true)),
+        "pg_get_function_identity_arguments" => |routine| Some(routine.arguments_text(false)),
+        "pg_get_function_result" => Routine::result_text,
+        "pg_get_function_sqlbody" => Routine::unquoted_body,
+        _ => return None,
+    };
+    let entry = |routine: Arc<Routine>| Some((routine_oid(&routine), text(of(&routine)?)));
+    Some(catalog.routines().into_iter().filter_map(entry).collect())
+}
+
+/// A routine as `regproc` and `regprocedure` name it.
+pub(crate) struct RoutineName {
+    pub routine: Arc<Routine>,
+    /// Whether a call without a schema finds it.
+    pub is_visible: bool,
+    /// Whether its schema has no other of that name.
+    is_unique: bool,
+}
+
+impl RoutineName {
+    pub(crate) fn all(catalog: &Arc<dyn Catalog>, session: &SessionInfo) -> Vec<RoutineName> {
+        let named = |routine: Arc<Routine>| {
+            let key = routine.key();
+            let has_same = |name: &RelationName| {
+                let mut others = catalog.routines_named(name).into_iter();
+                !name.is_temporary() && others.any(|other| *other.key() == *key)
+            };
+            RoutineName {
+                is_visible: session.path.find(None, &routine.name, has_same) == routine.name,
+                is_unique: catalog.routines_named(&routine.name).len() == 1,
+                routine,
+            }
+        };
+        catalog.routines().into_iter().map(named).collect()
+    }
+
+    fn spelled(&self, has_schema: bool, has_types: bool) -> String {
+        let name = match has_schema {
+            true => qualified(&self.routine.name),
+            false => quoted(&self.routine.name),
+        };
+        let types = self.routine.inputs().map(|p| p.declared.to_string());
+        match has_types {
+            true => format!("{name}({})", types.collect::<Vec<_>>().join(",")),
+            false => name,
+        }
+    }
+
+    pub(crate) fn shown(&self, has_types: bool) -> String {
+        let is_clear = self.is_visible && (has_types || self.is_unique);
+        self.spelled(!is_clear, has_types)
+    }
+
+    /// The spellings by which it is found.
+    pub(crate) fn accepted(&self, has_types: bool) -> Vec<String> {
+        let schemas = [true, false].into_iter();
+        let schemas = schemas.filter(|has_schema| *has_schema || self.is_visible);
+        let schemas = schemas.filter(|_| has_types || self.is_unique);
+        schemas.map(|has| self.spelled(has, has_types)).collect()
+    }
+}
+
+/// The type that a declaration means now; `None` for a polymorphic one.
+fn actual(snapshot: &Snapshot, declared: &Declared) -> Option<DataType> {
+    let (name, is_array) = match declared {
+        Declared::Is(data_type) => return Some(*data_type),
+        Declared::Polymorphic(_) => return None,
+        Declared::Named { name, is_array } => (name, *is_array),
+    };
+    let catalog = &snapshot.catalog;
+    let row = match catalog.collection(name) {
+        Some(table) => RowType::of_table(&table),
+        None => RowType::of_view(&*catalog.view(name)?),
+    };
+    let element = DataType::Record(row.ok()?);
+    match is_array {
+        true => nodedb_types::value::Element::of(element).map(DataType::Array),
+        false => Some(element),
+    }
+}
+
+fn type_oid(snapshot: &Snapshot, declared: &Declared) -> i64 {
+    i64::from(match declared {
+        Declared::Polymorphic(polymorphic) => polymorphic.identity().1,
+        _ => actual(snapshot, declared).map_or(0, |data_type| data_type.oid()),
+    })
+}
+
+/// An array, or NULL unless it is `needed`.
+fn list_if(needed: bool, items: impl Iterator<Item = String>) -> Value {
+    match needed {
+        true => items.collect::<Vec<String>>().into(),
+        false => NULL,
+    }
+}
+
+/// The columns of `pg_proc` from `pronargs` to `proargdefaults`.
+fn signature(snapshot: &Snapshot, routine: &Routine) -> [Value; 8] {
+    let all = || routine.parameters.iter();
+    let type_of = |parameter: &Parameter| type_oid(snapshot, &parameter.declared).to_string();
+    let inputs: Vec<String> = routine.inputs().map(type_of).collect();
+    let defaults: Vec<&str> = all().filter_map(|p| p.default.as_deref()).collect();
+    let has_modes = all().any(|parameter| parameter.mode != Mode::In);
+    let mode = |parameter: &Parameter| match parameter.mode {
+        Mode::In => "i",
+        Mode::Out => "o",
+        Mode::InOut => "b",
+        Mode::Variadic => "v",
+        Mode::Table => "t",
+    };
+    let names = all().map(|parameter| parameter.name.clone().unwrap_or_default());
+    [
+        int(inputs.len() as i32),
+        int(defaults.len() as i32),
+        oid(type_oid(snapshot, &routine.returns)),
+        text(inputs.join(" ")),
+        list_if(has_modes, all().map(type_of)),
+        list_if(has_modes, all().map(|p| mode(p).to_owned())),
+        list_if(all().any(|parameter| parameter.name.is_some()), names),
+        match defaults.is_empty() {
+            true => NULL,
+            false => text(defaults.join(", ")),
+        },
+    ]
+}
+
+fn variadic_oid(snapshot: &Snapshot, routine: &Routine) -> i64 {
+    let Some(last) = routine.inputs().find(|p| p.mode == Mode::Variadic) else {
+        return 0;
+    };
+    i64::from(match &last.declared {
+        Declared::Polymorphic(array) => array.element().identity().1,
+        declared => actual(snapshot, declared).map_or(0, |of| of.element_or_self().oid()),
+    })
+}
+
+/// A body that is not quoted has no source, as in PostgreSQL.
+fn source(routine: &Routine) -> Value {
+    text(match routine.form {
+        Form::Quoted => &*routine.source,
+        _ => "",
+    })
+}
+
+fn procedures(snapshot: &Snapshot) -> Vec<Row> {
+    let roles = Roles::of(snapshot);
+    let row = |routine: Arc<Routine>| {
+        let attributes = &routine.attributes;
+        let mut languages = LANGUAGES.iter();
+        let language = languages.find(|(name, _)| *name == routine.language.name());
+        let rows = if routine.returns_set { 1000.0 } else { 0.0 };
+        let mut row = vec![
+            oid(routine_oid(&routine)),
+            text(&*routine.name),
+            oid(namespace_of(&snapshot.catalog, &routine.name)),
+            owner_oid(&routine.access),
+            oid(language.map_or(0, |(_, oid)| *oid)),
+            Value::Float4(attributes.cost.unwrap_or(100.0)),
+            Value::Float4(attributes.rows.unwrap_or(rows)),
+            oid(variadic_oid(snapshot, &routine)),
+            text("-"),
+            text(match routine.kind {
+                RoutineKind::Function => "f",
+                RoutineKind::Procedure => "p",
+            }),
+            Value::Bool(attributes.is_security_definer),
+            Value::Bool(attributes.is_leakproof),
+            Value::Bool(attributes.is_strict),
+            Value::Bool(routine.returns_set),
+            text(match attributes.volatility {
+                Volatility::Immutable => "i",
+                Volatility::Stable => "s",
+                Volatility::Volatile => "v",
+            }),
+            text(match attributes.parallel {
+                Parallel::Safe => "s",
+                Parallel::Restricted => "r",
+                Parallel::Unsafe => "u",
+            }),
+        ];
+        row.extend(signature(snapshot, &routine));
+        let settings = attributes.settings.iter();
+        let settings = settings.map(|(name, value)| format!("{name}={value}"));
+        row.extend([
+            NULL,
+            source(&routine),
+            NULL,
+            routine.unquoted_body().map_or(NULL, text),
+            list_if(!attributes.settings.is_empty(), settings),
+            roles.acl(&routine.access),
+        ]);
+        row
+    };
+    snapshot.catalog.routines().into_iter().map(row).collect()
+}
+
+fn languages(snapshot: &Snapshot) -> Vec<Row> {
+    let owner = owner_oid(&snapshot.schema_access(PG_CATALOG));
+    let row = |(name, number): (&str, i64)| {
+        let is_procedural = Value::Bool(name == Language::PlPgSql.name());
+        let is_trusted = if name == "internal" { NO } else { YES };
+        let mut row = vec![oid(number), text(name), owner.clone()];
+        row.extend([is_procedural, is_trusted, oid(0), oid(0), oid(0), NULL]);
+        row
+    };
+    LANGUAGES.into_iter().map(row).collect()
+}
+
+/// The routines that the role owns or may call.
+fn shown(snapshot: &Snapshot) -> impl Iterator<Item = Arc<Routine>> {
+    let kind = ObjectKind::Routine;
+    let all = snapshot.catalog.routines().into_iter();
+    all.filter(move |routine| snapshot.shows(kind, &routine.access, kind.all()))
+}
+
+/// The catalog, the schema and the name that tell a routine from its overloads.
+fn specific(snapshot: &Snapshot, routine: &Routine) -> Row {
+    vec![
+        text(&snapshot.session.database),
+        text(routine.name.schema()),
+        text(format!("{}_{}", &*routine.name, routine_oid(routine))),
+    ]
+}
+
+/// A type as the standard names it, its schema and its own name.
+fn described(snapshot: &Snapshot, declared: &Declared) -> [Value; 3] {
+    let schema = match declared {
+        Declared::Named { name, .. } => name.schema(),
+        _ => PG_CATALOG,
+    };
+    let Some(data_type) = actual(snapshot, declared) else {
+        let name = declared.to_string();
+        return [text(&name), text(schema), text(name)];
+    };
+    let shown = match data_type {
+        DataType::Array(_) => "ARRAY".into(),
+        _ if data_type.oid() >= 16_384 => "USER-DEFINED".into(),
+        other => other.plain_name(),
+    };
+    let is_extension = schema == PG_CATALOG && data_type.oid() >= 16_384;
+    let schema = if is_extension { PUBLIC } else { schema };
+    [
+        text(&*shown),
+        text(schema),
+        text(&*data_type.catalog_name()),
+    ]
+}
+
+fn routines(snapshot: &Snapshot) -> Vec<Row> {
+    let who = snapshot.catalog.who();
+    let yes_or_no = |is: bool| text(if is { "YES" } else { "NO" });
+    let row = |routine: Arc<Routine>| {
+        let attributes = &routine.attributes;
+        let is_function = routine.kind == RoutineKind::Function;
+        let mut row = specific(snapshot, &routine);
+        row.extend([row[0].clone(), row[1].clone(), text(&*routine.name)]);
+        row.push(text(routine.kind.name().to_uppercase()));
+        row.extend(match is_function {
+            true => described(snapshot, &routine.returns),
+            false => [NULL, NULL, NULL],
+        });
+        row.extend([
+            text(match routine.language {
+                Language::Sql => "SQL",
+                _ => "EXTERNAL",
+            }),
+            match routine.access.is_owned_by(&who) {
+                true => source(&routine),
+                false => NULL,
+            },
+            NULL,
+            text(routine.language.name().to_uppercase()),
+            text("GENERAL"),
+            yes_or_no(attributes.volatility == Volatility::Immutable),
+            text("MODIFIES"),
+            match is_function {
+                true => yes_or_no(attributes.is_strict),
+                false => NULL,
+            },
+            text(match attributes.is_security_definer {
+                true => "DEFINER",
+                false => "INVOKER",
+            }),
+        ]);
+        row
+    };
+    shown(snapshot).map(row).collect()
+}
+
+fn parameters(snapshot: &Snapshot) -> Vec<Row> {
+    let who = snapshot.catalog.who();
+    let mut rows = Vec::new();
+    for routine in shown(snapshot) {
+        let is_own = routine.access.is_owned_by(&who);
+        for (at, parameter) in routine.parameters.iter().enumerate() {
+            let mut row = specific(snapshot, &routine);
+            row.push(int(at as i32 + 1));
+            row.push(text(match parameter.mode {
+                Mode::In | Mode::Variadic => "IN",
+                Mode::Out | Mode::Table => "OUT",
+                Mode::InOut => "INOUT",
+            }));
+            row.push(parameter.name.as_ref().map_or(NULL, text));
+            row.extend(described(snapshot, &parameter.declared));
+            let default = parameter.default.as_ref().filter(|_| is_own);
+            row.push(default.map_or(NULL, text));
+            rows.push(row);
+        }
+    }
+    rows
+}
