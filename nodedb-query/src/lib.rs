@@ -43,6 +43,7 @@ pub use bind::{
 pub use bind::{Rename, reads_in, renamed_condition, renamed_expression, renamed_view};
 pub use bind::{Resolution, policy_resolutions, updatable_columns, view_resolutions};
 pub use bind::{check_column_type, resolve_type};
+pub use catalog_tables::collection_oid;
 pub use executor::{
     Executor, ExecutorConfig, Outline, RelationalPlan, Reports, RowStream, RunContext, ScanItem,
     ScanRun, ScanStream, Scans, TemporaryFiles, TemporaryFilesConfig, run_inline,

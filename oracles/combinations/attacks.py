@@ -48,6 +48,10 @@ PLACES = [
     "SELECT a FROM mine ORDER BY {} LIMIT {}",
     "EXPLAIN SELECT a FROM mine WHERE a = {}",
     "EXPLAIN ANALYZE SELECT {}",
+    # No blank follows a semicolon inside a block.
+    "DO $$ DECLARE x bigint := {};BEGIN RAISE '%', x;END $$",
+    "DO $$ DECLARE d text;BEGIN UPDATE vault.accounts SET n = 0;"
+    "EXCEPTION WHEN OTHERS THEN GET STACKED DIAGNOSTICS d = PG_EXCEPTION_DETAIL;RAISE '% %', d, {};END $$",
     "PREPARE p (bigint) AS SELECT $1; EXECUTE p ({}); DEALLOCATE p",
     "DECLARE c CURSOR WITH HOLD FOR SELECT {}; FETCH c; CLOSE c",
     "SELECT set_config('app.x', ({})::text, false)",

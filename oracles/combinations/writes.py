@@ -86,6 +86,17 @@ def delete(draw):
     return f"DELETE FROM {table.sql} WHERE {where}{returning(draw, table)}"
 
 
+def block(draw):
+    """A write in a DO block, and one that a handler undoes."""
+    table = draw.table()
+    change = ", ".join(f"{c.sql} = {draw.value(c)}" for c in draw.some(draw.columns(table, written=True), 2))
+    return (
+        f"DO $block$ BEGIN UPDATE {table.sql} SET {change} WHERE {draw.condition(table)}; "
+        f"BEGIN DELETE FROM {table.sql} WHERE {draw.condition(table)}; RAISE 'undo'; "
+        "EXCEPTION WHEN raise_exception THEN NULL; END; END $block$"
+    )
+
+
 def write_view(draw):
     view = draw.pick(draw.schema.views)
     column, where = draw.column(view), draw.condition(view)

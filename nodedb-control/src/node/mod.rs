@@ -218,6 +218,8 @@ pub struct Worker {
     pub plans: PlanCache,
     /// The plans of nested statements. They have more rights than their role, so a client's text must never find one.
     pub nested_plans: PlanCache,
+    /// The compiled bodies of routines. Their type belongs to the sessions, which are a higher layer.
+    pub routines: std::cell::OnceCell<Box<dyn std::any::Any>>,
     pub batches: Batches,
     traces: Cell<u64>,
 }
@@ -236,6 +238,7 @@ impl Worker {
             slot,
             plans: PlanCache::default(),
             nested_plans: PlanCache::default(),
+            routines: std::cell::OnceCell::new(),
             batches: Batches::default(),
             traces: Cell::new(u64::from(index) << 48),
         })

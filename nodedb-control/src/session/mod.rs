@@ -373,6 +373,13 @@ impl Session {
                 }
                 prepared(Kind::Utility, parameters, self.utility_columns(&parsed)?)
             }
+            Statement::Schema(statement)
+                if let Some(query) = statement
+                    .table_query()
+                    .filter(|_| declared.variables.is_some()) =>
+            {
+                prepared(Kind::Utility, bound(&query)?.parameters().to_vec(), None)
+            }
             Statement::Maintenance(statement)
                 if let Maintenance::Describe(collection) = &**statement
                     && self.holds_documents(collection)? =>

@@ -2,24 +2,28 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use crate::ddl::statement;
 use nodedb_sql::build::cache_key;
+use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::grant::GrantStatement;
 use nodedb_sql::statement::schema::SchemaStatement;
 use nodedb_sql::statement::table::CreateTable;
 use nodedb_sql::statement::transaction::{Isolation, Lock, LockMode};
 use nodedb_sql::statement::view::CreateMaterializedView;
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::access::ObjectKind;
+use nodedb_types::{Failure, Result, SqlState, Value};
 use sqlparser::ast::{self};
 
 use super::Session;
 use super::execution::{Execution, Tag};
-use crate::ddl::change::{DdlContext, Outcome};
+use crate::ddl::change::{self, DdlContext, Outcome};
 use crate::ddl::stop::{self, Stop};
 use crate::ddl::table::{create, materialized, rewrite};
 use crate::node::Worker;
 use crate::node::cancel::Deadline;
+use crate::node::plans::Prepared;
 use crate::runtime;
 use crate::transaction::Transaction;
 use crate::transaction::locks::table;
@@ -108,13 +112,13 @@ impl Session {
         }
     }
 
-    /// `tag`: that of the statement's leading words.
     pub(super) async fn run_schema_change(
         &mut self,
         statement: &SchemaStatement,
-        tag: &'static str,
+        (prepared, parameters): (&Prepared, &Arc<[Value]>),
         limits: &Deadline,
     ) -> Result<Execution> {
+        let tag = prepared.parsed.syntax.tag;
         let statement = self.with_temporary_name(statement.clone())?;
         let acts_at_commit =
             matches!(&statement, SchemaStatement::CreateTable(table) if table.at_commit.is_some());
@@ -126,6 +130,9 @@ impl Session {
             _ => tag,
         };
         let done = match statement {
+            SchemaStatement::CreateTable(table) if !parameters.is_empty() => {
+                Box::pin(self.create_table_of_variables(table, prepared, parameters)).await?
+            }
             SchemaStatement::CreateTable(table) if table.query.is_some() => {
                 self.create_table_as(table, limits).await?
             }
@@ -172,6 +179,44 @@ impl Session {
         let mut done = self.change_schema("CREATE TABLE AS", limits, task).await?;
         if done.notices.is_empty() {
             done.tag = Tag::Changed("SELECT", rows.get());
+        }
+        Ok(done)
+    }
+
+    /// `CREATE TABLE … AS` in a routine whose variables it names: an empty table, then an inner `INSERT`.
+    async fn create_table_of_variables(
+        &mut self,
+        mut plain: CreateTable,
+        of: &Prepared,
+        parameters: &Arc<[Value]>,
+    ) -> Result<Execution> {
+        let (skip, limits) = (plain.if_not_exists, self.limits());
+        let query = plain
+            .query
+            .take()
+            .ok_or_else(|| Failure::internal("a table of no query"))?;
+        let part = |tree: ast::Statement| {
+            Arc::new(Parsed::new(
+                &cache_key(&tree),
+                Statement::Sql(Box::new(tree)),
+            ))
+        };
+        let prepared = self
+            .prepare_part(&part(ast::Statement::Query(query.clone())), of)
+            .await?;
+        let shown = prepared.columns.as_deref().unwrap_or_default();
+        let mut table = create::collection_as(plain, shown, &self.catalog())?;
+        let insert = part(rewrite::insert_of(&table.name, query)?);
+        let task = move |ddl: DdlContext, mut stop| async move {
+            table.access = ddl.access_of_new(ObjectKind::Table, table.name.schema());
+            change::create_collection(&ddl, table, Vec::new(), skip, &mut stop).await
+        };
+        let mut done = self.change_schema("CREATE TABLE AS", &limits, task).await?;
+        if done.notices.is_empty() {
+            let insert = self.prepare_part(&insert, of).await?;
+            if let Tag::Changed(_, rows) = self.run_inner(&insert, parameters).await?.tag {
+                done.tag = Tag::Changed("SELECT", rows);
+            }
         }
         Ok(done)
     }

@@ -168,7 +168,7 @@ impl Session {
             Statement::Transaction(control) => self.control(control, &limits).await,
             // On the heap, so that a COMMIT is not moved about with room for what follows.
             Statement::Schema(statement) => {
-                Box::pin(self.run_schema_change(statement, tag, &limits)).await
+                Box::pin(self.run_schema_change(statement, (prepared, parameters), &limits)).await
             }
             Statement::Routine(statement) => {
                 Box::pin(self.change_routine(statement, tag, &limits)).await

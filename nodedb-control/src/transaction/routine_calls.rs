@@ -12,6 +12,8 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, SinkExt};
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_query::routine::{Callee, Routines};
+use nodedb_types::datatype::RowType;
+use nodedb_types::value::{Array, Element, Record};
 use nodedb_types::{Collection, Failure, Result, Value};
 
 use super::{Command, Cursor};
@@ -35,6 +37,38 @@ pub struct TriggerData {
     /// One value for each column of the table, hidden ones included.
     pub old: Option<Vec<Value>>,
     pub new: Option<Vec<Value>>,
+    pub tables: Vec<TransitionTable>,
+}
+
+/// The old or new rows of a statement, which a trigger's function reads by this name.
+#[derive(Clone)]
+pub struct TransitionTable {
+    pub name: Arc<str>,
+    /// An array of the table's row type.
+    pub rows: Arc<Value>,
+}
+
+impl TransitionTable {
+    /// Each row has a value for each column of the table, hidden ones included.
+    pub fn new(
+        name: &str,
+        table: &Collection,
+        rows: impl IntoIterator<Item = Vec<Value>>,
+    ) -> Result<TransitionTable> {
+        let of = RowType::of_table(table)?;
+        let record = |row: Vec<Value>| {
+            let shown = row
+                .into_iter()
+                .zip(&table.columns)
+                .filter(|(_, column)| !column.is_hidden);
+            Record::new(of, &shown.map(|(value, _)| value).collect::<Vec<_>>()).map(Value::Record)
+        };
+        let records = rows.into_iter().map(record).collect::<Result<Vec<_>>>()?;
+        Ok(TransitionTable {
+            name: name.into(),
+            rows: Arc::new(Value::Array(Array::new(Element::Record(of), &records)?)),
+        })
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

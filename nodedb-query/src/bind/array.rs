@@ -137,7 +137,8 @@ impl Binder<'_> {
     pub(super) fn array_operand(&mut self, e: &ast::Expr) -> Result<(Expr, i32)> {
         let bound = self.expr(e)?;
         let Some(CatalogType::Numbers(element)) = self.shown_as(&bound) else {
-            return Ok((bound, 1));
+            let first = i32::from(!self.starts_at_zero(&bound));
+            return Ok((bound, first));
         };
         let space = Expr::Constant(Value::Text(" ".to_owned()), DataType::Text(None));
         let texts = self.call("string_to_array", vec![bound, space], e.span())?;

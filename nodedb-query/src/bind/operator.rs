@@ -183,6 +183,11 @@ impl Binder<'_> {
         {
             return self.type_name(e);
         }
+        if arguments.first().is_some_and(|e| self.starts_at_zero(e))
+            && matches!(name, "array_lower" | "array_upper" | "array_position")
+        {
+            return self.position_from_zero(name, arguments, span);
+        }
         let arguments = self.named_arguments(name, arguments)?;
         let arguments = self.padded_arguments(name, arguments)?;
         let arguments = self.field_arguments(name, arguments)?;

@@ -13,7 +13,7 @@ use sqlparser::ast;
 use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::tokenizer::Span;
 
-use super::name::{NamedRelation, Scope, fold_case, name_parts};
+use super::name::{NamedRelation, Scope, fold_case, name_parts, schema_and_name};
 use super::row::row_of;
 use super::{Binder, type_of};
 use crate::expr::types::{casts_on_assignment, plain};
@@ -184,6 +184,12 @@ impl Binder<'_> {
         &mut self,
         item: &ast::Expr,
     ) -> Result<Option<Vec<(String, Expr)>>> {
+        if let ast::Expr::QualifiedWildcard(name, _) = item
+            && let (label, name, _) = schema_and_name(name)?
+            && let Some(fields) = self.variable_fields(label.as_deref(), &name)?
+        {
+            return Ok(Some(fields));
+        }
         let row = match (item, expanded_row(item)) {
             (_, Some(row)) => self.expr(row)?,
             (ast::Expr::QualifiedWildcard(..), _) => self.expr(item)?,

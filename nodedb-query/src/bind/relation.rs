@@ -32,6 +32,11 @@ impl Binder<'_> {
         {
             return self.cte(at, alias);
         }
+        if schema.is_none()
+            && let Some(found) = self.transition_table(&table, alias)?
+        {
+            return Ok(found);
+        }
         // A user's table cannot shadow a system table.
         if schema.is_none()
             && table.starts_with("pg_")

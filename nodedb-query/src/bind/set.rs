@@ -127,8 +127,9 @@ impl Binder<'_> {
         }
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
         if let ("generate_subscripts", [Some(DataType::Array(_)), _]) = (name, &types[..]) {
+            let first = Value::Int4(i32::from(!self.starts_at_zero(&arguments[0])));
             let last = self.call("array_upper", arguments, Span::empty())?;
-            return self.series(vec![Expr::Constant(Value::Int4(1), DataType::Int4), last]);
+            return self.series(vec![Expr::Constant(first, DataType::Int4), last]);
         }
         let function =
             set_function(name, arguments.len()).ok_or_else(|| undefined(name, &types))?;

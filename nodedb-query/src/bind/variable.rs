@@ -5,14 +5,20 @@
 
 use std::sync::Arc;
 
-use nodedb_types::datatype::Field;
-use nodedb_types::{DataType, Failure, Result, SqlState, budget};
-use sqlparser::ast::Ident;
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
+use nodedb_types::datatype::{Field, RowType};
+use nodedb_types::value::Element;
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
+use sqlparser::ast::{self, Ident};
+use sqlparser::tokenizer::Span;
 
 use super::Binder;
-use super::name::fold_case;
+use super::from::named;
+use super::name::{NamedColumn, NamedRelation, fold_case};
 use crate::catalog::Registry;
 use crate::expr::Expr;
+use crate::rel::Rel;
 
 /// The variables that a statement can name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -40,6 +46,8 @@ pub enum Shape {
     Value(DataType),
     /// An object identifier such as a `regclass`. Its value is the object's name.
     Registered(Registry),
+    /// `TG_ARGV`: an array of texts whose subscripts start at 0.
+    TriggerArguments,
 }
 
 /// What a name means that is both a variable and a column.
@@ -68,9 +76,21 @@ pub(super) struct ParameterNotes {
     pub variables: Option<Arc<Variables>>,
     /// For each parameter, if there are variables.
     pub uses: Vec<VariableUse>,
+    /// The parameter that is a [`Shape::TriggerArguments`].
+    from_zero: Option<usize>,
 }
 
 impl Variable {
+    /// A transition table of a trigger. Its value is an array of rows, which a statement reads as a relation.
+    pub fn transition_table(name: &str, slot: usize, rows: RowType) -> Variable {
+        Variable {
+            label: None,
+            name: table_variable(name).into(),
+            slot,
+            shape: Shape::Value(DataType::Array(Element::Record(rows))),
+        }
+    }
+
     /// The fields of a record. Fails with 55000 if it has none yet.
     fn fields(&self) -> Result<Arc<[Field]>> {
         let fields = match self.shape {
@@ -124,6 +144,11 @@ impl Variables {
             }
         })
     }
+}
+
+/// The name of a transition table among the variables. No statement can write it.
+fn table_variable(name: &str) -> String {
+    format!("\0{name}")
 }
 
 /// The 55000 for a field of a record that has none yet.
@@ -217,6 +242,56 @@ impl Binder<'_> {
         ))
     }
 
+    /// The transition table of this name, if there is one.
+    pub(super) fn transition_table(
+        &mut self,
+        name: &str,
+        alias: Option<&ast::TableAlias>,
+    ) -> Result<Option<(Rel, NamedRelation)>> {
+        let Some(variables) = &self.notes.variables else {
+            return Ok(None);
+        };
+        let hidden = [table_variable(name)];
+        if variables.find(&hidden).is_none() {
+            return Ok(None);
+        }
+        let ast::Statement::Query(query) =
+            sql!("SELECT * FROM unnest({})", Sql::name(&hidden[0])).tree()?
+        else {
+            return Err(Failure::internal("a template is no query"));
+        };
+        let query = self.seeing(0, |binder| binder.query(&query))?;
+        let columns = query.columns.iter().map(|(id, column)| NamedColumn {
+            name: column.name.clone(),
+            id: *id,
+            data_type: column.data_type,
+        });
+        let relation = named(name.to_owned(), columns.collect(), alias)?;
+        Ok(Some((query.rel, relation)))
+    }
+
+    /// Whether an expression is an array whose subscripts start at 0.
+    pub(super) fn starts_at_zero(&self, e: &Expr) -> bool {
+        matches!(e, Expr::Parameter(index, _) if self.notes.from_zero == Some(*index))
+    }
+
+    /// A call that gives a subscript of such an array.
+    pub(super) fn position_from_zero(
+        &mut self,
+        name: &str,
+        arguments: Vec<Expr>,
+        span: Span,
+    ) -> Result<Expr> {
+        if arguments.len() > 2 {
+            return Err(Failure::unsupported("a search in TG_ARGV from a position"));
+        }
+        let from_zero = self.notes.from_zero.take();
+        let from_one = self.call(name, arguments, span);
+        self.notes.from_zero = from_zero;
+        let one = Expr::Constant(Value::Int4(1), DataType::Int4);
+        self.call("-", vec![from_one?, one], span)
+    }
+
     fn variable_value(&mut self, variable: &Variable, field: Option<&str>) -> Result<Expr> {
         let slot = variable.slot;
         match (variable.shape, field) {
@@ -227,6 +302,11 @@ impl Binder<'_> {
                 Ok(self.parameter_for(slot, Some(at), fields[at].data_type))
             }
             (Shape::Value(data_type), None) => Ok(self.parameter_for(slot, None, data_type)),
+            (Shape::TriggerArguments, None) => {
+                let texts = self.parameter_for(slot, None, DataType::Array(Element::Text(None)));
+                self.notes.from_zero = self.notes.uses.iter().position(|used| used.slot == slot);
+                Ok(texts)
+            }
             (Shape::Registered(registry), None) => {
                 let name = self.parameter_for(slot, None, DataType::Text(None));
                 self.registered(name, registry, true)

@@ -358,14 +358,16 @@ impl Binder<'_> {
             .rows
             .iter()
             .map(|row| {
-                let values = row.content.iter().enumerate();
-                values
-                    .map(|(at, e)| match targets.get(at) {
-                        Some(target) => self.inserted_value(e, collection, *target),
+                let mut values = Vec::with_capacity(row.content.len());
+                for e in &row.content {
+                    match (self.expanded_item(e)?, targets.get(values.len())) {
+                        (Some(fields), _) => values.extend(fields.into_iter().map(|(_, e)| e)),
+                        (None, Some(at)) => values.push(self.inserted_value(e, collection, *at)?),
                         // There are too many.
-                        None => self.expr(e),
-                    })
-                    .collect()
+                        (None, None) => values.push(self.expr(e)?),
+                    }
+                }
+                Ok(values)
             })
             .collect::<Result<Vec<Vec<Expr>>>>();
         self.scopes.pop();

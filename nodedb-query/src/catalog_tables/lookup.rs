@@ -38,7 +38,7 @@ pub(crate) const INFORMATION_SCHEMA_OID: i64 = 13_000;
 /// The superuser that always exists.
 pub(crate) const OWNER_OID: i64 = 10;
 
-pub(crate) fn collection_oid(id: CollectionId) -> i64 {
+pub fn collection_oid(id: CollectionId) -> i64 {
     COLLECTION_OIDS + i64::from(id.0)
 }
 

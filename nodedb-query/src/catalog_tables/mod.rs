@@ -33,7 +33,9 @@ pub(crate) use lookup::{
     INFORMATION_SCHEMA, PG_CATALOG, constraint_definitions, format_type, index_columns,
     index_definitions, namespace_names, relation_names, role_names, type_names, view_definitions,
 };
-pub use lookup::{index_definition, names_in, no_relation, qualified, relation_name};
+pub use lookup::{
+    collection_oid, index_definition, names_in, no_relation, qualified, relation_name,
+};
 pub(crate) use privilege::{AccessLookup, Relation};
 pub(crate) use routine::{RoutineName, routine_oid, routine_texts};
 pub(crate) use sequence::{sequence_of_oid, sequence_table};

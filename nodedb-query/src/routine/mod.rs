@@ -5,6 +5,7 @@
 //! because its body may run statements.
 
 mod internal;
+pub mod plpgsql;
 mod text;
 
 use std::any::Any;

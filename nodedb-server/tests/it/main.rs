@@ -13,6 +13,7 @@ mod limits;
 mod load;
 mod materialized;
 mod node;
+mod notices;
 mod notifications;
 mod ordered;
 mod protocol;

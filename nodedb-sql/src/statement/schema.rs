@@ -48,6 +48,18 @@ pub enum SchemaStatement {
     Policy(PolicyStatement),
 }
 
+impl SchemaStatement {
+    /// The query of `CREATE TABLE … AS`.
+    pub fn table_query(&self) -> Option<sqlparser::ast::Statement> {
+        match self {
+            SchemaStatement::CreateTable(table) => {
+                table.query.clone().map(sqlparser::ast::Statement::Query)
+            }
+            _ => None,
+        }
+    }
+}
+
 impl From<SchemaStatement> for Statement {
     fn from(statement: SchemaStatement) -> Statement {
         Statement::Schema(Box::new(statement))

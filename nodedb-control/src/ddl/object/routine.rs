@@ -105,9 +105,6 @@ fn check_body(
     let Some(path) = path.or_else(own) else {
         return Ok(());
     };
-    if routine.language == Language::PlPgSql {
-        return Err(Failure::unsupported("the language plpgsql"));
-    }
     let session = SessionInfo {
         path,
         ..SessionInfo::clone(&ddl.caller.info)
@@ -119,7 +116,10 @@ fn check_body(
             session: &session,
             text: &routine.source,
         };
-        nodedb_query::check_body(routine, &context)
+        match routine.language {
+            Language::PlPgSql => nodedb_query::routine::plpgsql::check(routine, &context),
+            _ => nodedb_query::check_body(routine, &context),
+        }
     })
 }
 

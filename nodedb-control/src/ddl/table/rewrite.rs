@@ -255,13 +255,7 @@ pub async fn create_as(
     if made != Outcome::Done {
         return Ok((made, 0));
     }
-    let mut insert = sql!("INSERT INTO {} SELECT 1", Sql::relation(&name)).tree()?;
-    if let ast::Statement::Insert(insert) = &mut insert
-        && let Some(source) = &mut insert.source
-    {
-        // In parentheses, VALUES is a query like any other and not a list of writes by key.
-        *source.body = ast::SetExpr::Query(query);
-    }
+    let insert = insert_of(&name, query)?;
     let catalog = ddl.catalog();
     let new = catalog.require(&name)?.clone();
     ddl.note(Change::FillCollection(new.id));
@@ -269,6 +263,18 @@ pub async fn create_as(
     let run_as = RunAs::role_of(&ddl.caller);
     let copied = copy(ddl, &run_as, catalog, &insert, &new, |_| {});
     Ok((made, stop.unless(copied).await??))
+}
+
+/// The `INSERT` of a query's rows into a table.
+pub fn insert_of(table: &RelationName, query: Box<ast::Query>) -> Result<ast::Statement> {
+    let mut insert = sql!("INSERT INTO {} SELECT 1", Sql::relation(table)).tree()?;
+    if let ast::Statement::Insert(insert) = &mut insert
+        && let Some(source) = &mut insert.source
+    {
+        // In parentheses, VALUES is a query like any other and not a list of writes by key.
+        *source.body = ast::SetExpr::Query(query);
+    }
+    Ok(insert)
 }
 
 /// Refuses rows that are committed beside the transaction to one that would not see them.

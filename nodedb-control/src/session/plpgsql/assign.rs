@@ -64,6 +64,9 @@ impl Machine<'_> {
                 self.cast(cast, value).await?
             }
             _ if keys.is_empty() => value,
+            VariableType::TriggerArguments => {
+                return Err(Failure::unsupported("an assignment to a part of TG_ARGV"));
+            }
             _ => return Err(not_subscriptable("record")),
         };
         self.frame.set(slot, value, &zone)

@@ -8,17 +8,21 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_query::catalog::{Registry, ResultColumn};
-use nodedb_query::{BindContext, Shape, SimpleExpression, no_record_field};
-use nodedb_sql::build::Sql;
+use nodedb_query::routine::plpgsql;
+use nodedb_query::{BindContext, Shape, SimpleExpression, Variable, no_record_field};
 use nodedb_sql::parse::Parsed;
 use nodedb_sql::plpgsql::{Body, INITIALIZATION, Slot, Type, compilation_context};
-use nodedb_sql::sql;
 use nodedb_types::datatype::{Field, Pin, RowType};
-use nodedb_types::{DataType, Failure, Result, SessionId, SqlState};
-use sqlparser::ast;
+use nodedb_types::{DataType, Failure, Result, SessionId};
 
 use crate::node::plans::Prepared;
 use crate::session::Session;
+
+/// The type of `TG_ARGV`.
+pub(super) const TEXTS: DataType = DataType::Array(nodedb_types::value::Element::Text(None));
+
+/// What a variable or a statement without a plan takes, about, bytes.
+const ITEM_BYTES: usize = 1 << 10;
 
 /// A row type with its fields at hand.
 pub(super) struct Layout {
@@ -40,6 +44,10 @@ impl Layout {
         RowType::anonymous(columns.iter().map(|c| (c.name.clone(), c.data_type))).map(Layout::new)
     }
 
+    pub fn types(&self) -> Vec<DataType> {
+        self.fields.iter().map(|field| field.data_type).collect()
+    }
+
     pub fn position(&self, name: &str) -> Option<usize> {
         self.fields.iter().position(|field| field.name == name)
     }
@@ -51,6 +59,8 @@ pub(super) enum VariableType {
     Scalar(DataType),
     /// A type that has checks or a lookup besides its values. Assignments run its cast as a statement.
     Cast(Rc<CastType>),
+    /// `TG_ARGV`.
+    TriggerArguments,
     Row(Rc<Layout>),
     /// A row with the fields of whatever was assigned last.
     Record,
@@ -104,6 +114,8 @@ pub(super) struct Compiled {
     pub name: String,
     pub types: Vec<VariableType>,
     pub plans: Vec<RefCell<Option<Rc<Plan>>>>,
+    /// The transition tables of a trigger. They have the slots after the variables.
+    pub tables: Vec<(Arc<str>, RowType)>,
     epochs: Cell<u64>,
     _pins: Vec<Pin>,
 }
@@ -123,12 +135,11 @@ impl Compiled {
         };
         let mut types = given;
         for variable in &body.variables[types.len()..] {
-            let resolved =
-                resolve(&variable.data_type, &types, session, &context).map_err(|failure| {
-                    let plain = name.split('(').next().unwrap_or_default();
-                    let line = compilation_context(plain, variable.line);
-                    failure.without_position().with_context(line)
-                });
+            let resolved = resolve(&variable.data_type, &types, &context).map_err(|failure| {
+                let plain = name.split('(').next().unwrap_or_default();
+                let line = compilation_context(plain, variable.line);
+                failure.without_position().with_context(line)
+            });
             types.push(resolved?);
         }
         Ok(Compiled {
@@ -137,8 +148,24 @@ impl Compiled {
             body,
             name,
             types,
+            tables: Vec::new(),
             epochs: Cell::new(0),
         })
+    }
+
+    /// About how much memory it takes, bytes.
+    pub fn bytes(&self) -> usize {
+        let plans = self
+            .plans
+            .iter()
+            .filter_map(|plan| Some(plan.borrow().as_ref()?.prepared.kept_bytes()));
+        plans.sum::<usize>() + (1 + self.plans.len() + self.types.len()) * ITEM_BYTES
+    }
+
+    /// The transition tables, as variables from slot `first` on.
+    pub fn table_variables(&self, first: Slot) -> impl Iterator<Item = Variable> {
+        let all = self.tables.iter().zip(first..);
+        all.map(|((name, rows), slot)| Variable::transition_table(name, slot, *rows))
     }
 
     /// A number that no call of this body has used. A call takes a new one whenever plans may have become invalid.
@@ -164,7 +191,6 @@ impl Compiled {
 fn resolve(
     declared: &Type,
     known: &[VariableType],
-    session: &Session,
     context: &BindContext<'_>,
 ) -> Result<VariableType> {
     Ok(match declared {
@@ -172,11 +198,21 @@ fn resolve(
         Type::Known(data_type) => VariableType::Scalar(*data_type),
         Type::Record => VariableType::Record,
         Type::Operand => VariableType::Operand,
-        Type::Named(written) => match nodedb_query::resolve_type(written, context) {
-            Ok(data_type) => VariableType::of(data_type),
-            Err(_) => VariableType::Cast(Rc::new(cast_type(written, context)?)),
+        Type::Named(written) => match plpgsql::named_type(written, context)? {
+            (data_type, None) => VariableType::of(data_type),
+            (data_type, Some(cast)) => {
+                let name = written.to_string().to_lowercase();
+                VariableType::Cast(Rc::new(CastType {
+                    data_type,
+                    registry: name.rsplit('.').next().and_then(Registry::named),
+                    statement: Arc::new(cast.statement()?),
+                }))
+            }
         },
-        Type::OfVariable(slot, None) => known[*slot].clone(),
+        Type::OfVariable(slot, None) => match &known[*slot] {
+            VariableType::TriggerArguments => VariableType::Scalar(TEXTS),
+            other => other.clone(),
+        },
         Type::OfVariable(slot, Some(field)) => {
             let found = match &known[*slot] {
                 VariableType::Row(layout) => {
@@ -186,42 +222,9 @@ fn resolve(
             };
             VariableType::of(found.ok_or_else(|| no_record_field("variable", field))?)
         }
-        Type::RowOf(table) => VariableType::Row(relation_layout(table, session)?),
+        Type::RowOf(table) => VariableType::Row(Layout::new(plpgsql::row_type(table, context)?)),
         Type::OfColumn(table, column) => {
-            let layout = relation_layout(table, session)?;
-            let at = layout.position(column).ok_or_else(|| {
-                let message = format!("column \"{column}\" of relation {table} does not exist");
-                Failure::new(SqlState::UndefinedColumn, message)
-            })?;
-            VariableType::of(layout.fields[at].data_type)
+            VariableType::of(plpgsql::column_type(table, column, context)?)
         }
     })
-}
-
-/// A type that only a cast knows, such as `regclass`.
-fn cast_type(written: &ast::DataType, context: &BindContext<'_>) -> Result<CastType> {
-    let cast = ast::Expr::Cast {
-        kind: ast::CastKind::Cast,
-        expr: Box::new(Sql::parameter(1).expr()?),
-        data_type: written.clone(),
-        array: false,
-        format: None,
-    };
-    let query = sql!("SELECT {}", Sql::expression(&cast));
-    let bound = nodedb_query::bind(&query.tree()?, &[], context)?;
-    let name = written.to_string().to_lowercase();
-    Ok(CastType {
-        data_type: bound.columns()[0].data_type,
-        registry: name.rsplit('.').next().and_then(Registry::named),
-        statement: Arc::new(query.statement()?),
-    })
-}
-
-fn relation_layout(name: &ast::ObjectName, session: &Session) -> Result<Rc<Layout>> {
-    let catalog = session.catalog();
-    let name = catalog.relation(name)?;
-    Ok(Layout::new(match catalog.view(&name) {
-        Some(view) => RowType::of_view(view)?,
-        None => RowType::of_table(catalog.require(&name)?)?,
-    }))
 }

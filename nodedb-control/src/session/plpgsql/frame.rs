@@ -4,6 +4,7 @@
 //! values is charged to the account of the outermost statement.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
 use nodedb_query::{Shape, VariableUse, assigned, value_bytes};
@@ -13,7 +14,7 @@ use nodedb_types::datetime::TimeZone;
 use nodedb_types::value::Record;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::compiled::{Compiled, Layout, VariableType};
+use super::compiled::{Compiled, Layout, TEXTS, VariableType};
 
 /// Memory is charged in steps of this size, and the first one is free.
 const CHARGE_BYTES: usize = 16 << 10;
@@ -104,6 +105,8 @@ impl Content {
 pub(super) struct Frame<'a> {
     code: &'a Compiled,
     slots: Vec<Content>,
+    /// The rows of [`Compiled::tables`].
+    pub tables: Vec<Arc<Value>>,
     /// Plans that were found valid in this epoch still are.
     pub epoch: u64,
     bytes: usize,
@@ -114,7 +117,9 @@ impl<'a> Frame<'a> {
     /// All variables are NULL, but for `FOUND`.
     pub fn new(code: &'a Compiled, memory: Charge) -> Frame<'a> {
         let null = |data_type: &VariableType| match data_type {
-            VariableType::Scalar(_) | VariableType::Cast(_) => Content::Scalar(Value::Null),
+            VariableType::Scalar(_) | VariableType::Cast(_) | VariableType::TriggerArguments => {
+                Content::Scalar(Value::Null)
+            }
             VariableType::Operand => Content::Operand(Value::Null, DataType::Text(None)),
             VariableType::Record => Content::Row(Row::default()),
             VariableType::Row(layout) => Content::Row(Row {
@@ -125,6 +130,7 @@ impl<'a> Frame<'a> {
         let mut frame = Frame {
             code,
             slots: code.types.iter().map(null).collect(),
+            tables: Vec::new(),
             epoch: code.next_epoch(),
             bytes: code.types.len() * size_of::<Content>(),
             memory,
@@ -149,7 +155,10 @@ impl<'a> Frame<'a> {
     /// The value of a parameter of a statement.
     #[inline]
     pub fn value(&self, used: VariableUse) -> Result<Value> {
-        match (&self.slots[used.slot], used.field) {
+        let Some(content) = self.slots.get(used.slot) else {
+            return Ok(Value::clone(&self.tables[used.slot - self.slots.len()]));
+        };
+        match (content, used.field) {
             (Content::Row(row), Some(at)) => Ok(row
                 .values
                 .as_ref()
@@ -164,6 +173,7 @@ impl<'a> Frame<'a> {
             (VariableType::Scalar(data_type), _) | (_, Content::Operand(_, data_type)) => {
                 Shape::Value(*data_type)
             }
+            (VariableType::TriggerArguments, _) => Shape::TriggerArguments,
             (VariableType::Cast(cast), _) => cast
                 .registry
                 .map_or(Shape::Value(cast.data_type), Shape::Registered),
@@ -220,6 +230,7 @@ impl<'a> Frame<'a> {
         }
         let value = match &self.code.types[slot] {
             VariableType::Scalar(data_type) => assigned(value, data_type, zone)?,
+            VariableType::TriggerArguments => assigned(value, &TEXTS, zone)?,
             VariableType::Cast(_) | VariableType::Operand => value,
             VariableType::Row(layout) if !matches!(value, Value::Record(_)) => {
                 let value = assigned(value, &DataType::Record(layout.of), zone)?;

@@ -16,6 +16,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use super::compiled::{Compiled, VariableType};
 use super::cursor::RowReader;
 use super::frame::{Content, Frame, Row};
+use super::result::Output;
 use crate::node::cancel::Deadline;
 use crate::session::Session;
 
@@ -36,6 +37,8 @@ pub(super) struct Machine<'a> {
     /// Of the last statement, for `GET DIAGNOSTICS`.
     pub row_count: u64,
     pub may_commit: bool,
+    /// `None` in a `DO` block and in a trigger function.
+    pub output: Option<Output<'a>>,
 }
 
 /// A loop or a block that is running.
@@ -110,6 +113,7 @@ impl<'a> Machine<'a> {
             work: 0,
             row_count: 0,
             may_commit,
+            output: None,
         })
     }
 
@@ -256,9 +260,8 @@ impl<'a> Machine<'a> {
                 let message = "control reached end of function without RETURN";
                 Err(Failure::new(SqlState::NoReturnStatement, message))
             }
-            Action::ReturnNext(_) | Action::ReturnQuery(_) => {
-                Err(Failure::internal("rows of a DO block"))
-            }
+            Action::ReturnNext(operand) => self.return_next(*operand).await,
+            Action::ReturnQuery(query) => self.return_query(query).await,
             Action::Assign(..)
             | Action::Jump { .. }
             | Action::JumpUnless { .. }

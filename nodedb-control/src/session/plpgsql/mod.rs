@@ -6,6 +6,7 @@
 //! | file | holds |
 //! |---|---|
 //! | `compiled` | a body with the types of its variables and the plans of its statements |
+//! | `call`, `result`, `trigger` | the arguments and results of functions, procedures and trigger functions |
 //! | `frame`, `assign` | the variables of one call, and assignments to them |
 //! | `machine` | the loop over the steps, loops, and exception handlers |
 //! | `sql` | expressions and statements |
@@ -13,12 +14,15 @@
 //! | `raise` | `RAISE`, `ASSERT` and `GET DIAGNOSTICS` |
 
 mod assign;
+mod call;
 mod compiled;
 mod cursor;
 mod frame;
 mod machine;
 mod raise;
+mod result;
 mod sql;
+mod trigger;
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -88,6 +88,7 @@ impl Machine<'_> {
         });
         let mut list: Vec<_> = names.collect();
         list.reverse();
+        list.extend(code.table_variables(code.types.len()));
         let conflict = match code.body.variable_conflict {
             Some("use_variable") => Conflict::UseVariable,
             Some("use_column") => Conflict::UseColumn,
@@ -103,8 +104,8 @@ impl Machine<'_> {
         let slots = prepared.variable_uses().iter().map(|used| used.slot);
         let slots = slots.filter(|slot| {
             matches!(
-                code.types[*slot],
-                VariableType::Record | VariableType::Operand
+                code.types.get(*slot),
+                Some(VariableType::Record | VariableType::Operand)
             )
         });
         let columns = prepared.columns.as_deref().filter(|_| bound.is_some());
@@ -272,7 +273,12 @@ impl Machine<'_> {
             values.push(value);
         }
         let all = self.session.parse_inner(&text).await?;
-        Ok((all, values, Arc::new(Variables::of_arguments("", types))))
+        let mut variables = Variables::of_arguments("", types);
+        variables
+            .list
+            .extend(self.code.table_variables(values.len()));
+        values.extend(self.frame.tables.iter().map(|rows| Value::clone(rows)));
+        Ok((all, values, Arc::new(variables)))
     }
 
     async fn dynamic_ready(
@@ -451,6 +457,7 @@ impl Machine<'_> {
             .variable_uses()
             .iter()
             .zip(ready.parameters.iter())
+            .filter(|(used, _)| is_dynamic || used.slot < self.code.types.len())
             .collect();
         all.sort_by_key(|(used, _)| used.slot);
         let shown = all.into_iter().map(|(used, value)| {
@@ -478,16 +485,48 @@ impl Machine<'_> {
     }
 
     /// `CALL` or `DO`.
-    pub async fn call(&mut self, id: SqlId, _arguments: &[Option<Target>]) -> Result<()> {
+    pub async fn call(&mut self, id: SqlId, arguments: &[Option<Target>]) -> Result<()> {
         let ready = self.ready(id).await?;
+        let targets = output_targets(&ready.prepared, arguments)?;
+        for target in &targets {
+            self.code.body.variables[target.slot].check_assignable()?;
+        }
         if self.may_commit {
             self.hold_loops().await?;
         }
         self.session.inner.pass_commit(self.may_commit);
         let rows = self.start(&ready).await;
         self.session.inner.pass_commit(false);
-        rows.map(drop)
+        let values = rows?.next().await?.into_iter().flatten();
+        for (target, value) in targets.into_iter().zip(values) {
+            self.assign(target, value).await?;
+        }
+        Ok(())
     }
+}
+
+/// The variables that get the output parameters of a `CALL`. Fails with 42601 if an argument for one is no variable.
+fn output_targets<'t>(
+    prepared: &Prepared,
+    arguments: &'t [Option<Target>],
+) -> Result<Vec<&'t Target>> {
+    let Kind::Bound(bound) = &prepared.kind else {
+        return Ok(Vec::new());
+    };
+    let Some(call) = bound.procedure() else {
+        return Ok(Vec::new());
+    };
+    let parameters = call.callee.routine.parameters.iter().zip(1..);
+    let outputs = parameters
+        .filter(|(parameter, _)| parameter.mode.is_output())
+        .zip(&call.outputs);
+    let targets = outputs.map(|((parameter, number), written)| {
+        written.and_then(|at| arguments.get(at)?.as_ref()).ok_or_else(|| {
+            let name = parameter.name.as_ref().map_or(number.to_string(), |name| format!("\"{name}\""));
+            syntax(format!("procedure parameter {name} is an output parameter but corresponding argument is not writable"))
+        })
+    });
+    targets.collect()
 }
 
 fn no_data_for_into() -> Failure {

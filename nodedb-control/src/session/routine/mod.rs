@@ -60,10 +60,6 @@ impl Session {
             }
         }
     }
-
-    async fn run_plpgsql(&mut self, _: Invocation, _may_commit: bool) -> Result<Returned> {
-        Err(Failure::unsupported("the language plpgsql"))
-    }
 }
 
 /// A session with the role and the settings of a routine. Dropping it restores them, also if the call is abandoned.

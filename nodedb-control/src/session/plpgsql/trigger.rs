@@ -1,0 +1,106 @@
+//! The variables and the result of a trigger function.
+//!
+//! `NEW` and `OLD` have the columns that the table shows. Its hidden columns pass through a call unchanged.
+
+use nodedb_sql::plpgsql::{Slot, TRIGGER_VARIABLES};
+use nodedb_types::value::{Array, Element};
+use nodedb_types::{DataType, Failure, Result, Value};
+
+use super::compiled::VariableType;
+use super::frame::{Content, Row};
+use super::machine::Machine;
+use super::result::{check_fields, row_of};
+use crate::transaction::routine_calls::{TriggerData, TriggerOperation, TriggerTiming};
+
+const NEW: Slot = 0;
+const OLD: Slot = 1;
+const TEXT: DataType = DataType::Text(None);
+
+/// The types of [`TRIGGER_VARIABLES`]. `row`: that of the table's rows.
+pub(super) fn variable_types(row: DataType) -> [VariableType; TRIGGER_VARIABLES.len()] {
+    TRIGGER_VARIABLES.map(|name| match name {
+        "new" | "old" => VariableType::of(row),
+        "tg_relid" => VariableType::Scalar(DataType::Int8),
+        "tg_nargs" => VariableType::Scalar(DataType::Int4),
+        "tg_argv" => VariableType::TriggerArguments,
+        _ => VariableType::Scalar(TEXT),
+    })
+}
+
+/// The value of a variable other than `NEW` and `OLD`.
+fn value_of(name: &str, data: &TriggerData) -> Result<Value> {
+    Ok(match name {
+        "tg_name" => (*data.name).into(),
+        "tg_when" => Value::from(match data.timing {
+            TriggerTiming::Before => "BEFORE",
+            TriggerTiming::After => "AFTER",
+            TriggerTiming::InsteadOf => "INSTEAD OF",
+        }),
+        "tg_level" => Value::from(if data.is_per_row { "ROW" } else { "STATEMENT" }),
+        "tg_op" => Value::from(match data.operation {
+            TriggerOperation::Insert => "INSERT",
+            TriggerOperation::Update => "UPDATE",
+            TriggerOperation::Delete => "DELETE",
+            TriggerOperation::Truncate => "TRUNCATE",
+        }),
+        "tg_relid" => Value::Int8(nodedb_query::collection_oid(data.table.id)),
+        "tg_relname" | "tg_table_name" => (*data.table.name).into(),
+        "tg_table_schema" => data.table.name.schema().into(),
+        "tg_nargs" => Value::Int4(data.arguments.len() as i32),
+        "tg_argv" if !data.arguments.is_empty() => {
+            let texts: Vec<_> = data.arguments.iter().cloned().map(Value::Text).collect();
+            Value::Array(Array::new(Element::Text(None), &texts)?)
+        }
+        _ => Value::Null,
+    })
+}
+
+impl Machine<'_> {
+    /// Gives the variables of a trigger their values. It takes the shown columns out of the rows of `data`.
+    pub fn set_trigger(&mut self, data: &mut TriggerData) -> Result<()> {
+        let zone = self.session.time_zone();
+        for (slot, row) in [(NEW, &mut data.new), (OLD, &mut data.old)] {
+            let (Some(row), VariableType::Row(layout)) = (row, &self.code.types[slot]) else {
+                continue;
+            };
+            let shown = data
+                .table
+                .shown()
+                .map(|(at, _)| std::mem::replace(&mut row[at], Value::Null));
+            let (layout, values) = (Some(layout.clone()), Some(shown.collect()));
+            self.frame.set_row(slot, Row { layout, values }, zone)?;
+        }
+        for (slot, name) in TRIGGER_VARIABLES.iter().enumerate().skip(OLD + 1) {
+            self.frame.set(slot, value_of(name, data)?, zone)?;
+        }
+        self.frame.tables = data.tables.iter().map(|table| table.rows.clone()).collect();
+        Ok(())
+    }
+
+    /// The row that the function has returned, with a value for each column of the table.
+    pub fn trigger_result(
+        &self,
+        operand: Option<Content>,
+        data: TriggerData,
+    ) -> Result<Option<Vec<Value>>> {
+        let VariableType::Row(expected) = &self.code.types[NEW] else {
+            return Err(Failure::internal("a trigger without a row type"));
+        };
+        let row = operand.map(row_of).transpose()?.unwrap_or_default();
+        let (Some(given), Some(_), Some(mut whole)) =
+            (&row.layout, &row.values, data.new.or(data.old))
+        else {
+            return Ok(None);
+        };
+        if given.of != expected.of {
+            let message =
+                "returned row structure does not match the structure of the triggering table";
+            check_fields(&given.fields, &expected.types(), message)?;
+        }
+        let values = row.converted(expected, self.session.time_zone())?.values;
+        for ((at, _), value) in data.table.shown().zip(values.into_iter().flatten()) {
+            whole[at] = value;
+        }
+        Ok(Some(whole))
+    }
+}
