@@ -100,6 +100,13 @@ const TABLE: &[Definition] = &[
     setting("xmloption", "content", false, Some(|v| only(v, &["content", "document"], &[])), "For XML, which is kept as text."),
 ];
 
+/// Settings of PL/pgSQL, with the only value that is supported.
+const FIXED_IN_PLPGSQL: [(&str, &str); 3] = [
+    ("plpgsql.extra_errors", "none"),
+    ("plpgsql.extra_warnings", "none"),
+    ("plpgsql.variable_conflict", "error"),
+];
+
 /// A session's values.
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -205,6 +212,11 @@ impl Settings {
         let replaced = self.get(name).map_or(0, |old| old.len() + name.len());
         check_settings_bytes((self.bytes() + name.len() + value.len()).saturating_sub(replaced))?;
         if let Some(name) = own_name(name) {
+            let is_other =
+                |(known, only): &(&str, &str)| *known == name && !value.eq_ignore_ascii_case(only);
+            if FIXED_IN_PLPGSQL.iter().any(is_other) {
+                return Err(Failure::unsupported(format!("{name} = \"{value}\"")));
+            }
             if self.own.len() >= OWN_MAX && !self.own.contains_key(&name) {
                 let message = format!("a session has at most {OWN_MAX} custom settings");
                 return Err(Failure::new(SqlState::ProgramLimitExceeded, message));

@@ -64,6 +64,7 @@ pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
         } => with_precision(DataType::Interval, *precision),
         T::JSON => json::JSON,
         T::JSONB => DataType::Jsonb,
+        T::Trigger => nodedb_types::datatype::table::pseudo::TRIGGER,
         T::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {
             super::array::of(match data_type(element)? {
                 DataType::Rounded(of, PRECISION_MAX) => of.data_type(),

@@ -242,21 +242,22 @@ impl Binder<'_> {
         ))
     }
 
+    pub(super) fn is_transition_table(&self, name: &str) -> bool {
+        let variables = self.notes.variables.as_ref();
+        variables.is_some_and(|all| all.find(&[table_variable(name)]).is_some())
+    }
+
     /// The transition table of this name, if there is one.
     pub(super) fn transition_table(
         &mut self,
         name: &str,
         alias: Option<&ast::TableAlias>,
     ) -> Result<Option<(Rel, NamedRelation)>> {
-        let Some(variables) = &self.notes.variables else {
-            return Ok(None);
-        };
-        let hidden = [table_variable(name)];
-        if variables.find(&hidden).is_none() {
+        if !self.is_transition_table(name) {
             return Ok(None);
         }
         let ast::Statement::Query(query) =
-            sql!("SELECT * FROM unnest({})", Sql::name(&hidden[0])).tree()?
+            sql!("SELECT * FROM unnest({})", Sql::name(&table_variable(name))).tree()?
         else {
             return Err(Failure::internal("a template is no query"));
         };

@@ -107,6 +107,22 @@ fn value(expr: &Expr, inputs: &impl Inputs) -> Result<Value> {
             let values = (value(left, inputs)?, value(right, inputs)?);
             compare(*op, values, left)
         }
+        Expr::InList(operand, items) => {
+            let (wanted, mut result) = (value(operand, inputs)?, Value::Bool(false));
+            for item in items {
+                match compare(
+                    CompareOp::Eq,
+                    (wanted.clone(), value(item, inputs)?),
+                    operand,
+                )? {
+                    Value::Bool(true) => return Ok(Value::Bool(true)),
+                    Value::Bool(false) => {}
+                    _ => result = Value::Null,
+                }
+                budget::scan(bytes(&wanted));
+            }
+            Ok(result)
+        }
         Expr::And(terms) => junction(terms, false, inputs),
         Expr::Or(terms) => junction(terms, true, inputs),
         Expr::Not(operand) => Ok(match value(operand, inputs)? {

@@ -268,6 +268,10 @@ impl<'a> Reader<'a> {
         let text: String = shown.chain(after.iter().map(Token::to_string)).collect();
         let mut tokens: Vec<_> = before.into_iter().map(TokenWithSpan::wrap).collect();
         tokens.extend_from_slice(&self.tokens[range]);
+        // `SELECT TOP` begins a clause of another dialect.
+        if let Some(first) = tokens.get_mut(1).filter(|first| is(&first.token, "top")) {
+            first.token = Token::make_word("top", Some('"'));
+        }
         tokens.extend(after.iter().cloned().map(TokenWithSpan::wrap));
         let id = self.embed(&text, tokens)?;
         match self.body.sql[id]

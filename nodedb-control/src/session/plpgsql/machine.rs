@@ -11,6 +11,7 @@ use std::rc::Rc;
 
 use nodedb_bridge::account::Charge;
 use nodedb_sql::plpgsql::{Action, Handlers, Iteration, Operand, Slot, SqlId, Target};
+use nodedb_types::value::Array;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::compiled::{Compiled, VariableType};
@@ -67,7 +68,13 @@ pub(super) enum Items {
         slot: Slot,
         was_unnamed: bool,
     },
-    Elements(std::vec::IntoIter<Value>),
+    Elements {
+        array: Array,
+        next: usize,
+        /// The whole array is the only item.
+        is_slice: bool,
+        _memory: Charge,
+    },
 }
 
 /// What follows a step.
@@ -361,19 +368,21 @@ impl<'a> Machine<'a> {
             ),
             _ => false,
         };
-        let items = match (slice > 0, is_array) {
-            (false, false) => nodedb_types::budget::scope(|| array.items())?,
-            (true, true) => vec![Value::Array(array)],
-            (true, false) => {
-                let message = "FOREACH ... SLICE loop variable must be of an array type";
-                return Err(Failure::new(SqlState::DatatypeMismatch, message));
-            }
-            (false, true) => {
-                let message = "FOREACH loop variable must not be of an array type";
-                return Err(Failure::new(SqlState::DatatypeMismatch, message));
+        let message = match (slice > 0, is_array) {
+            (true, false) => "FOREACH ... SLICE loop variable must be of an array type",
+            (false, true) => "FOREACH loop variable must not be of an array type",
+            (is_slice, _) => {
+                let mut memory = Charge::new(self.session.inner.account()?);
+                memory.add(array.bytes().len())?;
+                return Ok(Items::Elements {
+                    array,
+                    next: 0,
+                    is_slice,
+                    _memory: memory,
+                });
             }
         };
-        Ok(Items::Elements(items.into_iter()))
+        Err(Failure::new(SqlState::DatatypeMismatch, message))
     }
 
     /// Assigns the next item of the innermost loop. False at its end.
@@ -383,10 +392,18 @@ impl<'a> Machine<'a> {
             return Err(Failure::internal("the next item of no loop"));
         };
         let row = match items {
-            Items::Elements(elements) => {
-                let Some(element) = elements.next() else {
-                    return Ok(false);
+            Items::Elements {
+                array,
+                next,
+                is_slice,
+                ..
+            } => {
+                let element = match (*is_slice, *next) {
+                    (true, 0) => Value::Array(array.clone()),
+                    (false, at) if at < array.len() => array.get(at)?,
+                    _ => return Ok(false),
                 };
+                *next += 1;
                 *has_run = true;
                 if let [only] = targets {
                     return self.assign(only, element).await.map(|()| true);
