@@ -9,6 +9,7 @@
 
 mod access;
 mod schema;
+mod types;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

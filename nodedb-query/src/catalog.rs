@@ -21,6 +21,7 @@ use nodedb_types::{
 };
 
 use crate::routine::Routine;
+use crate::user_type::UserType;
 
 pub use nodedb_types::name::similar;
 
@@ -81,6 +82,20 @@ pub trait Catalog: Send + Sync {
 
     /// Every function and procedure that a user has created, by name.
     fn routines(&self) -> Vec<Arc<Routine>> {
+        Vec::new()
+    }
+
+    /// An enum, a composite type or a domain by its name.
+    fn user_type(&self, _name: &RelationName) -> Option<Arc<UserType>> {
+        None
+    }
+
+    fn type_by_id(&self, _id: CollectionId) -> Option<Arc<UserType>> {
+        None
+    }
+
+    /// All of them, by name.
+    fn user_types(&self) -> Vec<Arc<UserType>> {
         Vec::new()
     }
 

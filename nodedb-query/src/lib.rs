@@ -14,6 +14,7 @@ pub mod catalog;
 pub mod equivalence;
 pub mod plan;
 pub mod routine;
+pub mod user_type;
 
 mod aggregate;
 mod bind;
@@ -40,9 +41,9 @@ pub use bind::{
     Conflict, Shape, Variable, VariableUse, Variables, bind_with, no_record_field,
     unassigned_record,
 };
+pub use bind::{Place, check_column_type, check_domain, rebound, resolve_type};
 pub use bind::{Rename, reads_in, renamed_condition, renamed_expression, renamed_view};
 pub use bind::{Resolution, policy_resolutions, updatable_columns, view_resolutions};
-pub use bind::{check_column_type, resolve_type};
 pub use catalog_tables::collection_oid;
 pub use executor::{
     Executor, ExecutorConfig, Outline, RelationalPlan, Reports, RowStream, RunContext, ScanItem,

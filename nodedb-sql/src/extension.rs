@@ -13,6 +13,7 @@
 //! | `EXCLUDE` in a window frame | the window's base name | [`window_base`] |
 //! | `OVERRIDING … VALUE` | the list of columns | [`insert_columns`] |
 //! | `ON CONFLICT (expression) WHERE …` | the conflict target | [`arbiter`] |
+//! | `SET a[expression] = …` | a part of the target's name | [`subscript_of`] |
 //! | `UNSET field` | the assigned value | [`is_unset`] |
 //! | `VARIADIC` before an argument | the argument | [`variadic`] |
 
@@ -39,6 +40,7 @@ pub(crate) enum Tag {
     Arbiter,
     Unset,
     Variadic,
+    Subscript,
 }
 
 impl Tag {
@@ -55,6 +57,7 @@ impl Tag {
             Tag::Arbiter => "ON CONFLICT",
             Tag::Unset => "UNSET",
             Tag::Variadic => "VARIADIC",
+            Tag::Subscript => "[]",
         }
     }
 
@@ -276,6 +279,24 @@ pub fn arbiter(target: &ConflictTarget) -> Arbiter<'_> {
         }
     }
     Arbiter::Index(elements, condition)
+}
+
+pub(crate) fn subscript(position: Expr) -> ObjectNamePart {
+    ObjectNamePart::Function(ObjectNamePartFunction {
+        name: Tag::Subscript.ident(),
+        args: vec![FunctionArg::Unnamed(FunctionArgExpr::Expr(position))],
+    })
+}
+
+/// The subscript that a part of an assignment's target is, unless that is a constant.
+pub fn subscript_of(part: &ObjectNamePart) -> Option<&Expr> {
+    match part {
+        ObjectNamePart::Function(node) if Tag::Subscript.is(&node.name) => match &node.args[..] {
+            [FunctionArg::Unnamed(FunctionArgExpr::Expr(position))] => Some(position),
+            _ => None,
+        },
+        _ => None,
+    }
 }
 
 /// Whether an assignment removes a field of a document.

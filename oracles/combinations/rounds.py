@@ -8,7 +8,7 @@ from .attacks import keep_secret
 from .checks import CHECKS, Fingerprint
 from .connection import GUEST, OWNER, Answer, Difference, literal, quote
 from .draw import Draw
-from .schema import SCHEMAS, Schema
+from .schema import SCHEMAS, USER_TYPES, Schema
 from .statements import OPENING, attempt, kind_of, random_kind
 from .streams import Follower
 
@@ -32,6 +32,7 @@ CLEAN_UP = [
     f"GRANT CREATE ON SCHEMA public TO {quote(OWNER)}",
     f"CREATE SCHEMA {quote(SCHEMAS[1])} AUTHORIZATION {quote(OWNER)}",
     f"GRANT USAGE ON SCHEMA {quote(SCHEMAS[1])} TO {quote(GUEST)}",
+    *(f"{create}; ALTER TYPE {name} OWNER TO {quote(OWNER)}" for name, create in USER_TYPES.items()),
 ]
 
 

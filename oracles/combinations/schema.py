@@ -57,9 +57,20 @@ TYPES = {
     "json": Type(['{"k":1,  "a":2}', "[1,null]", '"red"'], is_ordered=False, casts=("text", "jsonb")),
     "jsonb": Type(['{"k": 1}', "[1, null]", '"red"'], is_ordered=False),
     "integer[]": Type(["{}", "{1,2}", "{NULL,3}"], is_ordered=False),
+    "colour": Type(WORDS, 2),
+    "colour[]": Type(["{}", "{red,blue}", "{NULL,green}"], is_ordered=False),
+    "pair": Type(["(1,red)", "(,blue)", "(2,)"], is_ordered=False),
+    "digit": Type([str(n) for n in range(-1, 9)], casts=("integer", "text")),
     "vector(3)": Type(["[1,0,0]", "[0,1,0]", "[1,2,3]", "[0.5,0.5,0]"], 2, is_ordered=False, casts=()),
     "geometry": Type(["POINT(0 0)", "POINT(1 2)", "POINT(5 5)", "LINESTRING(0 0,3 3)"], 2, is_ordered=False, casts=(),
                      shown="ST_AsText({})"),
+}
+
+# Each round creates these on both servers.
+USER_TYPES = {
+    "colour": "CREATE TYPE colour AS ENUM ('red', 'green'); ALTER TYPE colour ADD VALUE 'blue' BEFORE 'green'",
+    "pair": "CREATE TYPE pair AS (n integer, colour colour)",
+    "digit": "CREATE DOMAIN digit AS integer CHECK (VALUE >= 0)",
 }
 
 MODEL = """

@@ -143,7 +143,10 @@ impl Schema {
         for schema in ask(client, SCHEMAS).await? {
             writeln!(before, "CREATE SCHEMA {};\n", schema.text(0))?;
         }
+        let types = super::types::read(client, dump).await?;
+        before.push_str(&types.definitions);
         all.write_sequences(&mut before)?;
+        before.push_str(&types.constraints);
         let tables = all
             .tables
             .iter()
@@ -161,6 +164,7 @@ impl Schema {
         access::write(client, dump, |name| all.has(name), &mut after).await?;
         // Last, because a refresh needs the privileges of the view's owner.
         all.write_refreshes(&dependencies, &mut after)?;
+        after.push_str(&types.owners);
         Ok(Schema {
             before,
             tables,
@@ -481,7 +485,7 @@ fn sort_views(columns: &mut [Row], dependencies: &[Row]) {
 
 /// A constraint without the second pair of parentheses that `pg_get_constraintdef` puts around every
 /// condition: a condition would get another one each time that it is dumped and loaded.
-fn plain(constraint: &str) -> String {
+pub(super) fn plain(constraint: &str) -> String {
     let inner = constraint.strip_prefix("CHECK ((");
     match inner.and_then(|inner| inner.strip_suffix("))")) {
         Some(condition) => format!("CHECK ({condition})"),

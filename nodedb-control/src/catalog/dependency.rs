@@ -22,6 +22,8 @@ pub enum Address {
     Object(Kind, RelationName),
     /// A part of a table, by its name.
     Part(RelationName, Part, String),
+    /// An attribute of a composite type or a constraint of a domain.
+    OfType(RelationName, Part, String),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -56,6 +58,7 @@ impl Address {
         matches!(
             self,
             Address::Part(_, Column | Constraint | Default | Index | Policy, _)
+                | Address::OfType(_, Constraint, _)
         )
     }
 
@@ -63,6 +66,7 @@ impl Address {
     pub fn is_within(&self, targets: &[Address]) -> bool {
         targets.iter().any(|target| match (self, target) {
             (Address::Part(of, ..), Address::Table(table)) => of == table,
+            (Address::OfType(of, ..), Address::Object(Kind::Type, name)) => of == name,
             _ => self == target,
         })
     }
@@ -75,6 +79,10 @@ impl fmt::Display for Address {
             Address::Table(name) => write!(f, "table {}", shown(name)),
             Address::Sequence(name) => write!(f, "sequence {}", shown(name)),
             Address::Object(kind, name) => write!(f, "{} {}", kind.name(), shown(name)),
+            Address::OfType(of, Part::Column, name) => {
+                write!(f, "column {name} of composite type {}", shown(of))
+            }
+            Address::OfType(_, _, name) => write!(f, "constraint {name}"),
             Address::Part(table, part, name) => {
                 let table = shown(table);
                 match part {
@@ -112,11 +120,12 @@ pub fn edges_to(catalog: &Snapshot, required: &Address) -> Vec<Edge> {
     let dependents = match required {
         Address::Schema(name) => contents(catalog, name),
         Address::Sequence(name) => callers(catalog, name),
+        Address::Object(Kind::Type, name) => super::type_use::dependents(catalog, name),
         Address::Object(kind, name) if kind.is_relation() => readers(catalog, name),
         Address::Object(Kind::Routine, key) if let Some(routine) = catalog.routine(key) => {
             callers_of_routine(catalog, routine)
         }
-        Address::Object(..) | Address::Part(..) => Vec::new(),
+        Address::Object(..) | Address::Part(..) | Address::OfType(..) => Vec::new(),
         Address::Table(name) => {
             let Some(table) = catalog.collection(name) else {
                 return Vec::new();
@@ -151,6 +160,7 @@ pub fn closure(catalog: &Snapshot, edges: Vec<Edge>, targets: &[Address]) -> Vec
     }
     all.retain(|edge| match &edge.dependent {
         Address::Part(table, ..) => !seen.contains(&Address::Table(table.clone())),
+        Address::OfType(of, ..) => !seen.contains(&Address::Object(Kind::Type, of.clone())),
         _ => true,
     });
     all

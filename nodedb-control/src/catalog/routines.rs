@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use nodedb_query::catalog::{SessionInfo, VirtualTable};
 use nodedb_query::routine::{Language, Routine};
+use nodedb_query::user_type::UserType;
 use nodedb_query::{BindContext, Caller};
 use nodedb_sql::name::{ident, lowered};
 use nodedb_sql::parse;
@@ -112,7 +113,7 @@ struct Search<'a> {
     context: BindContext<'a>,
 }
 
-/// The views, routines and parts of tables that call a routine.
+/// The views, routines, domains and parts of tables that call a routine.
 pub fn callers_of_routine(catalog: &Snapshot, routine: &Routine) -> Vec<Address> {
     let session = SessionInfo {
         user: String::new(),
@@ -156,6 +157,11 @@ pub fn callers_of_routine(catalog: &Snapshot, routine: &Routine) -> Vec<Address>
             .all_collections()
             .flat_map(|table| search.parts_of(table)),
     );
+    all.extend(
+        catalog
+            .all_types()
+            .flat_map(|own| search.parts_of_domain(own)),
+    );
     all
 }
 
@@ -182,6 +188,23 @@ impl Search<'_> {
         let text = caller.text().to_lowercase();
         self.words.iter().any(|word| text.contains(word))
             && caller.routines(&self.context).contains(&self.id)
+    }
+
+    fn parts_of_domain(&self, own: &UserType) -> Vec<Address> {
+        let Some(domain) = own.as_domain() else {
+            return Vec::new();
+        };
+        let checks = domain.checks.iter();
+        let checks = checks
+            .filter(|check| self.finds(Caller::OfValue(domain.base.data_type, &check.condition)));
+        let checks = checks
+            .map(|check| Address::OfType(own.name.clone(), Part::Constraint, check.name.clone()));
+        let default = domain
+            .default
+            .iter()
+            .filter(|text| self.finds(Caller::Default(text)));
+        let whole = default.map(|_| Address::Object(Kind::Type, own.name.clone()));
+        checks.chain(whole).collect()
     }
 
     fn parts_of(&self, table: &Arc<Collection>) -> Vec<Address> {

@@ -1,5 +1,7 @@
 //! One immutable state of the catalog, and the cell that holds the newest.
 
+mod types;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,6 +10,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use nodedb_query::catalog::{Catalog, Files, SequenceState, Setting, SystemTable, VirtualTable};
 use nodedb_query::denied;
 use nodedb_query::routine::Routine;
+use nodedb_query::user_type::UserType;
 use nodedb_sql::name;
 use nodedb_types::access::{Access, Authority, ObjectKind, Privilege};
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC, SearchPath};
@@ -76,6 +79,7 @@ pub struct Objects {
     sequence_names: HashMap<SequenceId, RelationName>,
     /// Those of `sys.objects`.
     by_kind: BTreeMap<Kind, BTreeMap<RelationName, Object>>,
+    type_names: HashMap<CollectionId, RelationName>,
     /// Collections with foreign keys.
     referring: BTreeSet<CollectionId>,
     /// Collections that got their rows beside the transaction that made them, and when that committed.
@@ -362,6 +366,7 @@ impl Snapshot {
     #[must_use]
     pub fn with_collection(&self, collection: Arc<Collection>) -> Snapshot {
         let mut next = self.next();
+        let collection = self.linked_table(collection);
         let (id, name) = (collection.id, collection.name.clone());
         if let Some(old) = next.names.insert(id, name) {
             // It may have got another name, of its key as well.
@@ -483,7 +488,14 @@ impl Snapshot {
     pub fn with_object(&self, object: Object) -> Snapshot {
         let mut next = self.next();
         let (kind, name) = (object.header().kind, object.header().name.clone());
-        next.by_kind.entry(kind).or_default().insert(name, object);
+        let object = self.linked_object(&object).unwrap_or(object);
+        next.by_kind
+            .entry(kind)
+            .or_default()
+            .insert(name, object.clone());
+        if let Object::Type(own) = &object {
+            next.link_type(own);
+        }
         next
     }
 
@@ -493,6 +505,7 @@ impl Snapshot {
         if let Some(of_kind) = next.by_kind.get_mut(&object.header().kind) {
             of_kind.remove(object.header().name);
         }
+        next.type_names.remove(&object.header().id);
         next
     }
 
@@ -778,6 +791,18 @@ impl Catalog for SessionCatalog {
 
     fn routines(&self) -> Vec<Arc<Routine>> {
         self.snapshot.all_routines().cloned().collect()
+    }
+
+    fn user_type(&self, name: &RelationName) -> Option<Arc<UserType>> {
+        self.snapshot.user_type(name).cloned()
+    }
+
+    fn type_by_id(&self, id: CollectionId) -> Option<Arc<UserType>> {
+        self.snapshot.type_by_id(id).cloned()
+    }
+
+    fn user_types(&self) -> Vec<Arc<UserType>> {
+        self.snapshot.all_types().cloned().collect()
     }
 
     fn streams(&self) -> Vec<Arc<Stream>> {

@@ -18,16 +18,20 @@ use std::sync::Arc;
 
 use nodedb_bridge::clock::Clock;
 use nodedb_bridge::port::TableEvent;
+use nodedb_query::user_type::UserType;
 use nodedb_types::limits::{STREAM_HISTORY_COLUMNS_MAX, STREAM_TABLE_EVENTS_MAX};
+use nodedb_types::name::RelationName;
 use nodedb_types::schema::Stream;
-use nodedb_types::{Collection, CommitTs, DataType, Result, StreamId, Value};
+use nodedb_types::{Collection, CommitTs, DataType, DatabaseId, Result, StreamId, Value};
+use serde_json::{Value as Json, json};
 use tokio::sync::watch;
 
+use super::object::Object;
 use super::pending::Pending;
 use super::{Snapshot, system};
 
 /// Columns of `sys.stream_history`. The key is the stream's id times 2^32 plus the entry's number.
-/// The columns after `event` are those of `sys.collections`.
+/// The columns after `event` are those of `sys.collections`. The definition also has the table's `types`.
 pub(super) const COLUMNS: [(&str, DataType, bool); 8] = [
     ("id", DataType::Int8, true),
     ("event", DataType::Text(None), true),
@@ -51,6 +55,8 @@ pub struct Entry {
     pub commit_ts: CommitTs,
     /// The table before the transaction, with its privileges.
     pub before: Arc<Collection>,
+    /// The types of its columns as they were. They may have been changed or dropped since.
+    pub types: Vec<Arc<UserType>>,
 }
 
 /// The entries that a stream keeps, oldest first.
@@ -64,6 +70,7 @@ pub struct PendingEvent {
     pub(crate) number: u32,
     pub(crate) event: TableEvent,
     pub(crate) before: Arc<Collection>,
+    pub(crate) types: Vec<Arc<UserType>>,
 }
 
 /// The number that the next entry gets.
@@ -92,7 +99,42 @@ pub(crate) fn row(pending: &PendingEvent) -> Result<Vec<Value>> {
         Value::Text(pending.event.name().to_owned()),
     ];
     row.extend(system::collection_row(&pending.before)?);
+    if let (Some(definition), [_, ..]) = (row.last_mut(), &pending.types[..]) {
+        let mut all = match system::json_of(definition)? {
+            columns @ Json::Array(_) => json!({ "columns": columns }),
+            all => all,
+        };
+        let stored = |own: &Arc<UserType>| {
+            let row = Object::Type(own.clone()).row(DatabaseId::DEFAULT)?;
+            let definition = system::json_of(&row[3])?;
+            Ok(json!([own.id.0, own.name.schema(), &*own.name, definition]))
+        };
+        all["types"] = pending.types.iter().map(stored).collect::<Result<_>>()?;
+        *definition = system::jsonb(all)?;
+    }
     Ok(row)
+}
+
+/// The table of an entry and its types, from the columns after `event`.
+pub(crate) fn read_table(row: &[Value]) -> Result<(Arc<Collection>, Vec<Arc<UserType>>)> {
+    let table = Arc::new(system::read_collection(row)?);
+    let definition = row
+        .last()
+        .map(system::json_of)
+        .transpose()?
+        .unwrap_or_default();
+    let mut types = Snapshot::default();
+    for stored in definition["types"].as_array().into_iter().flatten() {
+        let part = |at: usize| stored[at].as_str().unwrap_or_default();
+        let name = RelationName::new(part(1), part(2)).spelling();
+        let (id, definition) = (stored[0].as_i64(), system::jsonb(stored[3].clone())?);
+        let row = [id.into(), name.into(), "".into(), definition];
+        types = types.with_object(Object::from_row(&row)?.1);
+    }
+    Ok((
+        types.linked_table(table),
+        types.all_types().cloned().collect(),
+    ))
 }
 
 /// The catalog with the entries of a transaction that has committed.
@@ -113,6 +155,7 @@ pub(super) fn with_committed(
             event: pending.event,
             commit_ts,
             before: pending.before,
+            types: pending.types,
         };
         catalog = catalog.with_history(pending.stream.id, kept.chain([entry]).collect());
     }

@@ -145,6 +145,7 @@ async fn lock(ddl: &DdlContext, address: &Address, stop: &mut Stop) -> Result<()
         Address::Part(table, Part::Default | Part::Policy, _) => {
             comment::held(ddl, table, "table", stop).await.map(drop)
         }
+        Address::OfType(name, ..) => object::user_type::lock(ddl, name, stop).await.map(drop),
         Address::Part(_, Part::Stream, _) => Ok(()),
     };
     match locked {
@@ -188,6 +189,9 @@ pub(super) async fn delete(ddl: &DdlContext, address: &Address, stop: &mut Stop)
         Address::Table(name) => change::delete_table(ddl, name).await,
         Address::Sequence(name) => sequence::delete(ddl, name).await,
         Address::Object(kind, name) => object::delete(ddl, *kind, name).await,
+        Address::OfType(of, part, name) => {
+            object::user_type::delete_part(ddl, of, *part, name).await
+        }
         Address::Part(table, part, name) => delete_part(ddl, table, *part, name, stop).await,
     }
 }

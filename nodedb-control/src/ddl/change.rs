@@ -17,6 +17,7 @@ use std::sync::Arc;
 use nodedb_bridge::plan::{RowWrite, SchemaStep};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Op;
+use nodedb_query::user_type::Body;
 use nodedb_types::schema::{IndexState, Reference, Stream};
 use nodedb_types::{
     Collection, CollectionId, CommitTs, Failure, Index, IndexId, RelationName, Result, SqlState,
@@ -28,7 +29,7 @@ use super::index::entries::fill;
 use super::stop::Stop;
 use super::{namespace, sequence, stream_history};
 use crate::catalog::pending::Change;
-use crate::catalog::{Snapshot, key_value, system};
+use crate::catalog::{Snapshot, key_value, system, type_use};
 use crate::dispatch::collect::{broken_off, unexpected};
 use crate::node::Worker;
 use crate::node::job::Job;
@@ -149,6 +150,13 @@ impl DdlContext {
         self.keep_role(self.caller.info.role, stop).await?;
         for name in &names {
             self.may_create_in(name.schema())?;
+            match self.catalog().user_type(name).map(|own| &own.body) {
+                Some(Body::Composite(_)) => {
+                    return Err(duplicate(SqlState::DuplicateTable, "relation", name));
+                }
+                Some(_) => return Err(duplicate(SqlState::DuplicateObject, "type", name)),
+                None => {}
+            }
             namespace::share(self, name.schema(), stop).await?;
         }
         let rows = names.iter().map(|name| {
@@ -244,6 +252,7 @@ pub async fn create_collection(
     stop: &mut Stop,
 ) -> Result<Outcome> {
     key_value::check_constraints(&collection, indexes.iter())?;
+    type_use::qualify_table(&ddl.catalog(), &mut collection);
     let name = &collection.name;
     if ddl.catalog().has_relation(name) {
         let failure = duplicate(SqlState::DuplicateTable, "relation", name);
@@ -422,6 +431,9 @@ async fn draw_and_build(
     stop: &mut Stop,
 ) -> Result<Index> {
     let worker = ddl.worker();
+    index.condition = index
+        .condition
+        .map(|text| type_use::qualified(&ddl.catalog(), &text));
     if let Some(unique) = &mut index.unique {
         let first = CollectionId::FIRST_USER.0;
         unique.entries = CollectionId(boot::next_id(worker, "collection", first).await?);

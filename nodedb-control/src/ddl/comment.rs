@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use nodedb_query::user_type::UserType;
 use nodedb_sql::name::{fold, relation};
 use nodedb_sql::statement::comment::{Comment, Subject};
 use nodedb_types::comment::{Comments, Described};
@@ -10,7 +11,7 @@ use nodedb_types::{Collection, CollectionId, Failure, Index, RelationName, Resul
 use sqlparser::ast::ObjectName;
 
 use super::change::{DdlContext, Outcome};
-use super::object::{routine, view};
+use super::object::{routine, user_type, view};
 use super::stop::Stop;
 use super::{locks, namespace, sequence};
 use crate::catalog::pending::Change;
@@ -78,6 +79,14 @@ pub async fn comment(ddl: &DdlContext, comment: Comment, stop: &mut Stop) -> Res
             }
             of_collection(ddl, &view, Described::Object, text).await?;
         }
+        Subject::Type(name) | Subject::Domain(name) => {
+            let is_domain = matches!(comment.subject, Subject::Domain(_));
+            let may = |own: &UserType| ddl.owns(&own.access, "type", &own.name);
+            let held = user_type::find_and_lock(ddl, name, is_domain, may, stop).await?;
+            let mut changed = Arc::unwrap_or_clone(held.ok_or_else(|| user_type::undefined(name))?);
+            set(&mut changed.comments, Described::Object, text);
+            user_type::replace(ddl, changed).await?;
+        }
         Subject::Column(name) => column(ddl, name, text, stop).await?,
         Subject::Index(name) => index(ddl, &relation(name)?, text, stop).await?,
         Subject::Constraint { name, table } => {
@@ -109,7 +118,9 @@ fn check_may(ddl: &DdlContext, catalog: &Snapshot, subject: &Subject) -> Result<
             of.0.pop();
             of
         }
-        Subject::Schema(_) | Subject::Routine(_) => return Ok(()),
+        Subject::Type(_) | Subject::Domain(_) | Subject::Schema(_) | Subject::Routine(_) => {
+            return Ok(());
+        }
     };
     match name.0.is_empty() {
         true => Ok(()),

@@ -1,5 +1,6 @@
 //! The `DROP` statement: finds its targets and checks the role's rights. [`cascade`] drops them.
 
+use nodedb_query::user_type::UserType;
 use nodedb_sql::name;
 use nodedb_sql::statement::schema::{DropKind, DropStatement};
 use nodedb_types::name::PUBLIC;
@@ -46,6 +47,9 @@ async fn target(
     };
     let (name, what, address) = match kind {
         DropKind::Schema => return schema(ddl, name, if_exists, stop).await,
+        DropKind::Type | DropKind::Domain => {
+            return user_type(ddl, kind, name, if_exists, stop).await;
+        }
         DropKind::Index => {
             let dropped = change::drop_index(ddl, &relation()?, if_exists, stop).await;
             return dropped.map(Target::Finished);
@@ -88,6 +92,34 @@ async fn target(
         (None, Some(other)) => Err(other),
         (None, None) => {
             missing(SqlState::UndefinedTable, what, &name, if_exists).map(Target::Finished)
+        }
+    }
+}
+
+async fn user_type(
+    ddl: &DdlContext,
+    kind: DropKind,
+    written: &ObjectName,
+    if_exists: bool,
+    stop: &mut Stop,
+) -> Result<Target> {
+    let may = |own: &UserType| {
+        let schema = ddl.catalog().schema(own.name.schema());
+        match schema.is_some_and(|schema| schema.access.is_owned_by(&ddl.who())) {
+            true => Ok(()),
+            false => ddl.owns(&own.access, "type", &own.name),
+        }
+    };
+    match object::user_type::find_and_lock(ddl, written, kind == DropKind::Domain, may, stop)
+        .await?
+    {
+        Some(own) => Ok(Target::Locked(Address::Object(
+            Kind::Type,
+            own.name.clone(),
+        ))),
+        None => {
+            let name = ddl.catalog().type_name(written)?.wanted();
+            missing(SqlState::UndefinedObject, "type", &name, if_exists).map(Target::Finished)
         }
     }
 }

@@ -14,7 +14,7 @@ use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::Ident;
 
 use super::change::{DdlContext, Outcome};
-use super::object::{routine, view};
+use super::object::{routine, user_type, view};
 use super::stop::Stop;
 use super::{comment, namespace, owner, role, sequence};
 use crate::catalog::DATABASE;
@@ -26,6 +26,8 @@ use nodedb_sql::statement::grant::{GrantStatement, Objects, Passing, Wanted, pri
 pub(super) enum Object {
     Table(RelationName),
     View(RelationName),
+    /// It has an owner, and no privileges.
+    Type(RelationName),
     Sequence(RelationName),
     Routine(Arc<Routine>),
     Schema(String),
@@ -35,7 +37,7 @@ pub(super) enum Object {
 impl Object {
     pub(super) fn kind(&self) -> ObjectKind {
         match self {
-            Object::Table(_) | Object::View(_) => ObjectKind::Table,
+            Object::Table(_) | Object::View(_) | Object::Type(_) => ObjectKind::Table,
             Object::Sequence(_) => ObjectKind::Sequence,
             Object::Routine(_) => ObjectKind::Routine,
             Object::Schema(_) => ObjectKind::Schema,
@@ -48,6 +50,7 @@ impl Object {
         match self {
             Object::Table(name) => ("table", name),
             Object::View(name) => ("view", name),
+            Object::Type(name) => ("type", name),
             Object::Sequence(name) => ("sequence", name),
             Object::Routine(routine) => (routine.kind.name(), &routine.name),
             Object::Schema(name) => ("schema", name),
@@ -252,6 +255,15 @@ pub(super) async fn change<T>(
             view::replace(ddl, changed).await?;
             Ok(done)
         }
+        Object::Type(name) => {
+            let held = user_type::lock(ddl, name, stop).await?;
+            let held =
+                held.ok_or_else(|| user_type::undefined(&nodedb_sql::name::written(name)))?;
+            let mut changed = Arc::unwrap_or_clone(held);
+            let done = change(&mut changed.access)?;
+            user_type::replace(ddl, changed).await?;
+            Ok(done)
+        }
         Object::Sequence(name) => {
             sequence::change(ddl, name, |sequence| change(&mut sequence.access), stop).await
         }
@@ -278,6 +290,7 @@ pub(super) fn access_of(catalog: &crate::catalog::Snapshot, object: &Object) -> 
     Some(match object {
         Object::Table(name) => catalog.collection(name)?.access.clone(),
         Object::View(name) => catalog.view(name)?.access.clone(),
+        Object::Type(name) => catalog.user_type(name)?.access.clone(),
         Object::Sequence(name) => catalog.sequence(name)?.definition.access.clone(),
         Object::Routine(routine) => catalog.routine(&routine.key())?.access.clone(),
         Object::Schema(name) => catalog.schema(name)?.access.clone(),

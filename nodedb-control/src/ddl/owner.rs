@@ -34,7 +34,9 @@ fn may_own(ddl: &DdlContext, object: &Object, who: &Authority, to: RoleId) -> Re
             };
         }
         Object::Database => return Ok(()),
-        Object::Table(name) | Object::View(name) | Object::Sequence(name) => name,
+        Object::Table(name) | Object::View(name) | Object::Type(name) | Object::Sequence(name) => {
+            name
+        }
         Object::Routine(routine) => &routine.name,
     };
     let (schema, owner) = (catalog.schema(name.schema()), catalog.authority(to));
@@ -73,7 +75,17 @@ pub(super) async fn give(
         Owned::Schema(name) => schema(name)?,
         Owned::Database(name) => database(name)?,
     };
-    let now = access_of(&ddl.catalog(), &object);
+    give_object(ddl, object, &to, stop).await
+}
+
+pub(super) async fn give_object(
+    ddl: &DdlContext,
+    object: Object,
+    to: &Role,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let catalog = ddl.catalog();
+    let now = access_of(&catalog, &object);
     if now.is_some_and(|access| access.owner == to.id) {
         return Ok(Outcome::Done);
     }
@@ -117,6 +129,11 @@ fn all_objects(catalog: &crate::catalog::Snapshot) -> Vec<(Object, Access)> {
     all.extend(views.map(|v| (Object::View(v.name.clone()), v.access.clone())));
     let routines = catalog.all_routines();
     all.extend(routines.map(|r| (Object::Routine(r.clone()), r.access.clone())));
+    all.extend(
+        catalog
+            .all_types()
+            .map(|t| (Object::Type(t.name.clone()), t.access.clone())),
+    );
     let sequences = catalog.all_sequences().map(|s| &s.definition);
     all.extend(sequences.map(|s| (Object::Sequence(s.name.clone()), s.access.clone())));
     let schemas = catalog
@@ -126,7 +143,9 @@ fn all_objects(catalog: &crate::catalog::Snapshot) -> Vec<(Object, Access)> {
     all.extend(schemas.map(|n| (Object::Schema(n.name.to_string()), n.access.clone())));
     all.push((Object::Database, catalog.database().access.clone()));
     let is_temporary = |object: &Object| match object {
-        Object::Table(name) | Object::View(name) | Object::Sequence(name) => name.is_temporary(),
+        Object::Table(name) | Object::View(name) | Object::Type(name) | Object::Sequence(name) => {
+            name.is_temporary()
+        }
         Object::Schema(name) => RelationName::new(name, "").is_temporary(),
         Object::Routine(routine) => routine.name.is_temporary(),
         Object::Database => false,
@@ -238,6 +257,7 @@ pub(super) async fn drop_owned(
         let addresses = owned.filter_map(|(object, _)| match object {
             Object::Table(name) => Some(Address::Table(name)),
             Object::View(name) => Some(Address::Object(Kind::View, name)),
+            Object::Type(name) => Some(Address::Object(Kind::Type, name)),
             Object::Sequence(name) => Some(Address::Sequence(name)),
             Object::Schema(name) => Some(Address::Schema(name)),
             Object::Routine(routine) => Some(Address::Object(Kind::Routine, routine.key())),

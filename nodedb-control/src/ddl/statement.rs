@@ -14,7 +14,7 @@ use sqlparser::ast;
 
 use super::change::{self, DdlContext, Outcome};
 use super::index::computed;
-use super::object::view;
+use super::object::{user_type, view};
 use super::stop::Stop;
 use super::table::definition::free_key_name;
 use super::table::{alter, constraint, create, like, materialized, rename, rewrite, serial};
@@ -23,6 +23,17 @@ use super::{comment, drop, grant, namespace, policy, role, sequence};
 /// The names of temporary relations must have their session's schema already. `CREATE TABLE AS` runs through
 /// [`rewrite::create_as`], because its session binds the query.
 pub async fn run(ddl: &DdlContext, statement: SchemaStatement, stop: &mut Stop) -> Result<Outcome> {
+    let before = ddl.catalog();
+    let outcome = dispatch(ddl, statement, stop).await?;
+    user_type::hold_used(ddl, &before, stop).await?;
+    Ok(outcome)
+}
+
+async fn dispatch(
+    ddl: &DdlContext,
+    statement: SchemaStatement,
+    stop: &mut Stop,
+) -> Result<Outcome> {
     let catalog = ddl.catalog();
     // On the heap, so that this future is not as large as the largest of them.
     match statement {
@@ -101,6 +112,7 @@ pub async fn run(ddl: &DdlContext, statement: SchemaStatement, stop: &mut Stop) 
         SchemaStatement::Comment(comment) => comment::comment(ddl, comment, stop).await,
         SchemaStatement::Role(statement) => change_role(ddl, statement, stop).await,
         SchemaStatement::Grant(statement) => Box::pin(grant::run(ddl, statement, stop)).await,
+        SchemaStatement::Type(statement) => Box::pin(user_type::run(ddl, statement, stop)).await,
         SchemaStatement::Policy(statement) => policy::run(ddl, statement, stop).await,
     }
 }

@@ -74,6 +74,7 @@ async fn append(
         number: next_number(&history),
         event,
         before: Arc::new(for_readers(table)),
+        types: crate::catalog::type_use::needed_by(&published, table),
         stream,
     };
     let mut rows = vec![store::row_write(STREAM_HISTORY, &row(&pending)?)?];

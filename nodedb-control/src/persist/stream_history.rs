@@ -1,14 +1,13 @@
 //! Reads the histories of change streams at startup.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use nodedb_bridge::port::TableEvent;
 use nodedb_types::{CommitTs, Result, StreamId};
 
 use super::{boot, store};
 use crate::catalog::Snapshot;
-use crate::catalog::stream_history::Entry;
+use crate::catalog::stream_history::{Entry, read_table};
 use crate::catalog::system::{self, STREAM_HISTORY};
 use crate::node::Worker;
 
@@ -28,11 +27,13 @@ pub(super) async fn load(worker: &Worker, mut catalog: Snapshot) -> Result<Snaps
         };
         let name = system::text(event)?;
         let event = TableEvent::ALL.into_iter().find(|e| e.name() == name);
+        let (before, types) = read_table(table)?;
         history.push(Entry {
             number: id as u32,
             event: event.ok_or_else(corrupt)?,
             commit_ts: CommitTs(system::integer(commit_ts)? as u64),
-            before: Arc::new(system::read_collection(table)?),
+            before,
+            types,
         });
     }
     for (stream, history) in histories {

@@ -234,7 +234,9 @@ fn check(table: &Collection, shape: &Shape) -> Result<()> {
         .iter()
         .enumerate()
         .all(|(at, column)| at == *column);
-    let is_plain = table.checks.is_empty() && table.references.is_empty();
+    let is_plain = table.checks.is_empty()
+        && table.references.is_empty()
+        && table.columns.iter().all(|c| c.domain.is_none());
     match same && columns.next().is_none() && is_key && table.has_key() && is_plain {
         true => Ok(()),
         false => Err(other_definition(&shape.name)),

@@ -708,6 +708,12 @@ impl Session {
         }
     }
 
+    /// The type of a parameter with its present definition: an enum may have got labels since the statement was prepared.
+    pub fn present_type(&self, of: DataType) -> DataType {
+        let linked = of.user_oid().and_then(|_| self.catalog().linked(of));
+        linked.unwrap_or(of)
+    }
+
     /// The catalog, with what the session's transaction has changed in it.
     pub fn catalog(&self) -> Arc<Snapshot> {
         let catalog = match self.transaction() {

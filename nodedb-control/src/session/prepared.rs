@@ -13,7 +13,7 @@ use sqlparser::ast::{self, Ident};
 use super::Session;
 use super::execution::{Execution, Tag};
 use super::kept::KeptStatement;
-use crate::ddl::table::create::data_type;
+use crate::ddl::table::create::declared;
 use crate::node::cancel::Deadline;
 use crate::node::plans::{Kind, Prepared};
 use nodedb_sql::name::fold;
@@ -78,7 +78,14 @@ impl Session {
                     return Err(Failure::new(SqlState::DuplicatePreparedStatement, message));
                 }
                 self.named.check_room()?;
-                let hints = types.iter().map(|t| data_type(t).map(unbounded).map(Some));
+                let catalog = self.catalog();
+                let hint = |t| {
+                    declared(t, &catalog)?
+                        .without_domain("a parameter")
+                        .map(unbounded)
+                        .map(Some)
+                };
+                let hints = types.iter().map(hint);
                 let hints = hints.collect::<Result<Vec<_>>>()?;
                 let text = parse::behind(text, "as")?;
                 let parsed = Parsed::new(text, statement.clone());
@@ -126,7 +133,8 @@ impl Session {
         if arguments.is_empty() {
             return Ok(Arc::default());
         }
-        let types = &prepared.parameters;
+        let types = prepared.parameters.iter();
+        let types: Vec<_> = types.map(|of| self.present_type(*of)).collect();
         let cast = |(argument, to)| {
             sql!(
                 "CAST({} AS {})",
@@ -136,7 +144,7 @@ impl Session {
         };
         let query = sql!(
             "SELECT {}",
-            Sql::list(arguments.iter().zip(types).map(cast))
+            Sql::list(arguments.iter().zip(&types).map(cast))
         );
         let query = self.prepare(&Arc::new(query.statement()?), &[]).await?;
         let none = Arc::default();

@@ -219,7 +219,8 @@ fn writer(
         None => table(session, target, &point.measurement, unmade)?,
     };
     let layout = layout(&table, point, unmade)?;
-    let has_default = |at: &usize| table.columns[*at].default.is_some();
+    let has_default =
+        |at: &usize| table.columns[*at].default.is_some() || table.columns[*at].domain.is_some();
     let mut beside_defaults = layout.columns.clone();
     beside_defaults.retain(has_default);
     beside_defaults.sort_unstable();
@@ -323,7 +324,8 @@ impl Writer {
             .ok_or_else(|| Failure::internal("a time series without a time"))?;
         let is_given = |at: usize| {
             let column = &table.columns[at];
-            let has_default = column.default.is_some() && !beside_defaults.contains(&at);
+            let has_default = (column.default.is_some() || column.domain.is_some())
+                && !beside_defaults.contains(&at);
             !column.is_generated && (at == time || !has_default)
         };
         let shown = table.shown().map(|(at, _)| at);

@@ -226,7 +226,9 @@ impl Builder {
             let shown = collection.shown();
             let content = shown
                 .map(|(at, column)| match cells[at].take() {
-                    None if column.default.is_some() => Expr::Identifier(Ident::new("default")),
+                    None if column.default.is_some() || column.domain.is_some() => {
+                        Expr::Identifier(Ident::new("default"))
+                    }
                     cell => self.parameter(cell.unwrap_or(Value::Null)),
                 })
                 .collect();

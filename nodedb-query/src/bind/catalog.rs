@@ -44,10 +44,15 @@ impl Binder<'_> {
                 };
                 names.map(entry).collect()
             }
-            "pg_type_is_visible"
-            | "pg_opclass_is_visible"
-            | "pg_operator_is_visible"
-            | "pg_collation_is_visible" => {
+            "pg_type_is_visible" if let [oid] = arguments => {
+                let oid = self.expr(oid)?;
+                return self.is_type_visible(oid).map(Some);
+            }
+            "format_type" if let [oid, modifier] = arguments => {
+                let (oid, modifier) = (self.expr(oid)?, self.expr(modifier)?);
+                return self.format_type(oid, modifier).map(Some);
+            }
+            "pg_opclass_is_visible" | "pg_operator_is_visible" | "pg_collation_is_visible" => {
                 return self.constant_for(arguments, Value::Bool(true), DataType::Bool);
             }
             // Expressions are kept as text.

@@ -331,7 +331,8 @@ impl Binder<'_> {
     /// What a column gets that a statement gives no value.
     pub(super) fn default_of(&mut self, collection: &Collection, target: usize) -> Result<Expr> {
         let column = &collection.columns[target];
-        let given = column.default.as_ref();
+        let inherited = self.domain_default(column.domain)?;
+        let given = column.default.as_ref().or(inherited.as_ref());
         // A generated one is computed when the rest of the row is known.
         let Some(text) = given.filter(|_| !column.is_generated) else {
             return Ok(Expr::Constant(Value::Null, column.data_type));
@@ -339,6 +340,15 @@ impl Binder<'_> {
         if let Some(known) = self.defaults.get(&(collection.id, target)) {
             return Ok(known.clone());
         }
+        let bound = self.stored_default(text)?;
+        let bound = self.assigned(collection, target, bound)?;
+        let place = (collection.id, target);
+        self.defaults.insert(place, bound.clone());
+        Ok(bound)
+    }
+
+    /// The default of a column or a domain, before its conversion.
+    pub(super) fn stored_default(&mut self, text: &str) -> Result<Expr> {
         let written = parse::expression(text)?;
         self.scopes.push(Scope::default());
         // It is kept with names that do not depend on who reads them.
@@ -347,16 +357,12 @@ impl Binder<'_> {
         self.path = path;
         self.scopes.pop();
         // No column is in scope, so each reference to one is a name that does not exist.
-        let bound = bound.map_err(|failure| match failure.code() {
+        bound.map_err(|failure| match failure.code() {
             SqlState::UndefinedColumn => {
                 Failure::unsupported("a column reference in a DEFAULT expression")
             }
             _ => failure,
-        })?;
-        let bound = self.assigned(collection, target, bound)?;
-        let place = (collection.id, target);
-        self.defaults.insert(place, bound.clone());
-        Ok(bound)
+        })
     }
 
     pub(super) fn scan_of(
@@ -462,6 +468,7 @@ impl Binder<'_> {
             debug_assert_eq!(bound.data_type(), DataType::Bool);
             conditions.push((check.name.clone(), bound));
         }
+        conditions.extend(self.domain_checks(collection, relation)?);
         Ok(conditions)
     }
 }

@@ -15,6 +15,7 @@ mod at_time;
 mod catalog;
 mod define;
 mod document;
+mod domain;
 mod duration;
 mod expression;
 mod frame;
@@ -25,6 +26,7 @@ mod name;
 mod operator;
 mod permit;
 mod policy;
+mod populate;
 mod record;
 mod registry;
 mod relation;
@@ -38,6 +40,7 @@ mod set;
 mod shared;
 mod special;
 mod start;
+mod stored;
 mod time;
 mod trial;
 mod type_name;
@@ -81,6 +84,7 @@ pub use define::{
     Reads, check_definitions, check_policy, check_transform, is_default_volatile, literal_types,
     policy_condition, reads_in, reads_of, type_over,
 };
+pub use domain::check_domain;
 use name::Scope;
 use permit::Permitted;
 pub use permit::denied;
@@ -94,6 +98,7 @@ pub use routine::callers::Caller;
 pub use routine::define::{declared_type, routine_of};
 pub use routine::is_built_in;
 pub use special::{data_type, digits as numeric_digits};
+pub use stored::{Place, rebound};
 pub use trial::Trial;
 pub use type_name::{check_column_type, resolve_type};
 pub use variable::{
@@ -541,10 +546,12 @@ pub(crate) struct Binder<'a> {
 
 impl<'a> Binder<'a> {
     fn new(context: &'a BindContext<'a>, parameter_types: &[Option<DataType>]) -> Binder<'a> {
+        // A prepared statement keeps the types that it was declared with.
+        let current = |of| type_name::current_type(&*context.catalog, of);
         Binder {
             context,
             line_starts: OnceCell::new(),
-            parameters: parameter_types.to_vec(),
+            parameters: parameter_types.iter().map(|of| of.map(current)).collect(),
             notes: variable::ParameterNotes::default(),
             next_column: 0,
             next_scan: 0,
@@ -794,7 +801,10 @@ impl<'a> Binder<'a> {
                     nodedb_types::text::parse_in(&text, &to, &self.context.session.time_zone)
                 };
                 match value {
-                    Ok(value) => Ok(sized_constant(value, to)),
+                    Ok(value) => {
+                        self.note_literal(position, &value, to);
+                        Ok(sized_constant(value, to))
+                    }
                     Err(failure) if position > 0 && failure.position().is_none() => {
                         Err(failure.at(position))
                     }

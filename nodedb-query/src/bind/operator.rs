@@ -263,7 +263,16 @@ impl Binder<'_> {
         let name = match (self.registry_of(e), e) {
             (Some(registry), _) => registry.type_name().into(),
             (None, Expr::Unknown(Unknown::Null | Unknown::Text(..))) => "unknown".into(),
-            (None, e) => self.resolve_unknown(e.clone())?.data_type().plain_name(),
+            (None, e) => match self.resolve_unknown(e.clone())?.data_type() {
+                own if own.user_oid().is_some() => {
+                    let names = self.catalog_type_names(true).into_iter();
+                    let mut names = names.filter(|(oid, _)| *oid == i64::from(own.oid()));
+                    names
+                        .next()
+                        .map_or(own.plain_name(), |(_, name)| name.into())
+                }
+                other => other.plain_name(),
+            },
         };
         Ok(Expr::Constant((*name).into(), DataType::Text(None)))
     }
@@ -390,6 +399,9 @@ impl Binder<'_> {
         let left = match type_of(&right) {
             Some(DataType::Array(element)) if self.is_field(&left) => {
                 self.field_as(left, element.into())?
+            }
+            Some(DataType::Array(element)) if left.is_unknown() => {
+                self.coerce(left, plain(element.into()))?
             }
             _ => self.resolve_unknown(left)?,
         };

@@ -112,7 +112,9 @@ impl Binder<'_> {
         bind: impl FnOnce(&mut Self) -> T,
     ) -> T {
         let before = self.named.len();
+        let around = std::mem::replace(&mut self.rows.is_in_definition, true);
         let bound = self.without_variables(bind);
+        self.rows.is_in_definition = around;
         let own = |id: &ColumnId| {
             relation.document == Some(*id) || relation.columns.iter().any(|column| column.id == *id)
         };

@@ -3,12 +3,12 @@
 //! The whole row of a relation on the nullable side of an outer join is NULL where the join found no match. A NOT NULL
 //! column tells that. If the relation has none, it gets a constant column for the purpose, a *marker*.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use nodedb_types::datatype::table::pseudo::RECORD;
 use nodedb_types::datatype::{Field, Pin, RowType};
 use nodedb_types::value::Record;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast;
 use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::tokenizer::Span;
@@ -27,6 +27,11 @@ use crate::rel::{ColumnId, JoinKind, Rel};
 pub(super) struct Rows {
     /// The definitions of the statement's enums and row types.
     pub pins: Vec<Pin>,
+    pub literals: super::stored::Literals,
+    /// The types of the catalog that a definition uses, while its names are resolved.
+    pub used: BTreeSet<RelationName>,
+    /// An expression of a table's definition is being bound.
+    pub is_in_definition: bool,
     /// The first column of each relation on the nullable side of an outer join.
     nullable: HashSet<ColumnId>,
     /// Markers that are not in the plan yet, each with the first column of its relation.
@@ -53,6 +58,11 @@ fn constructed(e: Expr) -> std::result::Result<Vec<Expr>, Expr> {
         } if std::ptr::eq(function, &ROW) => Ok(arguments),
         other => Err(other),
     }
+}
+
+/// Whether an expression is a constructor that has not been cast: its literals can still take other types.
+fn is_open_row(e: &Expr) -> bool {
+    matches!(e, Expr::Call { function, returns: DataType::Record(of), .. } if std::ptr::eq(*function, &ROW) && of.is_anonymous())
 }
 
 /// The row before the `.*` of `(row).*`.
@@ -104,6 +114,14 @@ fn fields_of(row: &Expr) -> Option<std::sync::Arc<[Field]>> {
 impl Binder<'_> {
     /// Keeps the definition of a type for as long as the bound statement.
     pub(super) fn pin_type(&mut self, data_type: DataType) {
+        if self.resolver.is_some() {
+            let catalog = &self.context.catalog;
+            self.rows.used.extend(
+                data_type
+                    .user_name()
+                    .filter(|name| catalog.user_type(name).is_some()),
+            );
+        }
         if let Some(pin) = data_type.pin().filter(|pin| !self.rows.pins.contains(pin)) {
             nodedb_types::budget::spend(self.rows.pins.len() / 8);
             self.rows.pins.push(pin);
@@ -220,6 +238,9 @@ impl Binder<'_> {
             _ => RowType::ANY,
         };
         let operand = match constructed(e) {
+            Ok(fields) if to != RowType::ANY && !from.is_anonymous() => {
+                return self.row_as(from, fields, to, explicit);
+            }
             Ok(fields) if to != RowType::ANY => {
                 let fields = fields.into_iter().map(|e| self.reopened(e)).collect();
                 return self.row_as(from, fields, to, explicit);
@@ -244,7 +265,7 @@ impl Binder<'_> {
         let (Some(own), Some(others)) = (fields_of(&e), fields_of(other)) else {
             return Ok(e);
         };
-        if own.len() != others.len() || e.data_type() == other.data_type() {
+        if own.len() != others.len() || e.data_type() == other.data_type() || !is_open_row(&e) {
             return Ok(e);
         }
         let given = match constructed(e) {

@@ -154,7 +154,7 @@ impl Binder<'_> {
         match registry {
             Registry::Schema => quoted(tables::namespace_names(catalog)),
             Registry::Role => quoted(tables::role_names(catalog)),
-            Registry::Type => tables::type_names(),
+            Registry::Type => [tables::type_names(), self.catalog_type_names(false)].concat(),
             Registry::Routine | Registry::Signature => {
                 let has_types = registry == Registry::Signature;
                 let names = self.routine_names().into_iter();
@@ -212,7 +212,7 @@ impl Binder<'_> {
     fn name_in(&mut self, registry: Registry, oid: Expr) -> Result<Expr> {
         if registry == Registry::Type {
             let no_modifier = Expr::Constant(Value::Int4(-1), DataType::Int4);
-            return self.call("format_type", vec![oid, no_modifier], Span::empty());
+            return self.format_type(oid, no_modifier);
         }
         let [names, oids] = constants(lists(self.shown_names(registry))?);
         self.call(NAME, vec![oid, names, oids], Span::empty())

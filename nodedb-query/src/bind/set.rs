@@ -7,6 +7,7 @@ use sqlparser::tokenizer::Span;
 
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, Scope, fold_case, schema_and_name};
+use super::populate::Populate;
 use super::{Binder, type_of};
 use crate::catalog::CatalogType;
 use crate::expr::{CompareOp, Expr};
@@ -75,6 +76,10 @@ impl Binder<'_> {
             }
             let arguments = list.into_iter().map(|e| self.expr(e));
             let arguments = arguments.collect::<Result<_>>()?;
+            if let Some(function) = Populate::named(name) {
+                let rows = self.populate(function, arguments, None)?;
+                return Ok(self.unnested(rows)?.0);
+            }
             self.set_parts(name, arguments)
         });
         self.sets = Some(calls);
@@ -90,7 +95,7 @@ impl Binder<'_> {
     }
 
     /// The elements of an array and their type; those of an `int2vector` as text.
-    fn unnested(&mut self, array: Expr) -> Result<(SetCall, DataType)> {
+    pub(super) fn unnested(&mut self, array: Expr) -> Result<(SetCall, DataType)> {
         match self.shown_as(&array) {
             Some(CatalogType::Numbers(element)) => {
                 let space = Expr::Constant(Value::Text(" ".to_owned()), DataType::Text(None));
@@ -176,6 +181,10 @@ impl Binder<'_> {
                 return Err(Failure::unsupported("named arguments in FROM"));
             };
             bound.push(self.beside(e)?);
+        }
+        if let Some(function) = Populate::named(&function) {
+            let relation = self.populate_relation(function, bound, alias);
+            return relation.map_err(|f| self.at(f, span));
         }
         if let Some(parts) = record(&function) {
             return self

@@ -10,6 +10,7 @@ use sqlparser::ast::{self, Spanned};
 use sqlparser::tokenizer::Span;
 
 use super::name::{fold_case, name_parts, schema_and_name};
+use super::populate::Populate;
 use super::start::Start;
 use super::time::with_precision;
 use super::{Binder, type_of};
@@ -225,14 +226,18 @@ impl Binder<'_> {
         }
         let span = e.start();
         let shown = shown_type(to);
-        let to = self.resolve_type(to)?;
-        if let (DataType::Array(element), Some(items)) = (to, super::array::items_of(e)) {
-            return self.array_of(items, element);
-        }
-        let bound = self.expr(e)?;
+        let declared = self.declared_type(to).map_err(|f| self.at(f, span))?;
+        let to = declared.data_type;
+        let bound = match (to, super::array::items_of(e)) {
+            (DataType::Array(element), Some(items)) => self.array_of(items, element)?,
+            _ => self.expr(e)?,
+        };
         self.show_parameter(&bound, shown);
         self.check_cast(&bound, to, span)?;
         let mut cast = self.convert(bound, to, true)?;
+        if let Some(domain) = declared.domain {
+            return self.in_domain(cast, domain);
+        }
         // A cast of a catalog's type to the type that it is computed as changes what clients see.
         if self.shown_as(&cast).is_some_and(|seen| Some(seen) != shown) {
             cast = Expr::Cast {
@@ -361,7 +366,7 @@ impl Binder<'_> {
                 .with_hint("Call it in FROM.");
             return Err(self.at(failure, span));
         }
-        if is_set_function(&name) {
+        if is_set_function(&name) || Populate::named(&name).is_some_and(|f| f.is_set) {
             return self.set_call(&name, function);
         }
         if name == "grouping" {
@@ -406,6 +411,11 @@ impl Binder<'_> {
             ("current_timestamp" | "current_time" | "localtimestamp" | "localtime", [digits]) => {
                 self.rounded_now(&name, digits)
             }
+            ("enum_first" | "enum_last" | "enum_range", _) => {
+                let arguments = self.exprs(&arguments)?;
+                self.enum_call(&name, arguments)
+                    .map_err(|f| self.at(f, span))
+            }
             ("nullif", [a, b]) => self.nullif(a, b),
             // The form is a word of the grammar.
             ("normalize", [e, ast::Expr::Identifier(form)]) if form.quote_style.is_none() => {
@@ -430,6 +440,11 @@ impl Binder<'_> {
                     }
                     bound => bound?,
                 };
+                if let Some(function) = Populate::named(&name) {
+                    return self
+                        .populate(function, bound, None)
+                        .map_err(|f| self.at(f, span));
+                }
                 if overloads(&name).is_empty()
                     && let [_] = bound[..]
                     && let Some(cast) = self.type_call(&name, &bound[0])?

@@ -11,6 +11,7 @@ mod document;
 mod instantiate;
 mod maker;
 mod merge;
+mod part;
 mod returning;
 mod target;
 
@@ -291,6 +292,11 @@ impl Binder<'_> {
             targets.extend(collection.shown().map(|(at, _)| at));
         }
         for column in columns {
+            if let [ast::ObjectNamePart::Identifier(whole), _, ..] = &column.0[..]
+                && collection.column(&fold_case(whole)).is_some()
+            {
+                return Err(Failure::unsupported("a field in the columns of INSERT"));
+            }
             let (_, name, span) = schema_and_name(column)?;
             let field = collection
                 .document()
@@ -584,19 +590,20 @@ impl Binder<'_> {
         target: &Target,
     ) -> Result<Vec<(usize, Expr)>> {
         match target.is_view() {
-            true => self.assignments(&target.assigned_names(list)?, &target.scan.collection),
-            false => self.assignments(list, &target.scan.collection),
+            true => self.assignments(&target.assigned_names(list)?, &target.scan),
+            false => self.assignments(list, &target.scan),
         }
     }
 
-    fn assignments(
-        &mut self,
-        list: &[ast::Assignment],
-        collection: &Collection,
-    ) -> Result<Vec<(usize, Expr)>> {
+    fn assignments(&mut self, list: &[ast::Assignment], scan: &Scan) -> Result<Vec<(usize, Expr)>> {
+        let collection = &*scan.collection;
         let mut assignments: Vec<(usize, Expr)> = Vec::new();
-        let mut paths = Vec::new();
+        let (mut paths, mut parts) = (Vec::new(), Vec::new());
         for (name, value) in single_assignments(list)? {
+            if let Some(part) = self.assign_part(scan, (name, value), &mut parts)? {
+                parts.push(part);
+                continue;
+            }
             if self.assign_field(collection, name, value, &mut assignments, &mut paths)? {
                 continue;
             }
@@ -627,6 +634,17 @@ impl Binder<'_> {
                 .map_err(|f| self.at(f, span))?;
             assignments.push((target, e));
         }
+        if let Some((twice, _)) = parts
+            .iter()
+            .find(|(at, _)| assignments.iter().any(|(other, _)| other == at))
+        {
+            let message = format!(
+                "multiple assignments to same column \"{}\"",
+                collection.columns[*twice].name
+            );
+            return Err(Failure::new(SqlState::SyntaxError, message));
+        }
+        assignments.extend(parts);
         self.remove_fields(paths, &mut assignments)?;
         Ok(assignments)
     }

@@ -25,6 +25,7 @@ pub(crate) struct Description {
 const RELATION: (i64, &str) = (1259, "pg_class");
 const NAMESPACE: (i64, &str) = (2615, "pg_namespace");
 const ROUTINE: (i64, &str) = (1255, "pg_proc");
+const TYPE: (i64, &str) = (1247, "pg_type");
 const CONSTRAINT: (i64, &str) = (2606, "pg_constraint");
 
 /// Every comment.
@@ -73,6 +74,9 @@ pub(crate) fn descriptions(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
             Described::Column(at) => Some((collection_oid(view.id), RELATION, *at as i32 + 1)),
             _ => Some((collection_oid(view.id), RELATION, 0)),
         });
+    }
+    for own in catalog.user_types() {
+        add(&own.comments, &|_| Some((own.oid().into(), TYPE, 0)));
     }
     for namespace in catalog.namespaces() {
         add(&namespace.comments, &|_| {

@@ -42,6 +42,14 @@ pub fn collection_oid(id: CollectionId) -> i64 {
     COLLECTION_OIDS + i64::from(id.0)
 }
 
+/// The OID of the row type of a table, a view or a composite type, by that of the relation.
+pub(super) fn row_type_oid(relation: i64) -> Option<i64> {
+    let id = u32::try_from(relation - COLLECTION_OIDS)
+        .ok()
+        .filter(|_| relation < INDEX_OIDS)?;
+    Some(nodedb_types::value::oid::of_type(CollectionId(id)).into())
+}
+
 pub(crate) fn index_oid(index: &Index) -> i64 {
     INDEX_OIDS + i64::from(index.id.0)
 }
@@ -49,6 +57,10 @@ pub(crate) fn index_oid(index: &Index) -> i64 {
 /// The index that PostgreSQL would have behind a primary key.
 pub(crate) fn key_index_oid(collection: &Collection) -> i64 {
     KEY_OIDS + i64::from(collection.id.0)
+}
+
+pub(super) fn domain_check_oid(domain: CollectionId, at: usize) -> i64 {
+    CHECK_OIDS + i64::from(domain.0) * CHECKS_MAX + at as i64
 }
 
 pub(crate) fn constraint_oid(collection: &Collection) -> i64 {
@@ -329,6 +341,9 @@ pub(crate) fn constraint_definitions(catalog: &Arc<dyn Catalog>) -> Vec<(i64, Va
             let text = reference_definition(catalog, &collection, reference);
             definitions.push((reference_oid(&collection, at), Value::Text(text)));
         }
+    }
+    for (oid, _, check) in super::user_type::domain_checks(catalog) {
+        definitions.push((oid, Value::Text(format!("CHECK (({}))", check.condition))));
     }
     definitions
 }

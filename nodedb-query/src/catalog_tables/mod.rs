@@ -18,6 +18,7 @@ mod privilege;
 mod routine;
 mod schema;
 mod sequence;
+mod user_type;
 
 use std::sync::Arc;
 
@@ -39,6 +40,7 @@ pub use lookup::{
 pub(crate) use privilege::{AccessLookup, Relation};
 pub(crate) use routine::{RoutineName, routine_oid, routine_texts};
 pub(crate) use sequence::{sequence_of_oid, sequence_table};
+pub(crate) use user_type::named_types;
 
 /// What a table's rows are made from.
 struct Snapshot {
@@ -99,6 +101,7 @@ static TABLES: &[&[Table]] = &[
     sequence::TABLES,
     routine::TABLES,
     definitions::TABLES,
+    user_type::TABLES,
 ];
 
 impl Table {

@@ -9,11 +9,12 @@ use nodedb_types::{Collection, DataType, Engine, Index, RelationName, Value};
 use super::access::{Roles, owner_oid};
 use super::lookup::{
     OWNER_OID, PG_CATALOG_OID, SYSTEM_RELATIONS, check_oid, collection_oid, constraint_oid,
-    index_oid, key_index_oid, namespace_of, reference_oid, unique_oid,
+    index_oid, key_index_oid, namespace_of, reference_oid, row_type_oid, unique_oid,
 };
 use super::pg_other::method_oid;
 use super::sequence::{self, sequence_oid};
 use super::{NO, NULL, Row, Snapshot, Table, YES, empty, int, oid, table_of, text};
+use crate::user_type::Body;
 
 const PG: &str = "pg_catalog";
 
@@ -81,7 +82,9 @@ fn relation(
         oid(id),
         text(name),
         oid(namespace),
-        oid(0),
+        oid(row_type_oid(id)
+            .filter(|_| !matches!(kind, "i" | "S"))
+            .unwrap_or(0)),
         oid(0),
         oid(OWNER_OID),
         oid(method),
@@ -206,6 +209,22 @@ fn classes(snapshot: &Snapshot) -> Vec<Row> {
         }
         rows.push(row);
     }
+    for composite in snapshot.catalog.user_types() {
+        if let Body::Composite(own) = &composite.body {
+            let (id, name) = (collection_oid(composite.id), &composite.name);
+            let mut row = relation(
+                "c",
+                id,
+                name,
+                namespace_of(&snapshot.catalog, name),
+                0,
+                own.slots,
+                false,
+            );
+            row[OWNER] = owner_oid(&composite.access);
+            rows.push(row);
+        }
+    }
     for state in snapshot.catalog.sequences() {
         let (id, name) = (sequence_oid(&state.definition), &state.definition.name);
         let columns = sequence::COLUMNS.len();
@@ -281,6 +300,9 @@ fn defaults(snapshot: &Snapshot) -> Vec<Row> {
     rows
 }
 
+/// Positions of `atttypid` and `atttypmod`.
+const TYPE: usize = 2;
+const MODIFIER: usize = 8;
 /// Position of `atthasdef`.
 const HAS_DEFAULT: usize = 14;
 /// Position of `attidentity`.
@@ -298,6 +320,8 @@ fn attributes(snapshot: &Snapshot) -> Vec<Row> {
             let not_null = column.not_null || collection.is_key(i);
             let relation = collection_oid(collection.id);
             let mut row = attribute(relation, i + 1, &column.name, column.data_type, not_null);
+            let (type_oid, modifier) = super::user_type::type_of_column(column);
+            (row[TYPE], row[MODIFIER]) = (oid(type_oid), int(modifier));
             row[HAS_DEFAULT] = Value::Bool(column.default.is_some() && column.identity.is_none());
             row[IDENTITY] = text(match column.identity {
                 None => "",
@@ -335,6 +359,16 @@ fn attributes(snapshot: &Snapshot) -> Vec<Row> {
             row[COLUMN_ACL] = roles.part_acl(&view.access, Part::Column(i));
             row
         }));
+    }
+    for composite in snapshot.catalog.user_types() {
+        if let Body::Composite(own) = &composite.body {
+            let id = collection_oid(composite.id);
+            rows.extend(
+                own.fields()
+                    .iter()
+                    .map(|f| attribute(id, f.slot + 1, &f.name, f.data_type, false)),
+            );
+        }
     }
     for state in snapshot.catalog.sequences() {
         let id = sequence_oid(&state.definition);
@@ -495,6 +529,8 @@ fn action(action: ReferenceAction) -> Value {
 
 /// Position of `confrelid`; the actions and the kind of match follow.
 const REFERRED: usize = 11;
+/// Position of `contypid`.
+const DOMAIN: usize = 8;
 /// Position of `condeferrable`.
 const DEFERRABLE: usize = 4;
 /// Position of `confkey`.
@@ -502,6 +538,12 @@ const REFERRED_COLUMNS: usize = 19;
 
 fn constraints(snapshot: &Snapshot) -> Vec<Row> {
     let mut rows = Vec::new();
+    for (id, domain, check) in super::user_type::domain_checks(&snapshot.catalog) {
+        let on = (0, namespace_of(&snapshot.catalog, &domain.name));
+        let mut row = constraint(id, &check.name, "c", on, 0, &[]);
+        row[DOMAIN] = oid(domain.oid().into());
+        rows.push(row);
+    }
     let all = snapshot.catalog.collections();
     for collection in &all {
         let namespace = namespace_of(&snapshot.catalog, &collection.name);

@@ -147,11 +147,6 @@ pub(super) static TABLES: &[Table] = &[
     ),
     empty(
         PG,
-        "pg_enum",
-        "oid oid, enumtypid oid, enumsortorder float4, enumlabel text",
-    ),
-    empty(
-        PG,
         "pg_extension",
         "oid oid, extname name, extowner oid, extnamespace oid, extrelocatable bool, extversion text, extconfig int8[], extcondition text[]",
     ),
@@ -236,7 +231,7 @@ fn namespaces(snapshot: &Snapshot) -> Vec<Row> {
 }
 
 /// `related`: the OIDs of the type's elements and of its arrays.
-fn type_row(
+pub(super) fn type_row(
     id: i64,
     name: &str,
     namespace: i64,
@@ -252,7 +247,11 @@ fn type_row(
         oid(OWNER_OID),
         Value::Int2(length),
         Value::Bool((1..=8).contains(&length)),
-        text("b"),
+        text(if category == "P" || name == "_record" {
+            "p"
+        } else {
+            "b"
+        }),
         text(category),
         NO,
         YES,
@@ -261,7 +260,11 @@ fn type_row(
         oid(0),
         oid(related.0),
         oid(related.1),
-        text(format!("{name}in")),
+        text(if category == "A" {
+            "array_in".to_owned()
+        } else {
+            format!("{name}in")
+        }),
         text(format!("{name}out")),
         text(format!("{name}recv")),
         text(format!("{name}send")),
@@ -281,7 +284,7 @@ fn type_row(
     ]
 }
 
-fn types(_: &Snapshot) -> Vec<Row> {
+fn types(snapshot: &Snapshot) -> Vec<Row> {
     let mut rows = Vec::new();
     for known in TYPES {
         let id = i64::from(known.oid);
@@ -317,6 +320,7 @@ fn types(_: &Snapshot) -> Vec<Row> {
     rows.push(type_row(19, "name", PG_CATALOG_OID, 64, "S", (0, 0)));
     rows.push(type_row(26, "oid", PG_CATALOG_OID, 4, "N", (0, 1028)));
     rows.push(type_row(1028, "_oid", PG_CATALOG_OID, -1, "A", (26, 0)));
+    rows.extend(super::user_type::type_rows(snapshot));
     rows
 }
 

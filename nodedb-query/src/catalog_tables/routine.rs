@@ -124,11 +124,11 @@ fn actual(snapshot: &Snapshot, declared: &Declared) -> Option<DataType> {
         Declared::Named { name, is_array } => (name, *is_array),
     };
     let catalog = &snapshot.catalog;
-    let row = match catalog.collection(name) {
-        Some(table) => RowType::of_table(&table),
-        None => RowType::of_view(&*catalog.view(name)?),
+    let element = match (catalog.user_type(name), catalog.collection(name)) {
+        (Some(own), _) => own.declared().data_type,
+        (_, Some(table)) => DataType::Record(RowType::of_table(&table).ok()?),
+        _ => DataType::Record(RowType::of_view(&*catalog.view(name)?).ok()?),
     };
-    let element = DataType::Record(row.ok()?);
     match is_array {
         true => nodedb_types::value::Element::of(element).map(DataType::Array),
         false => Some(element),
@@ -138,6 +138,12 @@ fn actual(snapshot: &Snapshot, declared: &Declared) -> Option<DataType> {
 fn type_oid(snapshot: &Snapshot, declared: &Declared) -> i64 {
     i64::from(match declared {
         Declared::Polymorphic(polymorphic) => polymorphic.identity().1,
+        Declared::Named {
+            name,
+            is_array: false,
+        } if let Some(own) = snapshot.catalog.user_type(name) => {
+            nodedb_types::datatype::oid::of_type(own.id)
+        }
         _ => actual(snapshot, declared).map_or(0, |data_type| data_type.oid()),
     })
 }

@@ -40,7 +40,7 @@ pub(super) static TABLES: &[Table] = &[
     table_of(
         INFO,
         "columns",
-        "table_catalog text, table_schema text, table_name text, column_name text, ordinal_position int4, column_default text, is_nullable text, data_type text, character_maximum_length int4, character_octet_length int4, numeric_precision int4, numeric_precision_radix int4, numeric_scale int4, datetime_precision int4, udt_catalog text, udt_schema text, udt_name text, is_identity text, identity_generation text, identity_start text, identity_increment text, identity_maximum text, identity_minimum text, identity_cycle text, is_generated text, generation_expression text, is_updatable text",
+        "table_catalog text, table_schema text, table_name text, column_name text, ordinal_position int4, column_default text, is_nullable text, data_type text, character_maximum_length int4, character_octet_length int4, numeric_precision int4, numeric_precision_radix int4, numeric_scale int4, datetime_precision int4, udt_catalog text, udt_schema text, udt_name text, is_identity text, identity_generation text, identity_start text, identity_increment text, identity_maximum text, identity_minimum text, identity_cycle text, is_generated text, generation_expression text, is_updatable text, domain_catalog text, domain_schema text, domain_name text",
         columns,
     ),
     table_of(
@@ -162,7 +162,7 @@ fn views(snapshot: &Snapshot) -> Vec<Row> {
 }
 
 /// Length, precision, radix, scale, precision of time.
-fn sizes(data_type: DataType) -> [Value; 5] {
+pub(super) fn sizes(data_type: DataType) -> [Value; 5] {
     let number = |precision: i32, radix: i32, scale: i32| {
         [NULL, int(precision), int(radix), int(scale), NULL]
     };
@@ -191,6 +191,26 @@ fn sizes(data_type: DataType) -> [Value; 5] {
     }
 }
 
+/// `data_type`, and the catalog, the schema and the name of a type.
+pub(super) fn type_columns(snapshot: &Snapshot, data_type: DataType) -> [Value; 4] {
+    let is_own = data_type.oid() >= 16_384;
+    let shown = match data_type {
+        DataType::Array(_) => "ARRAY".into(),
+        _ if is_own => "USER-DEFINED".into(),
+        other => other.plain_name(),
+    };
+    let schema = match data_type.user_name() {
+        Some(name) => text(name.schema()),
+        None => text(if is_own { "public" } else { "pg_catalog" }),
+    };
+    [
+        text(shown),
+        text(&snapshot.session.database),
+        schema,
+        text(data_type.catalog_name()),
+    ]
+}
+
 /// What `columns` says of one, up to its type.
 fn column_row(
     snapshot: &Snapshot,
@@ -199,12 +219,7 @@ fn column_row(
     default: Value,
     is_required: bool,
 ) -> Row {
-    let is_own = data_type.oid() >= 16_384;
-    let shown = match data_type {
-        DataType::Array(_) => "ARRAY".into(),
-        _ if is_own => "USER-DEFINED".into(),
-        other => other.plain_name(),
-    };
+    let [shown, database, schema, type_name] = type_columns(snapshot, data_type);
     let [length, precision, radix, scale, time] = sizes(data_type);
     vec![
         text(&snapshot.session.database),
@@ -214,16 +229,16 @@ fn column_row(
         int(at as i32 + 1),
         default,
         text(if is_required { "NO" } else { "YES" }),
-        text(&*shown),
+        shown,
         length,
         NULL,
         precision,
         radix,
         scale,
         time,
-        text(&snapshot.session.database),
-        text(if is_own { "public" } else { "pg_catalog" }),
-        text(&*data_type.catalog_name()),
+        database,
+        schema,
+        type_name,
     ]
 }
 
@@ -244,7 +259,7 @@ fn columns(snapshot: &Snapshot) -> Vec<Row> {
             let mut row = column_row(snapshot, &view.name, of, NULL, false);
             row.extend(no_identity());
             let is_writable = yes_or_no(updatable.get(at) == Some(&true));
-            row.extend([text("NEVER"), NULL, text(is_writable)]);
+            row.extend([text("NEVER"), NULL, text(is_writable), NULL, NULL, NULL]);
             rows.push(row);
         }
     }
@@ -266,6 +281,17 @@ fn columns(snapshot: &Snapshot) -> Vec<Row> {
             row.extend(identity(snapshot, &collection, i));
             let is_generated = text(generation.map_or("NEVER", |_| "ALWAYS"));
             row.extend([is_generated, generation.map_or(NULL, text), text("YES")]);
+            row.extend(
+                match column.domain.and_then(|id| snapshot.catalog.type_by_id(id)) {
+                    Some(domain) => [
+                        &snapshot.session.database,
+                        domain.name.schema(),
+                        &domain.name,
+                    ]
+                    .map(text),
+                    None => [NULL; 3],
+                },
+            );
             rows.push(row);
         }
     }

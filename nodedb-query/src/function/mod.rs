@@ -27,6 +27,7 @@ mod null;
 mod number_template;
 mod patch;
 mod pattern;
+pub(crate) mod populate;
 mod posix;
 mod power;
 mod privilege;
@@ -46,6 +47,7 @@ mod template;
 mod time;
 pub(crate) mod time_bucket;
 mod trigonometry;
+pub(crate) mod user_type;
 mod vector;
 pub(crate) mod zone;
 

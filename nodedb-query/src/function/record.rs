@@ -45,6 +45,16 @@ pub(crate) static FIELD_AT: Function = internal(
     |values, _| arguments!(values, Value::Record(row), Value::Int4(at) => row.get(*at as usize)),
 );
 
+/// Its first argument with the second in the place of a part. The others are the path to it: positions of fields from 0,
+/// and of elements from 1.
+pub(crate) static WITH_PART: Function =
+    internal("with_part", &[Argument::Any], |values, of| match values {
+        [whole, part, path @ ..] => with_part(whole.clone(), *of, path, part),
+        other => Err(wrong_arguments(other)),
+    })
+    .variadic()
+    .sees_null();
+
 /// `IS NULL` of a row if the second argument is true, else `IS NOT NULL`.
 pub(crate) static FIELDS_ARE_NULL: Function =
     internal("row_is_null", &[ANY_ROW, BOOL], |values, _| match values {
@@ -103,6 +113,51 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "the same, with a line for each member if true",
     ),
 ];
+
+fn with_part(whole: Value, of: DataType, path: &[Value], part: &Value) -> Result<Value> {
+    let (at, rest) = match path {
+        [] => return Ok(part.clone()),
+        [Value::Int4(at), rest @ ..] => (*at, rest),
+        _ => {
+            let message = "array subscript in assignment must not be null";
+            return Err(Failure::new(SqlState::NullValueNotAllowed, message));
+        }
+    };
+    let mut parts = match &whole {
+        Value::Record(row) => row.values()?,
+        Value::Array(array) => array.items()?,
+        _ => Vec::new(),
+    };
+    let mut replace = |at: usize, count: usize, of: DataType| {
+        super::check_size(count.saturating_mul(size_of::<Value>()))?;
+        parts.resize(count.max(parts.len()), Value::Null);
+        parts[at] = with_part(
+            std::mem::replace(&mut parts[at], Value::Null),
+            of,
+            rest,
+            part,
+        )?;
+        Ok::<_, Failure>(std::mem::take(&mut parts))
+    };
+    let is_empty = !matches!(&whole, Value::Array(array) if !array.is_empty());
+    match of {
+        DataType::Record(row) => {
+            let fields = row.fields().unwrap_or_default();
+            let values = replace(at as usize, fields.len(), fields[at as usize].data_type)?;
+            Record::new(row, &values).map(Value::Record)
+        }
+        // PostgreSQL would make the position the array's lower bound.
+        DataType::Array(_) if at < 1 || at > 1 && is_empty => {
+            Err(Failure::unsupported("an array with bounds of its own"))
+        }
+        DataType::Array(element) => Array::new(
+            element,
+            &replace(at as usize - 1, at as usize, element.into())?,
+        )
+        .map(Value::Array),
+        _ => Err(wrong_arguments(path)),
+    }
+}
 
 fn to_json(row: &Record, is_pretty: bool) -> Result<Value> {
     let mut object = String::new();

@@ -87,8 +87,21 @@ pub(crate) fn oid_of(
     if must_exist && let Ok(oid) = number.parse::<u32>() {
         return Ok(Value::Int8(oid.into()));
     }
-    let wanted = Value::Text(canonical(registry, text)?);
-    match names.items()?.iter().position(|name| *name == wanted) {
+    let names = names.items()?;
+    let position = |wanted: String| {
+        let wanted = Value::Text(wanted);
+        names.iter().position(|name| *name == wanted)
+    };
+    // The name of a type of the catalog is written like that of a relation.
+    let element = text.trim_end().trim_end_matches("[]");
+    let own = (registry == Registry::Type).then(|| canonical(Registry::Relation, element).ok());
+    let own = own
+        .flatten()
+        .map(|name| name + &text.trim_end()[element.len()..]);
+    match own
+        .and_then(position)
+        .or(position(canonical(registry, text)?))
+    {
         Some(at) => oids.get(at),
         None if must_exist => Err(missing(registry, text)),
         None => Ok(Value::Null),

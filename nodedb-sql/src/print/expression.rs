@@ -314,7 +314,13 @@ impl Print for ast::ValueWithSpan {
 impl Print for ast::DataType {
     fn print(&self, out: &mut Printer<'_>) {
         match self {
-            ast::DataType::Custom(name, modifiers) if modifiers.is_empty() => out.put(name),
+            ast::DataType::Custom(name, modifiers) if modifiers.is_empty() => {
+                let other = (out.type_name)(name);
+                out.put(other.as_ref().unwrap_or(name));
+            }
+            ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(element, length)) => {
+                out.put((element, "[", length.map(Words), "]"));
+            }
             ast::DataType::Regclass => out.put("regclass"),
             other => out.put(Words(other)),
         }

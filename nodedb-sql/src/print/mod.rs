@@ -25,6 +25,21 @@ pub fn text(tree: &(impl Print + ?Sized)) -> String {
     Edits::default().text(tree)
 }
 
+/// The text of a tree. `replace` sees the name of each type that is no keyword, and may return another.
+pub fn with_type_names(
+    tree: &impl Print,
+    replace: &mut dyn FnMut(&ObjectName) -> Option<ObjectName>,
+) -> String {
+    let mut printer = Printer {
+        text: String::new(),
+        edits: &Edits::default(),
+        replace: &mut |_| None,
+        type_name: replace,
+    };
+    tree.print(&mut printer);
+    printer.text
+}
+
 /// An expression as the catalog stores it. Fails with 0A000 unless the text is parsed to the same tree.
 pub fn stored_expression(expression: &Expr) -> Result<String> {
     verified(expression, parse::expression)
@@ -77,6 +92,7 @@ impl Edits {
             text: String::new(),
             edits: self,
             replace,
+            type_name: &mut |_| None,
         };
         tree.print(&mut printer);
         printer.text
@@ -88,6 +104,7 @@ pub struct Printer<'a> {
     text: String,
     edits: &'a Edits,
     replace: &'a mut dyn FnMut(&Expr) -> Option<Expr>,
+    type_name: &'a mut dyn FnMut(&ObjectName) -> Option<ObjectName>,
 }
 
 impl Printer<'_> {

@@ -84,6 +84,20 @@ fn columns(list: &[ObjectName], out: &mut Printer<'_>) {
     ));
 }
 
+/// A column, or a path into its value.
+struct Target<'a>(&'a ObjectName);
+
+impl Print for Target<'_> {
+    fn print(&self, out: &mut Printer<'_>) {
+        for (at, part) in self.0.0.iter().enumerate() {
+            match extension::subscript_of(part) {
+                Some(position) => out.put(("[", position, "]")),
+                None => out.put((when(at > 0, "."), part.as_ident())),
+            }
+        }
+    }
+}
+
 struct Assignments<'a>(&'a [ast::Assignment]);
 
 impl Print for Assignments<'_> {
@@ -95,8 +109,10 @@ impl Print for Assignments<'_> {
                 when(is_unset, "UNSET "),
             ));
             match &assignment.target {
-                AssignmentTarget::ColumnName(name) => out.put(name),
-                AssignmentTarget::Tuple(names) => out.put(("(", names, ")")),
+                AssignmentTarget::ColumnName(name) => out.put(Target(name)),
+                AssignmentTarget::Tuple(names) => {
+                    out.put(("(", names.iter().map(Target).collect::<Vec<_>>(), ")"));
+                }
             }
             out.put((!is_unset).then_some((" = ", &assignment.value)));
         }

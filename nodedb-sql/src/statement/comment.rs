@@ -19,6 +19,8 @@ pub enum Subject {
     Index(ObjectName),
     Sequence(ObjectName),
     Schema(Ident),
+    Type(ObjectName),
+    Domain(ObjectName),
     /// The column's name is the last part.
     Column(ObjectName),
     Constraint {
@@ -51,6 +53,8 @@ pub(super) fn comment(parser: &mut Parser) -> ParseResult<Statement> {
         "index" => Subject::Index(parser.qualified_name()?),
         "sequence" => Subject::Sequence(parser.qualified_name()?),
         "schema" => Subject::Schema(parser.name()?),
+        "type" => Subject::Type(parser.qualified_name()?),
+        "domain" => Subject::Domain(parser.qualified_name()?),
         "column" => Subject::Column(parser.qualified_name()?),
         "function" | "procedure" | "routine" => {
             parser.prev_token();
@@ -91,6 +95,8 @@ impl Print for Comment {
             Subject::Sequence(name) => out.put(("SEQUENCE ", name)),
             Subject::Schema(name) => out.put(("SCHEMA ", name)),
             Subject::Routine(routine) => out.put((routine.word(), " ", routine)),
+            Subject::Type(name) => out.put(("TYPE ", name)),
+            Subject::Domain(name) => out.put(("DOMAIN ", name)),
             Subject::Column(name) => out.put(("COLUMN ", name)),
             Subject::Constraint { name, table } => out.put(("CONSTRAINT ", name, " ON ", table)),
         }

@@ -335,23 +335,33 @@ fn assignments(parser: &mut Parser) -> ParseResult<Vec<Assignment>> {
     })
 }
 
-/// A column, or a path into a document: `a.b[0]` is `a.b."0"`.
+/// A column, or a path into its value. A constant subscript is kept like a name: `a.b[0]` is `a.b."0"`.
 fn field(parser: &mut Parser) -> ParseResult<ObjectName> {
-    let mut parts = vec![parser.name()?];
+    let mut parts = vec![ast::ObjectNamePart::Identifier(parser.name()?)];
     loop {
         let span = parser.peek_token_ref().span;
         if parser.eat(".") {
-            parts.push(parser.name()?);
-        } else if parser.consume_token(&Token::LBracket) {
-            match (parser.number(), parser.consume_token(&Token::RBracket)) {
-                (Some(position), true) => {
-                    parts.push(Ident::with_quote_and_span('"', span, position))
-                }
-                _ => return unsupported("assigning to this subscript"),
-            }
-        } else {
-            return Ok(parts.into());
+            parts.push(ast::ObjectNamePart::Identifier(parser.name()?));
+            continue;
         }
+        if !parser.consume_token(&Token::LBracket) {
+            return Ok(ObjectName(parts));
+        }
+        // A slice with longer bounds is a syntax error.
+        let mut inside = (0..16).map(|at| parser.ahead(at));
+        let end =
+            inside.position(|token| matches!(token, Token::Colon | Token::RBracket | Token::EOF));
+        if end.is_some_and(|at| *parser.ahead(at) == Token::Colon) {
+            return unsupported("assigning to a slice");
+        }
+        let is_constant = end == Some(1) || end == Some(2) && *parser.ahead(0) == Token::Minus;
+        parts.push(match is_constant.then(|| parser.number()).flatten() {
+            Some(position) => {
+                ast::ObjectNamePart::Identifier(Ident::with_quote_and_span('"', span, position))
+            }
+            None => extension::subscript(parser.expr()?),
+        });
+        parser.expect_token(&Token::RBracket)?;
     }
 }
 

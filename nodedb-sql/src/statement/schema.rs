@@ -12,6 +12,7 @@ use super::policy::PolicyStatement;
 use super::role::RoleStatement;
 use super::sequence::SequenceStatement;
 use super::table::{CreateTable, phrase_of};
+use super::user_type::TypeStatement;
 use super::view::{CreateMaterializedView, CreateView, Refresh};
 use crate::grammar::{Grammar, ParseResult};
 use crate::print::{Print, Printer, clause, when};
@@ -46,6 +47,7 @@ pub enum SchemaStatement {
     Role(RoleStatement),
     Grant(GrantStatement),
     Policy(PolicyStatement),
+    Type(TypeStatement),
 }
 
 impl SchemaStatement {
@@ -82,9 +84,11 @@ pub enum DropKind {
     MaterializedView,
     Sequence,
     Schema,
+    Type,
+    Domain,
 }
 
-const DROP_KINDS: [(&str, DropKind); 7] = [
+const DROP_KINDS: [(&str, DropKind); 9] = [
     ("TABLE", DropKind::Table),
     ("COLLECTION", DropKind::Table),
     ("INDEX", DropKind::Index),
@@ -92,6 +96,8 @@ const DROP_KINDS: [(&str, DropKind); 7] = [
     ("MATERIALIZED VIEW", DropKind::MaterializedView),
     ("SEQUENCE", DropKind::Sequence),
     ("SCHEMA", DropKind::Schema),
+    ("TYPE", DropKind::Type),
+    ("DOMAIN", DropKind::Domain),
 ];
 
 pub(super) fn create_schema(parser: &mut Parser) -> ParseResult<Statement> {
@@ -157,6 +163,7 @@ impl Print for SchemaStatement {
             SchemaStatement::Role(statement) => out.put(statement),
             SchemaStatement::Grant(statement) => out.put(statement),
             SchemaStatement::Policy(statement) => out.put(statement),
+            SchemaStatement::Type(statement) => out.put(statement),
             SchemaStatement::RenameIndex {
                 name,
                 to,

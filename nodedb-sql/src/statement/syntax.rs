@@ -6,7 +6,7 @@ use sqlparser::tokenizer::Token;
 use super::{
     Statement, access_token, alter_table, block, comment, copy, cursor, data, grant, index,
     maintenance, notification, policy, role, routine, schema, sequence, setting, stream, table,
-    transaction, view,
+    transaction, user_type, view,
 };
 use crate::grammar::{Grammar, ParseResult, is, is_any, unsupported};
 use Class::{Data, Inspection, Prepared, Schema, Session, Superuser, Transaction};
@@ -129,6 +129,12 @@ pub const STATEMENTS: &[Syntax] = &[
     row("create sequence", sequence::create, "CREATE SEQUENCE", Schema, "Creates a sequence."),
     row("alter sequence", sequence::alter, "ALTER SEQUENCE", Schema, "Changes or restarts a sequence."),
     row("drop sequence", schema::drop, "DROP SEQUENCE", Schema, "Drops sequences."),
+    row("create type", user_type::create_type, "CREATE TYPE", Schema, "Creates an enum or a composite type."),
+    row("alter type", user_type::alter, "ALTER TYPE", Schema, "Changes the labels, the attributes, the name or the owner of a type."),
+    row("drop type", schema::drop, "DROP TYPE", Schema, "Drops types."),
+    row("create domain", user_type::create_domain, "CREATE DOMAIN", Schema, "Creates a type with a default and constraints."),
+    row("alter domain", user_type::alter, "ALTER DOMAIN", Schema, "Changes the default, the constraints, the name or the owner of a domain."),
+    row("drop domain", schema::drop, "DROP DOMAIN", Schema, "Drops domains."),
     row("create schema", schema::create_schema, "CREATE SCHEMA", Schema, "Creates a schema."),
     row("alter schema", grant::owner, "ALTER SCHEMA", Schema, "Changes the owner of a schema."),
     row("drop schema", schema::drop, "DROP SCHEMA", Schema, "Drops schemas."),
@@ -184,10 +190,10 @@ pub const UNSUPPORTED: &[&str] = &[
 #[rustfmt::skip]
 pub const UNSUPPORTED_OBJECTS: &[&str] = &[
     "access method", "aggregate", "cast", "collation", "constraint trigger", "conversion", "database",
-    "default conversion", "domain", "event trigger", "extension", "foreign data wrapper", "foreign table",
+    "default conversion", "event trigger", "extension", "foreign data wrapper", "foreign table",
     "language", "large object", "operator", "procedural language",
     "publication", "recursive view", "rule", "server", "statistics", "subscription",
-    "system", "tablespace", "text search", "transform", "trigger", "type",
+    "system", "tablespace", "text search", "transform", "trigger",
 ];
 
 /// Words that may stand between `CREATE` and the kind of object.

@@ -13,11 +13,13 @@
 //! Rows of earlier releases have neither `kind` nor `database`. They are views of the only database.
 
 mod routine;
+mod user_type;
 mod view;
 
 use std::sync::Arc;
 
 use nodedb_query::routine::Routine;
+use nodedb_query::user_type::UserType;
 use nodedb_types::access::Access;
 use nodedb_types::schema::View;
 use nodedb_types::{CollectionId, DatabaseId, RelationName, Result, Value};
@@ -29,17 +31,20 @@ use super::system::{corrupt, integer, json_of, jsonb, text};
 /// Each kind has its own set of names in a schema.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
+    /// An enum, a composite type or a domain.
+    Type,
     View,
     /// A function or a procedure. Its name includes the types of its arguments.
     Routine,
 }
 
 impl Kind {
-    const ALL: [Kind; 2] = [Kind::View, Kind::Routine];
+    const ALL: [Kind; 3] = [Kind::Type, Kind::View, Kind::Routine];
 
     /// The name in stored rows and in messages.
     pub fn name(self) -> &'static str {
         match self {
+            Kind::Type => "type",
             Kind::View => "view",
             Kind::Routine => "function",
         }
@@ -48,7 +53,7 @@ impl Kind {
     /// Whether it shares its names with tables, indexes and sequences.
     pub fn is_relation(self) -> bool {
         match self {
-            Kind::View => true,
+            Kind::Type | Kind::View => true,
             Kind::Routine => false,
         }
     }
@@ -56,6 +61,7 @@ impl Kind {
 
 #[derive(Clone, PartialEq, Debug)]
 pub enum Object {
+    Type(Arc<UserType>),
     View(Arc<View>),
     /// With its [`Routine::key`].
     Routine(RelationName, Arc<Routine>),
@@ -92,6 +98,7 @@ impl Object {
 
     pub fn header(&self) -> Header<'_> {
         match self {
+            Object::Type(own) => user_type::header(own),
             Object::View(view) => view::header(view),
             Object::Routine(key, routine) => routine::header(key, routine),
         }
@@ -100,6 +107,7 @@ impl Object {
     /// Whether its definition names this table or view.
     pub fn requires(&self, relation: &RelationName) -> bool {
         match self {
+            Object::Type(_) => false,
             Object::View(view) => view.reads.iter().any(|(read, _)| read == relation),
             Object::Routine(_, routine) => {
                 routine.required_relations().any(|name| name == relation)
@@ -114,6 +122,13 @@ impl Object {
         }
     }
 
+    pub fn as_type(&self) -> Option<&Arc<UserType>> {
+        match self {
+            Object::Type(own) => Some(own),
+            _ => None,
+        }
+    }
+
     /// Its row of `sys.objects`.
     pub fn row(&self, database: DatabaseId) -> Result<Vec<Value>> {
         let header = self.header();
@@ -122,6 +137,7 @@ impl Object {
         definition.insert("database".to_owned(), json!(database.0));
         access::put(&mut definition, header.access);
         let source = match self {
+            Object::Type(own) => user_type::encode(own, &mut definition),
             Object::View(view) => view::encode(view, &mut definition),
             Object::Routine(_, routine) => routine::encode(routine, &mut definition),
         };
@@ -159,6 +175,7 @@ impl Object {
             definition: &definition,
         };
         let object = match kind.ok_or_else(bad)? {
+            Kind::Type => user_type::decode(stored),
             Kind::View => view::decode(stored),
             Kind::Routine => routine::decode(stored),
         };

@@ -1,6 +1,7 @@
 //! Creates, locks, replaces and deletes the objects of `sys.objects`. Each kind's statements have a module here.
 
 pub mod routine;
+pub mod user_type;
 pub mod view;
 
 use nodedb_types::{CollectionId, RelationName, Result};

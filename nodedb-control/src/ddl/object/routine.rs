@@ -199,8 +199,10 @@ fn check_captures_nothing(ddl: &DdlContext, key: &RelationName) -> Result<()> {
         return Ok(());
     };
     let is_by_name = |caller: &Address| {
-        matches!(caller, Address::Object(Kind::View, _) | Address::Table(_))
-            || caller.is_expression()
+        matches!(
+            caller,
+            Address::Object(Kind::Type | Kind::View, _) | Address::Table(_)
+        ) || caller.is_expression()
     };
     match callers_of_routine(&catalog, routine)
         .into_iter()
@@ -280,7 +282,7 @@ pub async fn follow_rename(
         };
         if old.requires.relations.contains(from) {
             return Err(Failure::unsupported(
-                "renaming a table that an unquoted function body names",
+                "renaming a table or a type that an unquoted function body names",
             )
             .with_detail(format!("Function {} names it.", old.signature())));
         }

@@ -253,7 +253,7 @@ impl DdlContext {
     }
 
     /// The first row of such a statement, over the newest committed rows.
-    pub(super) async fn first_row(
+    pub(crate) async fn first_row(
         &self,
         table: &RelationName,
         query: &Sql,
@@ -305,11 +305,12 @@ impl DdlContext {
     }
 
     /// Fails unless the engine of an existing collection supports its changed definition. Removes options that the
-    /// change has made void.
+    /// change has made void, and gives the types in new expressions their schemas.
     pub(super) fn fit_to_engine(&self, changed: &mut Collection) -> Result<()> {
         timeseries::check(changed)?;
         key_value::drop_void_ttl(changed);
         let catalog = self.catalog();
+        crate::catalog::type_use::qualify_table(&catalog, changed);
         let indexes = catalog.indexes_of(changed.id);
         key_value::check_constraints(changed, indexes.map(|index| &**index))?;
         if catalog.references_to(changed.id).next().is_some() {

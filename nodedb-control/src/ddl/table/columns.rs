@@ -114,6 +114,8 @@ pub async fn add(
         change_key(ddl, collection, changed, stop).await?;
     } else if is_volatile
         || changed.columns[at].is_generated
+        // Its default and its constraints apply to the old rows.
+        || changed.columns[at].domain.is_some()
         // Documents may have a field of its name, which becomes its value.
         || changed.document().is_some()
         || is_written && changed.columns[at].default.is_some()
@@ -373,7 +375,7 @@ pub async fn alter(
             return Err(is_identity());
         }
         ColumnChange::SetDefault(value) => {
-            column.default = create::default(&value, &ddl.catalog())?
+            column.default = create::default_of(column, &value, &ddl.catalog())?
         }
         ColumnChange::DropDefault => column.default = None,
         ColumnChange::SetNotNull => {
@@ -508,12 +510,13 @@ async fn set_type(
     using: Option<Expr>,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let to = create::data_type(to)?;
+    let declared = create::declared(to, &ddl.catalog())?;
+    let to = declared.data_type;
     let mut changed = Collection::clone(collection);
     let column = &mut changed.columns[at];
     let (name, from) = (column.name.clone(), column.data_type);
     nodedb_query::check_column_type(&name, to)?;
-    column.data_type = to;
+    (column.data_type, column.domain) = (to, declared.domain);
     pin_default_type(column, from)?;
     create::check_key_types(&changed)?;
     sequence::retype_identity(ddl, collection.id, at, to, stop).await?;
@@ -567,7 +570,11 @@ async fn set_type(
         .chain(others)
         .map(|(of, r)| (of.id, r.clone()));
     let both: Vec<_> = both.collect();
-    if using.is_none() && definition::is_wider(from, to) && !is_computed {
+    if using.is_none()
+        && definition::is_wider(from, to)
+        && !is_computed
+        && declared.domain.is_none()
+    {
         ddl.replace(changed).await?;
     } else {
         let mut values: Values = rewrite::same(collection, changed.kept());

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use nodedb_query::catalog::ResultColumn;
+use nodedb_query::user_type::Declared;
 use nodedb_sql::name::fold;
 use nodedb_sql::print::stored_expression;
 use nodedb_sql::query::names_in;
@@ -18,7 +19,7 @@ use sqlparser::ast::{DataType as SqlType, Expr, Ident};
 
 use super::{options, serial, timeseries};
 use crate::catalog::Snapshot;
-use crate::catalog::key_value;
+use crate::catalog::{key_value, type_use};
 
 /// The key of documents in a collection without columns.
 const DOCUMENT_KEY: &str = "_id";
@@ -202,8 +203,12 @@ pub(super) fn column(
     name: String,
     catalog: &Snapshot,
 ) -> Result<Defined> {
+    let Declared { data_type, domain } = declared(&definition.data_type, catalog)?;
     let mut defined = Defined {
-        column: Column::new(name, data_type(&definition.data_type)?),
+        column: Column {
+            domain,
+            ..Column::new(name, data_type)
+        },
         checks: Vec::new(),
         is_key: false,
         key_name: None,
@@ -216,7 +221,7 @@ pub(super) fn column(
             ColumnClause::Default(_) if column.is_generated => {
                 return Err(default_and_generated(column));
             }
-            ColumnClause::Default(value) => column.default = default(value, catalog)?,
+            ColumnClause::Default(value) => column.default = default_of(column, value, catalog)?,
             ColumnClause::Generated(_) if column.default.is_some() => {
                 return Err(default_and_generated(column));
             }
@@ -348,6 +353,11 @@ pub(super) fn set_key(key: &mut Vec<usize>, columns: Vec<usize>, table: &str) ->
     }
 }
 
+/// [`default`] for a column. An explicit NULL hides the default of its domain.
+pub fn default_of(column: &Column, value: &Expr, catalog: &Snapshot) -> Result<Option<String>> {
+    Ok(default(value, catalog)?.or(column.domain.map(|_| "NULL".to_owned())))
+}
+
 /// A default as the catalog keeps it; NULL is what a column without one gets.
 pub fn default(value: &Expr, catalog: &Snapshot) -> Result<Option<String>> {
     let meant = |schema: Option<&str>, name: &str| {
@@ -358,7 +368,10 @@ pub fn default(value: &Expr, catalog: &Snapshot) -> Result<Option<String>> {
         }
     };
     let (_, text) = serial::called(
-        &stored_expression(&catalog.with_routine_schemas(value)?)?,
+        &type_use::qualified(
+            catalog,
+            &stored_expression(&catalog.with_routine_schemas(value)?)?,
+        ),
         meant,
     );
     Ok(Some(text).filter(|text| !text.eq_ignore_ascii_case("null")))
@@ -388,7 +401,7 @@ pub(super) fn key_columns(names: &[Ident], columns: &[Column]) -> Result<Vec<usi
 }
 
 /// A column's type. 0A000 for one that only a cast may name.
-pub fn data_type(written: &SqlType) -> Result<DataType> {
+pub fn declared(written: &SqlType, catalog: &Snapshot) -> Result<Declared> {
     let is_for_casts = match written {
         SqlType::Interval { fields, .. } => fields.is_some(),
         // Types of the system catalog, which is computed with as others.
@@ -402,12 +415,13 @@ pub fn data_type(written: &SqlType) -> Result<DataType> {
         let name = written.to_string().to_lowercase();
         return Err(Failure::unsupported(format!("a column of type {name}")));
     }
-    match nodedb_query::data_type(written)? {
+    let declared = catalog.declared(written)?;
+    match declared.data_type {
         DataType::Vector(None) => {
             Err(Failure::unsupported("a vector column without dimensions")
                 .with_hint("write VECTOR(n)"))
         }
-        data_type => Ok(data_type),
+        _ => Ok(declared),
     }
 }
 

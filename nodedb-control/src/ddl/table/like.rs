@@ -2,6 +2,7 @@
 //!
 //! [`expand`] replaces each `LIKE` by the definitions that it copies.
 
+use crate::catalog::Snapshot;
 use crate::ddl::change::DdlContext;
 use nodedb_query::Rename;
 use nodedb_sql::build::Sql;
@@ -67,7 +68,7 @@ pub fn expand(create: &CreateTable, ddl: &DdlContext) -> Result<Expanded> {
             Some(view) => view
                 .columns
                 .iter()
-                .map(|(name, t)| plain(&Column::new(name.clone(), *t)))
+                .map(|(name, t)| plain(&Column::new(name.clone(), *t), &catalog))
                 .collect(),
             None => {
                 let copied = Copied {
@@ -131,7 +132,7 @@ impl Copied<'_> {
 
     fn column(&self, at: usize) -> Result<ColumnDefinition> {
         let (column, catalog) = (&self.source.columns[at], self.ddl.catalog());
-        let mut definition = plain(column)?;
+        let mut definition = plain(column, &catalog)?;
         let is_its = |s: &Sequence| s.owner.is_some_and(|o| o.is_identity && o.column == at);
         let sequence = catalog
             .sequences_of(self.source.id)
@@ -273,8 +274,12 @@ fn is_constraint(index: &Index) -> bool {
 }
 
 /// A column with what every `LIKE` copies: its name, its type and `NOT NULL`.
-fn plain(column: &Column) -> Result<ColumnDefinition> {
-    let cast = sql!("NULL::{}", Sql::data_type(&column.data_type)).expr()?;
+fn plain(column: &Column, catalog: &Snapshot) -> Result<ColumnDefinition> {
+    let of = match column.domain.and_then(|id| catalog.type_by_id(id)) {
+        Some(domain) => Sql::relation(&domain.name),
+        None => Sql::data_type(&column.data_type),
+    };
+    let cast = sql!("NULL::{}", of).expr()?;
     let Expr::Cast { data_type, .. } = cast else {
         return Err(Failure::internal("the name of a type is no type"));
     };

@@ -305,7 +305,8 @@ impl Subject<'_> {
 
     async fn data_type(&self, at: usize, to: &SqlType, using: Option<&Expr>) -> Result<Prediction> {
         let (ddl, collection) = (self.ddl, self.collection);
-        let to = create::data_type(to)?;
+        let declared = create::declared(to, &ddl.catalog())?;
+        let to = declared.without_domain("a column in EXPLAIN")?;
         let reads = ddl.bind(|context| nodedb_query::reads_of(collection, context))?;
         let is_computed = reads.generated.values().any(|read| read.contains(&at));
         let from = collection.columns[at].data_type;

@@ -250,8 +250,10 @@ pub async fn create_as(
         access: ddl.access_of_new(kind, schema),
         ..collection
     };
+    let before = ddl.catalog();
     let made = change::create_collection(ddl, collection, Vec::new(), if_not_exists, stop);
     let made = made.await?;
+    crate::ddl::object::user_type::hold_used(ddl, &before, stop).await?;
     if made != Outcome::Done {
         return Ok((made, 0));
     }

@@ -23,6 +23,8 @@ struct Found {
     stream: Arc<Stream>,
     table: Arc<Collection>,
     history: History,
+    /// Keeps the definitions of the table's types while it is read.
+    _types: Vec<Arc<nodedb_query::user_type::UserType>>,
     who: Arc<Authority>,
 }
 
@@ -45,6 +47,7 @@ impl Found {
             stream: stream.clone(),
             table: table.clone(),
             history: catalog.history(stream.id),
+            _types: crate::catalog::type_use::needed_by(catalog, table),
             who,
         })
     }

@@ -561,14 +561,18 @@ impl Extended {
         self.check_room()?;
         let hints = types
             .iter()
-            .map(|oid| match DataType::from_oid(*oid) {
-                _ if UNKNOWN_OIDS.contains(oid) => Ok(None),
-                _ if let Some(shown) = CatalogType::from_oid(*oid) => Ok(Some(shown.computed_as())),
-                Some(data_type) => Ok(Some(data_type)),
-                None => Err(Failure::new(
-                    SqlState::UndefinedObject,
-                    format!("type with OID {oid} does not exist"),
-                )),
+            .map(|oid| {
+                match DataType::from_oid(*oid).or_else(|| session.catalog().type_of_oid(*oid)) {
+                    _ if UNKNOWN_OIDS.contains(oid) => Ok(None),
+                    _ if let Some(shown) = CatalogType::from_oid(*oid) => {
+                        Ok(Some(shown.computed_as()))
+                    }
+                    Some(data_type) => Ok(Some(data_type)),
+                    None => Err(Failure::new(
+                        SqlState::UndefinedObject,
+                        format!("type with OID {oid} does not exist"),
+                    )),
+                }
             })
             .collect::<Result<Vec<_>>>()?;
         // As PostgreSQL does, a failed Parse leaves no unnamed statement.
@@ -666,7 +670,10 @@ impl Extended {
         let width = columns(statement).map_or(0, |c| c.len());
         check_formats(&bind.result_formats, width, "result formats")?;
         let shown = |(at, data_type): (usize, &DataType)| {
-            (*data_type, self.shown(&bind.statement, statement, at))
+            (
+                session.present_type(*data_type),
+                self.shown(&bind.statement, statement, at),
+            )
         };
         Ok(Decoder {
             types: types.iter().enumerate().map(shown).collect(),

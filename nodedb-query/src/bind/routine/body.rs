@@ -164,6 +164,7 @@ pub(super) fn resolved(
     requires
         .relations
         .extend(binder.reads.into_iter().map(|(name, _)| name));
+    requires.relations.extend(binder.rows.used);
     if requires.relations.iter().any(|name| name.is_temporary()) {
         return Err(Failure::unsupported(
             "a temporary table in an unquoted function body",

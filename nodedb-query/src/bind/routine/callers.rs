@@ -7,7 +7,7 @@ use std::sync::Arc;
 use nodedb_sql::parse;
 use nodedb_types::access::Condition;
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, CollectionId, Result, budget};
+use nodedb_types::{Collection, CollectionId, DataType, Result, budget};
 
 use super::RoutineState;
 use crate::bind::resolve::Resolver;
@@ -21,6 +21,8 @@ pub enum Caller<'a> {
     Default(&'a str),
     /// A check, a generated column or a part of an index.
     OfRow(&'a Arc<Collection>, &'a str),
+    /// A constraint of a domain over a type.
+    OfValue(DataType, &'a str),
 }
 
 impl RoutineState {
@@ -36,7 +38,7 @@ impl Caller<'_> {
         match self {
             Caller::View(view) => &view.query,
             Caller::Policy(_, condition) => &condition.text,
-            Caller::Default(text) | Caller::OfRow(_, text) => text,
+            Caller::Default(text) | Caller::OfRow(_, text) | Caller::OfValue(_, text) => text,
         }
     }
 
@@ -44,12 +46,12 @@ impl Caller<'_> {
     /// call exist too, so these are included.
     pub fn routines(self, context: &BindContext<'_>) -> Vec<CollectionId> {
         let mut binder = Binder::new(context, &[]);
-        binder.defines_view = !matches!(self, Caller::OfRow(..));
+        binder.defines_view = !matches!(self, Caller::OfRow(..) | Caller::OfValue(..));
         binder.path = Arc::default();
         binder.resolver = Some(Resolver::qualifying(None));
         match (budget::scope(|| self.bind(&mut binder)), self) {
             (Err(_), _) => Vec::new(),
-            (Ok(()), Caller::OfRow(..)) => {
+            (Ok(()), Caller::OfRow(..) | Caller::OfValue(..)) => {
                 binder.routines.called.iter().map(|(id, _)| *id).collect()
             }
             (Ok(()), _) => binder.routines.named().collect(),
@@ -69,6 +71,10 @@ impl Caller<'_> {
                 binder.new_policy(table, &scan.columns, &written).map(drop)
             }
             Caller::Default(text) => binder.beside(&parse::expression(text)?).map(drop),
+            Caller::OfValue(of, text) => {
+                let id = binder.column_id();
+                binder.domain_condition(text, id, of).map(drop)
+            }
             Caller::OfRow(table, text) => {
                 let (_, relation) = binder.scan_of(table)?;
                 binder.over(table, &relation, text).map(drop)

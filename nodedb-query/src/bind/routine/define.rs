@@ -71,6 +71,7 @@ pub fn routine_of(
     }
     routine.returns = result_type(&routine, new.returns.as_ref(), context)?;
     check_types(&routine)?;
+    check_domains(&routine, context)?;
     set_body(&mut routine, new, context)?;
     Ok(routine)
 }
@@ -182,7 +183,17 @@ pub fn declared_type(written: &TypeName, context: &BindContext<'_>) -> Result<De
         {
             return Ok(Declared::Polymorphic(polymorphic));
         }
-        TypeName::Plain(written) => binder.resolve_type(written)?,
+        TypeName::Plain(written) => {
+            let found = binder.declared_type(written)?;
+            if let Some(domain) = found.domain.and_then(|id| context.catalog.type_by_id(id)) {
+                let name = domain.name.clone();
+                return Ok(Declared::Named {
+                    name,
+                    is_array: false,
+                });
+            }
+            found.data_type
+        }
         TypeName::OfColumn(name) => binder.column_type(name)?,
     };
     Ok(match data_type.user_name() {
@@ -335,6 +346,19 @@ fn result_type(
         )),
         (Some(result), _) | (None, Some(result)) => Ok(result),
         (None, None) => invalid("function result type must be specified"),
+    }
+}
+
+/// Only arguments and single results are checked against a domain.
+fn check_domains(routine: &Routine, context: &BindContext<'_>) -> Result<()> {
+    let binder = Binder::new(context, &[]);
+    let rows = routine.returns_set.then_some(&routine.returns);
+    let mut unchecked = routine.outputs().map(|p| &p.declared).chain(rows);
+    match unchecked.any(|declared| binder.domain_of(declared).is_some()) {
+        true => Err(Failure::unsupported(
+            "a domain as the type of an output parameter or a set",
+        )),
+        false => Ok(()),
     }
 }
 

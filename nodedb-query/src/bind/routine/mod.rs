@@ -140,8 +140,9 @@ impl Binder<'_> {
 
     fn scalar_call(&mut self, chosen: Chosen) -> Result<Expr> {
         let (callee, arguments) = (chosen.callee, chosen.arguments);
+        let routine = callee.routine.clone();
         if let Some(inlined) = self.inlined(&callee, &arguments)? {
-            return Ok(inlined);
+            return self.as_declared(inlined, &routine.returns);
         }
         if self.routines.is_of_row {
             let place = "in a check constraint, a generated column or an index";
@@ -149,7 +150,7 @@ impl Binder<'_> {
         }
         self.calls_routines = true;
         let callee = Arc::new(callee);
-        Ok(Expr::Routine { callee, arguments })
+        self.as_declared(Expr::Routine { callee, arguments }, &routine.returns)
     }
 
     fn routine_rows(&mut self, chosen: Chosen) -> SetCall {
@@ -359,9 +360,25 @@ impl Binder<'_> {
     fn type_named(&mut self, name: &RelationName) -> Result<DataType> {
         let mut binder = Binder::new(self.context, &[]);
         binder.path = Arc::default();
-        let found = binder.resolve_type(&ast::DataType::Custom(name::written(name), Vec::new()))?;
+        let written = ast::DataType::Custom(name::written(name), Vec::new());
+        let found = binder.declared_type(&written)?.data_type;
         self.pin_type(found);
         Ok(found)
+    }
+
+    fn domain_of(&self, declared: &Declared) -> Option<CollectionId> {
+        match declared {
+            Declared::Named { name, .. } => self.context.catalog.user_type(name)?.declared().domain,
+            _ => None,
+        }
+    }
+
+    /// An argument or a result, with the checks of its domain if it has one.
+    fn as_declared(&mut self, value: Expr, declared: &Declared) -> Result<Expr> {
+        match self.domain_of(declared) {
+            Some(domain) => self.in_domain(value, domain),
+            None => Ok(value),
+        }
     }
 
     /// Puts the arguments into the order of the parameters, with defaults, and converts them.
@@ -401,8 +418,9 @@ impl Binder<'_> {
                     None => continue,
                 },
             };
-            if callee.routine.parameters[at].mode.is_input() {
-                arguments.push(value);
+            let parameter = &callee.routine.parameters[at];
+            if parameter.mode.is_input() {
+                arguments.push(self.as_declared(value, &parameter.declared)?);
             }
         }
         Ok(Chosen {

@@ -42,6 +42,7 @@ impl Binder<'_> {
         let (routine, fields) = (chosen.callee.routine.clone(), chosen.callee.columns.clone());
         let (id, call) = (self.column_id(), self.routine_rows(chosen));
         let value = Expr::column(id, call.returns);
+        let value = self.as_declared(value, &routine.returns)?;
         let mut calls = vec![(id, call)];
         let mut shown = match fields.is_empty() {
             false => self.row_fields(value)?,

@@ -70,7 +70,6 @@ impl Binder<'_> {
         let on = self.clause_condition(&merge.on, "JOIN/ON", "JOIN conditions");
         self.scopes.pop();
         let on = on?;
-        let collection = scan.collection.clone();
         let mut clauses: Vec<Clause> = Vec::new();
         for written in &merge.clauses {
             let is_matched = match written.clause_kind {
@@ -90,7 +89,7 @@ impl Binder<'_> {
                 true => both.clone(),
                 false => scope.clone(),
             });
-            let clause = self.merge_clause(written, is_matched, &collection);
+            let clause = self.merge_clause(written, is_matched, &scan);
             self.scopes.pop();
             clauses.push(clause?);
         }
@@ -101,8 +100,9 @@ impl Binder<'_> {
         &mut self,
         written: &ast::MergeClause,
         is_matched: bool,
-        collection: &Collection,
+        scan: &Scan,
     ) -> Result<Clause> {
+        let collection = &*scan.collection;
         let condition = match &written.predicate {
             Some(e) => Some(self.clause_condition(e, "WHEN", "MERGE WHEN conditions")?),
             None => None,
@@ -115,7 +115,7 @@ impl Binder<'_> {
             ast::MergeAction::Update(update) => match update.assignments.is_empty() {
                 true => Action::Nothing,
                 false => {
-                    let assignments = self.assignments(&update.assignments, collection)?;
+                    let assignments = self.assignments(&update.assignments, scan)?;
                     let columns: Vec<usize> = assignments.iter().map(|(at, _)| *at).collect();
                     self.may_write(collection, Privilege::Update, &columns)?;
                     Action::Update(assignments)

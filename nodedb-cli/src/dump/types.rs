@@ -1,0 +1,108 @@
+//! Enums, composite types and domains, as SQL.
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+
+use anyhow::Result;
+use tokio_postgres::Client;
+
+use super::{Dump, Row, ask, ask_definitions, literal};
+
+/// OID, name, kind, base type, NOT NULL, default, owner, comment, and the OID of the base type.
+const TYPES: &str = "SELECT t.oid, quote_ident(n.nspname) || '.' || quote_ident(t.typname), t.typtype, \
+     format_type(t.typbasetype, t.typtypmod), t.typnotnull, t.typdefault, quote_ident(pg_get_userbyid(t.typowner)), \
+     d.description, t.typbasetype FROM pg_type t JOIN pg_namespace n ON n.oid = t.typnamespace \
+     LEFT JOIN pg_class c ON c.oid = t.typrelid LEFT JOIN pg_description d ON d.objoid = t.oid AND d.classoid = 1247 \
+     WHERE t.typtype IN ('e', 'd') OR c.relkind = 'c' ORDER BY t.oid";
+const LABELS: &str = "SELECT enumtypid, enumlabel FROM pg_enum ORDER BY enumtypid, enumsortorder";
+/// The type, the attribute as SQL, the OID of its type or of that type's elements, and its type's name.
+const ATTRIBUTES: &str = "SELECT c.reltype, quote_ident(a.attname) || ' ' || format_type(a.atttypid, a.atttypmod), \
+     coalesce(nullif(t.typelem, 0), t.oid), format_type(a.atttypid, a.atttypmod) \
+     FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid JOIN pg_type t ON t.oid = a.atttypid \
+     WHERE c.relkind = 'c' ORDER BY c.reltype, a.attnum";
+const CHECKS: &str = "SELECT contypid, quote_ident(conname), pg_get_constraintdef(oid) FROM pg_constraint \
+     WHERE contypid <> 0 ORDER BY contypid, conname";
+
+/// The statements about types.
+#[derive(Default)]
+pub struct Types {
+    /// They come before the tables.
+    pub definitions: String,
+    /// The defaults and constraints of domains, which can name any type or function.
+    pub constraints: String,
+    /// They come after the roles.
+    pub owners: String,
+}
+
+fn of<'a>(rows: &'a [Row], own: &'a Row) -> impl Iterator<Item = &'a Row> {
+    rows.iter().filter(|row| row.text(0) == own.text(0))
+}
+
+pub async fn read(client: &Client, dump: &Dump) -> Result<Types> {
+    let mut left = ask_definitions(client, TYPES, &[5]).await?;
+    let mut out = Types::default();
+    if left.is_empty() {
+        return Ok(out);
+    }
+    let (labels, attributes) = (ask(client, LABELS).await?, ask(client, ATTRIBUTES).await?);
+    let checks = ask_definitions(client, CHECKS, &[2]).await?;
+    while !left.is_empty() {
+        // ADD ATTRIBUTE can make a type need a younger one. An array's OID is one above that of its elements.
+        let oids: BTreeSet<u64> = left
+            .iter()
+            .filter_map(|own| own.text(0).parse().ok())
+            .collect();
+        let is_left = |oid: &str| oid.parse().is_ok_and(|oid: u64| oids.contains(&(oid & !1)));
+        let is_ready =
+            |own: &Row| !is_left(own.text(8)) && !of(&attributes, own).any(|a| is_left(a.text(2)));
+        let own = left.remove(left.iter().position(is_ready).unwrap_or(0));
+        let (name, word) = (
+            own.text(1),
+            if own.text(2) == "d" { "DOMAIN" } else { "TYPE" },
+        );
+        let body = match own.text(2) {
+            "e" => {
+                let labels: Vec<String> = of(&labels, &own)
+                    .map(|label| literal(label.text(1)))
+                    .collect();
+                format!("ENUM ({})", labels.join(", "))
+            }
+            "c" => {
+                let attributes: Vec<&str> = of(&attributes, &own).map(|a| a.text(1)).collect();
+                format!("({})", attributes.join(", "))
+            }
+            _ if own.text(4) == "t" => format!("{} NOT NULL", own.text(3)),
+            _ => own.text(3).to_owned(),
+        };
+        writeln!(out.definitions, "CREATE {word} {name} AS {body};\n")?;
+        if !own.text(7).is_empty() {
+            writeln!(
+                out.definitions,
+                "COMMENT ON {word} {name} IS {};\n",
+                literal(own.text(7))
+            )?;
+        }
+        if !own.text(5).is_empty() {
+            writeln!(
+                out.constraints,
+                "ALTER DOMAIN {name} SET DEFAULT {};\n",
+                own.text(5)
+            )?;
+        }
+        for check in of(&checks, &own) {
+            let (constraint, text) = (check.text(1), super::schema::plain(check.text(2)));
+            writeln!(
+                out.constraints,
+                "ALTER DOMAIN {name} ADD CONSTRAINT {constraint} {text};\n"
+            )?;
+        }
+        if !dump.no_owner && own.text(6) != nodedb_types::role::OWNER {
+            writeln!(
+                out.owners,
+                "\nALTER {word} {name} OWNER TO {};",
+                own.text(6)
+            )?;
+        }
+    }
+    Ok(out)
+}

@@ -1,0 +1,129 @@
+//! The stored form of an enum, a composite type or a domain. Each has one member in the definition:
+//!
+//! | member | holds |
+//! |---|---|
+//! | `labels` | pairs of a number and a text |
+//! | `attributes`, `slots` | triples of a name, a type and a slot; the number of slots that were ever used |
+//! | `domain` | an object of `type`, `over`, `not_null`, `default` and `checks` |
+
+use std::sync::Arc;
+
+use nodedb_query::user_type::{Body, Composite, Declared, Domain, UserType};
+use nodedb_types::datatype::{Enum, Field, Label, oid};
+use nodedb_types::schema::Check;
+use nodedb_types::{CollectionId, DataType};
+use serde_json::{Map, Value as Json, json};
+
+use super::{Header, Kind, Object, Stored};
+use crate::catalog::comment;
+
+pub(super) fn header(own: &UserType) -> Header<'_> {
+    Header {
+        kind: Kind::Type,
+        id: own.id,
+        name: &own.name,
+        access: &own.access,
+    }
+}
+
+/// Adds the type's members to `definition`. It has no source.
+pub(super) fn encode(own: &UserType, definition: &mut Map<String, Json>) -> &'static str {
+    let mut put = |name: &str, member: Json| definition.insert(name.to_owned(), member);
+    put("comments", comment::json(&own.comments));
+    match &own.body {
+        Body::Enum(own) => {
+            let labels = own.labels().iter();
+            put(
+                "labels",
+                labels
+                    .map(|label| json!([label.number, &*label.text]))
+                    .collect(),
+            )
+        }
+        Body::Composite(own) => {
+            let fields = own.fields();
+            let fields = fields
+                .iter()
+                .map(|f| json!([f.name, f.data_type.spelling(), f.slot]));
+            put("slots", json!(own.slots));
+            put("attributes", fields.collect())
+        }
+        Body::Domain(own) => {
+            let checks = own
+                .checks
+                .iter()
+                .map(|check| json!([check.name, check.condition]));
+            let domain = json!({
+                "type": own.base.data_type.spelling(),
+                "over": own.base.domain.map(|id| id.0),
+                "not_null": own.not_null,
+                "default": own.default,
+                "checks": checks.collect::<Json>(),
+            });
+            put("domain", domain)
+        }
+    };
+    ""
+}
+
+/// The types of its parts are not linked to their definitions yet.
+pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
+    let (id, definition) = (stored.id, stored.definition);
+    let body = if let Some(labels) = definition.get("labels") {
+        Body::Enum(Enum::new(
+            oid::of_type(id),
+            stored.name.clone(),
+            each(labels, label)?,
+        ))
+    } else if let Some(fields) = definition.get("attributes") {
+        let slots = definition.get("slots")?.as_u64()? as usize;
+        Body::Composite(Composite::new(id, &stored.name, each(fields, field)?, slots).ok()?)
+    } else {
+        Body::Domain(domain(definition.get("domain")?)?)
+    };
+    Some(Object::Type(Arc::new(UserType {
+        id,
+        name: stored.name,
+        body,
+        access: stored.access,
+        comments: comment::member(definition)?,
+    })))
+}
+
+fn each<T>(list: &Json, read: fn(&Json) -> Option<T>) -> Option<Vec<T>> {
+    list.as_array()?.iter().map(read).collect()
+}
+
+fn label(pair: &Json) -> Option<Label> {
+    Some(Label {
+        number: pair[0].as_i64()?,
+        text: pair[1].as_str()?.into(),
+    })
+}
+
+fn field(triple: &Json) -> Option<Field> {
+    Some(Field {
+        name: triple[0].as_str()?.to_owned(),
+        data_type: DataType::from_spelling(triple[1].as_str()?)?,
+        slot: triple[2].as_u64()? as usize,
+    })
+}
+
+fn check(pair: &Json) -> Option<Check> {
+    Some(Check {
+        name: pair[0].as_str()?.to_owned(),
+        condition: pair[1].as_str()?.to_owned(),
+    })
+}
+
+fn domain(own: &Json) -> Option<Domain> {
+    Some(Domain {
+        base: Declared {
+            data_type: DataType::from_spelling(own["type"].as_str()?)?,
+            domain: own["over"].as_u64().map(|id| CollectionId(id as u32)),
+        },
+        not_null: own["not_null"].as_bool()?,
+        default: own["default"].as_str().map(str::to_owned),
+        checks: each(&own["checks"], check)?,
+    })
+}

@@ -1,0 +1,261 @@
+//! Where definitions use types: as the type of a column, and by name in their text.
+//!
+//! Stored text names a type of the catalog with its schema, `public` included. So it means the same under any search
+//! path, and a name without a schema is one that a statement has just written.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use nodedb_query::routine::Routine;
+use nodedb_query::user_type::{Body, Declared, UserType, is_built_in};
+use nodedb_sql::name::{ident, relation};
+use nodedb_sql::{parse, print};
+use nodedb_types::schema::View;
+use nodedb_types::{Collection, CollectionId, Column, Index, RelationName};
+use sqlparser::ast::ObjectName;
+
+use super::Snapshot;
+use super::dependency::{Address, Part};
+use super::object::Kind;
+
+/// The text of an expression or a query, with the type names that `replace` returns.
+pub fn with_type_names(
+    text: &str,
+    is_query: bool,
+    mut replace: impl FnMut(&ObjectName) -> Option<RelationName>,
+) -> String {
+    let mut is_changed = false;
+    let mut replace = |written: &ObjectName| {
+        let new = replace(written)?;
+        is_changed = true;
+        Some(ObjectName::from(vec![ident(new.schema()), ident(&new)]))
+    };
+    let printed = match is_query {
+        true => parse::query(text).map(|tree| print::with_type_names(&tree, &mut replace)),
+        false => parse::expression(text).map(|tree| print::with_type_names(&tree, &mut replace)),
+    };
+    printed
+        .ok()
+        .filter(|_| is_changed)
+        .unwrap_or_else(|| text.to_owned())
+}
+
+/// The type that stored text means by a name.
+pub fn stored_name(written: &ObjectName) -> Option<RelationName> {
+    let (schema, name) = relation(written).ok()?;
+    Some(RelationName::new(&schema?, name))
+}
+
+/// An expression in which the types of the catalog have their schemas.
+pub fn qualified(catalog: &Snapshot, expression: &str) -> String {
+    if catalog.all_types().next().is_none() {
+        return expression.to_owned();
+    }
+    with_type_names(expression, false, |written| {
+        let found = catalog
+            .type_name(written)
+            .ok()
+            .filter(|_| written.0.len() == 1)?;
+        (catalog.user_type(&found).is_some() && !is_built_in(&found)).then_some(found)
+    })
+}
+
+/// The same for the defaults, generated columns and checks of a table.
+pub fn qualify_table(catalog: &Snapshot, table: &mut Collection) {
+    for column in &mut table.columns {
+        if column.is_hidden && column.is_generated && !column.name.is_empty() {
+            column.name = qualified(catalog, &column.name);
+        }
+        column.default = column.default.as_ref().map(|text| qualified(catalog, text));
+    }
+    for check in &mut table.checks {
+        check.condition = qualified(catalog, &check.condition);
+    }
+}
+
+/// The types that stored text names.
+fn named(catalog: &Snapshot, text: &str, is_query: bool) -> Vec<CollectionId> {
+    let mut found = Vec::new();
+    if text.contains('.') {
+        with_type_names(text, is_query, |written| {
+            found.extend(catalog.user_type(&stored_name(written)?).map(|own| own.id));
+            None
+        });
+    }
+    found
+}
+
+fn type_of(column: &Column) -> Option<CollectionId> {
+    let (data_type, domain) = (column.data_type, column.domain);
+    Declared { data_type, domain }.object()
+}
+
+/// A part of the catalog that needs a type.
+pub type Use = (Address, CollectionId);
+
+pub fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Use> {
+    let mut all = Vec::new();
+    let mut add = |part, name: &str, types: Vec<CollectionId>| {
+        all.extend(
+            types
+                .into_iter()
+                .map(|id| (Address::part(&table.name, part, name), id)),
+        );
+    };
+    for (_, column) in table.shown() {
+        let own = type_of(column);
+        add(Part::Column, &column.name, own.into_iter().collect());
+        let mut types = named(
+            catalog,
+            column.default.as_deref().unwrap_or_default(),
+            false,
+        );
+        types.retain(|id| Some(*id) != own);
+        add(
+            if column.is_generated {
+                Part::Column
+            } else {
+                Part::Default
+            },
+            &column.name,
+            types,
+        );
+    }
+    for check in &table.checks {
+        add(
+            Part::Constraint,
+            &check.name,
+            named(catalog, &check.condition, false),
+        );
+    }
+    for policy in &table.policies.all {
+        for condition in [&policy.using, &policy.check].into_iter().flatten() {
+            add(
+                Part::Policy,
+                &policy.name,
+                named(catalog, &condition.text, false),
+            );
+        }
+    }
+    if let Some(view) = table.defining_view() {
+        let whole = Address::Table(table.name.clone());
+        all.retain(|(address, _)| !matches!(address, Address::Part(_, Part::Column, _)));
+        all.extend(
+            of_view(catalog, &view)
+                .into_iter()
+                .map(|(_, id)| (whole.clone(), id)),
+        );
+    }
+    all.extend(
+        catalog
+            .indexes_of(table.id)
+            .flat_map(|index| of_index(catalog, table, index)),
+    );
+    all
+}
+
+fn of_index(catalog: &Snapshot, table: &Collection, index: &Index) -> Vec<Use> {
+    let computed = index
+        .columns
+        .iter()
+        .map(|at| &table.columns[*at])
+        .filter(|c| c.is_hidden);
+    let texts = computed
+        .filter_map(|column| column.default.as_ref())
+        .chain(&index.condition);
+    let types = texts.flat_map(|text| named(catalog, text, false));
+    types
+        .map(|id| (Address::part(&table.name, Part::Index, &index.name), id))
+        .collect()
+}
+
+pub fn of_view(catalog: &Snapshot, view: &View) -> Vec<Use> {
+    let shown = view
+        .columns
+        .iter()
+        .filter_map(|(_, of)| Declared::from(*of).object());
+    let types = shown.chain(named(catalog, &view.query, true));
+    types
+        .map(|id| (Address::Object(Kind::View, view.name.clone()), id))
+        .collect()
+}
+
+pub fn of_type(catalog: &Snapshot, own: &UserType) -> Vec<Use> {
+    let part = |part, name: &str| Address::OfType(own.name.clone(), part, name.to_owned());
+    match &own.body {
+        Body::Enum(_) => Vec::new(),
+        Body::Composite(composite) => {
+            let fields = composite.fields();
+            let fields = fields.iter();
+            fields
+                .filter_map(|f| {
+                    Some((
+                        part(Part::Column, &f.name),
+                        Declared::from(f.data_type).object()?,
+                    ))
+                })
+                .collect()
+        }
+        Body::Domain(domain) => {
+            let whole = Address::Object(Kind::Type, own.name.clone());
+            let default = named(
+                catalog,
+                domain.default.as_deref().unwrap_or_default(),
+                false,
+            );
+            let types = domain.base.object().into_iter().chain(default);
+            let mut all: Vec<Use> = types.map(|id| (whole.clone(), id)).collect();
+            for check in &domain.checks {
+                let types = named(catalog, &check.condition, false).into_iter();
+                all.extend(types.map(|id| (part(Part::Constraint, &check.name), id)));
+            }
+            all.retain(|(_, id)| *id != own.id);
+            all
+        }
+    }
+}
+
+pub fn of_routine(catalog: &Snapshot, routine: &Routine) -> Vec<Use> {
+    let required = routine.required_relations();
+    let required = required.filter_map(|name| Some(catalog.user_type(name)?.id));
+    let defaults = routine.parameters.iter().flat_map(|p| &p.default);
+    let types = required.chain(defaults.flat_map(|text| named(catalog, text, false)));
+    types
+        .map(|id| (Address::Object(Kind::Routine, routine.key()), id))
+        .collect()
+}
+
+/// What cannot stay without a type.
+pub fn dependents(catalog: &Snapshot, name: &RelationName) -> Vec<Address> {
+    let Some(required) = catalog.user_type(name) else {
+        return Vec::new();
+    };
+    let types = catalog.all_types().flat_map(|own| of_type(catalog, own));
+    let tables = catalog
+        .all_collections()
+        .flat_map(|table| of_table(catalog, table));
+    let views = catalog.all_views().flat_map(|view| of_view(catalog, view));
+    let uses = types
+        .chain(tables)
+        .chain(views)
+        .chain(catalog.all_routines().flat_map(|r| of_routine(catalog, r)))
+        .filter(|(_, id)| *id == required.id);
+    let mut seen = BTreeSet::new();
+    uses.map(|(address, _)| address)
+        .filter(|address| seen.insert(address.clone()))
+        .collect()
+}
+
+/// The enums and composite types that are needed to read a table's rows.
+pub fn needed_by(catalog: &Snapshot, table: &Collection) -> Vec<Arc<UserType>> {
+    let mut next: Vec<Declared> = table.shown().map(|(_, c)| c.data_type.into()).collect();
+    let mut all: Vec<Arc<UserType>> = Vec::new();
+    while let Some(of) = next.pop() {
+        let found = of.object().and_then(|id| catalog.type_by_id(id));
+        if let Some(found) = found.filter(|found| all.iter().all(|known| known.id != found.id)) {
+            next.extend(found.parts());
+            all.push(found.clone());
+        }
+    }
+    all
+}

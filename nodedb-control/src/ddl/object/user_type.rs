@@ -1,0 +1,440 @@
+//! `CREATE`, `ALTER` and `DROP` of enums, composite types and domains.
+//!
+//! No change of a type touches a stored value. A statement that changes one locks it exclusively, and a statement that
+//! makes something use it takes the shared lock ([`hold_used`]).
+
+mod definitions;
+mod domain;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use nodedb_query::user_type::{Body, Composite, UserType};
+use nodedb_sql::name::fold;
+use nodedb_sql::statement::user_type::{
+    Action, Attribute, AttributeChange, Definition, LabelChange, TypeStatement,
+};
+use nodedb_types::access::Access;
+use nodedb_types::datatype::{Enum, Field, Label, oid};
+use nodedb_types::{DataType, Failure, RelationName, Result, SqlState};
+use sqlparser::ast::ObjectName;
+
+use crate::catalog::dependency::Part;
+use crate::catalog::object::{Kind, Object};
+use crate::catalog::pending::Change;
+use crate::catalog::{Snapshot, type_use};
+use crate::ddl::change::{DdlContext, Outcome, duplicate, exists, missing};
+use crate::ddl::stop::Stop;
+use crate::ddl::table::create::check_width;
+use crate::ddl::{grant, locks, owner};
+use crate::transaction::locks::table;
+
+pub async fn run(ddl: &DdlContext, statement: TypeStatement, stop: &mut Stop) -> Result<Outcome> {
+    if let Action::Create(definition) = &statement.action {
+        let name = ddl.catalog().new_relation(&statement.name)?;
+        return create(ddl, name, definition, stop).await;
+    }
+    let may = |own: &UserType| ddl.owns(&own.access, "type", &own.name);
+    let old = find_and_lock(ddl, &statement.name, statement.is_domain, may, stop).await?;
+    let old = old.ok_or_else(|| undefined(&statement.name))?;
+    match statement.action {
+        Action::Create(_) => Ok(Outcome::Done),
+        Action::Rename(to) => rename(ddl, &old, old.name.beside(fold(&to)?), stop).await,
+        Action::SetSchema(schema) => {
+            let to = ObjectName::from(vec![schema, nodedb_sql::name::ident(&old.name)]);
+            match ddl.catalog().new_relation(&to)? {
+                same if same == old.name => Ok(Outcome::Done),
+                to => rename(ddl, &old, to, stop).await,
+            }
+        }
+        Action::Owner(to) => {
+            let object = grant::Object::Type(old.name.clone());
+            owner::give_object(ddl, object, &*ddl.role(&to)?, stop).await
+        }
+        Action::Label(change) => change_label(ddl, &old, change, stop).await,
+        Action::Attributes(changes) => change_attributes(ddl, &old, &changes, stop).await,
+        Action::Domain(change) => domain::alter(ddl, &old, change, stop).await,
+    }
+}
+
+/// The 42704 for a name that no type has.
+pub fn undefined(written: &ObjectName) -> Failure {
+    let parts = written.0.iter().filter_map(|part| part.as_ident());
+    let parts: Vec<String> = parts.map(nodedb_sql::name::lowered).collect();
+    let message = format!("type \"{}\" does not exist", parts.join("."));
+    Failure::new(SqlState::UndefinedObject, message)
+}
+
+fn wrong_kind(own: &RelationName, wanted: &str) -> Failure {
+    Failure::new(SqlState::WrongObjectType, format!("{own} is not {wanted}"))
+}
+
+/// Locks the type that a statement names. `may` checks the role's rights, before and after the wait.
+pub async fn find_and_lock(
+    ddl: &DdlContext,
+    written: &ObjectName,
+    is_domain: bool,
+    may: impl Fn(&UserType) -> Result<()>,
+    stop: &mut Stop,
+) -> Result<Option<Arc<UserType>>> {
+    let catalog = ddl.catalog();
+    let name = catalog.type_name(written)?;
+    if catalog.collection(&name).is_some() || catalog.view(&name).is_some() {
+        let message = format!("{name} is the row type of a relation");
+        return Err(Failure::new(SqlState::WrongObjectType, message));
+    }
+    let check = |own: &Arc<UserType>| match is_domain && own.as_domain().is_none() {
+        true => Err(wrong_kind(&name, "a domain")),
+        false => may(own),
+    };
+    catalog.user_type(&name).map(check).transpose()?;
+    let locked = lock(ddl, &name, stop).await?;
+    locked.as_ref().map(check).transpose()?;
+    Ok(locked)
+}
+
+pub async fn lock(
+    ddl: &DdlContext,
+    name: &RelationName,
+    stop: &mut Stop,
+) -> Result<Option<Arc<UserType>>> {
+    let object = super::lock(ddl, Kind::Type, name, stop).await?;
+    Ok(object.as_ref().and_then(Object::as_type).cloned())
+}
+
+/// Stores another definition of a locked type.
+pub async fn replace(ddl: &DdlContext, changed: UserType) -> Result<()> {
+    super::replace(ddl, Object::Type(Arc::new(changed))).await
+}
+
+/// Keeps the types that a statement's new definitions use from being changed or dropped before the commit. Fails with
+/// 40001 if one has been since `before`, the catalog at the start of the statement.
+pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
+    if before.all_types().next().is_none() {
+        return Ok(());
+    }
+    let (mut uses, mut own) = (Vec::new(), BTreeSet::new());
+    let now = ddl.catalog();
+    // Names are looked up among the types of `before`, because another transaction may have dropped one since.
+    let known = before
+        .all_types()
+        .filter(|old| now.type_by_id(old.id).is_none() && now.user_type(&old.name).is_none());
+    let known = known.fold(Snapshot::clone(&now), |all, old| {
+        all.with_object(Object::Type(old.clone()))
+    });
+    for change in ddl.command.open.schema.since(ddl.command.within.command) {
+        match &change {
+            Change::MakeCollection(table) | Change::ChangeCollection(table) => {
+                uses.extend(
+                    now.collection_by_id(table.id)
+                        .into_iter()
+                        .flat_map(|t| type_use::of_table(&known, t)),
+                );
+            }
+            Change::MakeIndex(index) => {
+                uses.extend(
+                    now.collection_by_id(index.collection)
+                        .into_iter()
+                        .flat_map(|t| type_use::of_table(&known, t)),
+                );
+            }
+            Change::PutObject(Object::View(view)) => uses.extend(type_use::of_view(&known, view)),
+            Change::PutObject(Object::Type(new)) => uses.extend(type_use::of_type(&known, new)),
+            Change::PutObject(Object::Routine(_, new)) => {
+                uses.extend(type_use::of_routine(&known, new))
+            }
+            _ => {}
+        }
+        if let Change::PutObject(object) | Change::DropObject(object) = &change {
+            own.insert(object.header().id);
+        }
+    }
+    let mut caller = ddl.caller.clone();
+    caller.command = Some(ddl.command.clone());
+    let ids: BTreeSet<_> = uses
+        .into_iter()
+        .map(|(_, id)| id)
+        .filter(|id| !own.contains(id))
+        .collect();
+    for id in ids {
+        stop.unless(table::share(&caller, locks::relation(id)))
+            .await??;
+        let (old, catalog) = (before.type_by_id(id), ddl.catalog());
+        let is_same = match (old, catalog.type_by_id(id)) {
+            (Some(old), Some(new)) => old.name == new.name && keeps_meaning(&old.body, &new.body),
+            (_, new) => new.is_some(),
+        };
+        if !is_same {
+            let message = "a type that the statement uses was changed by a concurrent transaction";
+            return Err(Failure::new(SqlState::SerializationFailure, message));
+        }
+    }
+    Ok(())
+}
+
+/// Whether what was checked against the old definition is right for the new one.
+fn keeps_meaning(old: &Body, new: &Body) -> bool {
+    match (old, new) {
+        (Body::Enum(old), Body::Enum(new)) => old
+            .labels()
+            .iter()
+            .all(|label| new.labels().contains(label)),
+        (Body::Composite(old), Body::Composite(new)) => old.fields() == new.fields(),
+        _ => old == new,
+    }
+}
+
+/// Fails with 42710 if a type, a table or a view has the name.
+fn check_free(catalog: &Snapshot, name: &RelationName) -> Result<()> {
+    if name.is_temporary() {
+        return Err(Failure::unsupported("a temporary type"));
+    }
+    match catalog.user_type(name).is_some()
+        || catalog.collection(name).is_some()
+        || catalog.view(name).is_some()
+    {
+        true => Err(duplicate(SqlState::DuplicateObject, "type", name)),
+        false => Ok(()),
+    }
+}
+
+async fn create(
+    ddl: &DdlContext,
+    name: RelationName,
+    definition: &Definition,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    check_free(&ddl.catalog(), &name)?;
+    let id = super::reserve(ddl, &name, stop).await?;
+    let body = match definition {
+        Definition::Enum(texts) => {
+            let mut labels: Vec<Label> = Vec::with_capacity(texts.len());
+            for (at, text) in texts.iter().enumerate() {
+                if texts[..at].contains(text) {
+                    let message = format!("enum label \"{text}\" is given twice");
+                    return Err(Failure::new(SqlState::UniqueViolation, message));
+                }
+                Label::insert(&mut labels, at, text)?;
+            }
+            Body::Enum(Enum::new(oid::of_type(id), name.clone(), labels))
+        }
+        Definition::Composite(attributes) => {
+            let mut fields = Vec::with_capacity(attributes.len());
+            for (slot, attribute) in attributes.iter().enumerate() {
+                fields.push(field(&ddl.catalog(), attribute, slot, &fields)?);
+            }
+            Body::Composite(Composite::new(id, &name, fields, attributes.len())?)
+        }
+        Definition::Domain(base, clauses) => {
+            Body::Domain(domain::define(ddl, &name, base, clauses)?)
+        }
+    };
+    let new = UserType {
+        id,
+        name,
+        body,
+        access: Access::of(ddl.caller.info.role),
+        comments: Default::default(),
+    };
+    super::insert(ddl, Object::Type(Arc::new(new))).await?;
+    Ok(Outcome::Done)
+}
+
+/// A new attribute beside `others`.
+fn field(
+    catalog: &Snapshot,
+    attribute: &Attribute,
+    slot: usize,
+    others: &[Field],
+) -> Result<Field> {
+    check_width(slot + 1)?;
+    let name = fold(&attribute.name)?;
+    if others.iter().any(|other| other.name == name) {
+        let message = format!("column \"{name}\" specified more than once");
+        return Err(Failure::new(SqlState::DuplicateColumn, message));
+    }
+    let data_type = catalog
+        .declared(&attribute.data_type)?
+        .without_domain("an attribute")?;
+    nodedb_query::check_column_type(&name, data_type)?;
+    Ok(Field {
+        name,
+        data_type,
+        slot,
+    })
+}
+
+async fn rename(
+    ddl: &DdlContext,
+    old: &UserType,
+    to: RelationName,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    check_free(&ddl.catalog(), &to)?;
+    ddl.name(vec![to.clone()], stop).await?;
+    ddl.unname(vec![old.name.clone()]).await?;
+    definitions::rename_type(ddl, &old.name, &to, stop).await?;
+    super::routine::follow_rename(ddl, &old.name, &to, stop).await?;
+    // A domain may name itself.
+    let now = ddl.catalog().type_by_id(old.id).cloned();
+    replace(ddl, now.as_deref().unwrap_or(old).renamed(to)?).await?;
+    Ok(Outcome::Done)
+}
+
+async fn change_label(
+    ddl: &DdlContext,
+    old: &UserType,
+    change: LabelChange,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let Body::Enum(own) = &old.body else {
+        return Err(wrong_kind(&old.name, "an enum"));
+    };
+    let position = |text: &str| {
+        own.position(text).ok_or_else(|| {
+            let message = format!("\"{text}\" is not an existing enum label");
+            Failure::new(SqlState::InvalidParameterValue, message)
+        })
+    };
+    let taken = |text: &str| duplicate(SqlState::DuplicateObject, "enum label", text);
+    let mut labels = own.labels().to_vec();
+    match &change {
+        LabelChange::Add {
+            label,
+            if_not_exists,
+            beside,
+        } => {
+            Label::check(label)?;
+            if own.position(label).is_some() {
+                return exists(taken(label), *if_not_exists);
+            }
+            let at = match beside {
+                Some((is_after, other)) => position(other)? + usize::from(*is_after),
+                None => labels.len(),
+            };
+            Label::insert(&mut labels, at, label)?;
+        }
+        LabelChange::Rename(from, to) => {
+            Label::check(to)?;
+            labels[position(from)?].text = to.as_str().into();
+            if own.position(to).is_some() {
+                return Err(taken(to));
+            }
+        }
+    }
+    let new = UserType {
+        body: Body::Enum(own.changed(old.name.clone(), labels)),
+        ..old.clone()
+    };
+    match change {
+        LabelChange::Add { .. } => replace(ddl, new).await?,
+        LabelChange::Rename(..) => definitions::replace_with_literals(ddl, new, stop).await?,
+    }
+    Ok(Outcome::Done)
+}
+
+async fn change_attributes(
+    ddl: &DdlContext,
+    old: &UserType,
+    changes: &[AttributeChange],
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let Body::Composite(own) = &old.body else {
+        return Err(wrong_kind(&old.name, "a composite type"));
+    };
+    let (catalog, relation) = (ddl.catalog(), &old.name);
+    let (mut fields, mut slots, mut notices) = (own.fields().to_vec(), own.slots, Vec::new());
+    let position =
+        |fields: &[Field], name: &str| fields.iter().position(|field| field.name == name);
+    let column = |name: &str| format!("column \"{name}\" of relation");
+    for change in changes {
+        match change {
+            AttributeChange::Add(Attribute { name, .. }) | AttributeChange::Rename(_, name)
+                if position(&fields, &fold(name)?).is_some() =>
+            {
+                return Err(duplicate(
+                    SqlState::DuplicateColumn,
+                    &column(&fold(name)?),
+                    relation,
+                ));
+            }
+            AttributeChange::Add(attribute) => {
+                let added = field(&catalog, attribute, slots, &fields)?;
+                check_nesting(&catalog, old, added.data_type)?;
+                fields.push(added);
+                slots += 1;
+            }
+            AttributeChange::Drop { name, if_exists } => match position(&fields, &fold(name)?) {
+                Some(at) => drop(fields.remove(at)),
+                None => {
+                    let skipped = missing(
+                        SqlState::UndefinedColumn,
+                        &column(&fold(name)?),
+                        relation,
+                        *if_exists,
+                    )?;
+                    notices.extend(skipped.into_notices());
+                }
+            },
+            AttributeChange::Rename(from, to) => match position(&fields, &fold(from)?) {
+                Some(at) => fields[at].name = fold(to)?,
+                None => return missing(SqlState::UndefinedColumn, "column", &fold(from)?, false),
+            },
+        }
+    }
+    let new = UserType {
+        body: Body::Composite(Composite::new(old.id, relation, fields, slots)?),
+        ..old.clone()
+    };
+    definitions::replace_with_literals(ddl, new, stop).await?;
+    Ok(Outcome::noted(notices))
+}
+
+/// Refuses an attribute that would make a type contain itself, or make the types that contain it deeper.
+fn check_nesting(catalog: &Snapshot, own: &UserType, added: DataType) -> Result<()> {
+    if added.user_oid() == Some(own.oid()) {
+        let message = format!(
+            "composite type {} cannot be made a member of itself",
+            own.name
+        );
+        return Err(Failure::new(SqlState::InvalidTableDefinition, message));
+    }
+    let has_it = |outer: &Arc<UserType>| {
+        outer.as_domain().is_none()
+            && outer
+                .parts()
+                .iter()
+                .any(|part| part.object() == Some(own.id))
+    };
+    match matches!(added, DataType::Record(_) | DataType::Array(_))
+        && catalog.all_types().any(has_it)
+    {
+        true => Err(Failure::unsupported(
+            "adding a row or an array to a type that another composite type contains",
+        )),
+        false => Ok(()),
+    }
+}
+
+/// Deletes an attribute of a locked composite type or a constraint of a locked domain, because a type that it needs is
+/// dropped.
+pub async fn delete_part(
+    ddl: &DdlContext,
+    of: &RelationName,
+    part: Part,
+    name: &str,
+) -> Result<()> {
+    let Some(mut changed) = ddl.catalog().user_type(of).map(|own| UserType::clone(own)) else {
+        return Ok(());
+    };
+    match (&mut changed.body, part) {
+        (Body::Composite(own), Part::Column) => {
+            let mut fields = own.fields().to_vec();
+            fields.retain(|field| field.name != name);
+            *own = Composite::new(changed.id, of, fields, own.slots)?;
+        }
+        (Body::Domain(own), Part::Constraint) => own.checks.retain(|check| check.name != name),
+        _ => {}
+    }
+    replace(ddl, changed).await
+}

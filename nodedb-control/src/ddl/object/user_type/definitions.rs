@@ -1,0 +1,281 @@
+//! Keeps the text of defaults, checks, indexes, policies, views, domains and routines right when a type changes.
+
+use std::sync::Arc;
+
+use nodedb_bridge::port::TableEvent;
+use nodedb_query::routine::{Declared, Routine};
+use nodedb_query::user_type::{Body, UserType};
+use nodedb_query::{Place, rebound};
+use nodedb_types::access::Authority;
+use nodedb_types::schema::View;
+use nodedb_types::value::Element;
+use nodedb_types::{Collection, DataType, Failure, Index, RelationName, Result};
+
+use crate::catalog::dependency::{Address, Part};
+use crate::catalog::object::{Kind, Object};
+use crate::catalog::pending::Change;
+use crate::catalog::type_use::{needed_by, stored_name, with_type_names};
+use crate::catalog::{Snapshot, system};
+use crate::ddl::change::DdlContext;
+use crate::ddl::object::{routine, view};
+use crate::ddl::stop::Stop;
+use crate::ddl::{cascade, stream_history};
+use crate::persist::store;
+
+/// Gives the new text of a definition.
+type Reword<'a> = &'a dyn Fn(Place<'_>, &str) -> Result<String>;
+
+/// What has another text afterwards.
+#[derive(Default)]
+struct Reworded {
+    tables: Vec<Collection>,
+    indexes: Vec<(RelationName, Index)>,
+    views: Vec<View>,
+    domains: Vec<UserType>,
+    routines: Vec<Routine>,
+}
+
+pub(super) async fn rename_type(
+    ddl: &DdlContext,
+    from: &RelationName,
+    to: &RelationName,
+    stop: &mut Stop,
+) -> Result<()> {
+    let reword = |place: Place<'_>, text: &str| {
+        let is_query = matches!(place, Place::View(_));
+        Ok(with_type_names(text, is_query, |written| {
+            (stored_name(written)? == *from).then(|| to.clone())
+        }))
+    };
+    Reworded::locked(ddl, &reword, stop).await?.store(ddl).await
+}
+
+/// Stores a version of a type whose values have another text, and rewrites the literals of the type. Fails with 0A000
+/// if a definition would no longer bind, or would give other types.
+pub(super) async fn replace_with_literals(
+    ddl: &DdlContext,
+    new: UserType,
+    stop: &mut Stop,
+) -> Result<()> {
+    let (name, after) = (
+        new.name.clone(),
+        ddl.catalog()
+            .with_object(Object::Type(Arc::new(new.clone()))),
+    );
+    let bind = |place: Place<'_>, text: &str| {
+        ddl.bind_as(Authority::of_node(), |context| {
+            rebound(place, text, &|of| after.linked(of), context)
+        })
+    };
+    let types = || -> Result<Vec<_>> {
+        let all = std::cell::RefCell::new(Vec::new());
+        Reworded::of(&ddl.catalog(), &|place, text| {
+            all.borrow_mut()
+                .push((text.to_owned(), bind(place, text).map(|(types, _)| types)));
+            Ok(text.to_owned())
+        })?;
+        Ok(all.into_inner())
+    };
+    let reword = |place: Place<'_>, text: &str| match bind(place, text) {
+        Ok((_, reworded)) => Ok(reworded),
+        // It is reported below if this change breaks it.
+        Err(_) => Ok(text.to_owned()),
+    };
+    let reworded = Reworded::locked(ddl, &reword, stop).await?;
+    let catalog = ddl.catalog();
+    if let Some(user) = catalog
+        .all_routines()
+        .find(|r| r.requires.relations.contains(&name))
+    {
+        let detail = format!(
+            "The unquoted body of function {} uses it.",
+            user.signature()
+        );
+        return Err(
+            Failure::unsupported(format!("changing type {name} in this way")).with_detail(detail),
+        );
+    }
+    reset_streams(ddl, &new, stop).await?;
+    let before = types()?;
+    super::replace(ddl, new).await?;
+    reworded.store(ddl).await?;
+    for ((text, before), (_, now)) in before.into_iter().zip(types()?) {
+        if before.is_ok_and(|before| now.ok() != Some(before)) {
+            return Err(
+                Failure::unsupported(format!("changing type {name} in this way"))
+                    .with_detail(format!("The definition {text} depends on it."))
+                    .with_hint("Drop what has the definition, and create it again afterwards."),
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Tells the change streams of the tables that have a type that their rows read differently from now on.
+async fn reset_streams(ddl: &DdlContext, changed: &UserType, stop: &mut Stop) -> Result<()> {
+    let catalog = ddl.catalog();
+    let has_it = |table: &&Arc<Collection>| {
+        needed_by(&catalog, table)
+            .iter()
+            .any(|own| own.id == changed.id)
+    };
+    for table in catalog.all_collections().filter(has_it) {
+        if catalog.streams_of(table.id).next().is_some() {
+            let table = ddl.table(&table.name, |_| Ok(()), stop).await?;
+            stream_history::record(ddl, table.id, table.id, TableEvent::Reset).await?;
+        }
+    }
+    Ok(())
+}
+
+impl Reworded {
+    /// [`Reworded::of`] the catalog after all that it changes is locked.
+    async fn locked(ddl: &DdlContext, reword: Reword<'_>, stop: &mut Stop) -> Result<Reworded> {
+        let addresses =
+            || Reworded::of(&ddl.catalog(), reword).map_or(Vec::new(), |all| all.addresses());
+        cascade::lock_all(ddl, addresses, stop).await?;
+        Reworded::of(&ddl.catalog(), reword)
+    }
+
+    fn of(catalog: &Snapshot, reword: Reword<'_>) -> Result<Reworded> {
+        let mut all = Reworded::default();
+        for table in catalog.all_collections() {
+            all.tables
+                .extend(Some(of_table(table, reword)?).filter(|new| *new != **table));
+            for index in catalog.indexes_of(table.id) {
+                let condition = index
+                    .condition
+                    .as_ref()
+                    .map(|text| reword(Place::Row(table, None), text));
+                let condition = condition.transpose()?;
+                if condition != index.condition {
+                    all.indexes.push((
+                        table.name.clone(),
+                        Index {
+                            condition,
+                            ..Index::clone(index)
+                        },
+                    ));
+                }
+            }
+        }
+        for view in catalog.all_views() {
+            let query = reword(Place::View(view), &view.query)?;
+            all.views.extend((query != view.query).then(|| View {
+                query,
+                ..View::clone(view)
+            }));
+        }
+        for own in catalog.all_types() {
+            let mut new = UserType::clone(own);
+            if let Body::Domain(domain) = &mut new.body {
+                let of = domain.base.data_type;
+                if let Some(text) = &mut domain.default {
+                    *text = reword(Place::Default(of), text)?;
+                }
+                for check in &mut domain.checks {
+                    check.condition = reword(Place::Constraint(of), &check.condition)?;
+                }
+            }
+            all.domains.extend((new != **own).then_some(new));
+        }
+        for old in catalog.all_routines() {
+            let new = of_routine(catalog, old, reword)?;
+            all.routines.extend((new != **old).then_some(new));
+        }
+        Ok(all)
+    }
+
+    fn addresses(&self) -> Vec<Address> {
+        let tables = self.tables.iter().map(|table| &table.name);
+        let tables = tables.chain(self.indexes.iter().map(|(table, _)| table));
+        let tables = tables.map(|table| Address::part(table, Part::Column, ""));
+        let views = self
+            .views
+            .iter()
+            .map(|view| Address::Object(Kind::View, view.name.clone()));
+        let domains = self
+            .domains
+            .iter()
+            .map(|own| Address::Object(Kind::Type, own.name.clone()));
+        let routines = self.routines.iter();
+        let routines = routines.map(|routine| Address::Object(Kind::Routine, routine.key()));
+        tables.chain(views).chain(domains).chain(routines).collect()
+    }
+
+    async fn store(self, ddl: &DdlContext) -> Result<()> {
+        for table in self.tables {
+            ddl.replace(table).await?;
+        }
+        for (_, index) in self.indexes {
+            let row = store::row_replace(system::INDEXES, &system::index_row(&index)?)?;
+            ddl.write(system::INDEXES, vec![row]).await?;
+            ddl.note(Change::ChangeIndex(Arc::new(index)));
+        }
+        for changed in self.views {
+            view::replace(ddl, changed).await?;
+        }
+        for domain in self.domains {
+            super::replace(ddl, domain).await?;
+        }
+        for changed in self.routines {
+            routine::replace(ddl, changed).await?;
+        }
+        Ok(())
+    }
+}
+
+fn of_routine(catalog: &Snapshot, routine: &Routine, reword: Reword<'_>) -> Result<Routine> {
+    let mut new = routine.clone();
+    for parameter in &mut new.parameters {
+        let Some(text) = &mut parameter.default else {
+            continue;
+        };
+        let of = match &parameter.declared {
+            Declared::Is(of) => Some(*of),
+            Declared::Named { name, is_array } => {
+                let own = catalog.named_type(name)?.map(|own| own.data_type);
+                own.and_then(|own| {
+                    if *is_array {
+                        Element::of(own).map(DataType::Array)
+                    } else {
+                        Some(own)
+                    }
+                })
+            }
+            Declared::Polymorphic(_) => None,
+        };
+        // Every type can be assigned to text.
+        *text = reword(Place::Default(of.unwrap_or(DataType::Text(None))), text)?;
+    }
+    Ok(new)
+}
+
+fn of_table(table: &Arc<Collection>, reword: Reword<'_>) -> Result<Collection> {
+    let mut new = Collection::clone(table);
+    for column in &mut new.columns {
+        let place = match column.is_generated {
+            true => Place::Row(table, Some(column.data_type)),
+            false => Place::Default(column.data_type),
+        };
+        if let Some(text) = &mut column.default {
+            *text = reword(place, text)?;
+        }
+        // The hidden column of an index is named by its expression.
+        if column.is_hidden && column.is_generated && !column.name.is_empty() {
+            column.name = reword(Place::Row(table, None), &column.name)?;
+        }
+    }
+    for check in &mut new.checks {
+        check.condition = reword(Place::Row(table, None), &check.condition)?;
+    }
+    for policy in &mut new.policies.all {
+        for condition in [&mut policy.using, &mut policy.check].into_iter().flatten() {
+            condition.text = reword(Place::Policy(table, condition), &condition.text)?;
+        }
+    }
+    if let (Some(view), Some(stored)) = (table.defining_view(), &mut new.materialized) {
+        Arc::make_mut(stored).query = reword(Place::View(&view), &view.query)?;
+    }
+    Ok(new)
+}

@@ -1,0 +1,221 @@
+//! The definition of a domain, and `ALTER DOMAIN`.
+
+use std::collections::BTreeSet;
+
+use nodedb_query::user_type::{Body, Domain, UserType};
+use nodedb_sql::build::Sql;
+use nodedb_sql::name::fold;
+use nodedb_sql::print::stored_expression;
+use nodedb_sql::sql;
+use nodedb_sql::statement::user_type::{DomainChange, DomainClause};
+use nodedb_types::schema::Check;
+use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
+use sqlparser::ast;
+
+use crate::catalog::{Snapshot, serial, type_use};
+use crate::ddl::change::{DdlContext, Outcome, duplicate, missing};
+use crate::ddl::stop::Stop;
+use crate::ddl::table::create;
+
+pub(super) fn define(
+    ddl: &DdlContext,
+    name: &RelationName,
+    base: &ast::DataType,
+    clauses: &[DomainClause],
+) -> Result<Domain> {
+    let catalog = ddl.catalog();
+    let base = create::declared(base, &catalog)?;
+    if base.data_type.is_pseudo() {
+        let message = format!(
+            "\"{}\" is not a valid base type for a domain",
+            base.data_type.name()
+        );
+        return Err(Failure::new(SqlState::DatatypeMismatch, message));
+    }
+    nodedb_query::check_column_type(name, base.data_type)?;
+    let mut domain = Domain {
+        base,
+        not_null: false,
+        default: None,
+        checks: Vec::new(),
+    };
+    for (at, clause) in clauses.iter().enumerate() {
+        let conflict = clauses[..at]
+            .iter()
+            .find_map(|earlier| match (earlier, clause) {
+                (DomainClause::Default(_), DomainClause::Default(_)) => {
+                    Some("multiple default expressions")
+                }
+                (DomainClause::NotNull(a), DomainClause::NotNull(b)) if a != b => {
+                    Some("conflicting NULL/NOT NULL constraints")
+                }
+                _ => None,
+            });
+        if let Some(message) = conflict {
+            return Err(Failure::new(SqlState::SyntaxError, message));
+        }
+        apply(&mut domain, name, clause, &catalog)?;
+    }
+    ddl.bind(|context| nodedb_query::check_domain(name, &domain, context))?;
+    Ok(domain)
+}
+
+fn apply(
+    domain: &mut Domain,
+    name: &RelationName,
+    clause: &DomainClause,
+    catalog: &Snapshot,
+) -> Result<()> {
+    match clause {
+        DomainClause::NotNull(not_null) => domain.not_null = *not_null,
+        DomainClause::Default(value) => {
+            domain.default = create::default(value, catalog)?;
+            // Nothing would keep the sequence from being dropped.
+            if domain
+                .default
+                .as_ref()
+                .is_some_and(|text| !serial::called(text, serial::kept).0.is_empty())
+            {
+                return Err(Failure::unsupported(
+                    "a sequence in the default of a domain",
+                ));
+            }
+        }
+        DomainClause::Check(given, condition) => {
+            let is_free = |name: &String| domain.checks.iter().all(|check| check.name != *name);
+            let numbered = (1..).map(|number| format!("{name}_check{number}"));
+            let own = match given.as_ref().map(fold).transpose()? {
+                Some(own) if !is_free(&own) => return Err(taken(&own, name)),
+                Some(own) => Some(own),
+                None => [format!("{name}_check")]
+                    .into_iter()
+                    .chain(numbered)
+                    .find(is_free),
+            };
+            let condition = stored_expression(&catalog.with_routine_schemas(condition)?)?;
+            domain.checks.push(Check {
+                name: own.unwrap_or_default(),
+                condition: type_use::qualified(catalog, &condition),
+            });
+            // They are checked in this order.
+            domain.checks.sort_by(|a, b| a.name.cmp(&b.name));
+        }
+    }
+    Ok(())
+}
+
+fn taken(constraint: &str, domain: &str) -> Failure {
+    let what = format!("constraint \"{constraint}\" for domain");
+    duplicate(SqlState::DuplicateObject, &what, domain)
+}
+
+pub(super) async fn alter(
+    ddl: &DdlContext,
+    old: &UserType,
+    change: DomainChange,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let (name, before) = (&old.name, old.as_domain());
+    let before = before.ok_or_else(|| super::wrong_kind(name, "a domain"))?;
+    let mut domain = before.clone();
+    let position = |constraint: &str| {
+        before
+            .checks
+            .iter()
+            .position(|check| check.name == constraint)
+    };
+    let absent = |constraint: &str, if_exists| {
+        let what = format!("constraint \"{constraint}\" of domain");
+        missing(SqlState::UndefinedObject, &what, name, if_exists)
+    };
+    match change {
+        DomainChange::Set(clause) => apply(&mut domain, name, &clause, &ddl.catalog())?,
+        DomainChange::DropDefault => domain.default = None,
+        DomainChange::DropConstraint { name, if_exists } => match position(&fold(&name)?) {
+            Some(at) => drop(domain.checks.remove(at)),
+            None => return absent(&fold(&name)?, if_exists),
+        },
+        DomainChange::RenameConstraint(from, to) => match (position(&fold(&from)?), fold(&to)?) {
+            (None, _) => return absent(&fold(&from)?, false),
+            (_, to) if position(&to).is_some() => return Err(taken(&to, name)),
+            (Some(at), to) => {
+                domain.checks[at].name = to;
+                domain.checks.sort_by(|a, b| a.name.cmp(&b.name));
+            }
+        },
+        // Every constraint is valid.
+        DomainChange::ValidateConstraint(constraint) => match position(&fold(&constraint)?) {
+            Some(_) => return Ok(Outcome::Done),
+            None => return absent(&fold(&constraint)?, false),
+        },
+    }
+    ddl.bind(|context| nodedb_query::check_domain(name, &domain, context))?;
+    let is_stricter =
+        domain.not_null && !before.not_null || domain.checks.len() > before.checks.len();
+    let body = Body::Domain(domain);
+    super::replace(
+        ddl,
+        UserType {
+            body,
+            ..old.clone()
+        },
+    )
+    .await?;
+    if is_stricter {
+        validate(ddl, old, stop).await?;
+    }
+    Ok(Outcome::Done)
+}
+
+/// Locks the tables that have columns of a domain, and fails unless their values satisfy its new definition.
+async fn validate(ddl: &DdlContext, domain: &UserType, stop: &mut Stop) -> Result<()> {
+    let mut family = BTreeSet::from([domain.id]);
+    // A domain is younger than the one that it is declared over.
+    let mut all: Vec<_> = ddl.catalog().all_types().cloned().collect();
+    all.sort_by_key(|own| own.id);
+    for own in all {
+        let over = own.as_domain().and_then(|own| own.base.domain);
+        // With the lock, no other transaction gives it a column or a domain of its own.
+        if over.is_some_and(|over| family.contains(&over))
+            && super::lock(ddl, &own.name, stop).await?.is_some()
+        {
+            family.insert(own.id);
+        }
+    }
+    let columns = |table: &Collection| -> Vec<String> {
+        let own = table
+            .shown()
+            .filter(|(_, c)| c.domain.is_some_and(|id| family.contains(&id)));
+        own.map(|(_, column)| column.name.clone()).collect()
+    };
+    for table in ddl
+        .catalog()
+        .all_collections()
+        .filter(|table| !columns(table).is_empty())
+    {
+        // The domain's owner wrote the constraints, so they must not see rows that this role could not read.
+        let may = |table: &Collection| ddl.owns(&table.access, "table", &table.name);
+        let table = ddl.table(&table.name, may, stop).await?;
+        for column in columns(&table) {
+            let cast = sql!(
+                "SELECT count(CAST({} AS {})) FROM {}",
+                Sql::name(&column),
+                Sql::relation(&domain.name),
+                Sql::relation(&table.name)
+            );
+            let checked = ddl.first_row(&table.name, &cast).await;
+            checked.map_err(|failure| violated(failure, &column, &table.name))?;
+        }
+    }
+    Ok(())
+}
+
+fn violated(failure: Failure, column: &str, table: &str) -> Failure {
+    let what = match failure.code() {
+        SqlState::NotNullViolation => "null values",
+        SqlState::CheckViolation => "values that violate the new constraint",
+        _ => return failure,
+    };
+    let message = format!("column \"{column}\" of table \"{table}\" contains {what}");
+    Failure::new(failure.code(), message)
+}

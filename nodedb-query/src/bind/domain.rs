@@ -1,0 +1,180 @@
+//! The constraints and defaults of domains.
+//!
+//! A cast to a domain is a cast to its base type and a call that fails unless the constraints hold. A table has such a
+//! call among its checks for each column of a domain, so every way of writing a row meets it.
+
+use std::sync::Arc;
+
+use nodedb_sql::parse;
+use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, SqlState, Value};
+
+use super::from::named;
+use super::name::{NamedColumn, NamedRelation, Scope};
+use super::record::call;
+use super::shared::with_shared;
+use super::{BindContext, Binder, type_of};
+use crate::expr::Expr;
+use crate::expr::types::casts_on_assignment;
+use crate::function::user_type::DOMAIN_CHECK;
+use crate::rel::ColumnId;
+use crate::user_type::{Domain, UserType};
+
+/// Checks the default and the constraints of a domain.
+pub fn check_domain(name: &str, domain: &Domain, context: &BindContext<'_>) -> Result<()> {
+    let mut binder = Binder::new(context, &[]);
+    let of = domain.base.data_type;
+    binder.defines = true;
+    for check in &domain.checks {
+        let id = binder.column_id();
+        let bound = binder.domain_condition(&check.condition, id, of)?;
+        if bound.has_subquery() {
+            return Err(Failure::unsupported("a subquery in a check constraint"));
+        }
+        if bound.is_volatile() {
+            return Err(Failure::unsupported(
+                "a volatile function in the constraint of a domain",
+            ));
+        }
+    }
+    if let Some(text) = &domain.default {
+        let bound = binder.stored_default(text)?;
+        if let Some(from) = type_of(&bound).filter(|from| !casts_on_assignment(*from, of)) {
+            let (of, from) = (of.plain_name(), from.plain_name());
+            let message = format!(
+                "column \"{name}\" is of type {of} but default expression is of type {from}"
+            );
+            return Err(Failure::new(SqlState::DatatypeMismatch, message));
+        }
+        if binder.coerce(bound, of)?.has_subquery() {
+            return Err(Failure::unsupported("a subquery in a DEFAULT expression"));
+        }
+    }
+    match binder.parameters.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::new(
+            SqlState::UndefinedParameter,
+            "there is no parameter $1",
+        )),
+    }
+}
+
+fn text(value: &str) -> Expr {
+    Expr::Constant(Value::Text(value.to_owned()), DataType::Text(None))
+}
+
+impl Binder<'_> {
+    /// A domain and those that it is declared over, the innermost first.
+    fn domain_chain(&self, id: CollectionId) -> Result<Vec<Arc<UserType>>> {
+        let (mut chain, mut next) = (Vec::new(), Some(id));
+        while let Some(id) = next {
+            nodedb_types::budget::tick();
+            let found = self.context.catalog.type_by_id(id);
+            let found =
+                found.ok_or_else(|| Failure::internal("a domain that is not in the catalog"))?;
+            next = found.as_domain().and_then(|domain| domain.base.domain);
+            chain.push(found);
+        }
+        chain.reverse();
+        Ok(chain)
+    }
+
+    /// The condition of a constraint, in which `VALUE` is the column `id`.
+    pub(super) fn domain_condition(
+        &mut self,
+        condition: &str,
+        id: ColumnId,
+        data_type: DataType,
+    ) -> Result<Expr> {
+        let written = parse::expression(condition)?;
+        let name = "value".to_owned();
+        let scope = Scope {
+            relations: vec![named(
+                String::new(),
+                vec![NamedColumn {
+                    name,
+                    id,
+                    data_type,
+                }],
+                None,
+            )?],
+            merged: Vec::new(),
+        };
+        let path = std::mem::take(&mut self.path);
+        let bound = self.seeing(0, |binder| {
+            binder.scopes.push(scope);
+            let bound = binder.without_sets(|binder| {
+                binder.of_row(false, |binder| {
+                    binder.clause_condition(&written, "CHECK", "check constraints")
+                })
+            });
+            binder.scopes.pop();
+            bound
+        });
+        self.path = path;
+        bound
+    }
+
+    /// A value of the base type, which fails unless it is one of the domain.
+    pub(super) fn in_domain(&mut self, value: Expr, domain: CollectionId) -> Result<Expr> {
+        let chain = self.domain_chain(domain)?;
+        let domains = || chain.iter().filter_map(|one| one.as_domain());
+        let not_null = domains().any(|domain| domain.not_null);
+        if !not_null && domains().all(|domain| domain.checks.is_empty()) {
+            return Ok(value);
+        }
+        let (id, data_type) = (self.column_id(), value.data_type());
+        let (value, shared) = self.share(value);
+        let name = chain
+            .last()
+            .map(|own| own.name.wanted())
+            .unwrap_or_default();
+        let mut arguments = vec![self.copy(&value)?, text(&name), Expr::bool(not_null)];
+        // What the constraints name is no part of a view that casts to the domain.
+        let resolutions = self.resolutions.take();
+        for check in domains().flat_map(|domain| &domain.checks) {
+            let bind = |binder: &mut Self| binder.domain_condition(&check.condition, id, data_type);
+            let condition = self.nested(|binder| binder.unresolved(bind))?;
+            if shared.is_some() && condition.any(|part| matches!(part, Expr::With(..))) {
+                return Err(Failure::unsupported(
+                    "a cast of this expression to this domain",
+                ));
+            }
+            let is_value = |part: &Expr| matches!(part, Expr::Column { id: own, .. } if *own == id);
+            let condition = condition.replace(&|part| is_value(part).then(|| value.clone()));
+            arguments.extend([self.copy(&condition)?, text(&check.name)]);
+        }
+        self.resolutions = resolutions;
+        Ok(with_shared(
+            shared,
+            call(&DOMAIN_CHECK, arguments, data_type),
+        ))
+    }
+
+    /// The default of a domain, or of one that it is declared over.
+    pub(super) fn domain_default(&self, domain: Option<CollectionId>) -> Result<Option<String>> {
+        let chain = domain.map(|id| self.domain_chain(id)).transpose()?;
+        let mut outermost_first = chain.iter().flatten().rev();
+        Ok(outermost_first.find_map(|one| one.as_domain()?.default.clone()))
+    }
+
+    /// A condition for each column of a domain. It is never false: it fails instead.
+    pub(super) fn domain_checks(
+        &mut self,
+        collection: &Collection,
+        relation: &NamedRelation,
+    ) -> Result<Vec<(String, Expr)>> {
+        let mut conditions = Vec::new();
+        for ((_, column), named) in collection.shown().zip(&relation.columns) {
+            let Some(domain) = column.domain else {
+                continue;
+            };
+            let checked = self.in_domain(Expr::column(named.id, named.data_type), domain)?;
+            if !matches!(checked, Expr::Column { .. }) {
+                let is_null = Expr::IsNull(Box::new(checked));
+                let is_known = Expr::IsNull(Box::new(is_null)).negate();
+                conditions.push((column.name.clone(), is_known));
+            }
+        }
+        Ok(conditions)
+    }
+}

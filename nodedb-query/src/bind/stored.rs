@@ -1,0 +1,143 @@
+//! Stored definitions under `ALTER TYPE`.
+//!
+//! A definition is text, so a label of an enum is a string literal in it. Only binding tells which literals are labels.
+
+use std::sync::Arc;
+
+use nodedb_sql::parse;
+use nodedb_sql::print::{Edits, Print};
+use nodedb_types::access::Condition;
+use nodedb_types::schema::View;
+use nodedb_types::{Collection, DataType, Failure, Result, Value, text};
+use sqlparser::ast;
+
+use super::expression::string_value;
+use super::resolve::Resolver;
+use super::{BindContext, Binder};
+
+/// Where the text of a definition stands.
+#[derive(Clone, Copy)]
+pub enum Place<'a> {
+    /// The default of a column or a domain of this type.
+    Default(DataType),
+    /// An expression over a table's row, and the type of the column that it gives, if it is a generated one.
+    Row(&'a Arc<Collection>, Option<DataType>),
+    Policy(&'a Arc<Collection>, &'a Condition),
+    View(&'a View),
+    /// The constraint of a domain over this type.
+    Constraint(DataType),
+}
+
+/// The literals of a definition that are read as an enum or a row, each with its position in the text.
+pub(super) type Literals = Vec<(u32, Value)>;
+
+/// Binds a definition. Returns the types of what it gives, and its text in which each literal of an enum or a row is
+/// written with the definitions that `link` gives its type.
+pub fn rebound(
+    place: Place<'_>,
+    definition: &str,
+    link: &dyn Fn(DataType) -> Option<DataType>,
+    context: &BindContext<'_>,
+) -> Result<(Vec<DataType>, String)> {
+    let context = BindContext {
+        text: definition,
+        ..context.clone()
+    };
+    let mut binder = Binder::new(&context, &[]);
+    (binder.path, binder.defines_view) = (Arc::default(), true);
+    let scan = match place {
+        Place::Row(table, _) | Place::Policy(table, _) => Some(binder.scan_of(table)?),
+        _ => None,
+    };
+    binder.resolver = Some(Resolver::qualifying(None));
+    if let Place::View(view) = place {
+        let query = parse::query(definition)?;
+        binder.policy_reads = Some(view.reads.clone());
+        let columns = binder.query(&query)?.columns;
+        let types = columns.iter().map(|(_, column)| column.data_type).collect();
+        return Ok((types, binder.relabeled(&query, link)?));
+    }
+    let written = parse::expression(definition)?;
+    let (bound, to) = match (place, scan) {
+        (Place::Row(table, to), Some((_, relation))) => {
+            (binder.over_tree(table, &relation, &written)?, to)
+        }
+        (Place::Policy(table, condition), Some((scan, _))) => {
+            binder.policy_reads = Some(condition.reads.clone());
+            (binder.new_policy(table, &scan.columns, &written)?, None)
+        }
+        (Place::Default(to), _) => (binder.stored_default(definition)?, Some(to)),
+        (Place::Constraint(of), _) => {
+            let id = binder.column_id();
+            (binder.domain_condition(definition, id, of)?, None)
+        }
+        _ => return Err(Failure::internal("a definition without its table")),
+    };
+    let own = to.unwrap_or(bound.data_type());
+    binder.coerce(bound, own)?;
+    Ok((vec![own], binder.relabeled(&written, link)?))
+}
+
+impl Binder<'_> {
+    /// Notes a literal of the definition that is being resolved. `position` is 0 if it is not known.
+    pub(super) fn note_literal(&mut self, position: u32, value: &Value, of: DataType) {
+        if self.resolver.is_some() && of.needs_definition() {
+            self.rows.literals.push((position, value.clone()));
+        }
+    }
+
+    fn relabeled(
+        &self,
+        tree: &impl Print,
+        link: &dyn Fn(DataType) -> Option<DataType>,
+    ) -> Result<String> {
+        let mut changed = Vec::new();
+        for (position, value) in &self.rows.literals {
+            let Some((old, new)) = value
+                .data_type_hint()
+                .and_then(|old| Some((old, link(old)?)))
+            else {
+                continue;
+            };
+            let row = nodedb_types::row::encode(std::slice::from_ref(value), &[old])?;
+            let same = nodedb_types::row::RowView::new(&row)?
+                .column(0, &new)?
+                .to_owned();
+            let (mut before, mut after) = (String::new(), String::new());
+            text::format(value, &mut before);
+            text::format(&same, &mut after);
+            changed.extend((before != after).then_some((*position, after)));
+        }
+        let mut written = Vec::new();
+        let text = Edits::default().text_with(tree, &mut |part| {
+            let literal = match part {
+                ast::Expr::Value(literal) => literal,
+                ast::Expr::TypedString(typed) => &typed.value,
+                _ => return None,
+            };
+            let position = self
+                .position(literal.span)
+                .filter(|_| string_value(&literal.value).is_ok())?;
+            let (_, new) = changed.iter().find(|(at, _)| *at == position)?;
+            written.push(position);
+            let value = ast::Value::SingleQuotedString(new.clone()).with_empty_span();
+            Some(match part {
+                ast::Expr::TypedString(typed) => ast::Expr::TypedString(ast::TypedString {
+                    value,
+                    ..typed.clone()
+                }),
+                _ => ast::Expr::Value(value),
+            })
+        });
+        match changed
+            .iter()
+            .all(|(position, _)| written.contains(position))
+        {
+            true if changed.is_empty() => Ok(self.context.text.to_owned()),
+            true => Ok(text),
+            false => Err(Failure::unsupported(
+                "changing a value that a definition writes in this way",
+            )),
+        }
+    }
+}

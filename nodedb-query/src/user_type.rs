@@ -1,0 +1,215 @@
+//! Enums, composite types and domains as the catalog has them.
+//!
+//! An enum and a composite type are a `DataType`. A domain is not: its values have its base type, and its constraints
+//! are checked by casts to it and by writes to its columns.
+
+use std::sync::Arc;
+
+use nodedb_types::access::Access;
+use nodedb_types::comment::Comments;
+use nodedb_types::datatype::{Enum, Field, Pin, RowType, oid};
+use nodedb_types::schema::Check;
+use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState};
+use sqlparser::ast;
+
+use crate::bind::{array_type, data_type};
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct UserType {
+    /// Of the same kind as those of collections.
+    pub id: CollectionId,
+    pub name: RelationName,
+    pub body: Body,
+    pub access: Access,
+    pub comments: Comments,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub enum Body {
+    Enum(Enum),
+    Composite(Composite),
+    Domain(Domain),
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct Composite {
+    row: RowType,
+    definition: Option<Pin>,
+    /// The number of attributes that it has ever had. The next one gets this slot.
+    pub slots: usize,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct Domain {
+    /// What it is declared over.
+    pub base: Declared,
+    pub not_null: bool,
+    /// As SQL.
+    pub default: Option<String>,
+    /// Conditions of `VALUE`, by name.
+    pub checks: Vec<Check>,
+}
+
+/// What the name of a type in a declaration means.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct Declared {
+    pub data_type: DataType,
+    /// Set if it names a domain. `data_type` is the domain's base type then.
+    pub domain: Option<CollectionId>,
+}
+
+impl From<DataType> for Declared {
+    fn from(data_type: DataType) -> Declared {
+        Declared {
+            data_type,
+            domain: None,
+        }
+    }
+}
+
+impl Declared {
+    /// The type for a place that checks no constraints. Fails with 0A000 for a domain. `place`: as in "an array".
+    pub fn without_domain(self, place: &str) -> Result<DataType> {
+        match self.domain {
+            Some(_) => Err(Failure::unsupported(format!(
+                "a domain as the type of {place}"
+            ))),
+            None => Ok(self.data_type),
+        }
+    }
+
+    /// The type of the catalog that it names, or whose arrays it names.
+    pub fn object(self) -> Option<CollectionId> {
+        self.domain
+            .or_else(|| oid::object_of(self.data_type.user_oid()?))
+    }
+}
+
+impl Composite {
+    pub fn new(
+        id: CollectionId,
+        name: &RelationName,
+        fields: Vec<Field>,
+        slots: usize,
+    ) -> Result<Composite> {
+        let row = RowType::composite(oid::of_type(id), name, fields)?;
+        Ok(Composite {
+            row,
+            definition: DataType::Record(row).pin(),
+            slots,
+        })
+    }
+
+    pub fn fields(&self) -> Arc<[Field]> {
+        self.row.fields().unwrap_or_default()
+    }
+}
+
+impl UserType {
+    pub fn oid(&self) -> u32 {
+        oid::of_type(self.id)
+    }
+
+    /// What its name means.
+    pub fn declared(&self) -> Declared {
+        match &self.body {
+            Body::Enum(labels) => labels.data_type().into(),
+            Body::Composite(composite) => DataType::Record(composite.row).into(),
+            Body::Domain(domain) => Declared {
+                domain: Some(self.id),
+                ..domain.base
+            },
+        }
+    }
+
+    pub fn as_domain(&self) -> Option<&Domain> {
+        match &self.body {
+            Body::Domain(domain) => Some(domain),
+            _ => None,
+        }
+    }
+
+    /// The types of its attributes, or its base type.
+    pub fn parts(&self) -> Vec<Declared> {
+        match &self.body {
+            Body::Enum(_) => Vec::new(),
+            Body::Composite(own) => own.fields().iter().map(|f| f.data_type.into()).collect(),
+            Body::Domain(domain) => vec![domain.base],
+        }
+    }
+
+    /// The same type under another name.
+    pub fn renamed(&self, name: RelationName) -> Result<UserType> {
+        let body = match &self.body {
+            Body::Enum(own) => Body::Enum(own.changed(name.clone(), own.labels().to_vec())),
+            Body::Composite(own) => Body::Composite(Composite::new(
+                self.id,
+                &name,
+                own.fields().to_vec(),
+                own.slots,
+            )?),
+            domain => domain.clone(),
+        };
+        Ok(UserType {
+            name,
+            body,
+            ..self.clone()
+        })
+    }
+
+    /// The same with the definitions that `link` gives the types of its parts. `None` if that changes nothing.
+    pub fn linked(&self, link: impl Fn(DataType) -> Option<DataType>) -> Option<UserType> {
+        self.parts().iter().find_map(|part| link(part.data_type))?;
+        let relink = |of: &mut DataType| *of = link(*of).unwrap_or(*of);
+        let mut changed = self.clone();
+        match &mut changed.body {
+            Body::Enum(_) => {}
+            Body::Composite(own) => {
+                let mut fields = own.fields().to_vec();
+                fields
+                    .iter_mut()
+                    .for_each(|field| relink(&mut field.data_type));
+                *own = Composite::new(self.id, &self.name, fields, own.slots).ok()?;
+            }
+            Body::Domain(domain) => relink(&mut domain.base.data_type),
+        }
+        Some(changed)
+    }
+}
+
+/// What a declaration names. `find` looks a name up in the catalog. A built-in type hides those that are named without
+/// their schema.
+///
+/// Fails with 42704 for an unknown name, and with 0A000 for a type of PostgreSQL that is not supported.
+pub fn declared(
+    written: &ast::DataType,
+    find: &mut dyn FnMut(&ast::ObjectName) -> Result<Option<Declared>>,
+) -> Result<Declared> {
+    let built_in = data_type(written);
+    match written {
+        ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {
+            match declared(element, find)?.without_domain("an array's elements")? {
+                element if element.needs_definition() => array_type(element).map(Declared::from),
+                _ => built_in.map(Declared::from),
+            }
+        }
+        ast::DataType::Custom(name, modifiers) if built_in.is_err() || name.0.len() > 1 => {
+            match find(name)? {
+                Some(_) if !modifiers.is_empty() => {
+                    let message = format!("type modifier is not allowed for type \"{name}\"");
+                    Err(Failure::new(SqlState::SyntaxError, message))
+                }
+                Some(found) => Ok(found),
+                None => built_in.map(Declared::from),
+            }
+        }
+        _ => built_in.map(Declared::from),
+    }
+}
+
+/// Whether a name without a schema means a built-in type.
+pub fn is_built_in(name: &str) -> bool {
+    let mut known = nodedb_types::datatype::TYPES.iter();
+    let written = ast::DataType::Custom(nodedb_sql::name::ident(name).into(), Vec::new());
+    known.any(|known| known.names().any(|own| own == name)) || data_type(&written).is_ok()
+}
