@@ -27,6 +27,7 @@ use nodedb_types::limits::{
 use nodedb_types::{Failure, Result, SqlState};
 
 use crate::account::{Charge, MemoryAccount};
+pub use crate::ffi::return_free_stack;
 use crate::{ffi, schedule};
 
 /// Memory is charged in steps of this size.
@@ -69,10 +70,6 @@ pub struct Supervisor {
     started_ns: Cell<Option<u64>>,
     /// Where the stack stood when the thread got this supervisor.
     stack_base: usize,
-}
-
-thread_local! {
-    static HAS_DEEP_STACK: Cell<bool> = const { Cell::new(false) };
 }
 
 /// An address near the top of the calling thread's stack, which grows downwards.
@@ -124,10 +121,9 @@ impl Supervisor {
 
 impl Governor for Supervisor {
     fn review(&self, mut demand: Demand) -> Result<usize> {
-        // Recursion takes memory too, and the pages of a stack stay with its thread.
+        // Recursion takes memory too.
         let stack_bytes = self.stack_base.saturating_sub(stack_position());
         demand.bytes = demand.bytes.saturating_add(stack_bytes);
-        HAS_DEEP_STACK.set(HAS_DEEP_STACK.get() || stack_bytes > SCOPE_FREE_BYTES);
         match &self.stop {
             Some(stop) => stop.check()?,
             None => self.check_time(demand)?,
@@ -148,11 +144,11 @@ impl Governor for Supervisor {
 
     fn release(&self) {
         self.started_ns.set(None);
-        if self
-            .charge
-            .take()
-            .is_some_and(|charge| charge.bytes() >= TRIMMED_BYTES_MIN)
-        {
+        let Some(charge) = self.charge.take() else {
+            return;
+        };
+        return_free_stack();
+        if charge.bytes() >= TRIMMED_BYTES_MIN {
             ffi::return_free_memory();
         }
     }
@@ -240,8 +236,8 @@ impl Threads {
             }
             // A panic was reported where it happened; the job fails with XX000.
             let _ = catch_unwind(AssertUnwindSafe(work));
-            let idle = self.idle.load(Ordering::SeqCst);
-            if idle >= IDLE_THREADS_MAX || idle > 0 && HAS_DEEP_STACK.get() {
+            return_free_stack();
+            if self.idle.load(Ordering::SeqCst) >= IDLE_THREADS_MAX {
                 return;
             }
             self.idle.fetch_add(1, Ordering::SeqCst);

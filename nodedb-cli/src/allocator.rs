@@ -25,31 +25,37 @@ struct Counting;
 // SAFETY: every call is passed on to `INNER` unchanged. Counting neither allocates nor unwinds.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        note_allocation(layout.size() as isize);
+        note_allocation(footprint(layout.size()));
         note_size(layout.size());
         // SAFETY: the caller keeps the contract of this method.
         unsafe { INNER.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        note_allocation(layout.size() as isize);
+        note_allocation(footprint(layout.size()));
         note_size(layout.size());
         // SAFETY: the caller keeps the contract of this method.
         unsafe { INNER.alloc_zeroed(layout) }
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        note_allocation(-(layout.size() as isize));
+        note_allocation(-footprint(layout.size()));
         // SAFETY: the block is one of `INNER`, with this layout.
         unsafe { INNER.dealloc(block, layout) }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        note_allocation(size as isize - layout.size() as isize);
+        note_allocation(footprint(size) - footprint(layout.size()));
         note_size(size);
         // SAFETY: the block is one of `INNER`, with this layout.
         unsafe { INNER.realloc(block, layout, size) }
     }
+}
+
+/// What a block takes with glibc's header, alignment and minimum size. For short strings that is many times their length.
+#[inline]
+fn footprint(bytes: usize) -> isize {
+    (bytes.wrapping_add(8 + 15) & !15).max(32) as isize
 }
 
 /// A block of this size cannot reuse small free blocks, so it adds to the resident memory.

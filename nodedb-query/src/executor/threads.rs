@@ -147,6 +147,7 @@ impl Pool {
                     let _ = catch_unwind(AssertUnwindSafe(|| {
                         runtime.block_on(run(*job, &pool));
                     }));
+                    nodedb_bridge::offload::return_free_stack();
                 }
             })
         });
