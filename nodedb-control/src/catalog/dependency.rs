@@ -119,7 +119,7 @@ pub fn edges_to(catalog: &Snapshot, required: &Address) -> Vec<Edge> {
     let mut indirect = Vec::new();
     let dependents = match required {
         Address::Schema(name) => contents(catalog, name),
-        Address::Sequence(name) => callers(catalog, name),
+        Address::Sequence(name) => [callers(catalog, name), readers(catalog, name)].concat(),
         Address::Object(Kind::Type, name) => super::type_use::dependents(catalog, name),
         Address::Object(kind, name) if kind.is_relation() => readers(catalog, name),
         Address::Object(Kind::Routine, key) if let Some(routine) = catalog.routine(key) => {

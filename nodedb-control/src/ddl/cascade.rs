@@ -33,7 +33,7 @@ pub async fn drop_all(
     let edges = targets.iter().flat_map(|target| edges_to(&catalog, target));
     let edges = closure(&catalog, edges.collect(), targets);
     let mut notices = report(&catalog, targets, &edges, cascade)?;
-    // A policy can also name a relation in a string, which is no edge.
+    // A policy of an earlier release can name a relation in a string without an edge.
     let broken = ddl.broken_policies();
     for target in targets {
         remove(ddl, target, targets, stop).await?;
@@ -136,7 +136,7 @@ async fn lock(ddl: &DdlContext, address: &Address, stop: &mut Stop) -> Result<()
     let locked = match address {
         Address::Schema(name) => namespace::lock(ddl, name, stop).await.map(drop),
         Address::Table(name) => change::lock_to_drop(ddl, name, stop).await.map(drop),
-        Address::Sequence(name) => sequence::lock_named(ddl, name).await.map(drop),
+        Address::Sequence(name) => sequence::lock_named(ddl, name, stop).await.map(drop),
         Address::Object(kind, name) => object::lock(ddl, *kind, name, stop).await.map(drop),
         Address::Part(table, Part::Column | Part::Constraint | Part::Index, _) => {
             ddl.table(table, |_| Ok(()), stop).await.map(drop)
@@ -217,9 +217,16 @@ async fn delete_part(
             changed.checks.retain(|check| check.name != name);
             ddl.replace(changed).await
         }
-        Part::Index => change::drop_index(ddl, &table.beside(name), true, stop)
-            .await
-            .map(drop),
+        // Boxed, because an index has dependents of its own.
+        Part::Index => Box::pin(change::drop_index(
+            ddl,
+            &table.beside(name),
+            true,
+            true,
+            stop,
+        ))
+        .await
+        .map(drop),
         Part::Policy => {
             let mut changed = Collection::clone(&found);
             changed.policies.all.retain(|policy| policy.name != name);

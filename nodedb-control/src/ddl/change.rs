@@ -26,8 +26,11 @@ use nodedb_types::{
 
 use super::index::computed;
 use super::index::entries::fill;
+use super::object::view::{self, Altering};
 use super::stop::Stop;
-use super::{namespace, sequence, stream_history};
+use super::table::readers::Readers;
+use super::{cascade, namespace, sequence, stream_history};
+use crate::catalog::dependency::{Address, Part};
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, key_value, system, type_use};
 use crate::dispatch::collect::{broken_off, unexpected};
@@ -314,7 +317,7 @@ pub(super) async fn lock_to_drop(
     // Waits until a change stream that is being created is published.
     drop(stop.unless(ddl.worker().node.changes.lock()).await?);
     for owned in ddl.catalog().sequences_of(table.id) {
-        sequence::lock_named(ddl, &owned.definition.name).await?;
+        sequence::lock_named(ddl, &owned.definition.name, stop).await?;
     }
     Ok(true)
 }
@@ -505,6 +508,7 @@ pub async fn drop_index(
     ddl: &DdlContext,
     name: &RelationName,
     if_exists: bool,
+    cascade: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
     // An index that is being built is not there yet.
@@ -536,13 +540,28 @@ pub async fn drop_index(
     };
     if ddl.catalog().index(name).map(|now| now.id) != Some(index.id) {
         // Its table was written anew meanwhile, or is gone.
-        return Box::pin(drop_index(ddl, name, if_exists, stop)).await;
+        return Box::pin(drop_index(ddl, name, if_exists, cascade, stop)).await;
     }
     held?;
-    match remove_index(ddl, &ddl.catalog(), &index).await? {
-        Outcome::Done => Ok(Outcome::Done),
-        _ => missing(SqlState::UndefinedObject, "index", name, if_exists),
+    let table = ddl.catalog().collection_by_id(index.collection).cloned();
+    let table = table.ok_or_else(dropped)?;
+    let what = Address::part(&table.name, Part::Index, name);
+    let foreign_keys = || {
+        let catalog = ddl.catalog();
+        let keys = references_by(&catalog, &index);
+        keys.map(|(of, key)| Address::part(&of.name, Part::Constraint, &key.name))
+            .collect()
+    };
+    let mut notices = cascade::drop_dependents(ddl, &what, foreign_keys, cascade, stop).await?;
+    // A text search cannot be bound without its index.
+    let (readers, broken) = (Readers::of(ddl, &table, None), ddl.broken_policies());
+    if remove_index(ddl, &ddl.catalog(), &index).await? != Outcome::Done {
+        return missing(SqlState::UndefinedObject, "index", name, if_exists);
     }
+    let altering = Altering::Drop { what, cascade };
+    notices.extend(view::revalidate(ddl, &readers, altering, stop).await?);
+    notices.extend(ddl.revalidate_policies(&broken, cascade, stop).await?);
+    Ok(Outcome::noted(notices))
 }
 
 /// Drops an index that no foreign key needs. Skipped when it has gone meanwhile.

@@ -16,14 +16,14 @@ use crate::catalog::object::Kind;
 /// What a name of the statement stands for.
 enum Target {
     Locked(Address),
-    /// It does not exist, or is an index, which has no dependents to cascade to and is dropped already.
+    /// It does not exist, or is an index, which is dropped already with its dependents.
     Finished(Outcome),
 }
 
 pub async fn run(ddl: &DdlContext, statement: DropStatement, stop: &mut Stop) -> Result<Outcome> {
     let (mut targets, mut notices) = (Vec::new(), Vec::new());
     for name in &statement.names {
-        match target(ddl, statement.kind, name, statement.if_exists, stop).await? {
+        match target(ddl, &statement, name, stop).await? {
             Target::Locked(address) => targets.push(address),
             Target::Finished(outcome) if statement.names.len() == 1 => return Ok(outcome),
             Target::Finished(outcome) => notices.extend(outcome.into_notices()),
@@ -35,28 +35,28 @@ pub async fn run(ddl: &DdlContext, statement: DropStatement, stop: &mut Stop) ->
 
 async fn target(
     ddl: &DdlContext,
-    kind: DropKind,
+    statement: &DropStatement,
     name: &ObjectName,
-    if_exists: bool,
     stop: &mut Stop,
 ) -> Result<Target> {
+    let (if_exists, cascade) = (statement.if_exists, statement.cascade);
     let relation = || -> Result<RelationName> {
         let name = ddl.catalog().relation(name)?;
         ddl.may_drop(&name)?;
         Ok(name)
     };
-    let (name, what, address) = match kind {
+    let (name, what, address) = match statement.kind {
         DropKind::Schema => return schema(ddl, name, if_exists, stop).await,
         DropKind::Type | DropKind::Domain => {
             return user_type(ddl, kind, name, if_exists, stop).await;
         }
         DropKind::Index => {
-            let dropped = change::drop_index(ddl, &relation()?, if_exists, stop).await;
+            let dropped = change::drop_index(ddl, &relation()?, if_exists, cascade, stop).await;
             return dropped.map(Target::Finished);
         }
         DropKind::Table | DropKind::MaterializedView => {
             let name = relation()?;
-            let what = match kind {
+            let what = match statement.kind {
                 DropKind::Table => "table",
                 _ => "materialized view",
             };
@@ -68,7 +68,7 @@ async fn target(
         DropKind::Sequence => {
             let name = relation()?;
             sequence::refuse_identity(&ddl.catalog(), &name)?;
-            let exists = sequence::lock_named(ddl, &name).await?;
+            let exists = sequence::lock_named(ddl, &name, stop).await?;
             (
                 name.clone(),
                 "sequence",

@@ -47,7 +47,7 @@ pub(super) fn role(id: RoleId) -> CollectionId {
 }
 
 impl DdlContext {
-    /// Locks the tables and views that a new definition reads, so that they are not changed or dropped before the commit.
+    /// Locks the relations that a new definition names, so that they are not changed or dropped before the commit.
     ///
     /// `reads` binds the definition. It is called again after each round of locks, because a wait can change what the
     /// names mean. The next binding after this function is final.
@@ -65,6 +65,11 @@ impl DdlContext {
                     .is_some_and(|view| locked.insert(view.id))
                 {
                     object::view::lock(self, &name, stop).await?;
+                } else if catalog
+                    .sequence(&name)
+                    .is_some_and(|found| locked.insert(sequence(found.definition.id)))
+                {
+                    super::sequence::lock_named(self, &name, stop).await?;
                 } else if let Some(table) = catalog
                     .collection(&name)
                     .filter(|table| locked.insert(table.id))

@@ -84,16 +84,8 @@ pub async fn make_owned(
     mut sequences: Vec<Sequence>,
     stop: &mut Stop,
 ) -> Result<()> {
-    let catalog = ddl.catalog();
-    let defaults = collection.columns.iter().filter_map(|c| c.default.as_ref());
-    for name in defaults.flat_map(|text| serial::called(text, serial::kept).0) {
-        let Some(called) = catalog.sequence(&name) else {
-            continue;
-        };
-        let row = store::row_touch(&key(called.definition.id))?;
-        if ddl.write(system::SEQUENCES, vec![row]).await? == 0 {
-            return Err(undefined(&name));
-        }
+    for default in collection.columns.iter().filter_map(|c| c.default.as_ref()) {
+        lock_called(ddl, default, stop).await?;
     }
     if sequences.is_empty() {
         return Ok(());
@@ -102,6 +94,16 @@ pub async fn make_owned(
         owner.collection = collection.id;
     }
     make(ddl, sequences, stop).await
+}
+
+/// Locks the sequences that a default calls, so that they are not dropped before the commit.
+pub(super) async fn lock_called(ddl: &DdlContext, default: &str, stop: &mut Stop) -> Result<()> {
+    for name in serial::called(default, serial::kept).0 {
+        if ddl.catalog().sequence(&name).is_some() && !lock_named(ddl, &name, stop).await? {
+            return Err(undefined(&name));
+        }
+    }
+    Ok(())
 }
 
 fn undefined(name: &RelationName) -> Failure {
@@ -375,11 +377,23 @@ pub(super) async fn restart_owned(
 }
 
 /// Locks the sequence of this name. False if there is none.
-pub(super) async fn lock_named(ddl: &DdlContext, name: &RelationName) -> Result<bool> {
-    match ddl.catalog().sequence(name) {
-        Some(sequence) => lock(ddl, &sequence.definition).await,
-        None => Ok(false),
+pub(super) async fn lock_named(
+    ddl: &DdlContext,
+    name: &RelationName,
+    stop: &mut Stop,
+) -> Result<bool> {
+    let find = || {
+        ddl.catalog()
+            .sequence(name)
+            .map(|found| found.definition.clone())
+    };
+    while let Some(before) = find() {
+        ddl.take(locks::sequence(before.id), stop).await?;
+        if let Some(now) = find().filter(|now| now.id == before.id) {
+            return lock(ddl, &now).await;
+        }
     }
+    Ok(false)
 }
 
 /// Fails with 2BP01 for the sequence of an identity column, which is dropped only with that column.

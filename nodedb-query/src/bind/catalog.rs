@@ -254,9 +254,24 @@ impl Binder<'_> {
     }
 
     /// The OID of the relation that a literal names, or is. `position`: its own in the statement.
-    pub(super) fn relation_oid(&self, text: &str, position: u32) -> Result<i64> {
+    ///
+    /// A view or a policy that is being defined depends on it.
+    pub(super) fn relation_oid(&mut self, text: &str, position: u32) -> Result<i64> {
+        let (oid, name) = self.named_relation(text, position)?;
+        if let Some(name) = name.filter(|_| self.defines_view) {
+            self.depend_on(name);
+        }
+        Ok(oid)
+    }
+
+    /// The OID that a text stands for, with the relation's name unless the text is a number.
+    pub(super) fn named_relation(
+        &self,
+        text: &str,
+        position: u32,
+    ) -> Result<(i64, Option<RelationName>)> {
         if let Ok(oid) = text.trim().parse() {
-            return Ok(oid);
+            return Ok((oid, None));
         }
         let find = || {
             let (schema, name) = tables::relation_name(text)?;
@@ -276,7 +291,7 @@ impl Binder<'_> {
             }
             let found = names.into_iter().find(|(_, name)| *name == wanted);
             found
-                .map(|(oid, _)| oid)
+                .map(|(oid, name)| (oid, Some(name)))
                 .ok_or_else(|| tables::no_relation(text))
         };
         find().map_err(|failure| match position {

@@ -91,7 +91,7 @@ pub use permit::denied;
 pub(crate) use policy::RowCheck;
 pub use policy::rows_seen;
 pub use resolution::{Resolution, policy_resolutions, view_resolutions};
-pub(crate) use resolution::{is_policy_shadowed, is_view_shadowed};
+pub use resolution::{is_policy_shadowed, is_view_shadowed};
 pub use resolve::{Rename, renamed_condition, renamed_expression, renamed_view};
 pub use routine::body::{check_body, result_of};
 pub use routine::callers::Caller;

@@ -63,6 +63,9 @@ impl Binder<'_> {
     pub(super) fn registered_cast(&mut self, e: &ast::Expr, name: &str) -> Result<Expr> {
         let bound = self.expr(e)?;
         if let Some(registry) = Registry::named(name).filter(|r| self.may_name(*r, &bound)) {
+            if registry == Registry::Relation {
+                self.note_relation_literal(e);
+            }
             return self.registered(bound, registry, true);
         }
         match (name, self.shown_as(&bound)) {
@@ -106,7 +109,11 @@ impl Binder<'_> {
                 if registry == Registry::Relation && name != "-" =>
             {
                 let missing = [SqlState::UndefinedTable, SqlState::InvalidSchemaName];
-                let oid = match self.relation_oid(&name, position) {
+                let found = match must_exist {
+                    true => self.relation_oid(&name, position),
+                    false => self.named_relation(&name, position).map(|(oid, _)| oid),
+                };
+                let oid = match found {
                     Err(failure) if !must_exist && missing.contains(&failure.code()) => Value::Null,
                     found => Value::Int8(found?),
                 };

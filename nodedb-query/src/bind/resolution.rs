@@ -65,7 +65,7 @@ pub fn policy_resolutions(
 
 /// Whether creating the view again from its text would give it another meaning. A stored view does not see columns
 /// that were added after it; a new one does.
-pub(crate) fn is_view_shadowed(view: &Arc<View>, context: &BindContext<'_>) -> bool {
+pub fn is_view_shadowed(view: &Arc<View>, context: &BindContext<'_>) -> bool {
     let new = Arc::new(View {
         reads: Vec::new(),
         ..View::clone(view)
@@ -74,7 +74,7 @@ pub(crate) fn is_view_shadowed(view: &Arc<View>, context: &BindContext<'_>) -> b
 }
 
 /// The same for the condition of a policy.
-pub(crate) fn is_policy_shadowed(
+pub fn is_policy_shadowed(
     table: &Arc<Collection>,
     condition: &Condition,
     context: &BindContext<'_>,

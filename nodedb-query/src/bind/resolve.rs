@@ -29,6 +29,7 @@ use sqlparser::tokenizer::Span;
 use super::name::{NamedColumn, NamedRelation, Scope, fold_case, name_parts};
 use super::select::output_name;
 use super::{BindContext, Binder};
+use crate::catalog::qualified;
 use crate::rel::ColumnId;
 
 /// Another name for a table or for one of its columns.
@@ -293,6 +294,29 @@ impl Binder<'_> {
             None => {}
         }
         Ok(())
+    }
+
+    /// Notes that `written`, if it is a string literal, names a relation. The literal follows a rename.
+    pub(super) fn note_relation_literal(&mut self, written: &Expr) {
+        let (Some(_), Expr::Value(literal)) = (&self.resolver, written) else {
+            return;
+        };
+        let ast::Value::SingleQuotedString(text) = &literal.value else {
+            return;
+        };
+        let (Ok((_, Some(name))), Some(resolver)) =
+            (self.named_relation(text, 0), &mut self.resolver)
+        else {
+            return;
+        };
+        let is_renamed = |rename: &&Rename| rename.table == name && rename.column.is_none();
+        if let Some(rename) = resolver.rename.as_ref().filter(is_renamed) {
+            let text = ast::Value::SingleQuotedString(qualified(&name.beside(&*rename.to)));
+            resolver
+                .edits
+                .operands
+                .insert(literal.span.start, Expr::value(text));
+        }
     }
 
     /// Notes that a name means `column`, or a field in it, `depth` scopes up. The first `qualifiers` of its parts name

@@ -142,6 +142,14 @@ impl Binder<'_> {
         })
     }
 
+    /// Notes that the definition names a relation without reading it, as in `nextval('s')`.
+    pub(super) fn depend_on(&mut self, relation: RelationName) {
+        let is_known = self.reads.iter().any(|(name, _)| *name == relation);
+        if !is_known && relation.schema() != PG_CATALOG {
+            self.reads.push((relation, 0));
+        }
+    }
+
     /// How many columns of a relation, which has `width`, the view or row policy knows that is bound.
     pub(super) fn width_in_view(&mut self, relation: &RelationName, width: usize) -> usize {
         let known = |reads: &[(RelationName, usize)]| {
@@ -151,8 +159,10 @@ impl Binder<'_> {
                 .map(|(_, width)| *width)
         };
         // System tables cannot be dropped or changed.
-        if known(&self.reads).is_none() && relation.schema() != PG_CATALOG {
-            self.reads.push((relation.clone(), width));
+        match self.reads.iter_mut().find(|(name, _)| name == relation) {
+            Some((_, known)) => *known = width,
+            None if relation.schema() != PG_CATALOG => self.reads.push((relation.clone(), width)),
+            None => {}
         }
         let reads = match (&self.policy_reads, &self.view) {
             (Some(reads), _) => known(reads),

@@ -281,6 +281,9 @@ fn a_schema_change_looks_again_after_a_lock_wait() {
         ("ALTER POLICY p ON b USING (r = 1)", drop_a, None, policies, "1"),
         ("ALTER TABLE b ALTER n SET DEFAULT 7", "DROP SEQUENCE s CASCADE", None, "INSERT INTO b VALUES (1) RETURNING n", "7"),
         ("CREATE OR REPLACE VIEW v AS SELECT 7 AS id", drop_a, None, "TABLE v", "7"),
+        ("ALTER TABLE b ALTER n DROP DEFAULT; ALTER TABLE a ALTER x SET DEFAULT nextval('s')", "DROP SEQUENCE s", Some("2BP01"), "SELECT nextval('s')", "1"),
+        ("DROP SEQUENCE s CASCADE", "ALTER TABLE a ALTER x SET DEFAULT nextval('s')", Some("42P01"), "INSERT INTO a VALUES (2) RETURNING id", "2"),
+        ("DROP SEQUENCE s CASCADE", "CREATE VIEW w AS SELECT nextval('own.s')", Some("42P01"), "TABLE v", "1"),
         (reads_v, "DROP VIEW v", Some("2BP01"), policies, "2"),
         (swap, "CREATE VIEW w AS SELECT x, y FROM a", Some("42703"), "SELECT x FROM a", "20"),
     ];

@@ -301,6 +301,7 @@ pub(super) fn column(parser: &mut Parser) -> ParseResult<ColumnDefinition> {
         } else if label.is_some() {
             return parser.unexpected("a constraint");
         } else {
+            check_clauses(&name, &clauses)?;
             return Ok(ColumnDefinition {
                 name,
                 data_type,
@@ -308,6 +309,21 @@ pub(super) fn column(parser: &mut Parser) -> ParseResult<ColumnDefinition> {
             });
         });
     }
+}
+
+/// Refuses clauses of a column that contradict each other.
+fn check_clauses(column: &Ident, clauses: &[ColumnClause]) -> ParseResult<()> {
+    let defaults = clauses
+        .iter()
+        .filter(|c| matches!(c, ColumnClause::Default(_)));
+    let problem = if defaults.count() > 1 {
+        "multiple default values specified"
+    } else if clauses.contains(&ColumnClause::Null) && clauses.contains(&ColumnClause::NotNull) {
+        "conflicting NULL/NOT NULL declarations"
+    } else {
+        return Ok(());
+    };
+    invalid(format!("{problem} for column \"{}\"", fold(column)?))
 }
 
 pub(crate) fn data_type(parser: &mut Parser) -> ParseResult<ast::DataType> {

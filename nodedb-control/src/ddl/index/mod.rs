@@ -49,10 +49,15 @@ pub fn index(create: &CreateIndex, catalog: &Snapshot, typed: Typed<'_>) -> Resu
         .as_ref()
         .map_or(Ok("btree".to_owned()), fold)?;
     let contract = op::contract(&method).ok_or_else(|| {
-        let failure = Failure::new(
-            SqlState::UndefinedObject,
-            format!("access method \"{method}\" does not exist"),
-        );
+        let failure = match &*method {
+            "hash" | "brin" | "spgist" => {
+                Failure::unsupported(format!("access method \"{method}\""))
+            }
+            _ => Failure::new(
+                SqlState::UndefinedObject,
+                format!("access method \"{method}\" does not exist"),
+            ),
+        };
         let known: Vec<_> = op::CONTRACTS.iter().map(|c| c.method).collect();
         failure.with_hint(format!("methods are {}", known.join(", ")))
     })?;
@@ -358,7 +363,8 @@ mod tests {
             ("CREATE INDEX i ON t (lower(s), (lower(s)))", "42701"),
             ("CREATE INDEX i ON t (b)", "42703"),
             ("CREATE INDEX i ON u (b)", "42P01"),
-            ("CREATE INDEX i ON t USING brin (a)", "42704"),
+            ("CREATE INDEX i ON t USING brin (a)", "0A000"),
+            ("CREATE INDEX i ON t USING other (a)", "42704"),
             ("CREATE INDEX i ON t (a, v)", "42704"),
             ("CREATE INDEX i ON t USING rtree (p DESC)", "0A000"),
             ("CREATE INDEX i ON t USING hnsw (v) WITH (m = 16)", "0A000"),

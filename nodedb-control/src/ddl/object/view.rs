@@ -15,7 +15,7 @@ use nodedb_types::schema::View;
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState};
 
 use crate::catalog::Snapshot;
-use crate::catalog::dependency::{Address, Part};
+use crate::catalog::dependency::Address;
 use crate::catalog::object::{Kind, Object};
 use crate::ddl::cascade;
 use crate::ddl::change::{DdlContext, Outcome, duplicate};
@@ -234,19 +234,18 @@ fn address(ddl: &DdlContext, view: &View) -> Address {
 
 /// What a change does to a table that views read.
 pub enum Altering {
-    /// Drops a column; with the views if that is said.
-    Column {
-        name: String,
+    /// Drops a column, a constraint or an index; with the views if `cascade`.
+    Drop {
+        what: Address,
         cascade: bool,
     },
     Type,
     Other,
 }
 
-/// Checks the views of a table that has just changed. `before`: the table's name until then.
+/// Checks the views of a table that has just changed.
 pub async fn revalidate(
     ddl: &DdlContext,
-    before: &RelationName,
     meanings: &Readers,
     altering: Altering,
     stop: &mut Stop,
@@ -268,10 +267,9 @@ pub async fn revalidate(
             .with_hint("Drop the view first, and create it again afterwards."))
     };
     match altering {
-        Altering::Column { name, cascade } => {
-            let column = Address::part(before, Part::Column, &name);
+        Altering::Drop { what, cascade } => {
             let views = || broken().iter().map(|view| address(ddl, view)).collect();
-            cascade::drop_dependents(ddl, &column, views, cascade, stop).await
+            cascade::drop_dependents(ddl, &what, views, cascade, stop).await
         }
         Altering::Type => refused("altering the type of a column that a view reads"),
         Altering::Other => refused("changing a table that a view reads in this way"),

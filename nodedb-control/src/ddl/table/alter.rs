@@ -47,14 +47,18 @@ pub async fn alter(
     stop: &mut Stop,
 ) -> Result<Outcome> {
     let altering = match &operation {
-        Operation::DropColumn { name, cascade, .. } => Altering::Column {
-            name: name::fold(name)?,
+        Operation::DropColumn { name, cascade, .. } => Altering::Drop {
+            what: Address::part(table, dependency::Part::Column, &name::fold(name)?),
+            cascade: *cascade,
+        },
+        Operation::DropConstraint { name, cascade, .. } => Altering::Drop {
+            what: Address::part(table, dependency::Part::Constraint, &name::fold(name)?),
             cascade: *cascade,
         },
         Operation::AlterColumn { .. } => Altering::Type,
         _ => Altering::Other,
     };
-    let cascade = matches!(altering, Altering::Column { cascade: true, .. });
+    let cascade = matches!(altering, Altering::Drop { cascade: true, .. });
     let owns = |found: &Collection| {
         ddl.owns(&found.access, found.kind_name(), table)?;
         super::materialized::check_operation(found, &operation)
@@ -83,7 +87,7 @@ pub async fn alter(
         Outcome::Noted(notices) => notices,
         skipped @ Outcome::Skipped(_) => return Ok(skipped),
     };
-    notices.extend(view::revalidate(ddl, table, &readers, altering, stop).await?);
+    notices.extend(view::revalidate(ddl, &readers, altering, stop).await?);
     notices.extend(ddl.revalidate_policies(&broken, cascade, stop).await?);
     let changed = || readers.changed_policies(ddl);
     let dropped = ddl.drop_dependent_policies(changed, cascade, stop);

@@ -375,7 +375,10 @@ pub async fn alter(
             return Err(is_identity());
         }
         ColumnChange::SetDefault(value) => {
-            column.default = create::default_of(column, &value, &ddl.catalog())?
+            column.default = create::default_of(column, &value, &ddl.catalog())?;
+            if let Some(default) = &column.default {
+                crate::ddl::sequence::lock_called(ddl, default, stop).await?;
+            }
         }
         ColumnChange::DropDefault => column.default = None,
         ColumnChange::SetNotNull => {

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use nodedb_query::Resolution;
+use nodedb_sql::parse;
 use nodedb_types::access::{Authority, Policy};
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, CollectionId, DataType, RelationName};
@@ -34,6 +35,9 @@ pub struct Readers {
     /// The types that the views gave. A view of an older release may have recorded others.
     view_types: Vec<(CollectionId, Vec<DataType>)>,
     policies: Vec<(PolicyName, Vec<Resolution>)>,
+    /// Set when a column is added: the readers whose text has resolved names. They must stay valid in a dump.
+    resolved_views: Vec<CollectionId>,
+    resolved_policies: Vec<PolicyName>,
 }
 
 impl Readers {
@@ -42,20 +46,29 @@ impl Readers {
         let catalog = ddl.catalog();
         let is_read = |reads: &[(RelationName, usize)]| reads.iter().any(|r| r.0 == table.name);
         let views = catalog.views_over(&table.name);
+        let adds_column = matches!(new_name, Some(NewName::Added(_)));
+        let resolved_views = views
+            .iter()
+            .filter(|view| adds_column && is_view_resolved(ddl, view));
+        let resolved_views = resolved_views.map(|view| view.id).collect();
         let view_types = views
             .iter()
             .filter_map(|view| Some((view.id, types_of(ddl, view)?)));
         let views = views
             .iter()
             .filter_map(|view| Some((view.id, of_view(ddl, view)?)));
-        let mut policies = Vec::new();
+        let (mut policies, mut resolved_policies) = (Vec::new(), Vec::new());
         for owner in catalog.all_collections() {
             for policy in &owner.policies.all {
                 let mut conditions = [&policy.using, &policy.check].into_iter().flatten();
                 if (owner.id == table.id || conditions.any(|c| is_read(&c.reads)))
                     && let Some(resolutions) = of_policy(ddl, owner, policy)
                 {
-                    policies.push(((owner.name.clone(), policy.name.clone()), resolutions));
+                    let name = (owner.name.clone(), policy.name.clone());
+                    if adds_column && is_policy_resolved(ddl, owner, policy) {
+                        resolved_policies.push(name.clone());
+                    }
+                    policies.push((name, resolutions));
                 }
             }
         }
@@ -69,6 +82,8 @@ impl Readers {
             views: views.collect(),
             view_types: view_types.collect(),
             policies,
+            resolved_views,
+            resolved_policies,
         }
     }
 
@@ -81,23 +96,26 @@ impl Readers {
         })
     }
 
-    /// Whether a view still binds, but with another meaning.
+    /// Whether a view still binds, but with another meaning, here or after a dump is loaded.
     pub fn is_view_changed(&self, ddl: &DdlContext, view: &Arc<View>) -> bool {
         let before = self.views.iter().find(|(id, _)| *id == view.id);
         let both = before.zip(of_view(ddl, view));
+        let is_shadowed = || ddl.bind(|context| Ok(nodedb_query::is_view_shadowed(view, context)));
         both.is_some_and(|((_, before), after)| self.differ(before, &after, true))
+            || self.resolved_views.contains(&view.id) && is_shadowed() == Ok(true)
     }
 
     /// The policies that still bind, but with another meaning.
     pub fn changed_policies(&self, ddl: &DdlContext) -> Vec<PolicyName> {
         let catalog = ddl.catalog();
-        let changed = |((table, name), before): &(PolicyName, Vec<Resolution>)| {
+        let changed = |(id @ (table, name), before): &(PolicyName, Vec<Resolution>)| {
             let is_own = *table == self.table;
             let table = if is_own { &self.table_after } else { table };
             let owner = catalog.collection(table)?;
             let policy = owner.policies.all.iter().find(|p| p.name == *name)?;
             let after = of_policy(ddl, owner, policy)?;
-            let differ = self.differ(before, &after, is_own);
+            let differ = self.differ(before, &after, is_own)
+                || self.resolved_policies.contains(id) && is_policy_shadowed(ddl, owner, policy);
             differ.then(|| (table.clone(), name.clone()))
         };
         self.policies.iter().filter_map(changed).collect()
@@ -111,15 +129,10 @@ impl Readers {
             || after.iter().any(|after| self.misses_field(after, is_own))
     }
 
-    /// Whether a name of a field now resolves to the column that has taken over the field's values, or to the same field
-    /// of the renamed table.
+    /// Whether a name resolves to the same field of the renamed table. A field that has become a column does not count:
+    /// it compares by the column's type, and a default may have filled it.
     fn follows_field(&self, before: &Resolution, after: &Resolution) -> bool {
         match (&self.new_name, before, after) {
-            (
-                Some(NewName::Added(added)),
-                Resolution::Field { origin, name, .. },
-                Resolution::Column { origin: now, .. },
-            ) => origin == now && name.as_ref() == Some(added),
             (
                 Some(NewName::Table(_)),
                 Resolution::Field { origin, name, .. },
@@ -152,6 +165,39 @@ fn types_of(ddl: &DdlContext, view: &Arc<View>) -> Option<Vec<DataType>> {
         nodedb_query::view_types(view, context)
     });
     types.ok()
+}
+
+/// Whether creating the view from its stored text would store the same text. Earlier releases stored it as written.
+fn is_view_resolved(ddl: &DdlContext, view: &View) -> bool {
+    let names: Vec<String> = view.columns.iter().map(|(name, _)| name.clone()).collect();
+    let again = ddl.bind_as(Authority::of_node(), |context| {
+        nodedb_query::view_of(
+            view.name.clone(),
+            &parse::query(&view.query)?,
+            &names,
+            context,
+        )
+    });
+    again.is_ok_and(|again| again.query == view.query)
+}
+
+/// The same for the conditions of a policy.
+fn is_policy_resolved(ddl: &DdlContext, table: &Arc<Collection>, policy: &Policy) -> bool {
+    let mut conditions = [&policy.using, &policy.check].into_iter().flatten();
+    conditions.all(|condition| {
+        let again = ddl.bind(|context| {
+            nodedb_query::policy_condition(table, &parse::expression(&condition.text)?, context)
+        });
+        again.is_ok_and(|again| again.text == condition.text)
+    })
+}
+
+fn is_policy_shadowed(ddl: &DdlContext, table: &Arc<Collection>, policy: &Policy) -> bool {
+    let mut conditions = [&policy.using, &policy.check].into_iter().flatten();
+    conditions.any(|condition| {
+        ddl.bind(|context| Ok(nodedb_query::is_policy_shadowed(table, condition, context)))
+            == Ok(true)
+    })
 }
 
 fn of_view(ddl: &DdlContext, view: &Arc<View>) -> Option<Vec<Resolution>> {

@@ -155,7 +155,7 @@ async fn fill(
     // The role may read and write all of the table for this. Whatever else an expression needs is its own matter.
     let own = Access::of(ddl.caller.info.role);
     // Keys that refer to others, or are referred to, stay; who changes them looks at them afterwards.
-    let source = Collection {
+    let mut source = Collection {
         name: old.name.beside(SOURCE),
         key_name: Some(SOURCE.to_owned()),
         access: own.clone(),
@@ -163,6 +163,14 @@ async fn fill(
         materialized: None,
         ..old.clone()
     };
+    // The expressions of its indexes may be qualified with the table's real name. The copy does not need them.
+    for column in source
+        .columns
+        .iter_mut()
+        .filter(|c| c.is_hidden && c.is_generated)
+    {
+        (column.is_generated, column.default) = (false, None);
+    }
     let target = Collection {
         references: Vec::new(),
         access: own,
