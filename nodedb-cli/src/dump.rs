@@ -9,6 +9,7 @@
 
 mod access;
 mod schema;
+mod triggers;
 mod types;
 
 use std::io::Write;

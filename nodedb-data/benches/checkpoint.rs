@@ -198,6 +198,7 @@ fn collection() -> Arc<Collection> {
         policies: Default::default(),
         is_audited: false,
         materialized: None,
+        triggers: Vec::new(),
         options: Vec::new(),
         comments: Default::default(),
         version: SchemaVersion(1),

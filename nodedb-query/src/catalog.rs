@@ -99,6 +99,11 @@ pub trait Catalog: Send + Sync {
         Vec::new()
     }
 
+    /// A routine by its id.
+    fn routine(&self, id: CollectionId) -> Option<Arc<Routine>> {
+        self.routines().into_iter().find(|routine| routine.id == id)
+    }
+
     /// Every change stream, by name.
     fn streams(&self) -> Vec<Arc<Stream>>;
 

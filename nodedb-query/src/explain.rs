@@ -105,6 +105,12 @@ impl Lines<'_> {
         match &plan.source {
             WriteSource::Keyed(rows) => self.detail(depth, format!("Keys: {}", rows.len())),
             WriteSource::Read { read, .. } => self.plan(read, depth + 1)?,
+            WriteSource::RowByRow(rows) => {
+                self.detail(depth, "Row by row, for triggers".to_owned());
+                if let crate::plan::trigger::Input::Read(read) = &rows.input {
+                    self.plan(read, depth + 1)?;
+                }
+            }
         }
         Ok(())
     }

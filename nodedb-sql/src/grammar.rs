@@ -126,6 +126,13 @@ pub(crate) trait Grammar: Sized {
         Ok(parts.into())
     }
 
+    /// `name ON table`.
+    fn name_on_table(&mut self) -> ParseResult<(Ident, ObjectName)> {
+        let name = self.name()?;
+        self.need("on")?;
+        Ok((name, self.qualified_name()?))
+    }
+
     /// `[ONLY] name [*]`. No table inherits from another, so both mean the table itself.
     fn table_name(&mut self) -> ParseResult<ObjectName> {
         self.eat("only");

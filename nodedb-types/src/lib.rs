@@ -32,6 +32,7 @@ pub mod sequence;
 pub mod simd;
 pub mod sqlstate;
 pub mod text;
+pub mod trigger;
 pub mod value;
 pub mod vector;
 pub mod view;

@@ -146,6 +146,8 @@ pub struct Collection {
     pub access: Access,
     /// Nor these.
     pub policies: Policies,
+    /// Nor these.
+    pub triggers: crate::trigger::Triggers,
     /// Nor this: each statement that changes its rows adds a row to the audit log.
     pub is_audited: bool,
     /// Set for a materialized view. Cores do not know it.
@@ -327,6 +329,7 @@ impl Collection {
             policies: Policies::default(),
             is_audited: false,
             materialized: None,
+            triggers: Vec::new(),
             options: Vec::new(),
             ..self.clone()
         }
@@ -528,6 +531,7 @@ impl Index {
             policies: Default::default(),
             is_audited: false,
             materialized: None,
+            triggers: Vec::new(),
             options: Vec::new(),
             comments: Default::default(),
             checks: Vec::new(),
@@ -574,6 +578,7 @@ pub struct View {
     /// What its query reads is read with the rights of its owner.
     pub access: Access,
     pub options: ViewOptions,
+    pub triggers: crate::trigger::Triggers,
 }
 
 /// A schema: a set of names for relations.

@@ -104,6 +104,7 @@ states! {
     UndefinedFunction = "42883", "no such function or operator";
     DuplicateFunction = "42723", "a routine with these argument types exists already";
     InvalidFunctionDefinition = "42P13", "the definition of a routine contradicts itself";
+    TriggerProtocolViolated = "39P01", "a trigger function returned what it must not";
     TriggeredDataChangeViolation = "27000", "a routine that the statement called has changed the row";
     AmbiguousFunction = "42725", "several functions or operators fit equally well";
     UndefinedTable = "42P01", "no such collection";

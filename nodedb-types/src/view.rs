@@ -120,6 +120,7 @@ impl Collection {
             comments: Default::default(),
             access: self.access.clone(),
             options: ViewOptions::default(),
+            triggers: Vec::new(),
         })
     }
 

@@ -161,6 +161,8 @@ impl Schema {
         all.write_references(&mut after)?;
         all.write_comments(&mut after)?;
         all.write_streams(&mut after)?;
+        // After the rows, so that loading them fires nothing.
+        super::triggers::write(client, |name| all.has(name), &mut after).await?;
         access::write(client, dump, |name| all.has(name), &mut after).await?;
         // Last, because a refresh needs the privileges of the view's owner.
         all.write_refreshes(&dependencies, &mut after)?;

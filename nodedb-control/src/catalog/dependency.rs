@@ -35,6 +35,7 @@ pub enum Part {
     Index,
     Policy,
     Stream,
+    Trigger,
 }
 
 impl Address {
@@ -65,7 +66,9 @@ impl Address {
     /// Whether it is one of `targets`, or a part of one.
     pub fn is_within(&self, targets: &[Address]) -> bool {
         targets.iter().any(|target| match (self, target) {
-            (Address::Part(of, ..), Address::Table(table)) => of == table,
+            (Address::Part(of, ..), Address::Table(table) | Address::Object(Kind::View, table)) => {
+                of == table
+            }
             (Address::OfType(of, ..), Address::Object(Kind::Type, name)) => of == name,
             _ => self == target,
         })
@@ -90,6 +93,7 @@ impl fmt::Display for Address {
                     Part::Default => write!(f, "default value for column {name} of table {table}"),
                     Part::Constraint => write!(f, "constraint {name} on table {table}"),
                     Part::Index => write!(f, "index {name}"),
+                    Part::Trigger => write!(f, "trigger {name} on table {table}"),
                     Part::Policy => write!(f, "policy {name} on table {table}"),
                     Part::Stream => write!(f, "change stream {name}"),
                 }

@@ -31,6 +31,7 @@ pub mod serial;
 pub mod snapshot;
 pub mod stream_history;
 pub mod system;
+pub(crate) mod trigger;
 pub mod type_use;
 
 pub use snapshot::{Published, Snapshot};

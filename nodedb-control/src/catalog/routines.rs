@@ -162,6 +162,21 @@ pub fn callers_of_routine(catalog: &Snapshot, routine: &Routine) -> Vec<Address>
             .all_types()
             .flat_map(|own| search.parts_of_domain(own)),
     );
+    let views = catalog.all_views().filter(|view| !view.triggers.is_empty());
+    for table in catalog
+        .all_collections()
+        .cloned()
+        .chain(views.map(|view| Arc::new(view.as_table())))
+    {
+        let calls_it = |trigger: &&Arc<nodedb_types::trigger::Trigger>| {
+            let in_condition = |text: &String| search.finds(Caller::When(&table, text));
+            trigger.routine == routine.id || trigger.condition.as_ref().is_some_and(in_condition)
+        };
+        let triggers = table.triggers.iter().filter(calls_it);
+        all.extend(
+            triggers.map(|trigger| Address::part(&table.name, Part::Trigger, &trigger.name)),
+        );
+    }
     all
 }
 

@@ -65,6 +65,7 @@ fn table(id: CollectionId, name: &str, columns: &[(&str, DataType, bool)]) -> Ar
         policies: Default::default(),
         is_audited: false,
         materialized: None,
+        triggers: Vec::new(),
         options: Vec::new(),
         comments: Default::default(),
         version: SchemaVersion(1),
@@ -261,6 +262,7 @@ pub fn collection_row(c: &Collection) -> Result<Vec<Value>> {
     }
     access::put(&mut rest, &c.access);
     access::put_policies(&mut rest, &c.policies);
+    super::trigger::put(&mut rest, &c.triggers);
     if let Some(view) = &c.materialized {
         rest.insert("materialized".to_owned(), super::materialized::json(view));
     }
@@ -305,6 +307,7 @@ pub fn read_collection(row: &[Value]) -> Result<Collection> {
     let view = definition.get("materialized");
     let view = view.map(|view| super::materialized::read(view).ok_or_else(bad));
     let materialized = view.transpose()?;
+    let triggers = super::trigger::member(&definition).ok_or_else(bad)?;
     let is_audited = definition.get("audit") == Some(&Json::Bool(true));
     let mut all = match definition {
         Json::Object(all) => all,
@@ -391,6 +394,7 @@ pub fn read_collection(row: &[Value]) -> Result<Collection> {
         at_commit: Default::default(),
         access,
         policies,
+        triggers,
         is_audited,
         materialized,
         options,
@@ -704,6 +708,7 @@ mod tests {
             policies: Default::default(),
             is_audited: false,
             materialized: None,
+            triggers: Vec::new(),
             options: Vec::new(),
             comments: Default::default(),
             key: vec![0],

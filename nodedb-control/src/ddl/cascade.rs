@@ -11,7 +11,7 @@ use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 use super::change::{self, DdlContext};
 use super::stop::Stop;
 use super::table::columns;
-use super::{comment, namespace, object, sequence};
+use super::{comment, namespace, object, sequence, trigger};
 use crate::catalog::Snapshot;
 use crate::catalog::dependency::{Address, Edge, Part, closure, edges_to};
 
@@ -146,6 +146,7 @@ async fn lock(ddl: &DdlContext, address: &Address, stop: &mut Stop) -> Result<()
             comment::held(ddl, table, "table", stop).await.map(drop)
         }
         Address::OfType(name, ..) => object::user_type::lock(ddl, name, stop).await.map(drop),
+        Address::Part(table, Part::Trigger, _) => trigger::lock_dependent(ddl, table, stop).await,
         Address::Part(_, Part::Stream, _) => Ok(()),
     };
     match locked {
@@ -192,6 +193,9 @@ pub(super) async fn delete(ddl: &DdlContext, address: &Address, stop: &mut Stop)
         Address::OfType(of, part, name) => {
             object::user_type::delete_part(ddl, of, *part, name).await
         }
+        Address::Part(table, Part::Trigger, name) => {
+            trigger::delete_dependent(ddl, table, name, stop).await
+        }
         Address::Part(table, part, name) => delete_part(ddl, table, *part, name, stop).await,
     }
 }
@@ -235,5 +239,6 @@ async fn delete_part(
         // It leaves the catalog with its table. Its row is deleted by the next startup, because streams are
         // created and dropped outside of transactions.
         Part::Stream => Ok(()),
+        Part::Trigger => Err(Failure::internal("a trigger may belong to a view")),
     }
 }

@@ -205,6 +205,7 @@ impl DdlContext {
         id: CollectionId,
         stop: &mut Stop,
     ) -> Result<Option<Arc<Collection>>> {
+        self.command.open.check_unused(id)?;
         let is_there = self.touch(id, stop).await?;
         // As above.
         self.take(id, stop).await?;

@@ -88,6 +88,9 @@ pub async fn comment(ddl: &DdlContext, comment: Comment, stop: &mut Stop) -> Res
             user_type::replace(ddl, changed).await?;
         }
         Subject::Column(name) => column(ddl, name, text, stop).await?,
+        Subject::Trigger { name, table } => {
+            super::trigger::describe(ddl, &relation(table)?, &fold(name)?, text, stop).await?
+        }
         Subject::Index(name) => index(ddl, &relation(name)?, text, stop).await?,
         Subject::Constraint { name, table } => {
             let (name, table) = (fold(name)?, relation(table)?);
@@ -118,7 +121,11 @@ fn check_may(ddl: &DdlContext, catalog: &Snapshot, subject: &Subject) -> Result<
             of.0.pop();
             of
         }
-        Subject::Type(_) | Subject::Domain(_) | Subject::Schema(_) | Subject::Routine(_) => {
+        Subject::Type(_)
+        | Subject::Domain(_)
+        | Subject::Schema(_)
+        | Subject::Routine(_)
+        | Subject::Trigger { .. } => {
             return Ok(());
         }
     };

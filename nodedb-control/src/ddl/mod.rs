@@ -18,3 +18,4 @@ pub mod statement;
 pub mod stop;
 pub mod stream_history;
 pub mod table;
+mod trigger;

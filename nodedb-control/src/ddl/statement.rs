@@ -113,6 +113,9 @@ async fn dispatch(
         SchemaStatement::Role(statement) => change_role(ddl, statement, stop).await,
         SchemaStatement::Grant(statement) => Box::pin(grant::run(ddl, statement, stop)).await,
         SchemaStatement::Type(statement) => Box::pin(user_type::run(ddl, statement, stop)).await,
+        SchemaStatement::Trigger(statement) => {
+            Box::pin(super::trigger::run(ddl, statement, stop)).await
+        }
         SchemaStatement::Policy(statement) => policy::run(ddl, statement, stop).await,
     }
 }

@@ -299,6 +299,7 @@ impl Worker {
             sessions: self.node.clone(),
             sequences: None,
             written: Vec::new(),
+            trigger_depth: 0,
         }
     }
 }

@@ -25,6 +25,7 @@ use nodedb_sql::{name, sql};
 use nodedb_types::budget;
 use nodedb_types::limits::MERGED_POINTS_BYTES_MAX;
 use nodedb_types::schema::AtCommit;
+use nodedb_types::trigger::Event;
 use nodedb_types::{Collection, DataType, Failure, Result, ShardId, SqlState, Value};
 use sqlparser::ast;
 
@@ -63,6 +64,8 @@ pub struct CopyIn {
     load: Option<Load>,
     /// They are held, however many there are.
     is_held: bool,
+    /// Set if the table has triggers: the `INSERT` that writes the held rows at the end.
+    triggering: Option<Arc<Bound>>,
     /// See [`CopyIn::expect_duplicates`].
     expects_duplicates: bool,
     /// Columns on which other keys depend.
@@ -208,6 +211,12 @@ impl Session {
         text: &str,
     ) -> Result<CopyIn> {
         self.check_writable("INSERT")?;
+        let events = [Event::Insert, Event::Update];
+        super::trigger::refuse(
+            collection,
+            &events[..1 + usize::from(collection.point_id().is_some())],
+            "line protocol",
+        )?;
         let none = |_: &[u8], _: &DataType| Err(Failure::internal("rows without a format"));
         let (collection, positions) = (collection.clone(), positions.to_vec());
         let options = Options::new(&[], &collection, &positions)?;
@@ -255,7 +264,8 @@ impl Session {
             },
             held: Held::new(&self.worker),
             load: None,
-            is_held: false,
+            is_held: bound.has_triggers(),
+            triggering: bound.has_triggers().then_some(bound),
             expects_duplicates: false,
         })
     }
@@ -484,7 +494,31 @@ impl CopyIn {
     }
 
     /// The data has ended: writes the rows.
+    pub async fn finish_in(mut self, session: &mut Session) -> Result<Execution> {
+        let Some(bound) = self.triggering.take() else {
+            return self.finish().await;
+        };
+        let written = async {
+            while self.take_row(true)? {}
+            self.renew()?;
+            let rows = || self.held.rows.iter().map(|row| row.row);
+            session.copy_with_triggers(&bound, rows, &self.caller).await
+        };
+        let written = Box::pin(written)
+            .await
+            .inspect_err(|failure| self.running.failed(failure));
+        Ok(Execution::done(Tag::Changed(
+            "COPY",
+            written.map_err(|f| self.redacted(f))?,
+        )))
+    }
+
+    /// The same for [`Session::write_rows`], which fires no triggers.
     pub async fn finish(mut self) -> Result<Execution> {
+        assert!(
+            self.triggering.is_none(),
+            "rows that must pass triggers were not checked"
+        );
         let written = self.write().await;
         let written = written.inspect_err(|failure| {
             if !self.expects_duplicates || failure.code() != SqlState::UniqueViolation {
@@ -550,6 +584,7 @@ impl CopyIn {
                 watched: self.watched.clone(),
                 arbiters: None,
                 is_conditional_upsert: false,
+                triggers: None,
                 check_queries: None,
             };
             let again = async || Ok(plan(rows.clone()));
@@ -645,7 +680,7 @@ impl CopyIn {
         Err(Failure::new(
             SqlState::ProgramLimitExceeded,
             format!(
-                "COPY into a table with unique indexes or foreign keys takes at most {max} bytes"
+                "COPY into a table with triggers or with a foreign key to itself takes at most {max} bytes"
             ),
         )
         .with_hint("Load the rows in several statements."))

@@ -40,6 +40,7 @@ pub(super) struct Inner {
 struct RoutineLevel {
     limits: Deadline,
     reads_as: Option<Command>,
+    is_trigger: bool,
     /// For the variables of all levels.
     account: Arc<MemoryAccount>,
     /// Tells where the routine is, as a line of a failure's context.
@@ -60,6 +61,21 @@ impl Drop for Nested {
 }
 
 impl Inner {
+    /// Notes that the innermost routine runs for a trigger.
+    pub fn mark_trigger(&self) {
+        if let Some(level) = self.levels.borrow_mut().last_mut() {
+            level.is_trigger = true;
+        }
+    }
+
+    pub fn trigger_depth(&self) -> usize {
+        self.levels
+            .borrow()
+            .iter()
+            .filter(|level| level.is_trigger)
+            .count()
+    }
+
     /// The limits of the outermost statement, while a routine runs.
     pub fn limits(&self) -> Option<Deadline> {
         let levels = self.levels.borrow();
@@ -141,6 +157,7 @@ impl Session {
         levels.push(RoutineLevel {
             limits: limits.clone(),
             reads_as,
+            is_trigger: false,
             account,
             position: None,
         });

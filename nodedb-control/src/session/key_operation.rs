@@ -5,6 +5,7 @@ use std::sync::Arc;
 use nodedb_bridge::key_operation::{KeyOperation, PlacedOperation};
 use nodedb_query::catalog::qualified;
 use nodedb_types::access::{ObjectKind, Privilege};
+use nodedb_types::trigger::Event;
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState};
 
 use super::Session;
@@ -54,6 +55,7 @@ impl Session {
                 break;
             };
             check(table, shape)?;
+            super::trigger::refuse(table, &Event::ALL[..3], "Redis commands")?;
             let has_others = table.policies.is_enabled
                 && table.policies.hold_for(&table.access, &who)
                 || table.is_audited

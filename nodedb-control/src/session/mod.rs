@@ -53,6 +53,7 @@ pub mod settings;
 pub mod stream;
 mod temporary;
 pub mod transaction;
+mod trigger;
 pub mod utility;
 pub mod writable_cte;
 
@@ -753,6 +754,7 @@ impl Session {
         let mut environment = self.worker.environment(&self.info);
         if let Some(open) = self.transaction() {
             environment.now_us = open.now_us;
+            environment.trigger_depth = self.inner.trigger_depth();
         }
         environment
     }

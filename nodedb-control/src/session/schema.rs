@@ -129,6 +129,12 @@ impl Session {
             SchemaStatement::Grant(GrantStatement::Roles { .. }) => "REVOKE ROLE",
             _ => tag,
         };
+        let triggers = match &statement {
+            SchemaStatement::Truncate {
+                tables, cascade, ..
+            } => self.truncate_triggers(tables, *cascade)?,
+            _ => Vec::new(),
+        };
         let done = match statement {
             SchemaStatement::CreateTable(table) if !parameters.is_empty() => {
                 Box::pin(self.create_table_of_variables(table, prepared, parameters)).await?
@@ -143,7 +149,14 @@ impl Session {
                 let task = move |ddl, mut stop| async move {
                     statement::run(&ddl, statement, &mut stop).await
                 };
-                self.change_schema(tag, limits, task).await?
+                let change =
+                    async |session: &Session| session.change_schema(tag, limits, task).await;
+                match triggers.is_empty() {
+                    true => change(self).await?,
+                    false => {
+                        Box::pin(self.truncate_with_triggers(triggers, limits, change)).await?
+                    }
+                }
             }
         };
         if acts_at_commit {

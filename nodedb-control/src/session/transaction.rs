@@ -18,7 +18,7 @@ use super::execution::{Execution, Tag};
 use super::settings::{Settings, check_settings_bytes};
 use crate::node::activity::Protocol;
 use crate::node::cancel::Deadline;
-use crate::transaction::{self, Transaction};
+use crate::transaction::Transaction;
 use crate::write;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::transaction::{Control, Isolation, Modes};
@@ -276,6 +276,13 @@ impl Session {
         {
             self.roll_back().await;
             return Err(failure);
+        }
+        let has_triggers = self
+            .transaction()
+            .is_some_and(|open| open.deferred.has_triggers());
+        if has_triggers && let Err(failure) = Box::pin(self.run_deferred(true, limits)).await {
+            self.roll_back().await;
+            return Err(redacted(&self.catalog(), self.info.role, failure));
         }
         let committed = match self.block.open.clone() {
             Some(open) => {
@@ -541,35 +548,43 @@ impl Session {
 
     /// `SET CONSTRAINTS`: what is not deferred any more is looked after now.
     async fn set_constraints(
-        &self,
+        &mut self,
         names: &[String],
         are_deferred: bool,
         limits: &Deadline,
     ) -> Result<()> {
         let catalog = self.catalog();
-        let all = || catalog.all_collections().flat_map(|c| &c.references);
+        let all = || {
+            let keys = catalog
+                .all_collections()
+                .flat_map(|table| &table.references);
+            let triggers = catalog.all_collections().flat_map(|table| &table.triggers);
+            let triggers =
+                triggers.filter_map(|trigger| Some((&*trigger.name, trigger.constraint?)));
+            keys.map(|key| (&*key.name, key.timing)).chain(triggers)
+        };
         for name in names {
-            let mut named = all().filter(|reference| reference.name == *name).peekable();
+            let mut named = all().filter(|(known, _)| known == name).peekable();
             if named.peek().is_none() {
                 return Err(Failure::new(
                     SqlState::UndefinedObject,
                     format!("constraint \"{name}\" does not exist"),
                 ));
             }
-            if named.all(|reference| reference.timing == ReferenceTiming::Always) {
+            if named.all(|(_, timing)| timing == ReferenceTiming::Always) {
                 return Err(Failure::new(
                     SqlState::WrongObjectType,
                     format!("constraint \"{name}\" is not deferrable"),
                 ));
             }
         }
-        let caller = self.caller([].into(), limits);
-        match &caller.command {
-            Some(command) => {
-                transaction::deferred::set_constraints(&caller, command, names, are_deferred).await
-            }
-            None => Ok(()),
+        if let Some(command) = self.caller([].into(), limits).command {
+            command
+                .open
+                .deferred
+                .set_mode(command.within.command, names, are_deferred);
         }
+        Box::pin(self.run_deferred(false, limits)).await
     }
 
     /// The transaction that the client has begun; 25P01 when there is none.

@@ -1,6 +1,7 @@
 //! The context of a running statement, which every layer from here upwards receives.
 
 use std::any::Any;
+use std::borrow::Cow;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -67,6 +68,19 @@ impl StatementContext {
     pub(crate) fn require_routines(&self) -> Result<&RoutineCalls> {
         let routines = self.routines.as_ref();
         routines.ok_or_else(|| Failure::unsupported("calling a routine in this statement"))
+    }
+
+    /// The context with a new command if routines have run statements, so that it sees what they have written.
+    pub(crate) fn after_routines(&self) -> Cow<'_, StatementContext> {
+        match (&self.routines, &self.command) {
+            (Some(routines), Some(command)) if routines.have_passed(command) => {
+                Cow::Owned(StatementContext {
+                    command: Some(command.again()),
+                    ..self.clone()
+                })
+            }
+            _ => Cow::Borrowed(self),
+        }
     }
 
     /// The read set of its transaction, if that is serializable.

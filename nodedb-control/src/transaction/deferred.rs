@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::plan::CommandNumber;
-use nodedb_types::schema::{Reference, ReferenceTiming};
+use nodedb_types::schema::ReferenceTiming;
 use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState};
 
 use super::{Command, StatementContext, Transaction};
@@ -17,6 +17,11 @@ use super::{Command, StatementContext, Transaction};
 pub trait DeferredCheck {
     /// Whether it reads or checks rows of this table.
     fn concerns(&self, table: CollectionId) -> bool;
+
+    /// Whether it is a trigger, which needs the call channel.
+    fn calls_routine(&self) -> bool {
+        false
+    }
 
     /// Runs the check. Returns false without running it if the constraint is still deferred, unless `is_commit`.
     fn run<'a>(
@@ -48,6 +53,8 @@ struct Entry {
 pub struct Deferred {
     entries: RefCell<Vec<Entry>>,
     modes: RefCell<Vec<Mode>>,
+    /// The calls of [`run_due`] in progress. A trigger can run `SET CONSTRAINTS` itself.
+    running: Rc<()>,
 }
 
 impl Deferred {
@@ -64,16 +71,34 @@ impl Deferred {
         });
     }
 
-    /// Whether a foreign key is deferred at present.
-    pub(crate) fn is_deferred(&self, reference: &Reference) -> bool {
-        if reference.timing == ReferenceTiming::Always {
+    /// Whether a trigger waits in the queue.
+    pub(crate) fn has_triggers(&self) -> bool {
+        self.entries
+            .borrow()
+            .iter()
+            .any(|entry| entry.passed_in.is_none() && entry.check.calls_routine())
+    }
+
+    /// `SET CONSTRAINTS` as the statement with this number. No names mean all constraints.
+    pub(crate) fn set_mode(&self, command: CommandNumber, names: &[String], are_deferred: bool) {
+        self.modes.borrow_mut().push(Mode {
+            command,
+            names: names.to_vec(),
+            are_deferred,
+        });
+    }
+
+    /// Whether a foreign key or a constraint trigger is deferred at present.
+    pub(crate) fn is_deferred(&self, name: &str, timing: ReferenceTiming) -> bool {
+        if timing == ReferenceTiming::Always {
             return false;
         }
         let modes = self.modes.borrow();
-        let applies = |mode: &&Mode| mode.names.is_empty() || mode.names.contains(&reference.name);
+        let applies =
+            |mode: &&Mode| mode.names.is_empty() || mode.names.iter().any(|known| known == name);
         match modes.iter().rev().find(applies) {
             Some(mode) => mode.are_deferred,
-            None => reference.timing == ReferenceTiming::Deferred,
+            None => timing == ReferenceTiming::Deferred,
         }
     }
 
@@ -117,37 +142,42 @@ pub(super) async fn check_all(caller: &StatementContext, open: &Rc<Transaction>)
     let command = open.command(caller.patience);
     let mut caller = caller.clone();
     caller.command = Some(command.clone());
-    check_due(&caller, &command, true).await
+    run_due(&caller, &command, true).await
 }
 
-/// `SET CONSTRAINTS`. No names mean all constraints.
-pub async fn set_constraints(
+/// Runs the checks that are no longer deferred, or all of them at the commit. So it does with those that they queue.
+pub(crate) async fn run_due(
     caller: &StatementContext,
     command: &Command,
-    names: &[String],
-    are_deferred: bool,
+    is_commit: bool,
 ) -> Result<()> {
-    command.open.deferred.modes.borrow_mut().push(Mode {
-        command: command.within.command,
-        names: names.to_vec(),
-        are_deferred,
-    });
-    check_due(caller, command, false).await
-}
-
-async fn check_due(caller: &StatementContext, command: &Command, is_commit: bool) -> Result<()> {
-    let entries = &command.open.deferred.entries;
-    let count = entries.borrow().len();
-    for at in 0..count {
-        let check = match &entries.borrow()[at] {
-            entry if entry.passed_in.is_none() => entry.check.clone(),
-            _ => continue,
+    let Deferred {
+        entries, running, ..
+    } = &command.open.deferred;
+    let running = running.clone();
+    for at in 0.. {
+        let check = match entries.borrow_mut().get_mut(at) {
+            None => break,
+            Some(entry) if entry.passed_in.is_some() => continue,
+            Some(entry) => {
+                entry.passed_in = Some(command.within.command);
+                entry.check.clone()
+            }
         };
-        if check.run(caller, command, is_commit).await? {
-            entries.borrow_mut()[at].passed_in = Some(command.within.command);
+        // A check sees what the triggers before it have written.
+        let caller = caller.after_routines();
+        let has_run = check
+            .run(&caller, caller.require_command()?, is_commit)
+            .await;
+        if has_run != Ok(true)
+            && let Some(entry) = entries.borrow_mut().get_mut(at)
+        {
+            entry.passed_in = None;
         }
+        has_run?;
     }
-    if !command.open.has_savepoints() {
+    let is_outermost = Rc::strong_count(&running) == 2;
+    if is_outermost && !command.open.has_savepoints() {
         entries
             .borrow_mut()
             .retain(|entry| entry.passed_in.is_none());

@@ -18,7 +18,7 @@ pub mod two_phase;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use nodedb_bridge::clock::SnapshotGuard;
@@ -100,6 +100,8 @@ pub struct Transaction {
     pub now_us: i64,
     pub schema: Pending,
     pub deferred: Deferred,
+    /// The tables of statements that are waiting for a routine.
+    in_use: RefCell<Vec<Weak<[CollectionId]>>>,
     pub outbox: Outbox,
     reads: Reads,
     /// Its table locks, by the statement that has taken them.
@@ -174,6 +176,7 @@ impl Transaction {
             now_us: clock.time().unix_us(),
             schema: Pending::default(),
             deferred: Deferred::default(),
+            in_use: RefCell::default(),
             outbox: Outbox::default(),
             reads: Reads::default(),
             relations: RefCell::default(),
@@ -194,6 +197,38 @@ impl Transaction {
             true => self.worker.node.catalog.version(),
             false => self.catalog().version(),
         }
+    }
+
+    /// Keeps routines from changing the definition of these tables until the result is dropped.
+    #[must_use]
+    pub(crate) fn use_tables(
+        &self,
+        tables: impl IntoIterator<Item = CollectionId>,
+    ) -> Rc<[CollectionId]> {
+        let (tables, mut all): (Rc<[_]>, _) =
+            (tables.into_iter().collect(), self.in_use.borrow_mut());
+        all.retain(|known| known.strong_count() > 0);
+        all.push(Rc::downgrade(&tables));
+        tables
+    }
+
+    /// Fails with 55006 for a table that a running statement of this transaction reads or writes.
+    pub(crate) fn check_unused(&self, id: CollectionId) -> Result<()> {
+        if !self
+            .in_use
+            .borrow()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .any(|tables| tables.contains(&id))
+        {
+            return Ok(());
+        }
+        let catalog = self.catalog();
+        let name = catalog.collection_by_id(id).map_or("", |table| &table.name);
+        let message = format!(
+            "cannot change table \"{name}\" because it is being used by active queries in this session"
+        );
+        Err(Failure::new(SqlState::ObjectInUse, message))
     }
 
     pub(crate) fn has_table_lock(&self, collection: CollectionId, is_exclusive: bool) -> bool {

@@ -13,8 +13,9 @@ use futures::{FutureExt, SinkExt};
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_query::routine::{Callee, Routines};
 use nodedb_types::datatype::RowType;
+use nodedb_types::trigger::{Event, Trigger};
 use nodedb_types::value::{Array, Element, Record};
-use nodedb_types::{Collection, Failure, Result, Value};
+use nodedb_types::{Collection, Failure, Result, RoleId, Value};
 
 use super::{Command, Cursor};
 
@@ -27,13 +28,13 @@ pub struct Invocation {
 }
 
 /// Why a trigger's function is called.
+#[derive(Clone)]
 pub struct TriggerData {
-    pub name: Arc<str>,
+    pub definition: Arc<Trigger>,
     pub table: Arc<Collection>,
-    pub arguments: Arc<[String]>,
-    pub operation: TriggerOperation,
-    pub timing: TriggerTiming,
-    pub is_per_row: bool,
+    pub event: Event,
+    /// The role of the statement, which is a table's owner in a referential action. `None`: the session's.
+    pub role: Option<RoleId>,
     /// One value for each column of the table, hidden ones included.
     pub old: Option<Vec<Value>>,
     pub new: Option<Vec<Value>>,
@@ -69,21 +70,6 @@ impl TransitionTable {
             rows: Arc::new(Value::Array(Array::new(Element::Record(of), &records)?)),
         })
     }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TriggerOperation {
-    Insert,
-    Update,
-    Delete,
-    Truncate,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TriggerTiming {
-    Before,
-    After,
-    InsteadOf,
 }
 
 /// The result of one call.

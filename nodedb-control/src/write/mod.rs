@@ -20,6 +20,7 @@ mod pipeline;
 pub mod row_locks;
 pub mod staged;
 mod tracked;
+pub(crate) mod trigger;
 mod unique;
 pub mod writable_cte;
 
@@ -176,6 +177,7 @@ async fn attempt(caller: &StatementContext, plan: WritePlan) -> Result<Done> {
             )
             .await
         }
+        WriteSource::RowByRow(_) => Err(Failure::internal("triggers outside of a transaction")),
         WriteSource::Read { read, sink } => {
             let target = Target {
                 collection: plan.collection,

@@ -2,32 +2,39 @@
 //!
 //! | stage | runs | in |
 //! |---|---|---|
-//! | 1. write | for each write: the statement, a part of its WITH clause, or a referential action | [`Pipeline::write`] |
-//! | 2. unique | for each write, in their order | [`Pipeline::finish`] |
-//! | 3. foreign key | the same; referential actions are new writes, which join the queue | [`Pipeline::finish`] |
-//! | 4. audit | the same | [`Pipeline::finish`] |
-//! | 5. checks | once, when the queue is empty | [`Pipeline::finish`] |
+//! | 1. `BEFORE` statement triggers | once for each table and event | [`Pipeline::write`] |
+//! | 2. write, with `BEFORE` row triggers | for each write: the statement, a part of its WITH clause, or a referential action | [`Pipeline::write`] |
+//! | 3. unique | for each write, in their order; at once if routines can see the rows | [`Pipeline::finish`] |
+//! | 4. foreign key | the same; referential actions are new writes, which join the queue | [`Pipeline::finish`] |
+//! | 5. audit | the same | [`Pipeline::finish`] |
+//! | 6. `AFTER` triggers | the same, after the checks that are collected so far | [`Pipeline::finish`] |
+//! | 7. checks | once, when the queue is empty | [`Pipeline::finish`] |
 //!
-//! A stage that needs rows before they are written belongs at the start of [`Pipeline::write`]. One that needs them
-//! afterwards belongs between stages 3 and 4. [`is_needed`] must then know about it: other writes skip stages 2 to 5, and
-//! may run without a transaction.
+//! [`is_needed`] must know about each stage: other writes pass only stage 2, and may run without a transaction.
 //!
 //! A load streams its rows with their unique entries and reference checks ([`super::load`]), and joins the queue at its end.
 
 use std::collections::VecDeque;
+use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_query::plan::{self, Returning, WritePlan};
-use nodedb_types::{Collection, Result};
+use nodedb_bridge::account::Charge;
+use nodedb_query::plan::trigger::Triggers;
+use nodedb_query::plan::{self, Returning, WritePlan, WriteSource};
+use nodedb_types::trigger::{Event, Timing};
+use nodedb_types::{Collection, CollectionId, Result};
 
 use super::tracked::{self, Written};
-use super::{Done, audit, foreign_key, staged, unique};
+use super::{Done, audit, foreign_key, staged, trigger, unique};
 use crate::execute::nested::Writer;
 use crate::transaction::{Command, StatementContext};
 
-/// Whether a write has work for the stages after the first.
+/// Whether a write has work for the other stages than the write.
 pub(super) fn is_needed(plan: &WritePlan) -> bool {
-    plan.is_tracked() || plan.collection.is_audited || calling_returning(plan).is_some()
+    plan.is_tracked()
+        || plan.triggers.is_some()
+        || plan.collection.is_audited
+        || calling_returning(plan).is_some()
 }
 
 /// The `RETURNING` clause of a write, if it calls routines.
@@ -70,14 +77,18 @@ pub(super) enum Form {
     Tracked,
 }
 
-/// The writes of one statement that wait for stages 2 to 4.
+/// The writes of one statement that wait for stages 3 to 6.
 #[derive(Default)]
 pub(super) struct Pipeline {
     queue: VecDeque<Written>,
+    /// The tables and events whose `BEFORE` statement triggers have fired.
+    announced: Vec<(CollectionId, Event)>,
+    /// For each write with triggers: its rows, and its use of the table.
+    held: Vec<(Charge, Rc<[CollectionId]>)>,
 }
 
 impl Pipeline {
-    /// Stage 1.
+    /// Stages 1 and 2.
     pub async fn write(
         &mut self,
         caller: &StatementContext,
@@ -88,6 +99,12 @@ impl Pipeline {
         let (collection, watched) = (plan.collection.clone(), plan.watched.clone());
         let kind = plan.command;
         let returning = calling_returning(&plan).cloned();
+        let triggers = plan.triggers.clone().filter(|_| trigger::are_fired(caller));
+        if let Some(triggers) = &triggers {
+            Box::pin(self.announce(caller, command, &collection, triggers)).await?;
+        }
+        let mut is_indexed = matches!(plan.source, WriteSource::RowByRow(_));
+        let form = if is_indexed { Form::Tracked } else { form };
         let (mut done, changes) = match form {
             Form::InPlace => (
                 staged::write_in_place(caller, command, plan).await?,
@@ -95,6 +112,17 @@ impl Pipeline {
             ),
             Form::Tracked => tracked::write(caller, command, plan).await?,
         };
+        if !is_indexed && caller.routines.is_some() {
+            unique::update_all(caller, command, (&collection, &watched), &changes).await?;
+            is_indexed = true;
+        }
+        if let Some((memory, _)) = self.held.last_mut().filter(|_| triggers.is_some()) {
+            let rows = changes
+                .iter()
+                .flat_map(|change| [&change.before, &change.after])
+                .flatten();
+            memory.add(rows.map(|row| trigger::row_bytes(&row.values)).sum())?;
+        }
         if let Some(calls) = returning
             .as_ref()
             .and_then(|returning| returning.calls.as_ref())
@@ -107,14 +135,59 @@ impl Pipeline {
                 }
             }
         }
-        self.queue.push_back(Written {
+        self.enqueue(Written {
             collection,
             command: kind,
             affected: done.affected,
             watched,
             changes,
+            is_indexed,
+            triggers,
         });
         Ok(done)
+    }
+
+    /// Stage 1.
+    async fn announce(
+        &mut self,
+        caller: &StatementContext,
+        command: &Command,
+        table: &Arc<Collection>,
+        triggers: &Triggers,
+    ) -> Result<()> {
+        self.held.push((
+            Charge::new(caller.worker.node.account()),
+            command.open.use_tables([table.id]),
+        ));
+        for event in &triggers.events {
+            if !self.announced.contains(&(table.id, *event)) {
+                self.announced.push((table.id, *event));
+                trigger::for_statement(
+                    caller,
+                    table,
+                    triggers,
+                    (Timing::Before, *event),
+                    &Default::default(),
+                )
+                .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes that fire the same triggers become one, so that these see all rows in their transition tables.
+    fn enqueue(&mut self, written: Written) {
+        match self
+            .queue
+            .iter_mut()
+            .find(|waiting| trigger::fire_alike(waiting, &written))
+        {
+            Some(waiting) => {
+                waiting.affected += written.affected;
+                waiting.changes.extend(written.changes);
+            }
+            None => self.queue.push_back(written),
+        }
     }
 
     /// The pipeline of a load that has written so many rows.
@@ -125,27 +198,51 @@ impl Pipeline {
             affected: rows,
             watched: [].into(),
             changes: Vec::new(),
+            is_indexed: true,
+            triggers: None,
         };
         Pipeline {
             queue: [written].into(),
+            ..Pipeline::default()
         }
     }
 
-    /// Stages 2 to 5.
+    /// Stages 3 to 7.
     pub async fn finish(mut self, caller: &StatementContext, command: &Command) -> Result<()> {
         let mut checks = Vec::new();
         while let Some(written) = self.queue.pop_front() {
             let table = &written.collection;
-            if !written.changes.is_empty() {
-                for index in command.open.catalog().indexes_of(table.id) {
-                    unique::update(caller, command, &written, index).await?;
-                }
+            // Triggers may have written since the statement began, and the checks must see that.
+            let caller = &*caller.after_routines();
+            let command = caller.command.as_ref().unwrap_or(command);
+            if !written.is_indexed {
+                unique::update_all(caller, command, (table, &written.watched), &written.changes)
+                    .await?;
+            }
+            if !written.changes.is_empty()
+                && !written
+                    .triggers
+                    .as_deref()
+                    .is_some_and(Triggers::are_instead)
+            {
                 foreign_key::enforce(caller, command, &written, &mut checks, &mut self).await?;
             }
             if table.is_audited && written.affected > 0 {
                 audit::written(caller, command, table, written.command, written.affected).await?;
             }
+            if let Some(triggers) = &written.triggers {
+                for check in std::mem::take(&mut checks) {
+                    foreign_key::check_or_defer(caller, command, check).await?;
+                }
+                let is_last = !self
+                    .queue
+                    .iter()
+                    .any(|later| trigger::fire_alike(later, &written));
+                Box::pin(trigger::after(caller, command, &written, triggers, is_last)).await?;
+            }
         }
+        let caller = &*caller.after_routines();
+        let command = caller.command.as_ref().unwrap_or(command);
         for check in checks {
             foreign_key::check_or_defer(caller, command, check).await?;
         }

@@ -126,6 +126,7 @@ pub(super) async fn write_in_place(
     };
     let rows = match plan.source {
         WriteSource::Keyed(rows) => rows,
+        WriteSource::RowByRow(_) => return Err(Failure::internal("untracked rows with triggers")),
         WriteSource::Read { read, sink } => match Box::pin(drain(caller, *read, &sink)).await? {
             Drained::Writes(rows) => rows,
             Drained::Staged { rows, done, .. } => {

@@ -9,12 +9,14 @@ use arrow::array::{AsArray, RecordBatch};
 use nodedb_bridge::plan::{
     Get, Lock, LockRow, LockRows, LockWaiting, Locked, OutputColumn, RowWrite,
 };
+use nodedb_query::plan::trigger::Triggers;
 use nodedb_query::plan::{
     self, Arbiters, Change, CheckQueries, Staged, Taken, WritePlan, WriteSource,
 };
 use nodedb_types::{Collection, Failure, Index, Result};
 
 use super::row_locks::lock_rows;
+use super::trigger::row_by_row;
 use super::unique::shard_of;
 use super::{
     Done, Drained, Target, check_queries, check_size, done_of, drain, existing, write_bytes,
@@ -31,6 +33,10 @@ pub(super) struct Written {
     pub watched: Arc<[usize]>,
     /// Empty if no column is tracked.
     pub changes: Vec<Change>,
+    /// The entries of unique indexes are written already.
+    pub is_indexed: bool,
+    /// Set if they are to be fired.
+    pub triggers: Option<Arc<Triggers>>,
 }
 
 /// Writes the rows of a plan, and returns their changes in its tracked columns.
@@ -46,6 +52,20 @@ pub(super) async fn write(
     let (watched, checks) = (plan.watched, plan.check_queries.as_deref());
     let drained = match plan.source {
         WriteSource::Keyed(writes) => Drained::Writes(writes),
+        WriteSource::RowByRow(rows) => {
+            let triggers = plan
+                .triggers
+                .ok_or_else(|| Failure::internal("rows for no triggers"))?;
+            let write = row_by_row::Write {
+                target,
+                kind: plan.command,
+                triggers: &triggers,
+                arbiters: plan.arbiters,
+                checks,
+                watched: &watched,
+            };
+            return Box::pin(write.run(caller, command, *rows)).await;
+        }
         WriteSource::Read { read, sink } => drain(caller, *read, &sink).await?,
     };
     let (staged, done, changes) = match drained {
@@ -54,7 +74,14 @@ pub(super) async fn write(
                 check_queries::proposed(caller, checks, &writes).await?;
             }
             let staged = decided(caller, &target, &watched, plan.arbiters, checks, writes).await?;
-            lock_unchanged(caller, command, &target, staged.unchanged).await?;
+            lock_read(
+                caller,
+                command,
+                &target,
+                staged.unchanged,
+                Lock::NoKeyUpdate,
+            )
+            .await?;
             let done = done_of(caller, staged.affected, staged.returning)?;
             (staged.rows, done, staged.changes)
         }
@@ -72,13 +99,14 @@ pub(super) async fn write(
     Ok((done, changes))
 }
 
-/// Locks the rows that an upsert has left unchanged. If one has a newer version, the statement runs again and tests
-/// its condition on that version.
-async fn lock_unchanged(
+/// Locks rows in the versions that were read, such as those that an upsert has left unchanged. If one has a newer version,
+/// the statement runs again.
+pub(super) async fn lock_read(
     caller: &StatementContext,
     command: &Command,
     target: &Target,
     rows: Vec<LockRow>,
+    lock: Lock,
 ) -> Result<()> {
     if rows.is_empty() {
         return Ok(());
@@ -86,7 +114,7 @@ async fn lock_unchanged(
     let all = LockRows {
         collection: target.collection.id,
         rows,
-        lock: Lock::NoKeyUpdate,
+        lock,
         waiting: LockWaiting::Wait,
     };
     let locked = Box::pin(lock_rows(caller, command, all)).await?;
@@ -97,7 +125,7 @@ async fn lock_unchanged(
 }
 
 /// Decides on writes by key from the rows that are there.
-async fn decided(
+pub(super) async fn decided(
     caller: &StatementContext,
     target: &Target,
     watched: &[usize],

@@ -5,10 +5,9 @@
 
 use nodedb_bridge::plan::{OnConflict, RowAction, RowWrite, WriteBatch};
 use nodedb_bridge::request::Op;
-use nodedb_query::plan::Watched;
-use nodedb_types::{CollectionId, Index, Result, ShardId, SqlState, Value, key, row};
+use nodedb_query::plan::{Change, Watched};
+use nodedb_types::{Collection, CollectionId, Index, Result, ShardId, SqlState, Value, key, row};
 
-use super::tracked::Written;
 use super::write_bytes;
 use crate::dispatch::route::{Pace, into_requests};
 use crate::persist::store;
@@ -20,25 +19,44 @@ pub(super) fn shard_of(caller: &StatementContext, key: &[u8]) -> ShardId {
     key::shard_of(key, facts.key_seed, facts.shards)
 }
 
-/// Writes the entries of a unique index: those that go before those that come, so that rows can
-/// exchange their values.
-pub(super) async fn update(
+/// Writes the entries of all unique indexes of a table. `watched`: the columns that `changes` have.
+pub(super) async fn update_all(
     caller: &StatementContext,
     command: &Command,
-    step: &Written,
+    (table, watched): (&Collection, &[usize]),
+    changes: &[Change],
+) -> Result<()> {
+    for index in command
+        .open
+        .catalog()
+        .indexes_of(table.id)
+        .filter(|_| !changes.is_empty())
+    {
+        update(caller, command, (table, watched), changes, index).await?;
+    }
+    Ok(())
+}
+
+/// Writes the entries of a unique index: those that go before those that come, so that rows can
+/// exchange their values.
+async fn update(
+    caller: &StatementContext,
+    command: &Command,
+    (table, watched): (&Collection, &[usize]),
+    changes: &[Change],
     index: &Index,
 ) -> Result<()> {
-    let Some(entries) = index.entries(&step.collection) else {
+    let Some(entries) = index.entries(table) else {
         return Ok(());
     };
     let columns = index.entry_columns();
     let types: Vec<_> = entries.columns.iter().map(|c| c.data_type).collect();
     let (mut old, mut new) = (Vec::new(), Vec::new());
     let entry = |row: &Option<Watched>| match row {
-        Some(row) => row.key_of(&step.watched, &columns),
+        Some(row) => row.key_of(watched, &columns),
         None => Ok(None),
     };
-    for change in &step.changes {
+    for change in changes {
         let (before, after) = (entry(&change.before)?, entry(&change.after)?);
         let key = |row: &Option<Watched>| row.as_ref().map(|row| row.key.clone());
         if before == after && key(&change.before) == key(&change.after) {
@@ -49,7 +67,7 @@ pub(super) async fn update(
         }
         if let (Some(after), Some(row)) = (after, &change.after) {
             key::check_length(&after)?;
-            let values = row.known(&step.watched, &columns).unwrap_or_default();
+            let values = row.known(watched, &columns).unwrap_or_default();
             let values = values.into_iter().cloned();
             let values: Vec<Value> = values.chain([Value::Bytea(row.key.to_vec())]).collect();
             new.push(RowWrite {
@@ -66,7 +84,7 @@ pub(super) async fn update(
         let written = put(caller, command, entries.id, writes).await;
         written.map_err(|failure| match failure.code() {
             SqlState::UniqueViolation => {
-                let mut duplicate = step.collection.duplicate(index.name.to_string());
+                let mut duplicate = table.duplicate(index.name.to_string());
                 if failure.retry() {
                     duplicate = duplicate.retryable();
                 }

@@ -469,6 +469,7 @@ mod tests {
             policies: Default::default(),
             is_audited: false,
             materialized: None,
+            triggers: Vec::new(),
             options: Vec::new(),
             comments: Default::default(),
             version: SchemaVersion(3),

@@ -53,6 +53,7 @@ pub fn collection() -> Arc<Collection> {
         policies: Default::default(),
         is_audited: false,
         materialized: None,
+        triggers: Vec::new(),
         options: Vec::new(),
         comments: Default::default(),
         version: SchemaVersion(1),

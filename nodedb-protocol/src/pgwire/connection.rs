@@ -428,7 +428,7 @@ impl Connection<'_> {
                 self.session.begin_implicit();
             }
             if let Some(data) = self.session.copy_in(&parsed, value::decode_binary)? {
-                Box::pin(copy(&mut self.socket, &self.session, data)).await?;
+                Box::pin(copy(&mut self.socket, &mut self.session, data)).await?;
                 continue;
             }
             if let Some(rows) = Box::pin(self.session.copy_out(&parsed)).await? {

@@ -19,7 +19,7 @@ use super::{reply, value};
 /// which clients send behind their Execute, means nothing.
 pub(super) async fn copy(
     socket: &mut Socket,
-    session: &Session,
+    session: &mut Session,
     mut copy: CopyIn,
 ) -> Result<(), Stop> {
     let format = match copy.is_binary() {
@@ -68,7 +68,7 @@ pub(super) async fn copy(
     if let Some(failure) = failed {
         return Err(Stop::Failed(copy.give_up(failure).await));
     }
-    let mut execution = watched(socket, pin!(copy.finish())).await??;
+    let mut execution = watched(socket, pin!(copy.finish_in(session))).await??;
     show(socket, session, &mut execution).await
 }
 

@@ -32,6 +32,10 @@ impl Binder<'_> {
         let entries: Vec<(i64, Value)> = match name {
             "pg_get_indexdef" => tables::index_definitions(catalog),
             "pg_get_constraintdef" => tables::constraint_definitions(catalog),
+            "pg_get_triggerdef" => {
+                let is_true = |e: &&ast::Expr| matches!(e, ast::Expr::Value(e) if e.value == ast::Value::Boolean(true));
+                tables::trigger_definitions(catalog, arguments.get(1).is_some_and(is_true))
+            }
             "pg_get_viewdef" => tables::view_definitions(catalog),
             "pg_table_is_visible" => return self.is_visible(arguments),
             "pg_function_is_visible" => {
@@ -66,7 +70,6 @@ impl Binder<'_> {
             "obj_description" | "col_description" => return self.description(name, arguments),
             "shobj_description"
             | "pg_get_ruledef"
-            | "pg_get_triggerdef"
             | "pg_get_statisticsobjdef_columns"
             | "pg_get_partkeydef"
             | "pg_get_partition_constraintdef"

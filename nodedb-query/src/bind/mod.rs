@@ -105,7 +105,7 @@ pub use variable::{
     Conflict, Shape, Variable, VariableUse, Variables, no_record_field, unassigned_record,
 };
 pub use view::{view_of, view_types};
-pub use write::{NewRow, RowMaker, updatable_columns};
+pub use write::{NewRow, RowMaker, trigger_condition, truncate_triggers, updatable_columns};
 
 /// What a statement is bound against.
 #[derive(Clone)]

@@ -37,6 +37,7 @@ pub fn view_of(
             comments: Default::default(),
             access: Default::default(),
             options: Default::default(),
+            triggers: Vec::new(),
         });
         if view_resolutions(&view, context).ok() == binder.resolutions {
             return Ok(Arc::unwrap_or_clone(view));

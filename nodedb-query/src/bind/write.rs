@@ -8,12 +8,14 @@ mod assignment;
 mod check_query;
 mod conflict;
 mod document;
+mod inline_trigger;
 mod instantiate;
 mod maker;
 mod merge;
 mod part;
 mod returning;
 mod target;
+mod trigger;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,6 +26,7 @@ use nodedb_sql::extension;
 use nodedb_types::access::{PolicyCommand, Privilege};
 use nodedb_types::limits::COLUMNS_MAX;
 use nodedb_types::schema::DOCUMENT;
+use nodedb_types::trigger::Event;
 use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 
@@ -38,6 +41,7 @@ use crate::expr::fold::Given;
 use crate::expr::rewrite::Change;
 use crate::expr::types::casts_on_assignment;
 use crate::expr::{Expr, Unknown};
+use crate::plan::trigger::Triggers;
 use crate::plan::{
     CheckQuery, Checked, Command, Plan, Returning, Sink, SinkKind, WritePlan, WriteSource,
     distinct, insert_row, shard_of,
@@ -51,6 +55,7 @@ use document::Fields;
 pub use maker::{NewRow, RowMaker};
 use target::Target;
 pub use target::updatable_columns;
+pub use trigger::{trigger_condition, truncate_triggers};
 
 /// Ids of an UPDATE's new values, above those that the binder gives.
 const NEW_VALUES: u32 = u32::MAX / 8;
@@ -74,6 +79,7 @@ pub(super) struct WriteTemplate {
     columns: Vec<ColumnId>,
     /// Columns of which other keys depend on the changes.
     watched: Arc<[usize]>,
+    triggers: Option<Arc<Triggers>>,
     kind: WriteKind,
 }
 
@@ -157,7 +163,14 @@ impl Binder<'_> {
         let checks = self.checks_of(&collection, &target.table)?;
         let generated = self.generated_of(&collection, &target.table)?;
         let assigned = with_generated(conflict_assigned, &generated, scan);
-        let watched = self.watched(&collection, assigned, Command::Insert);
+        let events = [Event::Insert, Event::Update];
+        let triggers = self.triggers(
+            &collection,
+            &events[..if assigned.is_empty() { 1 } else { 2 }],
+            &assigned,
+            false,
+        )?;
+        let watched = self.watched(&collection, assigned, Command::Insert, triggers.as_deref());
         let returned = insert.returning.as_deref();
         let (returning, shown) = self.returning(returned, target.scope(), scan)?;
         self.read_through_views(&target);
@@ -176,6 +189,7 @@ impl Binder<'_> {
             checks,
             columns: target.scan.columns,
             watched,
+            triggers,
             kind,
         };
         self.finish_write(template, shown)
@@ -217,13 +231,17 @@ impl Binder<'_> {
     }
 
     /// Columns on whose values other keys depend, when a statement changes such a key. `assigned`: columns
-    /// that it changes of rows that are there.
+    /// that it changes of rows that are there. Triggers that get rows need all columns.
     fn watched(
         &self,
         collection: &Collection,
         assigned: Vec<usize>,
         command: Command,
+        triggers: Option<&Triggers>,
     ) -> Arc<[usize]> {
+        if triggers.is_some_and(Triggers::need_rows) {
+            return (0..collection.columns.len()).collect();
+        }
         let catalog = &self.context.catalog;
         let indexes = catalog.indexes(collection.id);
         let unique = indexes.iter().filter(|index| index.unique.is_some());
@@ -256,6 +274,16 @@ impl Binder<'_> {
         mut template: WriteTemplate,
         columns: Vec<ResultColumn>,
     ) -> Result<BoundWrite> {
+        if template.check_queries.is_some()
+            && template
+                .triggers
+                .as_deref()
+                .is_some_and(Triggers::are_instead)
+        {
+            return Err(Failure::unsupported(
+                "WITH CHECK OPTION over a view with INSTEAD OF triggers",
+            ));
+        }
         match &mut template.kind {
             WriteKind::Rows { .. } => {}
             WriteKind::Query { query, .. } | WriteKind::Merge { query, .. } => {
@@ -675,15 +703,33 @@ impl Binder<'_> {
             Some(&update.assignments),
         );
         self.scopes.pop();
-        let (rel, assignments, scope) = bound?;
+        let (rel, mut assignments, scope) = bound?;
         let others = self.joined_columns(&scope);
         let alone = from.is_empty();
         let assigned = assignments.iter().flatten().map(|(column, _)| *column);
         let changed: Vec<usize> = assigned.clone().collect();
         self.may_write_target(&target, Privilege::Update, &changed)?;
         let generated = self.generated_of(&scan.collection, &target.table)?;
-        let assigned = with_generated(assigned.collect(), &generated, scan);
-        let watched = self.watched(&scan.collection, assigned, Command::Update);
+        let mut assigned = with_generated(assigned.collect(), &generated, scan);
+        let inlined =
+            self.inline_triggers(scan, assignments.as_deref().unwrap_or_default(), &assigned);
+        let triggers = self.triggers(
+            &scan.collection,
+            &[Event::Update],
+            &assigned,
+            inlined.is_some(),
+        )?;
+        if let Some(all) = inlined {
+            assigned = with_generated(all.iter().map(|(at, _)| *at).collect(), &generated, scan);
+            self.note_cascades(&scan.collection, &[Event::Update], &assigned);
+            assignments = Some(all);
+        }
+        let watched = self.watched(
+            &scan.collection,
+            assigned,
+            Command::Update,
+            triggers.as_deref(),
+        );
         let checks = self.checks_of(&scan.collection, &target.table)?;
         let (returning, columns) = self.returning(update.returning.as_deref(), scope, scan)?;
         let mut rel = rel;
@@ -714,6 +760,7 @@ impl Binder<'_> {
             checks,
             columns: target.scan.columns,
             watched,
+            triggers,
             kind,
         };
         self.finish_write(template, columns)
@@ -746,7 +793,13 @@ impl Binder<'_> {
         self.may_write_target(&target, Privilege::Delete, &[])?;
         let alone = using.is_empty();
         let checks = Vec::new();
-        let watched = self.watched(&scan.collection, Vec::new(), Command::Delete);
+        let triggers = self.triggers(&scan.collection, &[Event::Delete], &[], false)?;
+        let watched = self.watched(
+            &scan.collection,
+            Vec::new(),
+            Command::Delete,
+            triggers.as_deref(),
+        );
         let (returning, columns) = self.returning(delete.returning.as_deref(), scope, scan)?;
         let mut rel = rel;
         self.read_through_views(&target);
@@ -771,6 +824,7 @@ impl Binder<'_> {
             checks,
             columns: target.scan.columns,
             watched,
+            triggers,
             kind,
         };
         self.finish_write(template, columns)

@@ -26,6 +26,7 @@ const RELATION: (i64, &str) = (1259, "pg_class");
 const NAMESPACE: (i64, &str) = (2615, "pg_namespace");
 const ROUTINE: (i64, &str) = (1255, "pg_proc");
 const TYPE: (i64, &str) = (1247, "pg_type");
+const TRIGGER: (i64, &str) = (2620, "pg_trigger");
 const CONSTRAINT: (i64, &str) = (2606, "pg_constraint");
 
 /// Every comment.
@@ -68,6 +69,15 @@ pub(crate) fn descriptions(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
                 _ => Some((index_oid(&index), RELATION, 0)),
             });
         }
+    }
+    for (_, trigger) in super::trigger::all(catalog) {
+        let comments = trigger
+            .comment
+            .iter()
+            .map(|text| (Described::Object, text.clone()));
+        add(&comments.collect(), &|_| {
+            Some((collection_oid(trigger.id), TRIGGER, 0))
+        });
     }
     for view in catalog.views() {
         add(&view.comments, &|what| match what {

@@ -18,6 +18,7 @@ mod privilege;
 mod routine;
 mod schema;
 mod sequence;
+mod trigger;
 mod user_type;
 
 use std::sync::Arc;
@@ -40,6 +41,7 @@ pub use lookup::{
 pub(crate) use privilege::{AccessLookup, Relation};
 pub(crate) use routine::{RoutineName, routine_oid, routine_texts};
 pub(crate) use sequence::{sequence_of_oid, sequence_table};
+pub(crate) use trigger::trigger_definitions;
 pub(crate) use user_type::named_types;
 
 /// What a table's rows are made from.
@@ -102,6 +104,7 @@ static TABLES: &[&[Table]] = &[
     routine::TABLES,
     definitions::TABLES,
     user_type::TABLES,
+    trigger::TABLES,
 ];
 
 impl Table {

@@ -177,7 +177,9 @@ fn classes(snapshot: &Snapshot) -> Vec<Row> {
         }
         row[CHECKS] = int(collection.checks.len() as i32);
         let is_referred = !snapshot.catalog.referred(collection.id).is_empty();
-        row[TRIGGERS] = Value::Bool(is_referred || !collection.references.is_empty());
+        row[TRIGGERS] = Value::Bool(
+            is_referred || !collection.references.is_empty() || !collection.triggers.is_empty(),
+        );
         row[PERSISTENCE] = text(lasting);
         rows.push(row);
         let mut add_index = |id: i64, name: &str, method: &str, columns: usize| {
@@ -202,6 +204,7 @@ fn classes(snapshot: &Snapshot) -> Vec<Row> {
         let mut row = relation("v", id, &view.name, namespace, 0, columns, false);
         row[PERSISTENCE] = text(persistence(&view.name));
         own(&mut row, &view.access);
+        row[TRIGGERS] = Value::Bool(!view.triggers.is_empty());
         let options = view.options.list().into_iter();
         let options: Vec<_> = options.map(|(name, is)| format!("{name}={is}")).collect();
         if !options.is_empty() {

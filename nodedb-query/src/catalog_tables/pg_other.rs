@@ -112,11 +112,6 @@ pub(super) static TABLES: &[Table] = &[
     ),
     empty(
         PG,
-        "pg_trigger",
-        "oid oid, tgrelid oid, tgparentid oid, tgname name, tgfoid oid, tgtype int2, tgenabled char, tgisinternal bool, tgconstrrelid oid, tgconstrindid oid, tgconstraint oid, tgdeferrable bool, tginitdeferred bool, tgnargs int2, tgattr text, tgargs text, tgqual text, tgoldtable text, tgnewtable text",
-    ),
-    empty(
-        PG,
         "pg_rewrite",
         "oid oid, rulename name, ev_class oid, ev_type char, ev_enabled char, is_instead bool, ev_qual text, ev_action text",
     ),

@@ -77,6 +77,21 @@ impl Checks {
         }))
     }
 
+    /// Accepts every row as it is, because triggers may still change it.
+    pub(crate) fn postponed(table: &Collection) -> Result<Arc<Checks>> {
+        let lenient = Collection {
+            key: Vec::new(),
+            ..table.of_cores()
+        };
+        Checks::new(
+            Arc::new(lenient),
+            Vec::new(),
+            Vec::new(),
+            Vec::new(),
+            &|_| None,
+        )
+    }
+
     /// Whether NOT NULL is all that is checked, and nothing is generated.
     pub(crate) fn is_only_not_null(&self) -> bool {
         self.generated.is_empty() && self.conditions.is_empty() && self.policies.is_empty()

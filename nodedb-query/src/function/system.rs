@@ -115,6 +115,13 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "the user",
     ),
     stable(
+        "pg_trigger_depth",
+        &[],
+        DataType::Int4,
+        |_, e| Ok(Value::Int4(e.trigger_depth as i32)),
+        "the number of triggers that are running",
+    ),
+    stable(
         "pg_backend_pid",
         &[],
         DataType::Int4,

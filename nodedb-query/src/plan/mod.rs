@@ -10,6 +10,7 @@ mod lock;
 mod merge;
 mod projection;
 mod stage;
+pub mod trigger;
 mod write;
 
 use std::sync::Arc;
@@ -26,7 +27,9 @@ pub use lock::{LockPlan, LockTarget};
 pub use merge::{Merge, MergeKey};
 pub use projection::{Cost, Projection};
 pub use stage::{Arbiters, Change, Staging, Taken, Watched, existing_output};
-pub use write::{Command, Folded, Returning, Sink, Staged, WritePlan, WriteSource};
+pub use write::{
+    Command, Folded, Returning, Sink, Staged, WritePlan, WriteSource, affected_twice, merged_twice,
+};
 pub(crate) use write::{
     ROW_IDENTITY, SinkKind, check_not_null, distinct, failing_row, insert_row, shard_of, types,
 };
@@ -52,6 +55,8 @@ pub struct Environment {
     pub sequences: Option<Arc<dyn Sequences>>,
     /// What the earlier parts of the statement have returned so far, in their order.
     pub written: Vec<Arc<dyn VirtualTable>>,
+    /// The number of trigger functions that the statement runs inside.
+    pub trigger_depth: usize,
 }
 
 /// A source of hidden row ids; the commit clock is one. It gives the first of so many neighbouring ones.
@@ -76,6 +81,10 @@ impl Plan {
             Plan::Write(write) => match write.source {
                 WriteSource::Keyed(_) => None,
                 WriteSource::Read { read, .. } => read.into_relational(),
+                WriteSource::RowByRow(rows) => match rows.input {
+                    trigger::Input::Ready(_) => None,
+                    trigger::Input::Read(read) => read.into_relational(),
+                },
             },
         }
     }

@@ -53,6 +53,7 @@ pub struct WritePlan {
     /// It has `ON CONFLICT DO UPDATE … WHERE`, which locks a row before it tests the condition.
     pub is_conditional_upsert: bool,
     pub check_queries: Option<Box<CheckQueries>>,
+    pub triggers: Option<Arc<super::trigger::Triggers>>,
 }
 
 impl WritePlan {
@@ -72,10 +73,8 @@ impl WritePlan {
                 RowAction::Insert { on_conflict, .. } => !matches!(on_conflict, OnConflict::Fail),
                 RowAction::Put { .. } | RowAction::Rewrite(_) => false,
             }),
-            WriteSource::Read { sink, .. } => match &sink.kind {
-                SinkKind::Insert { on_conflict, .. } => !matches!(on_conflict, OnConflict::Fail),
-                SinkKind::Update | SinkKind::Delete | SinkKind::Merge { .. } => false,
-            },
+            WriteSource::Read { sink, .. } => sink.takes_conflicts(),
+            WriteSource::RowByRow(rows) => rows.sink.sink.takes_conflicts(),
         };
         let key = by_key.then(|| self.collection.key_name());
         let indexes = self.arbiters.iter().flat_map(|arbiters| &*arbiters.indexes);
@@ -99,7 +98,11 @@ pub enum WriteSource {
     /// Writes by full key; no key occurs twice.
     Keyed(Vec<RowWrite>),
     /// Run `read`, hand its batches to the sink.
-    Read { read: Box<Plan>, sink: Arc<Sink> },
+    Read {
+        read: Box<Plan>,
+        sink: Arc<Sink>,
+    },
+    RowByRow(Box<super::trigger::RowByRow>),
 }
 
 /// What a batch of a read becomes.
@@ -172,6 +175,14 @@ impl Returning {
 }
 
 impl Sink {
+    /// Whether it has an `ON CONFLICT` for the primary key.
+    fn takes_conflicts(&self) -> bool {
+        match &self.kind {
+            SinkKind::Insert { on_conflict, .. } => !matches!(on_conflict, OnConflict::Fail),
+            SinkKind::Update | SinkKind::Delete | SinkKind::Merge { .. } => false,
+        }
+    }
+
     pub fn cost(&self) -> Cost {
         Returning::cost_of_write(self.returning.as_deref())
     }
@@ -336,11 +347,7 @@ impl Sink {
         if rows.iter().filter(is_old).all(|row| seen.insert(&row.key)) {
             return Ok(());
         }
-        Err(Failure::new(
-            SqlState::CardinalityViolation,
-            "MERGE command cannot affect row a second time",
-        )
-        .with_hint("Ensure that not more than one source row matches any one target row."))
+        Err(merged_twice())
     }
 
     fn delete(&self, batch: &RecordBatch) -> Result<Staged> {
@@ -373,29 +380,37 @@ impl Sink {
         })
     }
 
+    /// `RETURNING` for rows whose columns begin at `first`.
+    pub(super) fn returned(
+        &self,
+        batch: &RecordBatch,
+        first: usize,
+    ) -> Result<Option<RecordBatch>> {
+        let Some(returning) = &self.returning else {
+            return Ok(None);
+        };
+        let position = |output: &OutputColumn| match output {
+            OutputColumn::Column(c) => Ok(first + c),
+            other => Err(Failure::internal(format!("RETURNING {other:?}"))),
+        };
+        let columns: Vec<usize> = returning
+            .output
+            .iter()
+            .map(position)
+            .collect::<Result<_>>()?;
+        let input = batch
+            .project(&columns)
+            .map_err(crate::expr::eval::arrow_failure)?;
+        returning.projection.apply(&input).map(Some)
+    }
+
     fn staged(
         &self,
         rows: Vec<StagedRow>,
         changes: Vec<Change>,
         batch: &RecordBatch,
     ) -> Result<Staged> {
-        let returning = match &self.returning {
-            None => None,
-            Some(returning) => {
-                let columns: Vec<usize> = returning
-                    .output
-                    .iter()
-                    .map(|output| match output {
-                        OutputColumn::Column(c) => Ok(ROW_IDENTITY.len() + c),
-                        other => Err(Failure::internal(format!("RETURNING {other:?}"))),
-                    })
-                    .collect::<Result<_>>()?;
-                let input = batch
-                    .project(&columns)
-                    .map_err(crate::expr::eval::arrow_failure)?;
-                Some(returning.projection.apply(&input)?)
-            }
-        };
+        let returning = self.returned(batch, ROW_IDENTITY.len())?;
         Ok(Staged {
             rows,
             affected: batch.num_rows() as u64,
@@ -454,7 +469,7 @@ pub(crate) fn shard_of(collection: &Collection, key: &[u8], environment: &Enviro
 }
 
 /// The key of a row; `None` where rows have hidden ids. 54000 when it is too long.
-fn key_of(collection: &Collection, values: &[Value]) -> Result<Option<Box<[u8]>>> {
+pub(super) fn key_of(collection: &Collection, values: &[Value]) -> Result<Option<Box<[u8]>>> {
     if !collection.has_key() {
         return Ok(None);
     }
@@ -536,8 +551,17 @@ pub(crate) fn insert_row(
     })
 }
 
+/// The 21000 of a MERGE in which several source rows change one row.
+pub fn merged_twice() -> Failure {
+    Failure::new(
+        SqlState::CardinalityViolation,
+        "MERGE command cannot affect row a second time",
+    )
+    .with_hint("Ensure that not more than one source row matches any one target row.")
+}
+
 /// The 21000 of an ON CONFLICT DO UPDATE that meets a row again.
-pub(super) fn affected_twice() -> Failure {
+pub fn affected_twice() -> Failure {
     Failure::new(
         SqlState::CardinalityViolation,
         "ON CONFLICT DO UPDATE command cannot affect row a second time",

@@ -112,6 +112,7 @@ fn collection(
         policies: Default::default(),
         is_audited: false,
         materialized: None,
+        triggers: Vec::new(),
         options: Vec::new(),
         comments: Default::default(),
         version: SchemaVersion(1),
@@ -263,6 +264,7 @@ impl Db {
             sessions: Arc::new(NoSessions),
             sequences: None,
             written: Vec::new(),
+            trigger_depth: 0,
             key_seed: 9,
             shards: 4,
             row_ids: Arc::new(move |count| {
@@ -397,6 +399,7 @@ impl Db {
     fn write(&self, plan: crate::plan::WritePlan) -> Result<Vec<RecordBatch>> {
         let mut staged = Vec::new();
         match plan.source {
+            WriteSource::RowByRow(_) => panic!("these tables have no triggers"),
             WriteSource::Keyed(writes) => {
                 staged.push(self.stage(&plan.collection, writes, plan.returning.as_deref())?);
             }

@@ -67,6 +67,7 @@ pub enum Operation {
     },
     Rename(Ident),
     RowSecurity(RowSecurity),
+    Triggers(super::trigger::Switch),
     SetOptions(Options),
     ResetOptions(Vec<String>),
 }
@@ -184,6 +185,9 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
 fn operation(parser: &mut Parser) -> ParseResult<Operation> {
     if let Some(change) = parser.choose(&ROW_SECURITY) {
         return Ok(Operation::RowSecurity(change));
+    }
+    if let Some(switch) = super::trigger::switch(parser)? {
+        return Ok(Operation::Triggers(switch));
     }
     parser.refuse(UNSUPPORTED, " in ALTER TABLE")?;
     let renamed = |parser: &mut Parser| -> ParseResult<(Ident, Ident)> {
@@ -326,6 +330,7 @@ impl Print for Operation {
                 out.put(("RENAME CONSTRAINT ", from, " TO ", to))
             }
             Operation::Rename(to) => out.put(("RENAME TO ", to)),
+            Operation::Triggers(switch) => out.put(switch),
             Operation::RowSecurity(change) => out.put(phrase_of(&ROW_SECURITY, change)),
             Operation::SetOptions(options) => put_options("SET (", options, out),
             Operation::ResetOptions(names) => {

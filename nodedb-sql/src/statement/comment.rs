@@ -23,6 +23,10 @@ pub enum Subject {
     Domain(ObjectName),
     /// The column's name is the last part.
     Column(ObjectName),
+    Trigger {
+        name: Ident,
+        table: ObjectName,
+    },
     Constraint {
         name: Ident,
         table: ObjectName,
@@ -55,6 +59,10 @@ pub(super) fn comment(parser: &mut Parser) -> ParseResult<Statement> {
         "schema" => Subject::Schema(parser.name()?),
         "type" => Subject::Type(parser.qualified_name()?),
         "domain" => Subject::Domain(parser.qualified_name()?),
+        "trigger" => {
+            let (name, table) = parser.name_on_table()?;
+            Subject::Trigger { name, table }
+        }
         "column" => Subject::Column(parser.qualified_name()?),
         "function" | "procedure" | "routine" => {
             parser.prev_token();
@@ -97,6 +105,7 @@ impl Print for Comment {
             Subject::Routine(routine) => out.put((routine.word(), " ", routine)),
             Subject::Type(name) => out.put(("TYPE ", name)),
             Subject::Domain(name) => out.put(("DOMAIN ", name)),
+            Subject::Trigger { name, table } => out.put(("TRIGGER ", name, " ON ", table)),
             Subject::Column(name) => out.put(("COLUMN ", name)),
             Subject::Constraint { name, table } => out.put(("CONSTRAINT ", name, " ON ", table)),
         }

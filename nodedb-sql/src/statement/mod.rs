@@ -25,6 +25,7 @@ pub mod stream;
 mod syntax;
 pub mod table;
 pub mod transaction;
+pub mod trigger;
 pub mod user_type;
 pub mod view;
 

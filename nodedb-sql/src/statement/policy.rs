@@ -68,9 +68,7 @@ fn about(
     parser: &mut Parser,
     action: impl FnOnce(&mut Parser) -> ParseResult<Action>,
 ) -> ParseResult<Statement> {
-    let name = parser.name()?;
-    parser.need("on")?;
-    let table = parser.qualified_name()?;
+    let (name, table) = parser.name_on_table()?;
     Ok(SchemaStatement::Policy(PolicyStatement {
         name,
         table,

@@ -48,6 +48,7 @@ pub enum SchemaStatement {
     Grant(GrantStatement),
     Policy(PolicyStatement),
     Type(TypeStatement),
+    Trigger(super::trigger::TriggerStatement),
 }
 
 impl SchemaStatement {
@@ -162,6 +163,7 @@ impl Print for SchemaStatement {
             SchemaStatement::Comment(statement) => out.put(statement),
             SchemaStatement::Role(statement) => out.put(statement),
             SchemaStatement::Grant(statement) => out.put(statement),
+            SchemaStatement::Trigger(statement) => out.put(statement),
             SchemaStatement::Policy(statement) => out.put(statement),
             SchemaStatement::Type(statement) => out.put(statement),
             SchemaStatement::RenameIndex {

@@ -6,7 +6,7 @@ use sqlparser::tokenizer::Token;
 use super::{
     Statement, access_token, alter_table, block, comment, copy, cursor, data, grant, index,
     maintenance, notification, policy, role, routine, schema, sequence, setting, stream, table,
-    transaction, user_type, view,
+    transaction, trigger, user_type, view,
 };
 use crate::grammar::{Grammar, ParseResult, is, is_any, unsupported};
 use Class::{Data, Inspection, Prepared, Schema, Session, Superuser, Transaction};
@@ -143,6 +143,10 @@ pub const STATEMENTS: &[Syntax] = &[
     row("create policy", policy::create, "CREATE POLICY", Schema, "Creates a row policy."),
     row("alter policy", policy::alter, "ALTER POLICY", Schema, "Changes or renames a row policy."),
     row("drop policy", policy::drop, "DROP POLICY", Schema, "Drops a row policy."),
+    row("create trigger", trigger::create, "CREATE TRIGGER", Schema, "Runs a function before, after or instead of writes."),
+    row("create constraint trigger", trigger::create, "CREATE TRIGGER", Schema, "Creates a trigger that can be deferred to the commit."),
+    row("alter trigger", trigger::alter, "ALTER TRIGGER", Schema, "Renames a trigger."),
+    row("drop trigger", trigger::drop, "DROP TRIGGER", Schema, "Drops a trigger."),
     row("create role", role::create, "CREATE ROLE", Schema, "Creates a role."),
     row("create user", role::create, "CREATE ROLE", Schema, "Creates a role that can log in."),
     row("create group", role::create, "CREATE ROLE", Schema, "The same as `CREATE ROLE`."),
@@ -189,11 +193,11 @@ pub const UNSUPPORTED: &[&str] = &[
 /// The kinds of objects for which `CREATE`, `ALTER` and `DROP` get 0A000, unless [`STATEMENTS`] has a row.
 #[rustfmt::skip]
 pub const UNSUPPORTED_OBJECTS: &[&str] = &[
-    "access method", "aggregate", "cast", "collation", "constraint trigger", "conversion", "database",
+    "access method", "aggregate", "cast", "collation", "conversion", "database",
     "default conversion", "event trigger", "extension", "foreign data wrapper", "foreign table",
     "language", "large object", "operator", "procedural language",
     "publication", "recursive view", "rule", "server", "statistics", "subscription",
-    "system", "tablespace", "text search", "transform", "trigger",
+    "system", "tablespace", "text search", "transform",
 ];
 
 /// Words that may stand between `CREATE` and the kind of object.

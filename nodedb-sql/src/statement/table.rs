@@ -413,7 +413,7 @@ fn references(parser: &mut Parser, columns: Vec<Ident>) -> ParseResult<ForeignKe
 }
 
 /// `[NOT] DEFERRABLE` and `INITIALLY …`, in either order.
-fn timing(parser: &mut Parser) -> ParseResult<ReferenceTiming> {
+pub(super) fn timing(parser: &mut Parser) -> ParseResult<ReferenceTiming> {
     let deferrable = [("deferrable", true), ("not deferrable", false)];
     let mut is_deferrable = parser.choose(&deferrable);
     let is_deferred =

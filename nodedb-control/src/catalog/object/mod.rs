@@ -207,6 +207,7 @@ mod tests {
                 .collect(),
             access: Access::default(),
             options: Default::default(),
+            triggers: Vec::new(),
         }))
     }
 

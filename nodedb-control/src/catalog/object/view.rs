@@ -30,6 +30,7 @@ pub(super) fn encode<'a>(view: &'a View, definition: &mut Map<String, Json>) -> 
     if !options.is_empty() {
         definition.insert("options".to_owned(), json!(options));
     }
+    crate::catalog::trigger::put(definition, &view.triggers);
     &view.query
 }
 
@@ -53,6 +54,7 @@ pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
         reads: access::reads(stored.definition)?,
         comments: comment::member(stored.definition)?,
         access: stored.access,
+        triggers: crate::catalog::trigger::member(stored.definition)?,
         options,
     })))
 }

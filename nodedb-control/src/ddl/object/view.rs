@@ -61,6 +61,7 @@ pub async fn create(ddl: &DdlContext, statement: &CreateView, stop: &mut Stop) -
         new.id = old.id;
         new.access.clone_from(&old.access);
         new.comments.clone_from(&old.comments);
+        new.triggers.clone_from(&old.triggers);
         if all_reads(&ddl.catalog(), &new).contains(&name) {
             let message = format!("infinite recursion in view \"{name}\"");
             return Err(Failure::new(SqlState::InvalidObjectDefinition, message));

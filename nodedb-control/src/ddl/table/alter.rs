@@ -188,6 +188,7 @@ async fn carry_out(
             )
             .await
         }
+        Operation::Triggers(switch) => crate::ddl::trigger::switch(ddl, collection, &switch).await,
         Operation::RowSecurity(change) => {
             let set = |policies: &mut Policies| match change {
                 RowSecurity::Enable | RowSecurity::Disable => {

@@ -324,6 +324,7 @@ fn dependents_of(
     all.extend(foreign_keys_to(ddl, table, |of, key| {
         key.to_columns.contains(&at) && (of.id != table.id || !key.columns.contains(&at))
     }));
+    all.extend(crate::ddl::trigger::dependents(table, at));
     let own = Address::part(&table.name, Part::Default, &table.columns[at].name);
     for sequence in sequences {
         let edges = edges_to(&ddl.catalog(), &Address::Sequence(sequence.clone()));
@@ -513,6 +514,7 @@ async fn set_type(
     using: Option<Expr>,
     stop: &mut Stop,
 ) -> Result<Outcome> {
+    crate::ddl::trigger::refuse_new_type(collection, at)?;
     let declared = create::declared(to, &ddl.catalog())?;
     let to = declared.data_type;
     let mut changed = Collection::clone(collection);

@@ -98,6 +98,7 @@ fn defined(create: &CreateTable, catalog: &Snapshot) -> Result<Collection> {
         policies: Default::default(),
         is_audited: given.is_audited.unwrap_or(false),
         materialized: None,
+        triggers: Vec::new(),
         options: given.of_engine,
         comments: Default::default(),
         name,

@@ -145,6 +145,7 @@ impl Subject<'_> {
             | Operation::RenameColumn { .. }
             | Operation::Rename(_)
             | Operation::RenameConstraint { .. }
+            | Operation::Triggers(_)
             | Operation::RowSecurity(_) => Ok(Prediction::of(Effect::Untouched)),
         }
     }

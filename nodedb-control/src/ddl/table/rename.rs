@@ -36,6 +36,7 @@ pub async fn column(
     let mut changed = Collection::clone(collection);
     let old = std::mem::replace(&mut changed.columns[at].name, name.clone());
     timeseries::rename(&mut changed, &old, &name);
+    crate::ddl::trigger::rename_column(&mut changed, &old, &name)?;
     let rename = Rename {
         table: table.clone(),
         column: Some(at),

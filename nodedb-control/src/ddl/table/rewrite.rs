@@ -161,6 +161,7 @@ async fn fill(
         access: own.clone(),
         policies: Default::default(),
         materialized: None,
+        triggers: Vec::new(),
         ..old.clone()
     };
     // The expressions of its indexes may be qualified with the table's real name. The copy does not need them.
@@ -173,6 +174,7 @@ async fn fill(
     }
     let target = Collection {
         references: Vec::new(),
+        triggers: Vec::new(),
         access: own,
         policies: Default::default(),
         materialized: None,

@@ -10,7 +10,7 @@ use super::compiled::VariableType;
 use super::frame::{Content, Row};
 use super::machine::Machine;
 use super::result::{check_fields, row_of};
-use crate::transaction::routine_calls::{TriggerData, TriggerOperation, TriggerTiming};
+use crate::transaction::routine_calls::TriggerData;
 
 const NEW: Slot = 0;
 const OLD: Slot = 1;
@@ -29,26 +29,22 @@ pub(super) fn variable_types(row: DataType) -> [VariableType; TRIGGER_VARIABLES.
 
 /// The value of a variable other than `NEW` and `OLD`.
 fn value_of(name: &str, data: &TriggerData) -> Result<Value> {
+    let trigger = &data.definition;
     Ok(match name {
-        "tg_name" => (*data.name).into(),
-        "tg_when" => Value::from(match data.timing {
-            TriggerTiming::Before => "BEFORE",
-            TriggerTiming::After => "AFTER",
-            TriggerTiming::InsteadOf => "INSTEAD OF",
+        "tg_name" => (*trigger.name).into(),
+        "tg_when" => Value::from(trigger.timing.name()),
+        "tg_level" => Value::from(if trigger.is_per_row {
+            "ROW"
+        } else {
+            "STATEMENT"
         }),
-        "tg_level" => Value::from(if data.is_per_row { "ROW" } else { "STATEMENT" }),
-        "tg_op" => Value::from(match data.operation {
-            TriggerOperation::Insert => "INSERT",
-            TriggerOperation::Update => "UPDATE",
-            TriggerOperation::Delete => "DELETE",
-            TriggerOperation::Truncate => "TRUNCATE",
-        }),
+        "tg_op" => Value::from(data.event.name()),
         "tg_relid" => Value::Int8(nodedb_query::collection_oid(data.table.id)),
         "tg_relname" | "tg_table_name" => (*data.table.name).into(),
         "tg_table_schema" => data.table.name.schema().into(),
-        "tg_nargs" => Value::Int4(data.arguments.len() as i32),
-        "tg_argv" if !data.arguments.is_empty() => {
-            let texts: Vec<_> = data.arguments.iter().cloned().map(Value::Text).collect();
+        "tg_nargs" => Value::Int4(trigger.arguments.len() as i32),
+        "tg_argv" if !trigger.arguments.is_empty() => {
+            let texts: Vec<_> = trigger.arguments.iter().cloned().map(Value::Text).collect();
             Value::Array(Array::new(Element::Text(None), &texts)?)
         }
         _ => Value::Null,

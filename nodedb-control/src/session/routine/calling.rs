@@ -66,6 +66,7 @@ impl Session {
         let open = self.transaction().cloned();
         let open = open.ok_or_else(|| Failure::internal("a call outside of a transaction"))?;
         self.check_filled(bound)?;
+        let _tables = open.use_tables(bound.schema_versions().iter().map(|(id, _)| *id));
         let sequences = self.sequence_calls(bound, false);
         let locking = sequences.as_ref().filter(|_| bound.takes_locks());
         let done = loop {

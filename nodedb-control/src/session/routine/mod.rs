@@ -48,7 +48,11 @@ impl Session {
         }
         let _nested = self.enter_routine(limits, caller.filter(|_| !routine.is_volatile()))?;
         self.pace(limits).await?;
-        let scope = Scope::enter(self, &routine)?;
+        if call.trigger.is_some() {
+            self.inner.mark_trigger();
+        }
+        let role = call.trigger.as_ref().and_then(|trigger| trigger.role);
+        let scope = Scope::enter(self, &routine, role)?;
         let may_commit = may_commit && !scope.has_changes();
         let session = &mut *scope.session;
         match routine.language {
@@ -79,15 +83,24 @@ struct Saved {
 }
 
 impl<'s> Scope<'s> {
-    fn enter(session: &'s mut Session, routine: &Routine) -> Result<Scope<'s>> {
+    /// `role`: the role of the calling statement, if that may be another than the session's.
+    fn enter(
+        session: &'s mut Session,
+        routine: &Routine,
+        role: Option<RoleId>,
+    ) -> Result<Scope<'s>> {
         let mut scope = Scope {
             session,
             definer: None,
             settings: Vec::new(),
         };
         let session = &mut *scope.session;
-        if routine.attributes.is_security_definer {
-            let owner = session.catalog().role_by_id(routine.access.owner);
+        let owner = routine
+            .attributes
+            .is_security_definer
+            .then_some(routine.access.owner);
+        if let Some(owner) = owner.or(role.filter(|role| *role != session.info.role)) {
+            let owner = session.catalog().role_by_id(owner);
             let owner = owner.ok_or_else(|| Failure::internal("a routine without its owner"))?;
             scope.definer = Some(session.definer.replace((owner.id, owner.name.clone())));
         }

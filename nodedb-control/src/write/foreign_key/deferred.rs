@@ -34,7 +34,7 @@ struct Queued {
 pub(super) fn defer(command: &Command, check: Check) -> Result<Option<Check>> {
     let deferred = &command.open.deferred;
     let (Check::Present { reference, .. } | Check::Unused { reference, .. }) = &check;
-    if !deferred.is_deferred(reference) {
+    if !deferred.is_deferred(&reference.name, reference.timing) {
         return Ok(Some(check));
     }
     let constraint = reference.name.clone();
@@ -73,7 +73,12 @@ impl DeferredCheck for Queued {
             if let Some(of) = catalog.collection_by_id(self.table)
                 && let Some(reference) = of.references.iter().find(|r| r.name == self.constraint)
             {
-                if !is_commit && command.open.deferred.is_deferred(reference) {
+                if !is_commit
+                    && command
+                        .open
+                        .deferred
+                        .is_deferred(&reference.name, reference.timing)
+                {
                     return Ok(false);
                 }
                 run(caller, command, of, reference, self).await?;

@@ -59,6 +59,7 @@ fn wide() -> Arc<Collection> {
         policies: Default::default(),
         is_audited: false,
         materialized: None,
+        triggers: Vec::new(),
         options: Vec::new(),
         comments: Default::default(),
         version: SchemaVersion(1),

@@ -27,6 +27,7 @@ pub(super) fn collection() -> Collection {
         policies: Default::default(),
         is_audited: false,
         materialized: None,
+        triggers: Vec::new(),
         options: Vec::new(),
         comments: Default::default(),
         id: CollectionId::FIRST_USER,

@@ -31,6 +31,7 @@ fn collection() -> Collection {
         policies: Default::default(),
         is_audited: false,
         materialized: None,
+        triggers: Vec::new(),
         options: Vec::new(),
         comments: Default::default(),
         id: CollectionId::FIRST_USER,

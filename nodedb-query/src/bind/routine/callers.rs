@@ -19,6 +19,8 @@ pub enum Caller<'a> {
     View(&'a View),
     Policy(&'a Arc<Collection>, &'a Condition),
     Default(&'a str),
+    /// The condition of a trigger.
+    When(&'a Collection, &'a str),
     /// A check, a generated column or a part of an index.
     OfRow(&'a Arc<Collection>, &'a str),
     /// A constraint of a domain over a type.
@@ -38,7 +40,10 @@ impl Caller<'_> {
         match self {
             Caller::View(view) => &view.query,
             Caller::Policy(_, condition) => &condition.text,
-            Caller::Default(text) | Caller::OfRow(_, text) | Caller::OfValue(_, text) => text,
+            Caller::Default(text)
+            | Caller::OfRow(_, text)
+            | Caller::OfValue(_, text)
+            | Caller::When(_, text) => text,
         }
     }
 
@@ -46,12 +51,15 @@ impl Caller<'_> {
     /// call exist too, so these are included.
     pub fn routines(self, context: &BindContext<'_>) -> Vec<CollectionId> {
         let mut binder = Binder::new(context, &[]);
-        binder.defines_view = !matches!(self, Caller::OfRow(..) | Caller::OfValue(..));
+        binder.defines_view = !matches!(
+            self,
+            Caller::OfRow(..) | Caller::OfValue(..) | Caller::When(..)
+        );
         binder.path = Arc::default();
         binder.resolver = Some(Resolver::qualifying(None));
         match (budget::scope(|| self.bind(&mut binder)), self) {
             (Err(_), _) => Vec::new(),
-            (Ok(()), Caller::OfRow(..) | Caller::OfValue(..)) => {
+            (Ok(()), Caller::OfRow(..) | Caller::OfValue(..) | Caller::When(..)) => {
                 binder.routines.called.iter().map(|(id, _)| *id).collect()
             }
             (Ok(()), _) => binder.routines.named().collect(),
@@ -70,6 +78,7 @@ impl Caller<'_> {
                 let written = parse::expression(&condition.text)?;
                 binder.new_policy(table, &scan.columns, &written).map(drop)
             }
+            Caller::When(table, text) => binder.when(table, &parse::expression(text)?).map(drop),
             Caller::Default(text) => binder.beside(&parse::expression(text)?).map(drop),
             Caller::OfValue(of, text) => {
                 let id = binder.column_id();

@@ -1,10 +1,13 @@
 //! Turns a bound write and its parameters into a plan: encodes rows, assigns keys to shards and plans
 //! nested reads.
 
+use arrow::array::RecordBatch;
 use nodedb_bridge::schedule;
+use nodedb_types::trigger::Timing;
 
 use super::conflict::Action;
 use super::*;
+use crate::plan::trigger::{Input, RowByRow, RowSink, batch_of};
 use crate::plan::{Arbiters, CheckQueries};
 
 /// The scan that is written, its new values, and the columns of what it is joined with.
@@ -25,6 +28,9 @@ impl WriteTemplate {
 
     pub(in crate::bind) fn instantiate(&self, given: &Given<'_>) -> Result<Plan> {
         let checks = &self.checks(given)?;
+        if self.is_row_by_row() {
+            return self.row_by_row(checks, given, None);
+        }
         let mut arbiters = None;
         let source = match &self.kind {
             WriteKind::Rows { rows, conflict } => {
@@ -101,7 +107,107 @@ impl WriteTemplate {
                 }
             }
         };
+        self.plan(source, arbiters, given)
+    }
+
+    fn is_row_by_row(&self) -> bool {
+        self.triggers
+            .as_deref()
+            .is_some_and(Triggers::is_row_by_row)
+    }
+
+    /// The plan of a write whose rows pass triggers first. `given_rows`: rows to insert in place of its `VALUES`.
+    pub(super) fn row_by_row(
+        &self,
+        checks: &Arc<Checks>,
+        given: &Given<'_>,
+        given_rows: Option<Vec<RecordBatch>>,
+    ) -> Result<Plan> {
+        let read =
+            |query| Ok::<_, Failure>(Input::Read(Box::new(rules::plan_query(query, given)?)));
+        let input = match (&self.kind, given_rows) {
+            (_, Some(batches)) => Input::Ready(batches),
+            (WriteKind::Rows { rows, .. }, _) => {
+                let values = |row: &Vec<Expr>| row.iter().map(|e| given.value(e)).collect();
+                let rows: Vec<Vec<_>> = rows.iter().map(values).collect::<Result<_>>()?;
+                Input::Ready(vec![batch_of(self.collection.types(), &rows)?])
+            }
+            (WriteKind::Query { query, .. } | WriteKind::Merge { query, .. }, _) => {
+                read(query.clone())?
+            }
+            (
+                WriteKind::Change {
+                    rel,
+                    scan,
+                    assignments,
+                    others,
+                    alone,
+                    ..
+                },
+                _,
+            ) => read(self.read(
+                rel.clone(),
+                scan,
+                assignments.as_deref(),
+                (!alone).then_some(&others[..]),
+            ))?,
+        };
+        let (mut arbiters, mut upsert_checks) = (None, None);
+        let kind = match &self.kind {
+            WriteKind::Rows { conflict, .. } | WriteKind::Query { conflict, .. } => {
+                if let Action::Update { policies, .. } = &conflict.action
+                    && self.postpones_upsert_checks()
+                {
+                    upsert_checks = Some(self.checks_with(policies, given)?);
+                }
+                let on_conflict;
+                (on_conflict, arbiters) = self.on_conflict(conflict, checks, given)?;
+                SinkKind::Insert {
+                    on_conflict,
+                    has_arbiters: arbiters.is_some(),
+                }
+            }
+            WriteKind::Merge { commands, .. } => SinkKind::Merge {
+                commands: commands.clone(),
+            },
+            WriteKind::Change {
+                assignments: Some(_),
+                ..
+            } => SinkKind::Update,
+            WriteKind::Change { .. } => SinkKind::Delete,
+        };
+        let sink = RowSink {
+            sink: self.sink(kind, checks, given)?,
+            upsert_checks,
+        };
+        self.plan(
+            WriteSource::RowByRow(Box::new(RowByRow { input, sink })),
+            arbiters,
+            given,
+        )
+    }
+
+    /// Whether triggers can change the rows that `ON CONFLICT DO UPDATE` computes.
+    fn postpones_upsert_checks(&self) -> bool {
+        let mut all = self
+            .triggers
+            .iter()
+            .flat_map(|triggers| triggers.of(Timing::Before, true, Event::Update));
+        all.next().is_some()
+    }
+
+    fn plan(
+        &self,
+        source: WriteSource,
+        arbiters: Option<Arbiters>,
+        given: &Given<'_>,
+    ) -> Result<Plan> {
         Ok(Plan::Write(Box::new(WritePlan {
+            triggers: self
+                .triggers
+                .as_ref()
+                .map(|triggers| trigger::fold(triggers, given))
+                .transpose()?,
             command: self.command,
             collection: self.collection.clone(),
             returning: self.returning(given)?,
@@ -185,6 +291,7 @@ impl WriteTemplate {
                 let condition = condition.clone().map(|e| given.fold(e)).transpose()?;
                 let allowed = allowed.clone().map(|e| given.fold(e)).transpose()?;
                 let checks = match policies.is_empty() {
+                    _ if self.postpones_upsert_checks() => Checks::postponed(&self.collection)?,
                     true => checks.clone(),
                     false => self.checks_with(policies, given)?,
                 };
@@ -348,7 +455,7 @@ impl WriteTemplate {
             input: Box::new(rel),
             expressions,
         };
-        if others.is_some() {
+        if others.is_some() && !self.triggers.as_deref().is_some_and(Triggers::are_instead) {
             // A row that joins several times is changed once.
             rel = Rel::Distinct {
                 input: Box::new(rel),

@@ -58,6 +58,39 @@ impl Bound {
         }
     }
 
+    /// Whether it is a write that fires triggers. The rows that its [`RowMaker`] makes are then not completed or checked,
+    /// and must be written by [`Bound::plan_rows`].
+    pub fn has_triggers(&self) -> bool {
+        matches!(&self.template, Template::Write(write) if write.triggers.is_some())
+    }
+
+    /// Plans such an `INSERT` for encoded rows from its [`RowMaker`].
+    pub fn plan_rows<'a>(
+        &self,
+        rows: impl Iterator<Item = &'a [u8]>,
+        environment: &Environment,
+    ) -> Result<Plan> {
+        const BATCH_ROWS: usize = 1024;
+        let Template::Write(write) = &self.template else {
+            return Err(no_insert());
+        };
+        let (types, mut rows, mut batches) =
+            (types(&write.collection), rows.peekable(), Vec::new());
+        while rows.peek().is_some() {
+            let values = rows
+                .by_ref()
+                .take(BATCH_ROWS)
+                .map(|row| row::RowView::new(row)?.to_values(&types));
+            let values = values.collect::<Result<Vec<_>>>()?;
+            batches.push(crate::plan::trigger::batch_of(
+                types.iter().copied(),
+                &values,
+            )?);
+        }
+        let given = Given::new(&[], environment);
+        write.row_by_row(&write.checks(&given)?, &given, Some(batches))
+    }
+
     /// What the `ON CONFLICT` of such an `INSERT` does with a row that has the same key.
     pub fn on_conflict(&self, environment: &Environment) -> Result<OnConflict> {
         let Template::Write(write) = &self.template else {
@@ -107,10 +140,20 @@ impl WriteTemplate {
             })
         };
         let cells = row.iter().map(cell).collect::<Result<_>>()?;
-        let checks = self.checks(&given)?;
+        let (checks, collection) = match self.triggers {
+            // A trigger may still supply the key.
+            Some(_) => (
+                Checks::postponed(&self.collection)?,
+                Arc::new(Collection {
+                    key: Vec::new(),
+                    ..self.collection.of_cores()
+                }),
+            ),
+            None => (self.checks(&given)?, self.collection.clone()),
+        };
         Ok(RowMaker {
             types: types(&self.collection),
-            collection: self.collection.clone(),
+            collection,
             cells,
             checks,
             environment,

@@ -20,6 +20,7 @@ use crate::catalog::ResultColumn;
 use crate::expr::{CompareOp, Expr};
 use crate::plan::Command;
 use crate::rel::{ColumnId, JoinKind, Rel, Scan};
+use nodedb_types::trigger::Event;
 
 /// What a clause does to a row.
 enum Action {
@@ -300,6 +301,17 @@ impl Binder<'_> {
         let updated: Vec<usize> = updated.collect();
         let generated = self.generated_of(&collection, &relation)?;
         let updated = with_generated(updated, &generated, &scan);
+        let events = [
+            (Command::Insert, Event::Insert),
+            (Command::Update, Event::Update),
+            (Command::Delete, Event::Delete),
+        ];
+        let events: Vec<Event> = events
+            .iter()
+            .filter(|(of, _)| commands.contains(of))
+            .map(|(_, event)| *event)
+            .collect();
+        let triggers = self.triggers(&collection, &events, &updated, false)?;
         let mut watched: std::sync::Arc<[usize]> = [].into();
         for command in [Command::Insert, Command::Update, Command::Delete] {
             if commands.contains(&command) && watched.is_empty() {
@@ -307,7 +319,7 @@ impl Binder<'_> {
                     Command::Update => updated.clone(),
                     _ => Vec::new(),
                 };
-                watched = self.watched(&collection, assigned, command);
+                watched = self.watched(&collection, assigned, command, triggers.as_deref());
             }
         }
         shown.extend(watched.iter().map(|column| {
@@ -342,6 +354,7 @@ impl Binder<'_> {
             checks,
             columns: scan.columns,
             watched,
+            triggers,
             kind: WriteKind::Merge {
                 query,
                 commands: commands.into(),

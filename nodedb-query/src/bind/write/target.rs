@@ -10,8 +10,9 @@ use nodedb_sql::name::ident;
 use nodedb_sql::parse;
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
 use nodedb_types::schema::View;
+use nodedb_types::trigger::Event;
 use nodedb_types::view::CheckOption;
-use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
+use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast;
 
 use crate::bind::aggregate::Grouping;
@@ -36,6 +37,8 @@ pub(super) struct Target {
     pub relation: NamedRelation,
     /// From the view that the statement names down to the one over the table.
     views: Vec<Level>,
+    /// Set if the table is a view with `INSTEAD OF` triggers: its rows, which take the place of the scan.
+    instead: Option<Rel>,
 }
 
 /// A view that a write passes through.
@@ -88,7 +91,10 @@ impl Target {
 
     /// The rows that `UPDATE` and `DELETE` can find, before row policies.
     pub fn rows(&self) -> Rel {
-        let mut rel = Rel::Scan(self.scan.clone());
+        let mut rel = self
+            .instead
+            .clone()
+            .unwrap_or_else(|| Rel::Scan(self.scan.clone()));
         for level in self.views.iter().rev() {
             if let Some(predicate) = level.condition.clone() {
                 let input = Box::new(rel);
@@ -279,7 +285,18 @@ impl Binder<'_> {
     /// `None` if there is no table or view of this name.
     fn named_target(&mut self, name: &RelationName, command: Command) -> Result<Option<Target>> {
         if let Some(view) = self.context.catalog.view(name) {
-            let mut target = self.view_target(&view, command)?;
+            let mut target = match command {
+                Command::Insert if view.has_instead_of(Event::Insert) => {
+                    self.instead_target(&view, false)?
+                }
+                Command::Update if view.has_instead_of(Event::Update) => {
+                    self.instead_target(&view, true)?
+                }
+                Command::Delete if view.has_instead_of(Event::Delete) => {
+                    self.instead_target(&view, true)?
+                }
+                _ => self.view_target(&view, command)?,
+            };
             let width = self.width_in_view(name, view.columns.len());
             target.relation.columns.truncate(width);
             return Ok(Some(target));
@@ -305,7 +322,52 @@ impl Binder<'_> {
             table,
             relation,
             views: Vec::new(),
+            instead: None,
         }))
+    }
+
+    /// A view that its triggers write. `is_read`: the statement changes existing rows.
+    fn instead_target(&mut self, view: &Arc<View>, is_read: bool) -> Result<Target> {
+        // No core has this table, so the statement must not depend on a version of it.
+        let (pins, reads) = (self.schema_versions.clone(), self.reads.clone());
+        let around = self.view.take();
+        let scanned = self.scan_of(&Arc::new(view.as_table()));
+        (self.view, self.schema_versions, self.reads) = (around, pins, reads);
+        let (scan, mut table) = scanned?;
+        table.scan = None;
+        let mut instead = None;
+        if is_read {
+            let (input, shown) = self.view(view, None)?;
+            let values = shown
+                .columns
+                .iter()
+                .map(|column| Expr::column(column.id, column.data_type));
+            let null = |data_type| Expr::Constant(Value::Null, data_type);
+            let later = view.columns[shown.columns.len()..]
+                .iter()
+                .map(|(_, data_type)| null(*data_type));
+            let identity = [
+                DataType::Int8,
+                DataType::Int8,
+                DataType::Int4,
+                DataType::Bytea,
+            ]
+            .map(null);
+            let ids = scan.columns.iter().chain(&scan.identity).copied();
+            let expressions = ids.zip(values.chain(later).chain(identity)).collect();
+            instead = Some(Rel::Project {
+                input: Box::new(input),
+                expressions,
+            });
+        }
+        self.reads(Relation::View(view.clone()), &scan.columns, true);
+        Ok(Target {
+            scan,
+            relation: table.clone(),
+            table,
+            views: Vec::new(),
+            instead,
+        })
     }
 
     fn view_target(&mut self, view: &Arc<View>, command: Command) -> Result<Target> {

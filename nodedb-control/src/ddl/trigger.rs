@@ -1,0 +1,489 @@
+//! `CREATE`, `ALTER` and `DROP TRIGGER`, and what other schema changes do to triggers.
+//!
+//! A trigger is part of the definition of its table or view. Changing one takes the exclusive table lock, so no write that
+//! was planned without it commits afterwards.
+
+use std::sync::Arc;
+
+use nodedb_sql::name::fold;
+use nodedb_sql::statement::trigger::{Action, Definition, Switch, TriggerStatement};
+use nodedb_types::access::{ObjectKind, Privilege};
+use nodedb_types::schema::View;
+use nodedb_types::trigger::{Event, State, Timing, Trigger, Triggers};
+use nodedb_types::{Collection, CollectionId, Failure, RelationName, Result, SqlState};
+use sqlparser::ast::Ident;
+
+use super::change::{DdlContext, Outcome};
+use super::object::view;
+use super::stop::Stop;
+use crate::catalog::dependency::{Address, Part};
+use crate::catalog::trigger::{names_column, renamed_condition};
+use crate::persist::boot;
+
+/// PostgreSQL's own trigger functions.
+const BUILT_IN_FUNCTIONS: [&str; 3] = [
+    "suppress_redundant_updates_trigger",
+    "tsvector_update_trigger",
+    "tsvector_update_trigger_column",
+];
+
+/// A locked table or view.
+struct Subject {
+    /// For a view, [`View::as_table`].
+    table: Arc<Collection>,
+    view: Option<Arc<View>>,
+}
+
+impl Subject {
+    /// `may`: checks the role's right, before and after the wait for the lock.
+    async fn lock(
+        ddl: &DdlContext,
+        name: &RelationName,
+        may: impl Fn(&Collection, &str) -> Result<()>,
+        stop: &mut Stop,
+    ) -> Result<Subject> {
+        if let Some(found) = ddl.catalog().view(name) {
+            may(&found.as_table(), "view")?;
+            // Writes through the view hold the shared lock of its id.
+            ddl.take(found.id, stop).await?;
+            if let Some(view) = view::lock(ddl, name, stop).await? {
+                let table = Arc::new(view.as_table());
+                may(&table, "view")?;
+                return Ok(Subject {
+                    table,
+                    view: Some(view),
+                });
+            }
+        }
+        let table = ddl.table(name, |table| may(table, "table"), stop).await?;
+        Ok(Subject { table, view: None })
+    }
+
+    async fn lock_as_owner(
+        ddl: &DdlContext,
+        name: &RelationName,
+        stop: &mut Stop,
+    ) -> Result<Subject> {
+        Subject::lock(
+            ddl,
+            name,
+            |table, kind| ddl.owns(&table.access, kind, name),
+            stop,
+        )
+        .await
+    }
+
+    /// Stores the definition with changed triggers.
+    async fn change(
+        &self,
+        ddl: &DdlContext,
+        change: impl FnOnce(&mut Triggers) -> Result<()>,
+    ) -> Result<()> {
+        let mut triggers = self.table.triggers.clone();
+        change(&mut triggers)?;
+        triggers.sort_by(|a, b| a.name.cmp(&b.name));
+        match &self.view {
+            Some(old) => {
+                view::replace(
+                    ddl,
+                    View {
+                        triggers,
+                        ..View::clone(old)
+                    },
+                )
+                .await
+            }
+            None => {
+                ddl.replace(Collection {
+                    triggers,
+                    ..Collection::clone(&self.table)
+                })
+                .await
+            }
+        }
+    }
+
+    /// The position of a trigger; 42704 if there is none of this name.
+    fn find(&self, name: &str) -> Result<usize> {
+        let found = self
+            .table
+            .triggers
+            .iter()
+            .position(|known| *known.name == *name);
+        found.ok_or_else(|| {
+            let table = &self.table.name;
+            let message = format!("trigger \"{name}\" for table \"{table}\" does not exist");
+            Failure::new(SqlState::UndefinedObject, message)
+        })
+    }
+
+    fn taken(&self, name: &str) -> Failure {
+        let table = &self.table.name;
+        let message = format!("trigger \"{name}\" for relation \"{table}\" already exists");
+        Failure::new(SqlState::DuplicateObject, message)
+    }
+}
+
+pub async fn run(
+    ddl: &DdlContext,
+    statement: TriggerStatement,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let name = fold(&statement.name)?;
+    let table = ddl.catalog().relation(&statement.table);
+    match statement.action {
+        Action::Create(definition) => create(ddl, &table?, &name, &definition, stop).await?,
+        Action::Rename(to) => {
+            let subject = Subject::lock_as_owner(ddl, &table?, stop).await?;
+            let (at, to) = (subject.find(&name)?, fold(&to)?);
+            if subject.find(&to).is_ok_and(|other| other != at) {
+                return Err(subject.taken(&to));
+            }
+            let rename = |all: &mut Triggers| {
+                Arc::make_mut(&mut all[at]).name = to.into();
+                Ok(())
+            };
+            subject.change(ddl, rename).await?;
+        }
+        Action::Drop { if_exists } => {
+            let dropped = async {
+                delete(
+                    ddl,
+                    &Subject::lock_as_owner(ddl, &table?, stop).await?,
+                    &name,
+                )
+                .await
+            };
+            let absent = [
+                SqlState::UndefinedObject,
+                SqlState::UndefinedTable,
+                SqlState::InvalidSchemaName,
+            ];
+            match dropped.await {
+                Err(failure) if if_exists && absent.contains(&failure.code()) => {
+                    let message = failure
+                        .message()
+                        .replacen(" for table ", " for relation ", 1);
+                    let notice =
+                        Failure::new(SqlState::SuccessfulCompletion, message + ", skipping");
+                    return Ok(Outcome::Skipped(notice));
+                }
+                dropped => dropped?,
+            }
+        }
+    }
+    Ok(Outcome::Done)
+}
+
+async fn create(
+    ddl: &DdlContext,
+    table: &RelationName,
+    name: &str,
+    definition: &Definition,
+    stop: &mut Stop,
+) -> Result<()> {
+    let may = |found: &Collection, kind: &str| {
+        let allowed = found.access.allows(ObjectKind::Table, &ddl.who());
+        match allowed.has(Privilege::Trigger) {
+            true => Ok(()),
+            false => Err(nodedb_query::denied(kind, table)),
+        }
+    };
+    let subject = Subject::lock(ddl, table, may, stop).await?;
+    check_clauses(&subject, definition)?;
+    let optional = |name: &Option<Ident>| {
+        name.as_ref()
+            .map(|name| fold(name).map(Arc::from))
+            .transpose()
+    };
+    let (old_table, new_table) = (
+        optional(&definition.old_table)?,
+        optional(&definition.new_table)?,
+    );
+    if old_table.is_some() && old_table == new_table {
+        let message = "OLD TABLE name and NEW TABLE name cannot be the same";
+        return Err(Failure::new(SqlState::InvalidObjectDefinition, message));
+    }
+    let condition = definition.condition.as_ref().map(|written| {
+        let written = ddl.catalog().with_routine_schemas(written)?;
+        ddl.bind(|context| {
+            nodedb_query::trigger_condition(&subject.table, definition, &written, context)
+        })
+    });
+    let condition = condition.transpose()?;
+    let routine = lock_function(ddl, definition, stop).await?;
+    let old = subject
+        .find(name)
+        .ok()
+        .map(|at| subject.table.triggers[at].clone());
+    let id = match &old {
+        Some(_) if !definition.or_replace => return Err(subject.taken(name)),
+        Some(old) if old.constraint.is_some() => {
+            let message =
+                format!("trigger \"{name}\" for relation \"{table}\" is a constraint trigger");
+            return Err(Failure::new(SqlState::DuplicateObject, message));
+        }
+        Some(old) => old.id,
+        None => {
+            let _lock = stop.unless(ddl.worker().node.changes.lock()).await?;
+            CollectionId(
+                boot::next_id(ddl.worker(), "collection", CollectionId::FIRST_USER.0).await?,
+            )
+        }
+    };
+    let trigger = Trigger {
+        id,
+        name: name.into(),
+        timing: definition.timing,
+        events: definition.events.clone(),
+        columns: positions(&subject.table, &definition.columns)?,
+        is_per_row: definition.is_per_row,
+        condition,
+        routine,
+        arguments: definition.arguments.clone().into(),
+        old_table,
+        new_table,
+        constraint: definition.constraint,
+        state: State::Enabled,
+        comment: old.and_then(|old| old.comment.clone()),
+    };
+    let put = |all: &mut Triggers| {
+        all.retain(|known| known.id != id);
+        all.push(Arc::new(trigger));
+        Ok(())
+    };
+    subject.change(ddl, put).await
+}
+
+/// The id of the trigger's function, which cannot be dropped before the commit.
+async fn lock_function(
+    ddl: &DdlContext,
+    definition: &Definition,
+    stop: &mut Stop,
+) -> Result<CollectionId> {
+    let (schema, name) = nodedb_sql::name::relation(&definition.function)?;
+    let missing = || {
+        let message = format!(
+            "function {}() does not exist",
+            nodedb_sql::print::text(&definition.function)
+        );
+        Failure::new(SqlState::UndefinedFunction, message)
+    };
+    let overloads = ddl.catalog().routines_called(schema.as_deref(), &name)?;
+    let Some(found) = overloads
+        .iter()
+        .find(|routine| routine.inputs().next().is_none())
+    else {
+        return Err(match BUILT_IN_FUNCTIONS.contains(&&*name) {
+            true => Failure::unsupported(format!("the trigger function {name}()")),
+            false => missing(),
+        });
+    };
+    if !found
+        .access
+        .allows(ObjectKind::Routine, &ddl.who())
+        .has(Privilege::Execute)
+    {
+        return Err(nodedb_query::denied("function", &found.name));
+    }
+    let routine = super::object::routine::lock(ddl, &found.key(), stop)
+        .await?
+        .ok_or_else(missing)?;
+    if !routine.is_trigger() {
+        let message = format!("function {} must return type trigger", routine.name);
+        return Err(Failure::new(SqlState::InvalidObjectDefinition, message));
+    }
+    Ok(routine.id)
+}
+
+/// Refuses combinations of clauses that PostgreSQL refuses.
+fn check_clauses(subject: &Subject, new: &Definition) -> Result<()> {
+    let (name, is_view) = (&subject.table.name, subject.view.is_some());
+    if subject.table.materialized.is_some() {
+        let message = format!("relation \"{name}\" cannot have triggers");
+        return Err(Failure::new(SqlState::WrongObjectType, message));
+    }
+    let (is_instead, has) = (new.timing == Timing::InsteadOf, |event| {
+        new.events.contains(&event)
+    });
+    let has_transitions = new.old_table.is_some() || new.new_table.is_some();
+    let wrong_kind = [
+        (
+            !is_view && is_instead,
+            "Tables cannot have INSTEAD OF triggers.",
+        ),
+        (
+            is_view && !is_instead && new.is_per_row,
+            "Views cannot have row-level BEFORE or AFTER triggers.",
+        ),
+        (
+            is_view && has(Event::Truncate),
+            "Views cannot have TRUNCATE triggers.",
+        ),
+        (
+            is_view && has_transitions,
+            "Triggers on views cannot have transition tables.",
+        ),
+    ];
+    if let Some((_, detail)) = wrong_kind.iter().find(|(is_so, _)| *is_so) {
+        let message = format!("\"{name}\" is a {}", if is_view { "view" } else { "table" });
+        return Err(Failure::new(SqlState::WrongObjectType, message).with_detail(*detail));
+    }
+    let (unsupported, invalid) = (
+        SqlState::FeatureNotSupported,
+        SqlState::InvalidObjectDefinition,
+    );
+    #[rustfmt::skip]
+    let rules = [
+        (new.is_per_row && has(Event::Truncate), unsupported, "TRUNCATE FOR EACH ROW triggers are not supported"),
+        (is_instead && !new.is_per_row, unsupported, "INSTEAD OF triggers must be FOR EACH ROW"),
+        (is_instead && new.condition.is_some(), unsupported, "INSTEAD OF triggers cannot have WHEN conditions"),
+        (is_instead && !new.columns.is_empty(), unsupported, "INSTEAD OF triggers cannot have column lists"),
+        (has_transitions && new.timing != Timing::After, invalid, "transition table name can only be specified for an AFTER trigger"),
+        (has_transitions && has(Event::Truncate), unsupported, "TRUNCATE triggers with transition tables are not supported"),
+        (has_transitions && new.events.len() > 1, unsupported, "transition tables cannot be specified for triggers with more than one event"),
+        (has_transitions && !new.columns.is_empty(), unsupported, "transition tables cannot be specified for triggers with column lists"),
+        (new.new_table.is_some() && has(Event::Delete), invalid, "NEW TABLE can only be specified for an INSERT or UPDATE trigger"),
+        (new.old_table.is_some() && has(Event::Insert), invalid, "OLD TABLE can only be specified for a DELETE or UPDATE trigger"),
+        (subject.table.columns.is_empty(), unsupported, "triggers on a table without columns are not supported"),
+    ];
+    match rules.iter().find(|(is_broken, ..)| *is_broken) {
+        Some((_, code, message)) => Err(Failure::new(*code, *message)),
+        None => Ok(()),
+    }
+}
+
+/// The columns of `UPDATE OF`.
+fn positions(table: &Collection, names: &[Ident]) -> Result<Vec<usize>> {
+    let mut all = Vec::new();
+    for name in names {
+        let name = fold(name)?;
+        let Some(at) = table.target_column(&name) else {
+            let message = format!(
+                "column \"{name}\" of relation \"{}\" does not exist",
+                table.name
+            );
+            return Err(Failure::new(SqlState::UndefinedColumn, message));
+        };
+        if all.contains(&at) {
+            let message = format!("column \"{name}\" specified more than once");
+            return Err(Failure::new(SqlState::DuplicateColumn, message));
+        }
+        all.push(at);
+    }
+    Ok(all)
+}
+
+async fn delete(ddl: &DdlContext, subject: &Subject, name: &str) -> Result<()> {
+    let at = subject.find(name)?;
+    let remove = |all: &mut Triggers| {
+        all.remove(at);
+        Ok(())
+    };
+    subject.change(ddl, remove).await
+}
+
+/// Locks the table or view of a trigger that depends on a dropped object.
+pub(super) async fn lock_dependent(
+    ddl: &DdlContext,
+    table: &RelationName,
+    stop: &mut Stop,
+) -> Result<()> {
+    Subject::lock(ddl, table, |_, _| Ok(()), stop)
+        .await
+        .map(drop)
+}
+
+/// Deletes such a trigger, unless it is gone already.
+pub(super) async fn delete_dependent(
+    ddl: &DdlContext,
+    table: &RelationName,
+    name: &str,
+    stop: &mut Stop,
+) -> Result<()> {
+    if !ddl.catalog().has_relation(table) {
+        return Ok(());
+    }
+    let subject = Subject::lock(ddl, table, |_, _| Ok(()), stop).await?;
+    match subject.find(name) {
+        Ok(_) => delete(ddl, &subject, name).await,
+        Err(_) => Ok(()),
+    }
+}
+
+/// `COMMENT ON TRIGGER`.
+pub(super) async fn describe(
+    ddl: &DdlContext,
+    table: &RelationName,
+    name: &str,
+    text: Option<String>,
+    stop: &mut Stop,
+) -> Result<()> {
+    let subject = Subject::lock_as_owner(ddl, table, stop).await?;
+    let at = subject.find(name)?;
+    let set = |all: &mut Triggers| {
+        Arc::make_mut(&mut all[at]).comment = text;
+        Ok(())
+    };
+    subject.change(ddl, set).await
+}
+
+/// `ALTER TABLE … ENABLE TRIGGER` and `DISABLE TRIGGER`, on a locked table.
+pub(super) async fn switch(
+    ddl: &DdlContext,
+    table: Arc<Collection>,
+    switch: &Switch,
+) -> Result<Outcome> {
+    let subject = Subject { table, view: None };
+    let named = switch
+        .name
+        .as_ref()
+        .map(|name| subject.find(&fold(name)?))
+        .transpose()?;
+    let set = |all: &mut Triggers| {
+        for (_, trigger) in all
+            .iter_mut()
+            .enumerate()
+            .filter(|(at, _)| named.is_none_or(|named| named == *at))
+        {
+            Arc::make_mut(trigger).state = switch.state;
+        }
+        Ok(())
+    };
+    subject.change(ddl, set).await.map(|()| Outcome::Done)
+}
+
+/// The triggers that name a column.
+pub(super) fn dependents(table: &Collection, at: usize) -> Vec<Address> {
+    let name = &table.columns[at].name;
+    let triggers = table
+        .triggers
+        .iter()
+        .filter(|trigger| names_column(trigger, at, name));
+    triggers
+        .map(|trigger| Address::part(&table.name, Part::Trigger, &trigger.name))
+        .collect()
+}
+
+/// Fails with 0A000 if a trigger names a column whose type is about to change.
+pub(super) fn refuse_new_type(table: &Collection, at: usize) -> Result<()> {
+    let Some(trigger) = dependents(table, at).into_iter().next() else {
+        return Ok(());
+    };
+    let message = "cannot alter type of a column used in a trigger definition";
+    let detail = format!("{trigger} depends on column \"{}\"", table.columns[at].name);
+    Err(Failure::new(SqlState::FeatureNotSupported, message).with_detail(detail))
+}
+
+/// Gives the conditions of a table's triggers the new name of a column.
+pub(super) fn rename_column(table: &mut Collection, from: &str, to: &str) -> Result<()> {
+    for trigger in &mut table.triggers {
+        let Some(condition) = &trigger.condition else {
+            continue;
+        };
+        if let Some(renamed) = renamed_condition(condition, from, to)? {
+            Arc::make_mut(trigger).condition = Some(renamed);
+        }
+    }
+    Ok(())
+}

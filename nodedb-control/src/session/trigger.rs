@@ -1,0 +1,172 @@
+//! Triggers that the session starts itself: those of `COPY` and `TRUNCATE`, and the deferred ones.
+
+use std::sync::Arc;
+
+use nodedb_query::plan::Command;
+use nodedb_query::plan::trigger::Triggers;
+use nodedb_query::{BindContext, Bound, denied};
+use nodedb_types::access::{ObjectKind, Privilege};
+use nodedb_types::trigger::{Event, Timing};
+use nodedb_types::{Collection, Failure, Result, SqlState};
+use sqlparser::ast::ObjectName;
+
+use super::Session;
+use super::execution::Execution;
+use crate::node::cancel::Deadline;
+use crate::transaction::{StatementContext, deferred};
+use crate::write::trigger::{Transitions, for_statement};
+
+/// Tables with their `TRUNCATE` triggers.
+pub(super) type Truncated = Vec<(Arc<Collection>, Arc<Triggers>)>;
+
+impl Session {
+    /// The triggers that a `TRUNCATE` fires. There are none if it is going to be refused for a foreign key.
+    pub(super) fn truncate_triggers(
+        &self,
+        names: &[ObjectName],
+        cascade: bool,
+    ) -> Result<Truncated> {
+        let (catalog, mut tables) = (self.catalog(), Vec::<Arc<Collection>>::new());
+        for name in names {
+            let found = catalog.collection(&catalog.relation(name)?);
+            tables.extend(found.filter(|table| !tables.contains(table)).cloned());
+        }
+        let mut at = 0;
+        while let Some(id) = tables.get(at).map(|table| table.id) {
+            at += 1;
+            for (of, _) in catalog.references_to(id) {
+                match tables.contains(of) {
+                    true => {}
+                    false if cascade => tables.push(of.clone()),
+                    false => return Ok(Vec::new()),
+                }
+            }
+        }
+        if !tables
+            .iter()
+            .flat_map(|table| &table.triggers)
+            .any(|trigger| trigger.fires_on(Event::Truncate))
+        {
+            return Ok(Vec::new());
+        }
+        let context = BindContext {
+            catalog: self.session_catalog(catalog),
+            session: &self.info,
+            text: "",
+        };
+        let mut all = Vec::new();
+        for table in tables {
+            if !table
+                .access
+                .allows(ObjectKind::Table, &self.who())
+                .has(Privilege::Truncate)
+            {
+                return Err(denied("table", &table.name));
+            }
+            let triggers = nodedb_query::truncate_triggers(&table, &context, &self.environment())?;
+            all.extend(triggers.map(|triggers| (table, triggers)));
+        }
+        Ok(all)
+    }
+
+    /// Runs `truncate` between the `BEFORE` and the `AFTER` triggers of its tables, in one transaction.
+    pub(super) async fn truncate_with_triggers(
+        &mut self,
+        tables: Truncated,
+        limits: &Deadline,
+        truncate: impl AsyncFnOnce(&Session) -> Result<Execution>,
+    ) -> Result<Execution> {
+        let run = async |session: &mut Session, _| {
+            session
+                .fire_truncate(&tables, Timing::Before, limits)
+                .await?;
+            let done = truncate(session).await?;
+            session
+                .fire_truncate(&tables, Timing::After, limits)
+                .await
+                .map(|()| done)
+        };
+        self.in_transaction(limits, run).await
+    }
+
+    async fn fire_truncate(
+        &mut self,
+        tables: &Truncated,
+        timing: Timing,
+        limits: &Deadline,
+    ) -> Result<()> {
+        let (catalog, mut caller) = (self.catalog(), self.caller([].into(), limits));
+        let requests = caller.open_channel();
+        let work = async {
+            for (table, triggers) in tables {
+                // An emptied table has another id.
+                let table = catalog.collection(&table.name).unwrap_or(table);
+                for_statement(
+                    &caller,
+                    table,
+                    triggers,
+                    (timing, Event::Truncate),
+                    &Transitions::default(),
+                )
+                .await?;
+            }
+            Ok(())
+        };
+        self.serving(requests, limits, work).await
+    }
+
+    /// Writes the encoded rows of a `COPY` as one `INSERT`, and returns how many its triggers have let through. `begun`: the
+    /// context in which they were received.
+    pub(super) async fn copy_with_triggers<'a, Rows: Iterator<Item = &'a [u8]>>(
+        &mut self,
+        insert: &Bound,
+        rows: impl Fn() -> Rows,
+        begun: &StatementContext,
+    ) -> Result<u64> {
+        let run = async |session: &mut Session, _| {
+            let mut caller = session.caller(insert.schema_versions().clone(), &begun.limits);
+            (caller.sequences, caller.catalog_version) =
+                (begun.sequences.clone(), begun.catalog_version);
+            let (environment, requests) = (session.environment(), caller.open_channel());
+            let plan = async || {
+                let mut plan = super::written_again(insert.plan_rows(rows(), &environment)?)?;
+                plan.command = Command::Copy;
+                Ok(plan)
+            };
+            let work = async { crate::write::write(&caller, plan().await?, plan).await };
+            session.serving(requests, &begun.limits, work).await
+        };
+        Ok(self.in_transaction(&begun.limits, run).await?.affected)
+    }
+
+    /// Runs the deferred checks and triggers that are due. `is_commit`: all of them are.
+    pub(super) async fn run_deferred(&mut self, is_commit: bool, limits: &Deadline) -> Result<()> {
+        let mut caller = self.caller([].into(), limits);
+        let Some(command) = caller.command.clone() else {
+            return Ok(());
+        };
+        let requests = caller.open_channel();
+        self.serving(
+            requests,
+            limits,
+            deferred::run_due(&caller, &command, is_commit),
+        )
+        .await
+    }
+}
+
+/// Fails with 0A000 if a way of writing that cannot fire triggers would have to.
+pub(super) fn refuse(table: &Collection, events: &[Event], way: &str) -> Result<()> {
+    let mut triggers = table.triggers.iter();
+    let Some(trigger) =
+        triggers.find(|trigger| events.iter().any(|event| trigger.fires_on(*event)))
+    else {
+        return Ok(());
+    };
+    let message = format!(
+        "table \"{}\" has the trigger \"{}\", which {way} cannot fire",
+        table.name, trigger.name
+    );
+    Err(Failure::new(SqlState::FeatureNotSupported, message)
+        .with_hint("Write the rows with SQL, or disable the trigger."))
+}

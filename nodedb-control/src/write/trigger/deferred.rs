@@ -1,0 +1,95 @@
+//! Constraint triggers that wait for the commit, or for `SET CONSTRAINTS … IMMEDIATE`.
+
+use std::rc::Rc;
+
+use futures::future::LocalBoxFuture;
+use nodedb_bridge::account::Charge;
+use nodedb_query::routine::Callee;
+use nodedb_types::trigger::Trigger;
+use nodedb_types::{CollectionId, Result};
+
+use super::{call, row_bytes};
+use crate::transaction::deferred::DeferredCheck;
+use crate::transaction::routine_calls::{Invocation, TriggerData};
+use crate::transaction::{Command, StatementContext};
+
+/// One firing of a trigger.
+struct Queued {
+    data: TriggerData,
+    _memory: Charge,
+}
+
+fn is_deferred(command: &Command, trigger: &Trigger) -> bool {
+    let deferred = &command.open.deferred;
+    trigger
+        .constraint
+        .is_some_and(|timing| deferred.is_deferred(&trigger.name, timing))
+}
+
+/// Queues the call of a trigger that is deferred at present. Returns any other call.
+pub(super) fn defer(
+    caller: &StatementContext,
+    command: &Command,
+    mut call: Invocation,
+) -> Result<Option<Invocation>> {
+    let Some(data) = call
+        .trigger
+        .take_if(|data| is_deferred(command, &data.definition))
+    else {
+        return Ok(Some(call));
+    };
+    let mut memory = Charge::new(caller.worker.node.account());
+    let rows = [&data.old, &data.new].into_iter().flatten();
+    memory.add(size_of::<Queued>() + rows.map(|row| row_bytes(row)).sum::<usize>())?;
+    command.open.deferred.push(
+        command.within.command,
+        Rc::new(Queued {
+            data,
+            _memory: memory,
+        }),
+    );
+    Ok(None)
+}
+
+impl DeferredCheck for Queued {
+    fn concerns(&self, table: CollectionId) -> bool {
+        self.data.table.id == table
+    }
+
+    fn calls_routine(&self) -> bool {
+        true
+    }
+
+    fn run<'a>(
+        &'a self,
+        caller: &'a StatementContext,
+        command: &'a Command,
+        is_commit: bool,
+    ) -> LocalBoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            // The trigger may have been renamed or dropped since, and its function replaced.
+            let catalog = command.open.catalog();
+            let table = catalog.collection_by_id(self.data.table.id);
+            let mut triggers = table.into_iter().flat_map(|table| &table.triggers);
+            let Some(trigger) = triggers.find(|trigger| trigger.id == self.data.definition.id)
+            else {
+                return Ok(true);
+            };
+            if !is_commit && is_deferred(command, trigger) {
+                return Ok(false);
+            }
+            let Some(routine) = catalog.routine_by_id(trigger.routine) else {
+                return Ok(true);
+            };
+            let invocation = Invocation {
+                callee: Callee::of_trigger(routine.clone()).into(),
+                arguments: Vec::new(),
+                trigger: Some(TriggerData {
+                    definition: trigger.clone(),
+                    ..self.data.clone()
+                }),
+            };
+            call(caller, invocation).await.map(|_| true)
+        })
+    }
+}

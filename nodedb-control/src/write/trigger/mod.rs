@@ -1,0 +1,216 @@
+//! The trigger stages of the write pipeline.
+//!
+//! A trigger function runs in the session, which the statement calls through its channel
+//! ([`crate::transaction::routine_calls`]). The order is PostgreSQL's:
+//!
+//! 1. `BEFORE` statement triggers, once for each table and event of a statement.
+//! 2. For each row, its `BEFORE` or `INSTEAD OF` triggers and then its write ([`row_by_row`]).
+//! 3. After the foreign keys, the `AFTER` triggers of each row. A deferred one is queued for the commit ([`deferred`]).
+//! 4. `AFTER` statement triggers.
+//!
+//! The node's own writes, which are those of retention, fire nothing: its authority never runs a user's code (S2).
+
+mod deferred;
+pub(super) mod row_by_row;
+
+use std::sync::Arc;
+
+use nodedb_query::plan::trigger::{PlannedTrigger, Triggers};
+use nodedb_query::plan::{Change, Watched};
+use nodedb_types::trigger::{Event, Timing, Trigger};
+use nodedb_types::{ActorId, Collection, Failure, Result, SqlState, Value, budget};
+
+use super::tracked::Written;
+use crate::transaction::routine_calls::{Invocation, Returned, TransitionTable, TriggerData};
+use crate::transaction::{Command, StatementContext};
+
+/// The old and the new rows of one event, each as an array, if a trigger asks for them.
+#[derive(Default)]
+pub(crate) struct Transitions {
+    old: Option<Arc<Value>>,
+    new: Option<Arc<Value>>,
+}
+
+impl Transitions {
+    fn named_by(&self, trigger: &Trigger) -> Vec<TransitionTable> {
+        let both = [
+            (&trigger.old_table, &self.old),
+            (&trigger.new_table, &self.new),
+        ];
+        let table = |(name, rows): (&Option<Arc<str>>, &Option<Arc<Value>>)| {
+            Some(TransitionTable {
+                name: name.clone()?,
+                rows: rows.clone()?,
+            })
+        };
+        both.into_iter().filter_map(table).collect()
+    }
+}
+
+/// Whether two writes do the same to one table, and fire the same triggers.
+pub(super) fn fire_alike(one: &Written, other: &Written) -> bool {
+    let (Some(own), Some(others)) = (&one.triggers, &other.triggers) else {
+        return false;
+    };
+    let key = |trigger: &PlannedTrigger| (trigger.definition.id, trigger.event);
+    (one.collection.id, one.command, &one.watched)
+        == (other.collection.id, other.command, &other.watched)
+        && own.all.iter().map(key).eq(others.all.iter().map(key))
+}
+
+/// Whether the statement's writes fire triggers.
+pub(super) fn are_fired(caller: &StatementContext) -> bool {
+    caller.actor != ActorId::SYSTEM
+}
+
+/// The call of a trigger's function, without rows.
+fn invocation(table: &Arc<Collection>, trigger: &PlannedTrigger) -> Invocation {
+    Invocation {
+        callee: trigger.callee.clone(),
+        arguments: Vec::new(),
+        trigger: Some(TriggerData {
+            definition: trigger.definition.clone(),
+            table: table.clone(),
+            event: trigger.event,
+            old: None,
+            new: None,
+            tables: Vec::new(),
+            role: None,
+        }),
+    }
+}
+
+/// Runs a trigger function. Returns the row that it has returned.
+async fn call(caller: &StatementContext, call: Invocation) -> Result<Option<Vec<Value>>> {
+    // The outer statement was planned before a referencing table got its first trigger.
+    let routines = caller.routines.as_ref().ok_or_else(|| {
+        let message = "could not serialize access due to a concurrent change of a trigger";
+        Failure::new(SqlState::SerializationFailure, message).without_retry()
+    })?;
+    match routines.invoke(call).await? {
+        Returned::Trigger(row) => Ok(row),
+        _ => Err(Failure::internal("a trigger function has returned no row")),
+    }
+}
+
+/// Fires the statement triggers of one timing and event.
+pub(crate) async fn for_statement(
+    caller: &StatementContext,
+    table: &Arc<Collection>,
+    triggers: &Triggers,
+    (timing, event): (Timing, Event),
+    transitions: &Transitions,
+) -> Result<()> {
+    for trigger in triggers.of(timing, false, event) {
+        if !trigger.applies(None, None)? {
+            continue;
+        }
+        let mut invocation = invocation(table, trigger);
+        if let Some(data) = &mut invocation.trigger {
+            data.tables = transitions.named_by(&trigger.definition);
+            data.role = (timing == Timing::Before).then_some(caller.info.role);
+        }
+        if call(caller, invocation).await?.is_some() && timing == Timing::Before {
+            let message = "BEFORE STATEMENT trigger cannot return a value";
+            return Err(Failure::new(SqlState::TriggerProtocolViolated, message));
+        }
+    }
+    Ok(())
+}
+
+fn event_of(change: &Change) -> Event {
+    match (&change.before, &change.after) {
+        (None, _) => Event::Insert,
+        (_, None) => Event::Delete,
+        _ => Event::Update,
+    }
+}
+
+fn values(row: &Option<Watched>) -> Option<&[Value]> {
+    row.as_ref().map(|row| &row.values[..])
+}
+
+/// The rows that an event has changed, as far as a trigger asks for them.
+fn transition_tables(written: &Written, triggers: &Triggers, event: Event) -> Result<Transitions> {
+    let of_event = || {
+        triggers
+            .all
+            .iter()
+            .filter(move |trigger| trigger.event == event)
+    };
+    let changes = || {
+        written
+            .changes
+            .iter()
+            .filter(|change| event_of(change) == event)
+    };
+    let table = |rows: Vec<&[Value]>| {
+        let rows = rows.into_iter().map(<[_]>::to_vec);
+        budget::scope(|| TransitionTable::new("", &written.collection, rows))
+            .map(|table| table.rows)
+    };
+    let old = of_event().any(|trigger| trigger.definition.old_table.is_some());
+    let new = of_event().any(|trigger| trigger.definition.new_table.is_some());
+    Ok(Transitions {
+        old: old
+            .then(|| table(changes().filter_map(|c| values(&c.before)).collect()))
+            .transpose()?,
+        new: new
+            .then(|| table(changes().filter_map(|c| values(&c.after)).collect()))
+            .transpose()?,
+    })
+}
+
+/// Fires the `AFTER` triggers of a write. `is_last`: no later write of the statement does the same to this table.
+pub(super) async fn after(
+    caller: &StatementContext,
+    command: &Command,
+    written: &Written,
+    triggers: &Triggers,
+    is_last: bool,
+) -> Result<()> {
+    let table = &written.collection;
+    let transitions = triggers
+        .events
+        .iter()
+        .map(|event| Ok((*event, transition_tables(written, triggers, *event)?)));
+    let transitions = transitions.collect::<Result<Vec<_>>>()?;
+    for change in &written.changes {
+        let (event, old, new) = (
+            event_of(change),
+            values(&change.before),
+            values(&change.after),
+        );
+        for trigger in triggers.of(Timing::After, true, event) {
+            caller.limits.check()?;
+            if !trigger.applies(old, new)? {
+                continue;
+            }
+            let mut invocation = invocation(table, trigger);
+            if let Some(data) = &mut invocation.trigger {
+                (data.old, data.new) = (old.map(<[_]>::to_vec), new.map(<[_]>::to_vec));
+                let own = transitions.iter().find(|(of, _)| *of == event);
+                data.tables = own
+                    .map(|(_, all)| all.named_by(&trigger.definition))
+                    .unwrap_or_default();
+            }
+            if let Some(now) = deferred::defer(caller, command, invocation)? {
+                call(caller, now).await?;
+            }
+        }
+    }
+    for (event, tables) in transitions.iter().rev() {
+        // Transition tables have the rows of this write only, so their triggers cannot wait for a later one.
+        if is_last || tables.old.is_some() || tables.new.is_some() {
+            for_statement(caller, table, triggers, (Timing::After, *event), tables).await?;
+        }
+    }
+    Ok(())
+}
+
+/// About how much memory a row takes, bytes.
+pub(super) fn row_bytes(row: &[Value]) -> usize {
+    row.iter()
+        .map(|value| size_of::<Value>() + nodedb_query::value_bytes(value))
+        .sum()
+}

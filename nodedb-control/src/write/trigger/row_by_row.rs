@@ -1,0 +1,324 @@
+//! The write stage for statements with `BEFORE` or `INSTEAD OF` row triggers.
+//!
+//! All input is read first, and the existing rows in it are locked. So a conflict with another transaction restarts the
+//! statement before a row trigger has run. Each row then passes its triggers, and is written with its unique entries before
+//! the next one starts: a trigger sees what the statement has done so far.
+
+use std::collections::HashSet;
+
+use arrow::array::RecordBatch;
+use futures::StreamExt;
+use nodedb_bridge::account::Charge;
+use nodedb_bridge::plan::{Lock, RowWrite};
+use nodedb_query::plan::trigger::{
+    Candidate, Input, RowByRow, RowSink, Triggers, version_of, without_generated,
+};
+use nodedb_query::plan::{
+    self, Arbiters, Change, CheckQueries, Folded, Staged, affected_twice, merged_twice,
+};
+use nodedb_types::trigger::{Event, Timing};
+use nodedb_types::{Result, Value};
+
+use super::{are_fired, call, invocation};
+use crate::execute::read;
+use crate::transaction::{Command, StatementContext};
+use crate::write::tracked::{decided, lock_read};
+use crate::write::{Done, Target, check_queries, check_size, staged, unique};
+
+/// The parts of a write's plan, apart from its rows.
+pub(in crate::write) struct Write<'a> {
+    pub target: Target,
+    pub kind: plan::Command,
+    pub triggers: &'a Triggers,
+    pub arbiters: Option<Arbiters>,
+    pub checks: Option<&'a CheckQueries>,
+    /// All columns if a trigger needs rows.
+    pub watched: &'a [usize],
+}
+
+/// A write in progress.
+struct Writer<'a> {
+    caller: &'a StatementContext,
+    command: &'a Command,
+    plan: Write<'a>,
+    sink: RowSink,
+    /// The keys of the rows that it has written. `MERGE` and `ON CONFLICT` must not change them again.
+    written: HashSet<Box<[u8]>>,
+    done: Done,
+    memory: Charge,
+    changes: Vec<Change>,
+}
+
+impl<'a> Write<'a> {
+    /// The entries of unique indexes are up to date afterwards.
+    pub async fn run(
+        self,
+        caller: &'a StatementContext,
+        command: &'a Command,
+        rows: RowByRow,
+    ) -> Result<(Done, Vec<Change>)> {
+        let (batches, _memory) = read_all(caller, rows.input).await?;
+        let is_instead = self.triggers.are_instead();
+        let mut writer = Writer {
+            caller,
+            command,
+            plan: self,
+            sink: rows.sink,
+            written: HashSet::new(),
+            done: Done::default(),
+            memory: Charge::new(caller.worker.node.account()),
+            changes: Vec::new(),
+        };
+        if !is_instead {
+            writer.lock(&batches).await?;
+        }
+        for batch in &batches {
+            for row in 0..batch.num_rows() {
+                caller.limits.check()?;
+                match is_instead {
+                    true => writer.instead(batch, row).await?,
+                    false => writer.row(batch, row).await?,
+                }
+            }
+        }
+        writer.done.memory = Some(writer.memory);
+        Ok((writer.done, writer.changes))
+    }
+}
+
+async fn read_all(caller: &StatementContext, input: Input) -> Result<(Vec<RecordBatch>, Charge)> {
+    let mut memory = Charge::new(caller.worker.node.account());
+    let plan = match input {
+        Input::Ready(batches) => return Ok((batches, memory)),
+        Input::Read(plan) => *plan,
+    };
+    let (mut stream, mut batches) = (read::start(caller.clone(), plan).await?, Vec::new());
+    while let Some(batch) = caller.limits.guard(stream.next()).await? {
+        let batch = batch?;
+        memory.add(batch.get_array_memory_size())?;
+        check_size(caller, memory.bytes())?;
+        batches.push(batch);
+    }
+    caller.wait_for_sequences().await?;
+    Ok((batches, memory))
+}
+
+impl Writer<'_> {
+    /// Locks the existing rows of the input in the versions that were read.
+    async fn lock(&self, batches: &[RecordBatch]) -> Result<()> {
+        let (mut updated, mut deleted) = (Vec::new(), Vec::new());
+        for batch in batches {
+            for row in 0..batch.num_rows() {
+                match self.sink.event(batch, row) {
+                    Event::Delete => deleted.extend(self.sink.version(batch, row)?),
+                    _ => updated.extend(self.sink.version(batch, row)?),
+                }
+            }
+        }
+        lock_read(
+            self.caller,
+            self.command,
+            &self.plan.target,
+            deleted,
+            Lock::Update,
+        )
+        .await?;
+        lock_read(
+            self.caller,
+            self.command,
+            &self.plan.target,
+            updated,
+            Lock::NoKeyUpdate,
+        )
+        .await
+    }
+
+    /// Fires the row triggers of one timing, each with the row that the one before has returned. False if one skips the row.
+    async fn fire(&self, timing: Timing, row: &mut Candidate) -> Result<bool> {
+        let table = &self.plan.target.collection;
+        for trigger in self
+            .plan
+            .triggers
+            .of(timing, true, row.event)
+            .filter(|_| are_fired(self.caller))
+        {
+            if !trigger.applies(row.old.as_deref(), row.new.as_deref())? {
+                continue;
+            }
+            let mut invocation = invocation(table, trigger);
+            if let Some(data) = &mut invocation.trigger {
+                (data.old, data.new) = (row.old.clone(), row.new.clone());
+                data.role = Some(self.caller.info.role);
+            }
+            let Some(mut returned) = call(self.caller, invocation).await? else {
+                return Ok(false);
+            };
+            if let Some(new) = &mut row.new {
+                if let Some(at) = table.point_id() {
+                    returned[at] = std::mem::replace(&mut new[at], Value::Null);
+                }
+                *new = without_generated(table, returned);
+            }
+        }
+        Ok(true)
+    }
+
+    /// A row of a view, which its triggers write.
+    async fn instead(&mut self, batch: &RecordBatch, at: usize) -> Result<()> {
+        let mut row = self.sink.candidate(batch, at)?;
+        if !self.fire(Timing::InsteadOf, &mut row).await? {
+            return Ok(());
+        }
+        let returning = self.sink.returned(batch, at, row.new.as_deref())?;
+        self.count(1, returning)
+    }
+
+    async fn row(&mut self, batch: &RecordBatch, at: usize) -> Result<()> {
+        let existing = self.sink.version(batch, at)?;
+        if existing
+            .as_ref()
+            .is_some_and(|row| self.written.contains(&row.key))
+        {
+            return Err(merged_twice());
+        }
+        let mut row = self.sink.candidate(batch, at)?;
+        if !self.fire(Timing::Before, &mut row).await? {
+            return Ok(());
+        }
+        match self.sink.fold(batch, at, row.new.as_deref())? {
+            // The statement's own command finds out if a trigger has changed the row since it was read.
+            Folded::Staged(staged) if existing.is_some() => self.stage(self.caller, staged).await,
+            Folded::Staged(staged) => self.stage(&self.next_command(), staged).await,
+            Folded::Writes(writes) => self.insert(writes).await,
+        }
+    }
+
+    /// A context that sees all that the statement and its triggers have written.
+    fn next_command(&self) -> StatementContext {
+        StatementContext {
+            command: Some(self.command.again()),
+            ..self.caller.clone()
+        }
+    }
+
+    /// One row of an INSERT, which `ON CONFLICT` may turn into an update.
+    async fn insert(&mut self, writes: Vec<RowWrite>) -> Result<()> {
+        let (caller, table) = (self.next_command(), &self.plan.target.collection);
+        let (is_unchecked, checks) = (self.sink.leaves_upserts_unchecked(), self.plan.checks);
+        if let Some(checks) = checks {
+            check_queries::proposed(&caller, checks, &writes).await?;
+        }
+        // RETURNING must not see a row that triggers and checks have not passed.
+        let returning = self.plan.target.returning.clone().filter(|_| !is_unchecked);
+        let first = Target {
+            collection: table.clone(),
+            returning,
+        };
+        let mut staged = decided(
+            &caller,
+            &first,
+            self.plan.watched,
+            self.plan.arbiters.clone(),
+            checks,
+            writes.clone(),
+        )
+        .await?;
+        let (command, unchanged) = (
+            caller.require_command()?,
+            std::mem::take(&mut staged.unchanged),
+        );
+        let old = staged
+            .changes
+            .first()
+            .and_then(|change| change.before.as_ref());
+        let mut met = old
+            .map(|row| &row.key)
+            .into_iter()
+            .chain(unchanged.iter().map(|row| &row.key));
+        if met.any(|key| self.written.contains(key)) {
+            return Err(affected_twice());
+        }
+        lock_read(
+            &caller,
+            command,
+            &self.plan.target,
+            unchanged,
+            Lock::NoKeyUpdate,
+        )
+        .await?;
+        if !is_unchecked {
+            return self.stage(&caller, staged).await;
+        }
+        let writes = match (staged.changes.pop(), staged.rows.pop()) {
+            (
+                Some(Change {
+                    before: Some(old),
+                    after: Some(new),
+                }),
+                Some(row),
+            ) => {
+                lock_read(
+                    &caller,
+                    command,
+                    &self.plan.target,
+                    version_of(row).into_iter().collect(),
+                    Lock::NoKeyUpdate,
+                )
+                .await?;
+                let new = Some(without_generated(table, new.values));
+                let mut row = Candidate {
+                    event: Event::Update,
+                    old: Some(old.values),
+                    new,
+                };
+                if !self.fire(Timing::Before, &mut row).await? {
+                    return Ok(());
+                }
+                vec![self.sink.upserted(&old.key, row.new.unwrap_or_default())?]
+            }
+            (Some(_), _) => writes,
+            (None, _) => return Ok(()),
+        };
+        // The same command reads the same versions again.
+        let staged = decided(
+            &caller,
+            &self.plan.target,
+            self.plan.watched,
+            None,
+            None,
+            writes,
+        )
+        .await?;
+        self.stage(&caller, staged).await
+    }
+
+    /// Writes one row and its unique entries.
+    async fn stage(&mut self, caller: &StatementContext, staged: Staged) -> Result<()> {
+        let command = caller.require_command()?;
+        if let Some(checks) = self.plan.checks {
+            check_queries::staged(caller, checks, self.plan.kind, &staged.rows).await?;
+        }
+        command.check_seen(&staged.rows)?;
+        let keys = staged.rows.iter().map(|row| row.key.clone());
+        self.written.extend(keys);
+        staged::stage(caller, command, &self.plan.target, staged.rows).await?;
+        unique::update_all(
+            caller,
+            command,
+            (&self.plan.target.collection, self.plan.watched),
+            &staged.changes,
+        )
+        .await?;
+        self.changes.extend(staged.changes);
+        self.count(staged.affected, staged.returning)
+    }
+
+    fn count(&mut self, affected: u64, returning: Option<RecordBatch>) -> Result<()> {
+        self.done.affected += affected;
+        if let Some(rows) = returning.filter(|rows| rows.num_rows() > 0) {
+            self.memory.add(rows.get_array_memory_size())?;
+            self.done.returning.push(rows);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,285 @@
+//! Selects the triggers that a write can fire, and binds their `WHEN` conditions.
+
+use std::sync::Arc;
+
+use nodedb_sql::statement::trigger::Definition;
+use nodedb_sql::{parse, print};
+use nodedb_types::schema::ReferenceAction;
+use nodedb_types::trigger::{Event, Timing, Trigger};
+use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState};
+use sqlparser::ast;
+
+use crate::bind::from::named;
+use crate::bind::name::{NamedColumn, NamedRelation, Scope};
+use crate::bind::{BindContext, Binder};
+use crate::expr::Expr;
+use crate::expr::compiled::positioned;
+use crate::expr::fold::Given;
+use crate::plan::trigger::{Condition, PlannedTrigger, Triggers};
+use crate::rel::ColumnId;
+use crate::routine::Callee;
+
+/// The ids of a table's columns in the old and in the new row.
+pub(in crate::bind) struct Versions {
+    pub old: Vec<ColumnId>,
+    pub new: Vec<ColumnId>,
+}
+
+impl Versions {
+    /// Whether a column is of the new row, and its position.
+    pub fn find(&self, id: ColumnId) -> Option<(bool, usize)> {
+        let position = |row: &[ColumnId]| row.iter().position(|known| *known == id);
+        let new = position(&self.new).map(|at| (true, at));
+        new.or_else(|| Some((false, position(&self.old)?)))
+    }
+}
+
+/// The text that is stored for the `WHEN` of a new trigger. Fails with the SQLSTATE that PostgreSQL gives for a condition
+/// that cannot stand there.
+pub fn trigger_condition(
+    table: &Collection,
+    trigger: &Definition,
+    written: &ast::Expr,
+    context: &BindContext<'_>,
+) -> Result<String> {
+    let mut binder = Binder::new(context, &[]);
+    let text = print::stored_expression(written)?;
+    let (versions, bound) = binder.when(table, written)?;
+    if !binder.parameters.is_empty() {
+        return Err(Failure::new(
+            SqlState::UndefinedParameter,
+            "there is no parameter $1",
+        ));
+    }
+    for (is_new, at) in bound
+        .columns()
+        .into_iter()
+        .filter_map(|(id, _)| versions.find(id))
+    {
+        let column = &table.columns[at];
+        let message = match is_new {
+            _ if !trigger.is_per_row => {
+                "statement trigger's WHEN condition cannot reference column values"
+            }
+            false if trigger.events.contains(&Event::Insert) => {
+                "INSERT trigger's WHEN condition cannot reference OLD values"
+            }
+            true if trigger.events.contains(&Event::Delete) => {
+                "DELETE trigger's WHEN condition cannot reference NEW values"
+            }
+            true if trigger.timing == Timing::Before && column.is_generated => {
+                "BEFORE trigger's WHEN condition cannot reference NEW generated columns"
+            }
+            _ => continue,
+        };
+        return Err(Failure::new(SqlState::InvalidObjectDefinition, message));
+    }
+    Ok(text)
+}
+
+/// The triggers of a `TRUNCATE` of this table.
+pub fn truncate_triggers(
+    table: &Collection,
+    context: &BindContext<'_>,
+    environment: &crate::plan::Environment,
+) -> Result<Option<Arc<Triggers>>> {
+    let bound = Binder::new(context, &[]).triggers(table, &[Event::Truncate], &[], false)?;
+    bound
+        .map(|bound| fold(&bound, &Given::new(&[], environment)))
+        .transpose()
+}
+
+/// The triggers for one execution.
+pub(super) fn fold(triggers: &Arc<Triggers>, given: &Given<'_>) -> Result<Arc<Triggers>> {
+    if triggers
+        .all
+        .iter()
+        .all(|trigger| trigger.condition.is_none())
+    {
+        return Ok(triggers.clone());
+    }
+    let mut folded = Triggers::clone(triggers);
+    for condition in folded
+        .all
+        .iter_mut()
+        .filter_map(|trigger| trigger.condition.as_mut())
+    {
+        condition.expr = given.fold(condition.expr.clone())?;
+    }
+    Ok(Arc::new(folded))
+}
+
+/// Whether a write that assigns these columns fires a trigger for an event.
+pub(super) fn is_fired(trigger: &Trigger, event: Event, assigned: &[usize]) -> bool {
+    let is_named =
+        trigger.columns.is_empty() || trigger.columns.iter().any(|at| assigned.contains(at));
+    trigger.fires_on(event) && (event != Event::Update || is_named)
+}
+
+impl Binder<'_> {
+    /// The triggers of a write that can cause `events`. `assigned`: the columns that it sets in existing rows, with the
+    /// generated columns that follow from them. `are_inlined`: its `BEFORE` row triggers have become assignments.
+    pub(super) fn triggers(
+        &mut self,
+        table: &Collection,
+        events: &[Event],
+        assigned: &[usize],
+        are_inlined: bool,
+    ) -> Result<Option<Arc<Triggers>>> {
+        let mut all = Vec::new();
+        let is_inlined = |trigger: &Trigger| {
+            are_inlined && trigger.is_per_row && trigger.timing == Timing::Before
+        };
+        for definition in table.triggers.iter().filter(|trigger| !is_inlined(trigger)) {
+            for event in events
+                .iter()
+                .filter(|event| is_fired(definition, **event, assigned))
+            {
+                all.push(PlannedTrigger {
+                    definition: definition.clone(),
+                    event: *event,
+                    callee: Arc::new(Callee::of_trigger(self.trigger_function(definition)?)),
+                    condition: self.condition_of(table, definition)?,
+                });
+            }
+        }
+        self.calls_routines |= !all.is_empty();
+        self.note_cascades(table, events, assigned);
+        let events = events.to_vec();
+        Ok((!all.is_empty()).then(|| Arc::new(Triggers { events, all })))
+    }
+
+    pub(super) fn trigger_function(
+        &self,
+        trigger: &Trigger,
+    ) -> Result<Arc<crate::routine::Routine>> {
+        let found = self.context.catalog.routine(trigger.routine);
+        found.ok_or_else(|| {
+            Failure::internal(format!("trigger \"{}\" has no function", trigger.name))
+        })
+    }
+
+    /// A write needs the call channel if its referential actions can fire triggers.
+    pub(super) fn note_cascades(
+        &mut self,
+        table: &Collection,
+        events: &[Event],
+        assigned: &[usize],
+    ) {
+        self.calls_routines |= self.cascades_to_triggers(table, events, assigned);
+    }
+
+    /// Whether referential actions of a write can reach a table that has triggers.
+    fn cascades_to_triggers(
+        &self,
+        table: &Collection,
+        events: &[Event],
+        assigned: &[usize],
+    ) -> bool {
+        let catalog = &self.context.catalog;
+        let removes_keys = |referred: std::collections::BTreeSet<usize>| {
+            !referred.is_empty()
+                && (events.contains(&Event::Delete)
+                    || assigned.iter().any(|at| referred.contains(at)))
+        };
+        if events == [Event::Insert] || !removes_keys(catalog.referred(table.id)) {
+            return false;
+        }
+        let tables = catalog.collections();
+        if tables.iter().all(|table| table.triggers.is_empty()) {
+            return false;
+        }
+        let acts = |action| {
+            !matches!(
+                action,
+                ReferenceAction::NoAction | ReferenceAction::Restrict
+            )
+        };
+        let (mut reached, mut next): (Vec<CollectionId>, _) = (Vec::new(), vec![table.id]);
+        while let Some(id) = next.pop() {
+            for other in &tables {
+                let mut keys = other.references.iter().filter(|key| key.to == id);
+                if keys.any(|key| acts(key.on_delete) || acts(key.on_update))
+                    && !reached.contains(&other.id)
+                {
+                    if !other.triggers.is_empty() {
+                        return true;
+                    }
+                    reached.push(other.id);
+                    next.push(other.id);
+                }
+            }
+        }
+        false
+    }
+
+    fn condition_of(&mut self, table: &Collection, trigger: &Trigger) -> Result<Option<Condition>> {
+        let Some(text) = &trigger.condition else {
+            return Ok(None);
+        };
+        let (versions, bound) = self.when(table, &parse::expression(text)?)?;
+        let mut reads = Vec::new();
+        let expr = positioned(bound, &mut |id| {
+            let (is_new, at) = versions.find(id)?;
+            let read = (is_new, at, table.columns[at].data_type);
+            Some(
+                reads
+                    .iter()
+                    .position(|known| *known == read)
+                    .unwrap_or_else(|| {
+                        reads.push(read);
+                        reads.len() - 1
+                    }),
+            )
+        })?;
+        Ok(Some(Condition { expr, reads }))
+    }
+
+    /// The relations `old` and `new`, with new ids for their columns.
+    pub(super) fn versions(&mut self, table: &Collection) -> Result<(Versions, Scope)> {
+        let mut row = |name: &str| -> Result<(Vec<ColumnId>, NamedRelation)> {
+            let ids: Vec<ColumnId> = table.columns.iter().map(|_| self.column_id()).collect();
+            let columns = table.shown().map(|(at, column)| NamedColumn {
+                name: column.name.clone(),
+                id: ids[at],
+                data_type: column.data_type,
+            });
+            let mut relation = named(name.to_owned(), columns.collect(), None)?;
+            relation.document = table.document().map(|at| ids[at]);
+            Ok((ids, relation))
+        };
+        let ((old, old_relation), (new, new_relation)) = (row("old")?, row("new")?);
+        let scope = Scope {
+            relations: vec![old_relation, new_relation],
+            merged: Vec::new(),
+        };
+        Ok((Versions { old, new }, scope))
+    }
+
+    /// Binds a `WHEN`, which sees nothing of the statement. Its names without a schema are in `public`.
+    pub(in crate::bind) fn when(
+        &mut self,
+        table: &Collection,
+        written: &ast::Expr,
+    ) -> Result<(Versions, Expr)> {
+        let (versions, scope) = self.versions(table)?;
+        let (scopes, path) = (
+            std::mem::replace(&mut self.scopes, vec![scope]),
+            std::mem::take(&mut self.path),
+        );
+        let bound = self.unresolved(|binder| {
+            binder.clause_condition(written, "WHEN", "trigger WHEN conditions")
+        });
+        (self.scopes, self.path) = (scopes, path);
+        let bound = bound?;
+        if bound.has_subquery() {
+            let message = "cannot use subquery in trigger WHEN condition";
+            return Err(Failure::new(SqlState::FeatureNotSupported, message));
+        }
+        if bound.calls_routine() || bound.has_effects() {
+            let what = "a call with side effects, or of a function that is not inlined, in a trigger's WHEN condition";
+            return Err(Failure::unsupported(what).with_hint("Test it in the trigger function."));
+        }
+        Ok((versions, bound))
+    }
+}

@@ -1,0 +1,240 @@
+//! Triggers as `pg_trigger`, `information_schema.triggers` and `pg_get_triggerdef` show them.
+
+use std::sync::Arc;
+
+use nodedb_sql::name::ident;
+use nodedb_sql::statement::trigger::{Action, Definition, TriggerStatement};
+use nodedb_sql::{parse, print};
+use nodedb_types::name::PUBLIC;
+use nodedb_types::schema::ReferenceTiming;
+use nodedb_types::trigger::{Event, Timing, Trigger};
+use nodedb_types::{Collection, RelationName, Value};
+use sqlparser::ast::{Expr, ObjectName};
+
+use super::lookup::collection_oid;
+use super::{NULL, Row, Snapshot, Table, int, oid, table_of, text};
+use crate::catalog::Catalog;
+
+pub(super) static TABLES: &[Table] = &[
+    table_of(
+        "pg_catalog",
+        "pg_trigger",
+        "oid oid, tgrelid oid, tgparentid oid, tgname name, tgfoid oid, tgtype int2, tgenabled char, tgisinternal bool, tgconstrrelid oid, tgconstrindid oid, tgconstraint oid, tgdeferrable bool, tginitdeferred bool, tgnargs int2, tgattr text, tgargs bytea, tgqual text, tgoldtable text, tgnewtable text",
+        pg_trigger,
+    ),
+    table_of(
+        "information_schema",
+        "triggers",
+        "trigger_catalog text, trigger_schema text, trigger_name text, event_manipulation text, event_object_catalog text, event_object_schema text, event_object_table text, action_order int4, action_condition text, action_statement text, action_orientation text, action_timing text, action_reference_old_table text, action_reference_new_table text, action_reference_old_row text, action_reference_new_row text, created timestamptz",
+        triggers,
+    ),
+];
+
+/// Every trigger with its table or view.
+pub(super) fn all(catalog: &Arc<dyn Catalog>) -> Vec<(Arc<Collection>, Arc<Trigger>)> {
+    let views = catalog
+        .views()
+        .into_iter()
+        .filter(|view| !view.triggers.is_empty());
+    let tables = catalog
+        .collections()
+        .into_iter()
+        .chain(views.map(|view| Arc::new(view.as_table())));
+    let of_table = |table: Arc<Collection>| {
+        table
+            .triggers
+            .clone()
+            .into_iter()
+            .map(move |t| (table.clone(), t))
+    };
+    tables.flat_map(of_table).collect()
+}
+
+/// `pg_trigger.tgtype`.
+fn type_bits(trigger: &Trigger) -> i16 {
+    let event = |event: &Event| match event {
+        Event::Insert => 4,
+        Event::Delete => 8,
+        Event::Update => 16,
+        Event::Truncate => 32,
+    };
+    let timing = match trigger.timing {
+        Timing::After => 0,
+        Timing::Before => 2,
+        Timing::InsteadOf => 64,
+    };
+    i16::from(trigger.is_per_row) + timing + trigger.events.iter().map(event).sum::<i16>()
+}
+
+fn pg_trigger(snapshot: &Snapshot) -> Vec<Row> {
+    let row = |(table, trigger): (Arc<Collection>, Arc<Trigger>)| {
+        let numbers: Vec<String> = trigger
+            .columns
+            .iter()
+            .map(|at| (at + 1).to_string())
+            .collect();
+        let arguments = trigger
+            .arguments
+            .iter()
+            .flat_map(|argument| argument.bytes().chain([0]));
+        vec![
+            oid(collection_oid(trigger.id)),
+            oid(collection_oid(table.id)),
+            oid(0),
+            text(&*trigger.name),
+            oid(collection_oid(trigger.routine)),
+            Value::Int2(type_bits(&trigger)),
+            text(trigger.state.letter()),
+            Value::Bool(false),
+            oid(0),
+            oid(0),
+            oid(0),
+            Value::Bool(
+                trigger
+                    .constraint
+                    .is_some_and(|timing| timing != ReferenceTiming::Always),
+            ),
+            Value::Bool(trigger.constraint == Some(ReferenceTiming::Deferred)),
+            Value::Int2(trigger.arguments.len() as i16),
+            text(numbers.join(" ")),
+            Value::Bytea(arguments.collect()),
+            trigger.condition.as_deref().into(),
+            trigger.old_table.as_deref().into(),
+            trigger.new_table.as_deref().into(),
+        ]
+    };
+    all(&snapshot.catalog).into_iter().map(row).collect()
+}
+
+fn triggers(snapshot: &Snapshot) -> Vec<Row> {
+    let (mut rows, who) = (Vec::new(), snapshot.catalog.who());
+    let is_visible = |table: &Collection| {
+        use nodedb_types::access::Privilege::{
+            Delete, Insert, References, Trigger, Truncate, Update,
+        };
+        let allowed = table
+            .access
+            .allows(nodedb_types::access::ObjectKind::Table, &who);
+        [Insert, Update, Delete, Truncate, References, Trigger]
+            .into_iter()
+            .any(|one| allowed.has(one))
+    };
+    for (table, trigger) in all(&snapshot.catalog)
+        .into_iter()
+        .filter(|(table, _)| is_visible(table))
+    {
+        let shown = definition(&snapshot.catalog, &table, &trigger, true);
+        let call = shown
+            .find("EXECUTE FUNCTION ")
+            .map_or("", |at| &shown[at..]);
+        for event in trigger
+            .events
+            .iter()
+            .filter(|event| **event != Event::Truncate)
+        {
+            let is_earlier = |other: &&Arc<Trigger>| {
+                (other.timing, other.is_per_row) == (trigger.timing, trigger.is_per_row)
+                    && other.events.contains(event)
+                    && other.name <= trigger.name
+            };
+            let (database, schema) = (text(&snapshot.session.database), text(table.name.schema()));
+            rows.push(vec![
+                database.clone(),
+                schema.clone(),
+                text(&*trigger.name),
+                text(event.name()),
+                database,
+                schema,
+                text(&*table.name),
+                int(table.triggers.iter().filter(is_earlier).count() as i32),
+                condition(&trigger)
+                    .map(|condition| print::text(&condition))
+                    .into(),
+                text(call),
+                text(if trigger.is_per_row {
+                    "ROW"
+                } else {
+                    "STATEMENT"
+                }),
+                text(trigger.timing.name()),
+                trigger.old_table.as_deref().into(),
+                trigger.new_table.as_deref().into(),
+                NULL,
+                NULL,
+                NULL,
+            ]);
+        }
+    }
+    rows
+}
+
+/// `WHEN`, with the parentheses that PostgreSQL puts around an operator.
+fn condition(trigger: &Trigger) -> Option<Expr> {
+    Some(match parse::expression(trigger.condition.as_ref()?).ok()? {
+        plain @ (Expr::CompoundIdentifier(_)
+        | Expr::Value(_)
+        | Expr::Function(_)
+        | Expr::Nested(_)) => plain,
+        other => Expr::Nested(Box::new(other)),
+    })
+}
+
+/// The `CREATE TRIGGER` statement. With `is_pretty`, a table in `public` has no schema, and `WHEN` is shown as written.
+fn definition(
+    catalog: &Arc<dyn Catalog>,
+    table: &Collection,
+    trigger: &Trigger,
+    is_pretty: bool,
+) -> String {
+    let object = |name: &RelationName, is_short: bool| -> ObjectName {
+        let schema = (!is_short || name.schema() != PUBLIC).then(|| ident(name.schema()));
+        schema
+            .into_iter()
+            .chain([ident(name)])
+            .collect::<Vec<_>>()
+            .into()
+    };
+    let function = catalog
+        .routine(trigger.routine)
+        .map(|routine| object(&routine.name, true));
+    let written = || parse::expression(trigger.condition.as_ref()?).ok();
+    print::text(&TriggerStatement {
+        name: ident(&trigger.name),
+        table: object(&table.name, is_pretty),
+        action: Action::Create(Box::new(Definition {
+            or_replace: false,
+            constraint: trigger.constraint,
+            timing: trigger.timing,
+            events: trigger.events.clone(),
+            columns: trigger
+                .columns
+                .iter()
+                .map(|at| ident(&table.columns[*at].name))
+                .collect(),
+            old_table: trigger.old_table.as_deref().map(ident),
+            new_table: trigger.new_table.as_deref().map(ident),
+            is_per_row: trigger.is_per_row,
+            condition: if is_pretty {
+                written()
+            } else {
+                condition(trigger)
+            },
+            function: function.unwrap_or(ObjectName(Vec::new())),
+            arguments: trigger.arguments.to_vec(),
+        })),
+    })
+}
+
+/// The answers of `pg_get_triggerdef`, by OID.
+pub(crate) fn trigger_definitions(
+    catalog: &Arc<dyn Catalog>,
+    is_pretty: bool,
+) -> Vec<(i64, Value)> {
+    let entry = |(table, trigger): (Arc<Collection>, Arc<Trigger>)| {
+        (
+            collection_oid(trigger.id),
+            text(definition(catalog, &table, &trigger, is_pretty)),
+        )
+    };
+    all(catalog).into_iter().map(entry).collect()
+}

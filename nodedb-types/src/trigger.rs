@@ -1,0 +1,155 @@
+//! Triggers, as the definition of their table or view stores them. Cores do not know them.
+
+use std::sync::Arc;
+
+use crate::schema::{Column, Engine, ReferenceTiming, View};
+use crate::{Collection, CollectionId, DataType, SchemaVersion};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Timing {
+    Before,
+    After,
+    InsteadOf,
+}
+
+impl Timing {
+    pub const ALL: [Timing; 3] = [Timing::Before, Timing::After, Timing::InsteadOf];
+
+    /// As SQL and `TG_WHEN` spell it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Timing::Before => "BEFORE",
+            Timing::After => "AFTER",
+            Timing::InsteadOf => "INSTEAD OF",
+        }
+    }
+}
+
+/// What fires a trigger. The order is that in which PostgreSQL prints them.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Event {
+    Insert,
+    Delete,
+    Update,
+    Truncate,
+}
+
+impl Event {
+    pub const ALL: [Event; 4] = [Event::Insert, Event::Delete, Event::Update, Event::Truncate];
+
+    /// As SQL and `TG_OP` spell it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Event::Insert => "INSERT",
+            Event::Delete => "DELETE",
+            Event::Update => "UPDATE",
+            Event::Truncate => "TRUNCATE",
+        }
+    }
+}
+
+/// What `ALTER TABLE … ENABLE TRIGGER` sets.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum State {
+    Enabled,
+    Disabled,
+    /// For a session that applies replicated changes. No session is one, so it never fires.
+    Replica,
+    Always,
+}
+
+impl State {
+    pub const ALL: [State; 4] = [
+        State::Enabled,
+        State::Disabled,
+        State::Replica,
+        State::Always,
+    ];
+
+    /// As in `pg_trigger.tgenabled`.
+    pub fn letter(self) -> &'static str {
+        match self {
+            State::Enabled => "O",
+            State::Disabled => "D",
+            State::Replica => "R",
+            State::Always => "A",
+        }
+    }
+
+    pub fn fires(self) -> bool {
+        matches!(self, State::Enabled | State::Always)
+    }
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct Trigger {
+    /// Drawn from the ids of collections. It gives the OID, and stays when the trigger or its table is renamed.
+    pub id: CollectionId,
+    pub name: Arc<str>,
+    pub timing: Timing,
+    /// In ascending order.
+    pub events: Vec<Event>,
+    /// The positions in `UPDATE OF`. Empty: every update counts.
+    pub columns: Vec<usize>,
+    pub is_per_row: bool,
+    /// `WHEN`, as SQL over `old` and `new`.
+    pub condition: Option<String>,
+    /// The id of its function.
+    pub routine: CollectionId,
+    pub arguments: Arc<[String]>,
+    /// The names of its transition tables.
+    pub old_table: Option<Arc<str>>,
+    pub new_table: Option<Arc<str>>,
+    /// Set for a constraint trigger.
+    pub constraint: Option<ReferenceTiming>,
+    pub state: State,
+    pub comment: Option<String>,
+}
+
+/// The triggers of one table or view, in the order of their names, which is the order in which they fire.
+pub type Triggers = Vec<Arc<Trigger>>;
+
+impl Trigger {
+    /// Whether it is enabled and defined for this event.
+    pub fn fires_on(&self, event: Event) -> bool {
+        self.state.fires() && self.events.contains(&event)
+    }
+
+    pub fn has_transition_tables(&self) -> bool {
+        self.old_table.is_some() || self.new_table.is_some()
+    }
+}
+
+impl View {
+    /// The view as its triggers see it: a table with its columns. No core has that table.
+    pub fn as_table(&self) -> Collection {
+        let column = |(name, data_type): &(String, DataType)| Column::new(name, *data_type);
+        Collection {
+            id: self.id,
+            name: self.name.clone(),
+            engine: Engine::DocumentStrict,
+            version: SchemaVersion(0),
+            columns: self.columns.iter().map(column).collect(),
+            key: Vec::new(),
+            key_name: None,
+            added: None,
+            checks: Vec::new(),
+            references: Vec::new(),
+            comments: Default::default(),
+            at_commit: Default::default(),
+            access: self.access.clone(),
+            policies: Default::default(),
+            triggers: self.triggers.clone(),
+            is_audited: false,
+            options: Vec::new(),
+            materialized: None,
+        }
+    }
+
+    /// Whether a trigger performs this kind of write to the view.
+    pub fn has_instead_of(&self, event: Event) -> bool {
+        self.triggers
+            .iter()
+            .any(|trigger| trigger.timing == Timing::InsteadOf && trigger.fires_on(event))
+    }
+}
