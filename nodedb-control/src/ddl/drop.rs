@@ -48,7 +48,7 @@ async fn target(
     let (name, what, address) = match statement.kind {
         DropKind::Schema => return schema(ddl, name, if_exists, stop).await,
         DropKind::Type | DropKind::Domain => {
-            return user_type(ddl, kind, name, if_exists, stop).await;
+            return user_type(ddl, statement.kind, name, if_exists, stop).await;
         }
         DropKind::Index => {
             let dropped = change::drop_index(ddl, &relation()?, if_exists, cascade, stop).await;
