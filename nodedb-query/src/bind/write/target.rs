@@ -261,6 +261,11 @@ impl Binder<'_> {
             let failure = Failure::new(SqlState::InsufficientPrivilege, message);
             return Err(self.at(failure, span));
         }
+        if schema.is_none() && self.is_transition_table(&table) {
+            let message =
+                format!("relation \"{table}\" cannot be the target of a modifying statement");
+            return Err(Failure::new(SqlState::FeatureNotSupported, message));
+        }
         let found = self.relation_name(schema.as_deref(), &table);
         let catalog = &self.context.catalog;
         let is_materialized = |table: Arc<Collection>| table.materialized.is_some();
