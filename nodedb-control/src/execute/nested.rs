@@ -220,6 +220,7 @@ impl RunAs {
         parameters: &[Value],
     ) -> Result<Plan> {
         caller.depth = deeper(caller.depth)?;
+        caller.trigger_depth += 1;
         caller.schema_versions = bound.schema_versions().clone();
         let environment = self.environment(catalog, caller, bound.calls_sequences())?;
         bound.instantiate(parameters, &environment)
@@ -235,6 +236,7 @@ impl RunAs {
         let mut environment = caller
             .worker
             .environment(&self.session_info(&catalog, caller));
+        environment.trigger_depth = caller.trigger_depth;
         environment.now_us = caller.require_command()?.open.now_us;
         if calls_sequences {
             // The session has not made these calls itself, so `currval` does not remember them.

@@ -40,7 +40,7 @@ pub(super) struct Inner {
 struct RoutineLevel {
     limits: Deadline,
     reads_as: Option<Command>,
-    is_trigger: bool,
+    trigger_depth: usize,
     /// For the variables of all levels.
     account: Arc<MemoryAccount>,
     /// Tells where the routine is, as a line of a failure's context.
@@ -62,18 +62,17 @@ impl Drop for Nested {
 
 impl Inner {
     /// Notes that the innermost routine runs for a trigger.
-    pub fn mark_trigger(&self) {
+    pub fn mark_trigger(&self, depth: usize) {
         if let Some(level) = self.levels.borrow_mut().last_mut() {
-            level.is_trigger = true;
+            level.trigger_depth = depth;
         }
     }
 
     pub fn trigger_depth(&self) -> usize {
         self.levels
             .borrow()
-            .iter()
-            .filter(|level| level.is_trigger)
-            .count()
+            .last()
+            .map_or(0, |level| level.trigger_depth)
     }
 
     /// The limits of the outermost statement, while a routine runs.
@@ -154,10 +153,11 @@ impl Session {
             Some(outer) => outer.account.clone(),
             None => limits.account(&self.worker.node),
         };
+        let trigger_depth = levels.last().map_or(0, |outer| outer.trigger_depth);
         levels.push(RoutineLevel {
             limits: limits.clone(),
             reads_as,
-            is_trigger: false,
+            trigger_depth,
             account,
             position: None,
         });

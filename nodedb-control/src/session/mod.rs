@@ -786,6 +786,7 @@ impl Session {
             routines: None,
             locks: self.locks.clone(),
             depth: 0,
+            trigger_depth: self.inner.trigger_depth(),
         }
     }
 }

@@ -55,6 +55,8 @@ pub struct StatementContext {
     pub locks: Arc<SessionLocks>,
     /// The number of statements that this one is nested in.
     pub depth: u8,
+    /// What `pg_trigger_depth()` returns. As in PostgreSQL, a referential action counts as a trigger.
+    pub trigger_depth: usize,
 }
 
 impl StatementContext {

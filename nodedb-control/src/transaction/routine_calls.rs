@@ -35,6 +35,8 @@ pub struct TriggerData {
     pub event: Event,
     /// The role of the statement, which is a table's owner in a referential action. `None`: the session's.
     pub role: Option<RoleId>,
+    /// What `pg_trigger_depth()` returns in the function.
+    pub depth: usize,
     /// One value for each column of the table, hidden ones included.
     pub old: Option<Vec<Value>>,
     pub new: Option<Vec<Value>>,

@@ -1,4 +1,4 @@
-//! The triggers that a write fires, and the form of a write whose rows pass `BEFORE` or `INSTEAD OF` row triggers.
+//! The triggers that a write fires, and the form of a write whose rows pass `BEFORE` or `INSTEAD OF` triggers.
 //!
 //! Rows here are one value for each column of the table, hidden ones included.
 
@@ -56,10 +56,10 @@ impl Triggers {
         })
     }
 
-    /// Whether each row passes a trigger before it is written, or in place of that.
+    /// Whether a trigger runs before rows are written, or in place of that. What it does decides the outcome for each row.
     pub fn is_row_by_row(&self) -> bool {
         let mut all = self.all.iter().map(|trigger| &trigger.definition);
-        all.any(|trigger| trigger.is_per_row && trigger.timing != Timing::After)
+        all.any(|trigger| trigger.timing != Timing::After)
     }
 
     /// Whether they are those of a view, which they write in place of the statement.
@@ -69,10 +69,11 @@ impl Triggers {
             .any(|trigger| trigger.definition.timing == Timing::InsteadOf)
     }
 
-    /// Whether a trigger gets the values of rows.
+    /// Whether the write needs the values of whole rows.
     pub fn need_rows(&self) -> bool {
         let mut all = self.all.iter().map(|trigger| &trigger.definition);
-        all.any(|trigger| trigger.is_per_row || trigger.has_transition_tables())
+        self.is_row_by_row()
+            || all.any(|trigger| trigger.is_per_row || trigger.has_transition_tables())
     }
 }
 

@@ -48,8 +48,8 @@ impl Session {
         }
         let _nested = self.enter_routine(limits, caller.filter(|_| !routine.is_volatile()))?;
         self.pace(limits).await?;
-        if call.trigger.is_some() {
-            self.inner.mark_trigger();
+        if let Some(trigger) = &call.trigger {
+            self.inner.mark_trigger(trigger.depth);
         }
         let role = call.trigger.as_ref().and_then(|trigger| trigger.role);
         let scope = Scope::enter(self, &routine, role)?;

@@ -76,12 +76,16 @@ fn invocation(table: &Arc<Collection>, trigger: &PlannedTrigger) -> Invocation {
             new: None,
             tables: Vec::new(),
             role: None,
+            depth: 0,
         }),
     }
 }
 
 /// Runs a trigger function. Returns the row that it has returned.
-async fn call(caller: &StatementContext, call: Invocation) -> Result<Option<Vec<Value>>> {
+async fn call(caller: &StatementContext, mut call: Invocation) -> Result<Option<Vec<Value>>> {
+    if let Some(data) = &mut call.trigger {
+        data.depth = caller.trigger_depth + 1;
+    }
     // The outer statement was planned before a referencing table got its first trigger.
     let routines = caller.routines.as_ref().ok_or_else(|| {
         let message = "could not serialize access due to a concurrent change of a trigger";

@@ -1,4 +1,4 @@
-//! The write stage for statements with `BEFORE` or `INSTEAD OF` row triggers.
+//! The write stage for statements with `BEFORE` or `INSTEAD OF` triggers.
 //!
 //! All input is read first, and the existing rows in it are locked. So a conflict with another transaction restarts the
 //! statement before a row trigger has run. Each row then passes its triggers, and is written with its unique entries before
