@@ -79,7 +79,7 @@ impl Session {
         aside(move || backup.copy(until)).await?
     }
 
-    async fn ask_all(
+    pub(super) async fn ask_all(
         &self,
         limits: &Deadline,
         op: impl FnMut(nodedb_types::CoreId) -> Op,

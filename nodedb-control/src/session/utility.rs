@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use nodedb_bridge::request::Op;
 use nodedb_query::catalog::{ResultColumn, similar};
 use nodedb_sql::name;
 use nodedb_sql::statement::maintenance::Maintenance;
@@ -129,7 +130,7 @@ impl Session {
                 _ => None,
             },
             Statement::Maintenance(statement) => match **statement {
-                Maintenance::Vacuum { .. } => None,
+                Maintenance::Vacuum { .. } | Maintenance::Checkpoint => None,
                 Maintenance::Backup(_) => Some(backup::backup_columns()),
                 Maintenance::Check(_) => Some(check::columns()),
                 Maintenance::CheckAudit => Some(check::audit_columns()),
@@ -252,6 +253,10 @@ impl Session {
             Maintenance::Backup(directory) => {
                 self.check_alone("BACKUP")?;
                 self.backup(directory, limits).await
+            }
+            Maintenance::Checkpoint => {
+                self.ask_all(limits, |_| Op::Checkpoint).await?;
+                Ok(Execution::done(Tag::Plain("CHECKPOINT")))
             }
             Maintenance::Check(table) => self.check(table, limits).await,
             Maintenance::CheckAudit => self.check_audit(limits).await,

@@ -1,4 +1,4 @@
-//! Statements that inspect or maintain the database: `VACUUM`, `BACKUP`, `CHECK`, `DESCRIBE` and the lists of `SHOW`.
+//! Statements that inspect or maintain the database: `VACUUM`, `BACKUP`, `CHECKPOINT`, `CHECK`, `DESCRIBE` and the lists of `SHOW`.
 
 use sqlparser::ast::ObjectName;
 use sqlparser::parser::Parser;
@@ -20,6 +20,7 @@ pub enum Maintenance {
     /// `CHECK COLLECTION name`.
     Check(ObjectName),
     CheckAudit,
+    Checkpoint,
     Describe(ObjectName),
     ShowJobs,
     ShowCollections,
@@ -56,6 +57,11 @@ pub(super) fn vacuum(parser: &mut Parser) -> ParseResult<Statement> {
 pub(super) fn backup(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("backup to")?;
     Ok(Maintenance::Backup(parser.string()?).into())
+}
+
+pub(super) fn checkpoint(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("checkpoint")?;
+    Ok(Maintenance::Checkpoint.into())
 }
 
 pub(super) fn check(parser: &mut Parser) -> ParseResult<Statement> {
@@ -98,6 +104,7 @@ impl Print for Maintenance {
             }
             Maintenance::Backup(directory) => out.put(("BACKUP TO ", Literal(directory))),
             Maintenance::Check(table) => out.put(("CHECK COLLECTION ", table)),
+            Maintenance::Checkpoint => out.put("CHECKPOINT"),
             Maintenance::CheckAudit => out.put("CHECK AUDIT"),
             Maintenance::Describe(table) => out.put(("DESCRIBE TABLE ", table)),
             Maintenance::ShowJobs => out.put("SHOW JOBS"),

@@ -169,6 +169,7 @@ pub const STATEMENTS: &[Syntax] = &[
     row("analyze", maintenance::vacuum, "ANALYZE", Inspection, "Does nothing: the planner asks for row counts itself."),
     row("analyse", maintenance::vacuum, "ANALYZE", Inspection, "The same as `ANALYZE`."),
     row("backup", maintenance::backup, "BACKUP", Superuser, "Writes a backup to a directory of the server."),
+    row("checkpoint", maintenance::checkpoint, "CHECKPOINT", Superuser, "Writes a checkpoint of every shard, so that the next start replays little."),
     row("check audit", maintenance::check, "CHECK AUDIT", Superuser, "Verifies the hash chain of the audit log."),
     row("check", maintenance::check, "CHECK", Inspection, "Compares the indexes of a table with its rows."),
     row("describe", maintenance::describe, "DESCRIBE", Inspection, "Lists the columns of a table, or the fields of its documents."),
@@ -187,7 +188,7 @@ pub(crate) const QUERY: &Syntax = &STATEMENTS[0];
 /// The leading words of PostgreSQL's other statements. They get 0A000 (law Q1).
 #[rustfmt::skip]
 pub const UNSUPPORTED: &[&str] = &[
-    "checkpoint", "cluster", "import foreign schema", "load", "reindex", "security label",
+    "cluster", "import foreign schema", "load", "reindex", "security label",
 ];
 
 /// The kinds of objects for which `CREATE`, `ALTER` and `DROP` get 0A000, unless [`STATEMENTS`] has a row.
