@@ -8,6 +8,7 @@
 //! rows, indexes, foreign keys, change streams. Owners and privileges come last.
 
 mod access;
+mod extension;
 mod schema;
 mod triggers;
 mod types;

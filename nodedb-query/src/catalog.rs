@@ -20,6 +20,7 @@ use nodedb_types::{
     Collection, CollectionId, DataType, Index, RelationName, Result, RoleId, SequenceId,
 };
 
+use crate::extension::Extension;
 use crate::routine::Routine;
 use crate::user_type::UserType;
 
@@ -102,6 +103,11 @@ pub trait Catalog: Send + Sync {
     /// A routine by its id.
     fn routine(&self, id: CollectionId) -> Option<Arc<Routine>> {
         self.routines().into_iter().find(|routine| routine.id == id)
+    }
+
+    /// The installed extensions.
+    fn extensions(&self) -> Vec<Arc<Extension>> {
+        Vec::new()
     }
 
     /// Every change stream, by name.

@@ -22,6 +22,7 @@ mod catalog_tables;
 mod executor;
 mod explain;
 mod expr;
+pub mod extension;
 mod function;
 mod planner;
 mod rel;

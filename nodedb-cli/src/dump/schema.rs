@@ -143,6 +143,7 @@ impl Schema {
         for schema in ask(client, SCHEMAS).await? {
             writeln!(before, "CREATE SCHEMA {};\n", schema.text(0))?;
         }
+        super::extension::write(client, dump, &mut before).await?;
         let types = super::types::read(client, dump).await?;
         before.push_str(&types.definitions);
         all.write_sequences(&mut before)?;

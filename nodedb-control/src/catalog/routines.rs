@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use nodedb_query::catalog::{SessionInfo, VirtualTable};
+use nodedb_query::extension::Package;
 use nodedb_query::routine::{Language, Routine};
 use nodedb_query::user_type::UserType;
 use nodedb_query::{BindContext, Caller};
@@ -78,7 +79,9 @@ impl Snapshot {
             };
             let name = lowered(name);
             let first = self.routines_called(None, &name).ok()?.into_iter().next()?;
-            if first.name.schema() == PUBLIC || nodedb_query::is_built_in(&name) {
+            let is_built_in =
+                nodedb_query::is_built_in(&name) && Package::of_function(&name).is_none();
+            if first.name.schema() == PUBLIC || is_built_in {
                 return None;
             }
             let mut call = call.clone();
@@ -115,6 +118,11 @@ struct Search<'a> {
 
 /// The views, routines, domains and parts of tables that call a routine.
 pub fn callers_of_routine(catalog: &Snapshot, routine: &Routine) -> Vec<Address> {
+    callers(catalog, routine.id, &[&*routine.name])
+}
+
+/// The same for a routine or an extension by its id, and the names by which it is called.
+pub(super) fn callers(catalog: &Snapshot, id: CollectionId, names: &[&str]) -> Vec<Address> {
     let session = SessionInfo {
         user: String::new(),
         role: RoleId::OWNER,
@@ -128,8 +136,8 @@ pub fn callers_of_routine(catalog: &Snapshot, routine: &Routine) -> Vec<Address>
     };
     let search = Search {
         catalog,
-        id: routine.id,
-        words: inlining_names(catalog, routine),
+        id,
+        words: inlining_names(catalog, names),
         context: BindContext {
             catalog: Arc::new(SessionCatalog {
                 snapshot: Arc::new(catalog.clone()),
@@ -150,7 +158,7 @@ pub fn callers_of_routine(catalog: &Snapshot, routine: &Routine) -> Vec<Address>
         .collect();
     let routines = catalog
         .all_routines()
-        .filter(|other| other.id != routine.id && other.requires.routines.contains(&routine.id));
+        .filter(|other| other.id != id && other.requires.routines.contains(&id));
     all.extend(routines.map(|other| Address::Object(Kind::Routine, other.key())));
     all.extend(
         catalog
@@ -170,7 +178,7 @@ pub fn callers_of_routine(catalog: &Snapshot, routine: &Routine) -> Vec<Address>
     {
         let calls_it = |trigger: &&Arc<nodedb_types::trigger::Trigger>| {
             let in_condition = |text: &String| search.finds(Caller::When(&table, text));
-            trigger.routine == routine.id || trigger.condition.as_ref().is_some_and(in_condition)
+            trigger.routine == id || trigger.condition.as_ref().is_some_and(in_condition)
         };
         let triggers = table.triggers.iter().filter(calls_it);
         all.extend(
@@ -180,18 +188,19 @@ pub fn callers_of_routine(catalog: &Snapshot, routine: &Routine) -> Vec<Address>
     all
 }
 
-/// The name of a routine, and those of the functions into which it may be inlined.
-fn inlining_names(catalog: &Snapshot, routine: &Routine) -> Vec<String> {
-    let word = |routine: &Routine| routine.name.to_lowercase().replace('"', "\"\"");
-    let (mut words, mut at) = (vec![word(routine)], 0);
+/// The names of functions, and those of the functions into which they may be inlined.
+fn inlining_names(catalog: &Snapshot, names: &[&str]) -> Vec<String> {
+    let word = |name: &str| name.to_lowercase().replace('"', "\"\"");
+    let (mut words, mut at) = (names.iter().map(|name| word(name)).collect::<Vec<_>>(), 0);
     while let Some(callee) = words.get(at).cloned() {
         at += 1;
         for other in catalog
             .all_routines()
             .filter(|other| other.language == Language::Sql)
         {
-            if other.source.to_lowercase().contains(&callee) && !words.contains(&word(other)) {
-                words.push(word(other));
+            if other.source.to_lowercase().contains(&callee) && !words.contains(&word(&other.name))
+            {
+                words.push(word(&other.name));
             }
         }
     }
@@ -247,6 +256,15 @@ impl Search<'_> {
                     }
                 }
                 _ => {}
+            }
+        }
+        for index in self.catalog.indexes_of(table.id) {
+            if index
+                .condition
+                .as_ref()
+                .is_some_and(|text| self.finds(Caller::OfRow(table, text)))
+            {
+                all.push(part(Part::Index, &index.name));
             }
         }
         let checks = table

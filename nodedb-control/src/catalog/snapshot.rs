@@ -9,6 +9,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use nodedb_query::catalog::{Catalog, Files, SequenceState, Setting, SystemTable, VirtualTable};
 use nodedb_query::denied;
+use nodedb_query::extension::Extension;
 use nodedb_query::routine::Routine;
 use nodedb_query::user_type::UserType;
 use nodedb_sql::name;
@@ -527,6 +528,11 @@ impl Snapshot {
         &self.path
     }
 
+    pub fn extensions(&self) -> Vec<Arc<Extension>> {
+        let stored = self.objects.by_kind.get(&Kind::Extension);
+        super::object::extension::installed(stored.into_iter().flat_map(|all| all.values()))
+    }
+
     pub fn all_objects(&self) -> impl Iterator<Item = &Object> {
         self.by_kind.values().flat_map(BTreeMap::values)
     }
@@ -730,6 +736,10 @@ pub struct SessionCatalog {
 }
 
 impl Catalog for SessionCatalog {
+    fn extensions(&self) -> Vec<Arc<Extension>> {
+        self.snapshot.extensions()
+    }
+
     fn namespaces(&self) -> Vec<Arc<Namespace>> {
         self.snapshot.all_namespaces()
     }

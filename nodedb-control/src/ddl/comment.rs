@@ -102,6 +102,9 @@ pub async fn comment(ddl: &DdlContext, comment: Comment, stop: &mut Stop) -> Res
             set(&mut changed.comments, Described::Object, text);
             routine::replace(ddl, changed).await?;
         }
+        Subject::Extension(name) => {
+            super::object::extension::describe(ddl, &fold(name)?, text, stop).await?;
+        }
         Subject::Schema(name) => namespace::describe(ddl, &fold(name)?, text, stop).await?,
         Subject::Sequence(name) => {
             sequence::describe(ddl, &relation(name)?, text, stop).await?;
@@ -123,6 +126,7 @@ fn check_may(ddl: &DdlContext, catalog: &Snapshot, subject: &Subject) -> Result<
         }
         Subject::Type(_)
         | Subject::Domain(_)
+        | Subject::Extension(_)
         | Subject::Schema(_)
         | Subject::Routine(_)
         | Subject::Trigger { .. } => {

@@ -50,6 +50,7 @@ async fn target(
         DropKind::Type | DropKind::Domain => {
             return user_type(ddl, statement.kind, name, if_exists, stop).await;
         }
+        DropKind::Extension => return extension(ddl, name, if_exists, stop).await,
         DropKind::Index => {
             let dropped = change::drop_index(ddl, &relation()?, if_exists, cascade, stop).await;
             return dropped.map(Target::Finished);
@@ -120,6 +121,29 @@ async fn user_type(
         None => {
             let name = ddl.catalog().type_name(written)?.wanted();
             missing(SqlState::UndefinedObject, "type", &name, if_exists).map(Target::Finished)
+        }
+    }
+}
+
+async fn extension(
+    ddl: &DdlContext,
+    name: &ObjectName,
+    if_exists: bool,
+    stop: &mut Stop,
+) -> Result<Target> {
+    let (None, name) = name::relation(name)? else {
+        return Err(Failure::new(
+            SqlState::SyntaxError,
+            "syntax error at or near \".\"",
+        ));
+    };
+    match object::extension::lock_own(ddl, &name, stop).await? {
+        Some(own) => Ok(Target::Locked(Address::Object(
+            Kind::Extension,
+            own.name.clone(),
+        ))),
+        None => {
+            missing(SqlState::UndefinedObject, "extension", &name, if_exists).map(Target::Finished)
         }
     }
 }

@@ -175,6 +175,11 @@ pub(super) fn dependents(catalog: &crate::catalog::Snapshot, role: RoleId) -> Ve
             }
         }
     }
+    for extension in catalog.extensions() {
+        if extension.access.owner == role {
+            lines.push(format!("owner of extension {}", extension.package.name));
+        }
+    }
     for other in catalog.all_roles() {
         if other.defaults.iter().any(|grant| grant.to == role) {
             lines.push(format!("default privileges of role {}", other.name));
@@ -213,7 +218,7 @@ pub(super) async fn reassign(
             change(ddl, &object, give, stop).await?;
         }
     }
-    Ok(())
+    super::object::extension::reassign(ddl, from, to, stop).await
 }
 
 /// Removes a role from the policies that name it, and drops those that name no other.
@@ -263,7 +268,10 @@ pub(super) async fn drop_owned(
             Object::Routine(routine) => Some(Address::Object(Kind::Routine, routine.key())),
             Object::Database => None,
         });
-        addresses.collect()
+        let extensions = ddl.catalog().extensions().into_iter();
+        let extensions = extensions.filter(|own| own.access.owner == role);
+        let extensions = extensions.map(|own| Address::Object(Kind::Extension, own.name.clone()));
+        addresses.chain(extensions).collect()
     };
     let owned = cascade::lock_all(ddl, owned, stop).await?;
     if owned.contains(&Address::Schema(PUBLIC.to_owned())) {

@@ -78,6 +78,9 @@ async fn dispatch(
             };
             Box::pin(grant::run(ddl, owner, stop)).await
         }
+        SchemaStatement::CreateExtension(new) => {
+            Box::pin(super::object::extension::create(ddl, &new, stop)).await
+        }
         SchemaStatement::Drop(dropped) => Box::pin(drop::run(ddl, dropped, stop)).await,
         SchemaStatement::Truncate {
             tables,

@@ -84,6 +84,26 @@ fn in_subqueries(e: Expr, grouped: &[(ColumnId, Expr)]) -> Expr {
     done
 }
 
+/// Whether an argument was written as `e`. It may have been converted to the form that the aggregate takes.
+fn is_written_as(argument: &Expr, e: &Expr, kind: AggregateKind) -> bool {
+    argument == e
+        || match argument {
+            Expr::Cast {
+                operand,
+                explicit: false,
+                ..
+            } => **operand == *e,
+            Expr::Call {
+                function,
+                arguments,
+                ..
+            } if kind.is_json() => {
+                matches!(function.name, "rpad" | "session_json") && arguments[0] == *e
+            }
+            _ => false,
+        }
+}
+
 fn parts_of(list: &[Vec<ast::Expr>]) -> Vec<Vec<&ast::Expr>> {
     list.iter().map(|part| part.iter().collect()).collect()
 }
@@ -368,24 +388,7 @@ impl Binder<'_> {
         if distinct {
             require_equality(arguments.iter().map(Expr::data_type))?;
         }
-        // An argument may have been cast to the type that the aggregate takes.
-        let is_argument = |e: &Expr| {
-            arguments.iter().any(|argument| match argument {
-                Expr::Call {
-                    function,
-                    arguments,
-                    ..
-                } if kind.is_json() && matches!(function.name, "rpad" | "session_json") => {
-                    arguments[0] == *e || argument == e
-                }
-                Expr::Cast {
-                    operand,
-                    explicit: false,
-                    ..
-                } => **operand == *e || argument == e,
-                _ => argument == e,
-            })
-        };
+        let is_argument = |e: &Expr| arguments.iter().any(|bound| is_written_as(bound, e, kind));
         if distinct && !order.iter().all(|key| is_argument(&key.expr)) {
             return Err(Failure::new(
                 SqlState::InvalidColumnReference,

@@ -78,9 +78,9 @@ impl Binder<'_> {
             {
                 Ok(self.current_schema())
             }
-            E::Tuple(_) if nodedb_sql::extension::variadic(e).is_some() => Err(
-                Failure::unsupported("VARIADIC in a call of a built-in function"),
-            ),
+            E::Tuple(_) if nodedb_sql::extension::variadic(e).is_some() => {
+                Err(Failure::unsupported("VARIADIC here"))
+            }
             E::Identifier(ident) => self.column(std::slice::from_ref(ident)),
             E::CompoundIdentifier(parts) => self.column(parts),
             E::Nested(inner) => self.expr(inner),

@@ -192,6 +192,8 @@ impl Binder<'_> {
         let arguments = self.padded_arguments(name, arguments)?;
         let arguments = self.field_arguments(name, arguments)?;
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
+        self.require_extension(name, &types)
+            .map_err(|f| self.at(f, span))?;
         let resolved = resolve(name, &types).map_err(|f| self.at(f, span))?;
         let mut arguments = arguments
             .into_iter()

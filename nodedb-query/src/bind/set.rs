@@ -1,5 +1,6 @@
 //! Set-returning functions in FROM and in a select list.
 
+use nodedb_types::datatype::RowType;
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
@@ -13,7 +14,7 @@ use crate::catalog::CatalogType;
 use crate::expr::{CompareOp, Expr};
 use crate::function::notification::CHANNELS;
 use crate::function::resolve::undefined;
-use crate::function::set::{LISTENING_CHANNELS, is_set_function, record, set_function};
+use crate::function::set::{LISTENING_CHANNELS, is_set_function, numbered, record, set_function};
 use crate::rel::{ColumnId, JoinKind, Rel, SetCall, SetCallKind};
 
 /// The rows of a relation, once for each value of these calls.
@@ -94,6 +95,29 @@ impl Binder<'_> {
         }
     }
 
+    /// `json_each(…)` and its like in a select list: a row value of the columns that it has in FROM.
+    pub(super) fn record_call(
+        &mut self,
+        name: &str,
+        parts: &[(&str, &str)],
+        call: &ast::Function,
+    ) -> Result<Expr> {
+        let mut fields = Vec::with_capacity(parts.len());
+        for (_, part) in parts {
+            let field = self.set_call(part, call);
+            fields.push(field.map_err(|failure| match failure.code() {
+                SqlState::UndefinedFunction => {
+                    Failure::new(failure.code(), failure.message().replace(part, name))
+                }
+                _ => failure,
+            })?);
+        }
+        let columns = parts.iter().zip(&fields);
+        let of =
+            RowType::anonymous(columns.map(|((name, _), e)| ((*name).to_owned(), e.data_type())))?;
+        self.make_row(of, fields)
+    }
+
     /// The elements of an array and their type; those of an `int2vector` as text.
     pub(super) fn unnested(&mut self, array: Expr) -> Result<(SetCall, DataType)> {
         match self.shown_as(&array) {
@@ -169,8 +193,9 @@ impl Binder<'_> {
             return Ok(bound);
         }
         let (_, function, span) = schema_and_name(name)?;
+        let numbered = numbered(&function).filter(|_| with_ordinality);
         // The one that psql asks has no rows to count.
-        if with_ordinality && function != "pg_partition_ancestors" {
+        if with_ordinality && numbered.is_none() && function != "pg_partition_ancestors" {
             let what = format!("{function}(…) WITH ORDINALITY");
             return Err(self.at(Failure::unsupported(what), span));
         }
@@ -186,7 +211,7 @@ impl Binder<'_> {
             let relation = self.populate_relation(function, bound, alias);
             return relation.map_err(|f| self.at(f, span));
         }
-        if let Some(parts) = record(&function) {
+        if let Some(parts) = numbered.as_deref().or(record(&function)) {
             return self
                 .record_function(&function, parts, bound, alias)
                 .map_err(|f| self.at(f, span));

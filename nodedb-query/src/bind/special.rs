@@ -338,10 +338,7 @@ impl Binder<'_> {
         if let Some(bucket) = self.named_bucket(&name, function)? {
             return Ok(bucket);
         }
-        if schema
-            .as_deref()
-            .is_some_and(|s| s != "pg_catalog" && s != "public")
-        {
+        if schema.is_some_and(|schema| !self.is_in_schema(&schema, &name)) {
             return Err(self.at(
                 Failure::new(
                     SqlState::UndefinedFunction,
@@ -361,10 +358,8 @@ impl Binder<'_> {
         {
             return self.array_subquery(query);
         }
-        if crate::function::set::record(&name).is_some() {
-            let failure = Failure::unsupported(format!("{name}() in a select list"))
-                .with_hint("Call it in FROM.");
-            return Err(self.at(failure, span));
+        if let Some(parts) = crate::function::set::record(&name) {
+            return self.record_call(&name, parts, function);
         }
         if is_set_function(&name) || Populate::named(&name).is_some_and(|f| f.is_set) {
             return self.set_call(&name, function);
@@ -397,6 +392,11 @@ impl Binder<'_> {
             ));
         }
         let arguments = self.plain_arguments(function)?;
+        if let Some((last, fixed)) = arguments.split_last()
+            && let Some(list) = nodedb_sql::extension::variadic(last)
+        {
+            return self.variadic_call(&name, fixed, list, span);
+        }
         if let Some(function) = text::function_named(&name)
             && let [relation, query] = arguments[..]
         {

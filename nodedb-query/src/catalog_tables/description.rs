@@ -27,6 +27,7 @@ const NAMESPACE: (i64, &str) = (2615, "pg_namespace");
 const ROUTINE: (i64, &str) = (1255, "pg_proc");
 const TYPE: (i64, &str) = (1247, "pg_type");
 const TRIGGER: (i64, &str) = (2620, "pg_trigger");
+const EXTENSION: (i64, &str) = (3079, "pg_extension");
 const CONSTRAINT: (i64, &str) = (2606, "pg_constraint");
 
 /// Every comment.
@@ -104,6 +105,14 @@ pub(crate) fn descriptions(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
             Some((super::routine_oid(&routine), ROUTINE, 0))
         });
     }
+    all.extend(catalog.extensions().iter().filter_map(|extension| {
+        Some(Description {
+            object: collection_oid(extension.package.id),
+            class: EXTENSION,
+            column: 0,
+            text: extension.comment.clone()?,
+        })
+    }));
     all
 }
 

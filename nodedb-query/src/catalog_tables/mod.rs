@@ -10,6 +10,7 @@
 mod access;
 mod definitions;
 mod description;
+mod extension;
 mod granted;
 mod lookup;
 mod pg_class;
@@ -105,6 +106,7 @@ static TABLES: &[&[Table]] = &[
     definitions::TABLES,
     user_type::TABLES,
     trigger::TABLES,
+    extension::TABLES,
 ];
 
 impl Table {

@@ -142,11 +142,6 @@ pub(super) static TABLES: &[Table] = &[
     ),
     empty(
         PG,
-        "pg_extension",
-        "oid oid, extname name, extowner oid, extnamespace oid, extrelocatable bool, extversion text, extconfig int8[], extcondition text[]",
-    ),
-    empty(
-        PG,
         "pg_foreign_table",
         "ftrelid oid, ftserver oid, ftoptions text[]",
     ),

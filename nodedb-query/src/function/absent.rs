@@ -1,4 +1,4 @@
-//! Functions that PostgreSQL, PostGIS and pgvector have and this server does not: a call of one is
+//! Functions that PostgreSQL, PostGIS, pgvector and pgcrypto have and this server does not: a call of one is
 //! refused as unsupported (0A000) and not as unknown (42883), so that a user does not look for a
 //! typing mistake.
 
@@ -13,7 +13,13 @@ static ABSENT: &[&str] = &[
     "convert_to",
     "covar_pop",
     "covar_samp",
+    "crypt",
     "daterange",
+    "decrypt",
+    "decrypt_iv",
+    "encrypt",
+    "encrypt_iv",
+    "gen_salt",
     "host",
     "inet_client_addr",
     "inet_client_port",
@@ -47,10 +53,6 @@ static ABSENT: &[&str] = &[
     "range_merge",
     "setseed",
     "setweight",
-    "sha224",
-    "sha256",
-    "sha384",
-    "sha512",
     "st_area",
     "st_asbinary",
     "st_asewkb",
@@ -127,7 +129,7 @@ static ABSENT: &[&str] = &[
 ];
 
 /// Families of functions, by the beginnings of their names.
-static FAMILIES: &[&str] = &["jsonb_path_", "lo_", "pg_stat_get_", "regr_", "xml"];
+static FAMILIES: &[&str] = &["jsonb_path_", "lo_", "pg_stat_get_", "pgp_", "regr_", "xml"];
 
 /// Whether the function exists elsewhere.
 pub(crate) fn is_absent(name: &str) -> bool {

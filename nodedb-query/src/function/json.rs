@@ -275,6 +275,22 @@ fn build_array(values: &[Value]) -> Result<Value> {
     nodedb_types::json::canonical(&out).map(Value::Jsonb)
 }
 
+fn contains_second(v: &[Value]) -> Result<Value> {
+    arguments!(v, Value::Jsonb(a), Value::Jsonb(b) => Ok(Value::Bool(contains(&Json::parse(a)?, &Json::parse(b)?))))
+}
+
+fn is_in_second(v: &[Value]) -> Result<Value> {
+    arguments!(v, Value::Jsonb(a), Value::Jsonb(b) => Ok(Value::Bool(contains(&Json::parse(b)?, &Json::parse(a)?))))
+}
+
+fn exists(v: &[Value]) -> Result<Value> {
+    arguments!(v, Value::Jsonb(j), Value::Text(k) => text_has_key(j, k).map(Value::Bool))
+}
+
+fn concat(v: &[Value]) -> Result<Value> {
+    arguments!(v, Value::Jsonb(a), Value::Jsonb(b) => concatenated(a, b))
+}
+
 const J: DataType = DataType::Jsonb;
 const T: DataType = TEXT_TYPE;
 const B: DataType = DataType::Bool;
@@ -338,33 +354,38 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, Value::Jsonb(j), Value::Array(p) => Ok(along(&Json::parse(j)?, p)?.map_or(Value::Null, plain))),
         "what a path leads to, as text",
     ),
+    row("@>", &[JSONB, JSONB], B, contains_second, "contains"),
+    row("<@", &[JSONB, JSONB], B, is_in_second, "is contained in"),
+    row("?", &[JSONB, TEXT], B, exists, "has the key"),
+    row("||", &[JSONB, JSONB], J, concat, "joined"),
+    // The functions behind operators. Drivers for which `?` is a parameter call them by name.
     row(
-        "@>",
+        "jsonb_contains",
         &[JSONB, JSONB],
         B,
-        |v| arguments!(v, Value::Jsonb(a), Value::Jsonb(b) => Ok(Value::Bool(contains(&Json::parse(a)?, &Json::parse(b)?)))),
-        "contains",
+        contains_second,
+        "the operator `@>`",
     ),
     row(
-        "<@",
+        "jsonb_contained",
         &[JSONB, JSONB],
         B,
-        |v| arguments!(v, Value::Jsonb(a), Value::Jsonb(b) => Ok(Value::Bool(contains(&Json::parse(b)?, &Json::parse(a)?)))),
-        "is contained in",
+        is_in_second,
+        "the operator `<@`",
     ),
     row(
-        "?",
+        "jsonb_exists",
         &[JSONB, TEXT],
         B,
-        |v| arguments!(v, Value::Jsonb(j), Value::Text(k) => text_has_key(j, k).map(Value::Bool)),
-        "has the key",
+        exists,
+        "the operator `?`",
     ),
     row(
-        "||",
+        "jsonb_concat",
         &[JSONB, JSONB],
         J,
-        |v| arguments!(v, Value::Jsonb(a), Value::Jsonb(b) => concatenated(a, b)),
-        "joined",
+        concat,
+        "the operator `||`",
     ),
     row(
         "jsonb_typeof",

@@ -310,35 +310,39 @@ fn set_lax(values: &[Value]) -> Result<Value> {
     }
 }
 
+fn has_any(v: &[Value]) -> Result<Value> {
+    arguments!(v, Value::Jsonb(j), Value::Array(k) => keys(j, k, false))
+}
+
+fn has_all(v: &[Value]) -> Result<Value> {
+    arguments!(v, Value::Jsonb(j), Value::Array(k) => keys(j, k, true))
+}
+
+fn delete_key(v: &[Value]) -> Result<Value> {
+    arguments!(v, Value::Jsonb(j), Value::Text(k) => without_keys(j, std::slice::from_ref(k)))
+}
+
+fn delete_element(v: &[Value]) -> Result<Value> {
+    arguments!(v, Value::Jsonb(j), Value::Int4(i) => without_element(j, *i))
+}
+
 pub(super) static FUNCTIONS: &[Function] = &[
     row(
         "?|",
         &[JSONB, TEXTS],
         DataType::Bool,
-        |v| arguments!(v, Value::Jsonb(j), Value::Array(k) => keys(j, k, false)),
+        has_any,
         "has one of the keys",
     ),
     row(
         "?&",
         &[JSONB, TEXTS],
         DataType::Bool,
-        |v| arguments!(v, Value::Jsonb(j), Value::Array(k) => keys(j, k, true)),
+        has_all,
         "has all of the keys",
     ),
-    row(
-        "-",
-        &[JSONB, TEXT],
-        J,
-        |v| arguments!(v, Value::Jsonb(j), Value::Text(k) => without_keys(j, std::slice::from_ref(k))),
-        "without a key",
-    ),
-    row(
-        "-",
-        &[JSONB, INT4],
-        J,
-        |v| arguments!(v, Value::Jsonb(j), Value::Int4(i) => without_element(j, *i)),
-        "without an element",
-    ),
+    row("-", &[JSONB, TEXT], J, delete_key, "without a key"),
+    row("-", &[JSONB, INT4], J, delete_element, "without an element"),
     row(
         "-",
         &[JSONB, TEXTS],
@@ -352,6 +356,34 @@ pub(super) static FUNCTIONS: &[Function] = &[
         J,
         |v| arguments!(v, Value::Jsonb(j), Value::Array(p) => edited(j, p, &Edit::Remove)),
         "without what a path leads to",
+    ),
+    row(
+        "jsonb_exists_any",
+        &[JSONB, TEXTS],
+        DataType::Bool,
+        has_any,
+        "the operator `?|`",
+    ),
+    row(
+        "jsonb_exists_all",
+        &[JSONB, TEXTS],
+        DataType::Bool,
+        has_all,
+        "the operator `?&`",
+    ),
+    row(
+        "jsonb_delete",
+        &[JSONB, TEXT],
+        J,
+        delete_key,
+        "the operator `-`",
+    ),
+    row(
+        "jsonb_delete",
+        &[JSONB, INT4],
+        J,
+        delete_element,
+        "the operator `-`",
     ),
     row(
         "jsonb_delete_path",

@@ -519,13 +519,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
         Kernel::Volatile(|n| Value::Float8((mixed(n) >> 11) as f64 / (1u64 << 53) as f64)),
         "a number in [0, 1)",
     ),
-    Function::new(
-        "gen_random_uuid",
-        &[],
-        Returns::Is(DataType::Uuid),
-        Kernel::Volatile(random_uuid),
-        "a version 4 UUID",
-    ),
 ];
 
 fn no_bucket(message: &str) -> Failure {
@@ -575,14 +568,4 @@ fn bucket<T: PartialOrd>(
         (_, true) => i128::from(count) + 1,
         _ => i128::from(place().min(count - 1)) + 1,
     }))
-}
-
-fn random_uuid(n: u64) -> Value {
-    let (high, low) = (mixed(n), mixed(n ^ 0xA5A5_5A5A_C3C3_3C3C));
-    let mut bytes = [0u8; 16];
-    bytes[..8].copy_from_slice(&high.to_be_bytes());
-    bytes[8..].copy_from_slice(&low.to_be_bytes());
-    bytes[6] = bytes[6] & 0x0F | 0x40;
-    bytes[8] = bytes[8] & 0x3F | 0x80;
-    Value::Uuid(bytes)
 }

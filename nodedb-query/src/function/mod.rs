@@ -11,6 +11,7 @@ pub(crate) mod arithmetic;
 pub(crate) mod array;
 mod bytes;
 pub(crate) mod compare;
+mod crypto;
 pub(crate) mod datetime;
 pub(crate) mod decimal;
 pub(crate) mod document;
@@ -48,6 +49,7 @@ mod time;
 pub(crate) mod time_bucket;
 mod trigonometry;
 pub(crate) mod user_type;
+mod uuid;
 mod vector;
 pub(crate) mod zone;
 
@@ -338,6 +340,8 @@ static TABLES: &[&[Function]] = &[
     string::FUNCTIONS,
     quote::FUNCTIONS,
     hash::FUNCTIONS,
+    crypto::FUNCTIONS,
+    uuid::FUNCTIONS,
     bytes::FUNCTIONS,
     normal::FUNCTIONS,
     pattern::FUNCTIONS,

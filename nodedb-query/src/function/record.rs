@@ -20,7 +20,7 @@ use super::{
 const ANY_ROW: Argument = Argument::Is(RECORD);
 
 /// A function that only the binder calls, and whose result type it tells.
-pub(super) const fn internal(
+pub(crate) const fn internal(
     name: &'static str,
     arguments: &'static [Argument],
     kernel: fn(&[Value], &DataType) -> Result<Value>,

@@ -8,7 +8,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use super::array::TEXTS;
 use super::json::{json, plain};
 use super::{TEXT_TYPE, arguments, json_text};
-use nodedb_types::datatype::table::json::JSON;
+use nodedb_types::datatype::table::json::{Fragment, JSON};
 use nodedb_types::json::Json;
 
 /// A function of several values.
@@ -72,6 +72,8 @@ static FUNCTIONS: &[SetFunction] = &[
     set(JSON_TEXT, &[JSON], T, |v| {
         json_text::each(v, |(_, value)| value.to_text())
     }),
+    set(JSON_POSITION, &[JSON], DataType::Int8, positions),
+    set(JSONB_POSITION, &[J], DataType::Int8, positions),
     // The columns of jsonb_fields.
     set(FIELD_PATH, &[J], T, |v| {
         let fields = super::document::fields(v)?.into_iter();
@@ -115,6 +117,8 @@ const EACH_TEXT: &str = "jsonb_each_text.value";
 const JSON_KEY: &str = "json_each.key";
 const JSON_VALUE: &str = "json_each.value";
 const JSON_TEXT: &str = "json_each_text.value";
+const JSON_POSITION: &str = "json_each.ordinality";
+const JSONB_POSITION: &str = "jsonb_each.ordinality";
 const FIELD_PATH: &str = "jsonb_fields.path";
 const FIELD_TYPE: &str = "jsonb_fields.type";
 
@@ -129,6 +133,31 @@ pub(crate) fn record(name: &str) -> Option<&'static [(&'static str, &'static str
         "jsonb_fields" => Some(&[("path", FIELD_PATH), ("type", FIELD_TYPE)]),
         _ => None,
     }
+}
+
+/// The same for a function over the elements or members of a JSON value, `WITH ORDINALITY`.
+pub(crate) fn numbered(name: &str) -> Option<Vec<(&str, &str)>> {
+    let (position, function) = match name.split_once('_')? {
+        ("json", function) => (JSON_POSITION, function),
+        ("jsonb", function) => (JSONB_POSITION, function),
+        _ => return None,
+    };
+    let mut columns = match function {
+        "array_elements" | "array_elements_text" => vec![("value", name)],
+        "object_keys" => vec![(name, name)],
+        "each" | "each_text" => record(name)?.to_vec(),
+        _ => return None,
+    };
+    columns.push(("ordinality", position));
+    Some(columns)
+}
+
+/// Counts the elements or members of a JSON value.
+fn positions(values: &[Value]) -> Result<Vec<Value>> {
+    let json = arguments!(values, value => value.clone().coerce(&JSON))?;
+    let json = Fragment::of(&json)?;
+    let count = json.elements().len() + json.members().len();
+    Ok((1..=count as i64).map(Value::Int8).collect())
 }
 
 const fn set(

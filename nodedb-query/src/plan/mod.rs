@@ -41,7 +41,7 @@ pub struct Environment {
     pub now_us: i64,
     /// When the statement began. In a transaction that is later than `now()`.
     pub statement_us: i64,
-    /// Seed of `random()` and `gen_random_uuid()` in this statement.
+    /// Seed of `random()` in this statement.
     pub random_seed: u64,
     /// Seed of the key hash and number of shards, as the data directory's manifest says.
     pub key_seed: u64,

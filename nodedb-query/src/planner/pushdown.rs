@@ -22,6 +22,45 @@ pub(super) fn conditions(graph: &mut Graph) {
     graph.root = push_down(graph, root, Vec::new());
 }
 
+/// Moves the conditions on the left side of a join below it, if set-returning functions are in the join. A condition such
+/// as `jsonb_typeof(d) = 'array'` must keep rows from `jsonb_array_elements(d)`. After decorrelation that is too late:
+/// the function then reads all rows of the left side.
+pub(super) fn guard_set_functions(graph: &Graph, rel: &mut Rel) {
+    fn expands(rel: &Rel) -> bool {
+        matches!(rel, Rel::Expand { .. }) || rel.inputs().into_iter().any(expands)
+    }
+    let lower = |condition: &mut Expr, left: &mut Rel| {
+        if condition.is_volatile() {
+            return;
+        }
+        let terms = std::mem::replace(condition, Expr::bool(true)).conjuncts();
+        let (own, others) = sided(graph, terms, &visible(left));
+        *left = filter(std::mem::replace(left, one_row()), own);
+        *condition = Expr::all(others);
+    };
+    match rel {
+        Rel::Filter { input, predicate } => {
+            if let Rel::Join {
+                kind: JoinKind::Inner | JoinKind::Left,
+                left,
+                right,
+                ..
+            } = &mut **input
+                && (expands(right) || expands(left))
+            {
+                lower(predicate, left);
+            }
+        }
+        Rel::Join {
+            kind: JoinKind::Inner,
+            left,
+            right,
+            on,
+        } if expands(right) => lower(on, left),
+        _ => {}
+    }
+}
+
 /// What an expression refers to.
 fn used(graph: &Graph, e: &Expr) -> Named {
     let mut used = Named::new();

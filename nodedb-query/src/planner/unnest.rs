@@ -41,6 +41,7 @@ pub(super) fn unnest(graph: &mut Graph) -> Result<()> {
 }
 
 fn rewrite(graph: &mut Graph, mut rel: Rel) -> Result<Rel> {
+    super::pushdown::guard_set_functions(graph, &mut rel);
     for slot in rel.inputs_mut() {
         let input = std::mem::replace(slot, one_row());
         *slot = rewrite(graph, input)?;

@@ -21,6 +21,7 @@ pub enum Subject {
     Schema(Ident),
     Type(ObjectName),
     Domain(ObjectName),
+    Extension(Ident),
     /// The column's name is the last part.
     Column(ObjectName),
     Trigger {
@@ -63,6 +64,7 @@ pub(super) fn comment(parser: &mut Parser) -> ParseResult<Statement> {
             let (name, table) = parser.name_on_table()?;
             Subject::Trigger { name, table }
         }
+        "extension" => Subject::Extension(parser.name()?),
         "column" => Subject::Column(parser.qualified_name()?),
         "function" | "procedure" | "routine" => {
             parser.prev_token();
@@ -106,6 +108,7 @@ impl Print for Comment {
             Subject::Type(name) => out.put(("TYPE ", name)),
             Subject::Domain(name) => out.put(("DOMAIN ", name)),
             Subject::Trigger { name, table } => out.put(("TRIGGER ", name, " ON ", table)),
+            Subject::Extension(name) => out.put(("EXTENSION ", name)),
             Subject::Column(name) => out.put(("COLUMN ", name)),
             Subject::Constraint { name, table } => out.put(("CONSTRAINT ", name, " ON ", table)),
         }

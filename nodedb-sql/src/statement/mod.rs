@@ -9,6 +9,7 @@ pub mod alter_table;
 pub mod block;
 pub mod comment;
 pub mod copy;
+pub mod create_extension;
 pub mod cursor;
 mod data;
 pub mod grant;

@@ -6,6 +6,7 @@ use sqlparser::parser::Parser;
 use super::Statement;
 use super::alter_table::AlterTable;
 use super::comment::Comment;
+use super::create_extension::CreateExtension;
 use super::grant::GrantStatement;
 use super::index::CreateIndex;
 use super::policy::PolicyStatement;
@@ -36,6 +37,7 @@ pub enum SchemaStatement {
         owner: Option<Ident>,
         if_not_exists: bool,
     },
+    CreateExtension(CreateExtension),
     Drop(DropStatement),
     Truncate {
         tables: Vec<ObjectName>,
@@ -84,18 +86,20 @@ pub enum DropKind {
     View,
     MaterializedView,
     Sequence,
+    Extension,
     Schema,
     Type,
     Domain,
 }
 
-const DROP_KINDS: [(&str, DropKind); 9] = [
+const DROP_KINDS: [(&str, DropKind); 10] = [
     ("TABLE", DropKind::Table),
     ("COLLECTION", DropKind::Table),
     ("INDEX", DropKind::Index),
     ("VIEW", DropKind::View),
     ("MATERIALIZED VIEW", DropKind::MaterializedView),
     ("SEQUENCE", DropKind::Sequence),
+    ("EXTENSION", DropKind::Extension),
     ("SCHEMA", DropKind::Schema),
     ("TYPE", DropKind::Type),
     ("DOMAIN", DropKind::Domain),
@@ -159,6 +163,7 @@ impl Print for SchemaStatement {
             SchemaStatement::CreateTable(statement) => out.put(statement),
             SchemaStatement::AlterTable(statement) => out.put(statement),
             SchemaStatement::CreateIndex(statement) => out.put(statement),
+            SchemaStatement::CreateExtension(statement) => out.put(statement),
             SchemaStatement::Sequence(statement) => out.put(statement),
             SchemaStatement::Comment(statement) => out.put(statement),
             SchemaStatement::Role(statement) => out.put(statement),

@@ -138,6 +138,8 @@ pub const STATEMENTS: &[Syntax] = &[
     row("create schema", schema::create_schema, "CREATE SCHEMA", Schema, "Creates a schema."),
     row("alter schema", grant::owner, "ALTER SCHEMA", Schema, "Changes the owner of a schema."),
     row("drop schema", schema::drop, "DROP SCHEMA", Schema, "Drops schemas."),
+    row("create extension", super::create_extension::create, "CREATE EXTENSION", Schema, "Installs one of the extensions that are part of the server."),
+    row("drop extension", schema::drop, "DROP EXTENSION", Schema, "Drops extensions."),
     row("alter database", grant::owner, "ALTER DATABASE", Schema, "Changes the owner of the database."),
     row("comment on", comment::comment, "COMMENT", Schema, "Describes an object."),
     row("create policy", policy::create, "CREATE POLICY", Schema, "Creates a row policy."),

@@ -124,7 +124,9 @@ pub fn tables() -> String {
         )
     };
     SIZES.map(sized).concat()
-        + "CREATE TABLE points (id int PRIMARY KEY, v int);
+        + "CREATE EXTENSION pgcrypto;
+           CREATE EXTENSION \"uuid-ossp\";
+           CREATE TABLE points (id int PRIMARY KEY, v int);
            INSERT INTO points SELECT g, g FROM generate_series(1, 6) g;
            CREATE TABLE samples (id int PRIMARY KEY, v text);
            INSERT INTO samples SELECT 1, jsonb_object_agg(g::text, 1)::text FROM generate_series(1, 20000) g;

@@ -5,19 +5,21 @@
 //!
 //! | column | holds |
 //! |---|---|
-//! | `id` | drawn from the ids of collections, so that the OIDs of relations are distinct |
+//! | `id` | drawn from the ids of collections, so that the OIDs of relations are distinct; fixed for an extension |
 //! | `name` | the name with its schema |
 //! | `source` | the SQL text of the definition, such as a view's query |
 //! | `definition` | `kind`, `database`, the owner and privileges, and what the kind adds |
 //!
 //! Rows of earlier releases have neither `kind` nor `database`. They are views of the only database.
 
+pub(super) mod extension;
 mod routine;
 mod user_type;
 mod view;
 
 use std::sync::Arc;
 
+use nodedb_query::extension::Extension;
 use nodedb_query::routine::Routine;
 use nodedb_query::user_type::UserType;
 use nodedb_types::access::Access;
@@ -33,18 +35,20 @@ use super::system::{corrupt, integer, json_of, jsonb, text};
 pub enum Kind {
     /// An enum, a composite type or a domain.
     Type,
+    Extension,
     View,
     /// A function or a procedure. Its name includes the types of its arguments.
     Routine,
 }
 
 impl Kind {
-    const ALL: [Kind; 3] = [Kind::Type, Kind::View, Kind::Routine];
+    const ALL: [Kind; 4] = [Kind::Extension, Kind::Type, Kind::View, Kind::Routine];
 
     /// The name in stored rows and in messages.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Type => "type",
+            Kind::Extension => "extension",
             Kind::View => "view",
             Kind::Routine => "function",
         }
@@ -53,6 +57,7 @@ impl Kind {
     /// Whether it shares its names with tables, indexes and sequences.
     pub fn is_relation(self) -> bool {
         match self {
+            Kind::Extension => false,
             Kind::Type | Kind::View => true,
             Kind::Routine => false,
         }
@@ -62,6 +67,7 @@ impl Kind {
 #[derive(Clone, PartialEq, Debug)]
 pub enum Object {
     Type(Arc<UserType>),
+    Extension(Arc<Extension>),
     View(Arc<View>),
     /// With its [`Routine::key`].
     Routine(RelationName, Arc<Routine>),
@@ -99,6 +105,7 @@ impl Object {
     pub fn header(&self) -> Header<'_> {
         match self {
             Object::Type(own) => user_type::header(own),
+            Object::Extension(own) => extension::header(own),
             Object::View(view) => view::header(view),
             Object::Routine(key, routine) => routine::header(key, routine),
         }
@@ -108,6 +115,7 @@ impl Object {
     pub fn requires(&self, relation: &RelationName) -> bool {
         match self {
             Object::Type(_) => false,
+            Object::Extension(_) => false,
             Object::View(view) => view.reads.iter().any(|(read, _)| read == relation),
             Object::Routine(_, routine) => {
                 routine.required_relations().any(|name| name == relation)
@@ -138,6 +146,7 @@ impl Object {
         access::put(&mut definition, header.access);
         let source = match self {
             Object::Type(own) => user_type::encode(own, &mut definition),
+            Object::Extension(own) => extension::encode(own, &mut definition),
             Object::View(view) => view::encode(view, &mut definition),
             Object::Routine(_, routine) => routine::encode(routine, &mut definition),
         };
@@ -176,6 +185,7 @@ impl Object {
         };
         let object = match kind.ok_or_else(bad)? {
             Kind::Type => user_type::decode(stored),
+            Kind::Extension => extension::decode(stored),
             Kind::View => view::decode(stored),
             Kind::Routine => routine::decode(stored),
         };

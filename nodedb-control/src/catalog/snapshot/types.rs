@@ -100,6 +100,7 @@ impl Snapshot {
             }
             // A signature has the names of its types.
             Object::Routine(..) => None,
+            Object::Extension(_) => None,
         }
     }
 

@@ -1,5 +1,6 @@
 //! Creates, locks, replaces and deletes the objects of `sys.objects`. Each kind's statements have a module here.
 
+pub mod extension;
 pub mod routine;
 pub mod user_type;
 pub mod view;

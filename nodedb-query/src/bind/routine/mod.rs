@@ -31,6 +31,7 @@ use super::{Binder, array, denied, type_of};
 use crate::aggregate::Aggregate;
 use crate::catalog_tables::PG_CATALOG;
 use crate::expr::Expr;
+use crate::extension::Package;
 use crate::function::resolve::resolve;
 use crate::function::set::{is_set_function, record};
 use crate::function::{Argument, absent, overloads};
@@ -269,7 +270,7 @@ impl Binder<'_> {
             let declared = self.wanted_by(routine)?;
             candidates.extend(Candidate::of(routine, *rank, &declared, given));
         }
-        if schema.is_none() {
+        if schema.is_none() && Package::of_function(&name).is_none() {
             candidates.extend(built_in(&name, given));
         }
         let mut best = overload::best(candidates, &given.types);
@@ -317,11 +318,7 @@ impl Binder<'_> {
         if is_evaluated && !allowed.has(Privilege::Execute) {
             return Err(denied(routine.kind.name(), &routine.name));
         }
-        if !self.routines.is_unchecked {
-            self.routines
-                .called
-                .push((routine.id, self.resolver.is_some()));
-        }
+        self.note_called(routine.id);
         if let (Some(resolver), [only]) = (&mut self.resolver, &name_parts(written)?[..]) {
             let schema = routine.name.schema();
             if schema != PG_CATALOG && (schema != PUBLIC || resolver.qualifies_public) {
@@ -333,6 +330,13 @@ impl Binder<'_> {
             return Err(Failure::unsupported("a temporary routine in a definition"));
         }
         Ok(())
+    }
+
+    /// Notes a call of a routine, or of a function of an extension.
+    pub(super) fn note_called(&mut self, id: CollectionId) {
+        if !self.routines.is_unchecked {
+            self.routines.called.push((id, self.resolver.is_some()));
+        }
     }
 
     /// The type of each parameter.

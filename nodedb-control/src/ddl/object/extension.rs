@@ -1,0 +1,181 @@
+//! `CREATE EXTENSION`, `DROP EXTENSION` and `COMMENT ON EXTENSION`.
+
+use std::sync::Arc;
+
+use nodedb_query::extension::{Extension, PACKAGES, PLPGSQL, Package};
+use nodedb_sql::name::fold;
+use nodedb_sql::statement::create_extension::CreateExtension;
+use nodedb_types::access::{ObjectKind, Privilege};
+use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState};
+
+use crate::catalog::object::{Kind, Object};
+use crate::ddl::change::{DdlContext, Outcome, duplicate, exists};
+use crate::ddl::namespace;
+use crate::ddl::stop::Stop;
+
+const PG_CATALOG: &str = "pg_catalog";
+
+fn installed(ddl: &DdlContext, name: &str) -> Option<Arc<Extension>> {
+    let mut all = ddl.catalog().extensions().into_iter();
+    all.find(|extension| extension.package.name == name)
+}
+
+fn package(name: &str) -> Result<&'static Package> {
+    Package::named(name).ok_or_else(|| {
+        let message = format!("extension \"{name}\" is not available");
+        let names = PACKAGES.map(|package| package.name).join(", ");
+        Failure::new(SqlState::FeatureNotSupported, message)
+            .with_hint(format!("The available extensions are {names}."))
+    })
+}
+
+/// The schema that a new extension goes into.
+fn schema_of(ddl: &DdlContext, new: &CreateExtension, package: &Package) -> Result<String> {
+    let catalog = ddl.catalog();
+    let schema = match &new.schema {
+        Some(schema) => fold(schema)?,
+        None if *package == PLPGSQL => PG_CATALOG.to_owned(),
+        None => catalog
+            .new_relation(&new.name.clone().into())?
+            .schema()
+            .to_owned(),
+    };
+    if schema != PG_CATALOG && catalog.schema(&schema).is_none() {
+        let message = format!("schema \"{schema}\" does not exist");
+        return Err(Failure::new(SqlState::InvalidSchemaName, message));
+    }
+    if *package == PLPGSQL && schema != PG_CATALOG {
+        let message = "extension \"plpgsql\" must be installed in schema \"pg_catalog\"";
+        return Err(Failure::new(SqlState::FeatureNotSupported, message));
+    }
+    match RelationName::new(&schema, "").is_temporary() {
+        true => Err(Failure::unsupported("an extension in a temporary schema")),
+        false => Ok(schema),
+    }
+}
+
+/// All extensions are trusted: the privilege `CREATE` on the database is enough.
+pub async fn create(ddl: &DdlContext, new: &CreateExtension, stop: &mut Stop) -> Result<Outcome> {
+    let name = fold(&new.name)?;
+    let taken = || {
+        exists(
+            duplicate(SqlState::DuplicateObject, "extension", &name),
+            new.if_not_exists,
+        )
+    };
+    if installed(ddl, &name).is_some() {
+        return taken();
+    }
+    let package = package(&name)?;
+    if let Some(version) = new.version.as_ref().filter(|v| *v != package.version) {
+        let message = format!(
+            "extension \"{name}\" has no installation script nor update path for version \"{version}\""
+        );
+        return Err(Failure::new(SqlState::InvalidParameterValue, message));
+    }
+    let schema = schema_of(ddl, new, package)?;
+    let database = ddl.catalog().database();
+    let may = database.access.allows(ObjectKind::Database, &ddl.who());
+    if !may.has(Privilege::Create) {
+        let message = format!("permission denied to create extension \"{name}\"");
+        let hint = "It needs the privilege CREATE on the database.";
+        return Err(Failure::new(SqlState::InsufficientPrivilege, message).with_hint(hint));
+    }
+    let owner = ddl.caller.info.role;
+    ddl.keep_role(owner, stop).await?;
+    namespace::share(ddl, &schema, stop).await?;
+    let extension = Extension::new(package, &schema, owner);
+    let stored = super::lock(ddl, Kind::Extension, &extension.name, stop).await?;
+    let object = Object::Extension(Arc::new(extension));
+    match stored {
+        Some(Object::Extension(old)) if old.is_dropped => super::replace(ddl, object).await?,
+        Some(_) => return taken(),
+        None => match stop.unless(super::insert(ddl, object)).await? {
+            Err(failure) if failure.code() == SqlState::UniqueViolation => return taken(),
+            inserted => inserted?,
+        },
+    }
+    Ok(Outcome::Done)
+}
+
+/// Locks an extension that the role owns. `None` if it is not installed.
+pub(in crate::ddl) async fn lock_own(
+    ddl: &DdlContext,
+    name: &str,
+    stop: &mut Stop,
+) -> Result<Option<Arc<Extension>>> {
+    let Some(found) = installed(ddl, name) else {
+        return Ok(None);
+    };
+    ddl.owns(&found.access, "extension", name)?;
+    // `plpgsql` gets its row when it is first changed.
+    if *found.package == PLPGSQL && ddl.catalog().object(Kind::Extension, &found.name).is_none() {
+        match stop
+            .unless(super::insert(ddl, Object::Extension(found.clone())))
+            .await?
+        {
+            Err(failure) if failure.code() == SqlState::UniqueViolation => {}
+            inserted => inserted?,
+        }
+    }
+    match super::lock(ddl, Kind::Extension, &found.name, stop).await? {
+        Some(Object::Extension(locked)) if !locked.is_dropped => {
+            ddl.owns(&locked.access, "extension", name)?;
+            Ok(Some(locked))
+        }
+        _ => Ok(None),
+    }
+}
+
+async fn redefine(
+    ddl: &DdlContext,
+    old: &Extension,
+    change: impl FnOnce(&mut Extension),
+) -> Result<()> {
+    let mut new = old.clone();
+    change(&mut new);
+    super::replace(ddl, Object::Extension(Arc::new(new))).await
+}
+
+/// Deletes a locked extension that has no dependents.
+pub(in crate::ddl) async fn delete(ddl: &DdlContext, name: &RelationName) -> Result<()> {
+    match installed(ddl, name).filter(|found| *found.package == PLPGSQL) {
+        Some(language) => redefine(ddl, &language, |new| new.is_dropped = true).await,
+        None => super::delete(ddl, Kind::Extension, name).await,
+    }
+}
+
+pub(in crate::ddl) async fn describe(
+    ddl: &DdlContext,
+    name: &str,
+    text: Option<String>,
+    stop: &mut Stop,
+) -> Result<()> {
+    let Some(extension) = lock_own(ddl, name, stop).await? else {
+        let message = format!("extension \"{name}\" does not exist");
+        return Err(Failure::new(SqlState::UndefinedObject, message));
+    };
+    redefine(ddl, &extension, |new| new.comment = text).await
+}
+
+/// The part of `REASSIGN OWNED` that concerns extensions.
+pub(in crate::ddl) async fn reassign(
+    ddl: &DdlContext,
+    from: RoleId,
+    to: RoleId,
+    stop: &mut Stop,
+) -> Result<()> {
+    let all = ddl.catalog().extensions();
+    for extension in all
+        .iter()
+        .filter(|extension| extension.access.owner == from)
+    {
+        if let Some(Object::Extension(locked)) =
+            super::lock(ddl, Kind::Extension, &extension.name, stop).await?
+            && locked.access.owner == from
+        {
+            redefine(ddl, &locked, |new| new.access.give_to(to)).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,48 @@
+//! Calls of the functions of extensions.
+//!
+//! A name without a schema finds such a function whatever the search path is, because stored definitions are bound
+//! without one. A routine of the same name is preferred, so `CREATE EXTENSION` does not change what a definition calls.
+
+use nodedb_types::name::PUBLIC;
+use nodedb_types::{DataType, Result};
+
+use super::Binder;
+use crate::catalog_tables::PG_CATALOG;
+use crate::extension::Package;
+use crate::function::resolve::undefined;
+
+impl Binder<'_> {
+    /// Whether a built-in function of this name can be called with this schema.
+    pub(super) fn is_in_schema(&self, schema: &str, name: &str) -> bool {
+        let needed = Package::of_function(name);
+        if needed.is_none() && [PG_CATALOG, PUBLIC].contains(&schema) {
+            return true;
+        }
+        let has_it = |package: &Package| match needed {
+            Some(needed) => package == needed,
+            None if package.name == "pgcrypto" => name == "gen_random_uuid",
+            // The functions of vectors and shapes are not told apart from the others.
+            None => !package.types.is_empty(),
+        };
+        let mut installed = self.context.catalog.extensions().into_iter();
+        installed.any(|extension| extension.name.schema() == schema && has_it(extension.package))
+    }
+
+    /// Fails with 42883 for a function whose extension is not installed. Notes the call as a dependency otherwise.
+    pub(super) fn require_extension(
+        &mut self,
+        name: &str,
+        types: &[Option<DataType>],
+    ) -> Result<()> {
+        let Some(package) = Package::of_function(name) else {
+            return Ok(());
+        };
+        let mut installed = self.context.catalog.extensions().into_iter();
+        if !installed.any(|extension| extension.package == package) {
+            let hint = format!("It needs the extension \"{}\".", package.name);
+            return Err(undefined(name, types).with_hint(hint));
+        }
+        self.note_called(package.id);
+        Ok(())
+    }
+}

@@ -1,0 +1,117 @@
+//! The extensions that `CREATE EXTENSION` accepts. Their code is part of the server.
+//!
+//! The functions of `pgcrypto` and `uuid-ossp` can be called only while their extension is installed, so that their names
+//! are otherwise free for routines. Vectors, spatial types and PL/pgSQL work without their extensions.
+
+use nodedb_types::access::Access;
+use nodedb_types::value::oid;
+use nodedb_types::{CollectionId, DataType, RelationName, RoleId};
+
+/// An extension that can be installed.
+#[derive(PartialEq, Debug)]
+pub struct Package {
+    pub name: &'static str,
+    /// The id of its object. It is fixed, so two transactions cannot both install it.
+    pub id: CollectionId,
+    pub version: &'static str,
+    pub summary: &'static str,
+    /// Those that need the extension.
+    pub functions: &'static [&'static str],
+    /// The OIDs of its types.
+    pub types: &'static [u32],
+}
+
+const fn package(number: u32, name: &'static str, version: &'static str) -> Package {
+    Package {
+        name,
+        id: CollectionId(CollectionId::FIRST_USER.0 - number),
+        version,
+        summary: "",
+        functions: &[],
+        types: &[],
+    }
+}
+
+/// It is installed in a new database.
+pub static PLPGSQL: Package = Package {
+    summary: "PL/pgSQL procedural language",
+    ..package(1, "plpgsql", "1.0")
+};
+
+/// By name.
+pub static PACKAGES: [&Package; 5] = [
+    &Package {
+        summary: "cryptographic functions",
+        functions: &["digest", "gen_random_bytes", "hmac"],
+        ..package(2, "pgcrypto", "1.3")
+    },
+    &PLPGSQL,
+    &Package {
+        summary: "spatial types and functions",
+        types: &[oid::GEOMETRY, oid::GEOGRAPHY],
+        ..package(3, "postgis", "3.3.2")
+    },
+    &Package {
+        summary: "generate universally unique identifiers (UUIDs)",
+        functions: &[
+            "uuid_generate_v1",
+            "uuid_generate_v1mc",
+            "uuid_generate_v3",
+            "uuid_generate_v4",
+            "uuid_generate_v5",
+            "uuid_nil",
+            "uuid_ns_dns",
+            "uuid_ns_oid",
+            "uuid_ns_url",
+            "uuid_ns_x500",
+        ],
+        ..package(4, "uuid-ossp", "1.1")
+    },
+    // The last version of pgvector without `halfvec` and `sparsevec`.
+    &Package {
+        summary: "the vector type and its index",
+        types: &[oid::VECTOR],
+        ..package(5, "vector", "0.6.2")
+    },
+];
+
+impl Package {
+    pub fn named(name: &str) -> Option<&'static Package> {
+        PACKAGES.into_iter().find(|package| package.name == name)
+    }
+
+    /// The one that a function needs.
+    pub fn of_function(name: &str) -> Option<&'static Package> {
+        let mut all = PACKAGES.into_iter();
+        all.find(|package| package.functions.contains(&name))
+    }
+
+    /// Whether it has this type, or that of this array's elements.
+    pub fn has_type(&self, data_type: DataType) -> bool {
+        self.types.contains(&data_type.element_or_self().oid())
+    }
+}
+
+/// An installed extension.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Extension {
+    pub package: &'static Package,
+    /// The package's name, in the schema that qualifies its functions.
+    pub name: RelationName,
+    pub comment: Option<String>,
+    pub access: Access,
+    /// Only [`PLPGSQL`] is stored like this, because it counts as installed while nothing is stored.
+    pub is_dropped: bool,
+}
+
+impl Extension {
+    pub fn new(package: &'static Package, schema: &str, owner: RoleId) -> Extension {
+        Extension {
+            package,
+            name: RelationName::new(schema, package.name),
+            comment: Some(package.summary.to_owned()),
+            access: Access::of(owner),
+            is_dropped: false,
+        }
+    }
+}
