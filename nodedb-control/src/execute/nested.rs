@@ -83,6 +83,10 @@ impl RunAs {
         self
     }
 
+    pub fn role(&self) -> RoleId {
+        self.role
+    }
+
     /// The first row that a query returns in the caller's transaction.
     pub async fn first_row(
         &self,

@@ -34,6 +34,8 @@ pub(super) struct Inner {
     /// When the routines have to yield the worker, nanoseconds of the monotone clock.
     turn_end_ns: Cell<u64>,
     savepoints: Cell<u64>,
+    /// They can only read, see `routine::restricted`.
+    pub is_restricted: Cell<bool>,
     pub notices: Rc<Notices>,
 }
 
@@ -268,7 +270,8 @@ impl Session {
             (Statement::CopyTo(copy), _) if copy.file.is_none() => {
                 return refused("cannot COPY to the client in a routine".into());
             }
-            (Statement::SetConfig(_) | Statement::ReadStream(_), _) => return Ok(()),
+            (Statement::SetConfig(_), _) => return self.check_unrestricted("set_config()"),
+            (Statement::ReadStream(_), _) => return self.check_unrestricted("reading a stream"),
             (Statement::Sql(tree), Kind::Bound(_)) => match &**tree {
                 ast::Statement::Query(_) if !parsed.acts() => return Ok(()),
                 ast::Statement::Query(_) if !parsed.writes() => "SELECT FOR UPDATE",
@@ -279,7 +282,7 @@ impl Session {
         let levels = self.inner.levels.borrow();
         match levels.last().is_some_and(|level| level.reads_as.is_some()) {
             true => refused(format!("{tag} is not allowed in a non-volatile function")),
-            false => Ok(()),
+            false => self.check_unrestricted(tag),
         }
     }
 }

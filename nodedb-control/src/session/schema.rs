@@ -5,12 +5,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::ddl::statement;
+use futures::future::LocalBoxFuture;
 use nodedb_sql::build::cache_key;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::grant::GrantStatement;
 use nodedb_sql::statement::schema::SchemaStatement;
 use nodedb_sql::statement::table::CreateTable;
-use nodedb_sql::statement::transaction::{Isolation, Lock, LockMode};
+use nodedb_sql::statement::transaction::{Isolation, Lock, LockMode, Modes};
 use nodedb_sql::statement::view::CreateMaterializedView;
 use nodedb_types::access::ObjectKind;
 use nodedb_types::{Failure, Result, SqlState, Value};
@@ -25,8 +26,8 @@ use crate::node::Worker;
 use crate::node::cancel::Deadline;
 use crate::node::plans::Prepared;
 use crate::runtime;
-use crate::transaction::Transaction;
 use crate::transaction::locks::table;
+use crate::transaction::{StatementContext, Transaction};
 use crate::write::audit::By;
 
 impl Session {
@@ -40,7 +41,47 @@ impl Session {
     where
         T: Future<Output = Result<Outcome>> + 'static,
     {
-        let mut caller = self.caller([].into(), limits);
+        let caller = self.caller([].into(), limits);
+        self.schema_change(caller, tag, task).await
+    }
+
+    /// Like [`Session::change_schema`] for a change that runs a query, which may call routines.
+    async fn change_schema_calling<T>(
+        &mut self,
+        tag: &'static str,
+        limits: &Deadline,
+        task: impl FnOnce(DdlContext, Stop) -> T + 'static,
+    ) -> Result<Execution>
+    where
+        T: Future<Output = Result<Outcome>> + 'static,
+    {
+        let is_alone = !self.is_in_transaction();
+        let run = async |session: &mut Session, _| {
+            if is_alone {
+                session.shape(&Modes {
+                    isolation: Some(Isolation::ReadCommitted),
+                    is_read_only: None,
+                })?;
+            }
+            let mut caller = session.caller([].into(), limits);
+            let requests = caller.open_channel();
+            let change = session.schema_change(caller, tag, task);
+            session.serving(requests, limits, change).await
+        };
+        self.in_transaction(limits, run).await
+    }
+
+    /// The change, as a future that does not borrow the session.
+    fn schema_change<T>(
+        &self,
+        mut caller: StatementContext,
+        tag: &'static str,
+        task: impl FnOnce(DdlContext, Stop) -> T + 'static,
+    ) -> LocalBoxFuture<'static, Result<Execution>>
+    where
+        T: Future<Output = Result<Outcome>> + 'static,
+    {
+        let limits = caller.limits.clone();
         let is_alone = caller.command.is_none();
         let command = match caller.command.take() {
             Some(command) => command,
@@ -72,13 +113,14 @@ impl Session {
             }
             changed
         };
-        self.change(tag, limits, whole).await
+        let worker = self.worker.clone();
+        Box::pin(async move { Session::change(&worker, tag, &limits, whole).await })
     }
 
     /// Runs a schema change as a task of its own, so that it ends whatever the client does. Once the
     /// statement is cancelled or late, the change is asked to stop, and has the last word on that.
     pub(super) async fn change<T>(
-        &self,
+        worker: &Rc<Worker>,
         tag: &'static str,
         limits: &Deadline,
         task: impl FnOnce(Rc<Worker>, Stop) -> T,
@@ -87,8 +129,8 @@ impl Session {
         T: Future<Output = Result<Outcome>> + 'static,
     {
         let (stopper, stop) = stop::pair();
-        let task = task(self.worker.clone(), stop);
-        let mut change = runtime::spawn(&*self.worker.runtime, task);
+        let task = task(worker.clone(), stop);
+        let mut change = runtime::spawn(&*worker.runtime, task);
         let outcome = match limits.guard(&mut change).await {
             Ok(outcome) => outcome,
             Err(why) => {
@@ -145,6 +187,12 @@ impl Session {
             SchemaStatement::CreateMaterializedView(view) => {
                 self.create_materialized(view, tag, limits).await?
             }
+            SchemaStatement::Refresh(view) => {
+                let task = move |ddl, mut stop| async move {
+                    materialized::refresh(&ddl, &view, &mut stop).await
+                };
+                Box::pin(self.change_schema_calling(tag, limits, task)).await?
+            }
             statement => {
                 let task = move |ddl, mut stop| async move {
                     statement::run(&ddl, statement, &mut stop).await
@@ -167,7 +215,7 @@ impl Session {
 
     /// `CREATE TABLE … AS`.
     async fn create_table_as(
-        &self,
+        &mut self,
         mut plain: CreateTable,
         limits: &Deadline,
     ) -> Result<Execution> {
@@ -189,7 +237,8 @@ impl Session {
             counted.set(rows);
             Ok(made)
         };
-        let mut done = self.change_schema("CREATE TABLE AS", limits, task).await?;
+        let change = self.change_schema_calling("CREATE TABLE AS", limits, task);
+        let mut done = Box::pin(change).await?;
         if done.notices.is_empty() {
             done.tag = Tag::Changed("SELECT", rows.get());
         }
@@ -235,7 +284,7 @@ impl Session {
     }
 
     async fn create_materialized(
-        &self,
+        &mut self,
         view: CreateMaterializedView,
         tag: &'static str,
         limits: &Deadline,
@@ -247,7 +296,7 @@ impl Session {
             counted.set(rows);
             Ok(made)
         };
-        let mut done = self.change_schema(tag, limits, task).await?;
+        let mut done = Box::pin(self.change_schema_calling(tag, limits, task)).await?;
         if let Some(rows) = rows.get() {
             done.tag = Tag::Changed("SELECT", rows);
         }

@@ -628,7 +628,7 @@ impl Session {
         Err(Failure::new(SqlState::ActiveTransaction, message))
     }
 
-    fn shape(&mut self, modes: &Modes) -> Result<()> {
+    pub(super) fn shape(&mut self, modes: &Modes) -> Result<()> {
         if let (Some(isolation), Some(open)) = (modes.isolation, &self.block.open) {
             open.set_isolation(isolation)?;
             self.block.isolation = isolation;

@@ -292,7 +292,7 @@ impl Session {
                     change::create_stream(&by, name, &table, retention, if_not_exists, &mut stop)
                         .await
                 };
-                self.change(tag, limits, task).await
+                Session::change(&self.worker, tag, limits, task).await
             }
             StreamStatement::Drop { names, if_exists } => {
                 let mut notices = Vec::new();
@@ -301,7 +301,11 @@ impl Session {
                     let task = |_, mut stop| async move {
                         change::drop_stream(&by, &name, if_exists, &mut stop).await
                     };
-                    notices.extend(self.change(tag, limits, task).await?.notices);
+                    notices.extend(
+                        Session::change(&self.worker, tag, limits, task)
+                            .await?
+                            .notices,
+                    );
                 }
                 Ok(Execution::done(Tag::Plain(tag)).with_notices(notices))
             }

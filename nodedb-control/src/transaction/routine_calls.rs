@@ -108,6 +108,8 @@ pub(crate) struct Shared {
     reading: RefCell<Option<(Command, Cursor)>>,
     /// The number of the last statement that a routine has run.
     pub last_inner: Cell<CommandNumber>,
+    /// If set, routines run as this role, and can only read.
+    pub restricted_to: Cell<Option<RoleId>>,
 }
 
 impl Shared {
@@ -195,6 +197,11 @@ impl RoutineCalls {
     pub(crate) fn read_as(&self, command: Command) {
         let cursor = command.cursor();
         self.shared.reading.replace(Some((command, cursor)));
+    }
+
+    /// From now on routines run as `role`, and can change neither tables nor the session.
+    pub(crate) fn restrict_to(&self, role: RoleId) {
+        self.shared.restricted_to.set(Some(role));
     }
 
     /// Whether routines have run statements since this command began.

@@ -223,6 +223,9 @@ pub(super) async fn copy(
     report: impl Fn(u64),
 ) -> Result<u64> {
     let mut caller = ddl.reader();
+    if let Some(routines) = &caller.routines {
+        routines.restrict_to(run_as.role());
+    }
     let planned = run_as.plan_over(catalog, &mut caller, insert, Vec::new());
     let Plan::Write(plan) = planned? else {
         return Err(Failure::internal("a write became a read"));

@@ -18,6 +18,7 @@ use nodedb_query::routine::ProcedureCall;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Failure, Result, Value};
 
+use super::restricted::Restricted;
 use crate::execute::read;
 use crate::node::cancel::Deadline;
 use crate::session::compute::Planner;
@@ -176,12 +177,11 @@ impl Session {
         requests: &Requests,
         limits: &Deadline,
     ) -> Result<Vec<Returned>> {
+        let scope = Restricted::enter(self, requests.shared.restricted_to.get())?;
         let mut results = Vec::with_capacity(calls.len());
         for call in calls {
-            results.push(
-                self.invoke(call, limits, requests.shared.reading(), false)
-                    .await?,
-            );
+            let reading = requests.shared.reading();
+            results.push(scope.session.invoke(call, limits, reading, false).await?);
         }
         Ok(results)
     }

@@ -25,6 +25,7 @@ impl Session {
                 end.saturating_sub(now_us(&self.worker.node.clock)) as f64
             }
             (Internal::SetConfig, [name, value, is_local]) => {
+                self.check_unrestricted("set_config()")?;
                 return self.configure(name, value, is_local);
             }
             _ => return Err(Failure::internal("a function met arguments of other types")),

@@ -5,11 +5,13 @@
 //! | [`calling`] | statements that call routines, and `CALL` |
 //! | [`sql`] | bodies in SQL |
 //! | [`internal`] | `pg_sleep` and `set_config` |
+//! | [`restricted`] | calls from the query of a materialized view or of `CREATE TABLE … AS` |
 //! | [`definition`] | the session's part of `CREATE FUNCTION` |
 
 mod calling;
 mod definition;
 mod internal;
+mod restricted;
 mod sql;
 
 use std::sync::Arc;
