@@ -421,6 +421,7 @@ pub(crate) mod tests {
                 })
                 .boxed(),
             DataType::Text(_) | DataType::Char(_) => ".{0,9}".prop_map(Value::Text).boxed(),
+            DataType::Record(_) => Just(Value::Null).boxed(),
             DataType::Rounded(of, _) => any_value(of.data_type()),
             DataType::Jsonb => "[0-9]{1,9}".prop_map(Value::Jsonb).boxed(),
             DataType::Bytea => any::<Vec<u8>>().prop_map(Value::Bytea).boxed(),

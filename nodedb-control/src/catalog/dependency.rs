@@ -5,13 +5,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use nodedb_query::extension::{PLPGSQL, Package};
-use nodedb_query::routine::{Declared, Language};
 use nodedb_types::access::Policy;
 use nodedb_types::{Collection, RelationName};
 
 use super::object::Kind;
-use super::routines::callers_of_routine;
 use super::{Snapshot, serial};
 
 /// A node of the graph. It is displayed as PostgreSQL's messages name it.
@@ -83,7 +80,9 @@ impl fmt::Display for Address {
             Address::Schema(name) => write!(f, "schema {name}"),
             Address::Table(name) => write!(f, "table {}", shown(name)),
             Address::Sequence(name) => write!(f, "sequence {}", shown(name)),
-            Address::Object(Kind::Extension, name) => write!(f, "extension {}", &**name),
+            Address::Object(kind, name) if !kind.has_schema() => {
+                write!(f, "{} {}", kind.name(), &**name)
+            }
             Address::Object(kind, name) => write!(f, "{} {}", kind.name(), shown(name)),
             Address::OfType(of, Part::Column, name) => {
                 write!(f, "column {name} of composite type {}", shown(of))
@@ -127,13 +126,8 @@ pub fn edges_to(catalog: &Snapshot, required: &Address) -> Vec<Edge> {
     let dependents = match required {
         Address::Schema(name) => contents(catalog, name),
         Address::Sequence(name) => [callers(catalog, name), readers(catalog, name)].concat(),
-        Address::Object(Kind::Type, name) => super::type_use::dependents(catalog, name),
-        Address::Object(Kind::Extension, name) => extension_users(catalog, name),
-        Address::Object(kind, name) if kind.is_relation() => readers(catalog, name),
-        Address::Object(Kind::Routine, key) if let Some(routine) = catalog.routine(key) => {
-            callers_of_routine(catalog, routine)
-        }
-        Address::Object(..) | Address::Part(..) | Address::OfType(..) => Vec::new(),
+        Address::Object(kind, name) => kind.dependents(catalog, name),
+        Address::Part(..) | Address::OfType(..) => Vec::new(),
         Address::Table(name) => {
             let Some(table) = catalog.collection(name) else {
                 return Vec::new();
@@ -186,7 +180,7 @@ fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Address> {
 }
 
 /// The objects, the materialized views and the policies of other tables, that name a relation.
-fn readers(catalog: &Snapshot, relation: &RelationName) -> Vec<Address> {
+pub(super) fn readers(catalog: &Snapshot, relation: &RelationName) -> Vec<Address> {
     let objects = catalog.all_objects().filter(|o| o.requires(relation));
     let mut all: Vec<Address> = objects
         .map(|object| Address::Object(object.header().kind, object.header().name.clone()))
@@ -203,39 +197,6 @@ fn readers(catalog: &Snapshot, relation: &RelationName) -> Vec<Address> {
         let policies = table.policies.all.iter().filter(reads_it);
         all.extend(policies.map(|policy| Address::part(&table.name, Part::Policy, &policy.name)));
     }
-    all
-}
-
-/// The definitions that call a function of an extension, have one of its types, or are written in its language.
-fn extension_users(catalog: &Snapshot, name: &str) -> Vec<Address> {
-    let Some(package) = Package::named(name) else {
-        return Vec::new();
-    };
-    let mut all = super::routines::callers(catalog, package.id, package.functions);
-    let has_type =
-        |declared: &Declared| matches!(declared, Declared::Is(of) if package.has_type(*of));
-    let routines = catalog.all_routines().filter(|routine| {
-        let mut types = routine
-            .parameters
-            .iter()
-            .map(|parameter| &parameter.declared);
-        *package == PLPGSQL && routine.language == Language::PlPgSql
-            || has_type(&routine.returns)
-            || types.any(has_type)
-    });
-    all.extend(routines.map(|routine| Address::Object(Kind::Routine, routine.key())));
-    for table in catalog.all_collections() {
-        let columns = table
-            .shown()
-            .filter(|(_, column)| package.has_type(column.data_type));
-        all.extend(columns.map(|(_, column)| match table.materialized {
-            Some(_) => Address::Table(table.name.clone()),
-            None => Address::part(&table.name, Part::Column, &column.name),
-        }));
-    }
-    let views = catalog.all_views();
-    let views = views.filter(|view| view.columns.iter().any(|(_, of)| package.has_type(*of)));
-    all.extend(views.map(|view| Address::Object(Kind::View, view.name.clone())));
     all
 }
 

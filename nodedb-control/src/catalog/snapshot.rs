@@ -528,9 +528,12 @@ impl Snapshot {
         &self.path
     }
 
-    pub fn extensions(&self) -> Vec<Arc<Extension>> {
-        let stored = self.objects.by_kind.get(&Kind::Extension);
-        super::object::extension::installed(stored.into_iter().flat_map(|all| all.values()))
+    pub fn objects_of(&self, kind: Kind) -> impl Iterator<Item = &Object> {
+        self.objects
+            .by_kind
+            .get(&kind)
+            .into_iter()
+            .flat_map(BTreeMap::values)
     }
 
     pub fn all_objects(&self) -> impl Iterator<Item = &Object> {

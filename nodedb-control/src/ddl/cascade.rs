@@ -14,7 +14,6 @@ use super::table::columns;
 use super::{comment, namespace, object, sequence, trigger};
 use crate::catalog::Snapshot;
 use crate::catalog::dependency::{Address, Edge, Part, closure, edges_to};
-use crate::catalog::object::Kind;
 
 /// Dependents that a message lists, as in PostgreSQL.
 const LISTED_MAX: usize = 100;
@@ -190,7 +189,6 @@ pub(super) async fn delete(ddl: &DdlContext, address: &Address, stop: &mut Stop)
         Address::Schema(name) => namespace::delete(ddl, name).await,
         Address::Table(name) => change::delete_table(ddl, name).await,
         Address::Sequence(name) => sequence::delete(ddl, name).await,
-        Address::Object(Kind::Extension, name) => object::extension::delete(ddl, name).await,
         Address::Object(kind, name) => object::delete(ddl, *kind, name).await,
         Address::OfType(of, part, name) => {
             object::user_type::delete_part(ddl, of, *part, name).await

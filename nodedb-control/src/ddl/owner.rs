@@ -10,7 +10,7 @@ use sqlparser::ast::Ident;
 
 use super::change::{DdlContext, Outcome};
 use super::grant::{Object, access_of, change, database, relation, schema, settle};
-use super::object::routine;
+use super::object::{self, routine};
 use super::stop::Stop;
 use super::{cascade, comment, role};
 use crate::catalog::DATABASE;
@@ -175,11 +175,8 @@ pub(super) fn dependents(catalog: &crate::catalog::Snapshot, role: RoleId) -> Ve
             }
         }
     }
-    for extension in catalog.extensions() {
-        if extension.access.owner == role {
-            lines.push(format!("owner of extension {}", extension.package.name));
-        }
-    }
+    let others = object::owned_without_privileges(catalog, role);
+    lines.extend(others.iter().map(|address| format!("owner of {address}")));
     for other in catalog.all_roles() {
         if other.defaults.iter().any(|grant| grant.to == role) {
             lines.push(format!("default privileges of role {}", other.name));
@@ -218,7 +215,7 @@ pub(super) async fn reassign(
             change(ddl, &object, give, stop).await?;
         }
     }
-    super::object::extension::reassign(ddl, from, to, stop).await
+    object::reassign(ddl, from, to, stop).await
 }
 
 /// Removes a role from the policies that name it, and drops those that name no other.
@@ -268,10 +265,9 @@ pub(super) async fn drop_owned(
             Object::Routine(routine) => Some(Address::Object(Kind::Routine, routine.key())),
             Object::Database => None,
         });
-        let extensions = ddl.catalog().extensions().into_iter();
-        let extensions = extensions.filter(|own| own.access.owner == role);
-        let extensions = extensions.map(|own| Address::Object(Kind::Extension, own.name.clone()));
-        addresses.chain(extensions).collect()
+        addresses
+            .chain(object::owned_without_privileges(&ddl.catalog(), role))
+            .collect()
     };
     let owned = cascade::lock_all(ddl, owned, stop).await?;
     if owned.contains(&Address::Schema(PUBLIC.to_owned())) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nodedb_types::access::{Policies, Policy, PolicyCommand};
+use nodedb_types::access::{Policy, PolicyCommand};
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::{Expr, Ident};
 
@@ -12,6 +12,7 @@ use super::comment;
 use super::stop::Stop;
 use crate::catalog::dependency::{Address, Part};
 use nodedb_sql::name::fold;
+use nodedb_sql::statement::alter_table::RowSecurity;
 use nodedb_sql::statement::policy::{Action, PolicyClauses, PolicyStatement};
 
 impl DdlContext {
@@ -225,10 +226,18 @@ pub async fn run(ddl: &DdlContext, statement: PolicyStatement, stop: &mut Stop) 
 pub(super) async fn switch(
     ddl: &DdlContext,
     collection: &Collection,
-    set: impl FnOnce(&mut Policies),
+    change: RowSecurity,
 ) -> Result<Outcome> {
     let mut changed = collection.clone();
-    set(&mut changed.policies);
+    let policies = &mut changed.policies;
+    match change {
+        RowSecurity::Enable | RowSecurity::Disable => {
+            policies.is_enabled = change == RowSecurity::Enable
+        }
+        RowSecurity::Force | RowSecurity::NoForce => {
+            policies.is_forced = change == RowSecurity::Force
+        }
+    }
     ddl.replace(changed).await?;
     Ok(Outcome::Done)
 }

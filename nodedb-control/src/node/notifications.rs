@@ -193,8 +193,11 @@ struct State {
     /// Those with a channel.
     listeners: BTreeMap<SessionId, Arc<Listener>>,
     /// By their timestamp, then by the one at which they were taken. `None` while the commit is under way.
-    tickets: BTreeMap<(CommitTs, CommitTs), Option<(Publication, oneshot::Sender<()>)>>,
+    tickets: BTreeMap<(CommitTs, CommitTs), Option<Waiting>>,
 }
+
+/// The notifications of a commit, and the signal that they are delivered.
+type Waiting = (Publication, oneshot::Sender<()>);
 
 /// A place in the commit order. Dropping it publishes nothing.
 pub struct Ticket<'q> {

@@ -59,6 +59,14 @@ pub(super) fn redacted(catalog: &Snapshot, role: RoleId, failure: Failure) -> Fa
 /// No role has this id: it may do what everybody may.
 const NOBODY: RoleId = RoleId(u32::MAX);
 
+/// The role that has logged in.
+pub(super) struct Login {
+    pub id: RoleId,
+    pub name: Arc<str>,
+    /// The node has opened the session for its own maintenance.
+    pub is_of_node: bool,
+}
+
 fn not_owner(kind: &str, name: &str) -> Failure {
     let message = format!("must be owner of {kind} {name}");
     Failure::new(SqlState::InsufficientPrivilege, message)
@@ -72,13 +80,13 @@ impl Session {
         let lock_wait = RETENTION_LOCK_WAIT_MS.to_string();
         let settings = [("lock_timeout", &*lock_wait)];
         let mut session = Session::new(worker, origin, &owner, settings, Vec::new())?;
-        session.is_of_node = true;
+        session.login.is_of_node = true;
         Ok(session)
     }
 
     /// The author of the session's writes: its current role, or the system for the node's own maintenance.
     pub(super) fn actor(&self) -> ActorId {
-        match self.is_of_node {
+        match self.login.is_of_node {
             true => ActorId::SYSTEM,
             false => ActorId(self.info.role.0),
         }
@@ -86,7 +94,7 @@ impl Session {
 
     /// The rights with which statements call sequences; `None`: they may call every one.
     pub(super) fn sequence_rights(&self) -> Option<Arc<Authority>> {
-        match self.is_of_node {
+        match self.login.is_of_node {
             true => Some(Arc::new(Authority::new(NOBODY, []))),
             false => Some(self.who()).filter(|who| !who.is_superuser),
         }
@@ -124,8 +132,8 @@ impl Session {
         let catalog = self.worker.node.catalog.load();
         let (id, name) = match self.settings.role() {
             _ if let Some(definer) = &self.definer => definer.clone(),
-            None => self.login.clone(),
-            Some(name) if *name == *self.role && self.info.role != self.login.0 => {
+            None => (self.login.id, self.login.name.clone()),
+            Some(name) if *name == *self.role && self.info.role != self.login.id => {
                 (self.info.role, self.role.clone())
             }
             // The name may come from the client's first message, or be another role's by now.
@@ -150,7 +158,7 @@ impl Session {
             let message = format!("role \"{name}\" does not exist");
             Failure::new(SqlState::InvalidParameterValue, message)
         })?;
-        let own = self.login.0;
+        let own = self.login.id;
         let is_member = catalog.roles_of(own, false).contains(&role.id);
         match is_member || catalog.authority(own).is_superuser {
             true => Ok(role),

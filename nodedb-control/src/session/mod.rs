@@ -74,7 +74,7 @@ use nodedb_types::datetime::TimeZone;
 use nodedb_types::limits::STATEMENT_RETRIES_MAX;
 use nodedb_types::name::SearchPath;
 use nodedb_types::role::Role;
-use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
 use crate::catalog::{DATABASE, Snapshot, system};
@@ -106,8 +106,7 @@ pub struct Session {
     role: Arc<str>,
     /// Overrides that role while a `SECURITY DEFINER` routine runs.
     definer: routine::Definer,
-    /// The role that has logged in.
-    login: (RoleId, Arc<str>),
+    login: authority::Login,
     place: Registered,
     /// Overrides `statement_timeout` for one statement, nanoseconds.
     pub timeout_ns: Option<u64>,
@@ -119,8 +118,6 @@ pub struct Session {
     named: cursor::Named,
     /// There may be a temporary table for which commits do something.
     at_commit: bool,
-    /// The node has opened it for its own maintenance.
-    is_of_node: bool,
     /// Time that offloaded parsing and binding have taken of the next statement's timeout.
     preparing_ns: Cell<u64>,
     kept: kept::Kept,
@@ -166,7 +163,11 @@ impl Session {
             info: Arc::new(info),
             role: role.name.clone(),
             definer: None,
-            login: (role.id, role.name.clone()),
+            login: authority::Login {
+                id: role.id,
+                name: role.name.clone(),
+                is_of_node: false,
+            },
             place,
             timeout_ns: None,
             asked_all: Rc::default(),
@@ -175,7 +176,6 @@ impl Session {
             locks,
             named: cursor::Named::default(),
             at_commit: false,
-            is_of_node: false,
             preparing_ns: Cell::new(0),
             kept: kept::Kept::new(node),
             inner: Rc::default(),

@@ -12,6 +12,7 @@ mod aggregate;
 mod array;
 mod asof;
 mod at_time;
+mod bound;
 mod catalog;
 mod define;
 mod document;
@@ -216,234 +217,15 @@ fn bind_statement(statement: &ast::Statement, mut binder: Binder<'_>) -> Result<
         schema_versions: binder.schema_versions.into(),
         template,
         reads_catalog: binder.reads_catalog,
-        calls_sequences: binder.calls_sequences,
-        takes_locks: binder.takes_locks,
+        calls_sequences: binder.calls.sequences,
+        takes_locks: binder.calls.locks,
         notifies: binder.effects.notifies,
-        calls_routines: binder.calls_routines || procedure.is_some(),
+        calls_routines: binder.calls.routines || procedure.is_some(),
         procedure,
-        parts: binder.expressions + binder.next_column as usize,
+        parts: binder.expressions + binder.next.column as usize,
         _permitted: permitted,
         _types: binder.rows.pins,
     })
-}
-
-impl Bound {
-    /// Columns of a write's collection on which other keys depend, as its plans name them.
-    pub fn watched(&self) -> Arc<[usize]> {
-        match &self.template {
-            Template::Write(write) => write.watched(),
-            Template::Query(..) | Template::Lock(_) | Template::Parts(..) => [].into(),
-        }
-    }
-
-    /// The type of every parameter, declared or inferred.
-    pub fn parameters(&self) -> &[DataType] {
-        &self.parameters
-    }
-
-    /// What a client is told that a parameter is, where it is not of its own type.
-    pub fn parameters_shown(&self) -> &[Option<CatalogType>] {
-        &self.parameters_shown
-    }
-
-    /// The variable behind each parameter, after [`bind_with`].
-    pub fn variable_uses(&self) -> &[VariableUse] {
-        &self.variable_uses
-    }
-
-    /// The expression that the statement selects, if that is all it does.
-    pub fn simple_expression(&self) -> Option<SimpleExpression> {
-        let Template::Query(query, _) = &self.template else {
-            return None;
-        };
-        let Rel::Project { input, expressions } = &query.rel else {
-            return None;
-        };
-        let is_one_row = matches!(&**input, Rel::Values { columns, rows } if columns.is_empty() && rows.len() == 1);
-        match (&expressions[..], &query.columns[..]) {
-            ([(_, e)], [_]) if is_one_row && !self.calls_sequences && !self.calls_routines => {
-                SimpleExpression::of(e)
-            }
-            _ => None,
-        }
-    }
-
-    /// The result columns; none for a write without `RETURNING`.
-    pub fn columns(&self) -> &[ResultColumn] {
-        &self.columns
-    }
-
-    pub fn command(&self) -> Command {
-        self.command
-    }
-
-    /// About how much memory it takes, bytes. The text that it was bound from tells less: views and
-    /// CTEs are bound anew wherever they are named.
-    pub fn bytes(&self) -> usize {
-        self.parts * PART_BYTES
-    }
-
-    /// The collections it reads or writes, each with the schema version it was bound to.
-    pub fn schema_versions(&self) -> &Arc<[(CollectionId, SchemaVersion)]> {
-        &self.schema_versions
-    }
-
-    /// Whether it belongs to the session that bound it: catalog tables show the session's settings.
-    pub fn is_of_session(&self) -> bool {
-        self.reads_catalog
-    }
-
-    /// Whether it needs [`Environment::sequences`].
-    pub fn calls_sequences(&self) -> bool {
-        self.calls_sequences
-    }
-
-    /// Whether it takes advisory locks, or gives them back.
-    pub fn takes_locks(&self) -> bool {
-        self.takes_locks
-    }
-
-    /// Whether it calls `pg_notify`.
-    pub fn notifies(&self) -> bool {
-        self.notifies
-    }
-
-    /// Whether it may write, lock or notify although it is written as a plain query.
-    pub fn has_effects(&self) -> bool {
-        self.notifies || self.calls_routines || matches!(self.template, Template::Parts(..))
-    }
-
-    /// Whether its session must serve calls of routines while it runs.
-    pub fn calls_routines(&self) -> bool {
-        self.calls_routines
-    }
-
-    /// For a `CALL`, the procedure. [`Bound::columns`] are its output parameters, and the plan gives its arguments.
-    pub fn procedure(&self) -> Option<&ProcedureCall> {
-        self.procedure.as_ref()
-    }
-
-    /// A plan for one execution. `parameters`: values of [`Bound::parameters`] types.
-    /// Fails when a value does not fit where the plan needs it.
-    pub fn instantiate(&self, parameters: &[Value], environment: &Environment) -> Result<Plan> {
-        self.check_count(parameters)?;
-        self.template
-            .instantiate(&Given::new(parameters, environment))
-    }
-
-    /// The writes of its WITH clause and its subqueries that lock rows, in the order in which they run before it.
-    pub fn writes_before(&self) -> Vec<Command> {
-        match &self.template {
-            Template::Parts(parts, _) => parts.iter().map(|part| part.command).collect(),
-            _ => Vec::new(),
-        }
-    }
-
-    /// The collections that it writes, those of its WITH clause included.
-    pub fn written_collections(&self) -> Vec<CollectionId> {
-        match &self.template {
-            Template::Parts(parts, main) => {
-                let parts = parts.iter().map(|part| &part.template);
-                let all = parts
-                    .chain([&**main])
-                    .filter_map(Template::written_collection);
-                all.collect()
-            }
-            whole => whole.written_collection().into_iter().collect(),
-        }
-    }
-
-    /// A plan for one of these writes, or for the statement behind them. Those before it have run, and
-    /// [`Environment::written`] has what they returned.
-    pub fn instantiate_part(
-        &self,
-        at: usize,
-        parameters: &[Value],
-        environment: &Environment,
-    ) -> Result<Plan> {
-        self.check_count(parameters)?;
-        let given = Given::new(parameters, environment);
-        match &self.template {
-            Template::Parts(parts, main) => match parts.get(at) {
-                Some(part) => part.template.instantiate(&given),
-                None => main.instantiate(&given),
-            },
-            whole => whole.instantiate(&given),
-        }
-    }
-
-    /// What one of the writes has returned, as [`Environment::written`] takes it.
-    pub fn written(&self, at: usize, rows: Vec<RecordBatch>) -> Result<Arc<dyn VirtualTable>> {
-        match &self.template {
-            Template::Parts(parts, _) if at < parts.len() => Ok(parts[at].with_rows(rows)),
-            _ => Err(Failure::internal("rows of no write")),
-        }
-    }
-}
-
-impl Template {
-    fn written_collection(&self) -> Option<CollectionId> {
-        match self {
-            Template::Write(write) => Some(write.collection()),
-            _ => None,
-        }
-    }
-
-    fn instantiate(&self, given: &Given<'_>) -> Result<Plan> {
-        budget::scope(|| self.plan(given))
-    }
-
-    fn plan(&self, given: &Given<'_>) -> Result<Plan> {
-        match self {
-            Template::Query(query, key_read) => {
-                if let Some(read) = key_read
-                    && let Some(plan) = read.instantiate(given)?
-                {
-                    return Ok(Plan::Get(plan));
-                }
-                rules::plan_query((**query).clone(), given)
-            }
-            Template::Write(write) => write.instantiate(given),
-            Template::Lock(lock) => lock.instantiate(given),
-            Template::Parts(..) => Err(Failure::unsupported(
-                "a write in WITH or a subquery that locks rows here",
-            )),
-        }
-    }
-}
-
-impl Bound {
-    /// The read of one row that the statement is, if it needs nothing but the row: no filter, and
-    /// columns alone to show, of types whose value is the same in a row and in Arrow. Its columns
-    /// are those of [`Bound::columns`]. It gives the rows that the plan would give.
-    ///
-    /// `key_seed`, `shards`: as in [`Environment`].
-    pub fn row_read(
-        &self,
-        parameters: &[Value],
-        key_seed: u64,
-        shards: u16,
-    ) -> Result<Option<GetRow>> {
-        let Template::Query(_, Some(read)) = &self.template else {
-            return Ok(None);
-        };
-        self.check_count(parameters)?;
-        read.row(parameters, key_seed, shards)
-    }
-
-    fn check_count(&self, parameters: &[Value]) -> Result<()> {
-        if parameters.len() == self.parameters.len() {
-            return Ok(());
-        }
-        Err(Failure::new(
-            SqlState::ProtocolViolation,
-            format!(
-                "bind message supplies {} parameters, but prepared statement requires {}",
-                parameters.len(),
-                self.parameters.len()
-            ),
-        ))
-    }
 }
 
 /// What an expression or a column of a bound statement takes with what holds it, bytes, about.
@@ -462,14 +244,30 @@ enum Clause {
     Other,
 }
 
+/// The ids that the next column and the next scan get.
+#[derive(Default)]
+struct NextIds {
+    column: u32,
+    scan: u32,
+}
+
+/// What the statement's expressions call, as far as its session must prepare for it.
+#[derive(Default)]
+struct Calls {
+    sequences: bool,
+    /// Functions of advisory locks.
+    locks: bool,
+    /// Routines that the session runs.
+    routines: bool,
+}
+
 pub(crate) struct Binder<'a> {
     context: &'a BindContext<'a>,
     /// Characters of the text before each of its lines.
     line_starts: OnceCell<Vec<usize>>,
     parameters: Vec<Option<DataType>>,
     notes: variable::ParameterNotes,
-    next_column: u32,
-    next_scan: u32,
+    next: NextIds,
     /// Expressions that were bound, those within others too.
     expressions: usize,
     scopes: Vec<Scope>,
@@ -512,12 +310,7 @@ pub(crate) struct Binder<'a> {
     defines: bool,
     schema_versions: Vec<(CollectionId, SchemaVersion)>,
     reads_catalog: bool,
-    /// Some expression calls a function of sequences.
-    calls_sequences: bool,
-    /// Some expression calls a function of advisory locks.
-    takes_locks: bool,
-    /// The statement needs its session to run routines.
-    calls_routines: bool,
+    calls: Calls,
     routines: routine::RoutineState,
     /// Of the INSERT that is bound.
     overriding: Option<nodedb_sql::extension::Overriding>,
@@ -555,8 +348,7 @@ impl<'a> Binder<'a> {
             line_starts: OnceCell::new(),
             parameters: parameter_types.iter().map(|of| of.map(current)).collect(),
             notes: variable::ParameterNotes::default(),
-            next_column: 0,
-            next_scan: 0,
+            next: NextIds::default(),
             expressions: 0,
             scopes: Vec::new(),
             from_start: 0,
@@ -581,9 +373,7 @@ impl<'a> Binder<'a> {
             defines: false,
             schema_versions: Vec::new(),
             reads_catalog: false,
-            calls_sequences: false,
-            takes_locks: false,
-            calls_routines: false,
+            calls: Calls::default(),
             routines: routine::RoutineState::default(),
             overriding: None,
             view: None,
@@ -685,20 +475,20 @@ impl<'a> Binder<'a> {
 
     fn column_id(&mut self) -> ColumnId {
         budget::tick();
-        self.next_column += 1;
-        ColumnId(self.next_column)
+        self.next.column += 1;
+        ColumnId(self.next.column)
     }
 
     fn relation_id(&mut self) -> Result<u32> {
         budget::tick();
-        self.next_scan += 1;
-        if self.next_scan > RELATIONS_MAX {
+        self.next.scan += 1;
+        if self.next.scan > RELATIONS_MAX {
             return Err(Failure::new(
                 SqlState::StatementTooComplex,
                 format!("a statement may name at most {RELATIONS_MAX} relations"),
             ));
         }
-        Ok(self.next_scan)
+        Ok(self.next.scan)
     }
 
     fn pin(&mut self, collection: &Collection) {

@@ -203,8 +203,8 @@ impl Binder<'_> {
         if let Some(call) = self.call_in_zone(resolved.function, &mut arguments)? {
             return Ok(call);
         }
-        self.calls_sequences |= resolved.function.is_of_sequences();
-        self.takes_locks |= resolved.function.takes_locks();
+        self.calls.sequences |= resolved.function.is_of_sequences();
+        self.calls.locks |= resolved.function.takes_locks();
         self.effects.notifies |= resolved.function.notifies();
         if let Some(lookup) = self.access_lookup(resolved.function) {
             return Ok(Expr::Access {

@@ -86,7 +86,7 @@ impl Binder<'_> {
             }
         };
         let bound = self.limited(bound, limits)?;
-        Ok(match self.calls_sequences {
+        Ok(match self.calls.sequences {
             true => called_last(bound),
             false => bound,
         })

@@ -160,7 +160,8 @@ impl Reader<'_> {
             ("forward all", Forward(None)),
             ("backward all", Backward(None)),
         ];
-        let counted: [(&str, fn(usize) -> Direction); 4] = [
+        type Counted = fn(usize) -> Direction;
+        let counted: [(&str, Counted); 4] = [
             ("absolute", Direction::Absolute),
             ("relative", Direction::Relative),
             ("forward", Direction::Forward),

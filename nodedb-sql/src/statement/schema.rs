@@ -19,7 +19,6 @@ use crate::grammar::{Grammar, ParseResult};
 use crate::print::{Print, Printer, clause, when};
 
 #[derive(Debug, Clone, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "a statement is boxed as a whole")]
 pub enum SchemaStatement {
     CreateTable(CreateTable),
     AlterTable(AlterTable),

@@ -18,6 +18,7 @@ pub struct TypeStatement {
 }
 
 #[derive(Debug, Clone, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "a statement is boxed as a whole")]
 pub enum Action {
     Create(Definition),
     Rename(Ident),
@@ -68,6 +69,7 @@ pub enum AttributeChange {
 }
 
 #[derive(Debug, Clone, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "a statement is boxed as a whole")]
 pub enum DomainChange {
     /// `SET DEFAULT`, `SET NOT NULL`, `DROP NOT NULL` or `ADD CHECK`.
     Set(DomainClause),

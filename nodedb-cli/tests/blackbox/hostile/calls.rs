@@ -142,6 +142,7 @@ fn value(data_type: DataType, random: &mut Random) -> String {
     let choices = match data_type {
         DataType::Text(_) => return pick(TEXTS, random).to_owned(),
         DataType::Bytea => return format!("convert_to({}, 'UTF8')", pick(TEXTS, random)),
+        DataType::Record(_) => return format!("ROW(#, {})", pick(TEXTS, random)),
         DataType::Char(_) => TEXTS,
         DataType::Bool => &["(# > 0)"],
         DataType::Int2 => &["(# - # + 32767)"],

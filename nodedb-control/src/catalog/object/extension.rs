@@ -3,10 +3,13 @@
 use std::sync::Arc;
 
 use nodedb_query::extension::{Extension, PLPGSQL, Package};
+use nodedb_query::routine::{Declared, Language};
 use nodedb_types::RoleId;
 use serde_json::{Map, Value as Json, json};
 
 use super::{Header, Kind, Object, Stored};
+use crate::catalog::Snapshot;
+use crate::catalog::dependency::{Address, Part};
 
 pub(super) fn header(extension: &Extension) -> Header<'_> {
     Header {
@@ -38,8 +41,47 @@ pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
     })))
 }
 
+impl Snapshot {
+    pub fn extensions(&self) -> Vec<Arc<Extension>> {
+        installed(self.objects_of(Kind::Extension))
+    }
+}
+
+/// The definitions that call a function of an extension, have one of its types, or are written in its language.
+pub(super) fn dependents(catalog: &Snapshot, name: &str) -> Vec<Address> {
+    let Some(package) = Package::named(name) else {
+        return Vec::new();
+    };
+    let mut all = crate::catalog::routines::callers(catalog, package.id, package.functions);
+    let has_type =
+        |declared: &Declared| matches!(declared, Declared::Is(of) if package.has_type(*of));
+    let routines = catalog.all_routines().filter(|routine| {
+        let mut types = routine
+            .parameters
+            .iter()
+            .map(|parameter| &parameter.declared);
+        *package == PLPGSQL && routine.language == Language::PlPgSql
+            || has_type(&routine.returns)
+            || types.any(has_type)
+    });
+    all.extend(routines.map(|routine| Address::Object(Kind::Routine, routine.key())));
+    for table in catalog.all_collections() {
+        let columns = table
+            .shown()
+            .filter(|(_, column)| package.has_type(column.data_type));
+        all.extend(columns.map(|(_, column)| match table.materialized {
+            Some(_) => Address::Table(table.name.clone()),
+            None => Address::part(&table.name, Part::Column, &column.name),
+        }));
+    }
+    let views = catalog.all_views();
+    let views = views.filter(|view| view.columns.iter().any(|(_, of)| package.has_type(*of)));
+    all.extend(views.map(|view| Address::Object(Kind::View, view.name.clone())));
+    all
+}
+
 /// The extensions that are installed, given those that are stored.
-pub fn installed<'a>(stored: impl Iterator<Item = &'a Object>) -> Vec<Arc<Extension>> {
+fn installed<'a>(stored: impl Iterator<Item = &'a Object>) -> Vec<Arc<Extension>> {
     let stored = stored.filter_map(|object| match object {
         Object::Extension(extension) => Some(extension.clone()),
         _ => None,

@@ -12,7 +12,7 @@
 //!
 //! Rows of earlier releases have neither `kind` nor `database`. They are views of the only database.
 
-pub(super) mod extension;
+mod extension;
 mod routine;
 mod user_type;
 mod view;
@@ -27,8 +27,9 @@ use nodedb_types::schema::View;
 use nodedb_types::{CollectionId, DatabaseId, RelationName, Result, Value};
 use serde_json::{Map, Value as Json, json};
 
-use super::access;
+use super::dependency::Address;
 use super::system::{corrupt, integer, json_of, jsonb, text};
+use super::{Snapshot, access};
 
 /// Each kind has its own set of names in a schema.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -51,6 +52,26 @@ impl Kind {
             Kind::Extension => "extension",
             Kind::View => "view",
             Kind::Routine => "function",
+        }
+    }
+
+    /// Whether its name is qualified with a schema.
+    pub fn has_schema(self) -> bool {
+        self != Kind::Extension
+    }
+
+    /// What cannot stay when the object of this name is dropped.
+    pub(super) fn dependents(self, catalog: &Snapshot, name: &RelationName) -> Vec<Address> {
+        match self {
+            Kind::Type => super::type_use::dependents(catalog, name),
+            Kind::Extension => extension::dependents(catalog, name),
+            Kind::View => super::dependency::readers(catalog, name),
+            Kind::Routine => {
+                let routine = catalog.routine(name);
+                routine.map_or_else(Vec::new, |routine| {
+                    super::routines::callers_of_routine(catalog, routine)
+                })
+            }
         }
     }
 

@@ -98,9 +98,8 @@ impl Snapshot {
                 }
                 Some(Object::View(Arc::new(view)))
             }
-            // A signature has the names of its types.
-            Object::Routine(..) => None,
-            Object::Extension(_) => None,
+            // Other kinds, such as routines, store only the names of types.
+            _ => None,
         }
     }
 

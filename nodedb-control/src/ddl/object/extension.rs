@@ -141,7 +141,7 @@ async fn redefine(
 pub(in crate::ddl) async fn delete(ddl: &DdlContext, name: &RelationName) -> Result<()> {
     match installed(ddl, name).filter(|found| *found.package == PLPGSQL) {
         Some(language) => redefine(ddl, &language, |new| new.is_dropped = true).await,
-        None => super::delete(ddl, Kind::Extension, name).await,
+        None => super::delete_row(ddl, Kind::Extension, name).await,
     }
 }
 

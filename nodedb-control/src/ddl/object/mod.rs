@@ -5,14 +5,15 @@ pub mod routine;
 pub mod user_type;
 pub mod view;
 
-use nodedb_types::{CollectionId, RelationName, Result};
+use nodedb_types::{CollectionId, RelationName, Result, RoleId};
 
 use super::change::DdlContext;
 use super::locks;
 use super::stop::Stop;
+use crate::catalog::dependency::Address;
 use crate::catalog::object::{Kind, Object, key};
 use crate::catalog::pending::Change;
-use crate::catalog::system;
+use crate::catalog::{Snapshot, system};
 use crate::persist::{boot, store};
 
 /// Reserves a name, and returns the id of a new object. Fails with 42P07 if the name is taken, and with 42501 if the
@@ -71,6 +72,34 @@ pub(super) async fn replace(ddl: &DdlContext, object: Object) -> Result<()> {
 
 /// Deletes a locked object that has no dependents.
 pub(super) async fn delete(ddl: &DdlContext, kind: Kind, name: &RelationName) -> Result<()> {
+    match kind {
+        Kind::Extension => extension::delete(ddl, name).await,
+        _ => delete_row(ddl, kind, name).await,
+    }
+}
+
+/// A role's objects of the kinds that have an owner and no privileges. `ddl::grant` knows the other kinds.
+pub(super) fn owned_without_privileges(catalog: &Snapshot, role: RoleId) -> Vec<Address> {
+    let extensions = catalog
+        .extensions()
+        .into_iter()
+        .filter(|own| own.access.owner == role);
+    extensions
+        .map(|own| Address::Object(Kind::Extension, own.name.clone()))
+        .collect()
+}
+
+/// Gives these objects to another role.
+pub(super) async fn reassign(
+    ddl: &DdlContext,
+    from: RoleId,
+    to: RoleId,
+    stop: &mut Stop,
+) -> Result<()> {
+    extension::reassign(ddl, from, to, stop).await
+}
+
+async fn delete_row(ddl: &DdlContext, kind: Kind, name: &RelationName) -> Result<()> {
     let Some(object) = ddl.catalog().object(kind, name).cloned() else {
         return Ok(());
     };

@@ -16,9 +16,9 @@ use nodedb_query::{BindContext, denied};
 use nodedb_sql::build::Sql;
 use nodedb_sql::name;
 use nodedb_sql::sql;
-use nodedb_sql::statement::alter_table::{Operation, RowSecurity};
+use nodedb_sql::statement::alter_table::Operation;
 use nodedb_sql::statement::table::{Constraint, ConstraintKind};
-use nodedb_types::access::{Authority, ObjectKind, Part, Policies, Privilege};
+use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::failure::Object;
 use nodedb_types::schema::{Check, EXPIRES_AT, Reference};
@@ -189,17 +189,7 @@ async fn carry_out(
             .await
         }
         Operation::Triggers(switch) => crate::ddl::trigger::switch(ddl, collection, &switch).await,
-        Operation::RowSecurity(change) => {
-            let set = |policies: &mut Policies| match change {
-                RowSecurity::Enable | RowSecurity::Disable => {
-                    policies.is_enabled = change == RowSecurity::Enable
-                }
-                RowSecurity::Force | RowSecurity::NoForce => {
-                    policies.is_forced = change == RowSecurity::Force
-                }
-            };
-            policy::switch(ddl, &collection, set).await
-        }
+        Operation::RowSecurity(change) => policy::switch(ddl, &collection, change).await,
         Operation::SetOptions(given) => {
             set_options(
                 ddl,

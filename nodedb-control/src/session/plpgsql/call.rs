@@ -20,7 +20,9 @@ use crate::transaction::routine_calls::{Invocation, Returned, TriggerData};
 
 /// The compiled bodies of one worker, by routine and by the table of a trigger.
 #[derive(Default)]
-struct Cache(RefCell<HashMap<(CollectionId, Option<CollectionId>), Vec<Entry>>>);
+struct Cache(RefCell<HashMap<Key, Vec<Entry>>>);
+
+type Key = (CollectionId, Option<CollectionId>);
 
 /// Most entries for one routine and table. They differ in argument types, role or search path.
 const VARIANTS_MAX: usize = 16;

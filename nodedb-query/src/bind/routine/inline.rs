@@ -104,7 +104,7 @@ impl Binder<'_> {
                 data_type,
             });
         let relation = named(routine.name.to_string(), columns.collect(), None).ok()?;
-        binder.next_column = types.len() as u32;
+        binder.next.column = types.len() as u32;
         binder.scopes.push(Scope {
             relations: vec![relation],
             merged: Vec::new(),
@@ -118,9 +118,9 @@ impl Binder<'_> {
                 && casts_on_assignment(body.data_type(), callee.returns)
         })?;
         let body = binder.coerce_exactly(body, callee.returns).ok()?;
-        self.calls_routines |= binder.calls_routines;
-        self.calls_sequences |= binder.calls_sequences;
-        self.takes_locks |= binder.takes_locks;
+        self.calls.routines |= binder.calls.routines;
+        self.calls.sequences |= binder.calls.sequences;
+        self.calls.locks |= binder.calls.locks;
         self.reads_catalog |= binder.reads_catalog;
         self.routines.called.extend(binder.routines.called);
         Some(body)

@@ -149,13 +149,13 @@ impl Binder<'_> {
             let place = "in a check constraint, a generated column or an index";
             return Err(not_callable(&callee, place));
         }
-        self.calls_routines = true;
+        self.calls.routines = true;
         let callee = Arc::new(callee);
         self.as_declared(Expr::Routine { callee, arguments }, &routine.returns)
     }
 
     fn routine_rows(&mut self, chosen: Chosen) -> SetCall {
-        self.calls_routines = true;
+        self.calls.routines = true;
         SetCall {
             returns: chosen.callee.returns,
             kind: SetCallKind::Routine(Arc::new(chosen.callee)),

@@ -143,7 +143,7 @@ impl Binder<'_> {
                 });
             }
         }
-        self.calls_routines |= !all.is_empty();
+        self.calls.routines |= !all.is_empty();
         self.note_cascades(table, events, assigned);
         let events = events.to_vec();
         Ok((!all.is_empty()).then(|| Arc::new(Triggers { events, all })))
@@ -166,7 +166,7 @@ impl Binder<'_> {
         events: &[Event],
         assigned: &[usize],
     ) {
-        self.calls_routines |= self.cascades_to_triggers(table, events, assigned);
+        self.calls.routines |= self.cascades_to_triggers(table, events, assigned);
     }
 
     /// Whether referential actions of a write can reach a table that has triggers.

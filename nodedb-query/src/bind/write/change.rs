@@ -1,0 +1,192 @@
+//! UPDATE and DELETE: the statements that change existing rows.
+
+use super::*;
+
+impl Binder<'_> {
+    pub(in crate::bind) fn update(&mut self, update: &ast::Update) -> Result<BoundWrite> {
+        if update.or.is_some()
+            || update.output.is_some()
+            || update.limit.is_some()
+            || !update.order_by.is_empty()
+            || !update.table.joins.is_empty()
+        {
+            return Err(Failure::unsupported("a clause of another SQL dialect"));
+        }
+        let target = self.target_factor(&update.table.relation, Command::Update)?;
+        let scan = &target.scan;
+        let from = match &update.from {
+            None => &[][..],
+            Some(
+                ast::UpdateTableFromKind::AfterSet(items)
+                | ast::UpdateTableFromKind::BeforeSet(items),
+            ) => &items[..],
+        };
+        self.scopes.push(target.scope());
+        let bound = self.change(
+            &target,
+            from,
+            update.selection.as_ref(),
+            Some(&update.assignments),
+        );
+        self.scopes.pop();
+        let (rel, mut assignments, scope) = bound?;
+        let others = self.joined_columns(&scope);
+        let alone = from.is_empty();
+        let assigned = assignments.iter().flatten().map(|(column, _)| *column);
+        let changed: Vec<usize> = assigned.clone().collect();
+        self.may_write_target(&target, Privilege::Update, &changed)?;
+        let generated = self.generated_of(&scan.collection, &target.table)?;
+        let mut assigned = with_generated(assigned.collect(), &generated, scan);
+        let inlined =
+            self.inline_triggers(scan, assignments.as_deref().unwrap_or_default(), &assigned);
+        let triggers = self.triggers(
+            &scan.collection,
+            &[Event::Update],
+            &assigned,
+            inlined.is_some(),
+        )?;
+        if let Some(all) = inlined {
+            assigned = with_generated(all.iter().map(|(at, _)| *at).collect(), &generated, scan);
+            self.note_cascades(&scan.collection, &[Event::Update], &assigned);
+            assignments = Some(all);
+        }
+        let watched = self.watched(
+            &scan.collection,
+            assigned,
+            Command::Update,
+            triggers.as_deref(),
+        );
+        let checks = self.checks_of(&scan.collection, &target.table)?;
+        let (returning, columns) = self.returning(update.returning.as_deref(), scope, scan)?;
+        let mut rel = rel;
+        let command = PolicyCommand::Update;
+        self.read_through_views(&target);
+        let policies = self.as_writer_of(&target, |binder| {
+            let is_read = binder.guard_target(&mut rel, scan, command)?;
+            binder.row_checks(&scan.collection, &scan.columns, command, is_read)
+        })?;
+        let mut queried = Conditions::default();
+        let policies = queried.take_policies(Checked::Updated, policies);
+        queried.add_check_options(Checked::Updated, &target);
+        let kind = WriteKind::Change {
+            rel,
+            scan: scan.clone(),
+            assignments,
+            others,
+            alone,
+            key: None,
+        };
+        let template = WriteTemplate {
+            policies,
+            check_queries: self.check_queries(scan, queried)?,
+            command: Command::Update,
+            collection: scan.collection.clone(),
+            returning,
+            generated,
+            checks,
+            columns: target.scan.columns,
+            watched,
+            triggers,
+            kind,
+        };
+        self.finish_write(template, columns)
+    }
+
+    pub(in crate::bind) fn delete(&mut self, delete: &ast::Delete) -> Result<BoundWrite> {
+        if delete.output.is_some()
+            || delete.limit.is_some()
+            || !delete.order_by.is_empty()
+            || !delete.tables.is_empty()
+        {
+            return Err(Failure::unsupported("a clause of another SQL dialect"));
+        }
+        let (ast::FromTable::WithFromKeyword(tables) | ast::FromTable::WithoutKeyword(tables)) =
+            &delete.from;
+        let [table] = &tables[..] else {
+            return Err(Failure::unsupported("DELETE from several collections"));
+        };
+        if !table.joins.is_empty() {
+            return Err(Failure::unsupported("a join as the target of DELETE"));
+        }
+        let target = self.target_factor(&table.relation, Command::Delete)?;
+        let scan = &target.scan;
+        let using = delete.using.as_deref().unwrap_or_default();
+        self.scopes.push(target.scope());
+        let bound = self.change(&target, using, delete.selection.as_ref(), None);
+        self.scopes.pop();
+        let (rel, assignments, scope) = bound?;
+        let others = self.joined_columns(&scope);
+        self.may_write_target(&target, Privilege::Delete, &[])?;
+        let alone = using.is_empty();
+        let checks = Vec::new();
+        let triggers = self.triggers(&scan.collection, &[Event::Delete], &[], false)?;
+        let watched = self.watched(
+            &scan.collection,
+            Vec::new(),
+            Command::Delete,
+            triggers.as_deref(),
+        );
+        let (returning, columns) = self.returning(delete.returning.as_deref(), scope, scan)?;
+        let mut rel = rel;
+        self.read_through_views(&target);
+        self.as_writer_of(&target, |binder| {
+            binder.guard_target(&mut rel, scan, PolicyCommand::Delete)
+        })?;
+        let kind = WriteKind::Change {
+            rel,
+            scan: scan.clone(),
+            assignments,
+            others,
+            alone,
+            key: None,
+        };
+        let template = WriteTemplate {
+            policies: Vec::new(),
+            check_queries: None,
+            command: Command::Delete,
+            collection: scan.collection.clone(),
+            returning,
+            generated: Vec::new(),
+            checks,
+            columns: target.scan.columns,
+            watched,
+            triggers,
+            kind,
+        };
+        self.finish_write(template, columns)
+    }
+
+    /// What is read to change rows: the target, what it is joined with, the condition.
+    #[allow(clippy::type_complexity)]
+    fn change(
+        &mut self,
+        target: &Target,
+        others: &[ast::TableWithJoins],
+        selection: Option<&ast::Expr>,
+        assignments: Option<&[ast::Assignment]>,
+    ) -> Result<(Rel, Option<Vec<(usize, Expr)>>, Scope)> {
+        let mut rel = target.rows();
+        if let Some(other) = self.from(others)? {
+            rel = Rel::Join {
+                kind: JoinKind::Inner,
+                left: Box::new(rel),
+                right: Box::new(other),
+                on: Expr::bool(true),
+            };
+        }
+        if let Some(e) = selection {
+            let predicate = self.clause_condition(e, "WHERE", "WHERE")?;
+            rel = Rel::Filter {
+                input: Box::new(rel),
+                predicate,
+            };
+        }
+        let assignments = match assignments {
+            Some(list) => Some(self.target_assignments(list, target)?),
+            None => None,
+        };
+        // What RETURNING may name: the target, then what it is joined with.
+        let scope = self.scopes.last().cloned().unwrap_or_default();
+        Ok((rel, assignments, scope))
+    }
+}
