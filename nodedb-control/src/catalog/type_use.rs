@@ -11,8 +11,9 @@ use nodedb_query::user_type::{Body, Declared, UserType, is_built_in};
 use nodedb_sql::name::{ident, relation};
 use nodedb_sql::{parse, print};
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, CollectionId, Column, Index, RelationName};
-use sqlparser::ast::ObjectName;
+use nodedb_types::trigger::Triggers;
+use nodedb_types::{Collection, CollectionId, Column, Index, RelationName, Result};
+use sqlparser::ast::{Expr, ObjectName};
 
 use super::Snapshot;
 use super::dependency::{Address, Part};
@@ -58,6 +59,15 @@ pub fn qualified(catalog: &Snapshot, expression: &str) -> String {
             .filter(|_| written.0.len() == 1)?;
         (catalog.user_type(&found).is_some() && !is_built_in(&found)).then_some(found)
     })
+}
+
+/// The same for a tree. One that needs no change keeps its positions in the statement.
+pub fn with_schemas(catalog: &Snapshot, expression: Expr) -> Result<Expr> {
+    let text = print::stored_expression(&expression)?;
+    match qualified(catalog, &text) {
+        same if same == text => Ok(expression),
+        changed => parse::expression(&changed),
+    }
 }
 
 /// The same for the defaults, generated columns and checks of a table.
@@ -151,6 +161,21 @@ pub fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Use> {
             .indexes_of(table.id)
             .flat_map(|index| of_index(catalog, table, index)),
     );
+    all.extend(of_triggers(catalog, &table.name, &table.triggers));
+    all
+}
+
+fn of_triggers(catalog: &Snapshot, relation: &RelationName, triggers: &Triggers) -> Vec<Use> {
+    let mut all = Vec::new();
+    for trigger in triggers.iter() {
+        let address = Address::part(relation, Part::Trigger, &trigger.name);
+        let types = named(
+            catalog,
+            trigger.condition.as_deref().unwrap_or_default(),
+            false,
+        );
+        all.extend(types.into_iter().map(|id| (address.clone(), id)));
+    }
     all
 }
 
@@ -177,6 +202,7 @@ pub fn of_view(catalog: &Snapshot, view: &View) -> Vec<Use> {
     let types = shown.chain(named(catalog, &view.query, true));
     types
         .map(|id| (Address::Object(Kind::View, view.name.clone()), id))
+        .chain(of_triggers(catalog, &view.name, &view.triggers))
         .collect()
 }
 

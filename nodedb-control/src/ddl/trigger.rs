@@ -18,6 +18,7 @@ use super::object::view;
 use super::stop::Stop;
 use crate::catalog::dependency::{Address, Part};
 use crate::catalog::trigger::{names_column, renamed_condition};
+use crate::catalog::type_use;
 use crate::persist::boot;
 
 /// PostgreSQL's own trigger functions.
@@ -205,7 +206,8 @@ async fn create(
         return Err(Failure::new(SqlState::InvalidObjectDefinition, message));
     }
     let condition = definition.condition.as_ref().map(|written| {
-        let written = ddl.catalog().with_routine_schemas(written)?;
+        let catalog = ddl.catalog();
+        let written = type_use::with_schemas(&catalog, catalog.with_routine_schemas(written)?)?;
         ddl.bind(|context| {
             nodedb_query::trigger_condition(&subject.table, definition, &written, context)
         })

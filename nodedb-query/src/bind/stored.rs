@@ -24,6 +24,8 @@ pub enum Place<'a> {
     Row(&'a Arc<Collection>, Option<DataType>),
     Policy(&'a Arc<Collection>, &'a Condition),
     View(&'a View),
+    /// The condition of a trigger.
+    When(&'a Collection),
     /// The constraint of a domain over this type.
     Constraint(DataType),
 }
@@ -67,6 +69,11 @@ pub fn rebound(
             (binder.new_policy(table, &scan.columns, &written)?, None)
         }
         (Place::Default(to), _) => (binder.stored_default(definition)?, Some(to)),
+        (Place::When(table), _) => {
+            let (_, scope) = binder.versions(table)?;
+            binder.scopes.push(scope);
+            (binder.expr(&written)?, Some(DataType::Bool))
+        }
         (Place::Constraint(of), _) => {
             let id = binder.column_id();
             (binder.domain_condition(definition, id, of)?, None)

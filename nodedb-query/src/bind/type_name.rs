@@ -58,7 +58,7 @@ pub(crate) fn current_type(catalog: &dyn Catalog, of: DataType) -> DataType {
 impl Binder<'_> {
     pub(super) fn resolve_type(&mut self, written: &ast::DataType) -> Result<DataType> {
         let found = self.declared_type(written)?;
-        found.without_domain("a variable or a column of a result")
+        found.without_domain("a column of a result")
     }
 
     pub(super) fn declared_type(&mut self, written: &ast::DataType) -> Result<Declared> {

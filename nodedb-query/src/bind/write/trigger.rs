@@ -236,7 +236,7 @@ impl Binder<'_> {
     }
 
     /// The relations `old` and `new`, with new ids for their columns.
-    pub(super) fn versions(&mut self, table: &Collection) -> Result<(Versions, Scope)> {
+    pub(in crate::bind) fn versions(&mut self, table: &Collection) -> Result<(Versions, Scope)> {
         let mut row = |name: &str| -> Result<(Vec<ColumnId>, NamedRelation)> {
             let ids: Vec<ColumnId> = table.columns.iter().map(|_| self.column_id()).collect();
             let columns = table.shown().map(|(at, column)| NamedColumn {

@@ -1,4 +1,4 @@
-//! Keeps the text of defaults, checks, indexes, policies, views, domains and routines right when a type changes.
+//! Keeps the text of defaults, checks, indexes, policies, triggers, views, domains and routines right when a type changes.
 
 use std::sync::Arc;
 
@@ -8,6 +8,7 @@ use nodedb_query::user_type::{Body, UserType};
 use nodedb_query::{Place, rebound};
 use nodedb_types::access::Authority;
 use nodedb_types::schema::View;
+use nodedb_types::trigger::{Trigger, Triggers};
 use nodedb_types::value::Element;
 use nodedb_types::{Collection, DataType, Failure, Index, RelationName, Result};
 
@@ -160,11 +161,10 @@ impl Reworded {
             }
         }
         for view in catalog.all_views() {
-            let query = reword(Place::View(view), &view.query)?;
-            all.views.extend((query != view.query).then(|| View {
-                query,
-                ..View::clone(view)
-            }));
+            let mut new = View::clone(view);
+            new.query = reword(Place::View(view), &view.query)?;
+            new.triggers = of_triggers(&view.as_table(), reword)?;
+            all.views.extend((new != **view).then_some(new));
         }
         for own in catalog.all_types() {
             let mut new = UserType::clone(own);
@@ -251,6 +251,17 @@ fn of_routine(catalog: &Snapshot, routine: &Routine, reword: Reword<'_>) -> Resu
     Ok(new)
 }
 
+fn of_triggers(table: &Collection, reword: Reword<'_>) -> Result<Triggers> {
+    let reworded = |trigger: &Arc<Trigger>| {
+        let mut new = Trigger::clone(trigger);
+        if let Some(text) = &mut new.condition {
+            *text = reword(Place::When(table), text)?;
+        }
+        Ok(Arc::new(new))
+    };
+    table.triggers.iter().map(reworded).collect()
+}
+
 fn of_table(table: &Arc<Collection>, reword: Reword<'_>) -> Result<Collection> {
     let mut new = Collection::clone(table);
     for column in &mut new.columns {
@@ -274,6 +285,7 @@ fn of_table(table: &Arc<Collection>, reword: Reword<'_>) -> Result<Collection> {
             condition.text = reword(Place::Policy(table, condition), &condition.text)?;
         }
     }
+    new.triggers = of_triggers(table, reword)?;
     if let (Some(view), Some(stored)) = (table.defining_view(), &mut new.materialized) {
         Arc::make_mut(stored).query = reword(Place::View(&view), &view.query)?;
     }
