@@ -4,11 +4,12 @@
 //! snapshot. Definitions are read before and after the rows: where they differ, a table may have been
 //! emptied or rebuilt in between, and the dump fails.
 //!
-//! What comes first is what later statements need: sequences, tables with their keys and checks,
+//! What comes first is what later statements need: sequences, routines, tables with their keys and checks,
 //! rows, indexes, foreign keys, change streams. Owners and privileges come last.
 
 mod access;
 mod extension;
+mod routines;
 mod schema;
 mod triggers;
 mod types;

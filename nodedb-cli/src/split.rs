@@ -1,10 +1,11 @@
-//! Finds where a statement ends: at a semicolon outside of quotes, comments and parentheses.
+//! Finds where a statement ends: at a semicolon outside of quotes, comments, parentheses and `BEGIN ATOMIC … END`.
 
 /// The byte just behind the first complete statement, or `None` while it goes on.
 pub fn end_of_statement(text: &str) -> Option<usize> {
     let bytes = text.as_bytes();
     let mut at = 0;
     let (mut depth, mut braces) = (0usize, 0usize);
+    let mut body = Body::default();
     while at < bytes.len() {
         let rest = &bytes[at..];
         at += match rest[0] {
@@ -13,7 +14,11 @@ pub fn end_of_statement(text: &str) -> Option<usize> {
             // A word may hold dollars, and may end with an E before a quote.
             first if is_letter(first) => {
                 let is_part = |b: &&u8| is_letter(**b) || b.is_ascii_digit() || **b == b'$';
-                rest.iter().take_while(is_part).count()
+                let length = rest.iter().take_while(is_part).count();
+                if depth == 0 && !bytes[..at].ends_with(b".") {
+                    body.see(&rest[..length]);
+                }
+                length
             }
             b'"' if braces > 0 => skip_escaped(rest, b'"')?,
             b'"' => skip_quoted(rest, b'"')?,
@@ -39,11 +44,35 @@ pub fn end_of_statement(text: &str) -> Option<usize> {
                 braces = braces.saturating_sub(1);
                 1
             }
-            b';' if depth == 0 => return Some(at + 1),
+            b';' if depth == 0 && body.depth == 0 => return Some(at + 1),
             _ => 1,
         };
     }
     None
+}
+
+/// Follows the words of a statement to tell whether they are in the unquoted body of a routine.
+#[derive(Default)]
+struct Body<'t> {
+    last: &'t [u8],
+    is_routine: bool,
+    /// The `END`s that are still to come.
+    depth: usize,
+}
+
+impl<'t> Body<'t> {
+    fn see(&mut self, word: &'t [u8]) {
+        let last = std::mem::replace(&mut self.last, word);
+        let is = |word: &[u8], one: &str| word.eq_ignore_ascii_case(one.as_bytes());
+        if is(last, "create") || is(last, "replace") {
+            self.is_routine |= is(word, "function") || is(word, "procedure");
+        } else if self.is_routine && is(last, "begin") && is(word, "atomic") {
+            self.depth += 1;
+        } else if self.depth > 0 && !is(last, "as") {
+            self.depth += usize::from(is(word, "case"));
+            self.depth -= usize::from(is(word, "end"));
+        }
+    }
 }
 
 /// Whether a piece of a statement neither ends it nor leaves a quote, a comment or a parenthesis open.
@@ -164,6 +193,11 @@ mod tests {
             ("$é$;$é$;", Some(10)),
             ("--\r';\n", None),
             ("$", None),
+            (
+                "create function f() begin atomic select case 1 end; end;",
+                Some(56),
+            ),
+            ("begin atomic; end;", Some(13)),
             (r#"{a: "\";"} "\";"#, Some(15)),
         ] {
             assert_eq!(end_of_statement(text), end, "{text}");

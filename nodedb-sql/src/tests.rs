@@ -182,7 +182,7 @@ fn valid_sql_that_is_not_supported_is_no_syntax_error() {
             "CREATE RULE r AS ON INSERT TO t DO NOTHING",
             "CREATE TEXT SEARCH DICTIONARY d (TEMPLATE = simple)",
             "CREATE TABLE t (a int) PARTITION BY RANGE (a)",
-            "GRANT EXECUTE ON FUNCTION f() TO ada",
+            "GRANT USAGE ON LANGUAGE sql TO ada",
             "SELECT * FROM STREAM s WHERE op = 'insert'",
             "SELECT * FROM STREAM s SINCE 1 LIMIT 2 OFFSET 3",
             "SELECT * FROM STREAM s, t",

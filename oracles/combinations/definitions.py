@@ -254,6 +254,18 @@ def create_materialized_view(draw):
     return f"CREATE MATERIALIZED VIEW {view.sql} AS SELECT {columns} FROM {source.sql} WHERE {draw.condition(source)}"
 
 
+def create_function(draw):
+    """A function that queries one table, called for the rows of another."""
+    name, inner, outer = quote(draw.numbered("f")), draw.table(), draw.table()
+    column = draw.column(outer, fields=False, ordered=True)
+    body = literal(f"SELECT count(*) FROM {inner.sql} WHERE $1 IS NOT NULL AND ({draw.condition(inner)})")
+    how = draw.choice(["STABLE", "VOLATILE", "STABLE STRICT"])
+    return (
+        f"CREATE FUNCTION {name}({column.type}) RETURNS bigint LANGUAGE sql {how} AS {body}; "
+        f"SELECT sum({name}({column.sql})) FROM {outer.sql} WHERE {draw.condition(outer)}"
+    )
+
+
 def refresh(draw):
     """The rows are read at once: a dump has the query of a materialized view, so its copy may have newer ones."""
     view = draw.pick(draw.schema.materialized)

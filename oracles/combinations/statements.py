@@ -53,6 +53,7 @@ STATEMENTS = [
     Kind(definitions.drop_index, 0.7),
     Kind(definitions.create_sequence, 0.4),
     Kind(definitions.create_view, 3),
+    Kind(definitions.create_function, 1),
     Kind(definitions.create_join_view, 1),
     Kind(definitions.create_clause_view, 1),
     Kind(definitions.create_materialized_view, 0.7),

@@ -11,7 +11,8 @@ use nodedb_types::role::OWNER;
 use nodedb_types::{RoleId, name::PUBLIC};
 use tokio_postgres::Client;
 
-use super::{Dump, Row, ask, ask_definitions, quoted};
+use super::routines::Routines;
+use super::{Dump, Row, ask, ask_definitions, literal, quoted};
 
 /// Kind, name as SQL reads it, owner, privileges, and whether a table or a column gives it its owner.
 const RELATIONS: &str = "SELECT c.relkind, quote_ident(n.nspname) || '.' || quote_ident(c.relname) AS name, \
@@ -31,6 +32,12 @@ const SCHEMAS: &str = "SELECT nspname, quote_ident(nspname), pg_get_userbyid(nsp
 const STREAMS: &str = "SELECT s.name, pg_get_userbyid(c.relowner), array_to_string(s.acl, E'\\n') \
      FROM ndb_streams s JOIN pg_class c ON c.oid = s.relid \
      WHERE s.acl IS NOT NULL AND c.relpersistence = 'p' ORDER BY s.name";
+/// OID, kind and signature as SQL says them, owner, privileges and comment.
+const ROUTINES: &str = "SELECT p.oid, CASE p.prokind WHEN 'p' THEN 'PROCEDURE ' ELSE 'FUNCTION ' END || \
+     quote_ident(n.nspname) || '.' || quote_ident(p.proname) || '(' || pg_get_function_identity_arguments(p.oid) || ')', \
+     pg_get_userbyid(p.proowner), array_to_string(p.proacl, E'\\n'), d.description \
+     FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
+     LEFT JOIN pg_description d ON d.objoid = p.oid AND d.classoid = 1255 ORDER BY 2";
 const DEFAULTS: &str = "SELECT pg_get_userbyid(d.defaclrole), quote_ident(n.nspname), d.defaclobjtype, \
      array_to_string(d.defaclacl, E'\\n') \
      FROM pg_default_acl d LEFT JOIN pg_namespace n ON n.oid = d.defaclnamespace ORDER BY 1, 2, 3";
@@ -56,6 +63,7 @@ pub async fn write(
     client: &Client,
     dump: &Dump,
     has: impl Fn(&str) -> bool,
+    routines: &Routines,
     out: &mut String,
 ) -> Result<()> {
     let schemas = ask(client, SCHEMAS).await?;
@@ -81,6 +89,11 @@ pub async fn write(
     }
     if !dump.no_owner {
         write_owners(&schemas, &relations, out)?;
+    }
+    for routine in ask(client, ROUTINES).await? {
+        if routines.has(routine.text(0)) {
+            write_routine(&routine, dump, out)?;
+        }
     }
     if dump.no_privileges {
         return Ok(());
@@ -116,6 +129,22 @@ pub async fn write(
         write_default(&default, out)?;
     }
     Ok(())
+}
+
+fn write_routine(routine: &Row, dump: &Dump, out: &mut String) -> Result<()> {
+    let (object, owner) = (routine.text(1), routine.text(2));
+    if let Some(comment) = routine.field(4) {
+        writeln!(out, "\nCOMMENT ON {object} IS {};", literal(comment))?;
+    }
+    if !dump.no_owner && owner != OWNER {
+        writeln!(out, "\nALTER {object} OWNER TO {};", quoted(owner))?;
+    }
+    if dump.no_privileges {
+        return Ok(());
+    }
+    let kind = ObjectKind::Routine;
+    let known = named(&Access::default().whole(kind), owner);
+    On::whole(kind, object.to_owned()).write(&known, owner, routine.field(3), out)
 }
 
 fn write_policies(policies: &[Row], out: &mut String) -> Result<()> {
@@ -299,6 +328,7 @@ fn grants(item: &AclItem, list: impl Fn(Privileges) -> String) -> Vec<(String, S
 fn write_default(default: &Row, out: &mut String) -> Result<()> {
     let (kind, word) = match default.text(2) {
         "S" => (ObjectKind::Sequence, "SEQUENCES"),
+        "f" => (ObjectKind::Routine, "FUNCTIONS"),
         "n" => (ObjectKind::Schema, "SCHEMAS"),
         _ => (ObjectKind::Table, "TABLES"),
     };
@@ -308,7 +338,18 @@ fn write_default(default: &Row, out: &mut String) -> Result<()> {
         None => named(&Access::default().whole(kind), by),
         Some(_) => Vec::new(),
     };
-    for item in read(default.text(3))? {
+    let items = read(default.text(3))?;
+    if known
+        .iter()
+        .any(|item| item.to.is_empty() && !items.contains(item))
+    {
+        let by = quoted(by);
+        writeln!(
+            out,
+            "\nALTER DEFAULT PRIVILEGES FOR ROLE {by} REVOKE ALL ON {word} FROM PUBLIC;"
+        )?;
+    }
+    for item in items {
         if known.contains(&item) {
             continue;
         }

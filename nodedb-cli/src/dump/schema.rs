@@ -7,6 +7,7 @@ use anyhow::{Result, bail};
 use nodedb_types::schema::POINT_ID;
 use tokio_postgres::Client;
 
+use super::routines::Routines;
 use super::{Dump, Row, access, ask, ask_definitions, literal, quoted};
 
 /// Names of types that PostgreSQL has only by extensions begin so.
@@ -133,7 +134,11 @@ impl Schema {
             is_for_postgres: dump.postgres,
         };
         let dependencies = ask(client, VIEW_DEPENDENCIES).await?;
-        sort_views(&mut all.views, &dependencies);
+        let mut routines = Routines::read(client).await?;
+        let views = all.views.chunk_by(|a, b| a.text(0) == b.text(0));
+        let mut edges = routines.edges(views.map(|view| (view[0].text(4), view[0].text(2))));
+        edges.extend(dependencies.iter().cloned());
+        sort_views(&mut all.views, &edges);
         if dump.postgres {
             all.leave_out_foreign();
         }
@@ -147,16 +152,22 @@ impl Schema {
         let types = super::types::read(client, dump).await?;
         before.push_str(&types.definitions);
         all.write_sequences(&mut before)?;
+        routines.begin(&mut before)?;
         before.push_str(&types.constraints);
-        let tables = all
-            .tables
-            .iter()
-            .map(|table| all.write_table(table, &mut before));
-        let tables = tables.collect::<Result<_>>()?;
+        let defaults = all.take_calling_defaults(&routines);
+        let mut tables = Vec::new();
+        for table in &all.tables {
+            tables.push(all.write_table(table, &mut before)?);
+            routines.after(table.text(0), &mut before)?;
+        }
         all.write_owners(&mut before)?;
         all.write_late_defaults(&mut before)?;
         let mut after = String::new();
-        all.write_views(&mut after)?;
+        all.write_views(&mut routines, &mut after)?;
+        after.extend(defaults);
+        for name in routines.left_out() {
+            eprintln!("left out: function {name}");
+        }
         // Foreign keys may refer to what only an index keeps unique.
         all.write_indexes(&mut after)?;
         all.write_references(&mut after)?;
@@ -164,7 +175,7 @@ impl Schema {
         all.write_streams(&mut after)?;
         // After the rows, so that loading them fires nothing.
         super::triggers::write(client, |name| all.has(name), &mut after).await?;
-        access::write(client, dump, |name| all.has(name), &mut after).await?;
+        access::write(client, dump, |name| all.has(name), &routines, &mut after).await?;
         // Last, because a refresh needs the privileges of the view's owner.
         all.write_refreshes(&dependencies, &mut after)?;
         after.push_str(&types.owners);
@@ -354,6 +365,24 @@ impl Definitions {
         column.text(5).is_empty() && column.text(7).is_empty() && identities.any(is_named)
     }
 
+    /// Removes the defaults that call routines which follow a table, and returns statements that set them.
+    fn take_calling_defaults(&mut self, routines: &Routines) -> Vec<String> {
+        let mut statements = Vec::new();
+        for column in &mut self.columns {
+            if column.text(7).is_empty()
+                && routines.is_missing_for(column.text(6))
+                && let Some(table) = self.tables.iter().find(|t| t.text(0) == column.text(0))
+            {
+                let (of, name, default) = (table.text(2), column.text(2), column.text(6));
+                statements.push(format!(
+                    "\nALTER TABLE {of} ALTER COLUMN {name} SET DEFAULT {default};\n"
+                ));
+                column.0[6] = None;
+            }
+        }
+        statements
+    }
+
     /// The defaults that [`Definitions::column`] has left out.
     fn write_late_defaults(&self, out: &mut String) -> Result<()> {
         for column in self.columns.iter().filter(|c| self.needs_identity(c)) {
@@ -403,7 +432,7 @@ impl Definitions {
         Ok(())
     }
 
-    fn write_views(&self, out: &mut String) -> Result<()> {
+    fn write_views(&self, routines: &mut Routines, out: &mut String) -> Result<()> {
         for of_view in self.views.chunk_by(|a, b| a.text(0) == b.text(0)) {
             let columns: Vec<&str> = of_view.iter().map(|row| row.text(1)).collect();
             let (name, query) = (of_view[0].text(0), of_view[0].text(2));
@@ -423,6 +452,7 @@ impl Definitions {
                 out,
                 "\nCREATE {kind} {name} ({columns}){with} AS {query}{end}{data};"
             )?;
+            routines.after(of_view[0].text(4), out)?;
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use nodedb_query::catalog::{SessionInfo, VirtualTable};
 use nodedb_query::extension::Package;
 use nodedb_query::routine::{Language, Routine};
 use nodedb_query::user_type::UserType;
-use nodedb_query::{BindContext, Caller};
+use nodedb_query::{BindContext, CallSite};
 use nodedb_sql::name::{ident, lowered};
 use nodedb_sql::parse;
 use nodedb_sql::print::Edits;
@@ -152,7 +152,7 @@ pub(super) fn callers(catalog: &Snapshot, id: CollectionId, names: &[&str]) -> V
     };
     let views = catalog
         .all_views()
-        .filter(|view| search.finds(Caller::View(view)));
+        .filter(|view| search.finds(CallSite::View(view)));
     let mut all: Vec<Address> = views
         .map(|view| Address::Object(Kind::View, view.name.clone()))
         .collect();
@@ -177,7 +177,7 @@ pub(super) fn callers(catalog: &Snapshot, id: CollectionId, names: &[&str]) -> V
         .chain(views.map(|view| Arc::new(view.as_table())))
     {
         let calls_it = |trigger: &&Arc<nodedb_types::trigger::Trigger>| {
-            let in_condition = |text: &String| search.finds(Caller::When(&table, text));
+            let in_condition = |text: &String| search.finds(CallSite::When(&table, text));
             trigger.routine == id || trigger.condition.as_ref().is_some_and(in_condition)
         };
         let triggers = table.triggers.iter().filter(calls_it);
@@ -208,7 +208,7 @@ fn inlining_names(catalog: &Snapshot, names: &[&str]) -> Vec<String> {
 }
 
 impl Search<'_> {
-    fn finds(&self, caller: Caller<'_>) -> bool {
+    fn finds(&self, caller: CallSite<'_>) -> bool {
         let text = caller.text().to_lowercase();
         self.words.iter().any(|word| text.contains(word))
             && caller.routines(&self.context).contains(&self.id)
@@ -220,13 +220,13 @@ impl Search<'_> {
         };
         let checks = domain.checks.iter();
         let checks = checks
-            .filter(|check| self.finds(Caller::OfValue(domain.base.data_type, &check.condition)));
+            .filter(|check| self.finds(CallSite::OfValue(domain.base.data_type, &check.condition)));
         let checks = checks
             .map(|check| Address::OfType(own.name.clone(), Part::Constraint, check.name.clone()));
         let default = domain
             .default
             .iter()
-            .filter(|text| self.finds(Caller::Default(text)));
+            .filter(|text| self.finds(CallSite::Default(text)));
         let whole = default.map(|_| Address::Object(Kind::Type, own.name.clone()));
         checks.chain(whole).collect()
     }
@@ -236,16 +236,16 @@ impl Search<'_> {
         let mut all = Vec::new();
         if table
             .defining_view()
-            .is_some_and(|view| self.finds(Caller::View(&view)))
+            .is_some_and(|view| self.finds(CallSite::View(&view)))
         {
             all.push(Address::Table(table.name.clone()));
         }
         for (at, column) in table.columns.iter().enumerate() {
             match &column.default {
-                Some(text) if !column.is_generated && self.finds(Caller::Default(text)) => {
+                Some(text) if !column.is_generated && self.finds(CallSite::Default(text)) => {
                     all.push(part(Part::Default, &column.name));
                 }
-                Some(text) if column.is_generated && self.finds(Caller::OfRow(table, text)) => {
+                Some(text) if column.is_generated && self.finds(CallSite::OfRow(table, text)) => {
                     let indexes = self
                         .catalog
                         .indexes_of(table.id)
@@ -262,7 +262,7 @@ impl Search<'_> {
             if index
                 .condition
                 .as_ref()
-                .is_some_and(|text| self.finds(Caller::OfRow(table, text)))
+                .is_some_and(|text| self.finds(CallSite::OfRow(table, text)))
             {
                 all.push(part(Part::Index, &index.name));
             }
@@ -270,11 +270,11 @@ impl Search<'_> {
         let checks = table
             .checks
             .iter()
-            .filter(|check| self.finds(Caller::OfRow(table, &check.condition)));
+            .filter(|check| self.finds(CallSite::OfRow(table, &check.condition)));
         all.extend(checks.map(|check| part(Part::Constraint, &check.name)));
         for policy in &table.policies.all {
             let mut conditions = [&policy.using, &policy.check].into_iter().flatten();
-            if conditions.any(|condition| self.finds(Caller::Policy(table, condition))) {
+            if conditions.any(|condition| self.finds(CallSite::Policy(table, condition))) {
                 all.push(part(Part::Policy, &policy.name));
             }
         }

@@ -11,8 +11,9 @@ use nodedb_query::{Analyzed, Bound, Reports, ScanRun};
 use nodedb_types::budget;
 use nodedb_types::{Failure, Result, Value};
 
+use super::compute::Planner;
 use super::execution::{Execution, Tag};
-use super::{Session, utility};
+use super::{Session, utility, written_again};
 use crate::catalog::snapshot::SessionCatalog;
 use crate::ddl::change::DdlContext;
 use crate::ddl::table::preview;
@@ -29,7 +30,7 @@ use nodedb_sql::statement::transaction::Isolation;
 
 impl Session {
     pub(super) async fn explain(
-        &self,
+        &mut self,
         bound: &Arc<Bound>,
         analyze: bool,
         parameters: &Arc<[Value]>,
@@ -38,7 +39,7 @@ impl Session {
         if !bound.writes_before().is_empty() {
             return self.explain_parts(bound, analyze, parameters, limits).await;
         }
-        let (mut environment, catalog) = self.on_trial(bound);
+        let (environment, catalog) = self.on_trial(bound);
         let planner = self.planner(bound, parameters, limits, None);
         let shown = planner.plan(&environment).await?;
         let planned = match planner.plan(&environment).await?.into_relational() {
@@ -49,28 +50,57 @@ impl Session {
         };
         let analyzed = match analyze {
             false => None,
-            true => {
-                let mut caller = self.caller(bound.schema_versions().clone(), limits);
-                caller.sequences = self.sequence_calls(bound, false);
-                environment.sequences = caller.sequences.clone().map(|calls| calls as _);
-                let planner = self.planner(bound, parameters, limits, caller.sequences.as_ref());
-                let plan = planner.plan(&environment).await?;
-                if let Plan::Write(write) = &plan {
-                    self.check_writable(word(write.command))?;
-                }
-                let again = async || match planner.plan_again(&environment).await? {
-                    Plan::Write(write) => Ok(*write),
-                    _ => Err(Failure::internal("a write became a read")),
-                };
-                let from = self.worker.runtime.now_ns();
-                let mut analyzed = run(&caller, plan, again).await?;
-                analyzed.elapsed_ns = self.worker.runtime.now_ns() - from;
-                Some(analyzed)
-            }
+            true => Some(self.analyze(bound, parameters, limits).await?),
         };
         let outline = planned.as_ref().and_then(Reports::outline);
         let lines = || nodedb_query::explain(&shown, outline, &catalog, analyzed.as_ref());
         answer(budget::scope(lines)?)
+    }
+
+    /// Runs a statement to measure it.
+    async fn analyze(
+        &mut self,
+        bound: &Arc<Bound>,
+        parameters: &Arc<[Value]>,
+        limits: &Deadline,
+    ) -> Result<Analyzed> {
+        let (worker, mut environment) = (self.worker.clone(), self.environment());
+        let sequences = self.sequence_calls(bound, false);
+        let mut caller = self.caller(bound.schema_versions().clone(), limits);
+        caller.sequences.clone_from(&sequences);
+        environment.sequences = sequences.clone().map(|calls| calls as _);
+        let requests = bound.calls_routines().then(|| caller.open_channel());
+        let planner = Planner::new(&worker, bound, parameters, limits, sequences.as_ref());
+        let plan = planner.plan(&environment).await?;
+        if let Plan::Write(write) = &plan {
+            self.check_writable(word(write.command))?;
+        }
+        let again = async || match bound.calls_routines() {
+            true => written_again(planner.plan(&environment).await?),
+            false => written_again(planner.plan_again(&environment).await?),
+        };
+        let (from, work) = (worker.runtime.now_ns(), run(&caller, plan, again));
+        let mut analyzed = match requests {
+            Some(requests) => self.serving(requests, limits, work).await?,
+            None => work.await?,
+        };
+        analyzed.elapsed_ns = worker.runtime.now_ns() - from;
+        Ok(analyzed)
+    }
+
+    /// `EXPLAIN ANALYZE` of a statement that calls routines, which need a transaction.
+    pub(super) async fn explain_calling(
+        &mut self,
+        bound: &Arc<Bound>,
+        parameters: &Arc<[Value]>,
+        limits: &Deadline,
+    ) -> Result<Execution> {
+        let explain = async |session: &mut Session, _| {
+            let explained = session.explain(bound, true, parameters, limits).await;
+            // What its routines have written would stay.
+            explained.map_err(Failure::without_retry)
+        };
+        self.in_transaction(limits, explain).await
     }
 
     /// What a statement is planned in that does not run: its sequences give nothing out.

@@ -493,6 +493,12 @@ impl Session {
                 Kind::Utility => {
                     return Box::pin(self.run_utility(&prepared, parameters, limits)).await;
                 }
+                Kind::Explain {
+                    bound,
+                    analyze: true,
+                } if bound.calls_routines() => {
+                    Box::pin(self.explain_calling(bound, parameters, &limits)).await
+                }
                 Kind::Explain { bound, analyze } => {
                     Box::pin(self.explain(bound, *analyze, parameters, &limits)).await
                 }

@@ -187,6 +187,15 @@ impl Session {
             SchemaStatement::CreateMaterializedView(view) => {
                 self.create_materialized(view, tag, limits).await?
             }
+            // A default or a `USING` clause may call one.
+            statement @ SchemaStatement::AlterTable(_)
+                if self.catalog().all_routines().next().is_some() =>
+            {
+                let task = move |ddl, mut stop| async move {
+                    statement::run(&ddl, statement, &mut stop).await
+                };
+                Box::pin(self.change_schema_calling(tag, limits, task)).await?
+            }
             SchemaStatement::Refresh(view) => {
                 let task = move |ddl, mut stop| async move {
                     materialized::refresh(&ddl, &view, &mut stop).await

@@ -111,6 +111,16 @@ impl Binder<'_> {
                 None => return Ok(None),
             },
         };
+        self.entry_for(name, arguments, entries)
+    }
+
+    /// The entry for the OID that is the first argument.
+    fn entry_for(
+        &mut self,
+        name: &str,
+        arguments: &[&ast::Expr],
+        entries: Vec<(i64, Value)>,
+    ) -> Result<Option<Expr>> {
         let Some(first) = arguments.first() else {
             return Ok(None);
         };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use nodedb_types::access::ObjectKind;
 use nodedb_types::datatype::RowType;
 use nodedb_types::name::PUBLIC;
+use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, RelationName, Value};
 
 use super::access::{Roles, owner_oid};
@@ -26,6 +27,12 @@ pub(super) static TABLES: &[Table] = &[
         "pg_language",
         "oid oid, lanname name, lanowner oid, lanispl bool, lanpltrusted bool, lanplcallfoid oid, laninline oid, lanvalidator oid, lanacl text[]",
         languages,
+    ),
+    table_of(
+        PG_CATALOG,
+        "ndb_routine_dependencies",
+        "proid oid, refid oid",
+        dependencies,
     ),
     table_of(
         INFORMATION_SCHEMA,
@@ -130,7 +137,7 @@ fn actual(snapshot: &Snapshot, declared: &Declared) -> Option<DataType> {
         _ => DataType::Record(RowType::of_view(&*catalog.view(name)?).ok()?),
     };
     match is_array {
-        true => nodedb_types::value::Element::of(element).map(DataType::Array),
+        true => Element::of(element).map(DataType::Array),
         false => Some(element),
     }
 }
@@ -162,6 +169,9 @@ fn signature(snapshot: &Snapshot, routine: &Routine) -> [Value; 8] {
     let type_of = |parameter: &Parameter| type_oid(snapshot, &parameter.declared).to_string();
     let inputs: Vec<String> = routine.inputs().map(type_of).collect();
     let defaults: Vec<&str> = all().filter_map(|p| p.default.as_deref()).collect();
+    let oids: Vec<Value> = all()
+        .map(|p| oid(type_oid(snapshot, &p.declared)))
+        .collect();
     let has_modes = all().any(|parameter| parameter.mode != Mode::In);
     let mode = |parameter: &Parameter| match parameter.mode {
         Mode::In => "i",
@@ -176,7 +186,10 @@ fn signature(snapshot: &Snapshot, routine: &Routine) -> [Value; 8] {
         int(defaults.len() as i32),
         oid(type_oid(snapshot, &routine.returns)),
         text(inputs.join(" ")),
-        list_if(has_modes, all().map(type_of)),
+        match Array::new(Element::Int8, &oids) {
+            Ok(oids) if has_modes => Value::Array(oids),
+            _ => NULL,
+        },
         list_if(has_modes, all().map(|p| mode(p).to_owned())),
         list_if(all().any(|parameter| parameter.name.is_some()), names),
         match defaults.is_empty() {
@@ -254,6 +267,23 @@ fn procedures(snapshot: &Snapshot) -> Vec<Row> {
         row
     };
     snapshot.catalog.routines().into_iter().map(row).collect()
+}
+
+/// The tables, views and other routines that must exist before each routine can be created.
+fn dependencies(snapshot: &Snapshot) -> Vec<Row> {
+    let catalog = &snapshot.catalog;
+    let id_of = |name: &RelationName| match catalog.collection(name) {
+        Some(table) => Some(table.id),
+        None => Some(catalog.view(name)?.id),
+    };
+    let mut rows = Vec::new();
+    for routine in catalog.routines() {
+        let relations = routine.required_relations().filter_map(id_of);
+        let all = relations.chain(routine.requires.routines.iter().copied());
+        let others = all.filter(|id| *id != routine.id);
+        rows.extend(others.map(|id| vec![oid(routine_oid(&routine)), oid(collection_oid(id))]));
+    }
+    rows
 }
 
 fn languages(snapshot: &Snapshot) -> Vec<Row> {

@@ -9,6 +9,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::{Argument, BOOL, Function, INT8, TEXT, TEXT_TYPE, TEXTS, arguments, row};
 use crate::catalog::{Registry, names_in, no_relation, quoted, relation_name};
+use crate::catalog_tables::type_names;
 
 /// The function from a name to an OID.
 pub(crate) const LOOKUP: &str = "registered_oid";
@@ -55,11 +56,11 @@ pub(crate) fn canonical(registry: Registry, text: &str) -> Result<String> {
 /// The type of a parameter as a signature shows it.
 fn parameter_type(text: &str) -> Result<String> {
     let name = canonical(Registry::Type, text)?;
-    let element = name.trim_end_matches("[]");
-    let brackets = if element == name { "" } else { "[]" };
-    Ok(match DataType::from_spelling(element) {
-        Some(DataType::Char(_)) => format!("text{brackets}"),
-        Some(known) => format!("{}{brackets}", known.plain_name()),
+    let found = type_names().into_iter().find(|(_, known)| *known == name);
+    let known = found.and_then(|(oid, _)| DataType::from_oid(u32::try_from(oid).ok()?));
+    Ok(match known {
+        Some(DataType::Char(_)) => TEXT_TYPE.name(),
+        Some(known) => known.name(),
         None => name.strip_prefix("public.").unwrap_or(&name).to_owned(),
     })
 }

@@ -107,7 +107,12 @@ impl Routine {
         ];
         let words = words.into_iter().filter(|(is_set, _)| *is_set);
         let mut text: String = words.map(|(_, words)| words).collect();
-        text.extend(attributes.cost.map(|cost| format!(" COST {cost}")));
+        text.extend(
+            attributes
+                .cost
+                .filter(|cost| *cost != 100.0)
+                .map(|cost| format!(" COST {cost}")),
+        );
         text.extend(attributes.rows.map(|rows| format!(" ROWS {rows}")));
         text
     }

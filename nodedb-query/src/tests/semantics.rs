@@ -110,7 +110,6 @@ fn failures_have_their_code() {
         ("SELECT $1 + $2", "42725"),
         ("SELECT '2024-13-01'::date", "22008"),
         ("SELECT count(*) FROM packages FOR UPDATE", "0A000"),
-        ("SELECT pg_sleep(0)", "0A000"),
         (
             "SELECT json_object_agg(name, id) OVER () FROM packages",
             "0A000",

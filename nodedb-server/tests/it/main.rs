@@ -19,6 +19,7 @@ mod ordered;
 mod protocol;
 mod queues;
 mod reference;
+mod routines;
 mod scan;
 mod schema;
 mod sequences;

@@ -106,6 +106,12 @@ impl Channel {
             self.run(&format!("DROP TABLE {} CASCADE", quoted(name)))
                 .unwrap_or_else(|e| panic!("cannot drop {name}: {e:?}"));
         }
+        let routines = self.run("SELECT oid::regprocedure::text FROM pg_proc");
+        for row in routines.expect("a list of routines") {
+            let name = row[0].as_deref().expect("a name");
+            self.run(&format!("DROP ROUTINE IF EXISTS {name} CASCADE"))
+                .unwrap_or_else(|e| panic!("cannot drop {name}: {e:?}"));
+        }
         let sequences = self.run("SELECT sequencename FROM pg_sequences");
         for row in sequences.expect("a list of sequences") {
             let name = row[0].as_deref().expect("a name");

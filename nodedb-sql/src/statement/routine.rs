@@ -430,7 +430,11 @@ fn body(parser: &mut Parser) -> ParseResult<Option<Body>> {
 }
 
 /// The query that `RETURN value` stands for.
-pub fn select(value: &Expr) -> nodedb_types::Result<ast::Statement> {
+pub fn select(mut value: &Expr) -> nodedb_types::Result<ast::Statement> {
+    // It gets parentheses, which must not pile up when a dump is loaded.
+    while let Expr::Nested(inner) = value {
+        value = inner;
+    }
     crate::sql!("SELECT {}", Sql::expression(value)).tree()
 }
 

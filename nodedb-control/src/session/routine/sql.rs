@@ -10,7 +10,6 @@ use nodedb_query::plan::Projection;
 use nodedb_query::routine::Callee;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::datatype::table::pseudo;
 use nodedb_types::{Failure, Result, SqlState, Value};
 
 use crate::session::Session;
@@ -50,7 +49,6 @@ impl Session {
         }
         Ok(match routine.returns_set {
             true => Returned::Set(values),
-            false if callee.returns_void() => Returned::Value(pseudo::void()),
             false => Returned::Value(values.pop().unwrap_or(Value::Null)),
         })
     }

@@ -15,7 +15,7 @@ use crate::bind::{BindContext, Binder};
 
 /// A stored text that can call routines.
 #[derive(Clone, Copy)]
-pub enum Caller<'a> {
+pub enum CallSite<'a> {
     View(&'a View),
     Policy(&'a Arc<Collection>, &'a Condition),
     Default(&'a str),
@@ -35,31 +35,31 @@ impl RoutineState {
     }
 }
 
-impl Caller<'_> {
+impl CallSite<'_> {
     pub fn text(&self) -> &str {
         match self {
-            Caller::View(view) => &view.query,
-            Caller::Policy(_, condition) => &condition.text,
-            Caller::Default(text)
-            | Caller::OfRow(_, text)
-            | Caller::OfValue(_, text)
-            | Caller::When(_, text) => text,
+            CallSite::View(view) => &view.query,
+            CallSite::Policy(_, condition) => &condition.text,
+            CallSite::Default(text)
+            | CallSite::OfRow(_, text)
+            | CallSite::OfValue(_, text)
+            | CallSite::When(_, text) => text,
         }
     }
 
-    /// The routines that it names. The cores can evaluate [`Caller::OfRow`] only as long as the functions that those
+    /// The routines that it names. The cores can evaluate [`CallSite::OfRow`] only as long as the functions that those
     /// call exist too, so these are included.
     pub fn routines(self, context: &BindContext<'_>) -> Vec<CollectionId> {
         let mut binder = Binder::new(context, &[]);
         binder.defines_view = !matches!(
             self,
-            Caller::OfRow(..) | Caller::OfValue(..) | Caller::When(..)
+            CallSite::OfRow(..) | CallSite::OfValue(..) | CallSite::When(..)
         );
         binder.path = Arc::default();
         binder.resolver = Some(Resolver::qualifying(None));
         match (budget::scope(|| self.bind(&mut binder)), self) {
             (Err(_), _) => Vec::new(),
-            (Ok(()), Caller::OfRow(..) | Caller::OfValue(..) | Caller::When(..)) => {
+            (Ok(()), CallSite::OfRow(..) | CallSite::OfValue(..) | CallSite::When(..)) => {
                 binder.routines.called.iter().map(|(id, _)| *id).collect()
             }
             (Ok(()), _) => binder.routines.named().collect(),
@@ -68,23 +68,23 @@ impl Caller<'_> {
 
     fn bind(self, binder: &mut Binder<'_>) -> Result<()> {
         match self {
-            Caller::View(view) => {
+            CallSite::View(view) => {
                 binder.policy_reads = Some(view.reads.clone());
                 binder.query(&parse::query(&view.query)?).map(drop)
             }
-            Caller::Policy(table, condition) => {
+            CallSite::Policy(table, condition) => {
                 let (scan, _) = binder.scan_of(table)?;
                 binder.policy_reads = Some(condition.reads.clone());
                 let written = parse::expression(&condition.text)?;
                 binder.new_policy(table, &scan.columns, &written).map(drop)
             }
-            Caller::When(table, text) => binder.when(table, &parse::expression(text)?).map(drop),
-            Caller::Default(text) => binder.beside(&parse::expression(text)?).map(drop),
-            Caller::OfValue(of, text) => {
+            CallSite::When(table, text) => binder.when(table, &parse::expression(text)?).map(drop),
+            CallSite::Default(text) => binder.beside(&parse::expression(text)?).map(drop),
+            CallSite::OfValue(of, text) => {
                 let id = binder.column_id();
                 binder.domain_condition(text, id, of).map(drop)
             }
-            Caller::OfRow(table, text) => {
+            CallSite::OfRow(table, text) => {
                 let (_, relation) = binder.scan_of(table)?;
                 binder.over(table, &relation, text).map(drop)
             }

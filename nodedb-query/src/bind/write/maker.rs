@@ -52,6 +52,12 @@ pub struct NewRow<'a> {
 impl Bound {
     /// For an `INSERT` of one row of values.
     pub fn row_maker(&self, environment: Environment) -> Result<RowMaker> {
+        let has_values = matches!(&self.template, Template::Write(write) if matches!(write.kind, WriteKind::Rows { .. }));
+        if self.calls_routines() && !(self.has_triggers() && has_values) {
+            let what =
+                "loading rows whose defaults or row policies call a function that is not inlined";
+            return Err(Failure::unsupported(what).with_hint("Use INSERT statements instead."));
+        }
         match &self.template {
             Template::Write(write) => write.maker(environment),
             Template::Query(..) | Template::Lock(_) | Template::Parts(..) => Err(no_insert()),

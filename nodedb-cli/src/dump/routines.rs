@@ -1,0 +1,97 @@
+//! Functions and procedures. Each is written as soon as the tables, views and routines that it requires are.
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+
+use anyhow::Result;
+use tokio_postgres::Client;
+
+use super::{Row, ask, ask_definitions};
+
+/// OID, definition, and the name as a call has it.
+const ROUTINES: &str = "SELECT p.oid, pg_get_functiondef(p.oid), quote_ident(p.proname) FROM pg_proc p \
+     JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname !~ '^pg_' ORDER BY p.oid";
+const DEPENDENCIES: &str = "SELECT proid, refid FROM pg_catalog.ndb_routine_dependencies";
+
+pub struct Routines {
+    /// Those that are not written yet.
+    waiting: Vec<Row>,
+    dependencies: Vec<Row>,
+    /// OIDs of tables, views and routines.
+    written: BTreeSet<String>,
+}
+
+/// Whether SQL may call a routine. It is enough that its name stands before a parenthesis.
+fn may_call(sql: &str, routine: &Row) -> bool {
+    let name = routine.text(2).trim_matches('"').to_lowercase();
+    let sql = sql.to_lowercase();
+    sql.match_indices(&name).any(|(at, _)| {
+        let is_in_word = sql[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_');
+        let after = sql[at + name.len()..].trim_start_matches(['"', ' ']);
+        !is_in_word && after.starts_with('(')
+    })
+}
+
+impl Routines {
+    pub async fn read(client: &Client) -> Result<Routines> {
+        Ok(Routines {
+            waiting: ask_definitions(client, ROUTINES, &[1]).await?,
+            dependencies: ask(client, DEPENDENCIES).await?,
+            written: BTreeSet::new(),
+        })
+    }
+
+    /// Pairs of an OID and one that it must follow, for routines and for `views`: their OIDs with their queries.
+    pub fn edges<'v>(&self, views: impl Iterator<Item = (&'v str, &'v str)>) -> Vec<Row> {
+        let mut edges = self.dependencies.clone();
+        for (view, query) in views {
+            let called = self.waiting.iter().filter(|r| may_call(query, r));
+            edges.extend(called.map(|routine| Row(vec![Some(view.into()), routine.0[0].clone()])));
+        }
+        edges
+    }
+
+    /// Whether an expression may call a routine that is not written yet.
+    pub fn is_missing_for(&self, expression: &str) -> bool {
+        self.waiting.iter().any(|r| may_call(expression, r))
+    }
+
+    /// Writes those that require nothing.
+    pub fn begin(&mut self, out: &mut String) -> Result<()> {
+        if !self.waiting.is_empty() {
+            // A quoted body may name what comes later.
+            writeln!(out, "SET check_function_bodies = off;\n")?;
+        }
+        self.write_ready(out)
+    }
+
+    /// Writes those that have only waited for this table or view.
+    pub fn after(&mut self, relation: &str, out: &mut String) -> Result<()> {
+        self.written.insert(relation.to_owned());
+        self.write_ready(out)
+    }
+
+    fn write_ready(&mut self, out: &mut String) -> Result<()> {
+        while let Some(at) = self.waiting.iter().position(|r| self.is_ready(r)) {
+            let routine = self.waiting.remove(at);
+            writeln!(out, "{};\n", routine.text(1).trim_end())?;
+            self.written.insert(routine.text(0).to_owned());
+        }
+        Ok(())
+    }
+
+    fn is_ready(&self, routine: &Row) -> bool {
+        let oid = routine.text(0);
+        let mut required = self.dependencies.iter().filter(|edge| edge.text(0) == oid);
+        required.all(|edge| self.written.contains(edge.text(1)))
+    }
+
+    /// The names of those that could not be written, because they require what the dump leaves out.
+    pub fn left_out(&self) -> impl Iterator<Item = &str> {
+        self.waiting.iter().map(|routine| routine.text(2))
+    }
+
+    pub fn has(&self, oid: &str) -> bool {
+        self.written.contains(oid)
+    }
+}
