@@ -43,9 +43,11 @@ pub(super) async fn unless_in_cycle<T>(
             if let Either::Left((done, _)) = select(work.as_mut(), alarm).await {
                 return done;
             }
+            let victims = &caller.worker.node.victims;
+            let departed = victims.departed();
             // Rarely needed, so on the heap: many futures hold this one.
             if let Some(cycle) = Box::pin(cycle(caller, who)).await?
-                && caller.worker.node.victims.enter(who, &cycle)
+                && victims.enter(who, &cycle, departed)
             {
                 return Err(
                     Failure::new(SqlState::DeadlockDetected, "deadlock detected")
@@ -56,7 +58,8 @@ pub(super) async fn unless_in_cycle<T>(
                         .with_hint("Run the transaction again."),
                 );
             }
-            pause = first.saturating_mul(LATER_CHECKS);
+            let is_conclusive = victims.departed() == departed;
+            pause = first.saturating_mul(if is_conclusive { LATER_CHECKS } else { 1 });
         }
     };
     caller.limits.guard(checked).await?
@@ -142,9 +145,11 @@ mod tests {
         assert_eq!(find_cycle(&waits, TxnId(4)), None);
         assert_eq!(find_cycle(&waits, TxnId(5)), None);
         let victims = Victims::default();
-        assert!(victims.enter(TxnId(2), &cycle));
-        assert!(!victims.enter(TxnId(3), &cycle));
+        assert!(victims.enter(TxnId(2), &cycle, 0));
+        assert!(!victims.enter(TxnId(3), &cycle, 0));
         victims.remove(TxnId(2));
-        assert!(victims.enter(TxnId(3), &cycle));
+        // It has read the graph before the first victim left.
+        assert!(!victims.enter(TxnId(3), &cycle, 0));
+        assert!(victims.enter(TxnId(3), &cycle, victims.departed()));
     }
 }

@@ -4,24 +4,39 @@ use std::collections::BTreeSet;
 
 use nodedb_types::TxnId;
 
-/// Deadlock victims that have not released their locks yet.
 #[derive(Default)]
-pub struct Victims(std::sync::Mutex<BTreeSet<TxnId>>);
+pub struct Victims(std::sync::Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// Victims that have not released their locks yet.
+    present: BTreeSet<TxnId>,
+    /// The number of those that have.
+    departed: u64,
+}
 
 impl Victims {
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeSet<TxnId>> {
-        let Victims(all) = self;
-        all.lock()
+    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
+        let Victims(state) = self;
+        state
+            .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// Makes `txn` the victim of a cycle. Returns false if the cycle has one already.
-    pub(crate) fn enter(&self, txn: TxnId, cycle: &BTreeSet<TxnId>) -> bool {
-        let mut all = self.lock();
-        all.is_disjoint(cycle) && all.insert(txn)
+    /// To be read before the wait-for graph, and given to [`Victims::enter`].
+    pub(crate) fn departed(&self) -> u64 {
+        self.lock().departed
+    }
+
+    /// Makes `txn` the victim of a cycle. Returns false if the cycle has one already, or if a victim has released its locks
+    /// since `departed` was read: the cycle may be gone then.
+    pub(crate) fn enter(&self, txn: TxnId, cycle: &BTreeSet<TxnId>, departed: u64) -> bool {
+        let mut state = self.lock();
+        state.departed == departed && state.present.is_disjoint(cycle) && state.present.insert(txn)
     }
 
     pub(crate) fn remove(&self, txn: TxnId) {
-        self.lock().remove(&txn);
+        let mut state = self.lock();
+        state.departed += u64::from(state.present.remove(&txn));
     }
 }
