@@ -144,7 +144,7 @@ def change_type(draw):
     table = draw.table()
     column = draw.column(table, fields=False, written=True)
     # PostgreSQL has a B-tree in the place of a text index, and that takes every type.
-    if any(index.method == "fulltext" and index.items[0][0] == column.sql for index in table.indexes):
+    if any(index.method == "fulltext" and index.items[0][0] in (column.sql, column.name) for index in table.indexes):
         raise NothingFits
     type_ = draw.pick(TYPES[column.type].casts)
     return f"ALTER TABLE {table.sql} ALTER {column.sql} TYPE {type_}{draw.maybe(f' USING {column.sql}::{type_}', 0.7)}"

@@ -1,5 +1,7 @@
 """Queries that indexes can answer. Each function returns SQL or a `Statement`."""
 
+import re
+
 from .connection import literal, quote
 from .draw import Statement
 from .schema import TYPES, WORDS, Column
@@ -18,7 +20,8 @@ def by_index(draw):
     """Equality on the first items of an ordered index, then a range or the order of the next one."""
     table, index = draw.pick((t, index) for t in draw.schema.tables for index in t.indexes if index.method == "btree")
     # The type of an expression has no precision.
-    items = [(sql, Column(sql, next(name for name in TYPES if name.startswith(type_)))) for sql, type_ in index.items]
+    names = {re.sub(r"\(.*\)", "", name): name for name in TYPES} | {name: name for name in TYPES}
+    items = [(sql, Column(sql, names[type_.strip('"')])) for sql, type_ in index.items]
     *fixed, (last, column) = items[: draw.randint(1, len(items))]
     terms = [f"{sql} = {draw.value(item, 0)}" for sql, item in fixed] + [index.condition or "true"]
     if draw.chance(0.7):

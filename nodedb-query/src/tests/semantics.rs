@@ -112,7 +112,7 @@ fn failures_have_their_code() {
         ("SELECT count(*) FROM packages FOR UPDATE", "0A000"),
         (
             "SELECT json_object_agg(name, id) OVER () FROM packages",
-            "0A000",
+            "22023",
         ),
         (
             "SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY id) FROM packages",
