@@ -25,7 +25,17 @@ pub fn check_length(text: &str) -> Result<()> {
 pub fn check_shape(tokens: &[TokenWithSpan]) -> Result<()> {
     // Operators seen in the present run, for each open level.
     let mut runs = vec![0usize];
+    // Each pair of brackets in `int[][3][]` makes the type one level deeper.
+    let mut brackets = 0;
     for token in tokens {
+        brackets = match token.token {
+            Token::RBracket => brackets + 1,
+            Token::LBracket | Token::Number(..) => brackets,
+            _ => 0,
+        };
+        if brackets > STATEMENT_DEPTH_MAX {
+            return Err(too_complex("is nested too deeply"));
+        }
         match shape(&token.token) {
             Shape::Open => {
                 runs.push(0);
