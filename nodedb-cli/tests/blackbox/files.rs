@@ -201,6 +201,16 @@ async fn files_are_tables() {
         .await
         .expect_err("files are the superuser's");
     assert_eq!(failure.code().map(|code| code.code()), Some("42501"));
+    // The check of a function's body must not show a file's columns.
+    let grant = "GRANT CREATE ON SCHEMA public TO ada";
+    client.simple_query(grant).await.expect(grant);
+    let query = format!("SELECT nam FROM '{}'", at("a-1.csv"));
+    for body in [format!("AS $$ {query} $$"), format!("RETURN ({query})")] {
+        let sql = format!("CREATE FUNCTION probe() RETURNS text LANGUAGE sql {body}");
+        let failure = ada.simple_query(&sql).await.expect_err("a file");
+        let code = failure.code().map(|code| code.code());
+        assert!(matches!(code, Some("0A000" | "42501")), "{failure:?}");
+    }
     // Policies are checked with all rights when they are made.
     let make = "CREATE TEMP TABLE own (id INT)";
     ada.simple_query(make).await.expect(make);

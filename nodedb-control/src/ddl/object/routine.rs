@@ -10,7 +10,7 @@ use nodedb_query::routine::{Declared, Form, Language, Mode, Parameter, Routine, 
 use nodedb_query::{BindContext, declared_type};
 use nodedb_sql::name;
 use nodedb_sql::statement::routine::{Alteration, CreateRoutine, RoutineStatement, Signature};
-use nodedb_types::access::{Authority, ObjectKind};
+use nodedb_types::access::ObjectKind;
 use nodedb_types::name::SearchPath;
 use nodedb_types::{CollectionId, Failure, RelationName, Result, SqlState};
 
@@ -109,8 +109,7 @@ fn check_body(
         path,
         ..SessionInfo::clone(&ddl.caller.info)
     };
-    // As in PostgreSQL, privileges are checked when the body runs.
-    ddl.bind_as(Authority::of_node(), |context| {
+    let check = |context: &BindContext<'_>| {
         let context = BindContext {
             catalog: context.catalog.clone(),
             session: &session,
@@ -120,7 +119,13 @@ fn check_body(
             Language::PlPgSql => nodedb_query::routine::plpgsql::check(routine, &context),
             _ => nodedb_query::check_body(routine, &context),
         }
-    })
+    };
+    // As in PostgreSQL, privileges are checked when the body runs. But binding opens the files that a body names, and
+    // its errors show their columns, so only a superuser's body may name one (S2).
+    match ddl.who().is_superuser {
+        true => ddl.bind_as(ddl.who(), check),
+        false => ddl.bind(check),
+    }
 }
 
 fn check_leakproof(ddl: &DdlContext, new: &Routine, old: Option<&Routine>) -> Result<()> {
