@@ -37,7 +37,7 @@ pub(super) async fn answer(session: &mut Session, query: &Query, mut body: Body)
         };
         body.end(ended.map_err(refusal)).await;
     }
-    // What is left must not reach the session's next request.
+    // Unsent notices must not reach the session's next request.
     session.notices().take();
 }
 

@@ -241,7 +241,7 @@ impl Routine {
         self.parameters.iter().filter(|p| p.mode.is_output())
     }
 
-    /// The name that tells it from its overloads.
+    /// Its name with its argument types, which is unique among its overloads.
     pub fn key(&self) -> RelationName {
         let types: Vec<String> = self.inputs().map(|p| p.declared.to_string()).collect();
         self.name

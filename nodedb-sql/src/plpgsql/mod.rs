@@ -101,7 +101,7 @@ pub struct Declaration {
 
 /// The type of a variable.
 pub enum Type {
-    /// A parameter or a variable of a trigger: the call tells it.
+    /// The type of a parameter or a trigger variable, which depends on the call.
     Given,
     Known(nodedb_types::DataType),
     Named(ast::DataType),

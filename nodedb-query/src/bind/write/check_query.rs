@@ -21,7 +21,7 @@ fn needs_query(condition: &Expr) -> bool {
 }
 
 impl Conditions {
-    /// Takes the checks of row policies if one needs a query. Returns what is left to check row by row.
+    /// Takes the checks of row policies if one needs a query. Returns the checks that run row by row.
     pub fn take_policies(&mut self, rows: Checked, policies: Vec<RowCheck>) -> Vec<RowCheck> {
         if !policies.iter().any(|(_, e)| needs_query(e)) {
             return policies;
