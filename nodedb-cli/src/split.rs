@@ -15,7 +15,7 @@ pub fn end_of_statement(text: &str) -> Option<usize> {
             first if is_letter(first) => {
                 let is_part = |b: &&u8| is_letter(**b) || b.is_ascii_digit() || **b == b'$';
                 let length = rest.iter().take_while(is_part).count();
-                if depth == 0 && !bytes[..at].ends_with(b".") {
+                if depth == 0 {
                     body.see(&rest[..length]);
                 }
                 length
@@ -51,7 +51,8 @@ pub fn end_of_statement(text: &str) -> Option<usize> {
     None
 }
 
-/// Follows the words of a statement to tell whether they are in the unquoted body of a routine.
+/// Follows the words of a statement to tell whether they are in the unquoted body of a routine. Like psql, it takes
+/// every unquoted `end` for the keyword, so both split a dump at the same places.
 #[derive(Default)]
 struct Body<'t> {
     last: &'t [u8],
@@ -66,11 +67,11 @@ impl<'t> Body<'t> {
         let is = |word: &[u8], one: &str| word.eq_ignore_ascii_case(one.as_bytes());
         if is(last, "create") || is(last, "replace") {
             self.is_routine |= is(word, "function") || is(word, "procedure");
+        } else if self.depth > 0 {
+            self.depth += usize::from(is(word, "case") || is(word, "begin"));
+            self.depth -= usize::from(is(word, "end"));
         } else if self.is_routine && is(last, "begin") && is(word, "atomic") {
             self.depth += 1;
-        } else if self.depth > 0 && !is(last, "as") {
-            self.depth += usize::from(is(word, "case"));
-            self.depth -= usize::from(is(word, "end"));
         }
     }
 }
@@ -198,6 +199,14 @@ mod tests {
                 Some(56),
             ),
             ("begin atomic; end;", Some(13)),
+            (
+                "create procedure p() begin atomic select 1 as end; end;",
+                Some(50),
+            ),
+            (
+                "create procedure p() begin atomic select 1 as \"end\"; end;",
+                Some(57),
+            ),
             (r#"{a: "\";"} "\";"#, Some(15)),
         ] {
             assert_eq!(end_of_statement(text), end, "{text}");

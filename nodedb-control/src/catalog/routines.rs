@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use nodedb_query::catalog::{SessionInfo, VirtualTable};
 use nodedb_query::extension::Package;
-use nodedb_query::routine::{Language, Routine};
+use nodedb_query::routine::{Form, Language, Routine};
 use nodedb_query::user_type::UserType;
 use nodedb_query::{BindContext, CallSite};
 use nodedb_sql::name::{ident, lowered};
@@ -158,7 +158,7 @@ pub(super) fn callers(catalog: &Snapshot, id: CollectionId, names: &[&str]) -> V
         .collect();
     let routines = catalog
         .all_routines()
-        .filter(|other| other.id != id && other.requires.routines.contains(&id));
+        .filter(|other| other.id != id && search.is_called_by(other));
     all.extend(routines.map(|other| Address::Object(Kind::Routine, other.key())));
     all.extend(
         catalog
@@ -212,6 +212,14 @@ impl Search<'_> {
         let text = caller.text().to_lowercase();
         self.words.iter().any(|word| text.contains(word))
             && caller.routines(&self.context).contains(&self.id)
+    }
+
+    /// Whether a routine has called it since it was created, or would from now on.
+    fn is_called_by(&self, routine: &Arc<Routine>) -> bool {
+        let mut defaults = routine.parameters.iter().flat_map(|own| &own.default);
+        routine.requires.routines.contains(&self.id)
+            || routine.form != Form::Quoted && self.finds(CallSite::Body(routine))
+            || defaults.any(|text| self.finds(CallSite::Default(text)))
     }
 
     fn parts_of_domain(&self, own: &UserType) -> Vec<Address> {

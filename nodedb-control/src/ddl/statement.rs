@@ -25,7 +25,7 @@ use super::{comment, drop, grant, namespace, policy, role, sequence};
 pub async fn run(ddl: &DdlContext, statement: SchemaStatement, stop: &mut Stop) -> Result<Outcome> {
     let before = ddl.catalog();
     let outcome = dispatch(ddl, statement, stop).await?;
-    user_type::hold_used(ddl, &before, stop).await?;
+    super::object::hold_used(ddl, &before, stop).await?;
     Ok(outcome)
 }
 

@@ -226,6 +226,7 @@ impl RunAs {
         caller.depth = deeper(caller.depth)?;
         caller.trigger_depth += 1;
         caller.schema_versions = bound.schema_versions().clone();
+        caller.info = self.session_info(&catalog, caller);
         let environment = self.environment(catalog, caller, bound.calls_sequences())?;
         bound.instantiate(parameters, &environment)
     }

@@ -90,8 +90,9 @@ pub async fn relational(
         routines.read_as(command.clone().at(guard.clone()));
     }
     let is_inline = routines.is_some() && explain.is_none() && plan.is_only_calls();
+    let role = caller.nested_role();
     let context = RunContext {
-        routines: routines.map(|routines| routines.port()),
+        routines: routines.map(|routines| routines.port(role)),
         scans: std::sync::Arc::new(Port { asks }),
         account: statement.account.clone(),
         explain,

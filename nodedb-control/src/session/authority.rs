@@ -73,7 +73,7 @@ fn not_owner(kind: &str, name: &str) -> Failure {
 }
 
 impl Session {
-    /// A session for the node's own maintenance. It has all rights on tables and none on sequences, because a user may
+    /// A session for the node's own maintenance. It has all rights on tables, and none on sequences and routines: a user may
     /// replace a table by a view that calls them (S2). It waits only briefly for locks.
     pub fn of_node(worker: &Rc<Worker>, origin: Origin) -> Result<Session> {
         let owner = worker.node.catalog.load().owner();
@@ -177,12 +177,24 @@ impl Session {
         }
     }
 
-    /// Gives a setting a value. The role can only be one that the login's role belongs to.
-    pub(super) fn set_setting(&mut self, name: &str, value: &str) -> Result<()> {
+    /// Fails with 42501 for the role while a `SECURITY DEFINER` routine runs.
+    fn may_change(&self, name: &str) -> Result<()> {
         if name.eq_ignore_ascii_case("role") && self.definer.is_some() {
             let message = "cannot set parameter \"role\" within security-definer function";
             return Err(Failure::new(SqlState::InsufficientPrivilege, message));
         }
+        Ok(())
+    }
+
+    /// Gives a setting its default.
+    pub(super) fn reset_setting(&mut self, name: &str) -> Result<()> {
+        self.may_change(name)?;
+        self.settings.reset(name)
+    }
+
+    /// Gives a setting a value. The role can only be one that the login's role belongs to.
+    pub(super) fn set_setting(&mut self, name: &str, value: &str) -> Result<()> {
+        self.may_change(name)?;
         if name.eq_ignore_ascii_case("role") && value != "none" {
             self.may_take(value)?;
         }

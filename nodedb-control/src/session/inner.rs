@@ -34,6 +34,8 @@ pub(super) struct Inner {
     /// When the routines have to yield the worker, nanoseconds of the monotone clock.
     turn_end_ns: Cell<u64>,
     savepoints: Cell<u64>,
+    /// When the outermost statement began, microseconds since 1970.
+    statement_us: Cell<i64>,
     /// They can only read, see `routine::restricted`.
     pub is_restricted: Cell<bool>,
     pub notices: Rc<Notices>,
@@ -75,6 +77,14 @@ impl Inner {
             .borrow()
             .last()
             .map_or(0, |level| level.trigger_depth)
+    }
+
+    /// What `statement_timestamp()` is for a statement that begins now: in a routine, that of the outermost statement.
+    pub fn statement_us(&self, now_us: i64) -> i64 {
+        if self.levels.borrow().is_empty() {
+            self.statement_us.set(now_us);
+        }
+        self.statement_us.get()
     }
 
     /// The limits of the outermost statement, while a routine runs.
@@ -194,6 +204,8 @@ impl Session {
         work: impl AsyncFnOnce(&mut Session, bool) -> Result<T>,
     ) -> Result<T> {
         let is_passed = self.inner.passes_commit.take();
+        self.inner
+            .statement_us(self.worker.node.clock.time().unix_us());
         if self.is_in_transaction() {
             let is_inner = !self.inner.levels.borrow().is_empty();
             return work(self, is_passed && is_inner).await;

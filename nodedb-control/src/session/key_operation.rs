@@ -55,7 +55,11 @@ impl Session {
                 break;
             };
             check(table, shape)?;
-            super::trigger::refuse(table, &Event::ALL[..3], "Redis commands")?;
+            super::trigger::refuse(
+                table,
+                &[Event::Insert, Event::Update, Event::Delete],
+                "Redis commands",
+            )?;
             let has_others = table.policies.is_enabled
                 && table.policies.hold_for(&table.access, &who)
                 || table.is_audited

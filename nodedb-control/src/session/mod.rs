@@ -761,6 +761,7 @@ impl Session {
         if let Some(open) = self.transaction() {
             environment.now_us = open.now_us;
             environment.trigger_depth = self.inner.trigger_depth();
+            environment.statement_us = self.inner.statement_us(environment.statement_us);
         }
         environment
     }

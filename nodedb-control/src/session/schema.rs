@@ -171,12 +171,6 @@ impl Session {
             SchemaStatement::Grant(GrantStatement::Roles { .. }) => "REVOKE ROLE",
             _ => tag,
         };
-        let triggers = match &statement {
-            SchemaStatement::Truncate {
-                tables, cascade, ..
-            } => self.truncate_triggers(tables, *cascade)?,
-            _ => Vec::new(),
-        };
         let done = match statement {
             SchemaStatement::CreateTable(table) if !parameters.is_empty() => {
                 Box::pin(self.create_table_of_variables(table, prepared, parameters)).await?
@@ -196,6 +190,9 @@ impl Session {
                 };
                 Box::pin(self.change_schema_calling(tag, limits, task)).await?
             }
+            statement @ SchemaStatement::Truncate { .. } => {
+                Box::pin(self.truncate(statement, tag, limits)).await?
+            }
             SchemaStatement::Refresh(view) => {
                 let task = move |ddl, mut stop| async move {
                     materialized::refresh(&ddl, &view, &mut stop).await
@@ -206,14 +203,7 @@ impl Session {
                 let task = move |ddl, mut stop| async move {
                     statement::run(&ddl, statement, &mut stop).await
                 };
-                let change =
-                    async |session: &Session| session.change_schema(tag, limits, task).await;
-                match triggers.is_empty() {
-                    true => change(self).await?,
-                    false => {
-                        Box::pin(self.truncate_with_triggers(triggers, limits, change)).await?
-                    }
-                }
+                self.change_schema(tag, limits, task).await?
             }
         };
         if acts_at_commit {

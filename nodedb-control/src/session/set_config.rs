@@ -68,7 +68,7 @@ impl Session {
             }
             match &value {
                 Value::Text(value) => self.set_setting(&name, value)?,
-                _ => self.settings.reset(&name)?,
+                _ => self.reset_setting(&name)?,
             }
             shown.push(Value::Text(self.settings.get(&name)?));
         }

@@ -271,18 +271,19 @@ impl Session {
     }
 
     pub(super) async fn commit(&mut self, limits: &Deadline) -> Result<()> {
-        if self.at_commit
-            && let Err(failure) = Box::pin(self.before_commit(limits)).await
-        {
-            self.roll_back().await;
-            return Err(failure);
-        }
         let has_triggers = self
             .transaction()
             .is_some_and(|open| open.deferred.has_triggers());
         if has_triggers && let Err(failure) = Box::pin(self.run_deferred(true, limits)).await {
             self.roll_back().await;
             return Err(redacted(&self.catalog(), self.info.role, failure));
+        }
+        // After the triggers, which may read and create temporary tables.
+        if self.at_commit
+            && let Err(failure) = Box::pin(self.before_commit(limits)).await
+        {
+            self.roll_back().await;
+            return Err(failure);
         }
         let committed = match self.block.open.clone() {
             Some(open) => {

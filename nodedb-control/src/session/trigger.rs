@@ -1,47 +1,73 @@
 //! Triggers that the session starts itself: those of `COPY` and `TRUNCATE`, and the deferred ones.
 
+use std::cell::Cell;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_query::plan::Command;
 use nodedb_query::plan::trigger::Triggers;
-use nodedb_query::{BindContext, Bound, denied};
-use nodedb_types::access::{ObjectKind, Privilege};
+use nodedb_query::{BindContext, Bound};
+use nodedb_sql::statement::schema::SchemaStatement;
 use nodedb_types::trigger::{Event, Timing};
-use nodedb_types::{Collection, Failure, Result, SqlState};
-use sqlparser::ast::ObjectName;
+use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState};
 
 use super::Session;
 use super::execution::Execution;
+use crate::ddl::change::{DdlContext, Outcome};
+use crate::ddl::statement;
+use crate::ddl::table::rewrite::lock_to_truncate;
 use crate::node::cancel::Deadline;
 use crate::transaction::{StatementContext, deferred};
 use crate::write::trigger::{Transitions, for_statement};
 
 /// Tables with their `TRUNCATE` triggers.
-pub(super) type Truncated = Vec<(Arc<Collection>, Arc<Triggers>)>;
+type Truncated = Vec<(Arc<Collection>, Arc<Triggers>)>;
 
 impl Session {
-    /// The triggers that a `TRUNCATE` fires. There are none if it is going to be refused for a foreign key.
-    pub(super) fn truncate_triggers(
-        &self,
-        names: &[ObjectName],
-        cascade: bool,
-    ) -> Result<Truncated> {
-        let (catalog, mut tables) = (self.catalog(), Vec::<Arc<Collection>>::new());
-        for name in names {
-            let found = catalog.collection(&catalog.relation(name)?);
-            tables.extend(found.filter(|table| !tables.contains(table)).cloned());
-        }
-        let mut at = 0;
-        while let Some(id) = tables.get(at).map(|table| table.id) {
-            at += 1;
-            for (of, _) in catalog.references_to(id) {
-                match tables.contains(of) {
-                    true => {}
-                    false if cascade => tables.push(of.clone()),
-                    false => return Ok(Vec::new()),
-                }
-            }
-        }
+    /// Runs a `TRUNCATE` between the `BEFORE` and the `AFTER` triggers of its tables, in one transaction. The tables are
+    /// locked first, so the triggers are the latest ones, and see every row that is going to be deleted.
+    pub(super) async fn truncate(
+        &mut self,
+        statement: SchemaStatement,
+        tag: &'static str,
+        limits: &Deadline,
+    ) -> Result<Execution> {
+        let SchemaStatement::Truncate {
+            tables, cascade, ..
+        } = statement.clone()
+        else {
+            return Err(Failure::internal("not a TRUNCATE"));
+        };
+        let locked = Rc::new(Cell::new(Vec::new()));
+        let result = locked.clone();
+        let lock = move |ddl: DdlContext, mut stop| async move {
+            let catalog = ddl.catalog();
+            let names = tables.iter().map(|table| catalog.relation(table));
+            let names = names.collect::<Result<Vec<_>>>()?;
+            result.set(lock_to_truncate(&ddl, &names, cascade, &mut stop).await?.0);
+            Ok(Outcome::Done)
+        };
+        let empty =
+            move |ddl, mut stop| async move { statement::run(&ddl, statement, &mut stop).await };
+        let run = async |session: &mut Session, _| {
+            session.change_schema(tag, limits, lock).await?;
+            let tables = session.truncate_triggers(&locked.take())?;
+            session
+                .fire_truncate(&tables, Timing::Before, limits)
+                .await?;
+            let done = session.change_schema(tag, limits, empty).await?;
+            session
+                .fire_truncate(&tables, Timing::After, limits)
+                .await?;
+            Ok(done)
+        };
+        self.in_transaction(limits, run).await
+    }
+
+    fn truncate_triggers(&self, locked: &[CollectionId]) -> Result<Truncated> {
+        let catalog = self.catalog();
+        let tables = locked.iter().filter_map(|id| catalog.collection_by_id(*id));
+        let tables: Vec<Arc<Collection>> = tables.cloned().collect();
         if !tables
             .iter()
             .flat_map(|table| &table.triggers)
@@ -56,37 +82,10 @@ impl Session {
         };
         let mut all = Vec::new();
         for table in tables {
-            if !table
-                .access
-                .allows(ObjectKind::Table, &self.who())
-                .has(Privilege::Truncate)
-            {
-                return Err(denied("table", &table.name));
-            }
             let triggers = nodedb_query::truncate_triggers(&table, &context, &self.environment())?;
             all.extend(triggers.map(|triggers| (table, triggers)));
         }
         Ok(all)
-    }
-
-    /// Runs `truncate` between the `BEFORE` and the `AFTER` triggers of its tables, in one transaction.
-    pub(super) async fn truncate_with_triggers(
-        &mut self,
-        tables: Truncated,
-        limits: &Deadline,
-        truncate: impl AsyncFnOnce(&Session) -> Result<Execution>,
-    ) -> Result<Execution> {
-        let run = async |session: &mut Session, _| {
-            session
-                .fire_truncate(&tables, Timing::Before, limits)
-                .await?;
-            let done = truncate(session).await?;
-            session
-                .fire_truncate(&tables, Timing::After, limits)
-                .await
-                .map(|()| done)
-        };
-        self.in_transaction(limits, run).await
     }
 
     async fn fire_truncate(

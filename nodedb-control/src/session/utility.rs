@@ -325,8 +325,13 @@ impl Session {
             }
             SettingStatement::Reset(name) => {
                 match name {
-                    Some(name) => self.settings.reset(name)?,
-                    None => self.settings.reset_all(),
+                    Some(name) => self.reset_setting(name)?,
+                    None => {
+                        // As in PostgreSQL, only `RESET ROLE` and `DISCARD ALL` end a role.
+                        let role = self.settings.role().unwrap_or("none").to_owned();
+                        self.settings.reset_all();
+                        self.settings.set("role", &role)?;
+                    }
                 }
                 self.settings_changed();
                 "RESET"
@@ -386,7 +391,7 @@ impl Session {
         }
         match value {
             Some(value) => self.set_setting(name, value)?,
-            None => self.settings.reset(name)?,
+            None => self.reset_setting(name)?,
         }
         self.settings_changed();
         Ok(Execution::done(Tag::Plain("SET")))

@@ -66,6 +66,11 @@ impl StatementContext {
         command.ok_or_else(|| Failure::internal("a nested statement has no transaction"))
     }
 
+    /// The role as which a nested statement calls routines (S2). `None` for a statement of the session.
+    pub(crate) fn nested_role(&self) -> Option<nodedb_types::RoleId> {
+        (self.depth > 0).then_some(self.info.role)
+    }
+
     /// Fails with 0A000 for a statement whose session does not serve calls.
     pub(crate) fn require_routines(&self) -> Result<&RoutineCalls> {
         let routines = self.routines.as_ref();

@@ -145,7 +145,7 @@ pub(super) async fn check_all(caller: &StatementContext, open: &Rc<Transaction>)
     run_due(&caller, &command, true).await
 }
 
-/// Runs the checks that are no longer deferred, or all of them at the commit. So it does with those that they queue.
+/// Runs the checks that are no longer deferred, or all of them at the commit. That includes the checks that they queue.
 pub(crate) async fn run_due(
     caller: &StatementContext,
     command: &Command,
@@ -176,6 +176,7 @@ pub(crate) async fn run_due(
         }
         has_run?;
     }
+    // Each running call holds one reference, and the transaction another.
     let is_outermost = Rc::strong_count(&running) == 2;
     if is_outermost && !command.open.has_savepoints() {
         entries

@@ -25,6 +25,8 @@ pub struct Invocation {
     /// One for each input parameter, of its actual type.
     pub arguments: Vec<Value>,
     pub trigger: Option<TriggerData>,
+    /// The role of a nested statement, such as the table's owner in a referential action. `None`: the session's.
+    pub role: Option<RoleId>,
 }
 
 /// Why a trigger's function is called.
@@ -33,8 +35,6 @@ pub struct TriggerData {
     pub definition: Arc<Trigger>,
     pub table: Arc<Collection>,
     pub event: Event,
-    /// The role of the statement, which is a table's owner in a referential action. `None`: the session's.
-    pub role: Option<RoleId>,
     /// What `pg_trigger_depth()` returns in the function.
     pub depth: usize,
     /// One value for each column of the table, hidden ones included.
@@ -82,6 +82,18 @@ pub enum Returned {
     Trigger(Option<Vec<Value>>),
 }
 
+impl Returned {
+    /// About how much memory it takes, bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        let values = match self {
+            Returned::Value(value) => std::slice::from_ref(value),
+            Returned::Set(values) | Returned::Trigger(Some(values)) => values,
+            Returned::Trigger(None) => &[],
+        };
+        size_of_val(values) + values.iter().map(nodedb_query::value_bytes).sum::<usize>()
+    }
+}
+
 /// Calls to be made in order, and where their results go.
 pub(crate) struct Request {
     pub calls: Vec<Invocation>,
@@ -122,14 +134,18 @@ impl Shared {
 }
 
 /// The part of the statement's end that a query's thread can use.
-struct Port(mpsc::Sender<Request>);
+struct Port {
+    sender: mpsc::Sender<Request>,
+    /// That of its invocations.
+    role: Option<RoleId>,
+}
 
 pub(crate) fn channel() -> (RoutineCalls, Requests) {
     // Each sender waits for its answer, so the place that every sender has is enough.
     let (sender, queue) = mpsc::channel(0);
     let shared = Rc::<Shared>::default();
     let calls = RoutineCalls {
-        port: Arc::new(Port(sender)),
+        port: Arc::new(Port { sender, role: None }),
         shared: shared.clone(),
     };
     (calls, Requests { queue, shared })
@@ -140,7 +156,7 @@ impl Port {
         &self,
         calls: Vec<Invocation>,
     ) -> impl Future<Output = Result<Vec<Returned>>> + use<> {
-        let mut sender = self.0.clone();
+        let mut sender = self.sender.clone();
         async move {
             let gone = || Failure::internal("the session has stopped serving calls");
             let (answer, results) = oneshot::channel();
@@ -163,6 +179,7 @@ impl Routines for Port {
             callee: callee.clone(),
             arguments,
             trigger: None,
+            role: self.role,
         };
         let results = self.request(arguments.into_iter().map(call).collect());
         async move {
@@ -188,9 +205,13 @@ impl RoutineCalls {
         returned.ok_or_else(|| Failure::internal("a call without a result"))
     }
 
-    /// For expressions.
-    pub(crate) fn port(&self) -> Arc<dyn Routines> {
-        self.port.clone()
+    /// For the expressions of a statement. `role`: see [`Invocation::role`].
+    pub(crate) fn port(&self, role: Option<RoleId>) -> Arc<dyn Routines> {
+        if role.is_none() {
+            return self.port.clone();
+        }
+        let sender = self.port.sender.clone();
+        Arc::new(Port { sender, role })
     }
 
     /// From now on the statement reads as this command. So do the functions that it calls, unless they are volatile.

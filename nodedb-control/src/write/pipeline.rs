@@ -127,7 +127,7 @@ impl Pipeline {
             .as_ref()
             .and_then(|returning| returning.calls.as_ref())
         {
-            let routines = caller.require_routines()?.port();
+            let routines = caller.require_routines()?.port(caller.nested_role());
             for rows in &mut done.returning {
                 *rows = calls.call(rows, &*routines).await?;
                 if let Some(memory) = &mut done.memory {

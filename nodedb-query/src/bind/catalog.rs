@@ -268,10 +268,14 @@ impl Binder<'_> {
 
     /// The OID of the relation that a literal names, or is. `position`: its own in the statement.
     ///
-    /// A view or a policy that is being defined depends on it.
+    /// A view, a policy or a routine that is being defined depends on it.
     pub(super) fn relation_oid(&mut self, text: &str, position: u32) -> Result<i64> {
         let (oid, name) = self.named_relation(text, position)?;
-        if let Some(name) = name.filter(|_| self.defines_view) {
+        let is_in_routine = self
+            .resolver
+            .as_ref()
+            .is_some_and(|own| own.qualifies_public);
+        if let Some(name) = name.filter(|_| self.defines_view || is_in_routine) {
             self.depend_on(name);
         }
         Ok(oid)

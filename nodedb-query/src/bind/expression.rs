@@ -3,7 +3,6 @@
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, BinaryOperator, Spanned, UnaryOperator};
 
-use super::record::with_whole_rows;
 use super::row::{is_row_call, row_of};
 use super::start::Start;
 use super::{Binder, Clause, common_type_of, type_of};
@@ -233,7 +232,9 @@ impl Binder<'_> {
                 self.function_of("overlay", &arguments, e.start())
             }
             E::Collate { expr, collation } => self.collate(expr, collation),
-            E::Function(function) if let Some(call) = with_whole_rows(function) => self.expr(&call),
+            E::Function(function) if let Some(call) = self.with_whole_rows(function) => {
+                self.expr(&call)
+            }
             E::Function(function) if is_row_call(function) => self.row_constructor(e),
             E::Function(function) => self.function(function),
             E::Case {
@@ -343,7 +344,7 @@ impl Binder<'_> {
     }
 
     pub(super) fn in_list(&mut self, e: &ast::Expr, list: &[&ast::Expr]) -> Result<Expr> {
-        if row_of(e).is_some() {
+        if super::row::is_constructor(e) {
             let terms = list
                 .iter()
                 .map(|item| self.compare_ast(CompareOp::Eq, e, item))

@@ -175,9 +175,20 @@ pub fn bind_with(
     variables: &Arc<Variables>,
     context: &BindContext<'_>,
 ) -> Result<Bound> {
-    let mut binder = Binder::new(context, &[]);
-    binder.notes.variables = Some(variables.clone());
-    budget::scope(|| bind_statement(statement, binder))
+    let bind = |statement: &ast::Statement| {
+        let mut binder = Binder::new(context, &[]);
+        binder.notes.variables = Some(variables.clone());
+        budget::scope(|| bind_statement(statement, binder))
+    };
+    let bound = bind(statement)?;
+    let (ast::Statement::Query(query), Some(rows)) = (statement, variables.rows_max) else {
+        return Ok(bound);
+    };
+    let has_effects = bound.calls_routines || bound.calls_sequences || !query.locks.is_empty();
+    match select::with_limit(query, rows).filter(|_| has_effects) {
+        Some(limited) => bind(&ast::Statement::Query(limited)),
+        None => Ok(bound),
+    }
 }
 
 fn bind_statement(statement: &ast::Statement, mut binder: Binder<'_>) -> Result<Bound> {

@@ -6,7 +6,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, BinaryOperator};
 use sqlparser::tokenizer::Span;
 
-use super::row::row_of;
+use super::row::is_constructor;
 use super::start::Start;
 use super::{Binder, type_of};
 use crate::expr::types::{comparison_type, plain};
@@ -70,8 +70,8 @@ impl Binder<'_> {
         left: &ast::Expr,
         right: &ast::Expr,
     ) -> Result<Expr> {
-        if let (Some(l), Some(r)) = (row_of(left), row_of(right)) {
-            return self.compare_rows(op, &l, &r);
+        if is_constructor(left) && is_constructor(right) {
+            return self.compare_rows(op, left, right);
         }
         let span = left.start();
         let (l, r) = (self.expr(left)?, self.expr(right)?);

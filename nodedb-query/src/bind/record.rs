@@ -77,24 +77,14 @@ pub(super) fn expanded_row(e: &ast::Expr) -> Option<&ast::Expr> {
     .then_some(root)
 }
 
-/// A call in which each argument `t.*` is an expression. `None` if it has no such argument.
-pub(super) fn with_whole_rows(call: &ast::Function) -> Option<ast::Expr> {
-    use ast::{FunctionArg::Unnamed, FunctionArgExpr as Argument, FunctionArguments::List};
-    let is_star = |argument| matches!(argument, &Unnamed(Argument::QualifiedWildcard(_)));
-    if !matches!(&call.args, List(list) if list.args.iter().any(is_star)) {
-        return None;
-    }
-    let mut call = call.clone();
-    if let List(list) = &mut call.args {
-        for argument in &mut list.args {
-            if let Unnamed(Argument::QualifiedWildcard(name)) = argument {
-                let row = ast::Expr::QualifiedWildcard(name.clone(), AttachedToken::empty());
-                *argument = Unnamed(Argument::Expr(row));
-            }
-        }
-    }
-    Some(ast::Expr::Function(call))
-}
+/// The functions that are called with a relation's name to get its rows as JSON.
+const ROW_TO_JSON: [&str; 5] = [
+    "to_json",
+    "to_jsonb",
+    "row_to_json",
+    "json_agg",
+    "jsonb_agg",
+];
 
 /// A field without the digits or length of the expression that it was made of.
 fn field_type(of: DataType) -> DataType {
@@ -126,6 +116,55 @@ impl Binder<'_> {
             nodedb_types::budget::spend(self.rows.pins.len() / 8);
             self.rows.pins.push(pin);
         }
+    }
+
+    /// A call in which each argument that is a whole row is an expression `t.*`. `None` if it has no such argument.
+    ///
+    /// Elsewhere a bare name is a field if a document table is in scope. In `to_jsonb(t)` it is the row on every engine.
+    pub(super) fn with_whole_rows(&self, call: &ast::Function) -> Option<ast::Expr> {
+        use ast::{FunctionArg::Unnamed, FunctionArgExpr as Argument, FunctionArguments::List};
+        let makes_json = || {
+            let name = call.name.0.last().and_then(|part| part.as_ident());
+            name.is_some_and(|name| ROW_TO_JSON.contains(&&*fold_case(name)))
+        };
+        let row = |argument: &ast::FunctionArg| match argument {
+            Unnamed(Argument::QualifiedWildcard(name)) => Some(name.clone()),
+            Unnamed(Argument::Expr(ast::Expr::Identifier(name)))
+                if makes_json() && self.is_only_relation(fold_case(name)) =>
+            {
+                Some(ast::ObjectName::from(vec![name.clone()]))
+            }
+            _ => None,
+        };
+        if !matches!(&call.args, List(list) if list.args.iter().any(|a| row(a).is_some())) {
+            return None;
+        }
+        let mut call = call.clone();
+        if let List(list) = &mut call.args {
+            for argument in &mut list.args {
+                if let Some(name) = row(argument) {
+                    let row = ast::Expr::QualifiedWildcard(name, AttachedToken::empty());
+                    *argument = Unnamed(Argument::Expr(row));
+                }
+            }
+        }
+        Some(ast::Expr::Function(call))
+    }
+
+    /// Whether a name means a relation in scope, and neither a column nor a variable.
+    fn is_only_relation(&self, name: String) -> bool {
+        let is_relation = self
+            .relation_in_scope(None, &name)
+            .is_some_and(|found| !found.scalar);
+        let parts = [name];
+        is_relation && !self.has_column(&parts) && !self.is_variable(&parts)
+    }
+
+    /// The fields of a row constructor. Its literals have no type yet.
+    pub(super) fn constructor_fields(&mut self, e: &ast::Expr) -> Result<Vec<Expr>> {
+        let fields = constructed(self.expr(e)?);
+        let fields = fields.map_err(|_| Failure::internal("not a row constructor"))?;
+        Ok(fields.into_iter().map(|e| self.reopened(e)).collect())
     }
 
     /// A row of one expression per field. Each is converted as by an assignment.

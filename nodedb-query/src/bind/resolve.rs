@@ -296,7 +296,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Notes that `written`, if it is a string literal, names a relation. The literal follows a rename.
+    /// Notes that `written`, if it is a string literal, names a relation. The literal follows a rename, and in a routine
+    /// it gets its schema.
     pub(super) fn note_relation_literal(&mut self, written: &Expr) {
         let (Some(_), Expr::Value(literal)) = (&self.resolver, written) else {
             return;
@@ -310,13 +311,13 @@ impl Binder<'_> {
             return;
         };
         let is_renamed = |rename: &&Rename| rename.table == name && rename.column.is_none();
-        if let Some(rename) = resolver.rename.as_ref().filter(is_renamed) {
-            let text = ast::Value::SingleQuotedString(qualified(&name.beside(&*rename.to)));
-            resolver
-                .edits
-                .operands
-                .insert(literal.span.start, Expr::value(text));
-        }
+        let name = match resolver.rename.as_ref().filter(is_renamed) {
+            Some(rename) => name.beside(&*rename.to),
+            None if resolver.qualifies_public => name,
+            None => return,
+        };
+        let text = Expr::value(ast::Value::SingleQuotedString(qualified(&name)));
+        resolver.edits.operands.insert(literal.span.start, text);
     }
 
     /// Notes that a name means `column`, or a field in it, `depth` scopes up. The first `qualifiers` of its parts name

@@ -45,6 +45,16 @@ pub(super) fn row_of(e: &ast::Expr) -> Option<Vec<&ast::Expr>> {
     (!items.iter().any(is_star)).then_some(items)
 }
 
+/// Whether an expression is a row constructor, with or without a `.*`.
+pub(super) fn is_constructor(e: &ast::Expr) -> bool {
+    match e {
+        ast::Expr::Tuple(_) => true,
+        ast::Expr::Nested(inner) => is_constructor(inner),
+        ast::Expr::Function(call) => is_row_call(call),
+        _ => false,
+    }
+}
+
 fn unequal() -> Failure {
     Failure::new(
         SqlState::SyntaxError,
@@ -53,53 +63,23 @@ fn unequal() -> Failure {
 }
 
 impl Binder<'_> {
-    /// `(a, b) = (c, d)` and its like, column by column.
+    /// Compares two row constructors column by column. Unlike row values, they are not equal where both have a NULL.
     pub(super) fn compare_rows(
         &mut self,
         op: CompareOp,
-        l: &[&ast::Expr],
-        r: &[&ast::Expr],
+        l: &ast::Expr,
+        r: &ast::Expr,
     ) -> Result<Expr> {
-        if l.len() != r.len() {
-            return Err(unequal());
+        if let (Some(l), Some(r)) = (row_of(l), row_of(r)) {
+            return by_columns(op, (l.len(), r.len()), |op, at| {
+                self.compare_ast(op, l[at], r[at])
+            });
         }
-        if l.is_empty() {
-            return Err(Failure::unsupported("comparing rows of zero length"));
-        }
-        match op {
-            CompareOp::Eq | CompareOp::NotEq => {
-                let terms = l
-                    .iter()
-                    .zip(r)
-                    .map(|(l, r)| self.compare_ast(CompareOp::Eq, l, r))
-                    .collect::<Result<Vec<_>>>()?;
-                let equal = Expr::all(terms);
-                Ok(if op == CompareOp::Eq {
-                    equal
-                } else {
-                    equal.negate()
-                })
-            }
-            _ => {
-                // a < c OR (a = c AND (b < d OR …)), the last with the operator itself.
-                let strict = match op {
-                    CompareOp::LtEq => CompareOp::Lt,
-                    CompareOp::GtEq => CompareOp::Gt,
-                    other => other,
-                };
-                let mut result: Option<Expr> = None;
-                for (l, r) in l.iter().zip(r).rev() {
-                    result = Some(match result {
-                        None => self.compare_ast(op, l, r)?,
-                        Some(rest) => Expr::Or(vec![
-                            repeatable(self.compare_ast(strict, l, r)?)?,
-                            Expr::And(vec![self.compare_ast(CompareOp::Eq, l, r)?, rest]),
-                        ]),
-                    });
-                }
-                result.ok_or_else(|| Failure::new(SqlState::SyntaxError, "an empty row"))
-            }
-        }
+        let (l, r) = (self.constructor_fields(l)?, self.constructor_fields(r)?);
+        by_columns(op, (l.len(), r.len()), |op, at| {
+            let (l, r) = (self.copy(&l[at])?, self.copy(&r[at])?);
+            self.compare(op, l, r)
+        })
     }
 
     /// `IS NOT DISTINCT FROM` of two rows.
@@ -220,6 +200,40 @@ impl Binder<'_> {
         }
         Ok(operand.around(range))
     }
+}
+
+/// A comparison of two rows of these widths, from `column`, which compares the columns at one position.
+fn by_columns(
+    op: CompareOp,
+    (width, other_width): (usize, usize),
+    mut column: impl FnMut(CompareOp, usize) -> Result<Expr>,
+) -> Result<Expr> {
+    if width != other_width {
+        return Err(unequal());
+    }
+    let Some(last) = width.checked_sub(1) else {
+        return Err(Failure::unsupported("comparing rows of zero length"));
+    };
+    let strict = match op {
+        CompareOp::Eq | CompareOp::NotEq => {
+            let terms = (0..width).map(|at| column(CompareOp::Eq, at));
+            let equal = Expr::all(terms.collect::<Result<Vec<_>>>()?);
+            return Ok(match op {
+                CompareOp::Eq => equal,
+                _ => equal.negate(),
+            });
+        }
+        CompareOp::LtEq => CompareOp::Lt,
+        CompareOp::GtEq => CompareOp::Gt,
+        other => other,
+    };
+    // a < c OR (a = c AND (b < d OR …)), the last with the operator itself.
+    (0..last).rev().try_fold(column(op, last)?, |rest, at| {
+        Ok(Expr::Or(vec![
+            repeatable(column(strict, at)?)?,
+            Expr::And(vec![column(CompareOp::Eq, at)?, rest]),
+        ]))
+    })
 }
 
 /// Refuses a comparison whose operands are evaluated twice unless they give the same both times.

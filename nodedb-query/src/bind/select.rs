@@ -13,6 +13,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
 use sqlparser::tokenizer::Span;
 
+pub(super) use self::limit::with_limit;
 use super::aggregate::{Around, Grouping};
 use super::name::{Scope, fold_case, schema_and_name};
 use super::sequence::called_last;
@@ -86,7 +87,7 @@ impl Binder<'_> {
             }
         };
         let bound = self.limited(bound, limits)?;
-        Ok(match self.calls.sequences {
+        Ok(match self.calls.sequences || self.calls.routines {
             true => called_last(bound),
             false => bound,
         })

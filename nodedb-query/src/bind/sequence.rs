@@ -27,8 +27,8 @@ fn generated(message: String, column: &str) -> Failure {
         .with_detail(format!("Column \"{column}\" is a generated column."))
 }
 
-/// Puts calls of sequences behind the order and the limit of their query, as PostgreSQL does: so values
-/// follow the order, and rows beyond the limit take none. Rows that an offset skips do take values.
+/// Evaluates calls of sequences and routines after the order and the limit of their query, as PostgreSQL does. So they
+/// follow the order, and are not made for rows beyond the limit. They are made for rows that an offset skips.
 pub(super) fn called_last(mut query: Query) -> Query {
     if let Rel::Limit {
         input,
@@ -191,6 +191,7 @@ impl Binder<'_> {
         let Some((first, rest)) = arguments.split_first() else {
             return Ok(None);
         };
+        self.note_relation_literal(first);
         let sequence = match self.expr(first)? {
             Expr::Unknown(Unknown::Text(text, position)) => {
                 let oid = self.relation_oid(&text, position)?;

@@ -34,13 +34,13 @@ pub enum Place<'a> {
 pub(super) type Literals = Vec<(u32, Value)>;
 
 /// Binds a definition. Returns the types of what it gives, and its text in which each literal of an enum or a row is
-/// written with the definitions that `link` gives its type.
+/// written with the definitions that `link` gives its type. That text is 0A000 if such a literal cannot be found.
 pub fn rebound(
     place: Place<'_>,
     definition: &str,
     link: &dyn Fn(DataType) -> Option<DataType>,
     context: &BindContext<'_>,
-) -> Result<(Vec<DataType>, String)> {
+) -> Result<(Vec<DataType>, Result<String>)> {
     let context = BindContext {
         text: definition,
         ..context.clone()
@@ -57,7 +57,7 @@ pub fn rebound(
         binder.policy_reads = Some(view.reads.clone());
         let columns = binder.query(&query)?.columns;
         let types = columns.iter().map(|(_, column)| column.data_type).collect();
-        return Ok((types, binder.relabeled(&query, link)?));
+        return Ok((types, binder.relabeled(&query, link)));
     }
     let written = parse::expression(definition)?;
     let (bound, to) = match (place, scan) {
@@ -82,7 +82,7 @@ pub fn rebound(
     };
     let own = to.unwrap_or(bound.data_type());
     binder.coerce(bound, own)?;
-    Ok((vec![own], binder.relabeled(&written, link)?))
+    Ok((vec![own], binder.relabeled(&written, link)))
 }
 
 impl Binder<'_> {
@@ -91,6 +91,22 @@ impl Binder<'_> {
         if self.resolver.is_some() && of.needs_definition() {
             self.rows.literals.push((position, value.clone()));
         }
+    }
+
+    /// The position of the only string literal with this text that was not noted. A literal in `ROW(…)` or in a branch
+    /// of `UNION` is text at first, and has no position any more when it gets its type.
+    fn only_unnoted(&self, tree: &impl Print, text: &str) -> Option<u32> {
+        let mut found = Vec::new();
+        Edits::default().text_with(tree, &mut |part| {
+            if let ast::Expr::Value(literal) = part
+                && string_value(&literal.value).is_ok_and(|own| own == text)
+            {
+                found.extend(self.position(literal.span));
+            }
+            None
+        });
+        found.retain(|at| self.rows.literals.iter().all(|(noted, _)| noted != at));
+        found.first().copied().filter(|_| found.len() == 1)
     }
 
     fn relabeled(
@@ -113,7 +129,13 @@ impl Binder<'_> {
             let (mut before, mut after) = (String::new(), String::new());
             text::format(value, &mut before);
             text::format(&same, &mut after);
-            changed.extend((before != after).then_some((*position, after)));
+            if before != after {
+                let position = match *position {
+                    0 => self.only_unnoted(tree, &before).unwrap_or(0),
+                    known => known,
+                };
+                changed.push((position, after));
+            }
         }
         let mut written = Vec::new();
         let text = Edits::default().text_with(tree, &mut |part| {
@@ -144,7 +166,9 @@ impl Binder<'_> {
             true => Ok(text),
             false => Err(Failure::unsupported(
                 "changing a value that a definition writes in this way",
-            )),
+            )
+            .with_detail(format!("The definition is {}.", self.context.text))
+            .with_hint("Cast the value to its type in that definition.")),
         }
     }
 }

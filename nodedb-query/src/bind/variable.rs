@@ -26,6 +26,10 @@ pub struct Variables {
     /// A later one hides an earlier one of the same name.
     pub list: Vec<Variable>,
     pub conflict: Conflict,
+    /// The statement is part of an unquoted body, in which a function without a schema is a built-in one.
+    pub is_resolved: bool,
+    /// The routine reads only so many rows of a query. Later ones must not be locked, nor have their calls made.
+    pub rows_max: Option<u8>,
 }
 
 /// A name of a variable. `$1` is a name like any other.
@@ -123,6 +127,7 @@ impl Variables {
         Variables {
             list,
             conflict: Conflict::UseColumn,
+            ..Variables::default()
         }
     }
 
@@ -173,6 +178,11 @@ impl Binder<'_> {
         bound
     }
 
+    pub(super) fn is_variable(&self, parts: &[String]) -> bool {
+        let variables = self.notes.variables.as_ref();
+        variables.is_some_and(|all| all.find(parts).is_some())
+    }
+
     /// The variable that a name means. `None` if it is left to the columns.
     pub(super) fn variable(&mut self, written: &[Ident]) -> Result<Option<Expr>> {
         let Some(variables) = self.notes.variables.clone() else {
@@ -184,6 +194,7 @@ impl Binder<'_> {
         };
         // Any name can be a field of a document, so only declared columns compete with a variable.
         if !self.has_column(&parts) {
+            self.note_variable(written, variable, field.is_some());
             return self.variable_value(variable, field).map(Some);
         }
         let exists = match (variable.fields(), field) {
@@ -199,6 +210,20 @@ impl Binder<'_> {
                 Err(Failure::new(SqlState::AmbiguousColumn, message)
                     .with_detail("It could refer to either a PL/pgSQL variable or a table column."))
             }
+        }
+    }
+
+    /// In a stored body, an argument gets its routine's name where a later column could hide it.
+    fn note_variable(&mut self, written: &[Ident], variable: &Variable, has_field: bool) {
+        let has_relations = self.scopes.iter().any(|scope| !scope.relations.is_empty());
+        let is_bare = written.len() == 1 + usize::from(has_field);
+        if let (Some(resolver), Some(label)) = (&mut self.resolver, &variable.label)
+            && resolver.qualifies_public
+            && has_relations
+            && is_bare
+        {
+            let parts = vec![nodedb_sql::name::ident(label), written[0].clone()];
+            resolver.edits.names.insert(written[0].span.start, parts);
         }
     }
 
@@ -243,8 +268,7 @@ impl Binder<'_> {
     }
 
     pub(super) fn is_transition_table(&self, name: &str) -> bool {
-        let variables = self.notes.variables.as_ref();
-        variables.is_some_and(|all| all.find(&[table_variable(name)]).is_some())
+        self.is_variable(&[table_variable(name)])
     }
 
     /// The transition table of this name, if there is one.

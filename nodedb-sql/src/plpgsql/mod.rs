@@ -321,6 +321,17 @@ pub enum Direction {
 }
 
 impl Body {
+    /// How many rows of a statement its `INTO` clause reads, if it has one.
+    pub fn rows_read(&self, id: SqlId) -> Option<u8> {
+        self.steps.iter().find_map(|step| match &step.action {
+            Action::Run {
+                statement: Rows::Static(own),
+                into: Some(into),
+            } if *own == id => Some(1 + u8::from(into.is_strict)),
+            _ => None,
+        })
+    }
+
     /// The names that a statement of SQL can use, the innermost first.
     pub fn names_in(&self, id: SqlId) -> impl Iterator<Item = &Name> {
         self.names_from(self.sql[id].scope)

@@ -126,6 +126,13 @@ impl Printer<'_> {
 
     fn unedited(&mut self, name: &Ident) {
         match name.quote_style {
+            // psql counts these words to find the end of `BEGIN ATOMIC`, also where they are names.
+            None if let Some(word) = ["begin", "case", "end"]
+                .into_iter()
+                .find(|word| name.value.eq_ignore_ascii_case(word)) =>
+            {
+                self.quoted('"', word)
+            }
             None => self.text.push_str(&name.value),
             // The name of a file has single quotes.
             Some(quote @ ('"' | '\'')) => self.quoted(quote, &name.value),

@@ -1,5 +1,6 @@
 //! Creates, locks, replaces and deletes the objects of `sys.objects`. Each kind's statements have a module here.
 
+mod called;
 pub mod extension;
 pub mod routine;
 pub mod user_type;
@@ -15,6 +16,13 @@ use crate::catalog::object::{Kind, Object, key};
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, system};
 use crate::persist::{boot, store};
+
+/// Locks the types, routines and extensions that the new definitions of a statement use. `before`: the catalog at its
+/// start. Fails with 40001 if one of them has changed since.
+pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
+    user_type::hold_used(ddl, before, stop).await?;
+    called::hold(ddl, before, stop).await
+}
 
 /// Reserves a name, and returns the id of a new object. Fails with 42P07 if the name is taken, and with 42501 if the
 /// role may not create objects in its schema.

@@ -29,8 +29,12 @@ pub async fn run(
     body_path: Option<Arc<SearchPath>>,
     stop: &mut Stop,
 ) -> Result<Outcome> {
+    let before = ddl.catalog();
     match statement {
-        RoutineStatement::Create(new) => create(ddl, &new, body_path, stop).await?,
+        RoutineStatement::Create(new) => {
+            create(ddl, &new, body_path, stop).await?;
+            super::hold_used(ddl, &before, stop).await?;
+        }
         RoutineStatement::Alter(signature, alteration) => {
             alter(ddl, &signature, &alteration, stop).await?
         }
@@ -73,6 +77,7 @@ async fn create(
             ddl.owns(&old.access, old.kind.name(), &name)?;
             check_replacement(&old, &new)?;
             (new.id, new.access, new.comments) = (old.id, old.access.clone(), old.comments.clone());
+            check_no_cycle(ddl, &new)?;
             redefine(ddl, &old, new).await?;
         }
         None => {
@@ -135,6 +140,45 @@ fn check_leakproof(ddl: &DdlContext, new: &Routine, old: Option<&Routine>) -> Re
         return Err(Failure::new(SqlState::InsufficientPrivilege, message));
     }
     Ok(())
+}
+
+/// Fails with 0A000 if an unquoted body or a default would need its own routine. No dump could create that.
+fn check_no_cycle(ddl: &DdlContext, new: &Routine) -> Result<()> {
+    let (catalog, mut needed, mut at) = (ddl.catalog(), new.requires.routines.clone(), 0);
+    while let Some(&id) = needed.get(at) {
+        at += 1;
+        if id == new.id {
+            let failure = Failure::unsupported("recursion through an unquoted function body");
+            return Err(failure.with_hint("Write the body as a string after AS."));
+        }
+        for next in catalog
+            .routine_by_id(id)
+            .iter()
+            .flat_map(|own| &own.requires.routines)
+        {
+            if !needed.contains(next) {
+                needed.push(*next);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The routines whose unquoted bodies name a table, and are no longer valid.
+pub(in crate::ddl) fn broken_over(ddl: &DdlContext, table: &RelationName) -> Vec<Address> {
+    let catalog = ddl.catalog();
+    let all = catalog.all_routines();
+    let over = all.filter(|own| own.form != Form::Quoted && own.requires.relations.contains(table));
+    let broken = over.filter(|own| !is_valid(ddl, own));
+    broken
+        .map(|own| Address::Object(Kind::Routine, own.key()))
+        .collect()
+}
+
+/// Whether the unquoted body of a routine can be bound.
+fn is_valid(ddl: &DdlContext, routine: &Arc<Routine>) -> bool {
+    let check = |context: &BindContext<'_>| nodedb_query::check_body(routine, context);
+    ddl.bind(check).is_ok()
 }
 
 /// What callers know of a routine must stay when it is replaced.
@@ -206,7 +250,7 @@ fn check_captures_nothing(ddl: &DdlContext, key: &RelationName) -> Result<()> {
     let is_by_name = |caller: &Address| {
         matches!(
             caller,
-            Address::Object(Kind::Type | Kind::View, _) | Address::Table(_)
+            Address::Object(Kind::Type | Kind::View | Kind::Routine, _) | Address::Table(_)
         ) || caller.is_expression()
     };
     match callers_of_routine(&catalog, routine)
@@ -265,8 +309,18 @@ async fn alter(
                 .with_detail(format!("It is called by {caller}.")),
         );
     }
+    let was_valid = old.form != Form::Quoted && is_valid(ddl, &old);
     ddl.note(Change::DropObject(Object::routine(old)));
     replace(ddl, new).await?;
+    if was_valid
+        && !ddl
+            .catalog()
+            .routine(&key)
+            .is_some_and(|new| is_valid(ddl, new))
+    {
+        let what = "renaming a function whose unquoted body names its arguments beside a table";
+        return Err(Failure::unsupported(what).with_hint("Drop it, and create it again."));
+    }
     check_captures_nothing(ddl, &key)
 }
 

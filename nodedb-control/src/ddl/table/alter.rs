@@ -31,6 +31,7 @@ use crate::catalog::pending::Change;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::catalog::{Snapshot, key_value, system};
 use crate::ddl::change::{self, DdlContext, Outcome};
+use crate::ddl::object::routine;
 use crate::ddl::object::view::{self, Altering};
 use crate::ddl::stop::Stop;
 use crate::ddl::{cascade, comment, policy, stream_history};
@@ -82,17 +83,44 @@ pub async fn alter(
     }
     let broken = ddl.broken_policies();
     let readers = Readers::of(ddl, &collection, new_name(&operation)?);
+    let broken_bodies = routine::broken_over(ddl, table);
     let mut notices = match carry_out(ddl, collection, operation, stop).await? {
         Outcome::Done => Vec::new(),
         Outcome::Noted(notices) => notices,
         skipped @ Outcome::Skipped(_) => return Ok(skipped),
     };
+    notices.extend(revalidate_bodies(ddl, table, &broken_bodies, &altering, stop).await?);
     notices.extend(view::revalidate(ddl, &readers, altering, stop).await?);
     notices.extend(ddl.revalidate_policies(&broken, cascade, stop).await?);
     let changed = || readers.changed_policies(ddl);
     let dropped = ddl.drop_dependent_policies(changed, cascade, stop);
     notices.extend(dropped.await?);
     Ok(Outcome::noted(notices))
+}
+
+/// Fails if a change of a table has made an unquoted function body invalid, or drops that function with `CASCADE`.
+/// `before`: those that were invalid already.
+async fn revalidate_bodies(
+    ddl: &DdlContext,
+    table: &RelationName,
+    before: &[Address],
+    altering: &Altering,
+    stop: &mut Stop,
+) -> Result<Vec<Failure>> {
+    let broken = || {
+        let mut all = routine::broken_over(ddl, table);
+        all.retain(|routine| !before.contains(routine));
+        all
+    };
+    if let Altering::Drop { what, cascade } = altering {
+        return cascade::drop_dependents(ddl, what, broken, *cascade, stop).await;
+    }
+    match broken().first() {
+        None => Ok(Vec::new()),
+        Some(routine) => Err(Failure::unsupported("changing a table in this way")
+            .with_detail(format!("The unquoted body of {routine} depends on it."))
+            .with_hint("Drop the function, and create it again afterwards.")),
+    }
 }
 
 /// The name that an operation gives to the table or to a column.

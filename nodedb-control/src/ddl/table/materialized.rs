@@ -61,8 +61,9 @@ pub async fn create(
     if statement.with_data {
         rewrite::check_snapshot(ddl)?;
     }
-    let collection = collection_of(ddl, statement, view)?;
+    let (collection, before) = (collection_of(ddl, statement, view)?, ddl.catalog());
     let made = change::create_collection(ddl, collection, Vec::new(), skip, stop).await?;
+    crate::ddl::object::hold_used(ddl, &before, stop).await?;
     if made != Outcome::Done || !statement.with_data {
         return Ok((made, None));
     }

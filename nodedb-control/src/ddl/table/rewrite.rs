@@ -266,7 +266,7 @@ pub async fn create_as(
     let before = ddl.catalog();
     let made = change::create_collection(ddl, collection, Vec::new(), if_not_exists, stop);
     let made = made.await?;
-    crate::ddl::object::user_type::hold_used(ddl, &before, stop).await?;
+    crate::ddl::object::hold_used(ddl, &before, stop).await?;
     if made != Outcome::Done {
         return Ok((made, 0));
     }
@@ -373,6 +373,27 @@ pub async fn truncate(
     cascade: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
+    let (tables, notices) = lock_to_truncate(ddl, &names, cascade, stop).await?;
+    for id in tables {
+        let catalog = ddl.catalog();
+        let Some(old) = catalog.collection_by_id(id) else {
+            continue;
+        };
+        if restart {
+            sequence::restart_owned(ddl, id, stop).await?;
+        }
+        replace(ddl, old, Collection::clone(old), None, stop).await?;
+    }
+    Ok(Outcome::noted(notices))
+}
+
+/// Locks the tables that a `TRUNCATE` empties. Returns them, and a notice for each that it cascades to.
+pub async fn lock_to_truncate(
+    ddl: &DdlContext,
+    names: &[RelationName],
+    cascade: bool,
+    stop: &mut Stop,
+) -> Result<(Vec<CollectionId>, Vec<Failure>)> {
     let mut notices = Vec::new();
     let mut tables: Vec<CollectionId> = Vec::new();
     let may = |table: &Collection| {
@@ -383,7 +404,7 @@ pub async fn truncate(
             false => Err(denied("table", &table.name)),
         }
     };
-    for name in &names {
+    for name in names {
         let id = ddl.table(name, may, stop).await?.id;
         if !tables.contains(&id) {
             tables.push(id);
@@ -418,15 +439,5 @@ pub async fn truncate(
         }
         at += 1;
     }
-    for id in tables {
-        let catalog = ddl.catalog();
-        let Some(old) = catalog.collection_by_id(id) else {
-            continue;
-        };
-        if restart {
-            sequence::restart_owned(ddl, id, stop).await?;
-        }
-        replace(ddl, old, Collection::clone(old), None, stop).await?;
-    }
-    Ok(Outcome::noted(notices))
+    Ok((tables, notices))
 }

@@ -48,6 +48,7 @@ impl Session {
             callee,
             arguments,
             trigger,
+            ..
         } = call;
         let body = match budget::attempt(|| plpgsql::body(&callee.routine)) {
             Some(body) => body?,

@@ -163,6 +163,8 @@ impl<'a> Frame<'a> {
                 .values
                 .as_ref()
                 .map_or(Value::Null, |values| values[at].clone())),
+            // A variable of a domain over a composite type.
+            (Content::Scalar(Value::Record(row)), Some(at)) => row.get(at),
             (content, _) => content.to_value(),
         }
     }

@@ -94,7 +94,12 @@ impl Machine<'_> {
             Some("use_column") => Conflict::UseColumn,
             _ => Conflict::Error,
         };
-        let variables = Arc::new(Variables { list, conflict });
+        let variables = Arc::new(Variables {
+            list,
+            conflict,
+            is_resolved: false,
+            rows_max: code.body.rows_read(id),
+        });
         let prepared = self.session.prepare_inner(&parsed, &variables).await?;
         let bound = match &prepared.kind {
             Kind::Bound(bound) | Kind::Explain { bound, .. } => Some(bound),

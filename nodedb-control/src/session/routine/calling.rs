@@ -179,9 +179,16 @@ impl Session {
     ) -> Result<Vec<Returned>> {
         let scope = Restricted::enter(self, requests.shared.restricted_to.get())?;
         let mut results = Vec::with_capacity(calls.len());
+        // A call is charged for its own result only while it runs.
+        let mut memory =
+            (calls.len() > 1).then(|| Charge::new(scope.session.worker.node.account()));
         for call in calls {
             let reading = requests.shared.reading();
-            results.push(scope.session.invoke(call, limits, reading, false).await?);
+            let returned = scope.session.invoke(call, limits, reading, false).await?;
+            if let Some(memory) = &mut memory {
+                memory.add(returned.bytes())?;
+            }
+            results.push(returned);
         }
         Ok(results)
     }
@@ -204,6 +211,7 @@ impl Session {
             arguments: arguments.collect::<Result<_>>()?,
             callee,
             trigger: None,
+            role: None,
         };
         let returned = self.invoke(call, limits, None, may_commit).await;
         let returned = returned.map_err(Failure::without_retry)?;

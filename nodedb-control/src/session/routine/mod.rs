@@ -44,6 +44,13 @@ impl Session {
                 false => Returned::Value(Value::Null),
             });
         }
+        if self.login.is_of_node {
+            let message = format!(
+                "the server's own work cannot call function {}",
+                routine.signature()
+            );
+            return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+        }
         if routine.is_trigger() && call.trigger.is_none() {
             let message = "trigger functions can only be called as triggers";
             return Err(Failure::new(SqlState::FeatureNotSupported, message));
@@ -53,8 +60,7 @@ impl Session {
         if let Some(trigger) = &call.trigger {
             self.inner.mark_trigger(trigger.depth);
         }
-        let role = call.trigger.as_ref().and_then(|trigger| trigger.role);
-        let scope = Scope::enter(self, &routine, role)?;
+        let scope = Scope::enter(self, &routine, call.role)?;
         let may_commit = may_commit && !scope.has_changes();
         let session = &mut *scope.session;
         match routine.language {

@@ -1,7 +1,7 @@
 //! Routines that run while a schema change fills a table from a query.
 //!
-//! They run as the role of that query. For a refresh this is the view's owner, who must leave nothing behind in the
-//! session of a more privileged role: no setting, temporary table, prepared statement or deferred check (S2). So they
+//! They run as the role of that query. For a refresh this is the view's owner, who must not leave a setting,
+//! temporary table, prepared statement or deferred check in the session of a more privileged role (S2). So they
 //! can only read. That also keeps them from changing the definitions on which the schema change is working.
 
 use nodedb_types::{Failure, Result, RoleId, SqlState};

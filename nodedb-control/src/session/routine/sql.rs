@@ -36,7 +36,9 @@ impl Session {
         for (at, parsed) in statements.iter().enumerate() {
             let is_result = at + 1 == statements.len() && !callee.returns_void();
             let run = async {
-                let mut execution = self.run_statement(callee, parsed, &arguments).await?;
+                let mut execution = self
+                    .run_statement(&callee.variables(is_result)?, parsed, &arguments)
+                    .await?;
                 if is_result {
                     return self.result(callee, execution).await;
                 }
@@ -55,7 +57,7 @@ impl Session {
 
     async fn run_statement(
         &mut self,
-        callee: &Callee,
+        variables: &Arc<nodedb_query::Variables>,
         parsed: &Arc<Parsed>,
         arguments: &[Value],
     ) -> Result<Execution> {
@@ -63,7 +65,7 @@ impl Session {
             let message = format!("{} is not allowed in an SQL function", parsed.syntax.tag);
             return Err(Failure::new(SqlState::FeatureNotSupported, message));
         }
-        let prepared = self.prepare_inner(parsed, &callee.variables()?).await?;
+        let prepared = self.prepare_inner(parsed, variables).await?;
         self.run_inner(&prepared, &prepared.arguments(arguments)?)
             .await
     }

@@ -84,6 +84,7 @@ impl DeferredCheck for Queued {
             let invocation = Invocation {
                 callee: Callee::of_trigger(routine.clone()).into(),
                 arguments: Vec::new(),
+                role: None,
                 trigger: Some(TriggerData {
                     definition: trigger.clone(),
                     ..self.data.clone()

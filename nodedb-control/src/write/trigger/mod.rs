@@ -68,6 +68,7 @@ fn invocation(table: &Arc<Collection>, trigger: &PlannedTrigger) -> Invocation {
     Invocation {
         callee: trigger.callee.clone(),
         arguments: Vec::new(),
+        role: None,
         trigger: Some(TriggerData {
             definition: trigger.definition.clone(),
             table: table.clone(),
@@ -75,7 +76,6 @@ fn invocation(table: &Arc<Collection>, trigger: &PlannedTrigger) -> Invocation {
             old: None,
             new: None,
             tables: Vec::new(),
-            role: None,
             depth: 0,
         }),
     }
@@ -112,8 +112,8 @@ pub(crate) async fn for_statement(
         let mut invocation = invocation(table, trigger);
         if let Some(data) = &mut invocation.trigger {
             data.tables = transitions.named_by(&trigger.definition);
-            data.role = (timing == Timing::Before).then_some(caller.info.role);
         }
+        invocation.role = caller.nested_role().filter(|_| timing == Timing::Before);
         if call(caller, invocation).await?.is_some() && timing == Timing::Before {
             let message = "BEFORE STATEMENT trigger cannot return a value";
             return Err(Failure::new(SqlState::TriggerProtocolViolated, message));

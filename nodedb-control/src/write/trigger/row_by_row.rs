@@ -148,8 +148,8 @@ impl Writer<'_> {
             let mut invocation = invocation(table, trigger);
             if let Some(data) = &mut invocation.trigger {
                 (data.old, data.new) = (row.old.clone(), row.new.clone());
-                data.role = Some(self.caller.info.role);
             }
+            invocation.role = self.caller.nested_role();
             let Some(mut returned) = call(self.caller, invocation).await? else {
                 return Ok(false);
             };

@@ -15,13 +15,20 @@ use crate::catalog::ResultColumn;
 use crate::expr::types::casts_on_assignment;
 use crate::expr::{ColumnId, Expr};
 use crate::plan::Projection;
-use crate::routine::{Callee, Routine, RoutineKind};
+use crate::routine::{Callee, Form, Routine, RoutineKind};
 
 impl Callee {
-    /// The names under which a body in SQL finds its arguments.
-    pub fn variables(&self) -> Result<Arc<Variables>> {
-        let make = || Ok(Variables::of_arguments(&self.routine.name, self.inputs()));
-        self.compiled.get_or_try(make)
+    /// The names under which a body in SQL finds its arguments. `is_result`: for the statement that gives the result.
+    pub fn variables(&self, is_result: bool) -> Result<Arc<Variables>> {
+        let make = |is_result| {
+            Arc::new(Variables {
+                is_resolved: self.routine.form != Form::Quoted,
+                rows_max: (is_result && !self.routine.returns_set).then_some(1),
+                ..Variables::of_arguments(&self.routine.name, self.inputs())
+            })
+        };
+        let both = self.compiled.get_or_try(|| Ok([false, true].map(make)))?;
+        Ok(both[usize::from(is_result)].clone())
     }
 }
 
@@ -115,7 +122,7 @@ pub fn check_body(routine: &Arc<Routine>, context: &BindContext<'_>) -> Result<(
         for parsed in statements.iter() {
             columns = match &parsed.statement {
                 Statement::Sql(statement) => {
-                    let bound = bind_with(statement, &callee.variables()?, context)?;
+                    let bound = bind_with(statement, &callee.variables(false)?, context)?;
                     let is_call = matches!(**statement, ast::Statement::Call(_));
                     Some(bound.columns).filter(|columns| !columns.is_empty() && !is_call)
                 }
@@ -147,18 +154,10 @@ pub(super) fn resolved(
 ) -> Result<String> {
     let mut binder = Binder::new(context, &[]);
     let callee = binder.callee(Arc::new(routine.clone()), Actual::default())?;
-    binder.notes.variables = Some(callee.variables()?);
+    let variables = Variables::of_arguments(&routine.name, callee.inputs());
+    binder.notes.variables = Some(Arc::new(variables));
     binder.resolver = Some(Resolver::with_every_schema());
-    match statement {
-        ast::Statement::Query(query) if nodedb_sql::query::writes(query) => {
-            binder.behind_with(query).map(drop)?;
-        }
-        ast::Statement::Query(query) if !query.locks.is_empty() => {
-            binder.locking(query).map(drop)?
-        }
-        ast::Statement::Query(query) => binder.query(query).map(drop)?,
-        write => binder.write(write).map(drop)?,
-    }
+    bind_statement(&mut binder, statement)?;
     let requires = &mut routine.requires;
     requires.routines.extend(binder.routines.named());
     requires
@@ -171,4 +170,36 @@ pub(super) fn resolved(
         ));
     }
     Ok(binder.resolver.unwrap_or_default().edits.text(statement))
+}
+
+/// Binds the stored statements of an unquoted body.
+pub(super) fn bind_stored(binder: &mut Binder<'_>, routine: &Arc<Routine>) -> Result<()> {
+    for parsed in routine.statements()?.iter() {
+        let Statement::Sql(statement) = &parsed.statement else {
+            continue;
+        };
+        let mut own = Binder::new(binder.context, &[]);
+        own.notes.variables = Some(
+            own.callee(routine.clone(), Actual::default())?
+                .variables(false)?,
+        );
+        own.resolver = Some(Resolver::with_every_schema());
+        bind_statement(&mut own, statement)?;
+        binder.routines.called.append(&mut own.routines.called);
+    }
+    Ok(())
+}
+
+fn bind_statement(binder: &mut Binder<'_>, statement: &ast::Statement) -> Result<()> {
+    match statement {
+        ast::Statement::Query(query) if nodedb_sql::query::writes(query) => {
+            binder.behind_with(query).map(drop)?;
+        }
+        ast::Statement::Query(query) if !query.locks.is_empty() => {
+            binder.locking(query).map(drop)?
+        }
+        ast::Statement::Query(query) => binder.query(query).map(drop)?,
+        write => binder.write(write).map(drop)?,
+    }
+    Ok(())
 }

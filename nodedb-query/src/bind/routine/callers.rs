@@ -12,6 +12,7 @@ use nodedb_types::{Collection, CollectionId, DataType, Result, budget};
 use super::RoutineState;
 use crate::bind::resolve::Resolver;
 use crate::bind::{BindContext, Binder};
+use crate::routine::Routine;
 
 /// A stored text that can call routines.
 #[derive(Clone, Copy)]
@@ -25,6 +26,8 @@ pub enum CallSite<'a> {
     OfRow(&'a Arc<Collection>, &'a str),
     /// A constraint of a domain over a type.
     OfValue(DataType, &'a str),
+    /// An unquoted body.
+    Body(&'a Arc<Routine>),
 }
 
 impl RoutineState {
@@ -40,6 +43,7 @@ impl CallSite<'_> {
         match self {
             CallSite::View(view) => &view.query,
             CallSite::Policy(_, condition) => &condition.text,
+            CallSite::Body(routine) => &routine.source,
             CallSite::Default(text)
             | CallSite::OfRow(_, text)
             | CallSite::OfValue(_, text)
@@ -78,6 +82,7 @@ impl CallSite<'_> {
                 let written = parse::expression(&condition.text)?;
                 binder.new_policy(table, &scan.columns, &written).map(drop)
             }
+            CallSite::Body(routine) => super::body::bind_stored(binder, routine),
             CallSite::When(table, text) => binder.when(table, &parse::expression(text)?).map(drop),
             CallSite::Default(text) => binder.beside(&parse::expression(text)?).map(drop),
             CallSite::OfValue(of, text) => {

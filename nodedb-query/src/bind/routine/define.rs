@@ -297,7 +297,7 @@ fn default_text(
 ) -> Result<String> {
     print::stored_expression(written)?;
     let mut binder = Binder::new(context, &[]);
-    binder.resolver = Some(Resolver::qualifying(None));
+    binder.resolver = Some(Resolver::with_every_schema());
     let value = binder.beside(written)?;
     if value.has_subquery() {
         let message = "cannot use subquery in DEFAULT expression";
@@ -321,6 +321,11 @@ fn default_text(
         return Err(Failure::new(SqlState::DatatypeMismatch, message));
     }
     routine.requires.routines.extend(binder.routines.named());
+    let reads = binder.reads.into_iter();
+    routine
+        .requires
+        .relations
+        .extend(reads.map(|(name, _)| name));
     Ok(binder.resolver.unwrap_or_default().edits.text(written))
 }
 

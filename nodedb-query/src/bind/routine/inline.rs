@@ -16,7 +16,7 @@ use crate::bind::from::named;
 use crate::bind::name::{NamedColumn, Scope};
 use crate::expr::types::casts_on_assignment;
 use crate::expr::{ColumnId, Expr};
-use crate::routine::{Callee, Language};
+use crate::routine::{Callee, Form, Language};
 
 /// Levels of functions that are inlined into each other. Deeper ones are called.
 const DEPTH_MAX: usize = 8;
@@ -88,6 +88,7 @@ impl Binder<'_> {
         let mut binder = Binder::new(self.context, &types);
         (binder.expressions, binder.depth) = (self.expressions, self.depth);
         binder.routines.inlining = [&self.routines.inlining[..], &[routine.id]].concat();
+        binder.routines.is_resolved = routine.form != Form::Quoted;
         binder.routines.is_of_row = self.routines.is_of_row;
         binder.routines.is_unchecked = self.routines.is_unchecked || self.defines_view;
         if self.routines.is_of_row {

@@ -25,6 +25,7 @@ use nodedb_types::datatype::RowType;
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState};
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArgOperator};
+use sqlparser::tokenizer::Span;
 
 use super::name::{Scope, fold_case, name_parts, schema_and_name};
 use super::{Binder, array, denied, type_of};
@@ -55,6 +56,8 @@ pub(super) struct RoutineState {
     is_of_row: bool,
     /// That expression is only compared with others, so it needs no privileges.
     is_unchecked: bool,
+    /// An unquoted body is inlined, see [`super::Variables::is_resolved`].
+    is_resolved: bool,
     /// Each routine that was called, and whether the text that is being resolved names it.
     called: Vec<(CollectionId, bool)>,
 }
@@ -103,6 +106,11 @@ impl Binder<'_> {
         }
         let (schema, name, span) = schema_and_name(&call.name)?;
         let is_plain = call.over.is_none() && call.filter.is_none() && call.within_group.is_empty();
+        let is_plain = is_plain
+            && !matches!(
+                list.args[..],
+                [FunctionArg::Unnamed(FunctionArgExpr::Wildcard)]
+            );
         if !is_plain || list.duplicate_treatment.is_some() || !list.clauses.is_empty() {
             if is_built_in(&name) {
                 return Ok(None);
@@ -184,8 +192,16 @@ impl Binder<'_> {
             return Ok(Vec::new());
         }
         let path = self.path.schemas.iter().map(|schema| &**schema);
+        let variables = self.notes.variables.as_ref();
+        // The server's own statements have no positions, and must not call a user's overload of `count` (S2).
+        let written = name_parts(written)?[0];
+        let is_internal = written.span == Span::empty() && written.quote_style.is_none();
+        let is_resolved = is_internal
+            || self.routines.is_resolved
+            || variables.is_some_and(|all| all.is_resolved);
         let schemas: Vec<&str> = match self.routines.is_of_row && self.routines.inlining.is_empty()
         {
+            _ if is_resolved => Vec::new(),
             true => vec![PUBLIC],
             false => path.filter(|schema| *schema != OWN_TEMPORARY).collect(),
         };

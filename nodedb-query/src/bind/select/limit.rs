@@ -32,6 +32,35 @@ impl Limits {
     }
 }
 
+/// A query that returns at most `rows`. `None` if it has a limit of its own, or writes.
+pub(in crate::bind) fn with_limit(query: &ast::Query, rows: u8) -> Option<Box<ast::Query>> {
+    let offset = match &query.limit_clause {
+        None => None,
+        Some(ast::LimitClause::LimitOffset {
+            limit: None,
+            offset,
+            ..
+        }) => offset.clone(),
+        Some(_) => return None,
+    };
+    if query.fetch.is_some() || nodedb_sql::query::writes(query) {
+        return None;
+    }
+    let limit = Some(ast::Expr::value(ast::Value::Number(
+        rows.to_string(),
+        false,
+    )));
+    let limit_clause = Some(ast::LimitClause::LimitOffset {
+        limit,
+        offset,
+        limit_by: Vec::new(),
+    });
+    Some(Box::new(ast::Query {
+        limit_clause,
+        ..query.clone()
+    }))
+}
+
 fn bigint(n: i64) -> Expr {
     Expr::Constant(Value::Int8(n), DataType::Int8)
 }

@@ -2,6 +2,7 @@
 
 use super::super::row::row_of;
 use super::*;
+use crate::rel::SortKey;
 
 impl Binder<'_> {
     pub(in crate::bind) fn scalar_subquery(&mut self, query: &ast::Query) -> Result<Expr> {
@@ -17,7 +18,8 @@ impl Binder<'_> {
 
     /// `ARRAY(SELECT …)`: the values of the only column, in the order of the query.
     pub(in crate::bind) fn array_subquery(&mut self, query: &ast::Query) -> Result<Expr> {
-        let query = self.inner(query)?;
+        let mut query = self.inner(query)?;
+        let order = expose_order(&mut query.rel);
         let [(id, column)] = &query.columns[..] else {
             return Err(Failure::new(
                 SqlState::SyntaxError,
@@ -28,10 +30,6 @@ impl Binder<'_> {
         let returns = array::of(element)?;
         let DataType::Array(elements) = returns else {
             return Err(Failure::internal("an array of no array type"));
-        };
-        let order = match &query.rel {
-            Rel::Sort { keys, .. } => keys.clone(),
-            _ => Vec::new(),
         };
         let call = AggregateCall {
             kind: AggregateKind::ArrayAgg,
@@ -66,6 +64,14 @@ impl Binder<'_> {
     pub(in crate::bind) fn exists(&mut self, query: &ast::Query) -> Result<Expr> {
         let mut query = self.inner(query)?;
         drop_effects(&mut query.rel);
+        // Routines with effects are not called after the first row.
+        if query.rel.calls_routine() && query.rel.is_volatile() {
+            query.rel = Rel::Limit {
+                input: Box::new(query.rel),
+                limit: Some(Expr::Constant(Value::Int8(1), DataType::Int8)),
+                offset: None,
+            };
+        }
         Ok(subquery(SubqueryKind::Exists, query, None))
     }
 
@@ -111,6 +117,22 @@ impl Binder<'_> {
         let to = inner.data_type();
         self.cast_output(&mut query, &[to])?;
         Ok(subquery(kind, query, Some(operand)))
+    }
+}
+
+/// The keys that order a relation. If calls follow its sort, their projection gets the columns of the keys.
+fn expose_order(rel: &mut Rel) -> Vec<SortKey> {
+    match rel {
+        Rel::Sort { keys, .. } => keys.clone(),
+        Rel::Project { input, expressions } if let Rel::Sort { keys, .. } = &**input => {
+            for (id, data_type) in input.columns() {
+                if !expressions.iter().any(|(known, _)| *known == id) {
+                    expressions.push((id, Expr::column(id, data_type)));
+                }
+            }
+            keys.clone()
+        }
+        _ => Vec::new(),
     }
 }
 

@@ -166,11 +166,11 @@ impl Binder<'_> {
         events: &[Event],
         assigned: &[usize],
     ) {
-        self.calls.routines |= self.cascades_to_triggers(table, events, assigned);
+        self.calls.routines |= self.cascades_to_routines(table, events, assigned);
     }
 
-    /// Whether referential actions of a write can reach a table that has triggers.
-    fn cascades_to_triggers(
+    /// Whether referential actions of a write can reach a table that has triggers, or defaults that may call a routine.
+    fn cascades_to_routines(
         &self,
         table: &Collection,
         events: &[Event],
@@ -186,7 +186,15 @@ impl Binder<'_> {
             return false;
         }
         let tables = catalog.collections();
-        if tables.iter().all(|table| table.triggers.is_empty()) {
+        let may_call = |table: &Collection| {
+            let mut actions = table
+                .references
+                .iter()
+                .flat_map(|key| [key.on_delete, key.on_update]);
+            !table.triggers.is_empty()
+                || actions.any(|action| action == ReferenceAction::SetDefault)
+        };
+        if !tables.iter().any(|table| may_call(table)) {
             return false;
         }
         let acts = |action| {
@@ -202,7 +210,7 @@ impl Binder<'_> {
                 if keys.any(|key| acts(key.on_delete) || acts(key.on_update))
                     && !reached.contains(&other.id)
                 {
-                    if !other.triggers.is_empty() {
+                    if may_call(other) {
                         return true;
                     }
                     reached.push(other.id);

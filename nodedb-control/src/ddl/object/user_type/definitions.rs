@@ -78,7 +78,7 @@ pub(super) async fn replace_with_literals(
         Ok(all.into_inner())
     };
     let reword = |place: Place<'_>, text: &str| match bind(place, text) {
-        Ok((_, reworded)) => Ok(reworded),
+        Ok((_, reworded)) => reworded,
         // It is reported below if this change breaks it.
         Err(_) => Ok(text.to_owned()),
     };

@@ -1,0 +1,160 @@
+//! Locks the routines and extensions that a new definition uses, so that a concurrent `DROP` cannot miss it.
+//!
+//! Stored SQL has no list of what it calls. Its text is searched for names instead, which may lock more than it calls.
+
+use nodedb_query::extension::{PLPGSQL, Package};
+use nodedb_query::routine::{Declared, Language, Routine};
+use nodedb_types::trigger::Triggers;
+use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, SqlState};
+
+use crate::catalog::Snapshot;
+use crate::catalog::object::Object;
+use crate::catalog::pending::Change;
+use crate::ddl::change::DdlContext;
+use crate::ddl::locks;
+use crate::ddl::stop::Stop;
+use crate::transaction::locks::table;
+
+/// What the new definitions of a statement refer to.
+#[derive(Default)]
+struct Uses {
+    /// Their SQL, in lower case and without the quotes of names.
+    text: String,
+    ids: Vec<CollectionId>,
+    types: Vec<DataType>,
+    /// The objects that the statement itself has changed.
+    own: Vec<CollectionId>,
+}
+
+impl Uses {
+    fn add(&mut self, change: &Change) {
+        match change {
+            Change::MakeCollection(table) | Change::ChangeCollection(table) => {
+                self.add_table(table)
+            }
+            Change::MakeIndex(index) => self.add_texts(&index.condition),
+            Change::PutObject(Object::View(view)) => {
+                self.add_texts([&view.query]);
+                self.add_triggers(&view.triggers);
+                self.types.extend(view.columns.iter().map(|(_, of)| *of));
+            }
+            Change::PutObject(Object::Type(own)) => {
+                if let Some(domain) = own.as_domain() {
+                    self.add_texts(domain.checks.iter().map(|check| &check.condition));
+                    self.add_texts(&domain.default);
+                }
+            }
+            Change::PutObject(Object::Routine(_, routine)) => self.add_routine(routine),
+            _ => {}
+        }
+        if let Change::PutObject(object) | Change::DropObject(object) = change {
+            self.own.push(object.header().id);
+        }
+    }
+
+    fn add_texts<T: AsRef<str>>(&mut self, texts: impl IntoIterator<Item = T>) {
+        self.text
+            .extend(texts.into_iter().map(|text| plain(text.as_ref())));
+    }
+
+    fn add_table(&mut self, table: &Collection) {
+        self.add_texts(table.columns.iter().flat_map(|column| &column.default));
+        self.add_texts(table.checks.iter().map(|check| &check.condition));
+        let policies = table.policies.all.iter();
+        let conditions = policies.flat_map(|policy| policy.using.iter().chain(&policy.check));
+        self.add_texts(conditions.map(|condition| &condition.text));
+        self.add_texts(table.defining_view().iter().map(|view| &view.query));
+        self.add_triggers(&table.triggers);
+        self.types
+            .extend(table.columns.iter().map(|column| column.data_type));
+    }
+
+    fn add_triggers(&mut self, triggers: &Triggers) {
+        self.add_texts(triggers.iter().flat_map(|trigger| &trigger.condition));
+        self.ids
+            .extend(triggers.iter().map(|trigger| trigger.routine));
+    }
+
+    fn add_routine(&mut self, routine: &Routine) {
+        self.ids.extend(&routine.requires.routines);
+        if routine.language == Language::PlPgSql {
+            self.ids.push(PLPGSQL.id);
+        }
+        let parameters = routine
+            .parameters
+            .iter()
+            .map(|parameter| &parameter.declared);
+        for declared in parameters.chain([&routine.returns]) {
+            if let Declared::Is(of) = declared {
+                self.types.push(*of);
+            }
+        }
+    }
+
+    fn calls(&self, name: &str) -> bool {
+        self.text.contains(&(plain(name) + "("))
+    }
+
+    /// The routines that may be called, and those that may be inlined into them.
+    fn routines<'a>(&mut self, catalog: &'a Snapshot) -> Vec<&'a Routine> {
+        let mut others: Vec<&Routine> = catalog.all_routines().map(|own| &**own).collect();
+        let mut all = Vec::new();
+        loop {
+            let is_used = |own: &mut &Routine| self.ids.contains(&own.id) || self.calls(&own.name);
+            let found: Vec<_> = others.extract_if(.., is_used).collect();
+            if found.is_empty() {
+                return all;
+            }
+            let inlined = found.iter().filter(|own| own.language == Language::Sql);
+            self.add_texts(inlined.map(|own| &own.source));
+            all.extend(found);
+        }
+    }
+
+    fn has_package(&self, package: &Package) -> bool {
+        self.ids.contains(&package.id)
+            || package.functions.iter().any(|name| self.calls(name))
+            || self.types.iter().any(|of| package.has_type(*of))
+    }
+}
+
+fn plain(text: &str) -> String {
+    text.to_lowercase().replace('"', "")
+}
+
+/// Keeps what a statement's new definitions call from being dropped or replaced before the commit. Fails with 40001 if that has
+/// happened since `before`, the catalog at the start of the statement.
+pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
+    let mut uses = Uses::default();
+    for change in ddl.command.open.schema.since(ddl.command.within.command) {
+        uses.add(&change);
+    }
+    let mut routines = uses.routines(before);
+    routines.retain(|own| !uses.own.contains(&own.id));
+    let mut extensions = before.extensions();
+    extensions.retain(|own| uses.has_package(own.package) && !uses.own.contains(&own.package.id));
+
+    let mut caller = ddl.caller.clone();
+    caller.command = Some(ddl.command.clone());
+    let ids = routines.iter().map(|routine| routine.id);
+    for id in ids.chain(extensions.iter().map(|extension| extension.package.id)) {
+        stop.unless(table::share(&caller, locks::relation(id)))
+            .await??;
+    }
+    let (now, installed) = (ddl.catalog(), ddl.catalog().extensions());
+    let is_kept = |old: &Routine| {
+        let new = now.routine(&old.key());
+        // Whether the cores can evaluate a function in SQL depends on its body.
+        let is_same =
+            |new: &Routine| (&new.source, &new.attributes) == (&old.source, &old.attributes);
+        new.is_some_and(|new| new.id == old.id && (old.language != Language::Sql || is_same(new)))
+    };
+    let is_installed = |id| installed.iter().any(|extension| extension.package.id == id);
+    if routines.iter().all(|old| is_kept(old))
+        && extensions.iter().all(|old| is_installed(old.package.id))
+    {
+        return Ok(());
+    }
+    let message = "a function or an extension that the statement uses was changed by a concurrent transaction";
+    Err(Failure::new(SqlState::SerializationFailure, message))
+}
