@@ -1,8 +1,9 @@
 """Tests features in combination: random schemas, schema changes and writes, judged by several oracles.
 
 A round starts with an empty database and runs random statements on NodeDB and on PostgreSQL, as the owner of the
-tables and as a guest with few rights. Both servers must accept the same statements and return the same rows. Then
-the checks run: with and without indexes, change streams, and in every tenth round a dump, a backup and kill -9.
+tables and as a guest with few rights. Both servers must accept the same statements and return the same rows, and
+their triggers must log the same firings. Then the checks run: with and without indexes, change streams, and in every
+tenth round a dump, a backup and kill -9.
 No answer to the guest may contain a marked secret, and XX000 is always a difference.
 
 To add a feature, write one function and add one line to a table:
@@ -12,4 +13,5 @@ To add a feature, write one function and add one line to a table:
     a check           CHECKS in checks.py
     a type            TYPES in schema.py
     an attack         PLACES or PAYLOADS in attacks.py (a line alone)
+    an escalation     TRAPS or FORBIDDEN in escalations.py (a line alone)
 """

@@ -65,7 +65,7 @@ def main():
     # The servers and the reference database go with this process.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     done, failed, refusals = Counter(), Counter(), Counter()
-    passed = failures = 0
+    passed = failures = firings = 0
     with (tempfile.TemporaryDirectory(prefix="combinations-") as folder, reference_database(arguments.ref) as reference,
           contextlib.ExitStack() as servers):
         node = None
@@ -85,6 +85,7 @@ def main():
                 servers.close()
                 node = None
             done, failed, refusals = done + round_.done, failed + round_.failed, refusals + round_.refusals
+            firings += round_.firings
             if failures == arguments.failures or time.monotonic() - started > arguments.seconds:
                 break
     if arguments.verbose:
@@ -93,7 +94,7 @@ def main():
         for message, count in refusals.most_common():
             print(f"{count:6} refused  {message}")
     print(f"seed {arguments.seed}: {done.total()} statements done, {failed.total()} failed or refused, "
-          f"in {time.monotonic() - started:.0f} s")
+          f"{firings} logged firings, in {time.monotonic() - started:.0f} s")
     print(f"combinations: {passed} passed {failures} failed")
     return failures > 0
 

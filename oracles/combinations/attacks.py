@@ -111,6 +111,10 @@ def attack(round_):
     for sql in statements:
         round_.log(sql, "the guest's connection")
         keep_secret(sql, guest.run(sql))
-    position = round_.node.connection.must("SELECT last_value, is_called FROM vault.numbers")
+    check_sequence(round_.node)
+
+
+def check_sequence(node):
+    position = node.connection.must("SELECT last_value, is_called FROM vault.numbers")
     if position != [("1", "f")]:
         raise Difference(f"the guest has moved the sequence vault.numbers to {position}")

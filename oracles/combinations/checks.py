@@ -5,7 +5,7 @@ import shutil
 from dataclasses import dataclass
 from typing import Callable
 
-from . import attacks, queries, writes
+from . import attacks, escalations, firings, queries, writes
 from .connection import GUEST, SUPERUSER, Difference
 from .draw import Statement
 from .node import ROLES, Node
@@ -27,6 +27,13 @@ CATALOG = [
     "SELECT c.relname, k.conname, pg_get_constraintdef(k.oid) " + CONSTRAINTS,
     "SELECT indexdef FROM pg_indexes",
     "SELECT * FROM pg_policies",
+    "SELECT pg_get_triggerdef(oid), tgenabled FROM pg_trigger",
+    "SELECT pg_get_functiondef(oid), pg_get_userbyid(proowner), has_function_privilege('public', oid, 'EXECUTE'), "
+    f"has_function_privilege('{GUEST}', oid, 'EXECUTE') FROM pg_proc",
+    "SELECT enumtypid::regtype::text, enumlabel, enumsortorder FROM pg_enum",
+    "SELECT typname, typnotnull, typdefault, pg_get_constraintdef(k.oid) "
+    "FROM pg_type t LEFT JOIN pg_constraint k ON contypid = t.oid WHERE typtype = 'd'",
+    "SELECT extname FROM pg_extension",
     "SELECT name, collection, retention_bytes FROM ndb_streams",
 ]
 
@@ -76,6 +83,7 @@ class Fingerprint:
     """What a server answers, and which writes it accepts. A copy of the server must do the same."""
 
     def __init__(self, round_):
+        self._schema = round_.schema
         self._reads = [(sql, SUPERUSER) for sql in CATALOG] + reads(round_)
         self._reads += [(query.sql, SUPERUSER) for query in samples(round_, queries.QUERIES)]
         self._reads += [(f"CHECK COLLECTION {table.sql}", SUPERUSER) for table in round_.schema.tables]
@@ -89,7 +97,10 @@ class Fingerprint:
             yield sql, connection.run(sql, role)
         for sql in self._writes:
             connection.must("BEGIN")
-            yield sql, connection.run(sql)
+            answer = connection.run(sql)
+            if self._schema.triggers and not answer.code:
+                answer.rows += firings.take(connection, self._schema).items()
+            yield sql, answer
             connection.end("ROLLBACK")
 
     def _read_positions(self, connection):
@@ -153,6 +164,7 @@ CHECKS = [
     Check(same_without_indexes),
     Check(same_from_streams),
     Check(attacks.attack),
+    Check(escalations.escalate),
     Check(same_after_dump, is_slow=True),
     Check(same_after_restore, is_slow=True),
     Check(same_after_kill, is_slow=True),

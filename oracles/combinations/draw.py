@@ -71,7 +71,9 @@ class Draw(random.Random):
         return self.choices(list(TYPES), [t.weight for t in TYPES.values()])[0]
 
     def table(self, *engines):
-        return self.pick(t for t in self.schema.tables if not engines or t.kind in engines)
+        """Tables with triggers are drawn more often, so that those fire."""
+        tables = self.schema.tables + [relation for relation, _ in self.schema.triggers if relation.kind != "view"][:3]
+        return self.pick(t for t in tables if not engines or t.kind in engines)
 
     def columns(self, relation, fields=True, ordered=False, written=False):
         return [

@@ -8,6 +8,7 @@ from server import Server
 
 from .attacks import VAULT
 from .connection import GUEST, OWNER, Connection, quote
+from .escalations import VAULT_ROUTINES
 from .schema import SECRET
 
 PASSWORD = "combinations"
@@ -32,7 +33,7 @@ class Node:
         self.connection.must(ROLES)
         for role in ("nodedb", GUEST):
             self.connection.must(f"ALTER ROLE {quote(role)} PASSWORD '{PASSWORD}'")
-        for sql in VAULT.strip().splitlines():
+        for sql in VAULT.strip().splitlines() + VAULT_ROUTINES.strip().splitlines():
             self.connection.must(sql)
         with open(self.secret_file, "w") as file:
             file.write(f"word\n{SECRET}\n")

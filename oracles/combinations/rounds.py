@@ -4,10 +4,12 @@ import re
 import shutil
 from collections import Counter
 
+from . import firings
 from .attacks import keep_secret
 from .checks import CHECKS, Fingerprint
 from .connection import GUEST, OWNER, Answer, Difference, literal, quote
 from .draw import Draw
+from .queries import query
 from .schema import SCHEMAS, USER_TYPES, Schema
 from .statements import OPENING, attempt, kind_of, random_kind
 from .streams import Follower
@@ -33,6 +35,9 @@ CLEAN_UP = [
     f"CREATE SCHEMA {quote(SCHEMAS[1])} AUTHORIZATION {quote(OWNER)}",
     f"GRANT USAGE ON SCHEMA {quote(SCHEMAS[1])} TO {quote(GUEST)}",
     *(f"{create}; ALTER TYPE {name} OWNER TO {quote(OWNER)}" for name, create in USER_TYPES.items()),
+    # For extensions.
+    f"DO $$ BEGIN EXECUTE format('GRANT CREATE ON DATABASE %I TO %I', current_database(), '{OWNER}'); END $$",
+    firings.CREATE_LOG,
 ]
 
 
@@ -56,6 +61,7 @@ class Round:
         self.history = []
         # How often each kind of statement has succeeded, and how often it has failed.
         self.done, self.failed, self.refusals = Counter(), Counter(), Counter()
+        self.firings = 0
         # None outside of a transaction.
         self._savepoints = None
         self._followers = {}
@@ -165,6 +171,8 @@ class Round:
                 self._changes.append(statement.sql)
             elif kind.may_reset:
                 self.follow_streams(statement.sql)
+        if not answer.code and kind.make is not query:
+            firings.compare(self, statement.sql)
 
     def _steer_transaction(self):
         """Sometimes begins or ends a transaction, or goes back to a savepoint."""
@@ -180,8 +188,11 @@ class Round:
         elif self._savepoints and draw.chance(0.05):
             self._on_both(f"RELEASE {self._savepoints.pop()}")
         elif draw.chance(0.08):
-            if self._on_both(f"SET CONSTRAINTS ALL {draw.choice(['DEFERRED', 'IMMEDIATE'])}").code:
+            sql = f"SET CONSTRAINTS ALL {draw.choice(['DEFERRED', 'IMMEDIATE'])}"
+            if self._on_both(sql).code:
                 self._roll_back(len(self._savepoints) - 1)
+            else:
+                firings.compare(self, sql)
 
     def _roll_back(self, savepoint):
         """Goes back to a savepoint, or ends the transaction if the index is -1."""
@@ -200,6 +211,7 @@ class Round:
             self._read_schema()
             self.follow_streams("\n".join(self._changes))
             self._changes = []
+        firings.compare(self, sql)
 
     def _on_both(self, sql):
         found, expected = self.node.connection.end(sql), self.reference.end(sql)

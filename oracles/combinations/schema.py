@@ -125,7 +125,7 @@ class Index:
 class Relation:
     schema: str
     name: str
-    # An engine, "view", "materialized view" or "sequence".
+    # An engine, "view", "materialized view", "sequence" or the kind of a routine.
     kind: str
     columns: list = field(default_factory=list)
     # Name, kind (p, u, c, f) and column names.
@@ -165,7 +165,7 @@ RELATIONS = """
               FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum),
         array(SELECT json_build_array(conname, contype,
                   array(SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND attnum = ANY (conkey) ORDER BY attnum))
-              FROM pg_constraint WHERE conrelid = c.oid ORDER BY conname),
+              FROM pg_constraint WHERE conrelid = c.oid AND contype <> 't' ORDER BY conname),
         array(SELECT json_build_array(i.relname,
                   array(SELECT json_build_array(pg_get_indexdef(i.oid, attnum, true), format_type(atttypid, atttypmod))
                         FROM pg_attribute WHERE attrelid = i.oid ORDER BY attnum),
@@ -182,6 +182,16 @@ RELATIONS = """
 """
 
 
+TRIGGERS = """
+    SELECT nspname, relname, tgname FROM pg_trigger JOIN pg_class c ON c.oid = tgrelid
+    JOIN pg_namespace n ON n.oid = relnamespace WHERE NOT tgisinternal ORDER BY 1, 2, 3
+"""
+ROUTINES = """
+    SELECT nspname, proname FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace
+    WHERE p.oid >= 16384 AND proname LIKE '% %' ORDER BY 1, 2
+"""
+
+
 class Schema:
     """The relations that exist now, and the change streams, which only NodeDB has."""
 
@@ -195,7 +205,23 @@ class Schema:
         self.views = [r for r in relations if r.kind == "view"]
         self.materialized = [r for r in relations if r.kind == "materialized view"]
         self.sequences = [r for r in relations if r.kind == "sequence"]
-        self._node = node
+        self._reference, self._node = reference, node
+
+    @cached_property
+    def triggers(self):
+        """The relation and the name of each trigger."""
+        relations = {(r.schema, r.name): r for r in self.tables + self.views}
+        return [(relations[schema, table], name) for schema, table, name in self._reference.must(TRIGGERS, ANY_ROLE)]
+
+    @cached_property
+    def routines(self):
+        """The kind of a routine is the first word of its name."""
+        return [Relation(schema, name, name.split()[0]) for schema, name in self._reference.must(ROUTINES, ANY_ROLE)]
+
+    @cached_property
+    def extensions(self):
+        rows = self._reference.must("SELECT extname FROM pg_extension WHERE extname <> 'plpgsql' ORDER BY 1", ANY_ROLE)
+        return [name for (name,) in rows]
 
     @cached_property
     def streams(self):

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Callable
 
-from . import definitions, queries, writes
+from . import definitions, objects, queries, triggers, writes
 from .connection import GUEST, OWNER
 from .draw import NothingFits, Statement
 
@@ -18,7 +18,7 @@ class Kind:
 
     @property
     def changes_schema(self):
-        return self.make.__module__ == definitions.__name__
+        return self.make.__module__ not in (queries.__name__, writes.__name__)
 
 
 BOTH = (OWNER, OWNER, GUEST)
@@ -69,6 +69,20 @@ STATEMENTS = [
     Kind(definitions.drop_stream, 0.2),
     Kind(definitions.comment, 0.4),
     Kind(definitions.preview, 1, BOTH),
+    Kind(triggers.table_trigger, 6),
+    Kind(triggers.instead_trigger, 2),
+    Kind(triggers.switch_trigger, 0.8),
+    Kind(triggers.rename_trigger, 0.3),
+    Kind(triggers.drop_trigger, 0.3),
+    Kind(triggers.replace_trigger_function, 0.4),
+    Kind(objects.use_function, 1.5, may_reset=True),
+    Kind(objects.create_procedure, 1),
+    Kind(objects.call_procedure, 3, (OWNER, GUEST)),
+    Kind(objects.change_routine, 1),
+    Kind(objects.change_user_type, 1),
+    Kind(objects.use_extension, 0.8, may_reset=True),
+    Kind(objects.drop_extension, 1),
+    Kind(objects.refresh_concurrently, 1),
     Kind(writes.insert, 10, BOTH),
     Kind(writes.insert_document, 2, BOTH),
     Kind(writes.unset_field, 1, BOTH),
@@ -89,7 +103,9 @@ STATEMENTS = [
 # Every round starts with these, so that the others have something to work on.
 OPENING = [
     *[definitions.create_table] * 3,
-    *[writes.insert] * 4,
+    *[writes.insert] * 2,
+    *[triggers.table_trigger] * 2,
+    *[writes.insert] * 2,
     *[definitions.grant] * 2,
     definitions.create_stream,
 ]

@@ -97,8 +97,8 @@ def block(draw):
     )
 
 
-def write_view(draw):
-    view = draw.pick(draw.schema.views)
+def write_view(draw, view=None):
+    view = view or draw.pick(draw.schema.views)
     column, where = draw.column(view), draw.condition(view)
     return draw.choice([
         f"INSERT INTO {view.sql} ({column.sql}) VALUES ({draw.value(column)}) ON CONFLICT DO NOTHING",
@@ -123,7 +123,9 @@ def merge(draw):
 
 
 def expire(draw):
-    table = draw.pick(t for t in draw.schema.tables if t.column(EXPIRY_COLUMN))
+    """The model deletes the rows, which would fire other triggers. A table can get triggers after its rows expire."""
+    with_triggers = [relation for relation, _ in draw.schema.triggers]
+    table = draw.pick(t for t in draw.schema.tables if t.column(EXPIRY_COLUMN) and t not in with_triggers)
     where = draw.condition(table)
     return Statement(f"UPDATE {table.sql} SET {EXPIRY_COLUMN} = '2001-01-01' WHERE {where}",
                      f"DELETE FROM {table.sql} WHERE {where}")
