@@ -46,10 +46,10 @@ const ANSWER_MAX: Duration = Duration::from_secs(10);
 const CHANGE_MAX: Duration = Duration::from_secs(60);
 
 /// A small file system, unmounted at the end of the test.
-struct SmallDisk(Folder);
+pub struct SmallDisk(Folder);
 
 impl SmallDisk {
-    fn mount() -> Result<SmallDisk, String> {
+    pub fn mount() -> Result<SmallDisk, String> {
         let folder = Folder::new("disk");
         let mut command = Command::new("mount");
         command.args(["-t", "tmpfs", "-o", "size=60m", "tmpfs"]);
@@ -61,7 +61,7 @@ impl SmallDisk {
         }
     }
 
-    fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         self.0.path()
     }
 }
@@ -74,14 +74,14 @@ impl Drop for SmallDisk {
 }
 
 /// A thread that fills all free space as soon as there is any.
-struct Filler {
+pub struct Filler {
     path: PathBuf,
     stop: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
 
 impl Filler {
-    fn start(disk: &SmallDisk) -> Filler {
+    pub fn start(disk: &SmallDisk) -> Filler {
         let path = disk.path().join("filler");
         let mut file = std::fs::File::create(&path).expect("a file");
         let stop = Arc::new(AtomicBool::new(false));

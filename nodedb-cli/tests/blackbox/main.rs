@@ -48,6 +48,7 @@ mod sums;
 mod tls;
 mod tokens;
 mod transactions;
+mod triggers;
 mod users;
 mod versions;
 #[path = "../../../nodedb-server/tests/workload/mod.rs"]

@@ -12,7 +12,7 @@ use crate::server::{Folder, Server, serving};
 use crate::workload::random::Random;
 
 #[derive(Debug, Clone, PartialEq)]
-enum Reply {
+pub enum Reply {
     Nothing,
     Number(i64),
     Text(String),
@@ -20,14 +20,14 @@ enum Reply {
     Array(Vec<Reply>),
 }
 
-fn text(text: &str) -> Reply {
+pub fn text(text: &str) -> Reply {
     Reply::Text(text.to_owned())
 }
 
-struct Client(BufReader<TcpStream>);
+pub struct Client(BufReader<TcpStream>);
 
 impl Client {
-    async fn connect(server: &Server) -> Client {
+    pub async fn connect(server: &Server) -> Client {
         let address = server.ready.split("resp=").nth(1).expect("its port");
         let address = address.split_whitespace().next().expect("its port");
         let stream = TcpStream::connect(address).await.expect("a connection");
@@ -76,7 +76,7 @@ impl Client {
         self.read().await
     }
 
-    async fn ask(&mut self, words: &str) -> Reply {
+    pub async fn ask(&mut self, words: &str) -> Reply {
         self.try_ask(words).await.expect(words)
     }
 
@@ -92,7 +92,7 @@ impl Client {
     }
 }
 
-fn start(folder: &Folder, cores: u32) -> Server {
+pub fn start(folder: &Folder, cores: u32) -> Server {
     let cores = cores.to_string();
     let options = ["--cores", &cores, "--resp-port", "0"];
     let mut command = serving(&folder.path().join("data"), &options);
