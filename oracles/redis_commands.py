@@ -4,7 +4,8 @@
     redis_commands.py --ndb PATH [--commands 20000] [--seed 1] [--redis redis-server] [--cores 2]
 
 Both get the same commands, some alone, some in pipelines, some between MULTI and EXEC, over RESP2 or RESP3. Answers
-without an order are sorted, and times may differ a little. Prints each difference with the last commands on the same
+without an order are sorted, and times may differ a little. Scripts with subscribers and blocked clients follow.
+Prints each difference with the last commands on the same
 keys, and ends with status 1 when there was one. The last line says "commands: N passed N failed".
 """
 
@@ -39,12 +40,15 @@ class Connection:
         if version == 3:
             self.ask([["HELLO", "3"]])
 
-    def ask(self, commands):
+    def send(self, commands):
         sent = b"".join(
             b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(w), w) for w in map(encoded, words))
             for words in commands
         )
         self.socket.sendall(sent)
+
+    def ask(self, commands):
+        self.send(commands)
         return [self.read() for _ in commands]
 
     def read(self):
@@ -66,13 +70,13 @@ class Connection:
             if rest == b"-1":
                 return None
             return self.file.read(int(rest) + 2)[:-2]
-        if kind in b"*~%":
+        if kind in b"*~%>":
             if rest == b"-1":
                 return None
             if kind == b"%":
                 return sorted(([self.read(), self.read()] for _ in range(int(rest))), key=repr)
             items = [self.read() for _ in range(int(rest))]
-            return sorted(items, key=repr) if kind == b"~" else items
+            return sorted(items, key=repr) if kind == b"~" else [">", *items] if kind == b">" else items
         raise ValueError(line)
 
 
@@ -86,10 +90,11 @@ def encoded(word):
 class Commands:
     def __init__(self, seed):
         self.random = random.Random(seed)
+        self.clock = 1
 
     def key(self):
         # Most commands meet a value of their kind.
-        return self.random.choice(["s", "s", "h", "l", "t", "z"]) + str(self.random.randrange(3))
+        return self.random.choice(["s", "s", "h", "l", "t", "z", "x"]) + str(self.random.randrange(3))
 
     def of(self, kind):
         return kind + str(self.random.randrange(3)) if self.random.random() < 0.93 else self.key()
@@ -230,6 +235,48 @@ class Commands:
             lambda: ["ZREMRANGEBYSCORE", k, score(), score()],
         ])()
 
+    def on_moves(self, r, of, value, member, number, score):
+        lists, sets = self.several(lambda: of("l")), self.several(lambda: of("z"))
+        side, end = lambda: r.choice(["LEFT", "RIGHT"] * 5 + ["x"]), r.choice(["MIN", "MAX"] * 5 + ["x"])
+        timeout, count = r.choice(["0.001"] * 2 + ["-1", "x"]), self.maybe("COUNT", number())
+        return r.choice([
+            lambda: [r.choice(["BLPOP", "BRPOP"]), *lists, timeout],
+            lambda: [r.choice(["BZPOPMIN", "BZPOPMAX"]), *sets, timeout],
+            lambda: ["LMOVE", of("l"), of("l"), side(), side()],
+            lambda: ["BLMOVE", of("l"), of("l"), side(), side(), timeout],
+            lambda: ["BRPOPLPUSH", of("l"), of("l"), timeout],
+            lambda: [*r.choice([["LMPOP"], ["BLMPOP", timeout]]), r.choice([len(lists)] * 5 + [0, 9]), *lists, side(), *count],
+            lambda: [*r.choice([["ZMPOP"], ["BZMPOP", timeout]]), len(sets), *sets, end, *count],
+            lambda: ["RPUSH", of("l"), *self.several(member)],
+        ])()
+
+    def entry_id(self, *others):
+        ms = max(0, self.clock - self.random.choice([0, 0, 1, 2, 5, 20, 100]))
+        return self.random.choice([ms, ms, f"{ms}-0", f"{ms}-1", f"{ms}-2", 0, *others, *self.maybe("x", "1-", "-1")])
+
+    def on_streams(self, r, of, value, member, number, score):
+        k, entry = of("x"), self.entry_id
+        self.clock += r.random() < 0.3
+        bound = lambda end: r.choice([end, end, entry("-", "+"), f"({entry()}"])
+        trim = r.choice([
+            ["MAXLEN", r.choice([0, 3, 50, 90, 90, -1, "x"])], ["MAXLEN", "=", 80], ["MINID", entry()], ["MAXLEN", "~", 1000],
+            ["MAXLEN", 5, "LIMIT", 2], ["LIMIT", 1], ["MAXLEN", 1, "MINID", 1], ["MAXLEN"],
+        ])
+        keys = list(dict.fromkeys(self.several(lambda: of("x"))))
+        new = [*trim, f"{self.clock}-*"] if r.random() < 0.3 else [entry(*[f"{self.clock}-*"] * 8)]
+        add = lambda: ["XADD", k, *self.maybe("NOMKSTREAM"), *new, *self.pairs(member, value)]
+        return r.choice([
+            add, add, add,
+            lambda: ["XRANGE", k, bound("-"), bound("+"), *self.maybe("COUNT", number())],
+            lambda: ["XREVRANGE", k, bound("+"), bound("-"), *self.maybe("COUNT", number())],
+            lambda: ["XREAD", *self.maybe("COUNT", r.choice([0, 1, 3])), *self.maybe("BLOCK", r.choice([1, -1])), "STREAMS",
+                     *keys, *(r.choice([0, "$", self.clock - 1, f"{self.clock}-0"]) for _ in keys)],
+            lambda: ["XLEN", k],
+            lambda: ["XDEL", k, *self.several(entry)],
+            lambda: ["XTRIM", k, *trim],
+            lambda: [r.choice(["RENAME", "COPY"]), "x" + str(r.randrange(3)), "x" + str(r.randrange(3))],
+        ])()
+
     def on_names(self, r, of, value, member, number, score):
         # Ranges of names are defined where all scores are the same. No other command writes these keys.
         k = "n" + str(r.randrange(2))
@@ -299,7 +346,7 @@ def servers(arguments):
     """The ports of both."""
     folder = tempfile.mkdtemp(prefix="ndb-commands-")
     port = free_port()
-    redis = serve([arguments.redis, "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--dir", folder])
+    redis = serve([arguments.redis, "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--hz", "500", "--dir", folder])
     own = serve([
         arguments.ndb, "serve", "--data-dir", os.path.join(folder, "data"), "--cores", str(arguments.cores),
         "--pg-port", "0", "--http-port", "0", "--native-port", "0", "--resp-port", "0",
@@ -325,6 +372,10 @@ def servers(arguments):
 def drawn(commands):
     """Commands that are sent together."""
     choice = commands.random.random()
+    if choice < 0.004:
+        # A stream that is too long for a key operation.
+        key = commands.of("x")
+        return [["XADD", key, f"{commands.clock}-*", "n", n] for n in range(70)]
     if choice < 0.75:
         return [commands.draw()]
     if choice < 0.9:
@@ -332,6 +383,81 @@ def drawn(commands):
     inner = [commands.draw() for _ in range(commands.random.randint(0, 5))]
     watch = [["WATCH", commands.key()]] if choice < 0.93 else []
     return [*watch, ["MULTI"], *inner, [commands.random.choice(["EXEC", "EXEC", "EXEC", "DISCARD"])]]
+
+
+def messages(port, version, seed, steps):
+    """What a publisher and three subscribers receive in a random script."""
+    r, seen = random.Random(seed), []
+    publisher, *subscribers = (Connection(port, version) for _ in range(4))
+    channel, pattern = lambda: r.choice(["a", "ab", "b", b"\0\r\n"]), lambda: r.choice(["*", "a*", "?", "[ab]", "a"])
+    publish = lambda: ["PUBLISH", channel(), r.randrange(1000)]
+    for step in range(steps):
+        seen.append(publisher.ask(r.choice([
+            [publish()], [["MULTI"], publish(), ["SET", "published", 1], publish(), [r.choice(["EXEC", "DISCARD"])]],
+            [["PUBSUB", "NUMSUB", channel(), channel()], ["PUBSUB", "NUMPAT"]],
+        ])))
+        seen.append(sorted(publisher.ask([["PUBSUB", "CHANNELS", r.choice(["a*", "b"])]])[0]))
+        # The last command is answered after all earlier messages.
+        command = r.choice([
+            ["SUBSCRIBE", channel(), channel()], ["PSUBSCRIBE", pattern()], ["UNSUBSCRIBE", channel()],
+            ["PUNSUBSCRIBE", pattern()], ["PING"], ["GET", "published"], ["SUBSCRIBE"],
+        ])
+        for subscriber in subscribers:
+            received = [[], []]
+            for part, sent in zip(received, [[], [command] if r.random() < 0.5 else []]):
+                subscriber.send([*sent, ["UNSUBSCRIBE", "end"]])
+                while not isinstance(reply := subscriber.read(), list) or b"end" not in reply:
+                    part.append(reply)
+            # The patterns that match one message have no order.
+            seen.append((step, command, sorted(received[0], key=repr), received[1]))
+    for subscriber in subscribers:
+        subscriber.ask([["RESET"]])
+    return seen
+
+
+def waits(port, version):
+    """What blocked clients receive."""
+    writer, seen = Connection(port, version), []
+
+    def blocked(*commands):
+        client = Connection(port, version)
+        client.socket.settimeout(20)
+        client.send([["PING"], *commands])
+        client.read()
+        # One more round trip, after which it is in the queue.
+        writer.ask([["PING"]])
+        time.sleep(0.01)
+        return client
+
+    gone = blocked(["BLPOP", "w", 0])
+    gone.socket.shutdown(socket.SHUT_RDWR)
+    clients = [blocked(["BLPOP", "v", "w", 0], ["ECHO", n]) for n in range(3)]
+    writer.ask([["RPUSH", "w", "a", "b", "c", "d"]])
+    seen += [[client.read(), client.read()] for client in clients] + writer.ask([["LRANGE", "w", 0, -1], ["DEL", "w"]])
+    for waiting, writes in [
+        ([["BLMOVE", "v", "w", "LEFT", "LEFT", 0], ["BRPOP", "w", 0]], [["LPUSH", "v", "moved"]]),
+        ([["BZPOPMIN", "v", 0], ["BZMPOP", 0, 1, "v", "MAX"]], [["SET", "v", 1], ["DEL", "v"], ["ZADD", "v", 1, "a", 2, "b"]]),
+        ([["BLPOP", "v", 0]], [["SELECT", 1], ["MULTI"], ["RPUSH", "v", 1], ["SELECT", 0], ["RPUSH", "v", 2], ["EXEC"]]),
+        ([["BLPOP", "v", 0]], [["RPUSH", "w", 1], ["RENAME", "w", "v"]]),
+        ([["XREAD", "BLOCK", 0, "STREAMS", "w", "v", "$", "$"]] * 2, [["XADD", "v", "5-1", "a", 1]]),
+        ([["XREAD", "BLOCK", 0, "STREAMS", "v", "$"]], [["XADD", "v", "6-1", "a", 2]]),
+    ]:
+        clients = [blocked(command) for command in waiting]
+        writer.ask(writes)
+        seen += [client.read() for client in clients]
+    writer.ask([["DEL", "v", "w"]])
+    return seen
+
+
+def between_clients(ports, seed, steps):
+    """Compares publishing and blocking. Returns the numbers of comparisons and of differences."""
+    pairs = []
+    for version in (2, 3):
+        pairs += zip(*(messages(port, version, seed + version, steps) + waits(port, version) for port in ports))
+    different = [pair for pair in pairs if pair[0] != pair[1]]
+    for own, other in different[:SHOWN]:
+        print(f"between clients\n  own   {own!r}\n  Redis {other!r}")
+    return len(pairs), len(different)
 
 
 def main():
@@ -377,6 +503,8 @@ def main():
                         for past in before[-SHOWN:]:
                             print("    before:", past)
                 history.append(command)
+        more, more_different = between_clients(ports, arguments.seed, arguments.commands // 200)
+        compared, different = compared + more, different + more_different
     print(f"commands: {compared - different} passed {different} failed")
     return 1 if different else 0
 

@@ -6,7 +6,9 @@ use nodedb_control::node::Node;
 
 use crate::buffers::Buffers;
 use crate::login::Logins;
+use crate::resp::pubsub::Broker;
 use crate::resp::scan::Cursors;
+use crate::resp::waiters::Waiters;
 use crate::resp::watch::Watches;
 use crate::tls::Tls;
 
@@ -19,6 +21,10 @@ pub struct Shared {
     pub scans: Cursors,
     /// The missing keys of RESP's `WATCH`.
     pub watches: Arc<Watches>,
+    /// The RESP clients that wait in blocking commands.
+    pub waiters: Arc<Waiters>,
+    /// The subscriptions of RESP clients.
+    pub broker: Arc<Broker>,
     /// Set by the server if it has a certificate. Without it clients cannot use TLS.
     pub tls: OnceLock<Tls>,
 }
@@ -36,6 +42,8 @@ impl Listening for Node {
                 logins: Logins::default(),
                 scans: Cursors::default(),
                 watches: Arc::default(),
+                waiters: Arc::default(),
+                broker: Arc::default(),
                 tls: OnceLock::new(),
             })
         });

@@ -28,6 +28,14 @@ pub struct Tables {
     denied: [Option<Failure>; 2],
 }
 
+impl Tables {
+    /// Fails with 42501 unless the role may read the tables, and write them if `writes`.
+    pub fn check(&self, writes: bool) -> Result<()> {
+        let needed = &self.denied[..=usize::from(writes)];
+        needed.iter().flatten().next().cloned().map_or(Ok(()), Err)
+    }
+}
+
 /// A table as operations expect it.
 pub struct Shape {
     pub name: RelationName,
@@ -197,14 +205,7 @@ impl Session {
         Counters::add(&counters.statements, operations.len() as u64);
         let running = self.activity().run(command, &Arc::default());
         let run = async {
-            let [reading, writing] = &tables.denied;
-            let denied = reading
-                .iter()
-                .chain(writing.iter().filter(|_| writes))
-                .next();
-            if let Some(failure) = denied {
-                return Err(failure.clone());
-            }
+            tables.check(writes)?;
             let limits = self.limits();
             let mut caller = self.caller(tables.schema_versions.clone(), &limits);
             caller.catalog_version = tables.catalog_version;

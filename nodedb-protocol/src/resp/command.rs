@@ -10,7 +10,7 @@ use smallvec::{SmallVec, smallvec};
 use super::keys::{Answer, Halt, ITEMS, Keys, Kind, SCORES, is_shortened, place, wrong_type};
 use super::reply::{OK, Reply, Version};
 use super::words::Call;
-use super::{generic, hashes, items, lists, sets, sorted, strings};
+use super::{generic, hashes, items, lists, sets, sorted, streams, strings};
 
 type Function = fn(&mut Keys<'_>, &Call) -> Answer;
 
@@ -161,6 +161,12 @@ pub static COMMANDS: &[Command] = &[
     one("ttl", 2, false, generic::seconds_left),
     one("type", 2, false, generic::kind),
     each("unlink", true, generic::delete, Fold::Sum, 1),
+    one("xadd", -5, true, streams::add),
+    one("xdel", -3, true, streams::delete),
+    one("xlen", 2, false, |k, c| hashes::length(k, c, Kind::Stream)),
+    one("xrange", -4, false, streams::range),
+    one("xrevrange", -4, false, streams::range),
+    one("xtrim", -4, true, streams::trim),
     one("zadd", -4, true, sorted::add),
     one("zcard", 2, false, |k, c| hashes::length(k, c, Kind::Sorted)),
     all("zcount", 4, false, Kind::Sorted, items::count_by_score),
@@ -228,8 +234,8 @@ pub static COMMANDS: &[Command] = &[
     one("zscore", 3, false, sorted::score),
 ];
 
-/// Commands on many elements of a list.
-const MAY_BE_LARGE: [&str; 5] = ["linsert", "lpop", "lrem", "ltrim", "rpop"];
+/// Commands on many elements of a list or entries of a stream.
+const MAY_BE_LARGE: [&str; 6] = ["linsert", "lpop", "lrem", "ltrim", "rpop", "xtrim"];
 
 pub fn named(name: &[u8]) -> Option<&'static Command> {
     // Longer than any of them.
@@ -375,7 +381,8 @@ impl Command {
         let is_alone = self.writes
             && (steps.len() > 1
                 || matches!(self.run, Run::Items(..))
-                || words.len() > 2 && MAY_BE_LARGE.contains(&self.name));
+                || words.len() > 2 && MAY_BE_LARGE.contains(&self.name)
+                || self.name == "xadd" && words[2].first().is_some_and(u8::is_ascii_alphabetic));
         Some(Unit {
             steps,
             is_alone,

@@ -7,23 +7,26 @@ use bytes::Bytes;
 use nodedb_types::role::OWNER;
 use nodedb_types::{Failure, SqlState};
 
-use super::command::{COMMANDS, LARGE, Unit, fits, named};
+use super::blocking::{self, Blocked};
+use super::command::{LARGE, Unit, fits, named};
 use super::database::{DATABASES, Databases, Group, Watched, error_of};
+use super::keys::Entry;
+use super::pubsub::{self, Delivery, Subscriber};
 use super::query::Query;
 use super::reply::{OK, Reply, Version};
 use super::request::Words;
+use super::server::{self, REDIS_VERSION, unknown_part};
 use super::together::{TRIES_MAX, is_in_the_way};
-use super::words::{Call, Seeds, exact_integer, is, matches};
+use super::words::{Call, Seeds, exact_integer, is};
 use super::{large, multi_key, parts, scan, together};
 use crate::login::{self, Demand};
+use crate::shared::Listening;
 use nodedb_control::node::Worker;
 use nodedb_control::node::activity::Origin;
 use nodedb_control::session::Session;
 use nodedb_control::write::batch::Outcome;
 use nodedb_sql::statement::transaction::Modes;
 
-/// The version of Redis whose commands and answers these are.
-const REDIS_VERSION: &str = "7.0.15";
 /// Commands that a `MULTI` may queue.
 const QUEUED_MAX: usize = 100_000;
 
@@ -34,7 +37,7 @@ pub struct Client {
     pub(super) session: Option<Session>,
     pub(super) databases: Databases,
     pub(super) database: usize,
-    version: Version,
+    pub(super) version: Version,
     name: Bytes,
     /// Commands since `MULTI`.
     queued: Option<Vec<Vec<Bytes>>>,
@@ -45,6 +48,12 @@ pub struct Client {
     seeds: Seeds,
     /// What the log and `pg_stat_activity` show.
     shown: Arc<str>,
+    /// Set while it has subscriptions.
+    pub(super) subscriber: Option<Subscriber>,
+    /// What its open transaction has published.
+    pub(super) unsent: Vec<Delivery>,
+    /// Set while a command waits for a key.
+    pub(super) blocked: Option<Box<Blocked>>,
 }
 
 fn wrong_number(name: &[u8]) -> Reply {
@@ -69,33 +78,6 @@ fn unknown(words: &[Bytes]) -> Reply {
     Reply::error(text)
 }
 
-/// Commands beside those on keys, with their number of words.
-const OTHERS: &[(&str, i32)] = &[
-    ("auth", -2),
-    ("client", -2),
-    ("command", -1),
-    ("config", -2),
-    ("dbsize", 1),
-    ("discard", 1),
-    ("echo", 2),
-    ("exec", 1),
-    ("flushall", -1),
-    ("flushdb", -1),
-    ("hello", -1),
-    ("info", -1),
-    ("keys", 2),
-    ("multi", 1),
-    ("ping", -1),
-    ("quit", -1),
-    ("randomkey", 1),
-    ("reset", 1),
-    ("scan", -2),
-    ("select", 2),
-    ("time", 1),
-    ("unwatch", 1),
-    ("watch", -2),
-];
-
 fn several(name: &[u8]) -> Option<&'static multi_key::MultiKeyCommand> {
     let mut all = multi_key::COMMANDS.iter();
     all.find(|(other, ..)| is(name, other))
@@ -105,7 +87,7 @@ fn several(name: &[u8]) -> Option<&'static multi_key::MultiKeyCommand> {
 fn check(words: &[Bytes]) -> Result<(), Reply> {
     let name = words.first().map_or(&b""[..], |word| &word[..]);
     let own = named(name).map(|command| command.arity);
-    let mut others = OTHERS.iter().filter(|(other, _)| is(name, other));
+    let mut others = server::others().filter(|(other, _)| is(name, other));
     let other = others.next().map(|(_, arity)| *arity);
     let arity = own
         .or(other)
@@ -134,6 +116,9 @@ impl Client {
             is_closing: false,
             seeds: Seeds::default(),
             shown: "RESP".into(),
+            subscriber: None,
+            unsent: Vec::new(),
+            blocked: None,
         };
         let user = client.certified.clone().unwrap_or_else(|| OWNER.to_owned());
         let certified = client.certified.as_deref();
@@ -168,6 +153,53 @@ impl Client {
             Some(session) => session.cancel().clone().terminated().await,
             None => std::future::pending().await,
         }
+    }
+
+    /// Waits until a published message may have arrived.
+    pub async fn message_arrived(&self) {
+        match &self.subscriber {
+            Some(subscriber) => subscriber.arrived().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Whether its subscriptions rule out other commands.
+    pub(super) fn is_only_subscriber(&self) -> bool {
+        self.subscriber.is_some() && self.version == Version::Resp2
+    }
+
+    /// Fails unless the role may read, or write, the keys of database 0. Returns false if that has no tables yet.
+    pub(super) fn channel_privilege(&mut self, writes: bool) -> Result<bool, Failure> {
+        let Some(session) = &self.session else {
+            return Err(Failure::internal("a client without a session"));
+        };
+        match self.databases.tables(session, 0)? {
+            Some(tables) => tables.check(writes).map(|()| true),
+            None => Ok(false),
+        }
+    }
+
+    /// Wakes the clients that wait for what these commands have committed.
+    pub(super) fn signal<'a>(
+        &self,
+        database: usize,
+        commands: impl IntoIterator<Item = &'a [Bytes]>,
+    ) {
+        self.worker.node.shared().waiters.signal(database, commands);
+    }
+
+    /// The row of a key without a string's value, or an error reply. In a transaction it locks the key.
+    pub(super) async fn entry(
+        &mut self,
+        key: &Bytes,
+    ) -> Result<Result<Option<Entry>, Reply>, Failure> {
+        let Some(session) = self.session.as_mut() else {
+            return Err(Failure::internal("a client without a session"));
+        };
+        let entry = self
+            .databases
+            .entry(session, self.database, key, &self.shown);
+        entry.await
     }
 
     /// `is_together`: others take effect with it.
@@ -249,12 +281,14 @@ impl Client {
         version.await.map(drop)
     }
 
-    /// Answers requests in their order.
+    /// Answers requests in their order, until one of them blocks.
     pub async fn answer_all(&mut self, requests: Vec<Words>, out: &mut Vec<u8>) {
         let mut group = Group::default();
         group.units.reserve(requests.len());
-        for words in requests {
-            let unit = match self.is_known() && self.queued.is_none() {
+        let mut requests = requests.into_iter();
+        while let Some(words) = requests.next() {
+            let is_plain = self.is_known() && self.queued.is_none() && !self.is_only_subscriber();
+            let unit = match is_plain {
                 true => self.unit(words.clone(), false),
                 false => None,
             };
@@ -266,6 +300,10 @@ impl Client {
                 None => Box::pin(self.answer(words.to_vec(), out)).await,
             }
             if self.is_closing {
+                return;
+            }
+            if let Some(blocked) = &mut self.blocked {
+                blocked.rest = requests.collect();
                 return;
             }
         }
@@ -282,20 +320,24 @@ impl Client {
         let found = run.await.unwrap_or_default();
         let is_answer = |found: &Outcome| matches!(found, Some(Ok(answer)) if **answer != *LARGE);
         if found.is_empty() || !found.iter().all(is_answer) {
-            return Box::pin(self.run_rest(group.units, found, out)).await;
+            Box::pin(self.run_rest(&group.units, found, out)).await;
+        } else {
+            let mut answers = found.into_iter().flatten().flatten();
+            for unit in &group.units {
+                unit.reply(answers.by_ref().take(unit.steps.len()), out);
+            }
         }
-        let mut answers = found.into_iter().flatten().flatten();
-        for unit in &group.units {
-            unit.reply(answers.by_ref().take(unit.steps.len()), out);
+        if group.units[0].writes {
+            self.signal(self.database, group.units.iter().map(Unit::words));
         }
     }
 
     /// Runs a group without other clients. `found`: what has come of it in a batch. Reads are repeated, writes are not.
-    async fn run_rest(&mut self, units: Vec<Unit>, found: Vec<Outcome>, out: &mut Vec<u8>) {
+    async fn run_rest(&mut self, units: &[Unit], found: Vec<Outcome>, out: &mut Vec<u8>) {
         if units[0].writes && (units.len() > 1 || found.iter().any(Option::is_some)) {
-            return self.run_apart(&units, found, out).await;
+            return self.run_apart(units, found, out).await;
         }
-        match self.run_units(&units).await {
+        match self.run_units(units).await {
             Ok(answers) => {
                 for (unit, answers) in units.iter().zip(answers) {
                     match answers.first().is_some_and(|answer| **answer == *LARGE) {
@@ -310,18 +352,18 @@ impl Client {
             // One of them is too large for all: each has its own answer.
             Err(failure) if units.len() > 1 && failure.code() == SqlState::ProgramLimitExceeded => {
                 for unit in units {
-                    Box::pin(self.run_rest(vec![unit], Vec::new(), out)).await;
+                    Box::pin(self.run_rest(std::slice::from_ref(unit), Vec::new(), out)).await;
                 }
             }
             // It writes more than a core does in one step.
             Err(failure) if failure.code() == SqlState::ProgramLimitExceeded => {
-                for unit in &units {
+                for unit in units {
                     let reply = Box::pin(parts::as_transaction(self, unit.words())).await;
                     shown(reply).encode(self.version, out);
                 }
             }
             Err(failure) => {
-                for unit in &units {
+                for unit in units {
                     error_of(&failure).encode(unit.version, out);
                 }
             }
@@ -364,7 +406,10 @@ impl Client {
             .iter()
             .any(|login| is(&name, login));
         let refused = match self.is_known() || is_login {
-            true => check(&words).err(),
+            true if self.queued.is_some() && pubsub::changes_subscriptions(&name) => {
+                Some(Reply::error("ERR Command not allowed inside a transaction"))
+            }
+            true => check(&words).err().or_else(|| pubsub::refusal(self, &name)),
             false => Some(Reply::error("NOAUTH Authentication required.")),
         };
         if let Some(refused) = refused {
@@ -384,7 +429,13 @@ impl Client {
                 }
             }
             _ if is(&name, "exec") => self.execute().await,
-            _ => shown(Box::pin(self.other(&words)).await),
+            _ => {
+                let reply = shown(Box::pin(self.other(&words)).await);
+                if self.blocked.is_none() {
+                    self.signal(self.database, [&words[..]]);
+                }
+                reply
+            }
         };
         reply.encode(self.version, out);
     }
@@ -393,6 +444,7 @@ impl Client {
     async fn other(&mut self, words: &[Bytes]) -> Result<Reply, Failure> {
         let name = words[0].to_ascii_lowercase();
         let text = |at: usize| words.get(at).map_or(&b""[..], |word| &word[..]);
+        let is_in = |table: &[(&str, i32)]| table.iter().any(|(own, _)| is(&name, own));
         Ok(match &name[..] {
             b"auth" => {
                 let (user, password) = match words.len() {
@@ -416,6 +468,9 @@ impl Client {
                 Reply::Status("RESET")
             }
             b"ping" => match words.len() {
+                1 | 2 if self.is_only_subscriber() => {
+                    Reply::Array(vec![Reply::text("pong"), Reply::Bulk(text(1).to_vec())])
+                }
                 1 => Reply::Status("PONG"),
                 2 => Reply::Bulk(text(1).to_vec()),
                 _ => wrong_number(&name),
@@ -461,9 +516,11 @@ impl Client {
                 )
             }
             b"client" => self.client(words),
-            b"command" => commands(words),
-            b"config" => config(words),
-            b"info" => self.info(words).await?,
+            b"command" => server::commands(words),
+            b"config" => server::config(words),
+            b"info" => server::info(self, words).await?,
+            _ if is_in(blocking::COMMANDS) => blocking::answer(self, &name, words).await?,
+            _ if is_in(pubsub::COMMANDS) => pubsub::answer(self, &name, words).await?,
             _ if named(&name).is_some() => match parts::is_long(words, bytes_of(words)) {
                 true => parts::answer(self, words).await?,
                 // A value is missing.
@@ -598,11 +655,26 @@ impl Client {
         OK
     }
 
-    /// Runs what was queued since `MULTI`: on one core in one step where that is possible.
+    /// Runs what was queued since `MULTI`, and then notifies subscribers and blocked clients.
     async fn execute(&mut self) -> Reply {
         let Some(queued) = self.queued.take() else {
             return Reply::error("ERR EXEC without MULTI");
         };
+        let mut database = self.database;
+        let reply = self.execute_queued(&queued).await;
+        let unsent = std::mem::take(&mut self.unsent);
+        if matches!(reply, Reply::Array(_)) {
+            self.worker.node.shared().broker.deliver(unsent);
+            for words in &queued {
+                database = selected(words).unwrap_or(database);
+                self.signal(database, [&words[..]]);
+            }
+        }
+        reply
+    }
+
+    /// Runs queued commands: on one core in one step where that is possible.
+    async fn execute_queued(&mut self, queued: &[Vec<Bytes>]) -> Reply {
         let watched = std::mem::take(&mut self.watched);
         if std::mem::take(&mut self.has_refused) {
             return Reply::error("EXECABORT Transaction discarded because of previous errors.");
@@ -645,7 +717,8 @@ impl Client {
         let database = self.database;
         for _ in 0..TRIES_MAX {
             self.database = database;
-            match self.execute_within(&queued, &watched).await {
+            self.unsent.clear();
+            match self.execute_within(queued, &watched).await {
                 Err(failure) if is_in_the_way(&failure) => {}
                 Err(failure) => return error_of(&failure),
                 Ok(reply) => return reply,
@@ -664,13 +737,13 @@ impl Client {
             return Ok(Reply::Null);
         };
         // Tables cannot be made within the transaction.
-        let selected = queued.iter().filter_map(|words| match &words[..] {
-            [name, number] if is(name, "select") => usize::try_from(exact_integer(number)?).ok(),
-            _ => None,
+        let selected = queued.iter().filter_map(|words| {
+            let uses_channels = is(&words[0], "publish") || is(&words[0], "pubsub");
+            selected(words).or(uses_channels.then_some(0))
         });
         let used = watched.iter().map(|watched| watched.database);
         let used = used.chain([self.database]).chain(selected);
-        for database in used.filter(|at| *at < DATABASES).collect::<Vec<_>>() {
+        for database in used.collect::<Vec<_>>() {
             self.databases.make(session, database).await?;
         }
         session.begin_block(Modes::default())?;
@@ -722,48 +795,6 @@ impl Client {
         Ok(Some(replies))
     }
 
-    async fn info(&mut self, words: &[Bytes]) -> Result<Reply, Failure> {
-        let node = &self.worker.node;
-        let wants = |section: &str| {
-            let all = ["all", "default", "everything"];
-            let given = &words[1..];
-            given.is_empty()
-                || given
-                    .iter()
-                    .any(|word| is(word, section) || all.iter().any(|all| is(word, all)))
-        };
-        let mut text = String::new();
-        if wants("server") {
-            text += &format!(
-                "# Server\r\nredis_version:{REDIS_VERSION}\r\nnodedb_version:{}\r\n\
-                 redis_mode:standalone\r\nprocess_id:{}\r\n\r\n",
-                env!("CARGO_PKG_VERSION"),
-                std::process::id()
-            );
-        }
-        if wants("persistence") {
-            text += "# Persistence\r\nloading:0\r\naof_enabled:1\r\n\r\n";
-        }
-        if wants("replication") {
-            text += "# Replication\r\nrole:master\r\nconnected_slaves:0\r\n\r\n";
-        }
-        if wants("stats") {
-            let commands = &node.counters.statements;
-            let commands = commands.load(std::sync::atomic::Ordering::Relaxed);
-            text += &format!("# Stats\r\ntotal_commands_processed:{commands}\r\n\r\n");
-        }
-        if wants("keyspace") {
-            text += "# Keyspace\r\n";
-            for at in 0..DATABASES {
-                let (keys, expires) = scan::counts(self, at).await?;
-                if keys > 0 {
-                    text += &format!("db{at}:keys={keys},expires={expires},avg_ttl=0\r\n");
-                }
-            }
-        }
-        Ok(Reply::text(text))
-    }
-
     /// The session, and whether the present database has tables.
     pub(super) fn opened(&mut self, at: usize) -> Result<(&mut Session, bool), Failure> {
         let session = self.session.as_mut();
@@ -782,12 +813,12 @@ impl Client {
         session.is_some_and(Session::is_in_transaction)
     }
 
-    /// The tables of the present database are there afterwards.
-    pub(super) async fn make_tables(&mut self) -> Result<(), Failure> {
+    /// Creates the tables of a database unless they exist.
+    pub(super) async fn make_tables_of(&mut self, database: usize) -> Result<(), Failure> {
         let Some(session) = self.session.as_mut() else {
             return Ok(());
         };
-        self.databases.make(session, self.database).await.map(drop)
+        self.databases.make(session, database).await.map(drop)
     }
 
     pub(super) async fn query(
@@ -806,81 +837,15 @@ fn shown(reply: Result<Reply, Failure>) -> Reply {
     reply.unwrap_or_else(|failure| error_of(&failure))
 }
 
+/// The database that a valid `SELECT` names.
+fn selected(words: &[Bytes]) -> Option<usize> {
+    let [name, number] = words else {
+        return None;
+    };
+    let database = usize::try_from(exact_integer(number)?).ok()?;
+    (is(name, "select") && database < DATABASES).then_some(database)
+}
+
 fn bytes_of(words: &[Bytes]) -> usize {
     words.iter().map(Bytes::len).sum()
-}
-
-fn unknown_part(words: &[Bytes]) -> Reply {
-    let name = String::from_utf8_lossy(&words[0]).to_uppercase();
-    let part = String::from_utf8_lossy(&words[1]);
-    Reply::error(format!(
-        "ERR unknown subcommand or wrong number of arguments for '{part}'. Try {name} HELP."
-    ))
-}
-
-fn commands(words: &[Bytes]) -> Reply {
-    let count = COMMANDS.len() + multi_key::COMMANDS.len() + OTHERS.len();
-    match words
-        .get(1)
-        .map(|word| word.to_ascii_lowercase())
-        .as_deref()
-    {
-        None => {
-            let known = COMMANDS.iter().map(|command| {
-                let flag = if command.writes { "write" } else { "readonly" };
-                (command.name, command.arity, flag, 1)
-            });
-            let several = multi_key::COMMANDS.iter().map(|(name, arity, writes, _)| {
-                let flag = if *writes { "write" } else { "readonly" };
-                (*name, *arity, flag, 1)
-            });
-            let others = OTHERS
-                .iter()
-                .map(|(name, arity)| (*name, *arity, "fast", 0));
-            let all = known
-                .chain(several)
-                .chain(others)
-                .map(|(name, arity, flag, key)| {
-                    Reply::Array(vec![
-                        Reply::text(name),
-                        Reply::Integer(i64::from(arity)),
-                        Reply::Set(vec![Reply::Status(flag)]),
-                        Reply::Integer(key),
-                        Reply::Integer(key),
-                        Reply::Integer(key),
-                    ])
-                });
-            Reply::Array(all.collect())
-        }
-        Some(b"count") => Reply::Integer(count as i64),
-        Some(b"docs") => Reply::Map(Vec::new()),
-        Some(_) => unknown_part(words),
-    }
-}
-
-/// Settings that clients ask for, as they are here.
-const SETTINGS: &[(&str, &str)] = &[
-    ("appendonly", "yes"),
-    ("appendfsync", "always"),
-    ("databases", "16"),
-    ("maxmemory", "0"),
-    ("maxmemory-policy", "noeviction"),
-    ("save", ""),
-    ("timeout", "0"),
-];
-
-fn config(words: &[Bytes]) -> Reply {
-    match &words[1].to_ascii_lowercase()[..] {
-        b"get" if words.len() > 2 => {
-            let fits = |name: &str| {
-                let mut patterns = words[2..].iter();
-                patterns.any(|pattern| matches(&pattern.to_ascii_lowercase(), name.as_bytes()))
-            };
-            let found = SETTINGS.iter().filter(|(name, _)| fits(name));
-            let found = found.map(|(name, value)| (Reply::text(*name), Reply::text(*value)));
-            Reply::Map(found.collect())
-        }
-        b"set" => Reply::error("ERR settings are changed in the server's configuration"),
-        _ => unknown_part(words),
-    }
 }

@@ -8,7 +8,7 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use super::command::{NoRows, Step, Unit};
 use super::generic;
-use super::keys::{DROPPED_COLUMNS, ITEM_COLUMNS, KEY_COLUMNS, SCORE_COLUMNS};
+use super::keys::{DROPPED_COLUMNS, Entry, ITEM_COLUMNS, KEY_COLUMNS, SCORE_COLUMNS};
 use super::query::{SCHEMA, Table};
 use super::reply::{Reply, Version};
 use super::watch::MissingKey;
@@ -289,6 +289,25 @@ impl Databases {
         let answer = answers.await?.pop().unwrap_or_default();
         let bytes = answer.first_chunk::<8>();
         Ok(bytes.map_or(0, |bytes| u64::from_le_bytes(*bytes)))
+    }
+
+    /// The row of a key without a string's value, or an error reply. In a transaction it locks the key.
+    pub async fn entry(
+        &mut self,
+        session: &mut Session,
+        database: usize,
+        key: &Bytes,
+        command: &Arc<str>,
+    ) -> Result<Result<Option<Entry>, Reply>> {
+        let step = Step::new(generic::row, about(key, 0));
+        let steps = [&step];
+        let answers = self.run_steps(session, database, &steps, command, false);
+        let answer = answers.await?.pop().unwrap_or_default();
+        Ok(match answer.split_first() {
+            None => Ok(None),
+            Some((b'-', _)) => Err(Reply::Raw(answer)),
+            Some((_, row)) => Ok(Some(Entry::decode(row)?)),
+        })
     }
 
     /// `WATCH` for one key.

@@ -1,6 +1,6 @@
 //! Commands on a key, whatever it holds.
 
-use super::keys::{Answer, Entry, Keys, fail};
+use super::keys::{Answer, Entry, Keys, Kind, fail};
 use super::reply::Reply;
 use super::strings::moment;
 use super::words::{Call, is};
@@ -34,6 +34,17 @@ pub fn collect(keys: &mut Keys<'_>, call: &Call) -> Answer {
 pub fn version(keys: &mut Keys<'_>, call: &Call) -> Answer {
     let version = keys.version(call.word(1))?;
     Ok(Reply::Raw(Box::from(version.to_le_bytes())))
+}
+
+/// `+` and the row of a key without a string's value; nothing if there is none. It is no command of clients.
+pub fn row(keys: &mut Keys<'_>, call: &Call) -> Answer {
+    let Some(mut entry) = keys.find(call.word(1))? else {
+        return Ok(Reply::Raw(Box::default()));
+    };
+    if entry.kind == Kind::String {
+        entry.value.clear();
+    }
+    Ok(Reply::Raw([&b"+"[..], &entry.encode(&[])?].concat().into()))
 }
 
 fn expire(keys: &mut Keys<'_>, call: &Call, unit: i64, is_span: bool) -> Answer {

@@ -5,13 +5,14 @@
 //! | column | meaning |
 //! |---|---|
 //! | `key` | |
-//! | `type` | `string`, `hash`, `list`, `set` or `zset` |
-//! | `value` | of a string |
+//! | `type` | `string`, `hash`, `list`, `set`, `zset` or `stream` |
+//! | `value` | of a string; of a stream its last id |
 //! | `id`, `length` | of the others: the name and the number of their items |
 //! | `first` | where a list begins; of a sorted set the members whose names are shortened |
 //! | `expires_at` | |
 //!
-//! `redis.dbN_items` has the fields, members and elements, `redis.dbN_scores` the members of sorted sets. Each
+//! `redis.dbN_items` has the fields, members and elements. `redis.dbN_scores` has the members of sorted sets, and the
+//! entries of streams, which need its ordered index too: their score is 0, and `whole` has their fields. Each item
 //! belongs to a key and an id. A new value gets a new id, so a key is deleted or replaced in one row: what belongs
 //! to the old id is noted in `redis.dbN_dropped`, and deleted later.
 //!
@@ -69,13 +70,14 @@ pub const DROPPED_COLUMNS: [(&str, DataType); 3] = [
 ];
 
 /// What a key holds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Kind {
     String,
     Hash,
     List,
     Set,
     Sorted,
+    Stream,
 }
 
 impl Kind {
@@ -86,6 +88,7 @@ impl Kind {
             Kind::List => "list",
             Kind::Set => "set",
             Kind::Sorted => "zset",
+            Kind::Stream => "stream",
         }
     }
 
@@ -96,6 +99,7 @@ impl Kind {
             Kind::List,
             Kind::Set,
             Kind::Sorted,
+            Kind::Stream,
         ];
         all.into_iter().find(|kind| kind.name() == name)
     }
@@ -105,7 +109,7 @@ impl Kind {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Entry {
     pub kind: Kind,
-    /// Of a string.
+    /// Of a string; of a stream its last id.
     pub value: Vec<u8>,
     /// What its items belong to.
     pub id: i64,
@@ -124,6 +128,23 @@ pub enum Halt {
     Error(Reply),
     /// There are more items than a key operation can list.
     Large,
+}
+
+impl Halt {
+    pub fn wrong_type() -> Halt {
+        let text = "WRONGTYPE Operation against a key holding the wrong kind of value";
+        Halt::Error(Reply::error(text))
+    }
+
+    /// The error reply, for code that runs outside of a key operation.
+    pub fn into_reply(self) -> Result<Reply, Failure> {
+        match self {
+            Halt::Error(error) => Ok(error),
+            _ => Err(Failure::internal(
+                "rows were read outside of a key operation",
+            )),
+        }
+    }
 }
 
 impl From<Stop> for Halt {
@@ -145,7 +166,7 @@ pub fn fail<T>(text: &'static str) -> Answer<T> {
 }
 
 pub fn wrong_type<T>() -> Answer<T> {
-    fail("WRONGTYPE Operation against a key holding the wrong kind of value")
+    Err(Halt::wrong_type())
 }
 
 impl Entry {
@@ -194,14 +215,14 @@ impl Entry {
         })
     }
 
-    fn encode(&self, key: &[u8]) -> Result<Vec<u8>, Failure> {
+    pub fn encode(&self, key: &[u8]) -> Result<Vec<u8>, Failure> {
         let has_items = self.kind != Kind::String;
         let [id, length, first] = [self.id, self.length, self.first].map(i64::to_le_bytes);
         let expires = self.expires_us.map(i64::to_le_bytes);
         row::encode_cells(&[
             Some(key),
             Some(self.kind.name().as_bytes()),
-            (!has_items).then_some(&self.value[..]),
+            (!has_items || self.kind == Kind::Stream).then_some(&self.value[..]),
             has_items.then_some(&id[..]),
             has_items.then_some(&length[..]),
             has_items.then_some(&first[..]),
@@ -435,13 +456,14 @@ impl<'a> Keys<'a> {
             return Err(Halt::Large);
         }
         let is_sorted = entry.kind == Kind::Sorted;
-        let table = if is_sorted { SCORES } else { ITEMS };
+        let is_indexed = is_sorted || entry.kind == Kind::Stream;
+        let table = if is_indexed { SCORES } else { ITEMS };
         let mut prefix = place(name)?;
         key::encode(&Value::Int8(entry.id), &mut prefix)?;
         let rows = self.rows.list(table, &prefix)?;
         let mut items = Vec::with_capacity(rows.len());
         for (_, row) in &*rows {
-            items.push(item_of(&row.row, is_sorted)?);
+            items.push(item_of(&row.row, entry.kind)?);
         }
         if is_sorted {
             items.sort_by(|a, b| {
@@ -465,6 +487,14 @@ impl<'a> Keys<'a> {
 
     pub fn put_score(&mut self, name: &[u8], id: i64, member: &[u8], score: f64) -> Answer<()> {
         self.put(SCORES, name, id, member, Some(&score.to_le_bytes()))
+    }
+
+    /// Writes an entry of a stream.
+    pub fn put_entry(&mut self, name: &[u8], id: i64, entry: &[u8], fields: &[u8]) -> Answer<()> {
+        let bytes = place_of_item(name, id, entry)?;
+        let cells = [name, &id.to_le_bytes(), entry, fields, &0f64.to_le_bytes()];
+        let row = row::encode_cells(&cells.map(Some)).or_else(too_big)?;
+        Ok(self.rows.put(SCORES, &bytes, Some(row))?)
     }
 
     fn put(
@@ -494,18 +524,25 @@ impl<'a> Keys<'a> {
 }
 
 /// Reads the row of an item.
-fn item_of(row: &[u8], is_sorted: bool) -> Result<Item, Failure> {
+fn item_of(row: &[u8], kind: Kind) -> Result<Item, Failure> {
     let view = RowView::new(row)?;
     let bytes = |at: usize| match view.column(at, &DataType::Bytea)? {
         ValueRef::Bytea(bytes) => Ok::<_, Failure>(Some(bytes.to_vec())),
         _ => Ok(None),
     };
+    if kind == Kind::Stream {
+        return Ok(Item {
+            name: bytes(2)?.unwrap_or_default(),
+            value: bytes(3)?.unwrap_or_default(),
+            score: 0.0,
+        });
+    }
     let name = match bytes(3)? {
         Some(whole) => whole,
         None => bytes(2)?.unwrap_or_default(),
     };
     let (mut value, mut score) = (Vec::new(), 0.0);
-    if is_sorted {
+    if kind == Kind::Sorted {
         if let ValueRef::Float8(given) = view.column(4, &DataType::Float8)? {
             // As -0 they would be apart in an order of all doubles.
             score = given + 0.0;

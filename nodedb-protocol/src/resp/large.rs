@@ -20,8 +20,8 @@ use super::parts::ITEMS_MAX;
 use super::query::Query;
 use super::ranks::{self, Found};
 use super::reply::{OK, Reply, joined};
-use super::together;
 use super::words::{Call, exact_integer, is, range};
+use super::{large_streams, together};
 
 /// Items that one command removes.
 const REMOVED_MAX: usize = 500;
@@ -29,6 +29,9 @@ const REMOVED_MAX: usize = 500;
 /// Answers a command that a key operation has refused for its size.
 pub async fn answer(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     let command = named(&words[0]);
+    if command.is_some_and(|command| command.name.starts_with('x')) {
+        return large_streams::answer(client, words).await;
+    }
     if command.is_some_and(|command| matches!(command.run, Run::Key(_))) {
         // Also where it only reads, it locks its key.
         return together::run(client, words, true, |client, words| {

@@ -9,17 +9,21 @@
 //! | [`request`], [`reply`] | what is on the wire |
 //! | [`command`] | the table of commands on keys |
 //! | [`keys`] | the tables behind them, as commands see them |
-//! | `strings`, `hashes`, `lists`, `sets`, `sorted`, `generic` | what these commands do, each as a key operation on a core |
+//! | `strings`, `hashes`, `lists`, `sets`, `sorted`, `streams`, `generic` | what these commands do, each as a key operation on a core |
 //! | `items` | commands on all items of a value |
 //! | `large` | the same where there are many, and long lists |
 //! | `ranks` | the same for sorted sets, by an index |
+//! | `large_streams` | the same for streams, by that index too |
+//! | `blocking`, [`waiters`] | commands that wait for a key |
+//! | [`pubsub`] | publish and subscribe |
 //! | `parts` | commands with many words |
 //! | `multi_key`, `together` | commands on several keys that depend on one another |
 //! | [`database`] | running them: tables, groups, `MULTI` |
 //! | `query` | the SQL statements behind large commands |
 //! | [`collect`] | background deletion of expired keys and orphaned items |
-//! | [`connection`] | commands about the connection and the server |
+//! | [`connection`], `server` | commands about the connection and the server |
 
+mod blocking;
 pub mod collect;
 mod command;
 mod connection;
@@ -29,18 +33,23 @@ mod hashes;
 mod items;
 mod keys;
 mod large;
+mod large_streams;
 mod lists;
 pub mod multi_key;
 mod parts;
+pub mod pubsub;
 mod query;
 mod ranks;
 mod reply;
 mod request;
 pub mod scan;
+mod server;
 mod sets;
 mod sorted;
+mod streams;
 mod strings;
 mod together;
+pub mod waiters;
 pub mod watch;
 mod words;
 
@@ -54,7 +63,7 @@ use tokio::net::TcpStream;
 
 use self::connection::Client;
 use self::reply::Reply;
-use self::request::{KNOWN, Parser, UNKNOWN};
+use self::request::{KNOWN, Parser, REQUEST_BYTES_MAX, UNKNOWN};
 use crate::buffers::{Buffers, Counted};
 use crate::login::{self, Opening};
 use crate::shared::Listening;
@@ -131,13 +140,26 @@ async fn run(
         if !requests.is_empty() {
             idle.set(false);
             client.answer_all(requests, &mut out).await;
+            if client.blocked.is_some() {
+                let wire = Wire {
+                    stream,
+                    buffer: &mut buffer,
+                    counted: &mut counted,
+                    out: &mut out,
+                    buffers,
+                };
+                if !Box::pin(wire.serve_blocked(&mut client, idle)).await {
+                    return;
+                }
+            }
         } else if broken.is_none() {
+            pubsub::receive(&mut client, &mut out, REPLIES_BYTES);
             if !out.is_empty() && stream.write_all(&out).await.is_err() {
                 return;
             }
             out.clear();
             out.shrink_to(READ_BYTES);
-            if stream.flush().await.is_err() {
+            if stream.flush().await.is_err() || client.is_closing() {
                 return;
             }
             idle.set(true);
@@ -148,6 +170,7 @@ async fn run(
             let read = tokio::select! {
                 read = stream.read_buf(&mut buffer) => read,
                 () = client.terminated() => return,
+                () = client.message_arrived() => continue,
                 // reason: a client that does not say who it is holds a connection.
                 () = async { tokio::time::sleep_until(begun + login::AUTHENTICATION_TIMEOUT).await }, if is_opening => return,
             };
@@ -167,6 +190,82 @@ async fn run(
         }
         if client.is_closing() {
             return;
+        }
+    }
+}
+
+/// The socket of a connection with its buffers.
+struct Wire<'a> {
+    stream: &'a mut Stream,
+    buffer: &'a mut BytesMut,
+    counted: &'a mut Counted,
+    out: &'a mut Vec<u8>,
+    buffers: &'a Arc<Buffers>,
+}
+
+impl Wire<'_> {
+    /// Finishes a blocked command and the requests behind it. Returns false if the connection ends.
+    async fn serve_blocked(mut self, client: &mut Client, idle: &Cell<bool>) -> bool {
+        while let Some(mut blocked) = client.blocked.take() {
+            let Some(reply) = self.wait(client, &mut blocked, idle).await else {
+                return false;
+            };
+            idle.set(false);
+            reply.encode(client.version(), self.out);
+            client.answer_all(blocked.rest, self.out).await;
+        }
+        true
+    }
+
+    /// Waits for the reply of a blocked command. The socket is read meanwhile, so that a client that has gone pops nothing.
+    async fn wait(
+        &mut self,
+        client: &mut Client,
+        blocked: &mut blocking::Blocked,
+        idle: &Cell<bool>,
+    ) -> Option<Reply> {
+        let deadline = blocked.deadline;
+        let mut timeout = std::pin::pin!(async {
+            match deadline {
+                // reason: the client has asked for this timeout.
+                Some(deadline) => tokio::time::sleep_until(deadline).await,
+                None => std::future::pending().await,
+            }
+        });
+        loop {
+            // It is not registered while it writes: a client that does not read would hold up those behind it.
+            pubsub::receive(client, self.out, REPLIES_BYTES);
+            let is_sent = send_all(self.stream, std::mem::take(self.out), self.buffers).await;
+            if !is_sent || self.stream.flush().await.is_err() || client.is_closing() {
+                return None;
+            }
+            let waiter = blocked.register(client);
+            waiter.signal.notify_one();
+            loop {
+                idle.set(true);
+                self.buffer.reserve(READ_BYTES / 4);
+                tokio::select! {
+                    biased;
+                    () = client.terminated() => return None,
+                    read = self.stream.read_buf(self.buffer) => {
+                        let bytes = self.buffer.len();
+                        let fits = bytes <= REQUEST_BYTES_MAX && self.counted.resize(bytes).is_ok();
+                        if !fits || !matches!(read, Ok(1..)) {
+                            return None;
+                        }
+                        continue;
+                    }
+                    () = &mut timeout => return Some(Reply::NullArray),
+                    () = waiter.signal.notified() => {}
+                    () = client.message_arrived() => break,
+                }
+                idle.set(false);
+                match blocked.retry(client).await {
+                    Ok(None) => {}
+                    Ok(reply) => return reply,
+                    Err(failure) => return Some(database::error_of(&failure)),
+                }
+            }
         }
     }
 }

@@ -181,7 +181,7 @@ async fn move_member(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
 }
 
 /// `LMOVE from to LEFT|RIGHT LEFT|RIGHT` and `RPOPLPUSH from to`.
-async fn move_element(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
+pub async fn move_element(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     let side = |at: usize| match words.get(at) {
         None => Some(at == 4),
         Some(word) if is(word, "left") => Some(true),
@@ -192,20 +192,19 @@ async fn move_element(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
         return Ok(Reply::error("ERR syntax error"));
     };
     let (from, to) = (&words[1], &words[2]);
-    for key in [from, to] {
-        if let Answer::Error(error) = ask_for(client, "llen", &[key]).await? {
-            return Ok(error);
-        }
-    }
-    let pop = if from_left { "lpop" } else { "rpop" };
-    let Answer::Text(Some(element)) = ask_for(client, pop, &[from]).await? else {
-        return Ok(Reply::Null);
+    let end = Bytes::from_static(if from_left { b"0" } else { b"-1" });
+    let element = match ask_for(client, "lindex", &[from, &end]).await? {
+        Answer::Error(error) => return Ok(error),
+        Answer::Text(Some(element)) => element,
+        _ => return Ok(Reply::Null),
     };
+    // The push comes first, so that a list that is rotated is never empty and keeps its expiry.
     let push = if to_left { "lpush" } else { "rpush" };
-    match ask_for(client, push, &[to, &element]).await? {
-        Answer::Error(error) => Ok(error),
-        _ => Ok(Reply::Bulk(element.to_vec())),
+    if let Answer::Error(error) = ask_for(client, push, &[to, &element]).await? {
+        return Ok(error);
     }
+    ask_for(client, if from_left { "lpop" } else { "rpop" }, &[from]).await?;
+    Ok(Reply::Bulk(element.to_vec()))
 }
 
 async fn set_all_new(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
@@ -276,6 +275,10 @@ async fn duplicate(client: &mut Client, from: &Bytes, to: &Bytes) -> Result<()> 
                 ask_for(client, "set", &[to, &value]).await?;
             }
             (Answer::Text(None), "set")
+        }
+        b"stream" => {
+            super::large_streams::copy(client, from, to).await?;
+            (Answer::Text(None), "xadd")
         }
         b"hash" => (ask_for(client, "hgetall", &[from]).await?, "hset"),
         b"set" => (ask_for(client, "smembers", &[from]).await?, "sadd"),

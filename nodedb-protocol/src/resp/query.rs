@@ -55,6 +55,10 @@ pub enum Query {
     AllItems,
     /// The names and scores of the members of the sorted set `$1`.
     AllMembers,
+    /// The names and values of up to `$5` entries, from `$3` to `$4`, of the stream with the key `$1` and the id `$2`.
+    Entries {
+        descends: bool,
+    },
     /// The id and the length of the sorted set `$1`, and its number of shortened names.
     SortedSet,
     /// Reads members of the sorted set with the key `$1` and the id `$2`.
@@ -164,6 +168,15 @@ impl Query {
             ),
             Query::AllItems => all_of_key("value", Table::Items),
             Query::AllMembers => all_of_key("score", Table::Scores),
+            Query::Entries { descends } => {
+                let direction = sql!(if descends { "DESC" } else { "ASC" });
+                sql!(
+                    r#"SELECT "item", "whole" FROM {} WHERE "key" = $1 AND "id" = $2 AND "score" = 0 AND "item" >= $3 AND "item" <= $4 ORDER BY "score" {}, "item" {} LIMIT $5"#,
+                    relation(Table::Scores),
+                    direction,
+                    direction,
+                )
+            }
             Query::SortedSet => sql!(
                 r#"SELECT "id", "length", "first" FROM {} WHERE "key" = $1"#,
                 keys

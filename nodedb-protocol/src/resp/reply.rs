@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | nothing | `$-1` or `*-1` | `_` |
 //! | map | array of keys and values | `%` |
+//! | published message | array | `>` |
 //! | set | array | `~` |
 //! | double | bulk string | `,` |
 
@@ -31,6 +32,7 @@ pub enum Reply {
     NullArray,
     Array(Vec<Reply>),
     Set(Vec<Reply>),
+    Push(Vec<Reply>),
     Map(Vec<(Reply, Reply)>),
     /// Encoded already.
     Raw(Box<[u8]>),
@@ -86,6 +88,7 @@ impl Reply {
             Reply::NullArray => out.extend_from_slice(b"*-1\r\n"),
             Reply::Array(items) => several(b'*', items, version, out),
             Reply::Set(items) => several(if is_3 { b'~' } else { b'*' }, items, version, out),
+            Reply::Push(items) => several(if is_3 { b'>' } else { b'*' }, items, version, out),
             Reply::Map(items) => {
                 let (kind, count) = if is_3 { (b'%', 1) } else { (b'*', 2) };
                 number(kind, (items.len() * count) as i64, out);

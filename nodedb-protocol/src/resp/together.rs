@@ -40,7 +40,7 @@ async fn once(client: &mut Client, words: &[Bytes], writes: bool, steps: Steps) 
         return steps(client, words).await;
     }
     if writes {
-        client.make_tables().await?;
+        client.make_tables_of(client.database).await?;
     }
     let isolation = match writes {
         // Each step locks its keys, and reads them as they are then.

@@ -1,0 +1,382 @@
+//! Publish and subscribe. Messages are held in memory and delivered at most once.
+//!
+//! Each subscriber has a mailbox. A publisher appends to the mailboxes and never waits: a subscriber that falls too far
+//! behind is disconnected. Channels belong to no database. The privileges on database 0 apply to them.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use nodedb_types::Result;
+use tokio::sync::Notify;
+
+use super::connection::Client;
+use super::reply::{Reply, Version};
+use super::server::unknown_part;
+use super::words::{is, matches};
+use crate::shared::Listening;
+
+/// The commands, with their number of words.
+pub const COMMANDS: &[(&str, i32)] = &[
+    ("psubscribe", -2),
+    ("publish", 3),
+    ("pubsub", -2),
+    ("punsubscribe", -1),
+    ("subscribe", -2),
+    ("unsubscribe", -1),
+];
+
+/// Unsent bytes of one subscriber, as in Redis. Beyond it the subscriber is disconnected.
+const BACKLOG_BYTES_MAX: usize = 32 << 20;
+/// Unsent bytes of all subscribers. Beyond it the limit of each is [`SMALL_BACKLOG_BYTES_MAX`].
+const BACKLOGS_BYTES_MAX: usize = 256 << 20;
+const SMALL_BACKLOG_BYTES_MAX: usize = 256 << 10;
+/// Bytes of a channel or pattern. This bounds the time of one match.
+const NAME_BYTES_MAX: usize = 1024;
+/// Channels and patterns of one connection.
+const SUBSCRIPTIONS_MAX: usize = 16_384;
+/// Steps of matching, at worst, after which a command lets other connections run.
+const MATCH_STEPS_MAX: usize = 1 << 20;
+
+/// Positions of channels and patterns in arrays of two.
+const CHANNELS: usize = 0;
+const PATTERNS: usize = 1;
+
+/// The mailboxes of each channel or pattern, by the subscriber's number.
+type Subscribers = BTreeMap<Bytes, BTreeMap<u64, Arc<Mailbox>>>;
+
+/// The subscriptions of a node.
+#[derive(Default)]
+pub struct Broker {
+    /// Copied on write, so that patterns are matched without the lock.
+    subscribers: Mutex<[Arc<Subscribers>; 2]>,
+    last_number: AtomicU64,
+    backlog_bytes: AtomicUsize,
+}
+
+struct Message {
+    /// The pattern that matched; `None` for a subscription to the channel itself.
+    pattern: Option<Bytes>,
+    channel: Bytes,
+    payload: Bytes,
+}
+
+#[derive(Default)]
+struct Mailbox {
+    backlog: Mutex<Backlog>,
+    arrived: Notify,
+}
+
+#[derive(Default)]
+struct Backlog {
+    messages: VecDeque<Message>,
+    bytes: usize,
+    is_closed: bool,
+}
+
+/// A message for one subscriber. Inside `MULTI` it is sent after the commit.
+pub struct Delivery(Arc<Mailbox>, Message);
+
+/// The subscriptions of one connection. They end when this is dropped.
+pub struct Subscriber {
+    broker: Arc<Broker>,
+    number: u64,
+    mailbox: Arc<Mailbox>,
+    names: [BTreeSet<Bytes>; 2],
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Message {
+    fn bytes(&self) -> usize {
+        size_of::<Message>() + self.channel.len() + self.payload.len()
+    }
+}
+
+impl Broker {
+    pub fn deliver(&self, deliveries: Vec<Delivery>) {
+        for Delivery(mailbox, message) in deliveries {
+            let mut backlog = locked(&mailbox.backlog);
+            let most = match self.backlog_bytes.load(Ordering::Relaxed) > BACKLOGS_BYTES_MAX {
+                true => SMALL_BACKLOG_BYTES_MAX,
+                false => BACKLOG_BYTES_MAX,
+            };
+            if backlog.is_closed || backlog.bytes > most {
+                self.close(&mut backlog);
+            } else {
+                let bytes = message.bytes();
+                self.backlog_bytes.fetch_add(bytes, Ordering::Relaxed);
+                backlog.bytes += bytes;
+                backlog.messages.push_back(message);
+            }
+            mailbox.arrived.notify_one();
+        }
+    }
+
+    fn close(&self, backlog: &mut Backlog) {
+        let bytes = std::mem::take(&mut backlog.bytes);
+        self.backlog_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        backlog.messages = VecDeque::new();
+        backlog.is_closed = true;
+    }
+
+    fn snapshot(&self, kind: usize) -> Arc<Subscribers> {
+        locked(&self.subscribers)[kind].clone()
+    }
+
+    async fn address(&self, channel: &[u8], payload: &[u8]) -> Vec<Delivery> {
+        // A slice would keep the whole buffer of the request alive.
+        let [channel, payload] = [channel, payload].map(Bytes::copy_from_slice);
+        let to = |mailbox: &Arc<Mailbox>, pattern: Option<&Bytes>| {
+            let message = Message {
+                pattern: pattern.cloned(),
+                channel: channel.clone(),
+                payload: payload.clone(),
+            };
+            Delivery(mailbox.clone(), message)
+        };
+        let mut deliveries = Vec::new();
+        if let Some(mailboxes) = locked(&self.subscribers)[CHANNELS].get(&channel) {
+            deliveries.extend(mailboxes.values().map(|mailbox| to(mailbox, None)));
+        }
+        let mut steps = 0;
+        for (pattern, mailboxes) in self.snapshot(PATTERNS).iter() {
+            if matches_in_turns(pattern, &channel, &mut steps).await {
+                deliveries.extend(mailboxes.values().map(|mailbox| to(mailbox, Some(pattern))));
+            }
+        }
+        deliveries
+    }
+}
+
+async fn matches_in_turns(pattern: &[u8], channel: &[u8], steps: &mut usize) -> bool {
+    *steps += (pattern.len() + 1) * (channel.len() + 1);
+    if *steps > MATCH_STEPS_MAX {
+        *steps = 0;
+        tokio::task::yield_now().await;
+    }
+    matches(pattern, channel)
+}
+
+impl Subscriber {
+    fn new(broker: &Arc<Broker>) -> Subscriber {
+        Subscriber {
+            broker: broker.clone(),
+            number: broker.last_number.fetch_add(1, Ordering::Relaxed),
+            mailbox: Arc::default(),
+            names: Default::default(),
+        }
+    }
+
+    fn count(&self) -> usize {
+        self.names.iter().map(BTreeSet::len).sum()
+    }
+
+    fn add(&mut self, kind: usize, name: &[u8]) {
+        let name = Bytes::copy_from_slice(name);
+        self.names[kind].insert(name.clone());
+        let mut all = locked(&self.broker.subscribers);
+        let mailboxes = Arc::make_mut(&mut all[kind]).entry(name).or_default();
+        mailboxes.insert(self.number, self.mailbox.clone());
+    }
+
+    fn remove(&mut self, kind: usize, name: &Bytes) {
+        self.names[kind].remove(name);
+        let mut all = locked(&self.broker.subscribers);
+        let all = Arc::make_mut(&mut all[kind]);
+        if let Some(mailboxes) = all.get_mut(name) {
+            mailboxes.remove(&self.number);
+            if mailboxes.is_empty() {
+                all.remove(name);
+            }
+        }
+    }
+
+    /// Waits until there may be a message.
+    pub async fn arrived(&self) {
+        self.mailbox.arrived.notified().await;
+    }
+
+    /// Encodes messages until `out` has `bytes_max`. Returns false if the subscriber has fallen too far behind.
+    fn take(&self, version: Version, out: &mut Vec<u8>, bytes_max: usize) -> bool {
+        let mut backlog = locked(&self.mailbox.backlog);
+        while out.len() < bytes_max
+            && let Some(message) = backlog.messages.pop_front()
+        {
+            backlog.bytes -= message.bytes();
+            let total = &self.broker.backlog_bytes;
+            total.fetch_sub(message.bytes(), Ordering::Relaxed);
+            let (kind, name, label) = match &message.pattern {
+                Some(pattern) => (PATTERNS, pattern, "pmessage"),
+                None => (CHANNELS, &message.channel, "message"),
+            };
+            if self.names[kind].contains(name) {
+                let parts = message.pattern.iter();
+                let parts = parts.chain([&message.channel, &message.payload]);
+                let parts = parts.map(|part| Reply::Bulk(part.to_vec()));
+                let parts = std::iter::once(Reply::text(label)).chain(parts);
+                Reply::Push(parts.collect()).encode(version, out);
+            }
+        }
+        if !backlog.messages.is_empty() {
+            self.mailbox.arrived.notify_one();
+        }
+        !backlog.is_closed
+    }
+}
+
+impl Drop for Subscriber {
+    fn drop(&mut self) {
+        for kind in [CHANNELS, PATTERNS] {
+            for name in std::mem::take(&mut self.names[kind]) {
+                self.remove(kind, &name);
+            }
+        }
+        self.broker.close(&mut locked(&self.mailbox.backlog));
+    }
+}
+
+/// Encodes the messages that have arrived for a client, until `out` has `bytes_max`. Closes the connection of a client that
+/// has fallen too far behind or has lost its privileges.
+pub fn receive(client: &mut Client, out: &mut Vec<u8>, bytes_max: usize) {
+    if client.subscriber.is_none() {
+        return;
+    }
+    let is_allowed = matches!(client.channel_privilege(false), Ok(true));
+    let take = |own: &Subscriber| own.take(client.version(), out, bytes_max);
+    if !is_allowed || !client.subscriber.as_ref().is_some_and(take) {
+        client.close();
+    }
+}
+
+/// Whether a command starts or ends subscriptions.
+pub fn changes_subscriptions(name: &[u8]) -> bool {
+    let all = ["subscribe", "psubscribe", "unsubscribe", "punsubscribe"];
+    all.iter().any(|own| is(name, own))
+}
+
+/// The error for a command that a subscribed RESP2 client cannot use: it could not tell the reply from a message.
+pub fn refusal(client: &Client, name: &[u8]) -> Option<Reply> {
+    let is_allowed = !client.is_only_subscriber()
+        || changes_subscriptions(name)
+        || ["ping", "quit", "reset"].iter().any(|own| is(name, own));
+    (!is_allowed).then(|| {
+        let name = String::from_utf8_lossy(name).to_lowercase();
+        Reply::error(format!(
+            "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
+        ))
+    })
+}
+
+/// Answers one of [`COMMANDS`]. `name` is in lower case.
+pub async fn answer(client: &mut Client, name: &[u8], words: &[Bytes]) -> Result<Reply> {
+    let kind = if name[0] == b'p' { PATTERNS } else { CHANNELS };
+    if name.ends_with(b"unsubscribe") {
+        return Ok(unsubscribe(client, name, kind, &words[1..]));
+    }
+    let publishes = name == b"publish";
+    if !client.channel_privilege(publishes)? {
+        client.make_tables_of(0).await?;
+        client.channel_privilege(publishes)?;
+    }
+    let names = if publishes { &words[1..2] } else { &words[1..] };
+    if names.iter().any(|name| name.len() > NAME_BYTES_MAX) {
+        let text = "ERR the channel or pattern is too long, the limit is 1024 bytes";
+        return Ok(Reply::error(text));
+    }
+    let broker = client.worker.node.shared().broker.clone();
+    Ok(match name {
+        b"publish" => {
+            let deliveries = broker.address(&words[1], &words[2]).await;
+            let count = deliveries.len();
+            match client.is_in_transaction() {
+                true => client.unsent.extend(deliveries),
+                false => broker.deliver(deliveries),
+            }
+            Reply::Integer(count as i64)
+        }
+        b"pubsub" => inspect(&broker, words).await,
+        _ => subscribe(client, &broker, name, kind, names),
+    })
+}
+
+fn confirmation(command: &[u8], name: Option<&Bytes>, count: usize) -> Reply {
+    Reply::Push(vec![
+        Reply::Bulk(command.to_vec()),
+        name.map_or(Reply::Null, |name| Reply::Bulk(name.to_vec())),
+        Reply::Integer(count as i64),
+    ])
+}
+
+fn subscribe(
+    client: &mut Client,
+    broker: &Arc<Broker>,
+    command: &[u8],
+    kind: usize,
+    names: &[Bytes],
+) -> Reply {
+    if client.subscriber.as_ref().map_or(0, Subscriber::count) + names.len() > SUBSCRIPTIONS_MAX {
+        return Reply::error("ERR too many subscriptions, the limit is 16384");
+    }
+    let (version, mut out) = (client.version(), Vec::new());
+    let own = client
+        .subscriber
+        .get_or_insert_with(|| Subscriber::new(broker));
+    for name in names {
+        own.add(kind, name);
+        confirmation(command, Some(name), own.count()).encode(version, &mut out);
+    }
+    Reply::Raw(out.into())
+}
+
+/// Ends the named subscriptions, or all of one kind. Messages that have arrived are sent first.
+fn unsubscribe(client: &mut Client, command: &[u8], kind: usize, names: &[Bytes]) -> Reply {
+    let (version, mut out) = (client.version(), Vec::new());
+    receive(client, &mut out, usize::MAX);
+    let mut own = client.subscriber.take();
+    let names: Vec<Bytes> = match (&own, names) {
+        (Some(own), []) => own.names[kind].iter().cloned().collect(),
+        _ => names.to_vec(),
+    };
+    let count = |own: &Option<Subscriber>| own.as_ref().map_or(0, Subscriber::count);
+    if names.is_empty() {
+        confirmation(command, None, count(&own)).encode(version, &mut out);
+    }
+    for name in &names {
+        if let Some(own) = &mut own {
+            own.remove(kind, name);
+        }
+        confirmation(command, Some(name), count(&own)).encode(version, &mut out);
+    }
+    client.subscriber = own.filter(|own| own.count() > 0);
+    Reply::Raw(out.into())
+}
+
+/// `PUBSUB CHANNELS`, `NUMSUB` and `NUMPAT`.
+async fn inspect(broker: &Broker, words: &[Bytes]) -> Reply {
+    let channels = broker.snapshot(CHANNELS);
+    match (&words[1].to_ascii_lowercase()[..], &words[2..]) {
+        (b"channels", given @ ([] | [_])) => {
+            let pattern = given.first().map_or(&b"*"[..], |pattern| &pattern[..]);
+            let (mut found, mut steps) = (Vec::new(), 0);
+            for channel in channels.keys() {
+                if matches_in_turns(pattern, channel, &mut steps).await {
+                    found.push(Reply::Bulk(channel.to_vec()));
+                }
+            }
+            Reply::Array(found)
+        }
+        (b"numsub", names) => {
+            let pairs = names.iter().flat_map(|name| {
+                let count = channels.get(name).map_or(0, BTreeMap::len);
+                [Reply::Bulk(name.to_vec()), Reply::Integer(count as i64)]
+            });
+            Reply::Array(pairs.collect())
+        }
+        (b"numpat", []) => Reply::Integer(broker.snapshot(PATTERNS).len() as i64),
+        _ => unknown_part(words),
+    }
+}
