@@ -23,6 +23,7 @@ pub mod executor;
 mod ffi;
 mod gather;
 mod key_operation;
+mod lock_waits;
 pub mod maintenance;
 pub mod memory;
 mod open;
@@ -183,7 +184,7 @@ impl Core {
             open: RefCell::default(),
             batches: queue::Queue::default(),
             hints: Default::default(),
-            lock_waits: open::LockWaits::default(),
+            lock_waits: lock_waits::LockWaits::default(),
             maintenance: maintenance::Maintenance::default(),
             loads_applied: Cell::new(0),
             fixed_memory: memory::FixedMemory::default(),

@@ -3,25 +3,25 @@
 //! A statement locks each row with a write intent on its key and keeps the new content in the
 //! transaction ([`OwnRows`]). Nothing is logged before the commit ([`super::transaction`]). A
 //! statement that meets a locked row waits and keeps its other locks, so deadlocks are possible.
-//! Control finds wait-for cycles from the [`LockWaits`] of all cores.
+//! Control finds wait-for cycles from the [`super::lock_waits`] of all cores.
 //!
 //! A write to a row is decided in the turn in which the row is found unlocked, and only when its
 //! newest version is applied. So a transaction depends on nothing that the log could still lose.
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{
-    CommandNumber, Expected, Lock, LockRow, LockRows, LockWait, LockWaiting, Locked, OnConflict,
-    RowAction, RowWrite, StageRows, StagedRow, TransactionRef, Undo, WriteBatch,
+    CommandNumber, Expected, Lock, LockRow, LockRows, LockWaiting, Locked, OnConflict, RowAction,
+    RowWrite, StageRows, StagedRow, TransactionRef, Undo, WriteBatch,
 };
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
 use nodedb_types::{CommitTs, Failure, Result, SqlState, Surrogate, TxnId};
 
-use super::executor::first_of;
+use super::executor::{first_of, next_turn};
+use super::lock_waits::{DEFERRALS_MAX, LockWaitGuard, Ticket};
 use super::output::{Output, OutputRow};
 use super::reply::{Reply, cancelled};
 use super::state::State;
@@ -41,45 +41,6 @@ const ROW_UNITS: u32 = 12;
 const LOOK_UNITS: u32 = 10;
 /// Memory of a row that is held, beside its key and contents, bytes.
 pub const ROW_BYTES: usize = 256;
-
-/// The edges of the wait-for graph on this core.
-#[derive(Default)]
-pub struct LockWaits {
-    by_id: RefCell<BTreeMap<u64, (TxnId, TxnId)>>,
-    next: Cell<u64>,
-}
-
-/// One wait; it is over when this goes.
-struct LockWaitGuard<'a> {
-    waits: &'a LockWaits,
-    id: u64,
-    holder: TxnId,
-}
-
-impl LockWaits {
-    fn enter(&self, waiter: TxnId, holder: TxnId) -> LockWaitGuard<'_> {
-        let id = self.next.get();
-        self.next.set(id + 1);
-        self.by_id.borrow_mut().insert(id, (waiter, holder));
-        LockWaitGuard {
-            waits: self,
-            id,
-            holder,
-        }
-    }
-
-    pub fn list(&self) -> Vec<LockWait> {
-        let waits = self.by_id.borrow();
-        let wait = |(&id, &(waiter, holder))| LockWait { id, waiter, holder };
-        waits.iter().map(wait).collect()
-    }
-}
-
-impl Drop for LockWaitGuard<'_> {
-    fn drop(&mut self) {
-        self.waits.by_id.borrow_mut().remove(&self.id);
-    }
-}
 
 /// Marks a request that writes for a transaction. The transaction cannot end before this is
 /// dropped.
@@ -388,10 +349,13 @@ impl Writer<'_> {
         let state = self.state;
         let transaction = self.transaction();
         let mut waiting: Vec<LockWaitGuard<'_>> = Vec::new();
-        let mut late_at = None;
+        let (mut late_at, mut ticket) = (None, None);
         loop {
             // Many may wait for one row and be woken together.
             state.spend(LOOK_UNITS).await;
+            if waiting_for == LockWaiting::Wait {
+                self.let_earlier_go(table, key, lock, ticket.as_ref()).await;
+            }
             let changed = state.changed.wait();
             self.check()?;
             let held_by = || {
@@ -436,6 +400,7 @@ impl Writer<'_> {
                 }
                 let enter = |holder: &TxnId| state.lock_waits.enter(transaction.id, *holder);
                 waiting = held_by().iter().map(enter).collect();
+                ticket.get_or_insert_with(|| state.lock_waits.join(table.collection().id, key));
             }
             let now = state.timers.now_ns();
             if late_at.is_none() {
@@ -476,7 +441,27 @@ impl Writer<'_> {
         }
     }
 
-    /// The same for a row that is to be written. Fails with 40001 when the transaction reads at one snapshot
+    /// Yields while a row is free and a request that has waited longer for it has not run yet.
+    async fn let_earlier_go(
+        &self,
+        table: &Table,
+        key: &Arc<[u8]>,
+        lock: Lock,
+        own: Option<&Ticket<'_>>,
+    ) {
+        let waits = &self.state.lock_waits;
+        for _ in 0..DEFERRALS_MAX {
+            if waits.is_empty()
+                || !table.intents.borrow().admits(key, lock)
+                || !waits.has_earlier(table.collection().id, key, own)
+            {
+                return;
+            }
+            next_turn().await;
+        }
+    }
+
+    /// [`Writer::free`] for a row that is to be written. Fails with 40001 when the transaction reads at one snapshot
     /// and still sees a row with the key that others have deleted: it would see two.
     async fn free_for(
         &self,

@@ -758,3 +758,24 @@ fn schema_changes_are_part_of_it() {
     });
     node.stop().expect("stops");
 }
+
+#[test]
+fn waiters_for_a_row_take_turns() {
+    let folder = Folder::new();
+    let node = open(&folder, 1);
+    block_on(async {
+        let clients = join_all((0..4).map(|_| connect(&node))).await;
+        let schema = "CREATE TABLE hot (id INT PRIMARY KEY, n INT); INSERT INTO hot VALUES (1, 0)";
+        run(&clients[0], schema).await;
+        let add = "BEGIN; UPDATE hot SET n = n + 1 WHERE id = 1 RETURNING n < 60; DO 'BEGIN PERFORM pg_sleep(0.01); END'; COMMIT";
+        let turns = async |client: &Client| {
+            let mut turns = 0;
+            while rows(client, add).await == ["t"] {
+                turns += 1;
+            }
+            turns
+        };
+        let turns = join_all(clients.iter().map(turns)).await;
+        assert!(turns.iter().all(|turns| *turns >= 5), "{turns:?}");
+    });
+}

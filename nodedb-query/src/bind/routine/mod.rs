@@ -383,6 +383,10 @@ impl Binder<'_> {
         let written = ast::DataType::Custom(name::written(name), Vec::new());
         let found = binder.declared_type(&written)?.data_type;
         self.pin_type(found);
+        // A view that calls the routine names the columns of a table's row type.
+        if self.defines_view && self.context.catalog.user_type(name).is_none() {
+            self.depend_on(name.clone());
+        }
         Ok(found)
     }
 
