@@ -43,6 +43,8 @@ def reference_database(address):
         # Another run may be using it.
         admin.run(f"CREATE ROLE {quote(role)}")
     admin.must(f"CREATE DATABASE {name}")
+    # Not to the owner: DROP OWNED in another run would revoke that.
+    admin.must(f"GRANT CREATE ON DATABASE {name} TO PUBLIC")
     try:
         reference = Connection(make_conninfo(address, dbname=name))
         reference.must(f"SET synchronous_commit = off; SET jit = off; {MODEL} PREPARE relations AS {RELATIONS}")

@@ -35,8 +35,6 @@ CLEAN_UP = [
     f"CREATE SCHEMA {quote(SCHEMAS[1])} AUTHORIZATION {quote(OWNER)}",
     f"GRANT USAGE ON SCHEMA {quote(SCHEMAS[1])} TO {quote(GUEST)}",
     *(f"{create}; ALTER TYPE {name} OWNER TO {quote(OWNER)}" for name, create in USER_TYPES.items()),
-    # For extensions.
-    f"DO $$ BEGIN EXECUTE format('GRANT CREATE ON DATABASE %I TO %I', current_database(), '{OWNER}'); END $$",
     firings.CREATE_LOG,
 ]
 
@@ -80,6 +78,8 @@ class Round:
         for sql in CLEAN_UP:
             self.node.connection.must(sql)
             self.reference.must(sql)
+        # For extensions.
+        self.node.connection.must(f"GRANT CREATE ON DATABASE nodedb TO {quote(OWNER)}")
         self._read_schema()
         for make in OPENING:
             self._step(kind_of(make), OWNER)
