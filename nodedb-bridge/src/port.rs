@@ -2,7 +2,7 @@
 //!
 //! * [`EventLog`]: the event plane reads committed changes back from the logs, which the data plane
 //!   writes. The logs are the store of all change streams; nothing else keeps events for long.
-//! * [`StreamReader`]: control reads change streams, which the event plane serves.
+//! * [`StreamReader`]: control reads change streams and the feeds of consumers, which the event plane serves.
 //! * [`Submit`]: the event plane has background work run by control.
 //! * [`Backups`]: control makes backups of the files that the data plane writes.
 //!
@@ -172,7 +172,39 @@ pub trait StreamReader: Send + Sync {
     /// Begins a read; its errors come with the rows. 53300 when too many streams are being read,
     /// 57P01 when the plane has stopped.
     fn open(&self, request: StreamRequest) -> Result<StreamRows>;
+
+    /// Queues a request of a consumer, with the same errors. Dropping the receiver cancels it.
+    fn feed(&self, request: FeedRequest) -> Result<oneshot::Receiver<Result<FeedPage>>>;
 }
+
+/// What a consumer asks of the event plane.
+#[derive(Clone, Debug)]
+pub enum FeedRequest {
+    /// The next events of a collection below `until`, which lies above `from` and is at most the next timestamp. Fails
+    /// with 55000 if they are no longer in the log.
+    Page {
+        collection: CollectionId,
+        from: EventPosition,
+        until: CommitTs,
+    },
+    /// Waits until these collections may have events from this commit on. The answer has no batches, and there are no
+    /// events before its `next`.
+    Wait {
+        collections: Vec<CollectionId>,
+        from: CommitTs,
+    },
+}
+
+/// Events as they are stored. A batch may also have events of other collections.
+#[derive(Debug)]
+pub struct FeedPage {
+    pub batches: Vec<Arc<EventBatch>>,
+    /// Where to go on.
+    pub next: EventPosition,
+}
+
+/// The event plane's end of a [`FeedRequest`].
+pub type FeedAnswer = oneshot::Sender<Result<FeedPage>>;
 
 /// Rows of a stream in commit order, in pieces of bounded size. The plane waits for the reader
 /// with one piece made ahead; dropping this ends the read.

@@ -26,12 +26,28 @@ pub trait BackgroundJob: Send {
 pub struct JobContext {
     pub worker: Rc<Worker>,
     stop: Arc<AtomicBool>,
+    spawn: Arc<Spawn>,
 }
 
 impl JobContext {
     /// Whether the run must end early, because the scheduler or the node stops.
     pub fn must_stop(&self) -> bool {
         self.stop.load(Ordering::Relaxed) || self.worker.node.shutdown.has_begun()
+    }
+
+    /// Starts a task that outlives this run. It must check [`JobContext::must_stop`] too, and end when the node stops.
+    pub fn spawn<F>(&self, task: impl FnOnce(JobContext) -> F + Send + 'static) -> Result<()>
+    where
+        F: Future<Output = ()> + 'static,
+    {
+        let (stop, spawn) = (self.stop.clone(), self.spawn.clone());
+        (self.spawn)(Box::new(move |worker| {
+            Box::pin(task(JobContext {
+                worker,
+                stop,
+                spawn,
+            }))
+        }))
     }
 }
 
@@ -44,12 +60,12 @@ pub type Spawn = Box<dyn Fn(JobTask) -> Result<()> + Send + Sync>;
 /// Holds the jobs, with their state between runs.
 pub struct JobRunner {
     jobs: HashMap<&'static str, Arc<Mutex<Box<dyn BackgroundJob>>>>,
-    spawn: Spawn,
+    spawn: Arc<Spawn>,
 }
 
 impl JobRunner {
     pub fn new(spawn: Spawn) -> JobRunner {
-        let jobs = HashMap::new();
+        let (jobs, spawn) = (HashMap::new(), Arc::new(spawn));
         JobRunner { jobs, spawn }
     }
 
@@ -67,9 +83,14 @@ impl Submit for JobRunner {
         let job = self.jobs.get(name).cloned();
         let job = job.ok_or_else(|| Failure::internal(format!("unknown background job {name}")))?;
         let (done, completion) = oneshot::channel();
+        let spawn = self.spawn.clone();
         (self.spawn)(Box::new(move |worker| {
             Box::pin(async move {
-                let context = JobContext { worker, stop };
+                let context = JobContext {
+                    worker,
+                    stop,
+                    spawn,
+                };
                 let outcome = match context.must_stop() {
                     true => Ok(()),
                     false => job.lock().await.run(&context).await,

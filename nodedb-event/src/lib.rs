@@ -7,11 +7,13 @@
 //!   small window.
 //! * [`log`] reads older events from the WAL, on its own thread and at a limited rate.
 //! * [`stream`] serves one reader: from the WAL until it reaches the window, then from the window.
+//! * `feed` serves the consumers of control, such as async triggers.
 //!
 //! Memory is bounded whatever readers do, because any event that is dropped from memory is still in the WAL. A stalled
 //! reader blocks only its own task.
 
 pub mod bus;
+mod feed;
 pub mod log;
 pub mod plane;
 pub mod schedule;

@@ -1,7 +1,8 @@
 //! The event plane's thread, and the handle through which control reads streams.
 //!
 //! While a stream has a reader, the thread sleeps on its eventfd and every commit wakes it. Without readers it polls the
-//! rings a few times a second, so the cores pay for no wake-ups.
+//! rings a few times a second, so the cores pay for no wake-ups. For consumers it sleeps until the first commit, and then
+//! polls for as long as commits keep coming.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -11,24 +12,32 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use futures::channel::oneshot;
 use nodedb_bridge::clock::Clock;
 use nodedb_bridge::port::{
-    OpenEventLog, ReaderGone, StreamReader, StreamRequest, StreamRows, StreamSender, stream_rows,
+    FeedAnswer, FeedPage, FeedRequest, OpenEventLog, ReaderGone, StreamReader, StreamRequest,
+    StreamRows, StreamSender, stream_rows,
 };
 use nodedb_bridge::wake::Wake;
 use nodedb_bridge::wiring::EventEnds;
-use nodedb_types::limits::{STREAM_LOG_READERS_MAX, STREAM_LOG_STALL_MS_MAX, STREAM_READERS_MAX};
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::limits::{
+    CONSUMER_FEEDS_MAX, STREAM_LOG_READERS_MAX, STREAM_LOG_STALL_MS_MAX, STREAM_READERS_MAX,
+};
+use nodedb_types::{CommitTs, Failure, Result, SqlState};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::bus::{Bus, BusLimits};
 use crate::log::LogClient;
 use crate::schedule::{Scheduler, SchedulerHandle};
-use crate::stream;
 use crate::watch::watch;
+use crate::{feed, stream};
 
 /// How often the rings are emptied while nobody reads.
 const UNREAD_DRAIN: Duration = Duration::from_millis(250);
+/// How often they are emptied while commits keep coming and only consumers read.
+const FEED_DRAIN: Duration = Duration::from_millis(2);
+/// A consumer that has asked within this time is applying a batch, and will ask again.
+const FEED_RECENT_MS: u64 = 2000;
 
 /// What the readers of a plane share.
 pub struct Shared {
@@ -42,6 +51,9 @@ pub struct Shared {
     waiting: Cell<usize>,
     /// One more waits.
     wanted: Notify,
+    /// Requests of consumers that are being served.
+    pub(crate) feed_requests: Cell<usize>,
+    pub(crate) feed_requested_at: Cell<CommitTs>,
 }
 
 /// A read's permit to hold a page of the log: [`STREAM_LOG_READERS_MAX`] have one at a time.
@@ -50,7 +62,7 @@ pub type LogPermit = OwnedSemaphorePermit;
 /// The plane without its thread, so that tests and the simulation can step it.
 pub struct Plane {
     shared: Rc<Shared>,
-    requests: mpsc::Receiver<Opened>,
+    requests: mpsc::Receiver<Request>,
     readers: Arc<AtomicUsize>,
 }
 
@@ -71,7 +83,7 @@ impl Shared {
         if let Ok(permit) = self.permits.clone().try_acquire_owned() {
             return permit;
         }
-        let _waits = Waits::new(&self.waiting);
+        let _waits = Counted::new(&self.waiting);
         self.wanted.notify_waiters();
         let permit = self.permits.clone().acquire_owned().await;
         permit.expect("nobody closes the permits")
@@ -95,20 +107,26 @@ impl Shared {
     }
 }
 
-/// Counts a read for as long as it waits for a permit.
-struct Waits<'a>(&'a Cell<usize>);
+/// Adds one to a count for as long as it lives.
+pub(crate) struct Counted<'a>(&'a Cell<usize>);
 
-impl<'a> Waits<'a> {
-    fn new(count: &'a Cell<usize>) -> Waits<'a> {
+impl<'a> Counted<'a> {
+    pub(crate) fn new(count: &'a Cell<usize>) -> Counted<'a> {
         count.set(count.get() + 1);
-        Waits(count)
+        Counted(count)
     }
 }
 
-impl Drop for Waits<'_> {
+impl Drop for Counted<'_> {
     fn drop(&mut self) {
         self.0.set(self.0.get() - 1);
     }
+}
+
+/// What control has asked for.
+enum Request {
+    Stream(Opened),
+    Feed(FeedRequest, FeedAnswer),
 }
 
 /// A read that was asked for.
@@ -131,7 +149,7 @@ impl Drop for ReaderSlot {
 /// The handle by which streams are read. Clones share the plane.
 #[derive(Clone)]
 pub struct Streams {
-    opened: mpsc::Sender<Opened>,
+    opened: mpsc::Sender<Request>,
     readers: Arc<AtomicUsize>,
 }
 
@@ -139,12 +157,6 @@ impl StreamReader for Streams {
     fn open(&self, request: StreamRequest) -> Result<StreamRows> {
         let taken = self.readers.fetch_add(1, Ordering::Relaxed);
         let slot = ReaderSlot(self.readers.clone());
-        let full = || {
-            let message = "too many change streams are being read";
-            Failure::new(SqlState::TooManyConnections, message).with_detail(format!(
-                "At most {STREAM_READERS_MAX} readers are allowed at a time."
-            ))
-        };
         if taken >= STREAM_READERS_MAX {
             return Err(full());
         }
@@ -155,19 +167,36 @@ impl StreamReader for Streams {
             gone,
             slot,
         };
-        self.opened.try_send(opened).map_err(|error| match error {
+        self.send(Request::Stream(opened)).map(|()| rows)
+    }
+
+    fn feed(&self, request: FeedRequest) -> Result<oneshot::Receiver<Result<FeedPage>>> {
+        let (answer, page) = oneshot::channel();
+        self.send(Request::Feed(request, answer)).map(|()| page)
+    }
+}
+
+impl Streams {
+    fn send(&self, request: Request) -> Result<()> {
+        self.opened.try_send(request).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => full(),
             mpsc::error::TrySendError::Closed(_) => {
                 Failure::new(SqlState::AdminShutdown, "the server is shutting down")
             }
-        })?;
-        Ok(rows)
+        })
     }
 }
 
+fn full() -> Failure {
+    let message = "too many change streams are being read";
+    Failure::new(SqlState::TooManyConnections, message).with_detail(format!(
+        "At most {STREAM_READERS_MAX} readers are allowed at a time."
+    ))
+}
+
 /// The two ends by which reads are opened.
-fn opening() -> (Streams, mpsc::Receiver<Opened>) {
-    let (opened, requests) = mpsc::channel(STREAM_READERS_MAX);
+fn opening() -> (Streams, mpsc::Receiver<Request>) {
+    let (opened, requests) = mpsc::channel(STREAM_READERS_MAX + 2 * CONSUMER_FEEDS_MAX);
     let streams = Streams {
         opened,
         readers: Arc::new(AtomicUsize::new(0)),
@@ -186,7 +215,7 @@ impl Plane {
         ends: EventEnds,
         clock: Arc<Clock>,
         log: LogClient,
-        requests: mpsc::Receiver<Opened>,
+        requests: mpsc::Receiver<Request>,
         streams: &Streams,
     ) -> Plane {
         Plane {
@@ -197,6 +226,8 @@ impl Plane {
                 permits: Arc::new(Semaphore::new(STREAM_LOG_READERS_MAX)),
                 waiting: Cell::new(0),
                 wanted: Notify::new(),
+                feed_requests: Cell::new(0),
+                feed_requested_at: Cell::new(CommitTs(0)),
             }),
             requests,
             readers: streams.readers.clone(),
@@ -214,6 +245,16 @@ impl Plane {
         self.readers.load(Ordering::Relaxed) > 0
     }
 
+    /// Whether a consumer waits for events, or is about to ask for more.
+    pub fn is_consumed(&self) -> bool {
+        let (now, last) = (
+            self.shared.bus.borrow().now(),
+            self.shared.feed_requested_at.get(),
+        );
+        let is_recent = last.0 > 0 && now.unix_ms() < last.unix_ms() + FEED_RECENT_MS;
+        is_recent || self.shared.feed_requests.get() > 0
+    }
+
     /// Takes what is in the rings and tells the readers; true when more is final than before.
     pub fn drain(&self) -> bool {
         self.shared.drain()
@@ -226,7 +267,11 @@ impl Plane {
     }
 }
 
-async fn serve(shared: Rc<Shared>, opened: Opened) {
+async fn serve(shared: Rc<Shared>, request: Request) {
+    let opened = match request {
+        Request::Stream(opened) => opened,
+        Request::Feed(request, answer) => return feed::serve(shared, request, answer).await,
+    };
     let Opened {
         request,
         to,
@@ -304,11 +349,18 @@ async fn run(
 ) -> io::Result<()> {
     let watched = watch(wake.clone())?;
     loop {
-        if plane.drain() {
+        let has_advanced = plane.drain();
+        if has_advanced {
             // The readers that were woken run before the next look.
             tokio::task::yield_now().await;
         }
-        let read = plane.is_read();
+        let is_consumed = plane.is_consumed();
+        let read = plane.is_read() || is_consumed && !has_advanced;
+        let pause = if is_consumed {
+            FEED_DRAIN
+        } else {
+            UNREAD_DRAIN
+        };
         if read {
             wake.prepare_sleep();
             if plane.shared.bus.borrow().has_news() {
@@ -323,10 +375,12 @@ async fn run(
             }
             // reason: nobody waits for events, so cores need not wake the plane; it empties their
             // rings now and then.
-            () = tokio::time::sleep(UNREAD_DRAIN), if !read => {}
+            () = tokio::time::sleep(pause), if !read => {}
             opened = plane.requests.recv() => {
                 if let Some(opened) = opened {
                     tokio::task::spawn_local(serve(plane.shared.clone(), opened));
+                    // A consumer's request counts from its first poll.
+                    tokio::task::yield_now().await;
                 }
             }
             _ = stopped.changed() => return Ok(()),

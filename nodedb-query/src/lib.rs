@@ -45,8 +45,8 @@ pub use bind::{
 pub use bind::{Place, check_column_type, check_domain, rebound, resolve_type};
 pub use bind::{Rename, reads_in, renamed_condition, renamed_expression, renamed_view};
 pub use bind::{Resolution, policy_resolutions, updatable_columns, view_resolutions};
+pub use bind::{async_trigger, trigger_condition, truncate_triggers};
 pub use bind::{is_policy_shadowed, is_view_shadowed};
-pub use bind::{trigger_condition, truncate_triggers};
 pub use catalog_tables::collection_oid;
 pub use executor::{
     Executor, ExecutorConfig, Outline, RelationalPlan, Reports, RowStream, RunContext, ScanItem,

@@ -66,6 +66,7 @@ pub struct Config {
     pub checkpoint_log: Option<u64>,
     /// How long replies over HTTP are kept for requests that come again.
     pub reply_retention: Duration,
+    pub consumers: ConsumerConfig,
     /// A file with the superuser's password.
     pub superuser_password: Option<PathBuf>,
     /// Bytes of log that are kept for the next backup.
@@ -78,6 +79,13 @@ pub struct Config {
     pub given: Vec<(&'static str, String)>,
     /// `NODEDB_*` variables that were ignored, each with the variable that may have been meant.
     pub ignored: Vec<(String, Option<String>)>,
+}
+
+/// How the consumers of events run.
+#[derive(Clone, PartialEq, Debug)]
+pub struct ConsumerConfig {
+    /// Tasks that run each consumer at the same time.
+    pub runners: u16,
 }
 
 /// Every setting there is.
@@ -254,6 +262,16 @@ pub static SETTINGS: &[Setting] = &[
         },
     },
     Setting {
+        name: "consumer_runners",
+        help: "tasks that run each consumer at once, 1 to 4; more than 1 only to test failover",
+        default: "1",
+        set: |c, v| {
+            let runners = Some(number(v)?).filter(|runners| (1..=4).contains(runners));
+            c.consumers.runners = runners.ok_or("consumer_runners must be from 1 to 4")?;
+            Ok(())
+        },
+    },
+    Setting {
         name: "backup_log",
         help: "log that is kept after a backup for the next one, such as 1GB; 0 keeps none",
         default: "4GB, at most a quarter of the free space",
@@ -387,6 +405,7 @@ impl Default for Config {
             checkpoint_log: None,
             reply_retention: Duration::from_secs(24 * 3600),
             superuser_password: None,
+            consumers: ConsumerConfig { runners: 1 },
             backup_log: None,
             log: LogConfig::default(),
             logging: Logging::default(),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use nodedb_bridge::clock::TimeSource;
 use nodedb_control::background::{BackgroundJob, JobRunner, Spawn};
 use nodedb_control::expiry::Expiry;
+use nodedb_control::session::consumer::job::Consumers;
 use nodedb_control::session::retention::Retention;
 use nodedb_event::schedule::{Cadence, Scheduler};
 use nodedb_protocol::http::ReplyCleanup;
@@ -32,6 +33,11 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
             "expiry",
             Cadence::pausing(SECOND).throttled(50),
             Box::new(Expiry::new(&RespTables)),
+        ),
+        (
+            "consumers",
+            Cadence::pausing(SECOND),
+            Box::new(Consumers::new(config.consumers.runners)),
         ),
         (
             "reply_cleanup",

@@ -16,6 +16,7 @@ use nodedb_bridge::clock::{Clock, Snapshots, TimeSource};
 use nodedb_bridge::offload::Offload;
 use nodedb_bridge::port::{EventLog, OpenEventLog};
 use nodedb_bridge::wiring::{self, CoreEnds, Depths, WorkerEnds};
+use nodedb_control::node::consumers::LogHold;
 use nodedb_control::node::{NodeConfig, Worker};
 use nodedb_control::persist::boot;
 use nodedb_control::worker::pool::{self, Pool, PoolConfig, Threads};
@@ -154,6 +155,7 @@ impl Node {
             read_only: ReadOnlyFlag::default(),
             watermarks: LogWatermarks::after_backup(layout.cores, backup::mark(&data_dir.path)?),
         };
+        let log_hold = hold_log(&core_ends, &shared);
         let offload = Offload::new().map_err(|e| cannot("cannot start a thread", &e))?;
         let offload = Arc::new(offload);
         let mut template = core_template(&data_dir, &layout, config)?;
@@ -187,6 +189,7 @@ impl Node {
         let node = nodedb_control::node::Node::new(facts, clock, Some(executor), Box::new(unknown));
         // The node was just made, so nobody has plugged anything in.
         let _ = node.offload.set(offload);
+        let _ = node.sessions.consumers.log.set(log_hold);
         let _ = node.streams.set(Arc::new(events.streams()));
         let _ = node.backups.set(Box::new(backups));
         if let Some(files) = files {
@@ -196,10 +199,8 @@ impl Node {
             let _ = node.shared().tls.set(certificate.tls.clone());
         }
         let (pool, workers) = start_workers(worker_ends, &node, &snapshots, &layout, depths)?;
-        let served = match &config.superuser_password {
-            Some(file) => set_password(&pool, file),
-            None => Ok(()),
-        };
+        let password = config.superuser_password.as_ref();
+        let served = password.map_or(Ok(()), |file| set_password(&pool, file));
         let served = served.and_then(|()| check_listen(config, &node));
         let served = served.and_then(|()| sockets.serve(&pool, &node));
         let served = served.and_then(|addresses| Ok((addresses, node.shared().logins.pass()?)));
@@ -276,6 +277,16 @@ impl Parts {
             Err(failure) => tracing::error!("the server has stopped: {failure}"),
         }
         end
+    }
+}
+
+/// Holds back all log until control knows the positions of its consumers.
+fn hold_log(cores: &[CoreEnds], shared: &Shared) -> LogHold {
+    let needed_from = shared.watermarks.consumers_from().clone();
+    needed_from.store(0, std::sync::atomic::Ordering::Relaxed);
+    LogHold {
+        logged: cores[0].logged.clone(),
+        needed_from,
     }
 }
 

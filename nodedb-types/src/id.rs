@@ -86,6 +86,21 @@ impl ShardId {
 impl ActorId {
     /// The server itself.
     pub const SYSTEM: ActorId = ActorId(0);
+    /// The low bits are the role. The high bits count the async triggers that have led to the write.
+    const ROLE_BITS: u32 = 27;
+
+    pub fn new(role: crate::RoleId, depth: u8) -> ActorId {
+        ActorId(ActorId(role.0).role().0 | (u32::from(depth) << Self::ROLE_BITS))
+    }
+
+    pub fn role(self) -> crate::RoleId {
+        crate::RoleId(self.0 & ((1 << Self::ROLE_BITS) - 1))
+    }
+
+    /// 0 for the write of a client, and one more for each async trigger after it.
+    pub fn depth(self) -> u8 {
+        (self.0 >> Self::ROLE_BITS) as u8
+    }
 }
 
 impl CommitTs {

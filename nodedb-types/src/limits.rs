@@ -217,6 +217,41 @@ pub const STREAM_WINDOW_BYTES: usize = 2 << 20;
 pub const STREAM_PENDING_BYTES_MAX: usize = 4 << 20;
 /// Bytes of log that are read back for streams in a second: writers share the disk.
 pub const STREAM_LOG_BYTES_PER_SECOND: u64 = 128 << 20;
+/// Tables that all consumers together read. A consumer holds a page of events for each of its tables, and one batch.
+pub const CONSUMER_FEEDS_MAX: usize = 512;
+/// Events that a consumer applies in one transaction.
+pub const CONSUMER_BATCH_EVENTS: usize = 1024;
+/// The same in bytes as stored.
+pub const CONSUMER_BATCH_BYTES: usize = 512 << 10;
+/// Log that is held back for a consumer that is behind, bytes; and at most a quarter of the free space. Beyond it the
+/// consumer stops.
+pub const CONSUMER_LOG_BYTES_MAX: u64 = 16 << 30;
+/// A consumer without events writes its position after so much was logged, bytes.
+pub const CONSUMER_SAVE_BYTES: u64 = 32 << 20;
+/// The pause of a consumer after its first failure. It doubles with each further one.
+pub const CONSUMER_BACKOFF_MS_MIN: u64 = 50;
+/// The longest such pause.
+pub const CONSUMER_BACKOFF_MS_MAX: u64 = 30_000;
+/// The timeout of a consumer's statement, or of one call of an async trigger.
+pub const CONSUMER_CALL_MS_MAX: u64 = 60_000;
+/// How long a consumer waits for a lock. Then it releases its own locks, and tries again later.
+pub const CONSUMER_LOCK_WAIT_MS: u64 = 5_000;
+/// Failures after which the event of an async trigger becomes a dead letter.
+pub const ASYNC_TRIGGER_ATTEMPTS: u32 = 5;
+/// An async trigger commits after this time, so that it holds no lock for long.
+pub const ASYNC_TRIGGER_BATCH_MS: u64 = 50;
+/// The longest chain of async triggers in which each one is fired by a write of the one before.
+pub const ASYNC_TRIGGER_DEPTH_MAX: u8 = 16;
+/// Dead letters of one consumer. With so many it keeps trying the failing event.
+pub const DEAD_LETTERS_MAX: u32 = 10_000;
+/// The dead letters that one statement lists.
+pub const DEAD_LETTERS_SHOWN_MAX: u64 = 1_000;
+/// A larger event is not shown in that list, bytes of JSON. It can still be retried.
+pub const DEAD_LETTER_SHOWN_BYTES_MAX: usize = 16 << 10;
+/// Webhooks of a database. Each has one connection and one batch.
+pub const WEBHOOKS_MAX: usize = 128;
+/// The longest pause that a receiver can ask for with `Retry-After`, seconds.
+pub const WEBHOOK_RETRY_AFTER_SECONDS_MAX: u64 = 3_600;
 /// Log that waits for the next backup by default, bytes; with more of it, that one copies everything.
 pub const BACKUP_LOG_BYTES: u64 = 4 << 30;
 /// Calls of a sequence that are reserved on disk at a time at the least: what a crash may leave out.

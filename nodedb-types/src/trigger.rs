@@ -92,6 +92,8 @@ pub struct Trigger {
     /// The positions in `UPDATE OF`. Empty: every update counts.
     pub columns: Vec<usize>,
     pub is_per_row: bool,
+    /// It is fired by the committed events of its table, and not by statements.
+    pub is_async: bool,
     /// `WHEN`, as SQL over `old` and `new`.
     pub condition: Option<String>,
     /// The id of its function.
@@ -110,9 +112,9 @@ pub struct Trigger {
 pub type Triggers = Vec<Arc<Trigger>>;
 
 impl Trigger {
-    /// Whether it is enabled and defined for this event.
+    /// Whether a statement that causes this event fires it.
     pub fn fires_on(&self, event: Event) -> bool {
-        self.state.fires() && self.events.contains(&event)
+        self.state.fires() && !self.is_async && self.events.contains(&event)
     }
 
     pub fn has_transition_tables(&self) -> bool {

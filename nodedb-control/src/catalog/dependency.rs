@@ -169,7 +169,9 @@ pub fn closure(catalog: &Snapshot, edges: Vec<Edge>, targets: &[Address]) -> Vec
 }
 
 fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Address> {
-    let streams = catalog.streams_of(table.id);
+    let streams = catalog
+        .streams_of(table.id)
+        .filter(|stream| !super::consumer::is_feed(stream));
     let streams = streams.map(|stream| Address::part(&table.name, Part::Stream, &stream.name));
     let foreign_keys = catalog
         .references_to(table.id)

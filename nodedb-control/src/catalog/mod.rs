@@ -18,6 +18,7 @@
 pub(crate) mod access;
 pub mod audit;
 pub(crate) mod comment;
+pub mod consumer;
 pub mod dependency;
 pub mod key_value;
 mod materialized;

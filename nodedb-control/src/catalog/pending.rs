@@ -9,7 +9,7 @@ use std::sync::Arc;
 use nodedb_bridge::clock::Clock;
 use nodedb_bridge::plan::{CommandNumber, SchemaStep};
 use nodedb_types::role::Role;
-use nodedb_types::schema::Namespace;
+use nodedb_types::schema::{Namespace, Stream};
 use nodedb_types::{Collection, CollectionId, CommitTs, Index, IndexId};
 
 use super::object::Object;
@@ -32,6 +32,12 @@ pub enum Change {
     DropHidden(CollectionId),
     /// The table of a change stream was truncated, rewritten or given other columns.
     Stream(PendingEvent),
+    /// A new feed of a consumer, or one that has moved to another collection. `undo`: for the cores after a rollback.
+    PutFeed {
+        feed: Arc<Stream>,
+        undo: Option<SchemaStep>,
+    },
+    DropFeed(Arc<Stream>),
     MakeIndex(Arc<Index>),
     /// Another name for one.
     ChangeIndex(Arc<Index>),
@@ -56,6 +62,8 @@ pub enum Change {
 pub enum Leftover {
     OfCores(SchemaStep),
     Values(Arc<Values>),
+    /// The events of a collection, unless it still has a stream.
+    Events(CollectionId),
 }
 
 impl Change {
@@ -69,6 +77,8 @@ impl Change {
             | Change::DropHidden(_)
             | Change::FillCollection(_) => to.clone(),
             Change::Stream(event) => to.with_stream(event.stream.clone()),
+            Change::PutFeed { feed, .. } => to.with_stream(feed.clone()),
+            Change::DropFeed(feed) => to.without_stream(&feed.name),
             Change::DropCollection(id) => to.without_collection(*id),
             Change::MakeIndex(index) | Change::ChangeIndex(index) => to.with_index(index.clone()),
             Change::DropIndex(id) => to.without_index(*id),
@@ -93,6 +103,8 @@ impl Change {
             (Change::DropCollection(id) | Change::DropHidden(id), true)
             | (Change::MakeHidden(id), false) => SchemaStep::DropCollection(*id),
             (Change::Redefine(old), false) => SchemaStep::CreateCollection(old.clone()),
+            (Change::PutFeed { undo, .. }, false) => undo.clone()?,
+            (Change::DropFeed(feed), true) => return Some(Leftover::Events(feed.collection)),
             (Change::MakeIndex(made), false) => SchemaStep::DropIndex(made.id),
             (Change::DropIndex(id), true) => SchemaStep::DropIndex(*id),
             (Change::MakeSequence(made), false) => return values(made),
@@ -203,6 +215,7 @@ impl Pending {
         let filled = self.filled();
         let next = |now: &Snapshot| {
             let next = self.applied(now).with_filled(&filled, at);
+            let next = super::consumer::with_committed(next, commit_ts);
             stream_history::with_committed(next, self.stream_events(), commit_ts)
         };
         published.change(next);

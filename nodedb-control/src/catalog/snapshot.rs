@@ -27,6 +27,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use super::audit;
+use super::consumer::is_feed;
 use super::object::{Kind, Object};
 use super::sequence::Values;
 use super::stream_history::History;
@@ -657,6 +658,7 @@ impl Snapshot {
         self.streams.get(name)
     }
 
+    /// With its feeds.
     pub fn streams_of(&self, collection: CollectionId) -> impl Iterator<Item = &Arc<Stream>> {
         self.streams
             .values()
@@ -672,7 +674,12 @@ impl Snapshot {
     }
 
     pub fn all_streams(&self) -> impl Iterator<Item = &Arc<Stream>> {
-        self.streams.values()
+        self.streams.values().filter(|stream| !is_feed(stream))
+    }
+
+    /// The hidden streams of consumers.
+    pub fn all_feeds(&self) -> impl Iterator<Item = &Arc<Stream>> {
+        self.streams.values().take_while(|stream| is_feed(stream))
     }
 
     /// Whether a relation (collection, index, sequence, view, or the index behind a primary key) has this
@@ -726,6 +733,15 @@ impl Published {
 pub trait SessionTables: Send + Sync {
     fn table(self: Arc<Self>, name: &str, reader: &Arc<Authority>)
     -> Option<Arc<dyn VirtualTable>>;
+
+    /// `ndb_consumers`.
+    fn consumers(
+        self: Arc<Self>,
+        _: Arc<Snapshot>,
+        _: Arc<Authority>,
+    ) -> Option<Arc<dyn VirtualTable>> {
+        None
+    }
 }
 
 /// A snapshot as one session sees it.
@@ -845,6 +861,10 @@ impl Catalog for SessionCatalog {
     fn virtual_table(&self, schema: &str, name: &str) -> Option<Arc<dyn VirtualTable>> {
         // Jobs and streams are read by statements of their own.
         match schema {
+            "pg_catalog" if name == "ndb_consumers" => self
+                .sessions
+                .clone()
+                .consumers(self.snapshot.clone(), self.who.clone()),
             "pg_catalog" => self.sessions.clone().table(name, &self.who),
             _ => None,
         }

@@ -14,6 +14,8 @@
 //! | 10 | sys.roles | name | id, definition as jsonb ([`super::role`]) |
 //! | 11 | sys.audit | number | who has changed what, and the hash that chains the rows ([`super::audit`]) |
 //! | 12 | sys.stream_history | stream and number | event, and the table's row of sys.collections before it ([`super::stream_history`]) |
+//! | 13 | sys.consumers | id | position, whether it is paused, counts of dead letters (`persist::consumer`) |
+//! | 14 | sys.dead_letters | consumer and number | the failure and the event |
 //! | 16 | sys.replies | what a client names its request by | when, hash of the request, reply |
 //!
 //! Types are stored in the stable spelling of `DataType::spelling`. Every row is on shard 0,
@@ -48,6 +50,8 @@ pub const NAMESPACES: CollectionId = CollectionId(9);
 pub const ROLES: CollectionId = CollectionId(10);
 pub const AUDIT: CollectionId = CollectionId(11);
 pub const STREAM_HISTORY: CollectionId = CollectionId(12);
+pub const CONSUMERS: CollectionId = CollectionId(13);
+pub const DEAD_LETTERS: CollectionId = CollectionId(14);
 /// Replies over HTTP that are kept for the case that the request comes again.
 pub const REPLIES: CollectionId = CollectionId(16);
 
@@ -182,6 +186,12 @@ pub fn all() -> Vec<Arc<Collection>> {
             STREAM_HISTORY,
             "sys.stream_history",
             &stream_history::COLUMNS,
+        ),
+        table(CONSUMERS, "sys.consumers", &super::consumer::COLUMNS),
+        table(
+            DEAD_LETTERS,
+            "sys.dead_letters",
+            &super::consumer::LETTER_COLUMNS,
         ),
         table(
             REPLIES,

@@ -29,6 +29,7 @@ pub(super) fn put(definition: &mut Map<String, Json>, triggers: &Triggers) {
             "events": trigger.events.iter().map(|event| event.name()).collect::<Vec<_>>(),
             "columns": trigger.columns,
             "per_row": trigger.is_per_row,
+            "async": trigger.is_async,
             "condition": trigger.condition,
             "routine": trigger.routine.0,
             "arguments": &*trigger.arguments,
@@ -69,6 +70,7 @@ fn decode(json: &Json) -> Option<Arc<Trigger>> {
             .map(|at| at.as_u64()?.try_into().ok())
             .collect::<Option<_>>()?,
         is_per_row: json.get("per_row")?.as_bool()?,
+        is_async: json.get("async") == Some(&Json::Bool(true)),
         condition: text("condition").map(str::to_owned),
         routine: id("routine")?,
         arguments: list("arguments")?

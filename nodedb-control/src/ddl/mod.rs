@@ -4,6 +4,7 @@ pub mod access_token;
 pub mod cascade;
 pub mod change;
 pub mod comment;
+pub mod consumer;
 pub mod drop;
 pub mod grant;
 pub mod index;

@@ -8,6 +8,7 @@ use nodedb_types::schema::Stream;
 use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, StreamId};
 
 use super::change::DdlContext;
+use crate::catalog::consumer::AT_COMMIT;
 use crate::catalog::pending::Change;
 use crate::catalog::stream_history::{Entry, PendingEvent, key, next_number, row, surplus};
 use crate::catalog::system::{self, STREAM_HISTORY};
@@ -48,6 +49,14 @@ pub(crate) async fn record(
             let row = store::row_replace(system::STREAMS, &system::stream_row(&stream))?;
             ddl.write(system::STREAMS, vec![row]).await?;
         }
+        if stream.created == AT_COMMIT {
+            // It has no events from before this transaction.
+            ddl.note(Change::PutFeed {
+                feed: stream,
+                undo: None,
+            });
+            continue;
+        }
         let earlier = pending.iter().find(|p| p.stream.id == stream.id);
         let recorded = match earlier {
             Some(earlier) => extend(ddl, earlier, stream, event).await?,
@@ -67,7 +76,11 @@ async fn append(
     event: TableEvent,
 ) -> Result<PendingEvent> {
     let published = ddl.worker().node.catalog.load();
-    let table = published.collection_by_id(table);
+    let own = ddl.catalog();
+    // A feed can be created in the same transaction as its table.
+    let table = published
+        .collection_by_id(table)
+        .or(own.collection_by_id(table));
     let table = table.ok_or_else(|| Failure::internal("a change stream without its table"))?;
     let history = published.history(stream.id);
     let pending = PendingEvent {

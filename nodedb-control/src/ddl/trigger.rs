@@ -14,6 +14,7 @@ use nodedb_types::{Collection, CollectionId, Failure, RelationName, Result, SqlS
 use sqlparser::ast::Ident;
 
 use super::change::{DdlContext, Outcome};
+use super::consumer::{self, Start};
 use super::object::view;
 use super::stop::Stop;
 use crate::catalog::dependency::{Address, Part};
@@ -218,12 +219,23 @@ async fn create(
         .find(name)
         .ok()
         .map(|at| subject.table.triggers[at].clone());
+    let was_async = old.as_ref().is_some_and(|old| old.is_async);
+    if definition.is_async || was_async {
+        // Its function runs as the owner.
+        ddl.owns(&subject.table.access, "table", table)?;
+    }
     let id = match &old {
         Some(_) if !definition.or_replace => return Err(subject.taken(name)),
         Some(old) if old.constraint.is_some() => {
             let message =
                 format!("trigger \"{name}\" for relation \"{table}\" is a constraint trigger");
             return Err(Failure::new(SqlState::DuplicateObject, message));
+        }
+        Some(_) if was_async != definition.is_async => {
+            let what = "replacing a trigger by one that differs in ASYNC";
+            return Err(
+                Failure::unsupported(what).with_hint("Drop the trigger and create it again.")
+            );
         }
         Some(old) => old.id,
         None => {
@@ -240,6 +252,7 @@ async fn create(
         events: definition.events.clone(),
         columns: positions(&subject.table, &definition.columns)?,
         is_per_row: definition.is_per_row,
+        is_async: definition.is_async,
         condition,
         routine,
         arguments: definition.arguments.clone().into(),
@@ -254,7 +267,11 @@ async fn create(
         all.push(Arc::new(trigger));
         Ok(())
     };
-    subject.change(ddl, put).await
+    subject.change(ddl, put).await?;
+    if definition.is_async && !was_async {
+        consumer::create(ddl, id, &[subject.table.id], Start::AfterCommit, stop).await?;
+    }
+    Ok(())
 }
 
 /// The id of the trigger's function, which cannot be dropped before the commit.
@@ -347,6 +364,10 @@ fn check_clauses(subject: &Subject, new: &Definition) -> Result<()> {
         (has_transitions && !new.columns.is_empty(), unsupported, "transition tables cannot be specified for triggers with column lists"),
         (new.new_table.is_some() && has(Event::Delete), invalid, "NEW TABLE can only be specified for an INSERT or UPDATE trigger"),
         (new.old_table.is_some() && has(Event::Insert), invalid, "OLD TABLE can only be specified for a DELETE or UPDATE trigger"),
+        (new.is_async && (new.timing != Timing::After || !new.is_per_row), unsupported, "ASYNC triggers must be AFTER and FOR EACH ROW"),
+        (new.is_async && !new.columns.is_empty(), unsupported, "ASYNC triggers cannot have column lists; compare OLD and NEW in WHEN"),
+        (new.is_async && has_transitions, unsupported, "ASYNC triggers cannot have transition tables"),
+        (new.is_async && new.constraint.is_some(), unsupported, "constraint triggers cannot be ASYNC"),
         (subject.table.columns.is_empty(), unsupported, "triggers on a table without columns are not supported"),
     ];
     match rules.iter().find(|(is_broken, ..)| *is_broken) {
@@ -448,6 +469,11 @@ pub(super) async fn switch(
             .enumerate()
             .filter(|(at, _)| named.is_none_or(|named| named == *at))
         {
+            if trigger.is_async && !switch.state.fires() {
+                let what = format!("disabling the async trigger \"{}\"", trigger.name);
+                return Err(Failure::unsupported(what)
+                    .with_hint("Pause it with ALTER CONSUMER, or drop it."));
+            }
             Arc::make_mut(trigger).state = switch.state;
         }
         Ok(())

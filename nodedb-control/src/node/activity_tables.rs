@@ -12,9 +12,10 @@ use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Result, Value};
 
 use super::activity::{Activity, Encryption, cut};
+use super::consumers::ConsumerTable;
 use super::registry::Registry;
-use crate::catalog::DATABASE;
 use crate::catalog::snapshot::SessionTables;
+use crate::catalog::{DATABASE, Snapshot};
 
 const TEXT: DataType = DataType::Text(None);
 const MOMENT: DataType = DataType::TimestampTz;
@@ -78,6 +79,18 @@ impl SessionTables for Registry {
             "pg_stat_ssl" => Some(Arc::new(EncryptionTable(self))),
             _ => None,
         }
+    }
+
+    fn consumers(
+        self: Arc<Self>,
+        catalog: Arc<Snapshot>,
+        reader: Arc<Authority>,
+    ) -> Option<Arc<dyn VirtualTable>> {
+        Some(Arc::new(ConsumerTable {
+            sessions: self,
+            catalog,
+            reader,
+        }))
     }
 }
 

@@ -7,6 +7,7 @@ pub mod activity;
 mod activity_tables;
 pub mod batches;
 pub mod cancel;
+pub mod consumers;
 pub mod job;
 pub mod locks;
 pub mod notifications;
@@ -148,6 +149,8 @@ impl Node {
     ) -> Arc<Node> {
         let ids = clock.clone();
         let memory = MemoryPool::new(facts.statements_memory_max);
+        let sessions = Arc::new(Registry::default());
+        let _ = sessions.consumers.time.set(clock.time().clone());
         Arc::new(Node {
             kept: memory.part(memory.limit() / KEPT_SHARE_OF_NODE),
             memory,
@@ -157,7 +160,7 @@ impl Node {
             changes: futures::lock::Mutex::new(()),
             jobs: Jobs::default(),
             audit: audit::Log::default(),
-            sessions: Arc::new(Registry::default()),
+            sessions,
             is_on_network: AtomicBool::new(false),
             listeners: OnceLock::new(),
             victims: Victims::default(),

@@ -11,6 +11,7 @@ use nodedb_types::{Failure, Result, RoleId, SessionId, SqlState};
 
 use super::activity::Activity;
 use super::cancel::Cancel;
+use super::consumers::Consumers;
 use super::notifications::{Listener, Queue};
 
 /// Every session that is open.
@@ -19,6 +20,7 @@ pub struct Registry {
     last: AtomicU64,
     open: Mutex<HashMap<u64, Entry>>,
     pub notifications: Queue,
+    pub consumers: Consumers,
 }
 
 struct Entry {

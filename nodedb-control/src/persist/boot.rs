@@ -14,11 +14,13 @@ use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::request::{CoreReport, Op};
 use nodedb_sql::upgrade::upgrade;
 use nodedb_types::{
-    Collection, CollectionId, CoreId, Failure, IndexId, RelationName, Result, SqlState, Value,
+    Collection, CollectionId, CommitTs, CoreId, Failure, IndexId, RelationName, Result, SqlState,
+    Value,
 };
 
 use super::cores::{emit_step, sweep};
 use super::{audit, sequence, store, stream_history};
+use crate::catalog::consumer::AT_COMMIT;
 use crate::catalog::object::Object;
 use crate::catalog::snapshot::Snapshot;
 use crate::catalog::{namespace, role, serial, system};
@@ -32,6 +34,7 @@ pub async fn boot(worker: &Rc<Worker>) -> Result<()> {
     drop_orphans(worker, &reports, &catalog).await?;
     reconcile_streams(worker, &reports, &catalog).await?;
     reconcile_names(worker, &catalog).await?;
+    super::consumer::load_all(worker).await?;
     worker.node.catalog.change(|_| catalog);
     // What a crash has left.
     audit::seal_soon(worker);
@@ -104,8 +107,12 @@ async fn read(worker: &Worker) -> Result<Snapshot> {
         }
     }
     let mut streams = Vec::new();
-    for row in store::scan(worker, system::STREAMS).await? {
-        let stream = system::read_stream(&row)?;
+    for row in store::scan_with_commits(worker, system::STREAMS).await? {
+        let (row, commit_ts) = row.split_at(row.len() - 1);
+        let mut stream = system::read_stream(row)?;
+        if stream.created == AT_COMMIT {
+            stream.created = CommitTs(system::integer(&commit_ts[0])? as u64);
+        }
         match exists(stream.collection) {
             true => streams.push(stream),
             false => forget(worker, system::STREAMS, &row[0]).await?,

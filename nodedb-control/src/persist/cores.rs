@@ -28,9 +28,12 @@ const SWEEP_AGAIN_NS: u64 = 1_000_000_000;
 /// reported. On a full disk it retries; after other failures the next startup removes the object.
 pub async fn sweep(worker: &Rc<Worker>, step: SchemaStep) {
     let full = |swept: Result<()>| swept.is_err_and(|f| f.code() == SqlState::DiskFull);
-    // An old definition must not be applied after a newer one. An unused column does no harm, and the next startup
+    // An old definition must not be applied after a newer one. An unused column or event does no harm, and the next startup
     // corrects it.
-    let can_wait = !matches!(step, SchemaStep::CreateCollection(_));
+    let can_wait = !matches!(
+        step,
+        SchemaStep::CreateCollection(_) | SchemaStep::SetEmit { .. }
+    );
     if !full(everywhere(worker, &step).await) || !can_wait {
         return;
     }
@@ -59,6 +62,10 @@ pub(crate) fn emit_step(collection: CollectionId, retention_bytes: Option<u64>) 
 pub(crate) async fn remove(worker: &Rc<Worker>, leftover: Leftover) {
     match leftover {
         Leftover::OfCores(step) => sweep(worker, step).await,
+        Leftover::Events(table) => {
+            let retention_bytes = worker.node.catalog.load().retention_of(table);
+            sweep(worker, emit_step(table, retention_bytes)).await;
+        }
         Leftover::Values(values) => sequence::delete(worker, &values).await,
     }
 }

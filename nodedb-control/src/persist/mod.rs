@@ -5,6 +5,7 @@
 
 pub mod audit;
 pub mod boot;
+pub mod consumer;
 pub mod cores;
 pub mod sequence;
 pub mod store;

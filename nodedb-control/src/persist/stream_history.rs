@@ -14,7 +14,10 @@ use crate::node::Worker;
 /// Adds the histories to the catalog at a start. Rows of dropped streams are deleted.
 pub(super) async fn load(worker: &Worker, mut catalog: Snapshot) -> Result<Snapshot> {
     let corrupt = || system::corrupt("sys.stream_history");
-    let streams = catalog.all_streams().map(|stream| (stream.id, Vec::new()));
+    let streams = catalog
+        .all_streams()
+        .chain(catalog.all_feeds())
+        .map(|stream| (stream.id, Vec::new()));
     let mut histories: BTreeMap<StreamId, Vec<Entry>> = streams.collect();
     for row in store::scan_with_commits(worker, STREAM_HISTORY).await? {
         let [key, event, table @ .., commit_ts] = &row[..] else {

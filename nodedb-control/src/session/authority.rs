@@ -65,6 +65,8 @@ pub(super) struct Login {
     pub name: Arc<str>,
     /// The node has opened the session for its own maintenance.
     pub is_of_node: bool,
+    /// The async triggers that have led to its writes.
+    pub event_depth: u8,
 }
 
 fn not_owner(kind: &str, name: &str) -> Failure {
@@ -88,7 +90,7 @@ impl Session {
     pub(super) fn actor(&self) -> ActorId {
         match self.login.is_of_node {
             true => ActorId::SYSTEM,
-            false => ActorId(self.info.role.0),
+            false => ActorId::new(self.info.role, self.login.event_depth),
         }
     }
 

@@ -21,6 +21,7 @@
 //! | `inner`, `plpgsql` | statements that routines run, and the interpreter of PL/pgSQL |
 //! | [`notices`] | messages that do not end a statement |
 //! | [`routine`] | functions and procedures, and the statements that call them |
+//! | [`consumer`] | async triggers and other consumers of events |
 //! | [`retention`] | old rows of time series |
 //! | [`compute`] | parsing, binding and planning |
 //! | [`kept`] | memory that stays between statements |
@@ -32,6 +33,7 @@ mod backup;
 mod built;
 mod check;
 pub mod compute;
+pub mod consumer;
 pub mod copy;
 mod cursor;
 mod document;
@@ -167,6 +169,7 @@ impl Session {
                 id: role.id,
                 name: role.name.clone(),
                 is_of_node: false,
+                event_depth: 0,
             },
             place,
             timeout_ns: None,

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::ddl::statement;
+use crate::ddl::{consumer, statement};
 use futures::future::LocalBoxFuture;
 use nodedb_sql::build::cache_key;
 use nodedb_sql::parse::{Parsed, Statement};
@@ -12,6 +12,7 @@ use nodedb_sql::statement::grant::GrantStatement;
 use nodedb_sql::statement::schema::SchemaStatement;
 use nodedb_sql::statement::table::CreateTable;
 use nodedb_sql::statement::transaction::{Isolation, Lock, LockMode, Modes};
+use nodedb_sql::statement::trigger::{Action, TriggerStatement};
 use nodedb_sql::statement::view::CreateMaterializedView;
 use nodedb_types::access::ObjectKind;
 use nodedb_types::{Failure, Result, SqlState, Value};
@@ -99,6 +100,15 @@ impl Session {
         let number = ddl.command.within.command;
         let whole = move |_, stop| async move {
             let mut changed = task(ddl, stop).await;
+            let ddl = DdlContext {
+                caller: caller.clone(),
+                command: within.clone(),
+            };
+            if let Ok(Outcome::Done | Outcome::Noted(_)) = &changed
+                && let Err(failure) = Box::pin(consumer::forget_dropped(&ddl, &before)).await
+            {
+                changed = Err(failure);
+            }
             if let Ok(Outcome::Done | Outcome::Noted(_)) = &changed
                 && let Err(failure) = by.changed(&within, tag, &before).await
             {
@@ -171,7 +181,9 @@ impl Session {
             SchemaStatement::Grant(GrantStatement::Roles { .. }) => "REVOKE ROLE",
             _ => tag,
         };
-        let done = match statement {
+        let starts_later = self.is_in_transaction()
+            && matches!(&statement, SchemaStatement::Trigger(TriggerStatement { action: Action::Create(new), .. }) if new.is_async);
+        let mut done = match statement {
             SchemaStatement::CreateTable(table) if !parameters.is_empty() => {
                 Box::pin(self.create_table_of_variables(table, prepared, parameters)).await?
             }
@@ -206,6 +218,11 @@ impl Session {
                 self.change_schema(tag, limits, task).await?
             }
         };
+        if starts_later {
+            let message = "a new async trigger does not fire for the transaction that creates it";
+            done.notices
+                .push(Failure::new(SqlState::SuccessfulCompletion, message));
+        }
         if acts_at_commit {
             self.begin_at_commit().await?;
         }

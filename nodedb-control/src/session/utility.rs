@@ -12,13 +12,13 @@ use nodedb_sql::statement::setting::{Discard, SetConfig, SettingStatement};
 use nodedb_sql::statement::stream::StreamStatement;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::limits::STREAM_RETENTION_BYTES;
-use nodedb_types::name::PUBLIC;
-use nodedb_types::{DataType, Failure, RelationName, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
 use super::execution::{Execution, Tag};
 use super::settings::Settings;
 use super::{Session, access_token, backup, check, stream};
+use crate::catalog::consumer::shown;
 use crate::ddl::change;
 use crate::node::cancel::Deadline;
 use crate::node::job::JobState;
@@ -139,6 +139,7 @@ impl Session {
                 Maintenance::ShowCollections => Some(collections_columns()),
                 Maintenance::ShowStreams => Some(streams_columns()),
             },
+            Statement::Consumer(statement) => super::consumer::columns(statement),
             Statement::AccessToken(token) => access_token::columns(token),
             Statement::SetConfig(set) => Some(set_config_columns(set)),
             Statement::ReadStream(read) => Some(stream::columns(read)?),
@@ -192,6 +193,9 @@ impl Session {
             Statement::Sql(_) | Statement::Explain { .. } => {
                 Err(Failure::internal("a query was not bound"))
             }
+            Statement::Consumer(statement) => {
+                Box::pin(self.run_consumer_statement(statement, &limits)).await
+            }
             Statement::AccessToken(token) => {
                 Box::pin(self.run_token_statement(token, &limits)).await
             }
@@ -219,7 +223,7 @@ impl Session {
     }
 
     /// Fails with 25001 in a transaction.
-    fn check_alone(&self, what: &str) -> Result<()> {
+    pub(super) fn check_alone(&self, what: &str) -> Result<()> {
         match self.is_in_transaction() {
             false => Ok(()),
             true => Err(Failure::new(
@@ -494,14 +498,6 @@ fn without_effect() -> Execution {
         "SET LOCAL can only be used in transaction blocks",
     );
     Execution::done(Tag::Plain("SET")).with_notices(vec![notice])
-}
-
-/// A relation's name, with its schema where that is not `public`.
-fn shown(name: &RelationName) -> String {
-    match name.schema() {
-        PUBLIC => name.to_string(),
-        schema => format!("{schema}.{name}"),
-    }
 }
 
 /// The offset of `SET TIME ZONE INTERVAL`, in hours.

@@ -177,6 +177,8 @@ fn object(change: &Change, before: &Snapshot) -> Option<String> {
         Change::FillCollection(_)
         | Change::Redefine(_)
         | Change::Stream(_)
+        | Change::PutFeed { .. }
+        | Change::DropFeed(_)
         | Change::MakeHidden(_)
         | Change::DropHidden(_) => return None,
     })

@@ -5,7 +5,7 @@
 //! * A commit decision is kept until no core has the transaction open. Each core publishes its
 //!   oldest transaction. A transaction counts from before its vote until its outcome is durable on
 //!   that core.
-//! * Log that the last backup has not copied is kept for the next one, up to a limit.
+//! * Log that the last backup has not copied is kept for the next one, up to a limit. So is log that a consumer has not read.
 //! * While a backup copies files, nothing is removed that it may need ([`Hold`]).
 
 use std::collections::BTreeMap;
@@ -43,6 +43,8 @@ struct Inner {
     /// Backups under way that still need what checkpoints name.
     extent_holds: AtomicU32,
     backed_up: BackedUp,
+    /// See [`LogWatermarks::consumers_from`].
+    consumers_from: Arc<AtomicU64>,
     /// The oldest open transaction of each core: 0 before it is known, the maximum for none.
     open: Box<[AtomicU64]>,
 }
@@ -61,6 +63,7 @@ impl LogWatermarks {
                 is_new: AtomicBool::new(false),
                 ends: (0..cores).map(|_| AtomicU64::new(0)).collect(),
             },
+            consumers_from: Arc::new(AtomicU64::new(u64::MAX)),
             recovered: AtomicU32::new(0),
             checkpointed: AtomicU32::new(0),
             older_gone: AtomicBool::new(false),
@@ -68,6 +71,12 @@ impl LogWatermarks {
             extent_holds: AtomicU32::new(0),
             open: (0..cores).map(|_| AtomicU64::new(0)).collect(),
         }))
+    }
+
+    /// The bytes that all cores had logged at the oldest position of a consumer. 0: that lies before this start. The
+    /// maximum: there is no consumer. Control writes it.
+    pub fn consumers_from(&self) -> &Arc<AtomicU64> {
+        &self.0.consumers_from
     }
 
     fn is_all(&self, count: &AtomicU32) -> bool {

@@ -20,6 +20,8 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use nodedb_types::limits::CONSUMER_LOG_BYTES_MAX;
+
 use crate::core::state::State;
 use crate::wal::{Chain, Position};
 
@@ -76,11 +78,26 @@ impl Retention {
 }
 
 impl State {
-    /// The most bytes of log that a stream over a collection of this core keeps; 0 without one.
+    /// The most bytes of log that a stream over a collection of this core keeps; 0 without one. Consumers that are
+    /// behind add to it, up to a limit.
     pub fn kept_for_streams(&self) -> u64 {
         let tables = self.shards.values().flat_map(|shard| shard.tables());
         let kept = tables.filter_map(|table| table.emit.get());
-        kept.max().map_or(0, NonZeroU64::get)
+        let kept = kept.max().map_or(0, NonZeroU64::get);
+        let behind = match self.watermarks.consumers_from().load(Ordering::Relaxed) {
+            from if from == u64::MAX || kept == 0 => return kept,
+            0 => u64::MAX,
+            from => self
+                .retention
+                .logged
+                .load(Ordering::Relaxed)
+                .saturating_sub(from),
+        };
+        kept.saturating_add(
+            behind
+                .min(CONSUMER_LOG_BYTES_MAX)
+                .min(self.wal().free_bytes() / 4),
+        )
     }
 
     /// Where the part of this core's present chain begins that change streams need: segments that

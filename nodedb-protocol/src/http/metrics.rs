@@ -7,6 +7,7 @@ use nodedb_bridge::request::{CoreReport, Op};
 use nodedb_types::Result;
 
 use nodedb_control::node::Worker;
+use nodedb_control::node::consumers::Progress;
 
 /// Upper bounds of the classes of `CoreReport::turns_cpu` and of `Polls`, in seconds.
 const TURN_BOUNDS: [&str; 5] = ["0.0001", "0.00025", "0.0005", "0.001", "0.002"];
@@ -107,7 +108,40 @@ pub async fn text(worker: &Worker) -> Result<String> {
         reports.push(worker.dispatcher.report(reader).await?);
     }
     cores(&mut out, &reports);
+    consumers(&mut out, worker);
     Ok(out)
+}
+
+/// One series per consumer. Its label is the id, because names are not for every reader of the metrics.
+fn consumers(out: &mut String, worker: &Worker) {
+    type Metric = (
+        &'static str,
+        &'static str,
+        &'static str,
+        fn(&Progress, u64) -> f64,
+    );
+    #[rustfmt::skip]
+    const METRICS: [Metric; 6] = [
+        ("ndb_consumer_position_seconds", "gauge", "Commit time up to which a consumer has applied its events.", |p, _| p.position.commit_ts.unix_ms() as f64 / 1000.0),
+        ("ndb_consumer_lag_seconds", "gauge", "Age of that position; 0 when there is nothing to do.", |p, now_ms| p.lag_seconds(now_ms).unwrap_or_default()),
+        ("ndb_consumer_state", "gauge", "0 waiting, 1 running, 2 retrying, 3 stopped, 4 paused.", |p, _| if p.is_paused { 4.0 } else { f64::from(p.state as u8) }),
+        ("ndb_consumer_events_total", "counter", "Events that a consumer has handled.", |p, _| p.events as f64),
+        ("ndb_consumer_failures_total", "counter", "Failed attempts of a consumer.", |p, _| p.failures as f64),
+        ("ndb_consumer_dead_letters", "gauge", "Events that a consumer has set aside.", |p, _| f64::from(p.dead_letters)),
+    ];
+    let node = &worker.node;
+    let all = node.sessions.consumers.list(&node.catalog.load());
+    let now_ms = node.clock.time().unix_ms();
+    for (name, kind, help, value) in METRICS {
+        head(out, name, kind, help);
+        for (consumer, progress) in &all {
+            let (id, of, value) = (consumer.id.0, consumer.kind.name(), value(progress, now_ms));
+            line(
+                out,
+                &format!("{name}{{consumer=\"{id}\",kind=\"{of}\"}} {value}"),
+            );
+        }
+    }
 }
 
 fn head(out: &mut String, name: &str, kind: &str, help: &str) {

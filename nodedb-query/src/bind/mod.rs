@@ -108,7 +108,9 @@ pub use variable::{
     Conflict, Shape, Variable, VariableUse, Variables, no_record_field, unassigned_record,
 };
 pub use view::{view_of, view_types};
-pub use write::{NewRow, RowMaker, trigger_condition, truncate_triggers, updatable_columns};
+pub use write::{
+    NewRow, RowMaker, async_trigger, trigger_condition, truncate_triggers, updatable_columns,
+};
 
 /// What a statement is bound against.
 #[derive(Clone)]

@@ -56,7 +56,7 @@ use document::Fields;
 pub use maker::{NewRow, RowMaker};
 use target::Target;
 pub use target::updatable_columns;
-pub use trigger::{trigger_condition, truncate_triggers};
+pub use trigger::{async_trigger, trigger_condition, truncate_triggers};
 
 /// Ids of an UPDATE's new values, above those that the binder gives.
 const NEW_VALUES: u32 = u32::MAX / 8;

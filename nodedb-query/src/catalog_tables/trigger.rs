@@ -214,6 +214,7 @@ fn definition(
             old_table: trigger.old_table.as_deref().map(ident),
             new_table: trigger.new_table.as_deref().map(ident),
             is_per_row: trigger.is_per_row,
+            is_async: trigger.is_async,
             condition: if is_pretty {
                 written()
             } else {

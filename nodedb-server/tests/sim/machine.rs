@@ -346,7 +346,7 @@ impl Server {
         while let Some(read) = plane.accept() {
             self.tasks.spawn(Box::pin(read));
         }
-        if plane.is_read() || self.random.below(8) == 0 {
+        if plane.is_read() || plane.is_consumed() || self.random.below(8) == 0 {
             plane.drain();
         }
         log.step();

@@ -8,6 +8,7 @@ pub mod access_token;
 pub mod alter_table;
 pub mod block;
 pub mod comment;
+pub mod consumer;
 pub mod copy;
 pub mod create_extension;
 pub mod cursor;
@@ -58,6 +59,7 @@ pub enum Statement {
     /// The same for a function or a procedure.
     Routine(Box<routine::RoutineStatement>),
     Stream(Box<stream::StreamStatement>),
+    Consumer(Box<consumer::ConsumerStatement>),
     AccessToken(Box<access_token::TokenStatement>),
     Setting(Box<setting::SettingStatement>),
     Cursor(Box<cursor::CursorStatement>),
@@ -84,6 +86,7 @@ impl Print for Statement {
             Statement::Schema(statement) => out.put(statement),
             Statement::Routine(statement) => out.put(statement),
             Statement::Stream(statement) => out.put(statement),
+            Statement::Consumer(statement) => out.put(statement),
             Statement::AccessToken(statement) => out.put(statement),
             Statement::Setting(statement) => out.put(statement),
             Statement::Cursor(statement) => out.put(statement),

@@ -4,9 +4,9 @@ use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use super::{
-    Statement, access_token, alter_table, block, comment, copy, cursor, data, grant, index,
-    maintenance, notification, policy, role, routine, schema, sequence, setting, stream, table,
-    transaction, trigger, user_type, view,
+    Statement, access_token, alter_table, block, comment, consumer, copy, cursor, data, grant,
+    index, maintenance, notification, policy, role, routine, schema, sequence, setting, stream,
+    table, transaction, trigger, user_type, view,
 };
 use crate::grammar::{Grammar, ParseResult, is, is_any, unsupported};
 use Class::{Data, Inspection, Prepared, Schema, Session, Superuser, Transaction};
@@ -167,6 +167,10 @@ pub const STATEMENTS: &[Syntax] = &[
     row("drop token", access_token::drop, "DROP TOKEN", Schema, "Revokes an access token."),
     row("create change stream", stream::create, "CREATE CHANGE STREAM", Schema, "Starts change data capture for a table."),
     row("drop change stream", stream::drop, "DROP CHANGE STREAM", Schema, "Drops change streams."),
+    row("alter consumer", consumer::alter, "ALTER CONSUMER", Schema, "Pauses, resumes or restarts a consumer, or retries or discards its dead letters."),
+    row("wait for", consumer::wait, "WAIT", Inspection, "Waits until one consumer, or all, have applied what is committed."),
+    row("show consumers", consumer::show, "SHOW", Inspection, "Lists consumers with their position, lag, state and last error."),
+    row("show dead letters", consumer::show, "SHOW", Inspection, "Lists the events that a consumer has set aside."),
     row("vacuum", maintenance::vacuum, "VACUUM", Inspection, "Does nothing: compaction is automatic."),
     row("analyze", maintenance::vacuum, "ANALYZE", Inspection, "Does nothing: the planner asks for row counts itself."),
     row("analyse", maintenance::vacuum, "ANALYZE", Inspection, "The same as `ANALYZE`."),

@@ -41,6 +41,7 @@ pub struct Definition {
     pub old_table: Option<Ident>,
     pub new_table: Option<Ident>,
     pub is_per_row: bool,
+    pub is_async: bool,
     pub condition: Option<Expr>,
     pub function: ObjectName,
     pub arguments: Vec<String>,
@@ -100,8 +101,9 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
         false => (None, None),
     };
     let is_per_row = level(parser, is_constraint)?;
+    let is_async = parser.eat("async");
     let condition = parser.after("when", |parser| parser.in_parentheses(Grammar::expr))?;
-    parser.refuse(&["async"], " in CREATE TRIGGER")?;
+    let is_async = is_async || parser.eat("async");
     parser.need("execute")?;
     if !parser.eat("procedure") {
         parser.need("function")?;
@@ -120,6 +122,7 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
         old_table,
         new_table,
         is_per_row,
+        is_async,
         condition,
         function,
         arguments,
@@ -307,6 +310,7 @@ impl Print for Definition {
         );
         let arguments: Vec<_> = self.arguments.iter().map(|text| Literal(text)).collect();
         out.put((
+            when(self.is_async, " ASYNC"),
             " EXECUTE FUNCTION ",
             &self.function,
             "(",

@@ -89,6 +89,28 @@ pub fn truncate_triggers(
         .transpose()
 }
 
+/// An async trigger, once for each of its events.
+pub fn async_trigger(
+    table: &Collection,
+    definition: &Arc<Trigger>,
+    context: &BindContext<'_>,
+    environment: &crate::plan::Environment,
+) -> Result<Vec<PlannedTrigger>> {
+    let mut binder = Binder::new(context, &[]);
+    let callee = Arc::new(Callee::of_trigger(binder.trigger_function(definition)?));
+    let mut condition = binder.condition_of(table, definition)?;
+    if let Some(condition) = &mut condition {
+        condition.expr = Given::new(&[], environment).fold(condition.expr.clone())?;
+    }
+    let planned = |event: &Event| PlannedTrigger {
+        definition: definition.clone(),
+        event: *event,
+        callee: callee.clone(),
+        condition: condition.clone(),
+    };
+    Ok(definition.events.iter().map(planned).collect())
+}
+
 /// The triggers for one execution.
 pub(super) fn fold(triggers: &Arc<Triggers>, given: &Given<'_>) -> Result<Arc<Triggers>> {
     if triggers
@@ -191,7 +213,7 @@ impl Binder<'_> {
                 .references
                 .iter()
                 .flat_map(|key| [key.on_delete, key.on_update]);
-            !table.triggers.is_empty()
+            table.triggers.iter().any(|trigger| !trigger.is_async)
                 || actions.any(|action| action == ReferenceAction::SetDefault)
         };
         if !tables.iter().any(|table| may_call(table)) {

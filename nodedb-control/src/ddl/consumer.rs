@@ -1,0 +1,133 @@
+//! Creates and deletes what a consumer has beside its definition: its row, its feeds and its dead letters.
+//!
+//! All of it is part of the schema change's transaction. A feed is created and dropped under the exclusive lock of its
+//! table, so no other statement tells the cores meanwhile whether that table emits events.
+
+use std::sync::Arc;
+
+use nodedb_bridge::plan::RowWrite;
+use nodedb_types::limits::{CONSUMER_FEEDS_MAX, STREAM_RETENTION_BYTES};
+use nodedb_types::schema::Stream;
+use nodedb_types::{CollectionId, Failure, Result, SqlState, StreamId, Value};
+
+use super::change::{DdlContext, dropped};
+use super::stop::Stop;
+use crate::catalog::consumer::{self, AT_COMMIT, Position};
+use crate::catalog::pending::Change;
+use crate::catalog::{Snapshot, stream_history, system};
+use crate::persist::consumer::{Edit, Row, key, letters};
+use crate::persist::cores::{emit_step, everywhere};
+use crate::persist::{boot, store};
+use crate::transaction::locks::table;
+
+/// Rows that are deleted with one request.
+const ROWS_AT_A_TIME: usize = 1024;
+
+/// The first events of a new consumer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Start {
+    /// Those of the transactions after the one that creates it.
+    AfterCommit,
+    /// Also all rows that this transaction writes, before or after.
+    Now,
+}
+
+/// Creates the row of a consumer, and a feed for each of its tables.
+pub async fn create(
+    ddl: &DdlContext,
+    id: CollectionId,
+    tables: &[CollectionId],
+    start: Start,
+    stop: &mut Stop,
+) -> Result<()> {
+    let worker = ddl.worker();
+    if ddl.catalog().all_feeds().count() + tables.len() > CONSUMER_FEEDS_MAX && !tables.is_empty() {
+        let message =
+            format!("all consumers together can read at most {CONSUMER_FEEDS_MAX} tables");
+        return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
+    }
+    for (index, table) in tables.iter().enumerate() {
+        let table = ddl
+            .lock_exclusive(*table, stop)
+            .await?
+            .ok_or_else(dropped)?;
+        if table.name.is_temporary() {
+            return Err(Failure::unsupported("a consumer of a temporary table"));
+        }
+        let lock = stop.unless(worker.node.changes.lock()).await?;
+        let stream = StreamId(boot::next_id(worker, "stream", 1).await?);
+        drop(lock);
+        let feed = Arc::new(Stream {
+            id: stream,
+            name: consumer::feed_name(id, index),
+            collection: table.id,
+            created: match start {
+                Start::AfterCommit => AT_COMMIT,
+                Start::Now => worker.node.clock.next(),
+            },
+            retention_bytes: STREAM_RETENTION_BYTES,
+        });
+        let before = ddl.catalog().retention_of(table.id);
+        ddl.note(Change::PutFeed {
+            feed: feed.clone(),
+            undo: Some(emit_step(table.id, before)),
+        });
+        everywhere(
+            worker,
+            &emit_step(table.id, ddl.catalog().retention_of(table.id)),
+        )
+        .await?;
+        let row = store::row_write(system::STREAMS, &system::stream_row(&feed))?;
+        ddl.write(system::STREAMS, vec![row]).await?;
+    }
+    let row = store::row_write(system::CONSUMERS, &Row::default().values(key(id)))?;
+    ddl.write(system::CONSUMERS, vec![row]).await.map(drop)
+}
+
+/// Moves a consumer. A batch that is running then fails to commit.
+pub async fn set_position(ddl: &DdlContext, id: CollectionId, to: Position) -> Result<()> {
+    let row = Edit::MoveTo(to).of(id)?;
+    ddl.write(system::CONSUMERS, vec![row]).await.map(drop)
+}
+
+/// Deletes what belongs to the consumers that a statement has dropped. `before`: the catalog at its beginning.
+pub async fn forget_dropped(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
+    let mut gone = consumer::all(before);
+    if gone.is_empty() {
+        return Ok(());
+    }
+    let present = consumer::all(&ddl.catalog());
+    gone.retain(|old| !present.iter().any(|known| known.id == old.id));
+    for old in gone {
+        for feed in consumer::feeds(before, old.id) {
+            // A dropped table has taken its feeds out of the catalog.
+            while let Some(table) = ddl.catalog().stream(&feed.name).map(|now| now.collection) {
+                table::take(&ddl.caller, &ddl.command, table).await?;
+                let now = ddl.catalog().stream(&feed.name).cloned();
+                if let Some(now) = now.filter(|now| now.collection == table) {
+                    ddl.note(Change::DropFeed(now));
+                }
+            }
+            ddl.delete(system::STREAMS, Value::Int8(i64::from(feed.id.0)))
+                .await?;
+            let history = before.history(feed.id);
+            let keys = history
+                .iter()
+                .map(|entry| stream_history::key(feed.id, entry.number));
+            delete_all(ddl, system::STREAM_HISTORY, keys.collect()).await?;
+        }
+        // First, so that no batch adds a dead letter afterwards.
+        ddl.delete(system::CONSUMERS, key(old.id)).await?;
+        let keys = letters(ddl.worker(), old.id, 1, None).await?;
+        delete_all(ddl, system::DEAD_LETTERS, keys.concat()).await?;
+    }
+    Ok(())
+}
+
+async fn delete_all(ddl: &DdlContext, collection: CollectionId, keys: Vec<Value>) -> Result<()> {
+    for keys in keys.chunks(ROWS_AT_A_TIME) {
+        let rows: Result<Vec<RowWrite>> = keys.iter().map(store::row_delete).collect();
+        ddl.write(collection, rows?).await?;
+    }
+    Ok(())
+}

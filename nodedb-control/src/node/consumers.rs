@@ -1,0 +1,252 @@
+//! What the node knows of its consumers in memory, and the table `ndb_consumers` that shows it.
+//!
+//! The durable state of a consumer is its row (`persist::consumer`). Counts and errors here begin anew at each start.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use arrow::array::RecordBatch;
+use nodedb_bridge::clock::TimeSource;
+use nodedb_query::catalog::{ResultColumn, VirtualTable};
+use nodedb_types::access::Authority;
+use nodedb_types::arrow_map::BatchBuilder;
+use nodedb_types::{CollectionId, CommitTs, DataType, Failure, Result, SqlState, Value};
+use tokio::sync::watch;
+
+use super::registry::Registry;
+use crate::catalog::Snapshot;
+use crate::catalog::consumer::{self, Definition, Position};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum State {
+    /// It has nothing to do.
+    #[default]
+    Waiting,
+    Running,
+    /// Its last attempt has failed.
+    Retrying,
+    /// Events that it needs are no longer retained.
+    Stopped,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Progress {
+    pub state: State,
+    pub is_paused: bool,
+    pub is_dropped: bool,
+    pub position: Position,
+    /// The commit in its row. It is behind `position` while there are no events for it.
+    pub saved: CommitTs,
+    pub events: u64,
+    pub failures: u64,
+    pub dead_letters: u32,
+    /// The last failure. It stays after a success.
+    pub error: Option<Failure>,
+}
+
+impl Progress {
+    pub fn state_name(&self) -> &'static str {
+        match self.state {
+            _ if self.is_paused => "paused",
+            State::Waiting => "waiting",
+            State::Running => "running",
+            State::Retrying => "retrying",
+            State::Stopped => "stopped",
+        }
+    }
+
+    /// The age of its position in seconds, or 0 if it has nothing to do. `None` if it has no position yet.
+    pub fn lag_seconds(&self, now_ms: u64) -> Option<f64> {
+        match self.position.commit_ts {
+            _ if self.state == State::Waiting && !self.is_paused => Some(0.0),
+            CommitTs(0) => None,
+            position => Some(now_ms.saturating_sub(position.unix_ms()) as f64 / 1000.0),
+        }
+    }
+}
+
+/// One consumer's state, for any thread.
+#[derive(Default)]
+pub struct Status {
+    progress: watch::Sender<Progress>,
+    /// Wakes its task. The value counts the changes of its row by statements.
+    wake: watch::Sender<u64>,
+    pub(crate) tasks: AtomicU16,
+}
+
+impl Status {
+    pub fn progress(&self) -> Progress {
+        self.progress.borrow().clone()
+    }
+
+    pub fn is_paused(&self) -> bool {
+        self.progress.borrow().is_paused
+    }
+
+    pub fn update(&self, change: impl FnOnce(&mut Progress)) {
+        self.progress.send_modify(change);
+    }
+
+    /// Makes its task look for events now.
+    pub(crate) fn wake(&self) {
+        self.wake.send_modify(|_| {});
+    }
+
+    /// Makes its task read its row again, without waiting for the end of a backoff.
+    pub(crate) fn altered(&self) {
+        self.wake.send_modify(|changes| *changes += 1);
+    }
+
+    pub(crate) fn wakes(&self) -> watch::Receiver<u64> {
+        self.wake.subscribe()
+    }
+
+    /// Waits until all commits up to `until` are applied. Fails with 55000 if the consumer is paused, stopped or dropped.
+    pub async fn wait_for(&self, until: CommitTs) -> Result<()> {
+        let mut progress = self.progress.subscribe();
+        self.wake();
+        loop {
+            let reason = match &*progress.borrow_and_update() {
+                now if now.position.commit_ts > until => return Ok(()),
+                now if now.is_dropped => Some("was dropped"),
+                now if now.is_paused => Some("is paused"),
+                now if now.state == State::Stopped => Some("has stopped"),
+                _ => None,
+            };
+            if let Some(reason) = reason {
+                let message = format!("cannot wait for a consumer that {reason}");
+                return Err(Failure::new(
+                    SqlState::ObjectNotInPrerequisiteState,
+                    message,
+                ));
+            }
+            // It fails only without a sender, and `self` has the sender.
+            let _ = progress.changed().await;
+        }
+    }
+}
+
+/// The counters through which consumers hold back the log. The cores share them.
+pub struct LogHold {
+    /// Bytes that all cores have logged since the start.
+    pub logged: Arc<AtomicU64>,
+    /// The value of `logged` at the oldest position. 0: that lies before this start. The maximum: there is none.
+    pub needed_from: Arc<AtomicU64>,
+}
+
+#[derive(Default)]
+pub struct Consumers {
+    all: Mutex<BTreeMap<CollectionId, Arc<Status>>>,
+    /// The server sets it at startup.
+    pub log: OnceLock<LogHold>,
+    /// The node sets it.
+    pub(super) time: OnceLock<Arc<dyn TimeSource>>,
+}
+
+impl Consumers {
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<CollectionId, Arc<Status>>> {
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn of(&self, id: CollectionId) -> Arc<Status> {
+        self.entries().entry(id).or_default().clone()
+    }
+
+    /// Forgets all consumers but these.
+    pub(crate) fn retain(&self, present: &[Definition]) {
+        self.entries().retain(|id, status| {
+            let stays = present.iter().any(|known| known.id == *id);
+            if !stays {
+                status.update(|progress| progress.is_dropped = true);
+                status.altered();
+            }
+            stays
+        });
+    }
+
+    pub(crate) fn logged_bytes(&self) -> u64 {
+        self.log
+            .get()
+            .map_or(0, |log| log.logged.load(Ordering::Relaxed))
+    }
+
+    /// Every consumer with its progress, by name.
+    pub fn list(&self, catalog: &Snapshot) -> Vec<(Definition, Progress)> {
+        let mut all = consumer::all(catalog);
+        all.sort_by(|a, b| a.name.cmp(&b.name));
+        let entries = self.entries();
+        let with_progress = |definition: Definition| {
+            let progress = entries.get(&definition.id).map(|status| status.progress());
+            (definition, progress.unwrap_or_default())
+        };
+        all.into_iter().map(with_progress).collect()
+    }
+}
+
+const TEXT: DataType = DataType::Text(None);
+
+pub(crate) const COLUMNS: [(&str, DataType); 11] = [
+    ("id", DataType::Int8),
+    ("kind", TEXT),
+    ("name", TEXT),
+    ("owner", TEXT),
+    ("state", TEXT),
+    ("position", DataType::Int8),
+    ("lag", DataType::Float8),
+    ("events", DataType::Int8),
+    ("failures", DataType::Int8),
+    ("dead_letters", DataType::Int8),
+    ("last_error", TEXT),
+];
+
+/// `ndb_consumers`. An error can quote rows, so a role sees only the consumers that it owns.
+pub(crate) struct ConsumerTable {
+    pub sessions: Arc<Registry>,
+    pub catalog: Arc<Snapshot>,
+    pub reader: Arc<Authority>,
+}
+
+impl VirtualTable for ConsumerTable {
+    fn columns(&self) -> Vec<ResultColumn> {
+        let column = |(name, data_type): (&str, DataType)| ResultColumn {
+            name: name.to_owned(),
+            data_type,
+            shown_as: None,
+        };
+        COLUMNS.map(column).into()
+    }
+
+    fn rows(&self) -> Result<RecordBatch> {
+        let consumers = &self.sessions.consumers;
+        let now_ms = consumers.time.get().map_or(0, |time| time.unix_ms());
+        let mut builder = BatchBuilder::new(&COLUMNS.map(|(name, of)| (name.to_owned(), of)));
+        for (definition, progress) in consumers.list(&self.catalog) {
+            if !self.reader.is_superuser && !self.reader.has_role(definition.owner) {
+                continue;
+            }
+            let owner = self.catalog.role_by_id(definition.owner);
+            let position = Some(progress.position.commit_ts.0 as i64).filter(|ts| *ts > 0);
+            let row: [Value; COLUMNS.len()] = [
+                Value::Int8(i64::from(definition.id.0)),
+                definition.kind.name().into(),
+                Value::Text(definition.name),
+                owner.as_ref().map(|role| &*role.name).into(),
+                progress.state_name().into(),
+                position.into(),
+                progress
+                    .lag_seconds(now_ms)
+                    .map_or(Value::Null, Value::Float8),
+                Value::Int8(progress.events as i64),
+                Value::Int8(progress.failures as i64),
+                Value::Int8(i64::from(progress.dead_letters)),
+                progress.error.as_ref().map(Failure::message).into(),
+            ];
+            for (at, value) in row.iter().enumerate() {
+                builder.push_value(at, value)?;
+            }
+            builder.end_row();
+        }
+        builder.finish()
+    }
+}

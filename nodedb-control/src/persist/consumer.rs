@@ -1,0 +1,170 @@
+//! The rows of `sys.consumers` and `sys.dead_letters`.
+//!
+//! A consumer's row moves in the transaction that has its effects, and only if it still has the position from which
+//! these were computed ([`Edit::Advance`]). So effects happen once, also if two tasks run the same consumer.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use nodedb_bridge::expression::{Rewrite, RowRewrite};
+use nodedb_bridge::op::ordered;
+use nodedb_bridge::plan::{RowWrite, Source};
+use nodedb_types::limits::DEAD_LETTERS_MAX;
+use nodedb_types::row::{self, RowView};
+use nodedb_types::{CollectionId, CommitTs, Failure, Result, SqlState, Value};
+
+use super::store;
+use crate::catalog::consumer::{COLUMNS, Position};
+use crate::catalog::system::{self, CONSUMERS, DEAD_LETTERS};
+use crate::node::Worker;
+
+/// A row of `sys.consumers`.
+#[derive(Clone, Debug, Default)]
+pub struct Row {
+    pub position: Position,
+    pub is_paused: bool,
+    /// The number of its last dead letter.
+    pub last_letter: u32,
+    /// The dead letters that it has.
+    pub letters: u32,
+}
+
+pub fn key(id: CollectionId) -> Value {
+    Value::Int8(i64::from(id.0))
+}
+
+impl Row {
+    pub fn values(&self, key: Value) -> Vec<Value> {
+        let offsets = self.position.offsets.iter();
+        vec![
+            key,
+            Value::Int8(self.position.commit_ts.0 as i64),
+            Value::Int8(self.position.number as i64),
+            Value::Bytea(offsets.flat_map(|offset| offset.to_le_bytes()).collect()),
+            Value::Bool(self.is_paused),
+            Value::Int8(i64::from(self.last_letter)),
+            Value::Int8(i64::from(self.letters)),
+        ]
+    }
+
+    fn read(values: &[Value]) -> Result<Row> {
+        let [
+            _,
+            commit_ts,
+            number,
+            Value::Bytea(offsets),
+            Value::Bool(is_paused),
+            last,
+            letters,
+        ] = values
+        else {
+            return Err(system::corrupt("sys.consumers"));
+        };
+        let offsets = offsets.as_chunks().0.iter().copied();
+        Ok(Row {
+            position: Position {
+                commit_ts: CommitTs(system::integer(commit_ts)? as u64),
+                number: system::integer(number)? as u64,
+                offsets: offsets.map(i64::from_le_bytes).collect(),
+            },
+            is_paused: *is_paused,
+            last_letter: system::integer(last)? as u32,
+            letters: system::integer(letters)? as u32,
+        })
+    }
+}
+
+/// A change of a consumer's row.
+#[derive(Debug)]
+pub enum Edit {
+    /// Changes nothing if the consumer is paused or has another position than `from`. `letters`: new dead letters.
+    Advance {
+        from: Position,
+        to: Position,
+        letters: u32,
+    },
+    MoveTo(Position),
+    Pause(bool),
+    /// So many dead letters are deleted.
+    Forget(u32),
+}
+
+impl Edit {
+    pub fn of(self, id: CollectionId) -> Result<RowWrite> {
+        store::row_rewrite(&key(id), Arc::new(self))
+    }
+}
+
+impl RowRewrite for Edit {
+    fn rewrite(&self, current: &[u8], _proposed: Option<&[u8]>) -> Result<Rewrite> {
+        let types = COLUMNS.map(|(_, data_type, _)| data_type);
+        let mut values = RowView::new(current)?.to_values(&types)?;
+        let mut row = Row::read(&values)?;
+        match self {
+            Edit::Advance { from, .. } if row.is_paused || row.position != *from => {
+                return Ok(Rewrite::Keep);
+            }
+            Edit::Advance { letters, .. } if row.letters + letters > DEAD_LETTERS_MAX => {
+                let message =
+                    format!("a consumer can have at most {DEAD_LETTERS_MAX} dead letters");
+                return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
+            }
+            Edit::Advance { to, letters, .. } => {
+                row.position = to.clone();
+                row.last_letter = row.last_letter.wrapping_add(*letters);
+                row.letters += letters;
+            }
+            Edit::MoveTo(to) => row.position = to.clone(),
+            Edit::Pause(is_paused) => row.is_paused = *is_paused,
+            Edit::Forget(letters) => row.letters = row.letters.saturating_sub(*letters),
+        }
+        let values = row.values(values.swap_remove(0));
+        row::encode(&values, &types).map(Rewrite::Replace)
+    }
+}
+
+/// Reads a consumer's row, and shows it in the consumer's status. `None` if it was dropped.
+pub async fn load(worker: &Worker, id: CollectionId) -> Result<Option<Row>> {
+    let values = store::get(worker, CONSUMERS, &key(id)).await?;
+    let row = values.as_deref().map(Row::read).transpose()?;
+    Ok(row.inspect(|row| show(worker, id, row)))
+}
+
+/// The same for all consumers, at a start.
+pub(super) async fn load_all(worker: &Worker) -> Result<()> {
+    for values in store::scan(worker, CONSUMERS).await? {
+        let id = CollectionId(system::integer(&values[0])? as u32);
+        show(worker, id, &Row::read(&values)?);
+    }
+    Ok(())
+}
+
+fn show(worker: &Worker, id: CollectionId, row: &Row) {
+    worker.node.sessions.consumers.of(id).update(|progress| {
+        progress.is_paused = row.is_paused;
+        progress.dead_letters = row.letters;
+        progress.saved = row.position.commit_ts;
+        if progress.position.commit_ts < row.position.commit_ts {
+            progress.position = row.position.clone();
+        }
+    });
+}
+
+/// The consumer's id times 2^32 plus the letter's number.
+pub fn letter_key(consumer: CollectionId, number: u32) -> Value {
+    Value::Int8((i64::from(consumer.0) << 32) | i64::from(number))
+}
+
+/// The first `width` columns of a consumer's dead letters, oldest first.
+pub async fn letters(
+    worker: &Worker,
+    consumer: CollectionId,
+    width: usize,
+    limit: Option<u64>,
+) -> Result<Vec<Vec<Value>>> {
+    let range = Source::Keys(ordered::Op::Range {
+        low: Bound::Included(letter_key(consumer, 0)),
+        high: Bound::Included(letter_key(consumer, u32::MAX)),
+    });
+    store::read(worker, DEAD_LETTERS, Some(range), width, limit).await
+}

@@ -1,0 +1,153 @@
+//! The background job that keeps a task running for every consumer, and holds back the log for them.
+//!
+//! A pass starts the tasks that are missing, as after a panic. One more task does the same at every change of the catalog,
+//! so that a new consumer need not wait for the next pass. All of them end when the job stops.
+
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures::future::{LocalBoxFuture, select};
+use nodedb_types::limits::{CONSUMER_LOG_BYTES_MAX, CONSUMER_SAVE_BYTES};
+use nodedb_types::{CommitTs, Result};
+
+use crate::background::{BackgroundJob, JobContext};
+use crate::catalog::consumer;
+use crate::node::Node;
+use crate::node::consumers::Status;
+use crate::shutdown::Stage;
+
+pub struct Consumers {
+    /// Tasks for each consumer. More than one is for tests of failover.
+    tasks: u16,
+    /// Counts the task that watches the catalog.
+    watcher: Arc<Status>,
+    /// Moments of this start with the bytes that were logged by then, oldest first.
+    samples: VecDeque<(CommitTs, u64)>,
+}
+
+/// Counts a task for as long as it lives, also when it panics.
+struct Running(Arc<Status>);
+
+impl Running {
+    /// `None` if there are enough.
+    fn new(status: &Arc<Status>, most: u16) -> Option<Running> {
+        let one_more = |tasks: u16| (tasks < most).then_some(tasks + 1);
+        let counted = status
+            .tasks
+            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, one_more);
+        counted.ok().map(|_| Running(status.clone()))
+    }
+
+    /// Runs a task until it ends or the node stops.
+    fn spawn<F>(
+        self,
+        context: &JobContext,
+        task: impl FnOnce(JobContext) -> F + Send + 'static,
+    ) -> Result<()>
+    where
+        F: Future<Output = ()> + 'static,
+    {
+        context.spawn(move |context| async move {
+            let (_running, node) = (self, context.worker.node.clone());
+            select(
+                pin!(node.shutdown.reached(Stage::Stopping)),
+                pin!(task(context)),
+            )
+            .await;
+        })
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.tasks.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl BackgroundJob for Consumers {
+    fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let tasks = self.tasks;
+            if let Some(running) = Running::new(&self.watcher, 1) {
+                running.spawn(context, move |context| watch(context, tasks))?;
+            }
+            self.hold_log(&context.worker.node);
+            start_missing(context, tasks, false)
+        })
+    }
+}
+
+async fn watch(context: JobContext, tasks: u16) {
+    while !context.must_stop() {
+        let changed = context.worker.node.catalog.changed();
+        // The next pass tries again, and logs the failure.
+        let _ = start_missing(&context, tasks, true);
+        changed.await;
+    }
+}
+
+/// `wakes`: the catalog has changed, which the running tasks must see.
+fn start_missing(context: &JobContext, tasks: u16, wakes: bool) -> Result<()> {
+    let node = &context.worker.node;
+    let all = consumer::all(&node.catalog.load());
+    node.sessions.consumers.retain(&all);
+    for definition in all.iter().filter(|definition| definition.kind.has_task()) {
+        let status = node.sessions.consumers.of(definition.id);
+        if wakes {
+            status.wake();
+        }
+        while let Some(running) = Running::new(&status, tasks) {
+            let definition = definition.clone();
+            running.spawn(context, move |context| async move {
+                if let Some(task) = super::start(context, definition) {
+                    task.await;
+                }
+            })?;
+        }
+    }
+    Ok(())
+}
+
+impl Consumers {
+    pub fn new(tasks: u16) -> Consumers {
+        Consumers {
+            tasks,
+            watcher: Arc::default(),
+            samples: VecDeque::new(),
+        }
+    }
+
+    /// Tells the cores how much log lies behind the oldest position.
+    fn hold_log(&mut self, node: &Node) {
+        let consumers = &node.sessions.consumers;
+        let Some(log) = consumers.log.get() else {
+            return;
+        };
+        // In this order, so that later commits are logged after these bytes.
+        let (logged, now) = (consumers.logged_bytes(), node.clock.now());
+        if self
+            .samples
+            .back()
+            .is_none_or(|(_, then)| logged - then >= CONSUMER_SAVE_BYTES)
+        {
+            self.samples.push_back((now, logged));
+        }
+        if self.samples.len() as u64 > CONSUMER_LOG_BYTES_MAX / CONSUMER_SAVE_BYTES + 1 {
+            self.samples.pop_front();
+        }
+        let catalog = node.catalog.load();
+        let mut all = consumer::all(&catalog);
+        all.retain(|definition| !consumer::feeds(&catalog, definition.id).is_empty());
+        let oldest = all
+            .iter()
+            .map(|definition| consumers.of(definition.id).progress().saved)
+            .min();
+        let from = oldest.map_or(u64::MAX, |oldest| {
+            let sample = self.samples.iter().rfind(|(moment, _)| *moment < oldest);
+            sample.map_or(0, |(_, bytes)| (*bytes).max(1))
+        });
+        log.needed_from.store(from, Ordering::Relaxed);
+    }
+}

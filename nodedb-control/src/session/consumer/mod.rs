@@ -1,0 +1,174 @@
+//! Consumers: tasks that act on committed events, with effects that happen exactly once.
+//!
+//! A [`Source`] gives events in commit order, each with the position after it. A [`Handler`] applies a batch of them in a
+//! session of the consumer's owner (S2). The runner moves the position in the same transaction.
+//!
+//! | file | holds |
+//! |---|---|
+//! | [`job`] | the background job that starts the tasks and holds back the log |
+//! | `runner` | one consumer's task: batches, retries and dead letters |
+//! | `feeds` | the events of tables |
+//! | `trigger` | async triggers |
+//! | `statement` | `SHOW CONSUMERS`, `ALTER CONSUMER`, `WAIT FOR CONSUMER` |
+
+mod feeds;
+pub mod job;
+mod runner;
+mod statement;
+mod trigger;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::future::LocalBoxFuture;
+use nodedb_sql::statement::transaction::Modes;
+use nodedb_types::limits::{CONSUMER_CALL_MS_MAX, CONSUMER_LOCK_WAIT_MS};
+use nodedb_types::{CollectionId, CommitTs, Failure, Result, SqlState};
+
+use super::Session;
+use crate::background::JobContext;
+use crate::catalog::consumer::{Definition, Kind, Position};
+use crate::node::Worker;
+use crate::node::activity::Origin;
+pub(super) use statement::columns;
+
+/// Where a consumer's events come from.
+trait Source {
+    type Event;
+
+    /// The next events that are committed by now. It does not wait for more. Fails with 55000 if they are no longer
+    /// retained. After a failure the source is not used again.
+    async fn read(
+        &mut self,
+        worker: &Rc<Worker>,
+        consumer: &Definition,
+    ) -> Result<Batch<Self::Event>>;
+
+    /// Waits until there may be more events. Dropping the future loses nothing.
+    async fn wait(&mut self, worker: &Rc<Worker>) -> Result<()>;
+}
+
+struct Batch<E> {
+    events: Vec<E>,
+    /// The position after each event.
+    positions: Vec<Position>,
+    /// Where the next batch begins.
+    end: Position,
+}
+
+impl<E> Default for Batch<E> {
+    fn default() -> Batch<E> {
+        Batch {
+            events: Vec::new(),
+            positions: Vec::new(),
+            end: Position::default(),
+        }
+    }
+}
+
+type Event<H> = <<H as Handler>::Source as Source>::Event;
+
+/// What happens to a batch that keeps failing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum OnFailure {
+    /// It is tried until it succeeds.
+    Retry,
+    /// It is halved until one event is left, which becomes a dead letter.
+    IsolateEvent,
+    /// All its events become dead letters.
+    RejectBatch,
+}
+
+/// How far a handler has come.
+pub enum Applied {
+    /// The first events of the batch; at least one.
+    Events(usize),
+    /// All commits below this, whether they were in the batch or not.
+    Until(CommitTs),
+}
+
+/// An event that is set aside.
+struct DeadLetter {
+    commit_ts: CommitTs,
+    /// JSON, for people.
+    shown: String,
+    /// What [`Handler::retry`] gets.
+    payload: String,
+}
+
+/// A kind of consumer.
+trait Handler {
+    type Source: Source;
+
+    const ON_FAILURE: OnFailure;
+
+    /// Its events from this position on.
+    fn source(&self, from: Position) -> Self::Source;
+
+    /// The modes of its transactions.
+    fn modes(&self) -> Modes {
+        Modes::default()
+    }
+
+    /// Applies at least one event, in the session's transaction.
+    async fn apply(&mut self, session: &mut Session, events: &[Event<Self>]) -> Result<Applied>;
+
+    /// After so many failures like this one, events become dead letters.
+    fn attempts_max(&self, _failure: &Failure) -> u32 {
+        u32::MAX
+    }
+
+    /// The least pause after the last failure.
+    fn retry_after(&mut self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn dead_letter(&self, _event: &Event<Self>) -> Result<DeadLetter> {
+        Err(Failure::internal("this consumer has no dead letters"))
+    }
+
+    /// Applies a dead letter, in the session's transaction.
+    async fn retry(&mut self, _session: &mut Session, _payload: &str) -> Result<()> {
+        Err(Failure::internal("this consumer has no dead letters"))
+    }
+}
+
+/// The task of a consumer; `None` for a kind without [`Kind::has_task`].
+fn start(context: JobContext, consumer: Definition) -> Option<LocalBoxFuture<'static, ()>> {
+    let id = consumer.id;
+    Some(match consumer.kind {
+        Kind::Trigger => Box::pin(runner::run(context, consumer, trigger::AsyncTrigger(id))),
+    })
+}
+
+/// Applies a dead letter, in the session's transaction.
+async fn retry(session: &mut Session, consumer: &Definition, payload: &str) -> Result<()> {
+    match consumer.kind {
+        Kind::Trigger => {
+            trigger::AsyncTrigger(consumer.id)
+                .retry(session, payload)
+                .await
+        }
+    }
+}
+
+/// A session of a consumer's owner. Each batch has a new one, so that nothing stays from the last.
+fn session_of(worker: &Rc<Worker>, consumer: &Definition) -> Result<Session> {
+    let owner = worker.node.catalog.load().role_by_id(consumer.owner);
+    let owner = owner.ok_or_else(|| dropped(consumer.id))?;
+    let lock_wait = CONSUMER_LOCK_WAIT_MS.to_string();
+    let settings = [
+        ("lock_timeout", &*lock_wait),
+        ("application_name", "consumer"),
+    ];
+    let mut session = Session::new(worker, Origin::default(), &owner, settings, Vec::new())?;
+    session.timeout_ns = Some(CONSUMER_CALL_MS_MAX * 1_000_000);
+    Ok(session)
+}
+
+fn dropped(id: CollectionId) -> Failure {
+    Failure::new(
+        SqlState::UndefinedObject,
+        format!("consumer {id} does not exist"),
+    )
+}

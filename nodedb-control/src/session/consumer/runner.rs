@@ -1,0 +1,404 @@
+//! The task of one consumer.
+//!
+//! 1. It reads its row, and opens its source at that position.
+//! 2. It applies a batch in one transaction, whose last write moves the position. That write changes nothing if the
+//!    consumer was paused, moved or dropped, or if another task was faster. Then the batch is rolled back.
+//! 3. After a failure it pauses, twice as long each time. Events that keep failing become dead letters ([`OnFailure`]).
+//! 4. Without events it waits. It writes its position only when much was logged since, so an idle server writes nothing.
+
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use futures::future::{Either, select};
+use nodedb_types::limits::{
+    CONSUMER_BACKOFF_MS_MAX, CONSUMER_BACKOFF_MS_MIN, CONSUMER_SAVE_BYTES,
+    DEAD_LETTER_SHOWN_BYTES_MAX,
+};
+use nodedb_types::{CommitTs, Failure, Result, SqlState, Value, json};
+use tokio::sync::watch;
+
+use super::{Applied, Batch, Event, Handler, OnFailure, Source, session_of};
+use crate::background::JobContext;
+use crate::catalog::consumer::{self, Definition, Position};
+use crate::catalog::system::{CONSUMERS, DEAD_LETTERS};
+use crate::node::Worker;
+use crate::node::consumers::{State, Status};
+use crate::persist::consumer::{self as stored, Edit, Row};
+use crate::persist::store;
+use crate::runtime;
+use crate::session::Session;
+
+struct Runner<H: Handler> {
+    worker: Rc<Worker>,
+    consumer: Definition,
+    /// The version of the catalog that `consumer` is from.
+    catalog_version: u64,
+    handler: H,
+    status: Arc<Status>,
+    wakes: watch::Receiver<u64>,
+    /// As it was read or written last. `None`: it must be read.
+    row: Option<Row>,
+    /// The position from which `source` and `batch` continue.
+    saved: Position,
+    /// The bytes that were logged when this task wrote the position last.
+    saved_at_bytes: Option<u64>,
+    source: Option<H::Source>,
+    /// Read and not applied.
+    batch: Batch<Event<H>>,
+    /// The most events of the next transaction.
+    events_max: usize,
+    /// Failures since the last success.
+    failures: u32,
+    /// Those of them that count towards a dead letter.
+    attempts: u32,
+}
+
+/// Runs a consumer until it is dropped or the job stops.
+pub(super) async fn run<H: Handler>(context: JobContext, consumer: Definition, handler: H) {
+    let worker = context.worker.clone();
+    let status = worker.node.sessions.consumers.of(consumer.id);
+    let mut runner = Runner {
+        wakes: status.wakes(),
+        worker,
+        consumer,
+        catalog_version: 0,
+        handler,
+        status,
+        row: None,
+        saved: Position::default(),
+        saved_at_bytes: None,
+        source: None,
+        batch: Batch::default(),
+        events_max: usize::MAX,
+        failures: 0,
+        attempts: 0,
+    };
+    let mut changes = *runner.wakes.borrow();
+    while !context.must_stop() && runner.is_defined() {
+        if std::mem::replace(&mut changes, *runner.wakes.borrow_and_update()) != changes {
+            (runner.row, runner.failures) = (None, 0);
+        }
+        if let Err(failure) = runner.step().await {
+            // A consumer that was dropped meanwhile has not failed.
+            if runner.is_defined() {
+                runner.report(State::Retrying, failure);
+                runner.back_off(changes).await;
+            }
+        }
+    }
+}
+
+/// Whether a failure says nothing about the events.
+fn is_transient(failure: &Failure) -> bool {
+    use SqlState::{
+        AdminShutdown, CannotConnectNow, DeadlockDetected, DiskFull, IoError, LockNotAvailable,
+        SerializationFailure, TooManyConnections,
+    };
+    matches!(
+        failure.code(),
+        SerializationFailure
+            | DeadlockDetected
+            | LockNotAvailable
+            | DiskFull
+            | TooManyConnections
+            | AdminShutdown
+            | CannotConnectNow
+            | IoError
+    )
+}
+
+impl<H: Handler> Runner<H> {
+    /// Follows changes of the name and the owner. False if the consumer was dropped.
+    fn is_defined(&mut self) -> bool {
+        let catalog = &self.worker.node.catalog;
+        if catalog.version() != self.catalog_version {
+            let catalog = catalog.load();
+            let Some(now) = consumer::find(&catalog, self.consumer.id) else {
+                return false;
+            };
+            // A schema change may have moved it.
+            (self.consumer, self.catalog_version, self.row) = (now, catalog.version(), None);
+        }
+        true
+    }
+
+    async fn step(&mut self) -> Result<()> {
+        if self.row.is_none() {
+            self.row = stored::load(&self.worker, self.consumer.id).await?;
+            let Some(row) = self.row.clone().filter(|row| !row.is_paused) else {
+                self.close();
+                return self.sleep().await;
+            };
+            if row.position != self.saved {
+                self.close();
+                (self.saved, self.attempts) = (row.position, 0);
+            }
+        }
+        if self.batch.events.is_empty() {
+            let source = self
+                .source
+                .get_or_insert_with(|| self.handler.source(self.saved.clone()));
+            match source.read(&self.worker, &self.consumer).await {
+                Ok(batch) => self.batch = batch,
+                Err(failure) => return self.failed_to_read(failure).await,
+            }
+        }
+        match self.batch.positions.first() {
+            Some(first) => {
+                let state = if self.failures == 0 {
+                    State::Running
+                } else {
+                    State::Retrying
+                };
+                let begin = Position::at(first.commit_ts);
+                self.status
+                    .update(|now| (now.state, now.position) = (state, begin));
+                self.apply().await
+            }
+            None => self.idle().await,
+        }
+    }
+
+    /// Releases the events that were read.
+    fn close(&mut self) {
+        (self.source, self.batch) = (None, Batch::default());
+    }
+
+    /// Waits for a statement or a change of the catalog, and then reads the row again.
+    async fn sleep(&mut self) -> Result<()> {
+        self.row = None;
+        // It fails only without a sender, and `self.status` has the sender.
+        let _ = self.wakes.clone().changed().await;
+        Ok(())
+    }
+
+    async fn failed_to_read(&mut self, failure: Failure) -> Result<()> {
+        self.close();
+        if failure.code() != SqlState::ObjectNotInPrerequisiteState {
+            return Err(failure);
+        }
+        let (from, detail) = (self.saved.commit_ts, failure.detail().unwrap_or_default());
+        let message = format!("events from position {from} on are no longer retained. {detail}");
+        self.report(State::Stopped, Failure::new(failure.code(), message));
+        self.sleep().await
+    }
+
+    async fn idle(&mut self) -> Result<()> {
+        let (end, logged) = (
+            self.batch.end.clone(),
+            self.worker.node.sessions.consumers.logged_bytes(),
+        );
+        // Its first position releases the log of earlier starts.
+        if self
+            .saved_at_bytes
+            .is_none_or(|then| logged - then >= CONSUMER_SAVE_BYTES)
+        {
+            let mut session = self.begin()?;
+            if !self.commit(&mut session, end.clone(), Vec::new()).await? {
+                return Ok(());
+            }
+        }
+        self.failures = 0;
+        self.status
+            .update(|now| (now.state, now.position) = (State::Waiting, end));
+        let (Some(source), mut wakes) = (&mut self.source, self.wakes.clone()) else {
+            return Ok(());
+        };
+        match select(pin!(source.wait(&self.worker)), pin!(wakes.changed())).await {
+            Either::Left((waited, _)) => waited,
+            Either::Right(_) => Ok(()),
+        }
+    }
+
+    fn begin(&self) -> Result<Session> {
+        let mut session = session_of(&self.worker, &self.consumer)?;
+        session.begin_block(self.handler.modes())?;
+        Ok(session)
+    }
+
+    /// Applies the first events of the batch, or sets them aside.
+    async fn apply(&mut self) -> Result<()> {
+        let count = self.events_max.min(self.batch.events.len());
+        let mut session = self.begin()?;
+        let failure = match self.try_events(&mut session, count).await {
+            Ok(()) => {
+                self.events_max = self.events_max.saturating_mul(2);
+                return Ok(());
+            }
+            Err(failure) => failure,
+        };
+        session.roll_back_block().await;
+        drop(session);
+        if H::ON_FAILURE != OnFailure::RejectBatch && count > 1 {
+            self.events_max = count / 2;
+            if H::ON_FAILURE == OnFailure::IsolateEvent {
+                return Ok(());
+            }
+        }
+        if H::ON_FAILURE == OnFailure::Retry || is_transient(&failure) {
+            return Err(failure);
+        }
+        self.attempts = self.attempts.saturating_add(1);
+        if self.attempts < self.handler.attempts_max(&failure) {
+            return Err(failure);
+        }
+        self.report(State::Running, failure.clone());
+        self.set_aside(count, &failure).await.map_err(|cause| {
+            let message = format!(
+                "{}; could not keep a dead letter: {}",
+                failure.message(),
+                cause.message()
+            );
+            Failure::new(cause.code(), message)
+        })
+    }
+
+    async fn try_events(&mut self, session: &mut Session, count: usize) -> Result<()> {
+        match self
+            .handler
+            .apply(session, &self.batch.events[..count])
+            .await?
+        {
+            Applied::Events(count) => self.finish(session, count, Vec::new()).await,
+            Applied::Until(commit_ts) => {
+                let to = Position::at(commit_ts);
+                if self.commit(session, to.clone(), Vec::new()).await? {
+                    self.close();
+                    self.succeeded(count, to);
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Makes dead letters of the first events.
+    async fn set_aside(&mut self, count: usize, failure: &Failure) -> Result<()> {
+        let row = stored::load(&self.worker, self.consumer.id).await?;
+        let (last, now_us) = (
+            row.unwrap_or_default().last_letter,
+            self.worker.node.clock.time().unix_us(),
+        );
+        let mut letters = Vec::new();
+        for (event, number) in self.batch.events[..count].iter().zip(1..) {
+            let letter = self.handler.dead_letter(event)?;
+            let is_shown = letter.shown.len() <= DEAD_LETTER_SHOWN_BYTES_MAX;
+            let shown = is_shown
+                .then(|| json::canonical(&letter.shown))
+                .transpose()?;
+            letters.push(vec![
+                stored::letter_key(self.consumer.id, last.wrapping_add(number)),
+                Value::Int8(letter.commit_ts.0 as i64),
+                Value::TimestampTz(now_us),
+                Value::Int8(i64::from(self.attempts)),
+                failure.sqlstate().into(),
+                short_message(failure).into(),
+                shown.map_or(Value::Null, Value::Jsonb),
+                Value::Text(letter.payload),
+            ]);
+        }
+        let mut session = self.begin()?;
+        self.finish(&mut session, count, letters).await
+    }
+
+    /// Commits with the position after the first `count` events.
+    async fn finish(
+        &mut self,
+        session: &mut Session,
+        count: usize,
+        letters: Vec<Vec<Value>>,
+    ) -> Result<()> {
+        let last = &self.batch.positions[count - 1];
+        let to = match self.batch.positions.get(count) {
+            None => self.batch.end.clone(),
+            Some(_) => last.clone(),
+        };
+        if self.commit(session, to.clone(), letters).await? {
+            self.batch.events.drain(..count);
+            self.batch.positions.drain(..count);
+            self.succeeded(count, to);
+        }
+        Ok(())
+    }
+
+    /// Moves the position and commits. Returns false, after a rollback, if the row does not allow that.
+    async fn commit(
+        &mut self,
+        session: &mut Session,
+        to: Position,
+        letters: Vec<Vec<Value>>,
+    ) -> Result<bool> {
+        let count = letters.len() as u32;
+        let advance = Edit::Advance {
+            from: self.saved.clone(),
+            to: to.clone(),
+            letters: count,
+        };
+        if session
+            .write_system(CONSUMERS, vec![advance.of(self.consumer.id)?])
+            .await?
+            == 0
+        {
+            session.roll_back_block().await;
+            self.row = None;
+            return Ok(false);
+        }
+        for letter in letters {
+            let row = store::row_write(DEAD_LETTERS, &letter)?;
+            session.write_system(DEAD_LETTERS, vec![row]).await?;
+        }
+        session.commit_block().await?;
+        let saved: CommitTs = to.commit_ts;
+        self.saved = to;
+        self.saved_at_bytes = Some(self.worker.node.sessions.consumers.logged_bytes());
+        self.status.update(|now| now.saved = saved);
+        if count > 0 {
+            stored::load(&self.worker, self.consumer.id).await.ok();
+        }
+        Ok(true)
+    }
+
+    fn succeeded(&mut self, events: usize, position: Position) {
+        (self.failures, self.attempts) = (0, 0);
+        self.status.update(|now| {
+            now.events += events as u64;
+            now.position = position;
+        });
+    }
+
+    /// Only the first of a series of failures is logged, and without its message, which can quote rows.
+    fn report(&mut self, state: State, failure: Failure) {
+        if self.failures == 0 {
+            let (consumer, code) = (&self.consumer.name, failure.sqlstate());
+            tracing::warn!(
+                consumer,
+                code,
+                "a consumer has failed; SHOW CONSUMERS has the error"
+            );
+        }
+        self.failures = self.failures.saturating_add(1);
+        let failure = Failure::new(failure.code(), short_message(&failure));
+        self.status.update(|now| {
+            (now.state, now.error) = (state, Some(failure));
+            now.failures += 1;
+        });
+    }
+
+    /// Pauses after a failure. `ALTER CONSUMER` ends the pause.
+    async fn back_off(&mut self, changes: u64) {
+        self.row = None;
+        let doubled = CONSUMER_BACKOFF_MS_MIN << (self.failures - 1).min(16);
+        let pause_ms = doubled
+            .min(CONSUMER_BACKOFF_MS_MAX)
+            .max(self.handler.retry_after().as_millis() as u64);
+        let (runtime, mut wakes) = (&*self.worker.runtime, self.wakes.clone());
+        let end_ns = runtime.now_ns() + pause_ms * 1_000_000;
+        runtime::until(runtime, Some(end_ns), wakes.wait_for(|now| *now != changes)).await;
+    }
+}
+
+/// A function can raise a message of any length.
+pub(super) fn short_message(failure: &Failure) -> &str {
+    let message = failure.message();
+    &message[..message.floor_char_boundary(1024)]
+}

@@ -1,0 +1,295 @@
+//! `SHOW CONSUMERS`, `SHOW DEAD LETTERS`, `ALTER CONSUMER` and `WAIT FOR CONSUMER`.
+//!
+//! Every role may wait for a consumer. All else is for its owner.
+
+use std::sync::Arc;
+
+use nodedb_query::catalog::{ResultColumn, VirtualTable, similar};
+use nodedb_sql::name;
+use nodedb_sql::statement::consumer::{Action, ConsumerStatement, Target};
+use nodedb_sql::statement::transaction::Modes;
+use nodedb_types::limits::{ASYNC_TRIGGER_DEPTH_MAX, DEAD_LETTERS_SHOWN_MAX};
+use nodedb_types::{CommitTs, Failure, Result, SqlState, Value};
+
+use super::runner::short_message;
+use super::session_of;
+use crate::catalog::consumer::{self, Definition, Kind, LETTER_COLUMNS, Position};
+use crate::catalog::system::{self, CONSUMERS, DEAD_LETTERS};
+use crate::node::cancel::Deadline;
+use crate::node::consumers::{COLUMNS, ConsumerTable, State};
+use crate::persist::consumer::{self as stored, Edit};
+use crate::persist::store;
+use crate::session::execution::{Execution, Tag};
+use crate::session::{Session, utility};
+use crate::write::audit::By;
+
+/// The columns of a dead letter without its payload.
+const SHOWN: usize = LETTER_COLUMNS.len() - 1;
+const TAG: &str = "ALTER CONSUMER";
+
+fn letter_columns() -> Arc<[ResultColumn]> {
+    utility::columns(&LETTER_COLUMNS.map(|(name, data_type, _)| (name, data_type))[..SHOWN])
+}
+
+pub(in crate::session) fn columns(statement: &ConsumerStatement) -> Option<Arc<[ResultColumn]>> {
+    match statement {
+        ConsumerStatement::Show => Some(utility::columns(&COLUMNS)),
+        ConsumerStatement::ShowDeadLetters(_) => Some(letter_columns()),
+        ConsumerStatement::Wait(_) | ConsumerStatement::Alter { .. } => None,
+    }
+}
+
+impl Session {
+    pub(in crate::session) async fn run_consumer_statement(
+        &mut self,
+        statement: &ConsumerStatement,
+        limits: &Deadline,
+    ) -> Result<Execution> {
+        let worker = self.worker.clone();
+        let (columns, batches) = match statement {
+            ConsumerStatement::Show => {
+                let table = ConsumerTable {
+                    sessions: worker.node.sessions.clone(),
+                    catalog: self.catalog(),
+                    reader: self.who(),
+                };
+                (utility::columns(&COLUMNS), vec![table.rows()?])
+            }
+            ConsumerStatement::ShowDeadLetters(target) => {
+                let id = self.own_consumer(target)?.id;
+                let mut rows =
+                    stored::letters(&worker, id, SHOWN, Some(DEAD_LETTERS_SHOWN_MAX)).await?;
+                for row in &mut rows {
+                    row[0] = Value::Int8(i64::from(system::integer(&row[0])? as u32));
+                }
+                (letter_columns(), utility::rows(&letter_columns(), rows)?)
+            }
+            ConsumerStatement::Wait(target) => {
+                limits
+                    .guard(self.wait_for_consumers(target.as_ref()))
+                    .await??;
+                return Ok(Execution::done(Tag::Plain("WAIT")));
+            }
+            ConsumerStatement::Alter {
+                target,
+                action,
+                letters,
+            } => {
+                self.check_alone(TAG)?;
+                let consumer = self.own_consumer(target)?;
+                let altered = self
+                    .alter_consumer(&consumer, *action, letters, limits)
+                    .await;
+                // Also after a failure, since some dead letters may be gone.
+                stored::load(&worker, consumer.id).await?;
+                worker.node.sessions.consumers.of(consumer.id).altered();
+                return Ok(Execution::done(Tag::Plain(TAG)).with_notices(altered?));
+            }
+        };
+        Ok(Execution::ready(columns, Tag::Plain("SHOW"), batches))
+    }
+
+    /// A consumer whose definition is committed. Fails with 42704 if there is none, and with 42P09 if there are several.
+    fn consumer(&self, target: &Target) -> Result<Definition> {
+        let all = consumer::all(&self.worker.node.catalog.load());
+        let name = match target {
+            Target::Id(id) => {
+                let found = all.into_iter().find(|known| known.id.0 == *id);
+                return found.ok_or_else(|| super::dropped(nodedb_types::CollectionId(*id)));
+            }
+            Target::Name(name) => name
+                .0
+                .iter()
+                .filter_map(|part| part.as_ident())
+                .map(name::fold),
+        };
+        let name = name.collect::<Result<Vec<_>>>()?.join(".");
+        let is_meant = |known: &&Definition| {
+            known.name == name || name.strip_prefix("public.") == Some(&known.name)
+        };
+        match all.iter().filter(is_meant).collect::<Vec<_>>()[..] {
+            [one] => Ok(one.clone()),
+            [] => {
+                let failure = Failure::new(
+                    SqlState::UndefinedObject,
+                    format!("consumer \"{name}\" does not exist"),
+                );
+                Err(
+                    match similar(&name, all.iter().map(|known| known.name.as_str())) {
+                        Some(similar) => failure.with_hint(format!("did you mean \"{similar}\"?")),
+                        None => failure,
+                    },
+                )
+            }
+            _ => Err(Failure::new(
+                SqlState::AmbiguousAlias,
+                format!("consumer name \"{name}\" is ambiguous"),
+            )
+            .with_hint("Use the id that SHOW CONSUMERS gives.")),
+        }
+    }
+
+    fn own_consumer(&self, target: &Target) -> Result<Definition> {
+        let (consumer, who) = (self.consumer(target)?, self.who());
+        if !who.is_superuser && !who.has_role(consumer.owner) {
+            let message = format!("must be owner of consumer {}", consumer.name);
+            return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+        }
+        Ok(consumer)
+    }
+
+    /// Without a target it waits for all consumers of the role that are not paused, and for the events that these cause.
+    async fn wait_for_consumers(&self, target: Option<&Target>) -> Result<()> {
+        let node = &self.worker.node;
+        let consumers = &node.sessions.consumers;
+        if let Some(target) = target {
+            let consumer = self.consumer(target)?;
+            if !consumer.kind.has_task() {
+                return Err(Failure::unsupported(format!(
+                    "waiting for a {}",
+                    consumer.kind.name()
+                )));
+            }
+            return consumers.of(consumer.id).wait_for(node.clock.now()).await;
+        }
+        let (mut all, who) = (consumer::all(&node.catalog.load()), self.who());
+        all.retain(|known| {
+            known.kind.has_task() && (who.is_superuser || who.has_role(known.owner))
+        });
+        let all: Vec<_> = all.iter().map(|known| consumers.of(known.id)).collect();
+        let events = || {
+            all.iter()
+                .map(|status| status.progress().events)
+                .sum::<u64>()
+        };
+        for _ in 0..ASYNC_TRIGGER_DEPTH_MAX + 2 {
+            let (before, now) = (events(), node.clock.now());
+            for status in all.iter().filter(|status| !status.is_paused()) {
+                status.wait_for(now).await?;
+            }
+            if events() == before {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns notices.
+    async fn alter_consumer(
+        &self,
+        consumer: &Definition,
+        action: Action,
+        letters: &[u32],
+        limits: &Deadline,
+    ) -> Result<Vec<Failure>> {
+        let node = &self.worker.node;
+        let edit = match action {
+            Action::Pause | Action::Resume => Edit::Pause(action == Action::Pause),
+            Action::Restart if consumer.kind == Kind::Trigger => {
+                Edit::MoveTo(Position::at(CommitTs(node.clock.now().0 + 1)))
+            }
+            Action::Restart => {
+                return Err(Failure::unsupported(format!(
+                    "RESTART of a {}",
+                    consumer.kind.name()
+                )));
+            }
+            // It changes nothing, but the audit log gets its row.
+            Action::Retry | Action::Discard => Edit::Forget(0),
+        };
+        let by = By::new(self.caller([].into(), limits), self.activity());
+        let object = format!("{} {}", consumer.kind.name(), consumer.name);
+        by.autocommit(TAG, &object, CONSUMERS, edit.of(consumer.id)?)
+            .await?;
+        match action {
+            Action::Retry | Action::Discard => {
+                limits
+                    .guard(self.remove_letters(consumer, letters, action == Action::Retry))
+                    .await?
+            }
+            Action::Restart => {
+                let status = node.sessions.consumers.of(consumer.id);
+                status.update(|progress| progress.state = State::Running);
+                Ok(Vec::new())
+            }
+            Action::Pause | Action::Resume => Ok(Vec::new()),
+        }
+    }
+
+    /// Deletes dead letters, oldest first. With `retries`, each is applied in the same transaction, and stays if that fails.
+    async fn remove_letters(
+        &self,
+        consumer: &Definition,
+        chosen: &[u32],
+        retries: bool,
+    ) -> Result<Vec<Failure>> {
+        let mut keys = stored::letters(&self.worker, consumer.id, 1, None)
+            .await?
+            .concat();
+        if !chosen.is_empty() {
+            let key = |number: &u32| stored::letter_key(consumer.id, *number);
+            if let Some(number) = chosen.iter().find(|number| !keys.contains(&key(number))) {
+                let message = format!("dead letter {number} does not exist");
+                return Err(Failure::new(SqlState::UndefinedObject, message));
+            }
+            keys.retain(|known| chosen.iter().any(|number| key(number) == *known));
+        }
+        let mut failed = 0;
+        for keys in keys.chunks(if retries { 1 } else { 1024 }) {
+            let mut session = session_of(&self.worker, consumer)?;
+            match session.remove_letter_rows(consumer, keys, retries).await {
+                Err(failure) if retries => {
+                    session.roll_back_block().await;
+                    session.note_failure(&keys[0], &failure).await?;
+                    failed += 1;
+                }
+                removed => removed?,
+            }
+        }
+        let message = format!("{failed} of {} dead letters have failed again", keys.len());
+        Ok(Vec::from_iter(
+            (failed > 0).then(|| Failure::new(SqlState::Warning, message)),
+        ))
+    }
+
+    async fn remove_letter_rows(
+        &mut self,
+        consumer: &Definition,
+        keys: &[Value],
+        retries: bool,
+    ) -> Result<()> {
+        self.begin_block(Modes::default())?;
+        if retries && let Some(row) = store::get(&self.worker, DEAD_LETTERS, &keys[0]).await? {
+            Box::pin(super::retry(self, consumer, system::text(&row[SHOWN])?)).await?;
+        }
+        let rows = keys.iter().map(store::row_delete).collect::<Result<_>>()?;
+        let removed = self.write_system(DEAD_LETTERS, rows).await?;
+        if removed == 0 {
+            // Another statement was faster.
+            self.roll_back_block().await;
+            return Ok(());
+        }
+        let forget = Edit::Forget(removed as u32).of(consumer.id)?;
+        self.write_system(CONSUMERS, vec![forget]).await?;
+        self.commit_block().await
+    }
+
+    /// Records another failure of a dead letter.
+    async fn note_failure(&mut self, key: &Value, failure: &Failure) -> Result<()> {
+        let Some(mut row) = store::get(&self.worker, DEAD_LETTERS, key).await? else {
+            return Ok(());
+        };
+        let [_, _, failed_at, attempts, sqlstate, error, ..] = &mut row[..] else {
+            return Err(system::corrupt("sys.dead_letters"));
+        };
+        *failed_at = Value::TimestampTz(self.worker.node.clock.time().unix_us());
+        *attempts = Value::Int8(system::integer(attempts)? + 1);
+        (*sqlstate, *error) = (failure.sqlstate().into(), short_message(failure).into());
+        store::write(
+            &self.worker,
+            DEAD_LETTERS,
+            vec![store::row_replace(DEAD_LETTERS, &row)?],
+        )
+        .await
+    }
+}

@@ -1,0 +1,132 @@
+//! Statements that show and control the consumers of events.
+
+use sqlparser::ast::ObjectName;
+use sqlparser::parser::Parser;
+
+use super::Statement;
+use super::table::phrase_of;
+use crate::grammar::{Grammar, ParseResult};
+use crate::print::{Print, Printer};
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum ConsumerStatement {
+    Show,
+    ShowDeadLetters(Target),
+    /// `None`: for all consumers.
+    Wait(Option<Target>),
+    Alter {
+        target: Target,
+        action: Action,
+        /// The dead letters that it concerns. Empty: all.
+        letters: Vec<u32>,
+    },
+}
+
+/// A consumer, as `SHOW CONSUMERS` names it.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Target {
+    Name(ObjectName),
+    Id(u32),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    Pause,
+    Resume,
+    /// Skips all events that are committed by now.
+    Restart,
+    Retry,
+    Discard,
+}
+
+const ACTIONS: [(&str, Action); 5] = [
+    ("PAUSE", Action::Pause),
+    ("RESUME", Action::Resume),
+    ("RESTART", Action::Restart),
+    ("RETRY DEAD LETTERS", Action::Retry),
+    ("DISCARD DEAD LETTERS", Action::Discard),
+];
+
+impl From<ConsumerStatement> for Statement {
+    fn from(statement: ConsumerStatement) -> Statement {
+        Statement::Consumer(Box::new(statement))
+    }
+}
+
+fn id(parser: &mut Parser) -> ParseResult<u32> {
+    match parser.number().and_then(|digits| digits.parse().ok()) {
+        Some(id) => Ok(id),
+        None => parser.unexpected("an id"),
+    }
+}
+
+fn target(parser: &mut Parser) -> ParseResult<Target> {
+    match parser.ahead(0) {
+        sqlparser::tokenizer::Token::Number(..) => id(parser).map(Target::Id),
+        _ => parser.qualified_name().map(Target::Name),
+    }
+}
+
+pub(super) fn show(parser: &mut Parser) -> ParseResult<Statement> {
+    if parser.eat("show consumers") {
+        return Ok(ConsumerStatement::Show.into());
+    }
+    parser.need("show dead letters for")?;
+    Ok(ConsumerStatement::ShowDeadLetters(target(parser)?).into())
+}
+
+pub(super) fn wait(parser: &mut Parser) -> ParseResult<Statement> {
+    if parser.eat("wait for consumers") {
+        return Ok(ConsumerStatement::Wait(None).into());
+    }
+    parser.need("wait for consumer")?;
+    Ok(ConsumerStatement::Wait(Some(target(parser)?)).into())
+}
+
+pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("alter consumer")?;
+    let target = target(parser)?;
+    let Some(action) = parser.choose(&ACTIONS) else {
+        return parser.unexpected("PAUSE, RESUME, RESTART, RETRY or DISCARD");
+    };
+    let letters = match matches!(action, Action::Retry | Action::Discard) && parser.sees("(") {
+        true => parser.in_parentheses(|parser| parser.list(id))?,
+        false => Vec::new(),
+    };
+    Ok(Statement::from(ConsumerStatement::Alter {
+        target,
+        action,
+        letters,
+    }))
+}
+
+impl Print for Target {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self {
+            Target::Name(name) => out.put(name),
+            Target::Id(id) => out.put(id.to_string().as_str()),
+        }
+    }
+}
+
+impl Print for ConsumerStatement {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self {
+            ConsumerStatement::Show => out.put("SHOW CONSUMERS"),
+            ConsumerStatement::ShowDeadLetters(of) => out.put(("SHOW DEAD LETTERS FOR ", of)),
+            ConsumerStatement::Wait(None) => out.put("WAIT FOR CONSUMERS"),
+            ConsumerStatement::Wait(Some(of)) => out.put(("WAIT FOR CONSUMER ", of)),
+            ConsumerStatement::Alter {
+                target,
+                action,
+                letters,
+            } => {
+                out.put(("ALTER CONSUMER ", target, " ", phrase_of(&ACTIONS, action)));
+                if !letters.is_empty() {
+                    let ids: Vec<_> = letters.iter().map(u32::to_string).collect();
+                    out.put((" (", ids.join(", ").as_str(), ")"));
+                }
+            }
+        }
+    }
+}
