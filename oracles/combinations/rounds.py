@@ -7,7 +7,7 @@ from collections import Counter
 from . import firings
 from .attacks import keep_secret
 from .checks import CHECKS, Fingerprint
-from .connection import GUEST, OWNER, Answer, Difference, literal, quote
+from .connection import ANY_ROLE, GUEST, OWNER, Answer, Difference, literal, quote
 from .draw import Draw
 from .queries import query
 from .schema import SCHEMAS, USER_TYPES, Schema
@@ -149,6 +149,9 @@ class Round:
 
     def _read_schema(self):
         self.draw.schema = Schema(self.reference, self.node.connection)
+        # PostgreSQL keeps the plans of a trigger's function after a column of NEW has changed its name or type.
+        if self.schema.triggers:
+            self.reference.must("DISCARD PLANS", ANY_ROLE)
 
     def _step(self, kind, role):
         statement = attempt(self.draw, kind.make)
