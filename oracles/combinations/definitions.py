@@ -53,9 +53,12 @@ def create_table(draw):
 
 
 def create_table_as(draw):
+    def is_kept(name):
+        return not name.startswith(("numeric", "timestamp(1)")) and name != "digit"
+
     source, table = draw.table(), draw.new_relation(draw.choice(["document_strict", "columnar"]))
-    # CREATE TABLE AS does not keep the precision of a numeric column.
-    columns = draw.some([c for c in draw.columns(source, fields=False) if not c.type.startswith("numeric")], 3)
+    # CREATE TABLE AS does not keep the precision or the domain of a column.
+    columns = draw.some([c for c in draw.columns(source, fields=False) if is_kept(c.type)], 3)
     query = f"AS SELECT {listed(columns)} FROM {source.sql} WHERE {draw.condition(source)}"
     return Statement(
         f"CREATE TABLE {table.sql} WITH (engine = '{table.kind}') {query}",

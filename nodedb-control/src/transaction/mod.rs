@@ -426,6 +426,7 @@ impl Transaction {
         for leftover in &leftovers {
             match leftover {
                 Leftover::OfCores(SchemaStep::DropCollection(id)) => self.reads.forget(*id),
+                Leftover::OfCores(SchemaStep::CreateCollection(old)) => self.reads.widen(old.id),
                 Leftover::OfCores(SchemaStep::DropIndex(id)) => {
                     self.reads.widen_without(|index| index == *id)
                 }

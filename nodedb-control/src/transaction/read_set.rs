@@ -94,6 +94,15 @@ impl Reads {
         all.whole.extend(lost.map(|query| query.collection));
     }
 
+    /// The same for each query of a collection whose new columns were rolled back.
+    pub fn widen(&self, collection: CollectionId) {
+        let all = &mut *self.0.borrow_mut();
+        let lost = all
+            .sets
+            .extract_if(.., |query| query.collection == collection);
+        all.whole.extend(lost.map(|query| query.collection));
+    }
+
     /// All of it as sets of rows. `shards`: of the data directory.
     pub fn take(&self, shards: u16) -> Vec<Arc<SetQuery>> {
         let all = self.0.take();
