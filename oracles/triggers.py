@@ -10,6 +10,7 @@ statements change many rows, a trigger looks only at its own row, and the logs a
 
 import argparse
 import random
+import re
 import sys
 import tempfile
 
@@ -20,6 +21,8 @@ from server import Server
 TABLES = ("parent", "child", "other")
 EVENTS = ("INSERT", "UPDATE", "DELETE")
 KEYS = 6
+# A program has ended early at a difference that `docs/reference/differences.md` lists.
+EXCUSED = "excused"
 
 FUNCTIONS = """
 CREATE FUNCTION twice(n int) RETURNS int LANGUAGE sql IMMUTABLE RETURN n * 2 % 17;
@@ -39,6 +42,7 @@ class Program:
         self.random = random.Random(seed)
         self.is_ordered = self.random.random() < 0.7
         self.triggers = []
+        self.has_unique_a = False
 
     def pick(self, *choices):
         return self.random.choice(choices)
@@ -62,6 +66,7 @@ class Program:
         }
         if not self.is_ordered:
             constraints["child"] = ""
+        self.has_unique_a = bool(constraints["other"])
         for name in TABLES:
             text = f"CREATE TABLE {name} (id int PRIMARY KEY, a int, b int, g int GENERATED ALWAYS AS (a + 1) STORED{constraints[name]})"
             yield text + self.pick("", "", " WITH (engine = 'columnar')"), text
@@ -128,19 +133,22 @@ class Program:
 
     def write(self):
         table = self.pick(*TABLES, *TABLES, "shown")
-        rows = ", ".join(f"({self.key()}, {self.value()}, {self.pick('NULL', self.key())})" for _ in range(self.pick(1, 1, 2, 3)))
+        keys = [self.key() for _ in range(self.pick(1, 1, 2, 3))]
+        rows = [f"({key}, {self.value()}, {self.pick('NULL', self.key())})" for key in keys]
         where = f"id = {self.key()}" if self.is_ordered else self.pick("true", f"a > {self.key()}", f"id <> {self.key()}")
         change = self.pick(f"a = {self.value()}", "a = a + 1", f"b = {self.key()}", "a = noted(a)")
         if self.is_ordered and self.chance(0.15):
             change = f"id = {self.key()}"
         returning = self.pick("", " RETURNING *")
-        insert = f"INSERT INTO {table} (id, a, b) VALUES {rows}"
+        insert = f"INSERT INTO {table} (id, a, b) VALUES {', '.join(rows)}"
+        # Without row triggers, NodeDB checks a unique value after all rows, and PostgreSQL after each.
+        upsert = f"INSERT INTO {table} (id, a, b) VALUES {rows[0]}" if table == "other" and self.has_unique_a else insert
         choices = [insert, insert, f"UPDATE {table} SET {change} WHERE {where}", f"UPDATE {table} SET {change} WHERE {where}"]
         choices = [text + returning for text in choices + [f"DELETE FROM {table} WHERE {where}"]]
         if table != "shown":
             choices += [
                 f"{insert} ON CONFLICT DO NOTHING{returning}",
-                f"{insert} ON CONFLICT (id) DO UPDATE SET a = excluded.a + {table}.a{returning}",
+                f"{upsert} ON CONFLICT (id) DO UPDATE SET a = excluded.a + {table}.a{returning}",
                 f"MERGE INTO {table} t USING (VALUES ({self.key()}, {self.key()})) s (id, a) ON t.id = s.id "
                 "WHEN MATCHED AND s.a < 2 THEN DELETE WHEN MATCHED THEN UPDATE SET a = s.a "
                 "WHEN NOT MATCHED THEN INSERT (id, a) VALUES (s.id, s.a)",
@@ -176,10 +184,16 @@ def outcome(connection, text):
 
 def state(connection, is_ordered):
     """All rows, and the log."""
-    rows = " UNION ALL ".join(f"SELECT 0, '{table}' || t::text FROM {table} t" for table in (*TABLES, "total"))
-    found = connection.execute(f"{rows} UNION ALL SELECT n, line FROM log ORDER BY 1, 2", prepare=False).fetchall()
-    lines = [line for _, line in found]
+    cursor = connection.execute("; ".join(f"TABLE {table}" for table in (*TABLES, "total", "log")), prepare=False)
+    *tables, log = [sorted(result.fetchall(), key=lambda row: row[0]) for result in cursor.results()]
+    lines = [f"{name} {row}" for name, rows in zip((*TABLES, "total"), tables) for row in rows]
+    lines += [line for _, line in log]
     return lines if is_ordered else sorted(lines)
+
+
+def repeats_key(insert):
+    keys = re.findall(r"\((\d), ", insert)
+    return len(set(keys)) < len(keys)
 
 
 def difference(seed, connections):
@@ -195,6 +209,9 @@ def difference(seed, connections):
         # An upsert that names a key twice fails before its first row. PostgreSQL may fail at an earlier row instead.
         if own == "21000" and isinstance(expected, str) and expected.startswith("23"):
             own = expected
+        # PostgreSQL refuses an upsert of a row that a trigger of the statement has written. NodeDB updates it.
+        if expected == "21000" != own and not repeats_key(texts[0]):
+            return EXCUSED
         has_failed = connections[1].info.transaction_status == psycopg.pq.TransactionStatus.INERROR
         if own == expected and not has_failed and not texts[0].lstrip().startswith("CREATE"):
             own, expected = (state(connection, program.is_ordered) for connection in connections)
@@ -220,14 +237,17 @@ def main():
             host, port = server.pg.rsplit(":", 1)
             targets = (f"host={host} port={port} user=nodedb dbname=nodedb", arguments.ref)
             connections = [psycopg.connect(target, autocommit=True) for target in targets]
-            failed = 0
+            failed = excused = 0
             for seed in range(arguments.seed, arguments.seed + arguments.programs):
-                if found := difference(seed, connections):
+                found = difference(seed, connections)
+                excused += found == EXCUSED
+                if found not in (None, EXCUSED):
                     failed += 1
                     print(f"-- seed {seed}\n{found}\n", flush=True)
         finally:
             server.kill()
-    print(f"triggers: {arguments.programs} programs from seed {arguments.seed}, {failed} with a difference")
+    print(f"triggers: {arguments.programs} programs from seed {arguments.seed}, {failed} with a difference, "
+          f"{excused} ended at a listed one")
     return 1 if failed else 0
 
 

@@ -509,6 +509,8 @@ impl Writer<'_> {
                 newest.surrogate == surrogate && (free.is_own || newest.version == version)
             })
         });
+        // A routine of the statement has deleted it. Running the statement again would only repeat that.
+        let is_same = is_same || free.is_again && self.within.first < self.within.command;
         if !is_same && self.within.keeps_snapshot {
             // A row that is gone by now, and not by this transaction.
             let is_gone = !free.is_own && self.is_visible(table, &row.key).await?;
