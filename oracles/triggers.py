@@ -10,7 +10,6 @@ statements change many rows, a trigger looks only at its own row, and the logs a
 
 import argparse
 import random
-import re
 import sys
 import tempfile
 
@@ -21,8 +20,7 @@ from server import Server
 TABLES = ("parent", "child", "other")
 EVENTS = ("INSERT", "UPDATE", "DELETE")
 KEYS = 6
-# A program has ended early at a difference that `docs/reference/differences.md` lists.
-EXCUSED = "excused"
+TWICE = {"21000", "27000"}
 
 FUNCTIONS = """
 CREATE FUNCTION twice(n int) RETURNS int LANGUAGE sql IMMUTABLE RETURN n * 2 % 17;
@@ -191,27 +189,19 @@ def state(connection, is_ordered):
     return lines if is_ordered else sorted(lines)
 
 
-def repeats_key(insert):
-    keys = re.findall(r"\((\d), ", insert)
-    return len(set(keys)) < len(keys)
-
-
 def difference(seed, connections):
     """Runs one program. Returns its text up to the first difference, or None."""
     program, played = Program(seed), []
     for connection in connections:
-        connection.execute("ROLLBACK")
         connection.execute("DROP SCHEMA IF EXISTS programs CASCADE; CREATE SCHEMA programs; SET search_path = programs")
         connection.execute("SET statement_timeout = '60s'")
     for texts in program.statements():
         played.append(texts[0] + ";")
         (own, message), (expected, _) = (outcome(*pair) for pair in zip(connections, texts))
-        # An upsert that names a key twice fails before its first row. PostgreSQL may fail at an earlier row instead.
-        if own == "21000" and isinstance(expected, str) and expected.startswith("23"):
+        # A statement that changes a row twice may violate a constraint too. Which error comes first is not defined.
+        codes = {own, expected} if isinstance(own, str) and isinstance(expected, str) else set()
+        if codes & TWICE and all(code in TWICE or code.startswith("23") for code in codes):
             own = expected
-        # PostgreSQL refuses an upsert of a row that a trigger of the statement has written. NodeDB updates it.
-        if expected == "21000" != own and not repeats_key(texts[0]):
-            return EXCUSED
         has_failed = connections[1].info.transaction_status == psycopg.pq.TransactionStatus.INERROR
         if own == expected and not has_failed and not texts[0].lstrip().startswith("CREATE"):
             own, expected = (state(connection, program.is_ordered) for connection in connections)
@@ -236,18 +226,19 @@ def main():
         try:
             host, port = server.pg.rsplit(":", 1)
             targets = (f"host={host} port={port} user=nodedb dbname=nodedb", arguments.ref)
-            connections = [psycopg.connect(target, autocommit=True) for target in targets]
-            failed = excused = 0
+            failed = 0
             for seed in range(arguments.seed, arguments.seed + arguments.programs):
+                # A backend of PostgreSQL gets slower with each function that it has compiled.
+                connections = [psycopg.connect(target, autocommit=True, sslmode="disable") for target in targets]
                 found = difference(seed, connections)
-                excused += found == EXCUSED
-                if found not in (None, EXCUSED):
+                for connection in connections:
+                    connection.close()
+                if found:
                     failed += 1
                     print(f"-- seed {seed}\n{found}\n", flush=True)
         finally:
             server.kill()
-    print(f"triggers: {arguments.programs} programs from seed {arguments.seed}, {failed} with a difference, "
-          f"{excused} ended at a listed one")
+    print(f"triggers: {arguments.programs} programs from seed {arguments.seed}, {failed} with a difference")
     return 1 if failed else 0
 
 

@@ -17,7 +17,7 @@ use nodedb_query::plan::{
     self, Arbiters, Change, CheckQueries, Folded, Staged, affected_twice, merged_twice,
 };
 use nodedb_types::trigger::{Event, Timing};
-use nodedb_types::{Result, Value};
+use nodedb_types::{Result, SqlState, Value};
 
 use super::{are_fired, call, invocation};
 use crate::execute::read;
@@ -231,6 +231,7 @@ impl Writer<'_> {
             .changes
             .first()
             .and_then(|change| change.before.as_ref());
+        let is_update = old.is_some();
         let mut met = old
             .map(|row| &row.key)
             .into_iter()
@@ -246,10 +247,28 @@ impl Writer<'_> {
             Lock::NoKeyUpdate,
         )
         .await?;
-        if !is_unchecked {
-            return self.stage(&caller, staged).await;
+        match (is_update, is_unchecked) {
+            (false, false) => self.stage(&caller, staged).await,
+            // The statement's own command finds out if a trigger has written the row.
+            (true, false) => match self.stage(self.caller, staged).await {
+                Err(failure) if failure.code() == SqlState::TriggeredDataChangeViolation => {
+                    Err(affected_twice())
+                }
+                other => other,
+            },
+            (_, true) => self.upsert(&caller, staged, writes).await,
         }
-        let writes = match (staged.changes.pop(), staged.rows.pop()) {
+    }
+
+    /// One row of an `ON CONFLICT DO UPDATE` with `BEFORE UPDATE` triggers. `staged`: what it would do without them.
+    async fn upsert(
+        &mut self,
+        caller: &StatementContext,
+        mut staged: Staged,
+        writes: Vec<RowWrite>,
+    ) -> Result<()> {
+        let (target, watched) = (&self.plan.target, self.plan.watched);
+        let (writes, writer) = match (staged.changes.pop(), staged.rows.pop()) {
             (
                 Some(Change {
                     before: Some(old),
@@ -257,39 +276,28 @@ impl Writer<'_> {
                 }),
                 Some(row),
             ) => {
-                lock_read(
-                    &caller,
-                    command,
-                    &self.plan.target,
+                let (command, read) = (
+                    caller.require_command()?,
                     version_of(row).into_iter().collect(),
-                    Lock::NoKeyUpdate,
-                )
-                .await?;
-                let new = Some(without_generated(table, new.values));
+                );
+                lock_read(caller, command, target, read, Lock::NoKeyUpdate).await?;
                 let mut row = Candidate {
                     event: Event::Update,
                     old: Some(old.values),
-                    new,
+                    new: Some(without_generated(&target.collection, new.values)),
                 };
                 if !self.fire(Timing::Before, &mut row).await? {
                     return Ok(());
                 }
-                vec![self.sink.upserted(&old.key, row.new.unwrap_or_default())?]
+                let write = self.sink.upserted(&old.key, row.new.unwrap_or_default())?;
+                (vec![write], self.caller)
             }
-            (Some(_), _) => writes,
+            (Some(_), _) => (writes, caller),
             (None, _) => return Ok(()),
         };
         // The same command reads the same versions again.
-        let staged = decided(
-            &caller,
-            &self.plan.target,
-            self.plan.watched,
-            None,
-            None,
-            writes,
-        )
-        .await?;
-        self.stage(&caller, staged).await
+        let staged = decided(caller, target, watched, None, None, writes).await?;
+        self.stage(writer, staged).await
     }
 
     /// Writes one row and its unique entries.
