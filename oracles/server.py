@@ -21,6 +21,7 @@ class Server:
         command += ["--pg-port", "0", "--http-port", "0", "--native-port", "0", *extra]
         started = time.monotonic()
         self._process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=self._log)
+        self.pid = self._process.pid
         self.pg, self.http, self.native = self._wait_ready(started + START_TIMEOUT_S)
         self.ready_s = time.monotonic() - started
 

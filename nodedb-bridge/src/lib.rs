@@ -6,6 +6,7 @@
 //! * [`request`], [`wiring`]: a control worker sends requests to a core over a bounded ring.
 //! * [`reply`]: the answer is a stream with credit-based backpressure.
 //! * [`event`]: a core emits each durable write.
+//! * [`live`]: the event plane passes writes to the live queries that they concern.
 //! * [`upcall`]: a core notifies control.
 //! * [`port`]: traits for services that one plane offers another.
 //! * [`plan`], [`key_operation`], [`op`]: plans, commands by key, and the contracts of index
@@ -19,6 +20,7 @@ pub mod expression;
 mod ffi;
 mod flag;
 pub mod key_operation;
+pub mod live;
 pub mod offload;
 pub mod op;
 pub mod plan;

@@ -170,11 +170,41 @@ impl Shell {
 
     async fn answer(&mut self, statement: &str) -> Result<(), Failure> {
         let mut rows = self.client.sql(statement, &[]).await?;
-        let shown = self.show_rows(&mut rows).await;
+        let word = split::skip_blank(statement).get(..4);
+        let shown = match word.is_some_and(|word| word.eq_ignore_ascii_case("live")) {
+            true => self.show_updates(&mut rows).await,
+            false => self.show_rows(&mut rows).await,
+        };
         for notice in rows.notices() {
             eprint!("{}", render::notice(notice));
         }
         shown
+    }
+
+    /// Shows the events of a live query until it is interrupted. Each update is one table, or one JSON array.
+    async fn show_updates(&mut self, rows: &mut Rows) -> Result<(), Failure> {
+        let columns = rows.columns().await?;
+        let mut out = BufWriter::new(io::stdout().lock());
+        if let Some(lines) = Lines::of(self.format, &columns, &self.zone) {
+            return stream(&lines, rows, &mut out).await;
+        }
+        let mut update = Vec::new();
+        while let Some(row) = rows.next().await? {
+            let is_last = row.get("more") == Some(&Value::Bool(false));
+            update.push(row);
+            if !is_last {
+                continue;
+            }
+            let shown = match self.format {
+                Format::Json => render::json_array(&mut out, &columns, &update, &self.zone),
+                _ => render::table(&mut out, Length::of_stdout(), &columns, &update, &self.zone),
+            };
+            if let Err(error) = shown.and_then(|()| out.flush()) {
+                return written(Err(error));
+            }
+            update.clear();
+        }
+        Ok(())
     }
 
     async fn show_rows(&mut self, rows: &mut nodedb_client::Rows) -> Result<(), Failure> {
@@ -366,7 +396,7 @@ const KEYWORDS: &str = "\
     SELECT FROM WHERE AND OR NOT NULL ORDER BY GROUP HAVING LIMIT OFFSET JOIN LEFT RIGHT FULL INNER \
     CROSS ON USING UNION INTERSECT EXCEPT DISTINCT INSERT INTO VALUES UPDATE SET DELETE RETURNING \
     CONFLICT DO NOTHING CREATE COLLECTION TABLE INDEX CHANGE STREAM DROP EXISTS PRIMARY KEY WITH \
-    SINCE STREAMS JOBS COLLECTIONS EXPLAIN ANALYZE SHOW DESCRIBE CHECK COPY BIGINT INT TEXT BOOLEAN NUMERIC DOUBLE PRECISION UUID \
+    LIVE SINCE STREAMS JOBS COLLECTIONS EXPLAIN ANALYZE SHOW DESCRIBE CHECK COPY BIGINT INT TEXT BOOLEAN NUMERIC DOUBLE PRECISION UUID \
     BYTEA DATE TIMESTAMP TIMESTAMPTZ INTERVAL JSONB VECTOR GEOGRAPHY GEOMETRY POINT text_match \
     bm25_score text_search text_search_score ST_DWithin ST_Point ST_Distance fulltext rtree hnsw btree vector_cosine_ops count \
     sum avg min max between like is in asc desc";

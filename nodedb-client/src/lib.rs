@@ -54,6 +54,7 @@ mod address;
 mod cell;
 mod channel;
 mod connection;
+mod live;
 mod query;
 mod rows;
 mod target;
@@ -64,6 +65,7 @@ use std::sync::Arc;
 
 pub use cell::Cell;
 pub use channel::Channel;
+pub use live::{Change, Live};
 pub use nodedb_types::notice::{Level, Notice};
 pub use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 pub use query::{
@@ -128,6 +130,13 @@ impl Client {
     /// [`Transaction::rollback`], or is rolled back when it is dropped. Nothing runs again.
     pub async fn begin(&self) -> Result<Transaction> {
         Transaction::begin(&self.spares).await
+    }
+
+    /// Starts a `LIVE SELECT`: the rows of a query, and then their changes. It has a connection of its own, so settings
+    /// of this client's session do not apply to it.
+    pub async fn live(&self, text: &str, params: &[Value]) -> Result<Live> {
+        let connection = Connection::open(&self.spares.target).await?;
+        Live::start(connection, text, params).await
     }
 
     /// Returns when the server has answered.

@@ -172,6 +172,10 @@ pub struct Row {
 }
 
 impl Row {
+    pub(crate) fn new(columns: Arc<[(String, DataType)]>, values: Vec<Value>) -> Row {
+        Row { columns, values }
+    }
+
     pub fn columns(&self) -> &[(String, DataType)] {
         &self.columns
     }

@@ -30,7 +30,7 @@ const RESET: &str = "DISCARD ALL";
 
 /// Connections without a transaction, and how to get more of them.
 pub(crate) struct Spares {
-    target: Target,
+    pub(crate) target: Target,
     idle: Mutex<Vec<Connection>>,
 }
 

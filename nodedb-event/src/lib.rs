@@ -5,6 +5,7 @@
 //!
 //! * [`bus`] drains the cores' rings, merges the events below the low watermarks of all cores, and keeps the newest in a
 //!   small window.
+//! * [`live`] passes each event to the live queries that it may concern.
 //! * [`log`] reads older events from the WAL, on its own thread and at a limited rate.
 //! * [`stream`] serves one reader: from the WAL until it reaches the window, then from the window.
 //! * `feed` serves the consumers of control, such as async triggers.
@@ -14,6 +15,7 @@
 
 pub mod bus;
 mod feed;
+pub mod live;
 pub mod log;
 pub mod plane;
 pub mod schedule;

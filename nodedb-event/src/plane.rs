@@ -27,6 +27,7 @@ use nodedb_types::{CommitTs, Failure, Result, SqlState};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::bus::{Bus, BusLimits};
+use crate::live::{self, Router};
 use crate::log::LogClient;
 use crate::schedule::{Scheduler, SchedulerHandle};
 use crate::watch::watch;
@@ -54,6 +55,7 @@ pub struct Shared {
     /// Requests of consumers that are being served.
     pub(crate) feed_requests: Cell<usize>,
     pub(crate) feed_requested_at: Cell<CommitTs>,
+    pub live: live::Demand,
 }
 
 /// A read's permit to hold a page of the log: [`STREAM_LOG_READERS_MAX`] have one at a time.
@@ -228,6 +230,7 @@ impl Plane {
                 wanted: Notify::new(),
                 feed_requests: Cell::new(0),
                 feed_requested_at: Cell::new(CommitTs(0)),
+                live: live::Demand::default(),
             }),
             requests,
             readers: streams.readers.clone(),
@@ -240,9 +243,9 @@ impl Plane {
         self.shared.clone()
     }
 
-    /// Whether a stream is being read.
+    /// Whether a stream is being read, or a live query exists.
     pub fn is_read(&self) -> bool {
-        self.readers.load(Ordering::Relaxed) > 0
+        self.readers.load(Ordering::Relaxed) > 0 || self.shared.live.exists()
     }
 
     /// Whether a consumer waits for events, or is about to ask for more.
@@ -285,6 +288,7 @@ async fn serve(shared: Rc<Shared>, request: Request) {
 /// The running plane.
 pub struct EventPlane {
     streams: Streams,
+    router: Router,
     runtime: tokio::runtime::Handle,
     threads: Vec<JoinHandle<()>>,
     stop: tokio::sync::watch::Sender<bool>,
@@ -296,6 +300,7 @@ impl EventPlane {
     pub fn start(ends: EventEnds, clock: Arc<Clock>, open_log: OpenEventLog) -> io::Result<Self> {
         let (log, log_thread) = LogClient::start(open_log)?;
         let (streams, requests) = opening();
+        let (router, commands) = Router::new();
         let (stop, stopped) = tokio::sync::watch::channel(false);
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -309,12 +314,14 @@ impl EventPlane {
                 // What the plane waits for must not keep its own queue open.
                 drop(handle);
                 let tasks = tokio::task::LocalSet::new();
+                tasks.spawn_local(live::route(plane.shared.clone(), commands));
                 tasks
                     .block_on(&runtime, run(plane, wake, stopped))
                     .expect("the plane can watch its eventfd");
             })?;
         Ok(EventPlane {
             streams,
+            router,
             runtime: runtime_handle,
             threads: vec![thread, log_thread],
             stop,
@@ -324,6 +331,11 @@ impl EventPlane {
     /// The handle for control.
     pub fn streams(&self) -> Streams {
         self.streams.clone()
+    }
+
+    /// The handle by which control registers live queries.
+    pub fn router(&self) -> Router {
+        self.router.clone()
     }
 
     /// Runs a scheduler on the plane's thread.
@@ -376,6 +388,7 @@ async fn run(
             // reason: nobody waits for events, so cores need not wake the plane; it empties their
             // rings now and then.
             () = tokio::time::sleep(pause), if !read => {}
+            () = plane.shared.live.begun(), if !read => {}
             opened = plane.requests.recv() => {
                 if let Some(opened) = opened {
                     tokio::task::spawn_local(serve(plane.shared.clone(), opened));

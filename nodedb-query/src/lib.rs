@@ -12,6 +12,7 @@
 
 pub mod catalog;
 pub mod equivalence;
+pub mod live;
 pub mod plan;
 pub mod routine;
 pub mod user_type;

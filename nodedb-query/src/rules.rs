@@ -41,6 +41,40 @@ pub(crate) use source::Sources;
 
 /// The plan of a query, parameters filled in.
 pub(crate) fn plan_query(mut query: Query, given: &Given<'_>) -> Result<Plan> {
+    fill_in(&mut query, given)?;
+    if let Some(chain) = chain_of(&query.rel)
+        && let Some(plan) = short_path(&query, chain, given)?
+    {
+        return Ok(plan);
+    }
+    calls::compute_once(&mut query.rel);
+    extreme::rewrite_extremes(&mut query.rel);
+    number_copies(&mut query);
+    let plan = RelationalPlan::new(query, given.environment.clone());
+    Ok(Plan::Relational(Box::new(plan)))
+}
+
+/// The plan of a chain without an order, a limit or a count, which shows these columns.
+pub(crate) fn plan_chain(
+    chain: &Chain,
+    columns: &[(ColumnId, crate::catalog::ResultColumn)],
+    given: &Given<'_>,
+) -> Result<Plan> {
+    let shown = columns.iter();
+    let shown = shown.map(|(id, c)| (*id, chain.column(*id, c.data_type)));
+    let rel = Rel::Project {
+        input: Box::new(Rel::Filter {
+            input: Box::new(Rel::Scan(chain.scan.clone())),
+            predicate: Expr::all(chain.conjuncts.clone()),
+        }),
+        expressions: shown.collect(),
+    };
+    let columns = columns.to_vec();
+    plan_query(Query { rel, columns }, given)
+}
+
+/// Fills in the parameters and what else is fixed for one execution, and folds constants.
+pub(crate) fn fill_in(query: &mut Query, given: &Given<'_>) -> Result<()> {
     query.rel.prune();
     if !given.environment.written.is_empty() {
         earlier_rows::fill_in(&mut query.rel, &given.environment.written)?;
@@ -58,17 +92,7 @@ pub(crate) fn plan_query(mut query: Query, given: &Given<'_>) -> Result<Plan> {
             }
         }
     });
-    folded?;
-    if let Some(chain) = chain_of(&query.rel)
-        && let Some(plan) = short_path(&query, chain, given)?
-    {
-        return Ok(plan);
-    }
-    calls::compute_once(&mut query.rel);
-    extreme::rewrite_extremes(&mut query.rel);
-    number_copies(&mut query);
-    let plan = RelationalPlan::new(query, given.environment.clone());
-    Ok(Plan::Relational(Box::new(plan)))
+    folded
 }
 
 /// Gives copies of a scan, which rules make, an id of their own: what the cores report is told apart
@@ -130,7 +154,7 @@ impl Chain {
     }
 
     /// A column's value in terms of the scan.
-    fn column(&self, id: ColumnId, data_type: DataType) -> Expr {
+    pub(crate) fn column(&self, id: ColumnId, data_type: DataType) -> Expr {
         self.resolve(Expr::column(id, data_type))
     }
 }

@@ -67,6 +67,8 @@ pub struct Config {
     /// How long replies over HTTP are kept for requests that come again.
     pub reply_retention: Duration,
     pub consumers: ConsumerConfig,
+    /// The sites whose pages may use the HTTP interface.
+    pub http_allow_origin: nodedb_protocol::http::Origins,
     /// A file with the superuser's password.
     pub superuser_password: Option<PathBuf>,
     /// Bytes of log that are kept for the next backup.
@@ -272,6 +274,15 @@ pub static SETTINGS: &[Setting] = &[
         },
     },
     Setting {
+        name: "http_allow_origin",
+        help: "sites whose pages may use HTTP, such as https://app.example.com, separated by commas",
+        default: "none",
+        set: |c, v| {
+            c.http_allow_origin = v.parse()?;
+            Ok(())
+        },
+    },
+    Setting {
         name: "backup_log",
         help: "log that is kept after a backup for the next one, such as 1GB; 0 keeps none",
         default: "4GB, at most a quarter of the free space",
@@ -404,6 +415,7 @@ impl Default for Config {
             temp_file_limit: None,
             checkpoint_log: None,
             reply_retention: Duration::from_secs(24 * 3600),
+            http_allow_origin: Default::default(),
             superuser_password: None,
             consumers: ConsumerConfig { runners: 1 },
             backup_log: None,

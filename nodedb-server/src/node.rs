@@ -156,8 +156,7 @@ impl Node {
             watermarks: LogWatermarks::after_backup(layout.cores, backup::mark(&data_dir.path)?),
         };
         let log_hold = hold_log(&core_ends, &shared);
-        let offload = Offload::new().map_err(|e| cannot("cannot start a thread", &e))?;
-        let offload = Arc::new(offload);
+        let offload = Arc::new(Offload::new().map_err(|e| cannot("cannot start a thread", &e))?);
         let mut template = core_template(&data_dir, &layout, config)?;
         template.offload = Some(offload.clone());
         let cores = start_cores(&layout, io, &template, core_ends, &shared)?;
@@ -191,6 +190,7 @@ impl Node {
         let _ = node.offload.set(offload);
         let _ = node.sessions.consumers.log.set(log_hold);
         let _ = node.streams.set(Arc::new(events.streams()));
+        let _ = node.live.router.set(Arc::new(events.router()));
         let _ = node.backups.set(Box::new(backups));
         if let Some(files) = files {
             let _ = node.files.set(files);
@@ -593,6 +593,7 @@ struct Sockets {
     resp: Option<TcpListener>,
     points: Option<TcpListener>,
     replies_kept: Duration,
+    origins: http::Origins,
 }
 
 impl Sockets {
@@ -622,6 +623,7 @@ impl Sockets {
                 .map(|port| bind(port, "--points-port"))
                 .transpose()?,
             replies_kept: config.reply_retention,
+            origins: config.http_allow_origin.clone(),
         })
     }
 
@@ -651,13 +653,13 @@ impl Sockets {
             accept(socket, pool, node, line::tcp::serve)?;
         }
         let (http, serving, node) = (self.http, pool.clone(), node.clone());
-        let replies_kept = self.replies_kept;
+        let (replies_kept, origins) = (self.replies_kept, self.origins);
         pool.submit_to_first(Box::new(move |_| {
             Box::pin(async move {
                 let listener = tokio::net::TcpListener::from_std(http)
                     .expect("the worker's runtime can watch a socket");
                 // It ends when the node stops.
-                let _ = http::serve(listener, serving, node, replies_kept).await;
+                let _ = http::serve(listener, serving, node, replies_kept, origins).await;
             })
         }))?;
         Ok(addresses)

@@ -252,6 +252,21 @@ pub const DEAD_LETTER_SHOWN_BYTES_MAX: usize = 16 << 10;
 pub const WEBHOOKS_MAX: usize = 128;
 /// The longest pause that a receiver can ask for with `Retry-After`, seconds.
 pub const WEBHOOK_RETRY_AFTER_SECONDS_MAX: u64 = 3_600;
+
+/// Live queries of a node; one counts once for each table that it reads. More fail with 53300.
+pub const LIVE_QUERIES_MAX: usize = 1_000_000;
+/// Rows in the result of a live query. More end it with 54000.
+pub const LIVE_ROWS_MAX: usize = 100_000;
+/// Least pause between two runs of a live query, milliseconds. A slower query pauses as long as it ran.
+pub const LIVE_PAUSE_MS_MIN: u64 = 100;
+/// Pause between the runs of a live query whose result can change without a write, milliseconds.
+pub const LIVE_POLL_MS: u64 = 1000;
+/// Changed rows that wait for the live queries of one session, bytes. Beyond it a query runs again instead.
+pub const LIVE_INBOX_BYTES_MAX: usize = 4 << 20;
+/// Those of all sessions take at most the statements' memory divided by this.
+pub const LIVE_INBOX_SHARE_OF_NODE: usize = 8;
+/// Alternatives of one condition of a live query, such as the values of an `IN` list. A longer one is not indexed.
+pub const LIVE_TERMS_MAX: usize = 1024;
 /// Log that waits for the next backup by default, bytes; with more of it, that one copies everything.
 pub const BACKUP_LOG_BYTES: u64 = 4 << 30;
 /// Calls of a sequence that are reserved on disk at a time at the least: what a crash may leave out.

@@ -6,8 +6,9 @@ from dataclasses import dataclass
 from typing import Callable
 
 from . import attacks, escalations, firings, queries, writes
-from .connection import GUEST, SUPERUSER, Difference
+from .connection import GUEST, OWNER, SUPERUSER, Difference
 from .draw import Statement
+from .live import Subscriber
 from .node import ROLES, Node
 from .statements import attempt
 
@@ -152,10 +153,21 @@ def same_after_kill(round_):
     round_.follow_streams()
 
 
+def same_live(round_):
+    subscribers = {role: Subscriber(round_.node, role) for role in (SUPERUSER, GUEST)}
+    for sql, role in reads(round_) + [(query.sql, SUPERUSER) for query in samples(round_, queries.QUERIES)]:
+        subscribers[role].subscribe(sql)
+    for write in samples(round_, [writes.insert, writes.update, writes.delete] * 2):
+        round_.log(write.sql, round_.node.connection.run(write.sql, OWNER).code)
+    for subscriber in subscribers.values():
+        subscriber.check()
+        subscriber.close()
+
+
 @dataclass
 class Check:
     run: Callable
-    # It starts a server, so only some rounds run it.
+    # It starts a server or waits for one, so only some rounds run it.
     is_slow: bool = False
 
 
@@ -168,4 +180,6 @@ CHECKS = [
     Check(same_after_dump, is_slow=True),
     Check(same_after_restore, is_slow=True),
     Check(same_after_kill, is_slow=True),
+    # Last, because PostgreSQL does not get its writes.
+    Check(same_live, is_slow=True),
 ]

@@ -3,8 +3,15 @@
 //!
 //! Four SQL functions use the index ([`FUNCTIONS`]): two for queries with operators, two for input
 //! from a search box.
+//!
+//! The tokenizer ([`words`]), the analyzer ([`analyze`]) and the test of one row against a query ([`compiled`]) are here
+//! because all planes use them: the index on the cores, and live queries in the other two.
 
+pub mod analyze;
+pub mod compiled;
 mod parse;
+mod stem;
+pub mod words;
 
 use std::fmt;
 use std::sync::Arc;

@@ -28,4 +28,12 @@ pub enum SchemaStep {
         collection: CollectionId,
         retention_bytes: Option<NonZeroU64>,
     },
+    /// Whether live queries read the collection, so that its writes are emitted as events. This step is not logged:
+    /// live queries end with the process. Writes that were under way may lack their before images.
+    Watch {
+        collection: CollectionId,
+        is_watched: bool,
+        /// Orders the steps of different workers. A core ignores one that is older than the last.
+        sequence: u64,
+    },
 }

@@ -1,6 +1,6 @@
 //! What the SDK's guide shows; a test of the server runs it and compares it with the guide.
 
-use nodedb_client::{Client, Result, SqlState, Value};
+use nodedb_client::{Change, Client, Result, SqlState, Value};
 use nodedb_client::{Query, eq, is_null, not, st_dwithin, text_match};
 
 /// Everything, in the order of the guide, over a server without a collection `notes`.
@@ -12,6 +12,7 @@ pub async fn run(client: &Client) -> Result<()> {
     change_streams(client).await?;
     transactions(client).await?;
     shared_values(client).await?;
+    live_queries(client).await?;
     failures(client).await
 }
 
@@ -174,6 +175,17 @@ async fn shared_values(client: &Client) -> Result<()> {
     assert!(!calls.admit(2, minute).await?);
 
     assert_eq!(calls.rank().await?, Some(2));
+    Ok(())
+}
+
+async fn live_queries(client: &Client) -> Result<()> {
+    let search = "LIVE SELECT n FROM counters WHERE id = $1";
+    let mut live = client.live(search, &["visits".into()]).await?;
+    let first = live.next().await?;
+    assert!(matches!(first[..], [Change::Enter { id: 1, .. }]));
+
+    client.delete("counters", vec!["visits".into()]).await?;
+    assert_eq!(live.next().await?, [Change::Leave { id: 1 }]);
     Ok(())
 }
 

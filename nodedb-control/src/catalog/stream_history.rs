@@ -162,6 +162,10 @@ pub(super) fn with_committed(
     catalog
 }
 
+/// Stands for every schema change in [`Commits`]. Live queries wait for these, because a transaction may restrict a role
+/// and write rows.
+pub const ANY_STREAM: StreamId = StreamId(u32::MAX);
+
 /// Commits with entries that are not published yet: the stream, and a timestamp below the commit's.
 #[derive(Default)]
 pub struct Commits(watch::Sender<BTreeSet<(StreamId, CommitTs)>>);
@@ -183,18 +187,19 @@ pub struct Announced<'a> {
     keys: Vec<(StreamId, CommitTs)>,
 }
 
-/// Announces the commit of a transaction, if it has entries. Called before the commit timestamp is taken.
+/// Announces the commit of a transaction, if it changes the schema. Called before the commit timestamp is taken.
 pub fn announce<'a>(
     commits: &'a Commits,
     clock: &Clock,
     changes: &Pending,
 ) -> Option<Announced<'a>> {
-    let events = changes.stream_events();
-    if events.is_empty() {
+    if changes.is_empty() {
         return None;
     }
+    let events = changes.stream_events();
     let now = clock.next();
-    let keys: Vec<_> = events.iter().map(|event| (event.stream.id, now)).collect();
+    let streams = events.iter().map(|event| event.stream.id);
+    let keys: Vec<_> = streams.chain([ANY_STREAM]).map(|id| (id, now)).collect();
     commits.0.send_modify(|all| all.extend(&keys));
     Some(Announced { commits, keys })
 }

@@ -9,6 +9,7 @@ pub mod batches;
 pub mod cancel;
 pub mod consumers;
 pub mod job;
+pub mod live;
 pub mod locks;
 pub mod notifications;
 pub mod plans;
@@ -100,6 +101,7 @@ pub struct Node {
     /// Serves change streams. The server sets it at startup.
     pub streams: OnceLock<Arc<dyn StreamReader>>,
     pub stream_commits: stream_history::Commits,
+    pub live: live::Live,
     /// Makes backups. The server sets it at startup.
     pub backups: OnceLock<Box<dyn Backups>>,
     /// Reads files as tables. The program that embeds the server sets it.
@@ -153,6 +155,7 @@ impl Node {
         let _ = sessions.consumers.time.set(clock.time().clone());
         Arc::new(Node {
             kept: memory.part(memory.limit() / KEPT_SHARE_OF_NODE),
+            live: live::Live::new(&memory),
             memory,
             offload: OnceLock::new(),
             facts,

@@ -34,9 +34,10 @@ pub(super) struct Offloaded {
 }
 
 /// The statement whose tree is bound when `statement` is prepared.
-fn bindable(statement: &Statement) -> Option<&ast::Statement> {
+pub(super) fn bindable(statement: &Statement) -> Option<&ast::Statement> {
     match statement {
         Statement::Sql(statement) | Statement::Explain { statement, .. } => Some(statement),
+        Statement::Live(query) => Some(query),
         Statement::SetConfig(set) => Some(&set.arguments),
         Statement::Cursor(cursor) => match &**cursor {
             CursorStatement::Declare { query, .. } => Some(query),

@@ -291,7 +291,7 @@ pub(super) fn reserve_padding(node: &Node, columns: &[ResultColumn]) -> Result<O
 }
 
 /// Values of `CHAR(n)` are shown with n characters.
-fn padded(batch: &RecordBatch, columns: &[ResultColumn]) -> Result<RecordBatch> {
+pub(super) fn padded(batch: &RecordBatch, columns: &[ResultColumn]) -> Result<RecordBatch> {
     let mut arrays = batch.columns().to_vec();
     for (array, column) in arrays.iter_mut().zip(columns) {
         if let DataType::Char(length) = column.data_type {

@@ -12,6 +12,7 @@
 //! | [`copy`] | `COPY … FROM STDIN` |
 //! | [`explain`] | `EXPLAIN [ANALYZE]` |
 //! | [`stream`] | `SELECT … FROM STREAM` |
+//! | [`live`] | `LIVE SELECT` |
 //! | [`key_operation`] | commands of protocols without SQL |
 //! | [`access_token`] | `CREATE TOKEN`, `DROP TOKEN`, `SHOW TOKENS` |
 //! | [`transaction`] | transactions that clients begin and end |
@@ -42,6 +43,7 @@ pub mod explain;
 mod inner;
 pub mod kept;
 pub mod key_operation;
+pub mod live;
 pub mod notices;
 mod notification;
 mod plpgsql;
@@ -70,7 +72,6 @@ use nodedb_query::catalog::{ResultColumn, SessionInfo};
 use nodedb_query::plan::{self, Environment, Plan, WritePlan};
 use nodedb_query::{BindContext, Bound};
 use nodedb_sql::parse::{self, Parsed, Statement};
-use nodedb_sql::statement::cursor::CursorStatement;
 use nodedb_sql::statement::maintenance::Maintenance;
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::limits::STATEMENT_RETRIES_MAX;
@@ -362,19 +363,12 @@ impl Session {
                     Some(utility::explain_columns()),
                 )
             }
-            Statement::SetConfig(set) => {
-                let parameters = bound(&set.arguments)?.parameters().to_vec();
+            other if let Some(query) = compute::bindable(other) => {
+                let parameters = bound(query)?.parameters().to_vec();
                 prepared(Kind::Utility, parameters, self.utility_columns(&parsed)?)
             }
             Statement::ReadStream(read) => {
                 let parameters = stream::parameters(read, hints)?;
-                prepared(Kind::Utility, parameters, self.utility_columns(&parsed)?)
-            }
-            Statement::Cursor(cursor) => {
-                let mut parameters = Vec::new();
-                if let CursorStatement::Declare { query, .. } = &**cursor {
-                    parameters = bound(query)?.parameters().to_vec();
-                }
                 prepared(Kind::Utility, parameters, self.utility_columns(&parsed)?)
             }
             Statement::Schema(statement)

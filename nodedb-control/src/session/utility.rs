@@ -178,6 +178,7 @@ impl Session {
             Statement::ExplainAlter(altered) => {
                 Box::pin(self.explain_alter(altered, &limits)).await
             }
+            Statement::Live(_) => Err(super::live::refused()),
             Statement::Do(block) => Box::pin(self.run_do(block, &limits)).await,
             Statement::Lock(lock) => Box::pin(self.lock_tables(lock, &limits)).await,
             Statement::Notification(statement) => {

@@ -533,7 +533,7 @@ impl State {
     /// The parts whose loaded rows become events, with these rows as effects. Copying them takes many turns (P2).
     async fn loaded_events(&self, parts: &[Part]) -> Vec<Part> {
         let mut copies = Vec::new();
-        let has_events = |part: &&Part| !part.loaded.is_empty() && part.table.emit.get().is_some();
+        let has_events = |part: &&Part| !part.loaded.is_empty() && part.table.emits();
         for part in parts.iter().filter(has_events) {
             let mut copy = Part::new(part.table.clone(), part.schema);
             copy.effects.clone_from(&part.effects);
@@ -602,7 +602,7 @@ impl State {
     fn emit(&self, part: &Part, commit_ts: CommitTs, actor: ActorId, lsns: &[(ShardId, Lsn)]) {
         let table = &part.table;
         // Also for a dropped table: after a rewrite its stream continues with another collection.
-        if table.emit.get().is_none() || table.id.is_system() {
+        if !table.emits() || table.id.is_system() {
             return;
         }
         let lsn = lsns.iter().find(|(shard, _)| *shard == table.shard);

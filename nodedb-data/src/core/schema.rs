@@ -72,6 +72,16 @@ impl State {
                 self.log_schema(record).await?;
                 return self.await_open_work(reply).await;
             }
+            SchemaStep::Watch {
+                collection,
+                is_watched,
+                sequence,
+            } => {
+                for table in self.shards.values().filter_map(|s| s.table(collection)) {
+                    table.set_watched(is_watched, sequence);
+                }
+                return Ok(());
+            }
         };
         self.log_schema(record).await
     }

@@ -506,9 +506,7 @@ pub fn row_effect(
         birth: base.map(|b| b.birth),
         key: key.clone(),
         after: after.cloned().unwrap_or_else(|| Arc::from([])),
-        before: base
-            .filter(|_| table.emit.get().is_some())
-            .map(|b| b.row.clone()),
+        before: base.filter(|_| table.emits()).map(|b| b.row.clone()),
     }
 }
 

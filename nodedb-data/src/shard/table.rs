@@ -60,6 +60,8 @@ pub struct Table {
     /// Changes are logged with before images and become events, which streams want to read back
     /// from the newest so many bytes of log.
     pub emit: Cell<Option<NonZeroU64>>,
+    /// The last `SchemaStep::Watch`: its sequence number, and whether live queries read the table.
+    watched: Cell<(u64, bool)>,
     pub(super) log: Rc<RefCell<RowLog>>,
     buffer_pool: Rc<BufferPool>,
     pub(super) pages: RefCell<PageStore>,
@@ -103,6 +105,7 @@ impl Table {
             added: RefCell::new(collection.added.clone()),
             collection: RefCell::new(collection),
             emit: Cell::new(None),
+            watched: Cell::new((0, false)),
             log,
             buffer_pool: buffer_pool.clone(),
             pages: RefCell::new(pages),
@@ -119,6 +122,17 @@ impl Table {
             is_unmerged: Cell::new(false),
             measured: Cell::new(0),
             loses_updates: Cell::new(false),
+        }
+    }
+
+    /// Whether changes become events, for a stream or for a live query.
+    pub fn emits(&self) -> bool {
+        self.emit.get().is_some() || self.watched.get().1
+    }
+
+    pub fn set_watched(&self, is_watched: bool, sequence: u64) {
+        if sequence >= self.watched.get().0 {
+            self.watched.set((sequence, is_watched));
         }
     }
 

@@ -86,6 +86,11 @@ impl Bus {
         self.final_before
     }
 
+    /// The newest final events.
+    pub fn window(&self) -> &Window {
+        &self.window
+    }
+
     /// The last timestamp given.
     pub fn now(&self) -> CommitTs {
         self.clock.now()

@@ -61,6 +61,12 @@ impl Window {
         self.start = self.start.max(start);
     }
 
+    /// The batches of the commits from `first` on.
+    pub fn since(&self, first: CommitTs) -> impl Iterator<Item = &EventBatch> {
+        let at = self.batches.partition_point(|b| b.commit_ts < first);
+        self.batches.range(at..).map(|batch| &**batch)
+    }
+
     /// Batches with changes of `collection` from `from` on and below `before`, about `bytes_max`
     /// bytes of them, and the position behind the last; `None` when there are no more. The position
     /// never lies between two parts: the log counts those in its own way, and may be asked to go on

@@ -71,7 +71,7 @@ impl Shape {
     }
 }
 
-fn columns_json(columns: &[ResultColumn]) -> Json {
+pub fn columns_json(columns: &[ResultColumn]) -> Json {
     columns
         .iter()
         .map(|c| json!({"name": c.name, "type": c.data_type.name()}))
@@ -264,7 +264,7 @@ pub fn too_long(most: usize) -> Failure {
     Failure::new(SqlState::ProgramLimitExceeded, message).with_hint(hint)
 }
 
-fn row_json(
+pub fn row_json(
     batch: &RecordBatch,
     row: usize,
     columns: &[ResultColumn],

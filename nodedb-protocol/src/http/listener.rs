@@ -59,6 +59,8 @@ impl Listener {
         loop {
             tokio::select! {
                 (socket, client) = accept(&self.socket) => {
+                    // An event must not wait for the acknowledgement of the one before it.
+                    let _ = socket.set_nodelay(true);
                     let node = self.node.clone();
                     self.opening.push(Box::pin(async move {
                         let _opening = node.shared().logins.opening(Some(client)).ok()?;
@@ -113,7 +115,8 @@ pub(super) async fn serve(
             builder
                 .timer(TokioTimer::new())
                 .header_read_timeout(HEAD_MAX);
-            let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), answer));
+            let connection = builder.serve_connection(TokioIo::new(stream), answer);
+            let mut connection = pin!(connection.with_upgrades());
             let ended = tokio::select! {
                 _ = &mut connection => true,
                 // The sender says it by going.

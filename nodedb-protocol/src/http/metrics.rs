@@ -8,6 +8,7 @@ use nodedb_types::Result;
 
 use nodedb_control::node::Worker;
 use nodedb_control::node::consumers::Progress;
+use nodedb_control::node::live::Live;
 
 /// Upper bounds of the classes of `CoreReport::turns_cpu` and of `Polls`, in seconds.
 const TURN_BOUNDS: [&str; 5] = ["0.0001", "0.00025", "0.0005", "0.001", "0.002"];
@@ -91,6 +92,7 @@ pub async fn text(worker: &Worker) -> Result<String> {
         head(&mut out, name, kind, help);
         line(&mut out, &format!("{name} {value}"));
     }
+    live_queries(&mut out, &node.live);
     head(
         &mut out,
         "ndb_poll_seconds",
@@ -141,6 +143,33 @@ fn consumers(out: &mut String, worker: &Worker) {
                 &format!("{name}{{consumer=\"{id}\",kind=\"{of}\"}} {value}"),
             );
         }
+    }
+}
+
+fn live_queries(out: &mut String, live: &Live) {
+    let all = [
+        (
+            "ndb_live_queries",
+            "gauge",
+            "Live queries that are open.",
+            &live.queries,
+        ),
+        (
+            "ndb_live_runs_total",
+            "counter",
+            "Runs of whole live queries.",
+            &live.runs,
+        ),
+        (
+            "ndb_live_rows_tested_total",
+            "counter",
+            "Changed rows that were passed to live queries.",
+            &live.rows_tested,
+        ),
+    ];
+    for (name, kind, help, value) in all {
+        head(out, name, kind, help);
+        line(out, &format!("{name} {}", value.load(Ordering::Relaxed)));
     }
 }
 

@@ -1,11 +1,12 @@
-//! HTTP: `POST /v1/query`, `/v1/transactions`, `/v1/streams`, `/v1/streams/{name}/events`,
+//! HTTP: `POST /v1/query`, `/v1/transactions`, `/v1/streams`, `/v1/streams/{name}/events`, `/v1/live`,
 //! `/healthz`, `/readyz`, `/metrics`; and `/write`, `/api/v2/write` for clients of InfluxDB ([`influx`]).
 //!
 //! A request runs one or more statements in a new session, unless it names a transaction ([`transactions`]). Sessions
 //! cannot move between threads, so the request is passed to a worker. The worker sends the reply back in chunks over a
 //! bounded channel. If the client disconnects, the channel closes and the statement stops.
 //!
-//! The `Host` and `Origin` headers must name this server. That prevents DNS rebinding and cross-site requests.
+//! The `Host` and `Origin` headers must name this server. That prevents DNS rebinding and cross-site requests. Other
+//! sites can be allowed ([`origins`]).
 
 mod answer;
 mod body;
@@ -13,7 +14,9 @@ mod events;
 mod gzip;
 mod influx;
 mod listener;
+mod live;
 mod metrics;
+mod origins;
 mod received;
 mod replies;
 mod request;
@@ -50,6 +53,7 @@ use nodedb_control::node::{Node, Worker};
 use nodedb_control::session::Session;
 use nodedb_control::shutdown::{Stage, stopping};
 use nodedb_control::worker::pool::Pool;
+pub use origins::Origins;
 use received::Received;
 use replies::Key;
 pub use replies::ReplyCleanup;
@@ -70,6 +74,7 @@ struct Server {
     transactions: Arc<Transactions>,
     /// How long replies to requests with an `Idempotency-Key` are kept.
     replies_kept: Duration,
+    origins: Origins,
 }
 
 /// Serves until the node stops and every request has its answer. `replies_kept`: how long replies are
@@ -79,6 +84,7 @@ pub async fn serve(
     pool: Pool,
     node: Arc<Node>,
     replies_kept: Duration,
+    origins: Origins,
 ) -> std::io::Result<()> {
     let server = Server {
         pool,
@@ -86,6 +92,7 @@ pub async fn serve(
         address: listener.local_addr()?,
         transactions: Arc::default(),
         replies_kept,
+        origins: origins.clone(),
     };
     let router = Router::new()
         .route("/v1/query", post(query))
@@ -94,6 +101,7 @@ pub async fn serve(
         .route("/v1/transactions/rollback", post(transactions::rollback))
         .route("/v1/streams", get(events::list))
         .route("/v1/streams/{name}/events", get(events::events))
+        .route(live::PATH, get(live::get).post(live::post))
         .route("/write", post(influx::write))
         .route("/api/v2/write", post(influx::write))
         .route("/ping", get(influx::ping))
@@ -106,11 +114,16 @@ pub async fn serve(
             server.clone(),
             authenticate,
         ))
+        .layer(axum::middleware::from_fn(live::token_from_address))
         .layer(axum::middleware::from_fn_with_state(
             server.clone(),
             check_host,
         ))
         .layer(axum::middleware::from_fn(influx::as_influx))
+        .layer(axum::middleware::from_fn_with_state(
+            origins,
+            origins::share,
+        ))
         .with_state(server);
     let listener = Listener::new(listener, node.clone());
     let stopped = async move { node.shutdown.reached(Stage::Stopping).await };
@@ -131,8 +144,8 @@ async fn other_method(method: Method) -> Response {
 fn not_found() -> Failure {
     Failure::new(SqlState::UndefinedObject, "no such resource").with_hint(
         "The resources are POST /v1/query, POST /v1/transactions, GET /v1/streams, \
-             GET /v1/streams/{name}/events, POST /write, POST /api/v2/write, GET /healthz, \
-             GET /readyz and GET /metrics.",
+             GET /v1/streams/{name}/events, GET /v1/live, POST /write, POST /api/v2/write, \
+             GET /healthz, GET /readyz and GET /metrics.",
     )
 }
 
@@ -157,6 +170,7 @@ async fn check_host(
     // On a network it has names that it does not know of, and asks everybody for a password.
     let is_local = server.address.ip().is_loopback();
     let origin = request.headers().get(header::ORIGIN);
+    let origin = origin.filter(|origin| !server.origins.allow(origin));
     let foreign = origin.is_some_and(|origin| {
         let origin = origin.to_str().ok().and_then(|o| o.split_once("://"));
         !origin.is_some_and(|(scheme, from)| match is_local {
@@ -165,11 +179,7 @@ async fn check_host(
         })
     });
     if foreign {
-        let failure = Failure::new(
-            SqlState::InvalidAuthorization,
-            "cross-origin requests are not allowed",
-        );
-        return problem(StatusCode::FORBIDDEN, &failure);
+        return cross_origin();
     }
     let scheme = match client.encryption {
         Some(_) => "https",
@@ -186,6 +196,13 @@ async fn check_host(
             problem(StatusCode::MISDIRECTED_REQUEST, &failure)
         }
     }
+}
+
+fn cross_origin() -> Response {
+    let message = "cross-origin requests are not allowed";
+    let failure = Failure::new(SqlState::InvalidAuthorization, message)
+        .with_hint("Start the server with --http-allow-origin to allow a site.");
+    problem(StatusCode::FORBIDDEN, &failure)
 }
 
 fn is_ours(scheme: &str, host: &str, address: SocketAddr) -> bool {

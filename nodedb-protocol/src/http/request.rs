@@ -2,6 +2,9 @@
 //!
 //! Unknown members, URL parameters and encodings are rejected by name, never ignored.
 
+use std::rc::Rc;
+use std::sync::Arc;
+
 use axum::http::{HeaderMap, StatusCode, header};
 use nodedb_query::catalog::similar;
 use nodedb_sql::statement::setting::SettingStatement;
@@ -10,6 +13,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value as Json;
 
+use nodedb_control::node::plans::Prepared;
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_sql::parse::Statement;
@@ -85,9 +89,17 @@ impl Query {
 
 impl Text {
     pub async fn run(&self, session: &mut Session) -> Result<Execution> {
+        match self.prepare(session).await? {
+            Some((prepared, values)) => session.run(&prepared, &values).await,
+            None => Ok(Execution::done(Tag::Empty)),
+        }
+    }
+
+    /// The statement and the values of its parameters; `None` for an empty text.
+    pub async fn prepare(&self, session: &Session) -> Result<Option<(Rc<Prepared>, Arc<[Value]>)>> {
         let hints = vec![None; self.params.len()];
         let Some(prepared) = session.prepare_client_text(&self.sql, &hints).await? else {
-            return Ok(Execution::done(Tag::Empty));
+            return Ok(None);
         };
         if !session.is_in_transaction() {
             check_alone(&prepared.parsed.statement)?;
@@ -108,7 +120,7 @@ impl Text {
             .zip(&prepared.parameters)
             .map(|(json, data_type)| parameter(json, data_type));
         let values = nodedb_types::budget::scope(|| values.collect())?;
-        session.run(&prepared, &values).await
+        Ok(Some((prepared, values)))
     }
 }
 

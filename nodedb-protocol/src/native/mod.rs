@@ -6,6 +6,7 @@
 //! uses a connection of its own for each transaction.
 
 mod answer;
+mod live;
 mod statement;
 
 use std::cell::{Cell, RefCell};
@@ -20,7 +21,7 @@ use nodedb_types::role::{OWNER, Role};
 use nodedb_types::wire::{
     self, Challenge, Done, HEADER_BYTES, Header, Hello, Kind, Login, Request, Writer,
 };
-use nodedb_types::{Collection, Failure, Result, SqlState};
+use nodedb_types::{Collection, Failure, Result, SqlState, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -32,11 +33,13 @@ use crate::stream::Stream;
 use answer::{PIECE_BYTES, RowWriter};
 use nodedb_control::execute::bulk;
 use nodedb_control::node::activity::{Origin, Protocol};
+use nodedb_control::node::plans::Prepared;
 use nodedb_control::node::{Counters, Worker};
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_control::session::transaction::idle_in_transaction;
 use nodedb_control::shutdown::{self, FAREWELL};
+use nodedb_sql::parse::Statement;
 use nodedb_sql::statement::transaction::Modes;
 
 /// Requests read ahead of the one that runs.
@@ -192,7 +195,8 @@ impl Connection {
                         "canceling statement due to user request",
                     ))),
                     false => {
-                        let answer = self.answer(number, request, &mut session, worker);
+                        let answer =
+                            self.answer((number, &cancelled), request, &mut session, worker);
                         answer.await?
                     }
                 };
@@ -364,7 +368,7 @@ impl Connection {
     /// Runs a request and sends its rows. The outer result ends the connection.
     async fn answer(
         &mut self,
-        number: u32,
+        (number, cancelled): (u32, &Cancelled),
         request: Request,
         session: &mut Session,
         worker: &Rc<Worker>,
@@ -382,7 +386,15 @@ impl Connection {
         if let Some(done) = controlled {
             return Ok(done.map(|()| Done::default()).map_err(Failed::from));
         }
-        match start(request, session, worker).await {
+        let (prepared, values) = match prepare(request, session, worker).await {
+            Ok(statement) => statement,
+            Err(failure) => return Ok(Err(failure.into())),
+        };
+        if let Statement::Live(_) = prepared.parsed.statement {
+            let live = self.live((number, cancelled), session, (prepared, values));
+            return Ok(Err(Box::pin(live).await?.into()));
+        }
+        match session.run(&prepared, &values).await {
             Ok(execution) => {
                 let is_query = matches!(execution.tag, Tag::Rows(_));
                 let rows = self.rows(number, execution).await?;
@@ -435,7 +447,12 @@ impl Connection {
     }
 }
 
-async fn start(request: Request, session: &mut Session, worker: &Rc<Worker>) -> Result<Execution> {
+/// The statement of a request, and the values of its parameters.
+async fn prepare(
+    request: Request,
+    session: &Session,
+    worker: &Rc<Worker>,
+) -> Result<(Rc<Prepared>, Arc<[Value]>)> {
     let collection = match &request {
         Request::Get { collection, .. }
         | Request::Put { collection, .. }
@@ -483,7 +500,7 @@ async fn start(request: Request, session: &mut Session, worker: &Rc<Worker>) -> 
             bulk::aside(worker, move || statement::fit(values, &types)).await??
         }
     };
-    session.run(&prepared, &values).await
+    Ok((prepared, values))
 }
 
 fn lookup(session: &Session, name: &str) -> Result<std::sync::Arc<Collection>> {

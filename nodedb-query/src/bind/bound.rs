@@ -106,6 +106,24 @@ impl Bound {
             .instantiate(&Given::new(parameters, environment))
     }
 
+    /// How the statement is kept up to date as a live query. `is_ordered`: the order of its rows matters to the client.
+    /// Fails with 0A000 unless it is a query without effects.
+    pub fn live(
+        &self,
+        parameters: &[Value],
+        environment: &Environment,
+        is_ordered: bool,
+    ) -> Result<crate::live::LivePlan> {
+        self.check_count(parameters)?;
+        let (Template::Query(query, _), None) = (&self.template, &self.procedure) else {
+            return Err(Failure::unsupported(
+                "a live query that writes or locks rows",
+            ));
+        };
+        let given = Given::new(parameters, environment);
+        budget::scope(|| crate::live::plan((**query).clone(), &given, is_ordered))
+    }
+
     /// The writes of its WITH clause and its subqueries that lock rows, in the order in which they run before it.
     pub fn writes_before(&self) -> Vec<Command> {
         match &self.template {

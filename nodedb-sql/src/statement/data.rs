@@ -497,6 +497,19 @@ fn merge_clause(parser: &mut Parser) -> ParseResult<ast::MergeClause> {
     })
 }
 
+pub(super) fn live(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("live")?;
+    if parser.sees("live") || parser.sees("explain") {
+        return parser.unexpected("a query");
+    }
+    match super::statement(parser)? {
+        (_, Statement::Sql(query)) if matches!(*query, ast::Statement::Query(_)) => {
+            Ok(Statement::Live(query))
+        }
+        _ => unsupported("LIVE of this statement"),
+    }
+}
+
 pub(super) fn explain(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("explain")?;
     let analyze = explain_options(parser)?;

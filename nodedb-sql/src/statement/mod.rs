@@ -47,6 +47,8 @@ pub enum Statement {
         analyze: bool,
         statement: Box<ast::Statement>,
     },
+    /// `LIVE` and a query.
+    Live(Box<ast::Statement>),
     ExplainAlter(Box<alter_table::AlterTable>),
     /// `SELECT columns FROM STREAM name [SINCE ts] [LIMIT n]`.
     ReadStream(Box<stream::StreamRead>),
@@ -78,6 +80,7 @@ impl Print for Statement {
             Statement::Explain { analyze, statement } => {
                 out.put(("EXPLAIN ", when(*analyze, "ANALYZE "), statement));
             }
+            Statement::Live(query) => out.put(("LIVE ", query)),
             Statement::ExplainAlter(statement) => out.put(("EXPLAIN ", statement)),
             Statement::ReadStream(statement) => out.put(statement),
             Statement::SetConfig(statement) => out.put(&statement.query),

@@ -1,7 +1,7 @@
 //! Text analysis: turns tokens ([`super::words`]) into stems, and numbers their positions in a
 //! document.
 //!
-//! `english` stems tokens ([`super::stem`]) and has no stop words; under `simple` a token is its own
+//! `english` stems tokens (`super::stem`) and has no stop words; under `simple` a token is its own
 //! stem.
 
 use std::borrow::Cow;
@@ -13,23 +13,29 @@ use super::stem;
 use super::words::TOKEN_BYTES_MAX;
 
 /// Turns tokens into stems.
-pub(super) struct Analyzer {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Analyzer {
     is_english: bool,
     /// Columns of the index.
-    pub(super) columns: u32,
+    pub columns: u32,
 }
 
 impl Analyzer {
     /// The analyser that the index's options name.
-    pub(super) fn of(index: &Index) -> Result<Analyzer> {
+    pub fn of(index: &Index) -> Result<Analyzer> {
         let mut options = index.options.iter();
         let name = options.find(|(name, _)| name == "analyzer");
-        let is_english = match name.map_or("english", |(_, value)| value) {
+        let name = name.map_or("english", |(_, value)| value);
+        Analyzer::named(name, index.columns.len() as u32)
+    }
+
+    /// The analyzer with this name, for documents of so many columns.
+    pub fn named(name: &str, columns: u32) -> Result<Analyzer> {
+        let is_english = match name {
             "english" => true,
             "simple" => false,
             other => return Err(Failure::internal(format!("unknown analyzer \"{other}\""))),
         };
-        let columns = index.columns.len() as u32;
         Ok(Analyzer {
             is_english,
             columns,
@@ -37,7 +43,8 @@ impl Analyzer {
     }
 
     /// The stem of a lower-cased token. It begins with the token's first byte.
-    pub(super) fn stem<'a>(&self, token: &'a str) -> Cow<'a, str> {
+    #[inline]
+    pub fn stem<'a>(&self, token: &'a str) -> Cow<'a, str> {
         // Of a longer one the end is a hash.
         match self.is_english && token.len() <= TOKEN_BYTES_MAX {
             true => stem::english(token),
@@ -50,23 +57,23 @@ impl Analyzer {
 /// column c stands at p · n + c. So no phrase reaches from one column into another, and a position
 /// tells its column.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Positions {
+pub struct Positions {
     column: u32,
     columns: u32,
 }
 
 impl Positions {
     /// Begins with the first of so many columns.
-    pub(super) fn new(columns: u32) -> Positions {
+    pub fn new(columns: u32) -> Positions {
         Positions { column: 0, columns }
     }
 
     /// The position in the document of a token at `position` in its column.
-    pub(super) fn place(&self, position: u32) -> u32 {
+    pub fn place(&self, position: u32) -> u32 {
         position * self.columns + self.column
     }
 
-    pub(super) fn next_column(&mut self) {
+    pub fn next_column(&mut self) {
         self.column += 1;
     }
 }
@@ -76,29 +83,12 @@ const _: () = assert!(ROW_BYTES_MAX * COLUMNS_MAX <= u32::MAX as usize);
 
 #[cfg(test)]
 mod tests {
-    use nodedb_types::schema::IndexState;
-    use nodedb_types::{CollectionId, IndexId};
     use proptest::prelude::*;
 
     use super::*;
 
     fn analyzer(name: &str) -> Analyzer {
-        let index = Index {
-            id: IndexId(1),
-            name: "t".into(),
-            collection: CollectionId::FIRST_USER,
-            method: "fulltext".to_owned(),
-            columns: vec![0],
-            orders: Vec::new(),
-            operator_class: None,
-            options: vec![("analyzer".to_owned(), name.to_owned())],
-            state: IndexState::Public,
-            unique: None,
-            condition: None,
-            included: Vec::new(),
-            comments: Default::default(),
-        };
-        Analyzer::of(&index).unwrap()
+        Analyzer::named(name, 1).unwrap()
     }
 
     #[test]

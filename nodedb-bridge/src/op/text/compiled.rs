@@ -10,9 +10,9 @@
 
 use std::collections::BTreeMap;
 
-use nodedb_bridge::op::text::Query;
 use nodedb_types::{Failure, Result, SqlState};
 
+use super::Query;
 use super::analyze::{Analyzer, Positions};
 use super::words::{Cursor, Kind};
 
@@ -22,30 +22,30 @@ const DEPTH_MAX: usize = 64;
 const WORDS_MAX: usize = 2048;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Term {
+pub enum Term {
     Stem(Box<str>),
     Prefix(Box<str>),
 }
 
 /// What has a set of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Leaf {
+pub enum Leaf {
     Term(usize),
     Phrase(usize),
 }
 
 /// Words in a row, or in a certain column.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Phrase {
+pub struct Phrase {
     /// One or more: how far each stands behind the first, and its term.
-    pub(super) words: Vec<(u32, usize)>,
+    pub words: Vec<(u32, usize)>,
     /// The column they must stand in, and how many there are.
-    pub(super) column: Option<(u32, u32)>,
+    pub column: Option<(u32, u32)>,
 }
 
 impl Phrase {
     /// Keeps the positions of the first word at which the phrase may begin.
-    pub(super) fn keep_starts(&self, positions: &mut Vec<u32>) {
+    pub fn keep_starts(&self, positions: &mut Vec<u32>) {
         if let Some((column, columns)) = self.column {
             positions.retain(|position| position % columns == column);
         }
@@ -53,7 +53,7 @@ impl Phrase {
 }
 
 #[derive(Debug)]
-pub(super) enum Node {
+pub enum Node {
     Nothing,
     Leaf(Leaf),
     And(Vec<Node>),
@@ -63,7 +63,7 @@ pub(super) enum Node {
 
 /// One step of putting sets together on a stack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub enum Step {
     /// Pushes no rows.
     Nothing,
     /// Pushes the leaf's rows.
@@ -79,23 +79,24 @@ pub(super) enum Step {
     SkipIfEmpty(usize),
 }
 
-pub(super) struct Compiled {
-    pub(super) terms: Vec<Term>,
-    pub(super) phrases: Vec<Phrase>,
-    pub(super) node: Node,
-    pub(super) steps: Vec<Step>,
+#[derive(Debug)]
+pub struct Compiled {
+    pub terms: Vec<Term>,
+    pub phrases: Vec<Phrase>,
+    pub node: Node,
+    pub steps: Vec<Step>,
     /// Terms that score, ascending, with how often each stands in the query.
-    pub(super) scored: Vec<(usize, u32)>,
+    pub scored: Vec<(usize, u32)>,
     /// First bytes of the terms, ascending, each with the term; terms that any token may meet
     /// come first.
     first: Vec<(Option<u8>, usize)>,
 }
 
 /// Where the terms stand in one document.
-pub(super) struct Occurrences {
+pub struct Occurrences {
     /// By term, ascending.
-    pub(super) positions: Vec<Vec<u32>>,
-    pub(super) length: u32,
+    pub positions: Vec<Vec<u32>>,
+    pub length: u32,
 }
 
 /// A query on its way to [`Compiled`].
@@ -241,7 +242,7 @@ fn too_complex(message: impl Into<String>) -> Failure {
 
 impl Compiled {
     /// Fails with 54001 for a query that is too large.
-    pub(super) fn new(query: &Query, analyzer: &Analyzer) -> Result<Compiled> {
+    pub fn new(query: &Query, analyzer: &Analyzer) -> Result<Compiled> {
         let mut compiler = Compiler {
             analyzer,
             terms: BTreeMap::new(),
@@ -281,7 +282,7 @@ impl Compiled {
     }
 
     /// Reads a row's columns, empty ones for NULL.
-    pub(super) fn occurrences(&self, columns: &[&str], analyzer: &Analyzer) -> Occurrences {
+    pub fn occurrences(&self, columns: &[&str], analyzer: &Analyzer) -> Occurrences {
         let mut found = Occurrences {
             positions: vec![Vec::new(); self.terms.len()],
             length: 0,
@@ -330,7 +331,7 @@ impl Compiled {
     }
 
     /// The query's value for a document.
-    pub(super) fn holds(&self, found: &Occurrences) -> bool {
+    pub fn holds(&self, found: &Occurrences) -> bool {
         self.node_holds(&self.node, found)
     }
 
@@ -363,7 +364,7 @@ impl Term {
 }
 
 /// Keeps the starts that have a position `offset` behind them. All lists are ascending.
-pub(super) fn keep_followed(starts: &mut Vec<u32>, offset: u32, positions: &[u32]) {
+pub fn keep_followed(starts: &mut Vec<u32>, offset: u32, positions: &[u32]) {
     let mut at = 0;
     starts.retain(|start| {
         let wanted = start + offset;
@@ -425,10 +426,12 @@ fn emit(node: &Node, steps: &mut Vec<Step>) {
 
 #[cfg(test)]
 mod tests {
-    use nodedb_bridge::op::text::parse;
-
-    use super::super::tests::analyzer;
+    use super::super::parse;
     use super::*;
+
+    fn analyzer(name: &str) -> Analyzer {
+        Analyzer::named(name, 2).unwrap()
+    }
 
     fn compiled(text: &str) -> Compiled {
         Compiled::new(

@@ -112,7 +112,7 @@ const STEP_4: [Rule; 18] = [
 ];
 
 /// The stem of a token in lower case.
-pub(super) fn english(token: &str) -> Cow<'_, str> {
+pub fn english(token: &str) -> Cow<'_, str> {
     if let Ok(at) = EXCEPTIONS.binary_search_by_key(&token, |(word, _)| word) {
         return Cow::Borrowed(EXCEPTIONS[at].1);
     }

@@ -21,7 +21,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Longest token that is kept as it is, bytes in lower case. With the hash behind it a longer one
 /// has a length of one byte in snapshots.
-pub(super) const TOKEN_BYTES_MAX: usize = 200;
+pub const TOKEN_BYTES_MAX: usize = 200;
 /// A hash and the sign before it, which is in no word.
 const HASH_BYTES: usize = 1 + 16;
 /// Longest word, bytes in lower case: what stands behind is another one. It is read in one piece.
@@ -35,15 +35,15 @@ const _: () = assert!(2 * 4 * (1 + MARKS_MAX) <= u8::MAX as usize);
 
 /// A token of a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Token<'a> {
+pub struct Token<'a> {
     /// Among the tokens of the text.
-    pub(super) position: u32,
-    pub(super) text: &'a str,
-    pub(super) kind: Kind,
+    pub position: u32,
+    pub text: &'a str,
+    pub kind: Kind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub enum Kind {
     Word,
     /// Two neighbours in a run of characters without spaces.
     Pair,
@@ -53,7 +53,7 @@ pub(super) enum Kind {
 
 impl<'a> Token<'a> {
     /// What all tokens of words that begin with this one begin with.
-    pub(super) fn beginning(&self) -> &'a str {
+    pub fn beginning(&self) -> &'a str {
         match self.text.len() > TOKEN_BYTES_MAX && self.kind == Kind::Word {
             true => &self.text[..self.text.len() - HASH_BYTES],
             false => self.text,
@@ -63,7 +63,7 @@ impl<'a> Token<'a> {
 
 /// Where reading of a text stands.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Cursor {
+pub struct Cursor {
     at: usize,
     /// Of the next token.
     position: u32,
@@ -71,12 +71,13 @@ pub(super) struct Cursor {
 
 impl Cursor {
     /// Bytes read.
-    pub(super) fn at(&self) -> usize {
+    pub fn at(&self) -> usize {
         self.at
     }
 
     /// The next token; it is written to `token`.
-    pub(super) fn next<'b>(&mut self, text: &str, token: &'b mut String) -> Option<Token<'b>> {
+    #[inline]
+    pub fn next<'b>(&mut self, text: &str, token: &'b mut String) -> Option<Token<'b>> {
         let first = self.next_letter(text)?;
         let position = self.position;
         self.position += 1;

@@ -34,8 +34,11 @@ const PROGRAMS: [(&str, &[&str]); 5] = [
     ("psql", &["--version"]),
     ("curl", &["--version"]),
     ("openssl", &["version"]),
-    ("python", &["-c", "import asyncpg, psycopg, sqlalchemy"]),
-    ("node", &["-e", "require('pg')"]),
+    (
+        "python",
+        &["-c", "import asyncpg, psycopg, sqlalchemy, websockets"],
+    ),
+    ("node", &["-e", "require('pg'); require('eventsource')"]),
 ];
 
 /// The pages that run at the quick level.

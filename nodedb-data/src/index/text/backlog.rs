@@ -8,12 +8,12 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use super::analyze::{Analyzer, Positions};
 use super::corpus::Corpus;
 use super::document::{Document, Encoder};
-use super::words::{Cursor, TOKEN_BYTES_MAX};
 use crate::index::step::{Step, Stop};
 use crate::pace::Budget;
+use nodedb_bridge::op::text::analyze::{Analyzer, Positions};
+use nodedb_bridge::op::text::words::{Cursor, TOKEN_BYTES_MAX};
 
 /// Units for a token: reading it, finding it in the dictionary.
 const TOKEN_UNITS: u32 = 1;

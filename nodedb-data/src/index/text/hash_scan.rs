@@ -10,17 +10,17 @@ use std::rc::Rc;
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
-use super::analyze::Positions;
 use super::corpus::Corpus;
 use super::document::Document;
 use super::part::Part;
 use super::run::{self, Kind};
 use super::table::Record;
-use super::words::Cursor;
 use crate::index::step::{Step, pay};
 use crate::index::{Hashes, mix};
 use crate::pace::Budget;
 use crate::set::RowSet;
+use nodedb_bridge::op::text::analyze::Positions;
+use nodedb_bridge::op::text::words::Cursor;
 
 /// What a hash is of.
 const NULL: &[u8] = b"null";

@@ -1,9 +1,9 @@
 //! Loads the snapshot of a full-text index, which [`super::save`] wrote.
 
+use nodedb_bridge::op::text::analyze::Analyzer;
 use nodedb_types::Result;
 
 use super::FullText;
-use super::analyze::Analyzer;
 use super::backlog::{Change, Columns};
 use super::document::Document;
 use super::part::{Body, Part};

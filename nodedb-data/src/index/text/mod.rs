@@ -13,7 +13,6 @@
 //!
 //! Large rows are applied over several turns ([`backlog`]); readers wait for them.
 
-mod analyze;
 mod backlog;
 mod corpus;
 mod document;
@@ -21,7 +20,6 @@ mod hash_scan;
 mod load;
 mod merge;
 mod part;
-mod query;
 mod rank;
 mod rows;
 mod run;
@@ -30,7 +28,6 @@ pub(crate) mod save;
 mod snapshot_tests;
 mod sorted;
 mod source;
-mod stem;
 mod stems;
 mod table;
 mod tail;
@@ -38,22 +35,21 @@ mod terms;
 #[cfg(test)]
 mod tests;
 mod top;
-mod words;
 
 use std::cell::RefCell;
 use std::task::{Poll, ready};
 
+use nodedb_bridge::op::text::analyze::Analyzer;
+use nodedb_bridge::op::text::compiled::Compiled;
 use nodedb_bridge::op::{IndexOp, IndexRank};
 use nodedb_bridge::plan::TextStatistics;
 use nodedb_types::row::{RowView, ValueRef};
 use nodedb_types::{Collection, DataType, Failure, Index, Result, Surrogate};
 
-use self::analyze::Analyzer;
 use self::backlog::Backlog;
 use self::corpus::{Corpus, Limits};
 pub use self::hash_scan::TextHashScan;
 use self::load::Loader;
-use self::query::Compiled;
 pub use self::rank::TextRanking;
 pub use self::source::TextSource;
 use super::pages::Pages;

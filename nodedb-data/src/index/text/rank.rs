@@ -9,11 +9,11 @@
 
 use std::sync::Arc;
 
+use nodedb_bridge::op::text::compiled::Compiled;
 use nodedb_bridge::plan::TextStatistics;
 use nodedb_types::{Failure, Result};
 
 use super::corpus::Corpus;
-use super::query::Compiled;
 use super::terms::Terms;
 use super::top::Top;
 use crate::index::Ranked;
@@ -163,7 +163,7 @@ impl TextRanking {
     pub(super) fn score(
         &self,
         columns: &[&str],
-        analyzer: &super::analyze::Analyzer,
+        analyzer: &nodedb_bridge::op::text::analyze::Analyzer,
     ) -> Result<f64> {
         let found = self.query.occurrences(columns, analyzer);
         let scored = self.query.scored.iter();

@@ -4,12 +4,12 @@
 //! word. A row whose columns are all NULL is unknown to every term, and so to the query.
 
 use super::corpus::Corpus;
-use super::query::{Compiled, Leaf, Node, Phrase, Step, Term, keep_followed};
-use super::terms::Terms;
+use super::terms::{Terms, estimate_rows};
 use crate::index::step::{self, Stop};
 use crate::index::{Estimate, Truth};
 use crate::pace::{BLOCK_OPERATION, Turn};
 use crate::set::BlockSet;
+use nodedb_bridge::op::text::compiled::{Compiled, Leaf, Node, Phrase, Step, Term, keep_followed};
 
 /// Units for looking at one row for a phrase, and positions that cost another.
 const PHRASE_ROW_UNITS: u32 = 2;
@@ -55,7 +55,11 @@ struct PhraseCheck {
 impl TextSource {
     pub(super) fn new(query: Compiled, corpus: &Corpus) -> TextSource {
         let terms = Terms::new(&query.terms);
-        let of_terms: Vec<u64> = query.terms.iter().map(|term| term.rows(corpus)).collect();
+        let of_terms: Vec<u64> = query
+            .terms
+            .iter()
+            .map(|term| estimate_rows(term, corpus))
+            .collect();
         let rows = estimate(&query, &query.node, &of_terms, corpus.documents().len());
         // Prefixes have many tokens, each of which adds few rows.
         let prefixes = query.terms.iter().zip(&of_terms);

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::rc::Rc;
 
-use super::analyze::Analyzer;
 use super::rows::Rows;
+use nodedb_bridge::op::text::analyze::Analyzer;
 
 use super::sorted::{Head, SortKey, Sorted};
 use super::stems::Stems;

@@ -9,13 +9,13 @@ use std::rc::Rc;
 use super::corpus::Corpus;
 use super::document::Document;
 use super::part::{Body, Part, part_of};
-use super::query::Term;
 use super::run::{Kind, Run};
 use super::table::Record;
 use super::tail::Tail;
 use crate::index::step::{Step, pay};
 use crate::pace::{BLOCK_OPERATION, Budget};
 use crate::set::{BlockSet, RowSet};
+use nodedb_bridge::op::text::compiled::Term;
 
 /// Units for finding a term in a part.
 const FIND_UNITS: u32 = 3;
@@ -220,34 +220,28 @@ const SAMPLE: usize = 16;
 /// A term whose pages are not in memory is taken to be in one of so many documents.
 const UNKNOWN_SHARE: u64 = 100;
 
-impl Term {
-    /// Rows that have the term, roughly: rows of several tokens are counted for each, and of a
-    /// prefix only the first tokens are looked at.
-    pub(super) fn rows(&self, corpus: &Corpus) -> u64 {
-        let rows = |part: &Rc<Part>| {
-            self.rows_in(part)
-                .unwrap_or(1 + part.documents() / UNKNOWN_SHARE)
-        };
-        corpus.parts().iter().map(rows).sum()
-    }
+/// Rows that have the term, roughly: rows of several tokens are counted for each, and of a
+/// prefix only the first tokens are looked at.
+pub(super) fn estimate_rows(term: &Term, corpus: &Corpus) -> u64 {
+    let rows =
+        |part: &Rc<Part>| rows_in(term, part).unwrap_or(1 + part.documents() / UNKNOWN_SHARE);
+    corpus.parts().iter().map(rows).sum()
+}
 
-    fn rows_in(&self, part: &Part) -> Step<u64> {
-        let ids = match (self, &part.body) {
-            (Term::Stem(stem), _) => part.of_stem(stem)?,
-            (Term::Prefix(prefix), Body::Run(run)) => {
-                prefix_in_run(run, prefix)?.take(SAMPLE).collect()
-            }
-            (Term::Prefix(prefix), Body::Tail(tail)) => {
-                prefix_in_tail(&tail.borrow(), prefix, None)
-                    .take(SAMPLE)
-                    .map(|(_, id)| id)
-                    .collect()
-            }
-        };
-        let rows = ids
-            .iter()
-            .map(|id| part.count_rows(*id))
-            .sum::<Step<u64>>()?;
-        Ok(if ids.len() == SAMPLE { 2 * rows } else { rows })
-    }
+fn rows_in(term: &Term, part: &Part) -> Step<u64> {
+    let ids = match (term, &part.body) {
+        (Term::Stem(stem), _) => part.of_stem(stem)?,
+        (Term::Prefix(prefix), Body::Run(run)) => {
+            prefix_in_run(run, prefix)?.take(SAMPLE).collect()
+        }
+        (Term::Prefix(prefix), Body::Tail(tail)) => prefix_in_tail(&tail.borrow(), prefix, None)
+            .take(SAMPLE)
+            .map(|(_, id)| id)
+            .collect(),
+    };
+    let rows = ids
+        .iter()
+        .map(|id| part.count_rows(*id))
+        .sum::<Step<u64>>()?;
+    Ok(if ids.len() == SAMPLE { 2 * rows } else { rows })
 }

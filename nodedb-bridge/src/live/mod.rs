@@ -1,0 +1,160 @@
+//! What control and the event plane exchange for live queries.
+//!
+//! 1. Control registers a [`Watch`] for each table that a query reads. It describes the rows that can matter ([`Term`]).
+//! 2. The event plane finds the watches that each committed change may concern. It evaluates no expression of a user.
+//! 3. It puts the change into the [`Inbox`] of the query's session. The session tests the row and tells its client.
+//!
+//! An inbox keeps only the newest version of a row, so a slow session gets the latest state and no backlog. When it is
+//! full, the query is marked as stale and runs again. Nothing here ever waits for a session (E1, B1).
+
+mod term;
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
+
+use futures::task::AtomicWaker;
+use nodedb_types::{CollectionId, CommitTs, Result};
+
+use crate::account::{Charge, MemoryAccount};
+pub use term::{Clause, Dimension, Position, Region, Term};
+
+/// What a row in an inbox takes beside its key and its values, bytes.
+const ROW_OVERHEAD: usize = 96;
+
+/// The number of a live query within its session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct QueryId(pub u64);
+
+/// The number of a watch within the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct WatchId(pub u64);
+
+/// The interest of one live query in one table.
+pub struct Watch {
+    pub collection: CollectionId,
+    /// A row that matters to the query satisfies every clause. Without clauses all rows matter.
+    pub clauses: Vec<Clause>,
+    /// The query takes the changed rows. Otherwise a change only marks it as stale.
+    pub takes_rows: bool,
+    pub query: QueryId,
+    pub inbox: Arc<Inbox>,
+}
+
+/// The event plane as live queries see it.
+pub trait LiveRouter: Send + Sync {
+    /// Registers a watch. It gets the changes of all commits whose timestamps are taken after this call, and perhaps
+    /// earlier ones. Fails with 53300 when there are too many, and with 57P01 when the plane has stopped.
+    fn watch(&self, watch: Watch) -> Result<WatchId>;
+
+    fn unwatch(&self, id: WatchId);
+}
+
+/// The newest state of a changed row.
+#[derive(Clone, Debug)]
+pub struct RowChange {
+    /// Canonical key bytes.
+    pub key: Arc<[u8]>,
+    pub commit_ts: CommitTs,
+    /// The stored row. `None` if it was deleted, or cannot be in the query's result any more.
+    pub row: Option<Arc<[u8]>>,
+}
+
+impl RowChange {
+    fn bytes(&self) -> usize {
+        ROW_OVERHEAD + self.key.len() + self.row.as_ref().map_or(0, |row| row.len())
+    }
+}
+
+/// What has happened to the tables of one query.
+#[derive(Debug)]
+pub enum Changes {
+    /// These rows have changed, by key.
+    Rows(BTreeMap<Arc<[u8]>, (RowChange, Charge)>),
+    /// The query must run again.
+    Stale,
+}
+
+/// The changes that wait for the live queries of one session.
+pub struct Inbox {
+    waiting: Mutex<BTreeMap<QueryId, Changes>>,
+    account: Arc<MemoryAccount>,
+    reader: AtomicWaker,
+}
+
+impl Inbox {
+    /// The rows that wait are charged to `account`.
+    pub fn new(account: MemoryAccount) -> Arc<Inbox> {
+        Arc::new(Inbox {
+            waiting: Mutex::default(),
+            account: Arc::new(account),
+            reader: AtomicWaker::new(),
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<QueryId, Changes>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds the changes of whole commits, in their order. `None` marks a query as stale. The reader sees all of them or
+    /// none.
+    pub fn put(&self, changes: Vec<(QueryId, Option<RowChange>)>) {
+        let mut waiting = self.lock();
+        for (query, change) in changes {
+            let entry = waiting.entry(query);
+            let known = entry.or_insert_with(|| Changes::Rows(BTreeMap::new()));
+            let Changes::Rows(rows) = known else {
+                continue;
+            };
+            let mut charge = Charge::new(self.account.clone());
+            match change.filter(|change| charge.add(change.bytes()).is_ok()) {
+                Some(change) => drop(rows.insert(change.key.clone(), (change, charge))),
+                None => *known = Changes::Stale,
+            }
+        }
+        drop(waiting);
+        self.reader.wake();
+    }
+
+    /// Takes all that waits.
+    pub fn take(&self) -> BTreeMap<QueryId, Changes> {
+        std::mem::take(&mut self.lock())
+    }
+
+    /// Waits until there is something to take. Only one task may wait.
+    pub async fn filled(&self) {
+        poll_fn(|cx| {
+            self.reader.register(cx.waker());
+            match self.lock().is_empty() {
+                true => Poll::Pending,
+                false => Poll::Ready(()),
+            }
+        })
+        .await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_inbox_keeps_the_newest_version_and_overflows_to_stale() {
+        let inbox = Inbox::new(MemoryAccount::new(4 * ROW_OVERHEAD));
+        let change = |key: u8, ts| RowChange {
+            key: [key].into(),
+            commit_ts: CommitTs(ts),
+            row: None,
+        };
+        let query = QueryId(1);
+        inbox.put((1..=100).map(|ts| (query, Some(change(7, ts)))).collect());
+        let Some(Changes::Rows(rows)) = inbox.take().remove(&query) else {
+            panic!("one row fits");
+        };
+        let versions: Vec<_> = rows.into_values().map(|(row, _)| row.commit_ts).collect();
+        assert_eq!(versions, [CommitTs(100)]);
+        inbox.put((1..=100).map(|key| (query, Some(change(key, 1)))).collect());
+        assert!(matches!(inbox.take().remove(&query), Some(Changes::Stale)));
+    }
+}

@@ -1,0 +1,178 @@
+//! Conditions of live queries in the form that the event plane indexes.
+//!
+//! A [`Dimension`] maps a row to positions, and a [`Term`] is a region of one dimension. A row satisfies a term if one of
+//! its positions is in the region. A term may admit more rows than its condition does, but never fewer.
+
+use std::ops::Bound;
+
+use nodedb_types::geo::ewkb;
+use nodedb_types::row::RowView;
+use nodedb_types::{DataType, Value, key};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::op::text::analyze::Analyzer;
+use crate::op::text::words::Cursor;
+
+/// A longer value is not analyzed on the event plane, bytes. Its row counts as being everywhere in the dimension.
+const VALUE_BYTES_MAX: usize = 256 << 10;
+
+/// Alternatives. A row satisfies the clause if it satisfies one of them.
+pub type Clause = Vec<Term>;
+
+/// A way to place rows. Columns are positions in the collection.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Dimension {
+    /// The hash of a column's value.
+    Hash(usize, DataType),
+    /// The first bytes of the value's key form, which has the order of the values.
+    Order(usize, DataType),
+    /// The hash of each word's stem.
+    Stems(Vec<usize>, Analyzer),
+    /// The first bytes of each word.
+    Words(Vec<usize>),
+    /// The bounding box of a geometry.
+    Plane(usize),
+    /// Longitude and latitude of a point.
+    Globe(usize),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Region {
+    /// Both ends are included. It is empty if the first is the larger.
+    Interval(u128, u128),
+    /// `[min x, min y, max x, max y]`.
+    Area([f64; 4]),
+}
+
+/// Where a row is in a dimension.
+#[derive(Debug, PartialEq)]
+pub enum Position {
+    /// None for a row that is nowhere.
+    Points(Vec<u128>),
+    Area([f64; 4]),
+    /// The row may be in any region.
+    Unknown,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Term {
+    pub dimension: Dimension,
+    pub region: Region,
+}
+
+/// The first 16 bytes as a number, filled up with `fill`.
+fn leading(bytes: &[u8], fill: u8) -> u128 {
+    let mut number = [fill; 16];
+    let length = bytes.len().min(number.len());
+    number[..length].copy_from_slice(&bytes[..length]);
+    u128::from_be_bytes(number)
+}
+
+fn hashed(bytes: &[u8]) -> Region {
+    let hash = xxh3_128(bytes);
+    Region::Interval(hash, hash)
+}
+
+impl Term {
+    /// The column has this value of its type, which may be NULL. `None` for a type without a key form.
+    pub fn equal(column: usize, data_type: DataType, value: &Value) -> Option<Term> {
+        Some(Term {
+            dimension: Dimension::Hash(column, data_type),
+            region: hashed(&key::of(value).ok()?),
+        })
+    }
+
+    /// The column is between two values of its type.
+    pub fn range(
+        column: usize,
+        data_type: DataType,
+        low: &Bound<Value>,
+        high: &Bound<Value>,
+    ) -> Option<Term> {
+        let end = |bound: &Bound<Value>, open: u128| match bound {
+            Bound::Included(value) | Bound::Excluded(value) => {
+                Some(leading(&key::of(value).ok()?, 0))
+            }
+            Bound::Unbounded => Some(open),
+        };
+        let before_null = leading(&key::of(&Value::Null).ok()?, 0) - 1;
+        Some(Term {
+            dimension: Dimension::Order(column, data_type),
+            region: Region::Interval(end(low, 0)?, end(high, before_null)?),
+        })
+    }
+
+    /// One of the columns has a word with this stem.
+    pub fn stem(columns: &[usize], analyzer: Analyzer, stem: &str) -> Term {
+        Term {
+            dimension: Dimension::Stems(columns.to_vec(), analyzer),
+            region: hashed(stem.as_bytes()),
+        }
+    }
+
+    /// One of the columns has a word with this prefix.
+    pub fn prefix(columns: &[usize], prefix: &str) -> Term {
+        let bytes = prefix.as_bytes();
+        Term {
+            dimension: Dimension::Words(columns.to_vec()),
+            region: Region::Interval(leading(bytes, 0), leading(bytes, u8::MAX)),
+        }
+    }
+}
+
+impl Dimension {
+    /// The position of a stored row.
+    pub fn locate(&self, row: &[u8]) -> Position {
+        let position = RowView::new(row).ok().and_then(|row| self.position(&row));
+        position.unwrap_or(Position::Unknown)
+    }
+
+    fn position(&self, row: &RowView<'_>) -> Option<Position> {
+        let key_of = |column: usize, data_type: &DataType| {
+            stored(row, column)?;
+            key::of(&row.column(column, data_type).ok()?.to_owned()).ok()
+        };
+        let points = match self {
+            Dimension::Hash(column, data_type) => vec![xxh3_128(&key_of(*column, data_type)?)],
+            Dimension::Order(column, data_type) => vec![leading(&key_of(*column, data_type)?, 0)],
+            Dimension::Stems(columns, analyzer) => words(row, columns, |word| {
+                xxh3_128(analyzer.stem(word).as_bytes())
+            })?,
+            Dimension::Words(columns) => words(row, columns, |word| leading(word.as_bytes(), 0))?,
+            Dimension::Plane(column) => match stored(row, *column)? {
+                Some(shape) => return ewkb::bbox(shape).map(Position::Area),
+                None => Vec::new(),
+            },
+            // The edges of other shapes leave the box of their corners.
+            Dimension::Globe(column) => match stored(row, *column)? {
+                Some(shape) => {
+                    return ewkb::point_of(shape).map(|(x, y)| Position::Area([x, y, x, y]));
+                }
+                None => Vec::new(),
+            },
+        };
+        Some(Position::Points(points))
+    }
+}
+
+/// The bytes of a column; `Some(None)` for NULL. `None` if they are too many, or the row is older than the column.
+fn stored<'a>(row: &RowView<'a>, column: usize) -> Option<Option<&'a [u8]>> {
+    let bytes = row.column_bytes(column).ok()?;
+    let is_short = bytes.is_none_or(|bytes| bytes.len() <= VALUE_BYTES_MAX);
+    (column < row.columns() && is_short).then_some(bytes)
+}
+
+/// The distinct points of the words in some columns.
+fn words(row: &RowView<'_>, columns: &[usize], point: impl Fn(&str) -> u128) -> Option<Vec<u128>> {
+    let (mut points, mut buffer) = (Vec::new(), String::new());
+    for column in columns {
+        let text = std::str::from_utf8(stored(row, *column)?.unwrap_or_default()).ok()?;
+        let mut cursor = Cursor::default();
+        while let Some(token) = cursor.next(text, &mut buffer) {
+            points.push(point(token.text));
+        }
+    }
+    points.sort_unstable();
+    points.dedup();
+    Some(points)
+}

@@ -1,0 +1,115 @@
+//! Live queries: the rows of a query, and then their changes.
+
+use std::sync::Arc;
+
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+
+use crate::connection::Connection;
+use crate::{Row, Rows};
+
+/// The server sends these columns before those of the query: the event, the row's id, the id of the row before it, and
+/// whether more events of the same update follow.
+const LEADING: usize = 4;
+
+/// A change of a live query's result. An `id` names a row for as long as it is in the result.
+///
+/// `after` is set for a query with `ORDER BY`: the row now stands behind the row with that id, or first if it is 0.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Change {
+    Enter {
+        id: u64,
+        after: Option<u64>,
+        row: Row,
+    },
+    Change {
+        id: u64,
+        after: Option<u64>,
+        row: Row,
+    },
+    Leave {
+        id: u64,
+    },
+}
+
+/// A live query. It has a connection of its own, and ends when it is dropped.
+pub struct Live {
+    connection: Connection,
+    rows: Rows,
+    columns: Arc<[(String, DataType)]>,
+    /// The changes of an update that has not arrived whole.
+    partial: Vec<Change>,
+}
+
+fn malformed() -> Failure {
+    Failure::new(
+        SqlState::ProtocolViolation,
+        "the answer is not that of a live query",
+    )
+    .with_hint("Begin the statement with LIVE SELECT.")
+}
+
+impl Live {
+    pub(crate) async fn start(
+        connection: Connection,
+        text: &str,
+        params: &[Value],
+    ) -> Result<Live> {
+        let mut rows = connection.send_sql(text, params).await?;
+        let columns = rows.columns().await?;
+        Ok(Live {
+            columns: columns.get(LEADING..).ok_or_else(malformed)?.into(),
+            connection,
+            rows,
+            partial: Vec::new(),
+        })
+    }
+
+    /// Names and types of the query's columns.
+    pub fn columns(&self) -> &[(String, DataType)] {
+        &self.columns
+    }
+
+    /// The next update. The first one has a [`Change::Enter`] for each row of the query, and may be empty. After each
+    /// update the rows are the query's result at one moment. A failure ends the query.
+    ///
+    /// Dropping the future loses nothing, so it can be used with a timeout.
+    pub async fn next(&mut self) -> Result<Vec<Change>> {
+        loop {
+            let row = self.rows.next().await?.ok_or_else(malformed)?;
+            let [
+                Value::Text(event),
+                id,
+                after,
+                Value::Bool(more),
+                values @ ..,
+            ] = row.values()
+            else {
+                return Err(malformed());
+            };
+            let number = |value: &Value| match value {
+                Value::Int8(number) => u64::try_from(*number).ok(),
+                _ => None,
+            };
+            let (after, row) = (
+                number(after),
+                Row::new(self.columns.clone(), values.to_vec()),
+            );
+            self.partial.extend(match (event.as_str(), number(id)) {
+                ("row" | "enter", Some(id)) => Some(Change::Enter { id, after, row }),
+                ("change", Some(id)) => Some(Change::Change { id, after, row }),
+                ("leave", Some(id)) => Some(Change::Leave { id }),
+                ("ready", None) => None,
+                _ => return Err(malformed()),
+            });
+            if !more {
+                return Ok(std::mem::take(&mut self.partial));
+            }
+        }
+    }
+}
+
+impl Drop for Live {
+    fn drop(&mut self) {
+        self.connection.close();
+    }
+}

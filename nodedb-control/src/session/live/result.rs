@@ -1,0 +1,281 @@
+//! The result of a live query as its client has it, and the events that bring it up to date.
+//!
+//! The server keeps no values: of each row it has a hash of the key, a hash of the values, and the id by which the client
+//! knows the row.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow::array::{Array, RecordBatch};
+use nodedb_query::catalog::ResultColumn;
+use nodedb_types::{Result, arrow_map, budget, text};
+use xxhash_rust::xxh3::{Xxh3, xxh3_128_with_seed};
+
+/// What the server keeps for each row of a result, with the spare room of a hash table, bytes.
+pub(super) const ROW_BYTES: usize = 2 * size_of::<(u128, Held)>();
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EventKind {
+    Enter,
+    /// The row has other values, or another place in the order.
+    Change,
+    Leave,
+}
+
+impl EventKind {
+    pub fn name(self) -> &'static str {
+        match self {
+            EventKind::Enter => "enter",
+            EventKind::Change => "change",
+            EventKind::Leave => "leave",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Event {
+    pub kind: EventKind,
+    /// Names the row while it is in the result. Ids begin at 1 and are not reused.
+    pub id: u64,
+    /// For a query with `ORDER BY`: the id of the row before this one, or 0 if it is the first.
+    pub after: Option<u64>,
+    /// The batch and the row in it that have the values. `None` for a row that leaves.
+    pub values: Option<(usize, usize)>,
+}
+
+/// A row that a query has returned.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Seen {
+    pub key: u128,
+    pub digest: u128,
+    pub values: (usize, usize),
+}
+
+/// How rows are recognized from one run to the next.
+#[derive(Clone)]
+pub(super) enum Identity {
+    /// By the key bytes in the column behind the result's.
+    Key,
+    Columns(Arc<[usize]>),
+    Values,
+}
+
+/// Hashes the rows of one query.
+#[derive(Clone)]
+pub(super) struct Hasher {
+    pub columns: Arc<[ResultColumn]>,
+    /// Unknown to clients, so they cannot write rows whose hashes collide.
+    pub seed: u64,
+}
+
+impl Hasher {
+    pub(super) fn key(&self, bytes: &[u8]) -> u128 {
+        xxh3_128_with_seed(bytes, self.seed)
+    }
+
+    /// The hash of all values of a row.
+    pub(super) fn digest(&self, batch: &RecordBatch, row: usize) -> Result<u128> {
+        self.hash(batch, row, 0..self.columns.len())
+    }
+
+    fn hash(
+        &self,
+        batch: &RecordBatch,
+        row: usize,
+        columns: impl Iterator<Item = usize>,
+    ) -> Result<u128> {
+        let (mut hash, mut written) = (Xxh3::with_seed(self.seed), String::new());
+        for at in columns {
+            let value = arrow_map::value_at(batch.column(at), row, &self.columns[at].data_type)?;
+            written.clear();
+            if !value.is_null() {
+                written.push('=');
+                text::format(&value, &mut written);
+            }
+            budget::spend(written.len() + 1);
+            hash.update(&written.len().to_le_bytes());
+            hash.update(written.as_bytes());
+        }
+        Ok(hash.digest128())
+    }
+
+    /// The rows of a whole result, in its order. Their keys are distinct.
+    pub(super) fn rows(&self, batches: &[RecordBatch], identity: &Identity) -> Result<Vec<Seen>> {
+        let mut rows = Vec::new();
+        let mut counts: HashMap<u128, u64> = HashMap::new();
+        for (at, batch) in batches.iter().enumerate() {
+            for row in 0..batch.num_rows() {
+                let digest = self.digest(batch, row)?;
+                let key = match identity {
+                    Identity::Key => {
+                        let keys: &dyn Array = batch.column(self.columns.len());
+                        self.key(arrow_map::bytes(keys, row)?)
+                    }
+                    Identity::Columns(columns) => self.hash(batch, row, columns.iter().copied())?,
+                    Identity::Values => digest,
+                };
+                *counts.entry(key).or_default() += 1;
+                let values = (at, row);
+                rows.push(Seen {
+                    key,
+                    digest,
+                    values,
+                });
+            }
+        }
+        // Rows that share a key are recognized by their values, and equal rows by their number.
+        let mut copies: HashMap<u128, u128> = HashMap::new();
+        for row in rows.iter_mut().filter(|row| counts[&row.key] > 1) {
+            let number = copies.entry(row.digest).or_default();
+            row.key = row.digest.wrapping_add(*number);
+            *number += 1;
+        }
+        Ok(rows)
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Held {
+    digest: u128,
+    id: u64,
+    /// In the last whole result.
+    position: usize,
+}
+
+#[derive(Default)]
+pub(super) struct ResultSet {
+    rows: HashMap<u128, Held>,
+    last_id: u64,
+}
+
+fn leave(held: Held) -> Event {
+    Event {
+        kind: EventKind::Leave,
+        id: held.id,
+        after: None,
+        values: None,
+    }
+}
+
+impl ResultSet {
+    pub(super) fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// A changed row is not in the result.
+    pub(super) fn remove(&mut self, key: u128) -> Option<Event> {
+        self.rows.remove(&key).map(leave)
+    }
+
+    /// A changed row is in the result. `None` if the client has these values already.
+    pub(super) fn put(&mut self, row: Seen) -> Option<Event> {
+        let known = self.rows.get(&row.key).copied();
+        let (held, event) = self.placed(row, known, 0);
+        self.rows.insert(row.key, held);
+        known
+            .is_none_or(|known| known.digest != row.digest)
+            .then_some(event)
+    }
+
+    fn placed(&mut self, row: Seen, known: Option<Held>, position: usize) -> (Held, Event) {
+        let (kind, id) = match known {
+            Some(known) => (EventKind::Change, known.id),
+            None => {
+                self.last_id += 1;
+                (EventKind::Enter, self.last_id)
+            }
+        };
+        let (digest, values) = (row.digest, Some(row.values));
+        let held = Held {
+            digest,
+            id,
+            position,
+        };
+        (
+            held,
+            Event {
+                kind,
+                id,
+                after: None,
+                values,
+            },
+        )
+    }
+
+    /// Takes a whole new result. The rows that leave come first, then the others in the order of the result.
+    pub(super) fn replace(&mut self, rows: &[Seen], is_ordered: bool) -> Vec<Event> {
+        let mut old = std::mem::replace(&mut self.rows, HashMap::with_capacity(rows.len()));
+        let known: Vec<_> = rows.iter().map(|row| old.remove(&row.key)).collect();
+        let mut events: Vec<_> = old.into_values().map(leave).collect();
+        events.sort_unstable_by_key(|event| event.id);
+        let unchanged = rows.iter().zip(&known);
+        let unchanged = unchanged.map(|(row, known)| known.filter(|k| k.digest == row.digest));
+        let unchanged: Vec<_> = unchanged.map(|known| known.map(|k| k.position)).collect();
+        let stays = match is_ordered {
+            true => longest_ascending(&unchanged),
+            false => unchanged.iter().map(Option::is_some).collect(),
+        };
+        let mut previous = 0;
+        for (position, row) in rows.iter().enumerate() {
+            let (held, event) = self.placed(*row, known[position], position);
+            self.rows.insert(row.key, held);
+            if !stays[position] {
+                let after = is_ordered.then_some(previous);
+                events.push(Event { after, ..event });
+            }
+            previous = held.id;
+        }
+        events
+    }
+}
+
+/// Marks a longest ascending subsequence, by patience sorting. These rows keep their order, so only the others move.
+fn longest_ascending(numbers: &[Option<usize>]) -> Vec<bool> {
+    let mut ends: Vec<usize> = Vec::new();
+    let mut previous = vec![None; numbers.len()];
+    for (at, number) in numbers.iter().enumerate().filter(|(_, n)| n.is_some()) {
+        let length = ends.partition_point(|end| numbers[*end] < *number);
+        previous[at] = length.checked_sub(1).map(|shorter| ends[shorter]);
+        match ends.get_mut(length) {
+            Some(end) => *end = at,
+            None => ends.push(at),
+        }
+    }
+    let mut marked = vec![false; numbers.len()];
+    for at in std::iter::successors(ends.last().copied(), |at| previous[*at]) {
+        marked[at] = true;
+    }
+    marked
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_that_moves_is_one_event() {
+        let seen = |keys: &[u128]| {
+            let row = |key: &u128| Seen {
+                key: *key,
+                digest: 0,
+                values: (0, 0),
+            };
+            keys.iter().map(row).collect::<Vec<_>>()
+        };
+        let mut result = ResultSet::default();
+        assert_eq!(result.replace(&seen(&[1, 2, 3, 4]), true).len(), 4);
+        let events = result.replace(&seen(&[2, 3, 1, 5]), true);
+        let events: Vec<_> = events
+            .iter()
+            .map(|e| (e.kind.name(), e.id, e.after))
+            .collect();
+        assert_eq!(
+            events,
+            [
+                ("leave", 4, None),
+                ("change", 1, Some(3)),
+                ("enter", 5, Some(1))
+            ]
+        );
+    }
+}

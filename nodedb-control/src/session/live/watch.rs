@@ -1,0 +1,57 @@
+//! The registration of a live query for the writes of one table, with the cores and with the event plane.
+
+use std::rc::Rc;
+
+use nodedb_bridge::live::{Watch, WatchId};
+use nodedb_types::{CollectionId, Failure, Result, SqlState};
+
+use crate::node::Worker;
+use crate::persist::cores::everywhere;
+
+/// Dropping it ends the registration.
+pub(super) struct Watching {
+    worker: Rc<Worker>,
+    collection: CollectionId,
+    id: Option<WatchId>,
+}
+
+impl Watching {
+    /// Once this has returned, a commit is either in the next snapshot or passed to the watch.
+    pub(super) async fn begin(worker: &Rc<Worker>, watch: Watch) -> Result<Watching> {
+        let live = &worker.node.live;
+        let router = live.router.get().ok_or_else(|| {
+            let message = "live queries are not served by this node";
+            Failure::new(SqlState::CannotConnectNow, message)
+        })?;
+        let step = live.enter(watch.collection);
+        let mut watching = Watching {
+            worker: worker.clone(),
+            collection: watch.collection,
+            id: None,
+        };
+        if let Some(step) = step {
+            everywhere(worker, &step).await?;
+            live.emitted(watch.collection);
+        }
+        watching.id = Some(router.watch(watch)?);
+        Ok(watching)
+    }
+}
+
+impl Drop for Watching {
+    fn drop(&mut self) {
+        let node = &self.worker.node;
+        if let (Some(id), Some(router)) = (self.id, node.live.router.get()) {
+            router.unwatch(id);
+        }
+        if let Some(step) = node.live.leave(self.collection)
+            && !node.shutdown.has_begun()
+        {
+            let worker = self.worker.clone();
+            self.worker.runtime.spawn(Box::pin(async move {
+                // After a failure the cores emit events that nobody reads.
+                let _ = everywhere(&worker, &step).await;
+            }));
+        }
+    }
+}

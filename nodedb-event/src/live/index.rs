@@ -1,0 +1,202 @@
+//! The index of the watches of one table: it finds those that a row may concern.
+//!
+//! A row that matters to a watch satisfies all its clauses, so it is enough to index one. The index takes the clause
+//! that it shares with the fewest other watches. So `tenant = 1 AND text_match(…)` is indexed by its words when many
+//! queries ask for that tenant.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use nodedb_bridge::live::{Clause, Dimension, Position, Region, Term};
+use rstar::primitives::{GeomWithData, Rectangle};
+use rstar::{AABB, RTree};
+
+use super::intervals::Intervals;
+
+/// Other watches that are counted in a region when a clause is chosen.
+const CROWD_MAX: usize = 64;
+/// Coordinates are cut to this, so that the areas which the R-tree computes are finite.
+const COORDINATE_MAX: f64 = 1e100;
+
+type Area = GeomWithData<Rectangle<[f64; 2]>, u64>;
+
+/// The regions of one dimension.
+struct Regions {
+    dimension: Dimension,
+    intervals: Intervals,
+    areas: RTree<Area>,
+}
+
+#[derive(Default)]
+pub(super) struct Index {
+    dimensions: Vec<Regions>,
+    /// Watches that every row concerns.
+    unindexed: BTreeSet<u64>,
+    /// The indexed clause of each of the others.
+    clauses: BTreeMap<u64, Clause>,
+}
+
+fn envelope(bounds: [f64; 4]) -> AABB<[f64; 2]> {
+    let [x0, y0, x1, y1] = bounds.map(|at| at.clamp(-COORDINATE_MAX, COORDINATE_MAX));
+    AABB::from_corners([x0, y0], [x1, y1])
+}
+
+fn area(bounds: [f64; 4], watch: u64) -> Area {
+    GeomWithData::new(Rectangle::from_aabb(envelope(bounds)), watch)
+}
+
+/// The same clause without empty intervals, and with those that overlap merged.
+fn disjoint(clause: Clause) -> Clause {
+    let mut groups: Vec<(Dimension, Vec<(u128, u128)>)> = Vec::new();
+    let mut terms = Vec::new();
+    for term in clause {
+        match term.region {
+            Region::Area(_) => terms.push(term),
+            Region::Interval(low, high) if low > high => {}
+            Region::Interval(low, high) => {
+                match groups
+                    .iter_mut()
+                    .find(|(known, _)| *known == term.dimension)
+                {
+                    Some((_, intervals)) => intervals.push((low, high)),
+                    None => groups.push((term.dimension, vec![(low, high)])),
+                }
+            }
+        }
+    }
+    for (dimension, mut intervals) in groups {
+        intervals.sort_unstable();
+        intervals.dedup_by(|next, kept| {
+            let overlaps = next.0 <= kept.1;
+            if overlaps {
+                kept.1 = kept.1.max(next.1);
+            }
+            overlaps
+        });
+        terms.extend(intervals.into_iter().map(|(low, high)| Term {
+            dimension: dimension.clone(),
+            region: Region::Interval(low, high),
+        }));
+    }
+    terms
+}
+
+impl Index {
+    pub(super) fn is_empty(&self) -> bool {
+        self.unindexed.is_empty() && self.clauses.is_empty()
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = u64> {
+        self.unindexed.iter().chain(self.clauses.keys()).copied()
+    }
+
+    fn place_of(&self, dimension: &Dimension) -> Option<usize> {
+        let mut all = self.dimensions.iter();
+        all.position(|regions| regions.dimension == *dimension)
+    }
+
+    /// About how many watches share a row with this term.
+    fn crowd(&self, term: &Term) -> usize {
+        let Some(at) = self.place_of(&term.dimension) else {
+            return 0;
+        };
+        let regions = &self.dimensions[at];
+        match term.region {
+            Region::Interval(low, high) => {
+                let others = regions.intervals.holding(low.midpoint(high));
+                others.take(CROWD_MAX).count()
+            }
+            Region::Area(bounds) => {
+                let others = regions
+                    .areas
+                    .locate_in_envelope_intersecting(&envelope(bounds));
+                others.take(CROWD_MAX).count()
+            }
+        }
+    }
+
+    /// Of clauses that are equally crowded, the first is taken.
+    pub(super) fn insert(&mut self, watch: u64, clauses: Vec<Clause>) {
+        let crowd = |clause: &Clause| clause.iter().map(|term| self.crowd(term)).max();
+        let Some(clause) = clauses.into_iter().map(disjoint).min_by_key(crowd) else {
+            self.unindexed.insert(watch);
+            return;
+        };
+        for term in &clause {
+            let at = self.place_of(&term.dimension).unwrap_or_else(|| {
+                self.dimensions.push(Regions {
+                    dimension: term.dimension.clone(),
+                    intervals: Intervals::default(),
+                    areas: RTree::new(),
+                });
+                self.dimensions.len() - 1
+            });
+            let regions = &mut self.dimensions[at];
+            match term.region {
+                Region::Interval(low, high) => regions.intervals.insert(low, high, watch),
+                Region::Area(bounds) => regions.areas.insert(area(bounds, watch)),
+            }
+        }
+        self.clauses.insert(watch, clause);
+    }
+
+    pub(super) fn remove(&mut self, watch: u64) {
+        self.unindexed.remove(&watch);
+        for term in self.clauses.remove(&watch).unwrap_or_default() {
+            let at = self.place_of(&term.dimension).expect("the term is indexed");
+            let regions = &mut self.dimensions[at];
+            match term.region {
+                Region::Interval(low, high) => regions.intervals.remove(low, high, watch),
+                Region::Area(bounds) => {
+                    regions.areas.remove(&area(bounds, watch));
+                }
+            }
+            if regions.intervals.is_empty() && regions.areas.size() == 0 {
+                self.dimensions.swap_remove(at);
+            }
+        }
+    }
+
+    /// The watches that a stored row may concern, ascending.
+    pub(super) fn concerned(&self, row: &[u8]) -> Vec<u64> {
+        let mut found = Vec::from_iter(self.unindexed.iter().copied());
+        for regions in &self.dimensions {
+            let (intervals, areas) = (&regions.intervals, &regions.areas);
+            match regions.dimension.locate(row) {
+                Position::Points(points) => {
+                    found.extend(points.into_iter().flat_map(|at| intervals.holding(at)));
+                }
+                Position::Area(bounds) => {
+                    let met = areas.locate_in_envelope_intersecting(&envelope(bounds));
+                    found.extend(met.map(|area| area.data));
+                }
+                Position::Unknown => {
+                    found.extend(intervals.owners().chain(areas.iter().map(|area| area.data)));
+                }
+            }
+        }
+        found.sort_unstable();
+        found.dedup();
+        found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nodedb_types::{DataType, Value, row};
+
+    use super::*;
+
+    /// Every query asks for one tenant and an item of its own.
+    #[test]
+    fn a_row_concerns_few_of_many_watches() {
+        let equal = |column, n| vec![Term::equal(column, DataType::Int8, &Value::Int8(n)).unwrap()];
+        let mut index = Index::default();
+        for watch in 0..1000 {
+            index.insert(watch, vec![equal(0, 1), equal(1, watch as i64)]);
+        }
+        let row = row::encode(&[Value::Int8(1), Value::Int8(77)], &[DataType::Int8; 2]).unwrap();
+        assert_eq!(index.concerned(&row), [0, 77]);
+        (0..1000).for_each(|watch| index.remove(watch));
+        assert!(index.is_empty() && index.dimensions.is_empty());
+    }
+}

@@ -1,0 +1,100 @@
+//! The events of live queries as JSON. Server-sent events and WebSocket carry the same objects.
+
+use std::fmt::Write;
+
+use axum::body::Bytes;
+use nodedb_control::node::Node;
+use nodedb_control::session::live::{Event, Update};
+use nodedb_types::{Failure, Result};
+
+use crate::buffers::Counted;
+use crate::http::body::{columns_json, failure_json, row_json};
+use crate::shared::Listening;
+
+/// Rows that are encoded before the worker's other tasks run.
+const ROWS_PER_TURN: usize = 1024;
+
+/// How the messages of one query are written.
+#[derive(Clone, Copy)]
+pub(super) enum Framing<'a> {
+    ServerSent,
+    /// With the name that the client gave the query, as JSON.
+    Socket(&'a str),
+}
+
+impl Framing<'_> {
+    fn begin(self, event: &str) -> String {
+        match self {
+            Framing::ServerSent => format!("event: {event}\ndata: {{\"event\":\"{event}\""),
+            Framing::Socket(name) => format!("{{\"query\":{name},\"event\":\"{event}\""),
+        }
+    }
+
+    fn end(self) -> &'static str {
+        match self {
+            Framing::ServerSent => "}\n\n",
+            Framing::Socket(_) => "}",
+        }
+    }
+
+    /// The first message: the columns and all rows.
+    pub(super) async fn rows(self, update: &Update, node: &Node) -> Result<Bytes> {
+        let mut counted = Counted::new(&node.shared().buffers);
+        let mut text = self.begin("rows");
+        // Writing to a string does not fail.
+        let _ = write!(
+            text,
+            ",\"columns\":{},\"rows\":[",
+            columns_json(&update.columns)
+        );
+        for (at, event) in update.events.iter().enumerate() {
+            text.push_str(if at == 0 { "{" } else { ",{" });
+            members(event, update, &mut text)?;
+            text.push('}');
+            counted.resize(text.len())?;
+            if at % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
+                tokio::task::yield_now().await;
+            }
+        }
+        text.push(']');
+        text.push_str(self.end());
+        Ok(counted.attach(text.into_bytes()))
+    }
+
+    /// One event of a later update.
+    pub(super) fn event(self, update: &Update, at: usize, node: &Node) -> Result<Bytes> {
+        let event = &update.events[at];
+        let mut text = self.begin(event.kind.name()) + ",";
+        members(event, update, &mut text)?;
+        if let Some(after) = event.after {
+            let _ = write!(text, ",\"after\":{after}");
+        }
+        if at + 1 < update.events.len() {
+            text.push_str(",\"more\":true");
+        }
+        text.push_str(self.end());
+        let mut counted = Counted::new(&node.shared().buffers);
+        counted.resize(text.len())?;
+        Ok(counted.attach(text.into_bytes()))
+    }
+
+    /// The last message of a query.
+    pub(super) fn error(self, failure: &Failure) -> Bytes {
+        let (begin, json) = (self.begin("error"), failure_json(failure));
+        format!("{begin},\"error\":{json}{}", self.end()).into()
+    }
+
+    /// The last message of a query that the client has ended.
+    pub(super) fn ended(self) -> Bytes {
+        (self.begin("end") + self.end()).into()
+    }
+}
+
+fn members(event: &Event, update: &Update, out: &mut String) -> Result<()> {
+    let _ = write!(out, "\"id\":{}", event.id);
+    if let Some((batch, row)) = event.values {
+        out.push_str(",\"row\":");
+        row_json(&update.batches[batch], row, &update.columns, out)?;
+    }
+    Ok(())
+}

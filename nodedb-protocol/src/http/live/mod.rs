@@ -1,0 +1,260 @@
+//! `/v1/live`: live queries as server-sent events, or over a WebSocket ([`socket`]).
+//!
+//! `GET` takes the statement in the address, as a browser's `EventSource` needs it. `POST` takes the body of `/v1/query`.
+//! Browsers cannot set headers on either transport, so this resource also accepts `?access_token=`.
+//!
+//! The login is checked again before anything is sent, and at each heartbeat.
+
+mod message;
+mod socket;
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Extension;
+use axum::body::{Body, Bytes};
+use axum::extract::{ConnectInfo, RawQuery, Request, State};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use futures::channel::oneshot;
+use nodedb_bridge::live::QueryId;
+use nodedb_control::node::Worker;
+use nodedb_control::node::activity::Origin;
+use nodedb_control::session::Session;
+use nodedb_control::session::live::{LiveQueries, Update};
+use nodedb_control::shutdown::{FAREWELL, Stage, stopping, terminated};
+use nodedb_types::role::Role;
+use nodedb_types::{Failure, Result, SqlState, access_token};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, Interval, MissedTickBehavior};
+
+use super::influx::parameters;
+use super::listener::Certified;
+use super::received::Received;
+use super::request::{Query, Text};
+use super::{Credentials, Server, failed, problem};
+use crate::login::Admitted;
+use message::Framing;
+
+pub(super) const PATH: &str = "/v1/live";
+/// The time between two signs of life, which also find clients that are gone.
+const HEARTBEAT: Duration = Duration::from_secs(15);
+/// Messages that wait for a slow client.
+const WAITING: usize = 4;
+
+/// Treats `?access_token=` like an `Authorization` header.
+pub(super) async fn token_from_address(mut request: Request, next: Next) -> Response {
+    let query = request
+        .uri()
+        .query()
+        .filter(|_| request.uri().path() == PATH);
+    let mut all = parameters(query.unwrap_or_default()).into_iter();
+    if let Some((_, token)) = all.find(|(name, _)| name == "access_token") {
+        let Ok(bearer) = HeaderValue::try_from(format!("Bearer {token}")) else {
+            return failed(&invalid("invalid access token".to_owned()));
+        };
+        request.headers_mut().insert(header::AUTHORIZATION, bearer);
+    }
+    next.run(request).await
+}
+
+fn invalid(message: String) -> Failure {
+    Failure::new(SqlState::InvalidParameterValue, message)
+}
+
+fn admitted(
+    role: Arc<Role>,
+    origin: Origin,
+    certified: Certified,
+    headers: &HeaderMap,
+) -> Admitted {
+    let credentials = headers.get(header::AUTHORIZATION);
+    let token = match credentials.and_then(|header| Credentials::read(header.as_bytes())) {
+        Some(Credentials::Token(token)) => Some(access_token::hash(&token)),
+        _ => None,
+    };
+    Admitted {
+        role,
+        origin,
+        certified: certified.0,
+        token,
+    }
+}
+
+/// The statement of `?sql=…&params=[…]`, if there is one.
+fn statement_in(address: &str) -> Result<Option<Text>> {
+    let (mut sql, mut params) = (None, Vec::new());
+    for (name, value) in parameters(address) {
+        match name.as_str() {
+            "sql" => sql = Some(value),
+            "params" => {
+                params = serde_json::from_str(&value)
+                    .map_err(|_| invalid("\"params\" must be a JSON array".to_owned()))?;
+            }
+            "access_token" => {}
+            _ => return Err(invalid(format!("unrecognized URL parameter \"{name}\""))),
+        }
+    }
+    Ok(sql.map(|sql| Text { sql, params }))
+}
+
+pub(super) async fn get(
+    State(server): State<Server>,
+    ConnectInfo(origin): ConnectInfo<Origin>,
+    Extension(role): Extension<Arc<Role>>,
+    Extension(certified): Extension<Certified>,
+    request: Request,
+) -> Response {
+    let headers = request.headers();
+    // An image or a link on another site comes without an Origin header. Its timing could tell about the data.
+    let site = headers.get("sec-fetch-site");
+    if site.is_some_and(|site| site != "same-origin" && site != "none")
+        && !headers.contains_key(header::ORIGIN)
+    {
+        return super::cross_origin();
+    }
+    let login = admitted(role, origin, certified, headers);
+    let is_socket = headers.get(header::UPGRADE);
+    let is_socket = is_socket.is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
+    match statement_in(request.uri().query().unwrap_or_default()) {
+        Ok(None) if is_socket => socket::upgrade(&server, login, request).await,
+        Ok(Some(statement)) if !is_socket => events(&server, login, statement, None).await,
+        Ok(_) => failed(
+            &invalid("the request must have either ?sql= or a WebSocket upgrade".to_owned())
+                .with_hint("A WebSocket takes its statements as messages."),
+        ),
+        Err(failure) => failed(&failure),
+    }
+}
+
+pub(super) async fn post(
+    State(server): State<Server>,
+    ConnectInfo(origin): ConnectInfo<Origin>,
+    Extension(role): Extension<Arc<Role>>,
+    Extension(certified): Extension<Certified>,
+    RawQuery(address): RawQuery,
+    headers: HeaderMap,
+    Received(body): Received,
+) -> Response {
+    let query = match body {
+        Ok(body) => Query::read(&headers, address.as_deref(), &body),
+        Err(failure) => return failed(&failure),
+    };
+    let mut query = match query {
+        Ok(query) => query,
+        Err((status, failure)) => return problem(status, &failure),
+    };
+    let login = admitted(role, origin, certified, &headers);
+    let is_alone = !query.is_list && !headers.contains_key(super::transactions::HEADER);
+    match query.statements.pop().filter(|_| is_alone) {
+        Some(statement) => events(&server, login, statement, query.timeout_ms).await,
+        None => problem(
+            StatusCode::NOT_IMPLEMENTED,
+            &Failure::unsupported("a live query in a list of statements or in a transaction"),
+        ),
+    }
+}
+
+/// Starts a query from a client's text.
+async fn subscribe(live: &mut LiveQueries<'_>, statement: &Text) -> Result<(QueryId, Update)> {
+    let prepared = statement.prepare(live.session()).await?;
+    let (prepared, values) =
+        prepared.ok_or_else(|| Failure::new(SqlState::SyntaxError, "the query is empty"))?;
+    live.add(prepared, values).await
+}
+
+fn heartbeat() -> Interval {
+    // reason: a silent connection gets a sign of life.
+    let mut interval = tokio::time::interval_at(Instant::now() + HEARTBEAT, HEARTBEAT);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    interval
+}
+
+/// Answers with the events of one query. `timeout_ms` limits each of its runs.
+async fn events(
+    server: &Server,
+    login: Admitted,
+    statement: Text,
+    timeout_ms: Option<u64>,
+) -> Response {
+    let (begun_tx, begun) = oneshot::channel::<Result<()>>();
+    let (pieces_tx, pieces) = mpsc::channel::<Bytes>(WAITING);
+    let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
+        Box::pin(async move {
+            let mut begun = Some(begun_tx);
+            let sent = async {
+                let mut session = Session::new(&worker, login.origin, &login.role, [], Vec::new())?;
+                session.timeout_ns = timeout_ms.map(|ms| ms.saturating_mul(1_000_000));
+                let cancel = session.cancel().clone();
+                tokio::select! {
+                    sent = send(&mut session, &login, &statement, &mut begun, &pieces_tx) => sent,
+                    () = cancel.terminated() => Err(terminated()),
+                }
+            };
+            let sent = tokio::select! {
+                sent = sent => sent,
+                () = pieces_tx.closed() => Ok(()),
+                () = worker.node.shutdown.reached(Stage::Stopping) => Err(terminated()),
+            };
+            // The client may be gone in both cases.
+            match (sent, begun) {
+                (Ok(()), _) => {}
+                (Err(failure), Some(begun)) => drop(begun.send(Err(failure))),
+                (Err(failure), None) => {
+                    let last = pieces_tx.send(Framing::ServerSent.error(&failure));
+                    // reason: a client that does not read is not waited for.
+                    let _ = tokio::time::timeout(FAREWELL, last).await;
+                }
+            }
+        })
+    }));
+    match submitted.map(|()| begun) {
+        Ok(begun) => match begun.await.unwrap_or_else(|_| Err(stopping())) {
+            Ok(()) => {
+                let kind = [
+                    (header::CONTENT_TYPE, "text/event-stream"),
+                    (header::CACHE_CONTROL, "no-store"),
+                ];
+                (kind, Body::from_stream(super::pieces(pieces))).into_response()
+            }
+            Err(failure) => failed(&failure),
+        },
+        Err(failure) => failed(&failure),
+    }
+}
+
+/// Sends events until something fails. The caller notices when the client is gone.
+async fn send(
+    session: &mut Session,
+    login: &Admitted,
+    statement: &Text,
+    begun: &mut Option<oneshot::Sender<Result<()>>>,
+    pieces: &mpsc::Sender<Bytes>,
+) -> Result<()> {
+    let node = session.worker.node.clone();
+    let put = async |piece: Bytes| drop(pieces.send(piece).await);
+    let mut live = LiveQueries::new(session)?;
+    let (_, first) = subscribe(&mut live, statement).await?;
+    let rows = Framing::ServerSent.rows(&first, &node).await?;
+    drop(first);
+    if let Some(begun) = begun.take() {
+        let _ = begun.send(Ok(()));
+    }
+    put(rows).await;
+    let mut heartbeat = heartbeat();
+    loop {
+        tokio::select! {
+            waited = live.wait() => waited?,
+            _ = heartbeat.tick() => put(Bytes::from_static(b":\n\n")).await,
+        }
+        login.check(&node)?;
+        while let Some((_, update)) = live.next().await {
+            let update = update?;
+            for at in 0..update.events.len() {
+                put(Framing::ServerSent.event(&update, at, &node)?).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Cross-origin resource sharing (CORS): the sites whose pages may use the HTTP interface.
+//!
+//! There is no wildcard. On a server without a password, every request is the superuser's.
+
+use std::str::FromStr;
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+
+/// Seconds for which a browser may keep the answer to a preflight request.
+const PREFLIGHT_SECONDS: &str = "600";
+
+/// Origins as browsers send them, such as `https://app.example.com`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Origins(Arc<[String]>);
+
+impl FromStr for Origins {
+    type Err = String;
+
+    /// Reads a list that is separated by commas.
+    fn from_str(list: &str) -> Result<Origins, String> {
+        let all = list.split(',').map(str::trim).filter(|one| !one.is_empty());
+        all.map(normalized).collect::<Result<_, _>>().map(Origins)
+    }
+}
+
+/// In lower case, and without a default port.
+fn normalized(written: &str) -> Result<String, String> {
+    let origin = written.trim_end_matches('/').to_ascii_lowercase();
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._:[]".contains(c);
+    let default_port = match origin.split_once("://") {
+        Some((_, host)) if host.is_empty() || !host.chars().all(is_plain) => None,
+        Some(("http", _)) => Some(":80"),
+        Some(("https", _)) => Some(":443"),
+        _ => None,
+    };
+    let default_port = default_port
+        .ok_or_else(|| format!("\"{written}\" is not an origin such as https://app.example.com"))?;
+    Ok(origin
+        .strip_suffix(default_port)
+        .unwrap_or(&origin)
+        .to_owned())
+}
+
+impl Origins {
+    pub(super) fn allow(&self, origin: &HeaderValue) -> bool {
+        self.0.iter().any(|allowed| origin == allowed)
+    }
+}
+
+/// Answers the preflight requests of allowed origins, which carry no credentials, and lets their pages read all replies.
+pub(super) async fn share(
+    State(origins): State<Origins>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let headers = request.headers();
+    let origin = headers.get(header::ORIGIN);
+    let Some(origin) = origin.filter(|origin| origins.allow(origin)).cloned() else {
+        return next.run(request).await;
+    };
+    let is_preflight = request.method() == Method::OPTIONS
+        && headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
+    let mut response = match is_preflight {
+        true => {
+            let allowed = [
+                (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST"),
+                // The wildcard does not cover Authorization.
+                (header::ACCESS_CONTROL_ALLOW_HEADERS, "authorization, *"),
+                (header::ACCESS_CONTROL_MAX_AGE, PREFLIGHT_SECONDS),
+            ];
+            (StatusCode::NO_CONTENT, allowed).into_response()
+        }
+        false => next.run(request).await,
+    };
+    let headers = response.headers_mut();
+    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+    headers.insert(
+        header::ACCESS_CONTROL_EXPOSE_HEADERS,
+        HeaderValue::from_static("*"),
+    );
+    headers.append(header::VARY, HeaderValue::from_static("origin"));
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn origins_are_compared_whole() {
+        let origins: Origins = "https://App.example:443/, http://localhost:3000"
+            .parse()
+            .unwrap();
+        let allows = |origin| origins.allow(&HeaderValue::from_static(origin));
+        assert!(allows("https://app.example") && allows("http://localhost:3000"));
+        for other in [
+            "http://app.example",
+            "https://app.example.net",
+            "http://localhost",
+            "null",
+        ] {
+            assert!(!allows(other), "{other}");
+        }
+        for wrong in [
+            "*",
+            "null",
+            "app.example",
+            "https://*.example",
+            "https://a.example/page",
+        ] {
+            wrong.parse::<Origins>().unwrap_err();
+        }
+    }
+}
