@@ -38,6 +38,7 @@ pub use bind::{
     check_transform, data_type, denied, is_default_volatile, literal_types, numeric_digits,
     policy_condition, reads_of, rows_seen, type_over, view_of, view_types,
 };
+pub use bind::{Bucket, Incremental};
 pub use bind::{CallSite, check_body, declared_type, is_built_in, result_of, routine_of};
 pub use bind::{
     Conflict, Shape, Variable, VariableUse, Variables, bind_with, no_record_field,

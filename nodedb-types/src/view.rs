@@ -1,6 +1,7 @@
 //! The options of a view, and the definition of a materialized view.
 
 use crate::failure::{Failure, Result};
+use crate::id::CollectionId;
 use crate::name::RelationName;
 use crate::schema::{Collection, View};
 use crate::sqlstate::SqlState;
@@ -96,6 +97,8 @@ pub struct Materialized {
     pub reads: Vec<(RelationName, usize)>,
     /// False after `WITH NO DATA`: reading it is an error.
     pub is_populated: bool,
+    /// For an incremental view, the consumer that maintains it.
+    pub consumer: Option<CollectionId>,
 }
 
 impl Collection {
@@ -105,6 +108,11 @@ impl Collection {
             Some(_) => "materialized view",
             None => "table",
         }
+    }
+
+    /// For an incremental view, the consumer that maintains it.
+    pub fn consumer(&self) -> Option<CollectionId> {
+        self.materialized.as_ref()?.consumer
     }
 
     /// For a materialized view, a plain view with the same name, owner and query.

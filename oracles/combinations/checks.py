@@ -80,6 +80,22 @@ def same_from_streams(round_):
     round_.follow_streams()
 
 
+def same_in_incremental_views(round_):
+    """Each has the rows of its query, unless it could not be created any more, as under a policy with a subquery."""
+    node = round_.node.connection
+    views = """SELECT k.id, c.oid::regclass::text, pg_get_viewdef(c.oid), k.owner FROM ndb_consumers k, pg_class c, pg_namespace n
+        WHERE k.kind = 'view' AND n.oid = c.relnamespace
+        AND k.name = CASE n.nspname WHEN 'public' THEN '' ELSE n.nspname || '.' END || c.relname"""
+    for number, name, query, owner in node.must(views):
+        node.must("BEGIN")
+        twin = node.run(f"CREATE MATERIALIZED VIEW twin WITH (incremental) AS {query.rstrip(';')} WITH NO DATA", owner)
+        node.end("ROLLBACK")
+        if twin.code:
+            continue
+        node.must(f"WAIT FOR CONSUMER {number}")
+        agree("the incremental view", query, node.run(query, owner), node.run(f"SELECT * FROM {name}"))
+
+
 class Fingerprint:
     """What a server answers, and which writes it accepts. A copy of the server must do the same."""
 
@@ -175,6 +191,7 @@ CHECKS = [
     Check(same_as_postgres),
     Check(same_without_indexes),
     Check(same_from_streams),
+    Check(same_in_incremental_views),
     Check(attacks.attack),
     Check(escalations.escalate),
     Check(same_after_dump, is_slow=True),

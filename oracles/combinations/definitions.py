@@ -257,6 +257,16 @@ def create_materialized_view(draw):
     return f"CREATE MATERIALIZED VIEW {view.sql} AS SELECT {columns} FROM {source.sql} WHERE {draw.condition(source)}"
 
 
+def create_incremental_view(draw):
+    """PostgreSQL gets a plain one. Rows that expire or are too old would make it differ from its query."""
+    view, source = draw.new_relation("view"), draw.pick(t for t in draw.schema.tables if t.kind not in ("kv", "timeseries"))
+    columns = listed(draw.some(draw.columns(source, fields=False, ordered=True), 2))
+    counted, grouped = (', count(*) AS "rows in it"', f" GROUP BY {columns}") if draw.chance(0.5) else ("", "")
+    query = f"SELECT {columns}{counted} FROM {source.sql} WHERE {draw.condition(source)}{grouped}"
+    create = f"CREATE MATERIALIZED VIEW {view.sql}"
+    return Statement(f"{create} WITH (incremental) AS {query}", f"{create} AS {query}")
+
+
 def create_function(draw):
     """A function that queries one table, called for the rows of another."""
     name, inner, outer = quote(draw.numbered("f")), draw.table(), draw.table()

@@ -57,6 +57,7 @@ STATEMENTS = [
     Kind(definitions.create_join_view, 1),
     Kind(definitions.create_clause_view, 1),
     Kind(definitions.create_materialized_view, 0.7),
+    Kind(definitions.create_incremental_view, 1.2),
     Kind(definitions.refresh, 1),
     Kind(definitions.replace_view, 1.5),
     Kind(definitions.drop_view, 0.4),

@@ -34,6 +34,8 @@ pub struct Schema {
 
 /// The column of the fields of documents.
 const DOCUMENT: &str = "document";
+/// The options of an incremental view.
+const INCREMENTAL: &str = "incremental=true";
 
 /// Rows of the catalog, each list with its own columns.
 struct Definitions {
@@ -446,6 +448,7 @@ impl Definitions {
             };
             let with = match of_view[0].text(7) {
                 "" => String::new(),
+                INCREMENTAL if self.is_for_postgres => String::new(),
                 options => format!(" WITH ({options})"),
             };
             writeln!(
@@ -453,6 +456,10 @@ impl Definitions {
                 "\nCREATE {kind} {name} ({columns}){with} AS {query}{end}{data};"
             )?;
             routines.after(of_view[0].text(4), out)?;
+            let has_retention = |table: &Row| table.text(1).contains("retention");
+            if of_view[0].text(7) == INCREMENTAL && self.engines.iter().any(has_retention) {
+                eprintln!("left out: the frozen buckets of {name}, if it has any");
+            }
         }
         Ok(())
     }

@@ -38,19 +38,21 @@ pub(crate) const LETTER_COLUMNS: [(&str, DataType, bool); 8] = [
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     Trigger,
+    View,
 }
 
 impl Kind {
     pub fn name(self) -> &'static str {
         match self {
             Kind::Trigger => "trigger",
+            Kind::View => "view",
         }
     }
 
     /// Whether a task of `session::consumer` runs it. Only then can a statement wait for it.
     pub fn has_task(self) -> bool {
         match self {
-            Kind::Trigger => true,
+            Kind::Trigger | Kind::View => true,
         }
     }
 }
@@ -70,7 +72,7 @@ pub struct Definition {
 pub struct Position {
     pub commit_ts: CommitTs,
     pub number: u64,
-    /// For a consumer of a topic, the next offset of each partition.
+    /// For a consumer of a topic, the next offset of each partition. An incremental view keeps its state here.
     pub offsets: Vec<i64>,
 }
 
@@ -93,6 +95,12 @@ pub fn all(catalog: &Snapshot) -> Vec<Definition> {
             id: trigger.id,
             kind: Kind::Trigger,
             name: format!("{}.{}", shown(&table.name), trigger.name),
+            owner: table.access.owner,
+        }));
+        all.extend(table.consumer().map(|id| Definition {
+            id,
+            kind: Kind::View,
+            name: shown(&table.name),
             owner: table.access.owner,
         }));
     }

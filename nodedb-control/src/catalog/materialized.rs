@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use nodedb_types::CollectionId;
 use nodedb_types::view::Materialized;
 use serde_json::{Value as Json, json};
 
@@ -12,6 +13,7 @@ pub(super) fn json(view: &Materialized) -> Json {
         "query": view.query,
         "reads": access::put_reads(&view.reads),
         "populated": view.is_populated,
+        "consumer": view.consumer.map(|id| id.0),
     })
 }
 
@@ -20,5 +22,8 @@ pub(super) fn read(stored: &Json) -> Option<Arc<Materialized>> {
         query: stored.get("query")?.as_str()?.to_owned(),
         reads: access::reads(stored)?,
         is_populated: stored.get("populated")?.as_bool()?,
+        consumer: stored["consumer"]
+            .as_u64()
+            .map(|id| CollectionId(id as u32)),
     }))
 }

@@ -41,6 +41,8 @@ pub struct Progress {
     pub events: u64,
     pub failures: u64,
     pub dead_letters: u32,
+    /// Changes that came too late for a frozen bucket of a view.
+    pub dropped: u64,
     /// The last failure. It stays after a success.
     pub error: Option<Failure>,
 }
@@ -186,7 +188,7 @@ impl Consumers {
 
 const TEXT: DataType = DataType::Text(None);
 
-pub(crate) const COLUMNS: [(&str, DataType); 11] = [
+pub(crate) const COLUMNS: [(&str, DataType); 12] = [
     ("id", DataType::Int8),
     ("kind", TEXT),
     ("name", TEXT),
@@ -198,6 +200,7 @@ pub(crate) const COLUMNS: [(&str, DataType); 11] = [
     ("failures", DataType::Int8),
     ("dead_letters", DataType::Int8),
     ("last_error", TEXT),
+    ("dropped", DataType::Int8),
 ];
 
 /// `ndb_consumers`. An error can quote rows, so a role sees only the consumers that it owns.
@@ -241,6 +244,7 @@ impl VirtualTable for ConsumerTable {
                 Value::Int8(progress.failures as i64),
                 Value::Int8(i64::from(progress.dead_letters)),
                 progress.error.as_ref().map(Failure::message).into(),
+                Value::Int8(progress.dropped as i64),
             ];
             for (at, value) in row.iter().enumerate() {
                 builder.push_value(at, value)?;

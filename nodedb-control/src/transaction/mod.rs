@@ -693,7 +693,7 @@ impl Command {
 }
 
 /// The 40001 for a row that has changed since the snapshot of the transaction.
-pub(super) fn changed_meanwhile() -> Failure {
+pub(crate) fn changed_meanwhile() -> Failure {
     Failure::new(
         SqlState::SerializationFailure,
         "could not serialize access due to concurrent update",

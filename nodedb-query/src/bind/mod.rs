@@ -23,6 +23,7 @@ mod extension;
 mod frame;
 mod from;
 mod gaps;
+mod incremental;
 mod lock;
 mod name;
 mod operator;
@@ -88,6 +89,7 @@ pub use define::{
     policy_condition, reads_in, reads_of, type_over,
 };
 pub use domain::check_domain;
+pub use incremental::{Bucket, Incremental};
 use name::Scope;
 use permit::Permitted;
 pub use permit::denied;

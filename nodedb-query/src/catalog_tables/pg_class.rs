@@ -641,7 +641,13 @@ fn reloptions(collection: &Collection) -> Vec<String> {
     let engine = Some(collection.engine).filter(|engine| *engine != Engine::DocumentStrict);
     let engine = engine.map(|engine| format!("engine={}", engine.name()));
     let audit = collection.is_audited.then(|| "audit=true".to_owned());
+    let incremental = collection.consumer().map(|_| "incremental=true".to_owned());
     let own = collection.options.iter();
     let own = own.map(|(name, value)| format!("{name}={value}"));
-    engine.into_iter().chain(audit).chain(own).collect()
+    engine
+        .into_iter()
+        .chain(audit)
+        .chain(incremental)
+        .chain(own)
+        .collect()
 }

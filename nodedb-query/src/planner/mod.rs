@@ -14,6 +14,7 @@
 //! number of times, and a plan that grows beyond [`OPERATORS_MAX`] is refused (54001), so planning
 //! ends.
 
+mod buckets;
 mod calls;
 mod demand;
 mod domain;

@@ -9,7 +9,7 @@
 //! Neighbouring inner joins are taken apart and put together by [`super::order`].
 
 use super::graph::{Columns, Graph, Named, column, filter, join, one_row, visible};
-use super::order;
+use super::{buckets, order};
 use crate::expr::Expr;
 use crate::rel::{JoinKind, Rel};
 
@@ -266,6 +266,12 @@ fn push_down(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
                 compare,
             };
             filter(rel, here)
+        }
+        scan @ Rel::Scan(_) => {
+            let ranges = conditions.iter().filter_map(buckets::implied).flatten();
+            let mut all: Vec<Expr> = ranges.collect();
+            all.extend(conditions);
+            filter(scan, all)
         }
         mut other => {
             for slot in other.inputs_mut() {

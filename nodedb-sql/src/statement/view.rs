@@ -28,6 +28,7 @@ pub struct CreateMaterializedView {
     pub if_not_exists: bool,
     /// Names for its first columns.
     pub columns: Vec<Ident>,
+    pub options: Options,
     pub query: Box<ast::Query>,
     pub with_data: bool,
 }
@@ -71,10 +72,9 @@ pub(super) fn create_materialized(parser: &mut Parser) -> ParseResult<Statement>
     parser.need("create materialized view")?;
     let if_not_exists = parser.eat("if not exists");
     let (name, columns) = (parser.qualified_name()?, parser.optional_names()?);
-    parser.refuse(
-        &["using", "with (", "tablespace"],
-        " in CREATE MATERIALIZED VIEW",
-    )?;
+    parser.refuse(&["using"], " in CREATE MATERIALIZED VIEW")?;
+    let options = parser.after("with", options)?.unwrap_or_default();
+    parser.refuse(&["tablespace"], " in CREATE MATERIALIZED VIEW")?;
     parser.need("as")?;
     let query = parser.parse_query()?;
     Ok(
@@ -82,6 +82,7 @@ pub(super) fn create_materialized(parser: &mut Parser) -> ParseResult<Statement>
             name,
             if_not_exists,
             columns,
+            options,
             query,
             with_data: with_data(parser),
         })
@@ -121,7 +122,9 @@ impl Print for CreateMaterializedView {
     fn print(&self, out: &mut Printer<'_>) {
         let condition = when(self.if_not_exists, "IF NOT EXISTS ");
         out.put(("CREATE MATERIALIZED VIEW ", condition, &self.name));
-        out.put((items(" (", &self.columns, ")"), " AS ", &self.query));
+        out.put(items(" (", &self.columns, ")"));
+        put_options(" WITH (", &self.options, out);
+        out.put((" AS ", &self.query));
         out.put(when(!self.with_data, " WITH NO DATA"));
     }
 }

@@ -1,4 +1,4 @@
-//! Materialized views: collections that only `REFRESH` writes.
+//! Materialized views: collections that only `REFRESH` writes, or the consumer of an [`incremental`] one.
 //!
 //! A plain refresh is a table rewrite from the view's query. A concurrent one fills a hidden collection in the same way,
 //! then deletes and inserts the rows that differ in its own transaction. Readers take no locks, so neither blocks them.
@@ -18,8 +18,8 @@ use nodedb_types::schema::View;
 use nodedb_types::view::Materialized;
 use nodedb_types::{Collection, Failure, Index, RelationName, Result, SqlState};
 
-use super::create;
 use super::rewrite::{self, Rows};
+use super::{create, incremental};
 use crate::catalog::Snapshot;
 use crate::catalog::object::Object;
 use crate::catalog::pending::Change;
@@ -47,6 +47,8 @@ pub async fn create(
             nodedb_query::view_of(name.clone(), &statement.query, &names, context)
         })
     };
+    let is_incremental = incremental::is_wanted(&statement.options)?;
+    let has_written = is_incremental && incremental::may_have_written(ddl, &bind()?.reads);
     let reads = || Ok(bind()?.reads.into_iter().map(|(name, _)| name).collect());
     ddl.lock_reads(reads, stop).await?;
     let (view, skip) = (bind()?, statement.if_not_exists);
@@ -61,7 +63,14 @@ pub async fn create(
     if statement.with_data {
         rewrite::check_snapshot(ddl)?;
     }
-    let (collection, before) = (collection_of(ddl, statement, view)?, ddl.catalog());
+    let (mut collection, before) = (collection_of(ddl, statement, view)?, ddl.catalog());
+    if is_incremental {
+        let consumer = incremental::create_consumer(ddl, &collection, stop).await?;
+        if let Some(materialized) = &mut collection.materialized {
+            Arc::make_mut(materialized).consumer = Some(consumer);
+        }
+        incremental::restart(ddl, &collection, has_written).await?;
+    }
     let made = change::create_collection(ddl, collection, Vec::new(), skip, stop).await?;
     crate::ddl::object::hold_used(ddl, &before, stop).await?;
     if made != Outcome::Done || !statement.with_data {
@@ -92,29 +101,55 @@ fn collection_of(
             query: view.query,
             reads: view.reads,
             is_populated: statement.with_data,
+            consumer: None,
         })),
         ..table
     })
 }
 
-/// Writes the rows of a materialized view's query to `new`, which has its definition and which no other session knows.
-/// Returns their number.
-pub(super) async fn fill(ddl: &DdlContext, new: &Collection, report: impl Fn(u64)) -> Result<u64> {
+/// A private catalog with a plain view of a materialized view's query, and the name of that view.
+pub(crate) fn with_query(catalog: &Snapshot, of: &Collection) -> Result<(Snapshot, Sql)> {
     let query = View {
-        name: new.name.beside(QUERY),
-        access: Access::of(new.access.owner),
-        ..new
-            .defining_view()
-            .ok_or_else(|| not_materialized(&new.name))?
+        name: of.name.beside(QUERY),
+        access: Access::of(of.access.owner),
+        ..of.defining_view()
+            .ok_or_else(|| not_materialized(&of.name))?
+    };
+    let name = Sql::relation(&query.name);
+    Ok((catalog.with_object(Object::View(Arc::new(query))), name))
+}
+
+/// Writes the rows of a materialized view's query to `new`, which has its definition and which no other session knows.
+/// Returns their number. The frozen buckets of an incremental view are copied instead.
+pub(super) async fn fill(ddl: &DdlContext, new: &Collection, report: impl Fn(u64)) -> Result<u64> {
+    let old = ddl.catalog().collection(&new.name).cloned();
+    let kept = match old.filter(|old| old.id != new.id) {
+        Some(old) => incremental::kept_by_refresh(ddl, &old).await?,
+        None => None,
     };
     let target = Collection {
         name: new.name.beside(NEW_ROWS),
         ..new.clone()
     };
-    let (from, into) = (Sql::relation(&query.name), Sql::relation(&target.name));
-    let insert = sql!("INSERT INTO {} SELECT * FROM {}", into, from).tree()?;
-    let run_as = RunAs::owner_of(&target);
-    let catalog = ddl.catalog().with_object(Object::View(Arc::new(query)));
+    let (catalog, from) = with_query(&ddl.catalog(), new)?;
+    let mut insert = sql!(
+        "INSERT INTO {} SELECT * FROM {}",
+        Sql::relation(&target.name),
+        from
+    );
+    if let Some(kept) = kept {
+        let old = Sql::relation(&new.name);
+        insert.push(sql!(
+            " WHERE NOT ({}) UNION ALL SELECT * FROM {} WHERE {}",
+            kept,
+            old,
+            kept
+        ));
+    }
+    let (insert, run_as) = (
+        insert.tree()?,
+        RunAs::owner_of(&target).with_table(&new.name),
+    );
     let catalog = Arc::new(catalog.with_collection(Arc::new(target)));
     rewrite::copy(ddl, &run_as, catalog, &insert, new, report).await
 }
@@ -133,6 +168,10 @@ pub async fn refresh(ddl: &DdlContext, statement: &Refresh, stop: &mut Stop) -> 
     };
     let old = ddl.table(&name, may, stop).await?;
     if statement.is_concurrent {
+        create::refuse(
+            old.consumer().is_some(),
+            "a concurrent refresh of an incremental view",
+        )?;
         refresh_concurrently(ddl, &old, statement.with_data, stop).await?;
         return Ok(Outcome::Done);
     }
@@ -140,6 +179,13 @@ pub async fn refresh(ddl: &DdlContext, statement: &Refresh, stop: &mut Stop) -> 
     if let Some(materialized) = &mut new.materialized {
         Arc::make_mut(materialized).is_populated = statement.with_data;
     }
+    let has_written = |view: &Arc<Materialized>| incremental::may_have_written(ddl, &view.reads);
+    incremental::restart(
+        ddl,
+        &new,
+        new.materialized.as_ref().is_some_and(has_written),
+    )
+    .await?;
     let rows = match statement.with_data {
         true => Rows::OfQuery,
         false => Rows::None,

@@ -5,6 +5,7 @@ pub mod columns;
 pub mod constraint;
 pub mod create;
 pub mod definition;
+pub mod incremental;
 pub mod like;
 pub mod materialized;
 pub mod options;

@@ -9,6 +9,7 @@
 //! | `runner` | one consumer's task: batches, retries and dead letters |
 //! | `feeds` | the events of tables |
 //! | `trigger` | async triggers |
+//! | `view` | incremental views |
 //! | `statement` | `SHOW CONSUMERS`, `ALTER CONSUMER`, `WAIT FOR CONSUMER` |
 
 mod feeds;
@@ -16,6 +17,7 @@ pub mod job;
 mod runner;
 mod statement;
 mod trigger;
+mod view;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -83,8 +85,8 @@ pub enum OnFailure {
 pub enum Applied {
     /// The first events of the batch; at least one.
     Events(usize),
-    /// All commits below this, whether they were in the batch or not.
-    Until(CommitTs),
+    /// So many events up to this position, whether they were in the batch or not.
+    Until { position: Position, events: usize },
 }
 
 /// An event that is set aside.
@@ -138,6 +140,10 @@ fn start(context: JobContext, consumer: Definition) -> Option<LocalBoxFuture<'st
     let id = consumer.id;
     Some(match consumer.kind {
         Kind::Trigger => Box::pin(runner::run(context, consumer, trigger::AsyncTrigger(id))),
+        Kind::View => {
+            let handler = view::IncrementalView::new(consumer.clone());
+            Box::pin(runner::run(context, consumer, handler))
+        }
     })
 }
 
@@ -149,6 +155,7 @@ async fn retry(session: &mut Session, consumer: &Definition, payload: &str) -> R
                 .retry(session, payload)
                 .await
         }
+        Kind::View => Err(Failure::internal("a view has no dead letters")),
     }
 }
 

@@ -261,11 +261,10 @@ impl<H: Handler> Runner<H> {
             .await?
         {
             Applied::Events(count) => self.finish(session, count, Vec::new()).await,
-            Applied::Until(commit_ts) => {
-                let to = Position::at(commit_ts);
-                if self.commit(session, to.clone(), Vec::new()).await? {
+            Applied::Until { position, events } => {
+                if self.commit(session, position.clone(), Vec::new()).await? {
                     self.close();
-                    self.succeeded(count, to);
+                    self.succeeded(events, position);
                 }
                 Ok(())
             }

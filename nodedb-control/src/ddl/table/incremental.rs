@@ -1,0 +1,261 @@
+//! Incremental views: materialized views that a consumer keeps up to date (`session/consumer/view.rs`).
+//!
+//! `CREATE` and `REFRESH` fill the view as usual, and put its consumer before the snapshot that they read. The consumer may
+//! so meet changes that the view already has. That is harmless, because it computes rows again and adds no differences.
+
+use std::sync::Arc;
+
+use nodedb_query::catalog::SessionInfo;
+use nodedb_query::{BindContext, Bucket, Incremental};
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
+use nodedb_types::access::{ObjectKind, Privilege};
+use nodedb_types::datetime::TimeZone;
+use nodedb_types::{
+    Collection, CollectionId, DataType, Failure, Result, SqlState, Value, budget, text,
+};
+
+use super::timeseries;
+use crate::catalog::Snapshot;
+use crate::catalog::consumer::Position;
+use crate::catalog::snapshot::SessionCatalog;
+use crate::ddl::change::DdlContext;
+use crate::ddl::consumer::{self, Start};
+use crate::ddl::stop::Stop;
+use crate::node::Worker;
+use crate::persist::{self, boot};
+
+const OPTION: &str = "incremental";
+/// Buckets freeze this much before retention may delete from them. It covers the time until a refresh has its snapshot.
+const FREEZE_MARGIN_US: i64 = 1_000_000;
+
+/// What a view's consumer keeps beside its position.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct State {
+    /// [`Analysis::meaning`] as of the view's rows, or one of the two constants.
+    pub meaning: i64,
+    /// Retention has deleted source rows up to this time, in microseconds. It holds even if the retention is made longer.
+    pub deleted_before_us: i64,
+    /// Changes that came too late for their bucket.
+    pub dropped: i64,
+}
+
+impl State {
+    /// The view has no data, and is not maintained.
+    pub const UNPOPULATED: i64 = -1;
+    /// All its rows must be computed again.
+    const OUTDATED: i64 = -2;
+
+    pub fn of(position: &Position) -> State {
+        let [meaning, deleted_before_us, dropped] =
+            <[i64; 3]>::try_from(&position.offsets[..]).unwrap_or([State::OUTDATED, i64::MIN, 0]);
+        State {
+            meaning,
+            deleted_before_us,
+            dropped,
+        }
+    }
+
+    pub fn at(self, position: Position) -> Position {
+        Position {
+            offsets: vec![self.meaning, self.deleted_before_us, self.dropped],
+            ..position
+        }
+    }
+}
+
+/// A view's query as its consumer binds it.
+pub struct Analysis {
+    pub query: Incremental,
+    /// Changes when the same source rows could give another result. It is not negative.
+    pub meaning: i64,
+    /// The column that buckets the time of a time series.
+    pub bucket: Option<Bucket>,
+}
+
+impl Analysis {
+    /// Binds the query as the view's owner, in UTC. Fails with 0A000 if it cannot be maintained.
+    pub fn of(worker: &Worker, catalog: &Arc<Snapshot>, view: &Collection) -> Result<Analysis> {
+        let query = bind(worker, catalog, view, 0)?;
+        if bind(worker, catalog, view, 3600)?.digest != query.digest {
+            let what = "an expression that depends on the time zone in an incremental view";
+            let hint = "Name the time zone, or use time_bucket.";
+            return Err(Failure::unsupported(what).with_hint(hint));
+        }
+        let owner = catalog.role_by_id(view.access.owner);
+        let name = owner.iter().flat_map(|owner| owner.name.bytes());
+        let meaning = name.fold(query.digest, |hash, byte| {
+            hash.wrapping_mul(257) ^ u64::from(byte)
+        });
+        let source = |bucket: &Bucket| &query.sources[bucket.source];
+        let of_time = query.buckets.iter();
+        let of_time =
+            of_time.filter(|b| timeseries::time_column(source(b)) == Some(b.source_column));
+        let bucket =
+            of_time.min_by_key(|b| !matches!(timeseries::retention(source(b)), Ok(Some(_))));
+        Ok(Analysis {
+            meaning: meaning as i64 & i64::MAX,
+            bucket: bucket.cloned(),
+            query,
+        })
+    }
+
+    /// Buckets that begin before this time are frozen. Call it after taking the snapshot, or just before.
+    pub fn frozen_before_us(&self, worker: &Worker, state: State) -> Result<Option<i64>> {
+        let Some(bucket) = &self.bucket else {
+            return Ok(None);
+        };
+        let mut before = state.deleted_before_us;
+        if let Some(retention) = timeseries::retention(&self.query.sources[bucket.source])? {
+            let now = worker.node.clock.time().unix_us() + FREEZE_MARGIN_US;
+            // It fails for a retention that reaches beyond the oldest time, which deletes nothing.
+            let oldest = nodedb_query::add_in(&TimeZone::of_offset(0), now, retention, -1);
+            before = before.max(oldest.unwrap_or(i64::MIN));
+        }
+        Ok(Some(before).filter(|before| *before > i64::MIN))
+    }
+
+    /// The condition of the view's rows that are frozen. It is never NULL.
+    pub fn frozen(&self, view: &Collection, before_us: Option<i64>) -> Sql {
+        let (Some(bucket), Some(before_us)) = (&self.bucket, before_us) else {
+            return sql!("false");
+        };
+        let column = &view.columns[bucket.column];
+        let (value, data_type) = match column.data_type.unrounded() {
+            DataType::TimestampTz => (Value::TimestampTz(before_us), DataType::TimestampTz),
+            _ => (Value::Timestamp(before_us), DataType::Timestamp),
+        };
+        let mut literal = String::new();
+        text::format(&value, &mut literal);
+        let (name, literal) = (Sql::name(&column.name), Sql::string(&literal));
+        sql!(
+            "({} < {}::{}) IS TRUE",
+            name,
+            literal,
+            Sql::data_type(&data_type)
+        )
+    }
+}
+
+fn bind(
+    worker: &Worker,
+    catalog: &Arc<Snapshot>,
+    view: &Collection,
+    zone_seconds: i32,
+) -> Result<Incremental> {
+    let session = SessionInfo {
+        user: String::new(),
+        role: view.access.owner,
+        session_user: String::new(),
+        database: String::new(),
+        server_version: String::new(),
+        process_id: 0,
+        time_zone: TimeZone::of_offset(zone_seconds),
+        path: Arc::default(),
+        row_security: true,
+    };
+    let context = BindContext {
+        catalog: Arc::new(SessionCatalog {
+            snapshot: catalog.clone(),
+            settings: Vec::new(),
+            sessions: worker.node.sessions.clone(),
+            files: None,
+            who: Arc::new(catalog.authority(view.access.owner)),
+        }),
+        session: &session,
+        text: "",
+    };
+    let query = view.defining_view().map(Arc::new);
+    let query = query.ok_or_else(|| Failure::internal("an incremental view without a query"))?;
+    budget::scope(|| Incremental::of(&query, &context))
+}
+
+/// Whether the options of `CREATE MATERIALIZED VIEW` ask for an incremental view.
+pub(super) fn is_wanted(options: &[(String, String)]) -> Result<bool> {
+    let mut is_wanted = false;
+    for (name, value) in options {
+        if name != OPTION {
+            let what = format!("the option \"{name}\" of a materialized view");
+            return Err(Failure::unsupported(what));
+        }
+        let value = text::parse(value, &DataType::Bool).map_err(|_| {
+            let message = format!("invalid value for boolean option \"{name}\": {value}");
+            Failure::new(SqlState::InvalidParameterValue, message)
+        });
+        is_wanted = value? == Value::Bool(true);
+    }
+    Ok(is_wanted)
+}
+
+/// Whether the transaction may have written a table that a view reads. Ask before the statement locks them itself.
+pub(super) fn may_have_written(
+    ddl: &DdlContext,
+    reads: &[(nodedb_types::RelationName, usize)],
+) -> bool {
+    let catalog = ddl.catalog();
+    let mut tables = reads
+        .iter()
+        .filter_map(|(name, _)| catalog.collection(name));
+    tables.any(|table| ddl.command.open.has_table_lock(table.id, false))
+}
+
+/// Creates the consumer of a new view, and returns its id. It locks the sources, so it needs the privilege of triggers.
+pub(super) async fn create_consumer(
+    ddl: &DdlContext,
+    view: &Collection,
+    stop: &mut Stop,
+) -> Result<CollectionId> {
+    let worker = ddl.worker();
+    let sources = Analysis::of(worker, &ddl.catalog(), view)?.query.sources;
+    for source in &sources {
+        let allowed = source.access.allows(ObjectKind::Table, &ddl.who());
+        if !allowed.has(Privilege::Trigger) {
+            let hint =
+                "An incremental view needs the privilege TRIGGER on the tables that it reads.";
+            return Err(nodedb_query::denied("table", &source.name).with_hint(hint));
+        }
+    }
+    let lock = stop.unless(worker.node.changes.lock()).await?;
+    let id = CollectionId(boot::next_id(worker, "collection", CollectionId::FIRST_USER.0).await?);
+    drop(lock);
+    let tables: Vec<CollectionId> = sources.iter().map(|source| source.id).collect();
+    consumer::create(ddl, id, &tables, Start::Now, stop).await?;
+    Ok(id)
+}
+
+async fn state(ddl: &DdlContext, id: CollectionId) -> Result<State> {
+    let row = persist::consumer::load(ddl.worker(), id).await?;
+    Ok(State::of(&row.unwrap_or_default().position))
+}
+
+/// Moves the consumer of a view that is about to be filled, or emptied. Other materialized views have none.
+///
+/// `has_written`: the fill may see rows that the transaction changes again before its commit. These have no events.
+pub(super) async fn restart(ddl: &DdlContext, view: &Collection, has_written: bool) -> Result<()> {
+    let (Some(id), Some(materialized)) = (view.consumer(), &view.materialized) else {
+        return Ok(());
+    };
+    let mut state = state(ddl, id).await?;
+    state.meaning = match materialized.is_populated {
+        true => match Analysis::of(ddl.worker(), &ddl.catalog(), view) {
+            Ok(analysis) if !has_written => analysis.meaning,
+            // A dump must load even if a policy has stopped the view. The consumer reports that.
+            Ok(_) | Err(_) => State::OUTDATED,
+        },
+        false => State::UNPOPULATED,
+    };
+    let now = Position::at(ddl.worker().node.clock.next());
+    consumer::set_position(ddl, id, state.at(now)).await
+}
+
+/// The condition of the rows that a refresh of this view keeps; `None` if there are none.
+pub(super) async fn kept_by_refresh(ddl: &DdlContext, old: &Collection) -> Result<Option<Sql>> {
+    let is_populated = old.materialized.as_ref().is_some_and(|m| m.is_populated);
+    let Some(id) = old.consumer().filter(|_| is_populated) else {
+        return Ok(None);
+    };
+    let state = state(ddl, id).await?;
+    let analysis = Analysis::of(ddl.worker(), &ddl.catalog(), old)?;
+    let before_us = analysis.frozen_before_us(ddl.worker(), state)?;
+    Ok(before_us.map(|_| analysis.frozen(old, before_us)))
+}

@@ -1,0 +1,239 @@
+//! Maintains an incremental view. Each batch makes the view equal to its query at one snapshot:
+//!
+//! 1. It takes a snapshot, and reads all events from the position up to it.
+//! 2. Queries over the changed rows give the values of the view's keys that may be affected ([`keys`]).
+//! 3. It deletes the view's rows with these keys, and inserts those that the query gives for them.
+//!
+//! Where the keys are not known, all rows are computed again. Frozen buckets are never written. Everything runs as the
+//! view's owner, under the owner's row policies (S2).
+
+mod keys;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nodedb_query::plan::Plan;
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
+use nodedb_sql::statement::transaction::{Isolation, Modes};
+use nodedb_types::{Collection, CollectionId, CommitTs, Failure, Result, Value};
+
+use super::feeds::Feeds;
+use super::{Applied, Batch, Handler, OnFailure, Source, dropped};
+use crate::catalog::Snapshot;
+use crate::catalog::consumer::{Definition, Position};
+use crate::ddl::table::incremental::{Analysis, State};
+use crate::ddl::table::materialized;
+use crate::execute::nested::RunAs;
+use crate::node::Worker;
+use crate::session::Session;
+use crate::write;
+use keys::Collector;
+
+/// After a batch the consumer pauses for as long as that took, but at most this. So small writes are applied together.
+const PAUSE_NS_MAX: u64 = 1_000_000_000;
+
+/// What the handler and its sources share.
+struct Shared {
+    consumer: Definition,
+    /// With the version of the catalog.
+    analysis: RefCell<Option<(u64, Rc<Analysis>)>>,
+    next_batch_ns: Cell<u64>,
+}
+
+pub(super) struct IncrementalView {
+    shared: Rc<Shared>,
+    /// The last batch has failed on a value. Restricting the query to keys can cause that, so the next one does not.
+    has_failed_on_value: bool,
+}
+
+/// Gives one event when the view needs a batch: the position from which that batch reads.
+pub(super) struct Changes {
+    shared: Rc<Shared>,
+    feeds: Feeds,
+    at: Position,
+}
+
+fn view_of(catalog: &Snapshot, id: CollectionId) -> Result<Arc<Collection>> {
+    let mut all = catalog.all_collections();
+    let view = all.find(|view| view.consumer() == Some(id));
+    view.cloned().ok_or_else(|| dropped(id))
+}
+
+impl Shared {
+    fn analysis(&self, worker: &Worker) -> Result<Rc<Analysis>> {
+        let catalog = worker.node.catalog.load();
+        if let Some((version, known)) = &*self.analysis.borrow()
+            && *version == catalog.version()
+        {
+            return Ok(known.clone());
+        }
+        let view = view_of(&catalog, self.consumer.id)?;
+        let analysis = Rc::new(Analysis::of(worker, &catalog, &view)?);
+        self.analysis
+            .replace(Some((catalog.version(), analysis.clone())));
+        Ok(analysis)
+    }
+}
+
+impl Source for Changes {
+    type Event = Position;
+
+    async fn read(
+        &mut self,
+        worker: &Rc<Worker>,
+        consumer: &Definition,
+    ) -> Result<Batch<Position>> {
+        let state = State::of(&self.at);
+        let status = worker.node.sessions.consumers.of(consumer.id);
+        status.update(|progress| progress.dropped = state.dropped as u64);
+        let mut batch = self.feeds.read(worker, consumer).await?;
+        if state.meaning == State::UNPOPULATED {
+            while !batch.events.is_empty() {
+                batch = self.feeds.read(worker, consumer).await?;
+            }
+        } else if !batch.events.is_empty() || self.shared.analysis(worker)?.meaning != state.meaning
+        {
+            let next_ns = self.shared.next_batch_ns.get();
+            worker.runtime.sleep_until(next_ns).await;
+            return Ok(Batch {
+                events: vec![self.at.clone()],
+                positions: vec![self.at.clone()],
+                end: self.at.clone(),
+            });
+        }
+        self.at = state.at(batch.end);
+        Ok(Batch {
+            end: self.at.clone(),
+            ..Batch::default()
+        })
+    }
+
+    async fn wait(&mut self, worker: &Rc<Worker>) -> Result<()> {
+        self.feeds.wait(worker).await
+    }
+}
+
+impl Handler for IncrementalView {
+    type Source = Changes;
+
+    const ON_FAILURE: OnFailure = OnFailure::Retry;
+
+    fn source(&self, from: Position) -> Changes {
+        Changes {
+            shared: self.shared.clone(),
+            feeds: Feeds::new(from.clone()),
+            at: from,
+        }
+    }
+
+    fn modes(&self) -> Modes {
+        Modes {
+            isolation: Some(Isolation::RepeatableRead),
+            is_read_only: None,
+        }
+    }
+
+    async fn apply(&mut self, session: &mut Session, events: &[Position]) -> Result<Applied> {
+        let runtime = session.worker.runtime.clone();
+        let begin_ns = runtime.now_ns();
+        let applied = self.maintain(session, &events[0]).await;
+        self.has_failed_on_value = applied.as_ref().is_err_and(Failure::is_of_values);
+        let end_ns = runtime.now_ns();
+        let pause_ns = (end_ns - begin_ns).min(PAUSE_NS_MAX);
+        self.shared.next_batch_ns.set(end_ns + pause_ns);
+        applied
+    }
+}
+
+impl IncrementalView {
+    pub(super) fn new(consumer: Definition) -> IncrementalView {
+        IncrementalView {
+            shared: Rc::new(Shared {
+                consumer,
+                analysis: RefCell::default(),
+                next_batch_ns: Cell::new(0),
+            }),
+            has_failed_on_value: false,
+        }
+    }
+
+    async fn maintain(&self, session: &Session, from: &Position) -> Result<Applied> {
+        let (worker, consumer) = (&session.worker, &self.shared.consumer);
+        let open = session.transaction();
+        let open = open.ok_or_else(|| Failure::internal("a batch without a transaction"))?;
+        let snapshot = open.snapshot().snapshot();
+        let (analysis, state) = (self.shared.analysis(worker)?, State::of(from));
+        open.check_filled(&analysis.query.schema_versions)?;
+        let mut collector = Collector::new(session, &analysis, state);
+        if state.meaning != analysis.meaning || self.has_failed_on_value {
+            collector.give_up();
+        }
+        let (mut feeds, mut events) = (Feeds::new(from.clone()), 0);
+        while collector.needs_events() {
+            let batch = feeds.read(worker, consumer).await?;
+            for change in batch.events.iter().filter(|c| c.commit_ts <= snapshot) {
+                collector.add(change).await?;
+                events += 1;
+            }
+            if batch.end.commit_ts > snapshot {
+                break;
+            }
+        }
+        let (restriction, state) = collector.finish().await?;
+        // The events may have told of a schema change, which is published by now.
+        let catalog = session.catalog();
+        let view = view_of(&catalog, consumer.id)?;
+        if let Some((mut terms, parameters)) = restriction.condition(&view)? {
+            let frozen = analysis.frozen(&view, analysis.frozen_before_us(worker, state)?);
+            terms.push(sql!("NOT ({})", frozen));
+            recompute(session, &view, &Sql::join(" AND ", terms), &parameters).await?;
+        }
+        // Before the position moves, so that a reader who waits for it sees the count.
+        let status = worker.node.sessions.consumers.of(consumer.id);
+        status.update(|progress| progress.dropped = state.dropped as u64);
+        let state = State {
+            meaning: analysis.meaning,
+            ..state
+        };
+        Ok(Applied::Until {
+            position: state.at(Position::at(CommitTs(snapshot.0 + 1))),
+            events: events.max(1),
+        })
+    }
+}
+
+/// Replaces the view's rows that satisfy a condition by those of its query.
+async fn recompute(
+    session: &Session,
+    view: &Collection,
+    condition: &Sql,
+    parameters: &[Value],
+) -> Result<()> {
+    let (catalog, query) = materialized::with_query(&session.catalog(), view)?;
+    let (catalog, name) = (Arc::new(catalog), Sql::relation(&view.name));
+    let run_as = RunAs::owner_of(view);
+    let delete = sql!("DELETE FROM {} WHERE {}", name, condition);
+    let insert = sql!(
+        "INSERT INTO {} SELECT * FROM {} WHERE {}",
+        name,
+        query,
+        condition
+    );
+    for statement in [delete, insert] {
+        let mut caller = session.caller([].into(), &session.limits());
+        let tree = statement.tree()?;
+        let Plan::Write(plan) =
+            run_as.plan_over(catalog.clone(), &mut caller, &tree, parameters.to_vec())?
+        else {
+            return Err(Failure::internal("a write became a read"));
+        };
+        let open = &caller.require_command()?.open;
+        open.check_filled(&caller.schema_versions)?;
+        // The runner repeats the whole batch.
+        let again = async || Err(crate::transaction::changed_meanwhile());
+        Box::pin(write::write(&caller, *plan, again)).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,310 @@
+//! The analysis of an incremental view's query.
+//!
+//! A view is maintained by *keys*: those of its columns that follow from the joined source rows without aggregation. The
+//! rows of the view with some values of the keys can be computed again without the others. [`affected`] derives the
+//! queries that find these values from changed rows.
+
+mod affected;
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use nodedb_types::datatype::Pin;
+use nodedb_types::schema::View;
+use nodedb_types::value::Element;
+use nodedb_types::{
+    Collection, CollectionId, DataType, Failure, Result, SchemaVersion, budget, key,
+};
+
+use super::{BindContext, Binder, Query};
+use crate::catalog::ResultColumn;
+use crate::expr::Expr;
+use crate::expr::fold::Given;
+use crate::function::Volatility;
+use crate::plan::{Environment, Plan};
+use crate::rel::{ColumnId, JoinKind, Rel, Scan};
+use crate::rules;
+use affected::Derivation;
+
+/// Most scans with changed rows for which keys are looked up. It takes a query for each subset of them.
+const CHANGED_SCANS_MAX: usize = 4;
+/// Stable functions that are the same in every session of the view's owner.
+const OF_OWNER: [&str; 3] = ["current_user", "current_role", "user"];
+/// Functions that give the start of the span in which their second argument lies.
+const BUCKETS: [&str; 3] = ["time_bucket", "date_bin", "date_trunc"];
+
+/// A query that can be maintained incrementally, bound with the privileges and row policies of its owner.
+pub struct Incremental {
+    /// The tables that it reads, in the order of [`View::reads`].
+    pub sources: Vec<Arc<Collection>>,
+    /// The positions and types of its keys.
+    pub keys: Vec<(usize, Element)>,
+    /// The keys that bucket a column of a source.
+    pub buckets: Vec<Bucket>,
+    /// A hash of its operators and expressions. It changes with the policies and functions that it uses.
+    pub digest: u64,
+    pub schema_versions: Arc<[(CollectionId, SchemaVersion)]>,
+    query: Query,
+    /// Each scan with its position in `sources`.
+    scans: Vec<(Scan, usize)>,
+    last_column: u32,
+    _types: Vec<Pin>,
+}
+
+/// A column of the view that is a column of a source, or the start of a span around it.
+#[derive(Clone)]
+pub struct Bucket {
+    pub column: usize,
+    pub source: usize,
+    pub source_column: usize,
+    scan: usize,
+    /// In terms of the scan's columns.
+    value: Expr,
+}
+
+fn refused(what: &str) -> Failure {
+    Failure::unsupported(format!("{what} in an incremental view"))
+        .with_hint("Use a plain materialized view and REFRESH.")
+}
+
+impl Incremental {
+    /// Binds a view's query. Fails with 0A000 if it cannot be maintained.
+    pub fn of(view: &Arc<View>, context: &BindContext<'_>) -> Result<Incremental> {
+        let mut binder = Binder::new(context, &[]);
+        let query = binder.query_of_view(view)?;
+        binder.permit()?;
+        if !binder.extras.is_empty() {
+            return Err(refused("a full-text search"));
+        }
+        let (mut scans, mut digest) = (Vec::new(), DefaultHasher::new());
+        check(&query.rel, &mut scans, &mut digest)?;
+        let sources = view.reads.iter();
+        let sources = sources.map(|(name, _)| context.catalog.collection(name));
+        let sources: Option<Vec<_>> = sources.collect();
+        let sources = sources.ok_or_else(|| refused("a plain view or a sequence"))?;
+        let with_source = |scan: &Scan| {
+            let source = sources.iter().position(|s| s.id == scan.collection.id);
+            let source = source.ok_or_else(|| refused("a function that reads tables"))?;
+            Ok((scan.clone(), source))
+        };
+        let scans: Vec<_> = scans.into_iter().map(with_source).collect::<Result<_>>()?;
+        if scans.is_empty() {
+            return Err(refused("a query without tables"));
+        }
+        let mut incremental = Incremental {
+            sources,
+            keys: Vec::new(),
+            buckets: Vec::new(),
+            digest: digest.finish(),
+            schema_versions: binder.schema_versions.into(),
+            query,
+            scans,
+            last_column: binder.next.column,
+            _types: binder.rows.pins,
+        };
+        incremental.find_keys();
+        Ok(incremental)
+    }
+
+    fn find_keys(&mut self) {
+        let all = self.scans.iter().map(|(scan, _)| (scan.id, None));
+        let derived = Derivation::new(all.collect(), self.last_column).of(&self.query.rel);
+        for (at, (id, column)) in self.query.columns.iter().enumerate() {
+            let is_key = derived.column(*id).is_some() && key::is_key_type(&column.data_type);
+            let Some(element) = Element::of(column.data_type).filter(|_| is_key) else {
+                continue;
+            };
+            self.keys.push((at, element));
+            let Some((value, of)) = bucket(&self.query.rel, *id) else {
+                continue;
+            };
+            let mut scans = self.scans.iter().enumerate();
+            self.buckets.extend(scans.find_map(|(scan, (own, source))| {
+                Some(Bucket {
+                    column: at,
+                    source: *source,
+                    source_column: own.position(of)?,
+                    scan,
+                    value: value.clone(),
+                })
+            }));
+        }
+    }
+
+    /// How often the query reads a source; without one, how often it reads any.
+    pub fn scans_of(&self, source: Option<usize>) -> usize {
+        let is_it = |(_, own): &&(Scan, usize)| source.is_none_or(|source| source == *own);
+        self.scans.iter().filter(is_it).count()
+    }
+
+    /// The columns of the changed rows of a source: its own, and whether this image is the one that stands for its event.
+    pub fn image_columns(source: &Collection) -> Vec<(String, DataType)> {
+        let own = source.columns.iter();
+        let own = own.map(|column| (column.name.clone(), column.data_type.unrounded()));
+        own.chain([(String::new(), DataType::Bool)]).collect()
+    }
+
+    /// Queries for the values of [`Incremental::keys`] in all rows of the view that differ between two states. They may
+    /// give further values. `None` if it would take too many queries.
+    ///
+    /// `images`: for each source, the old and new versions of all rows that have changed between these states. The queries
+    /// must read the later state. Unless the view has only one scan, the images cannot be given in parts.
+    pub fn affected_keys(
+        &self,
+        images: &[RecordBatch],
+        environment: &Environment,
+    ) -> Result<Option<Vec<Plan>>> {
+        let changed = self.scans.iter();
+        let changed = changed.map(|(scan, source)| (scan.id, &images[*source]));
+        let changed: Vec<_> = changed.filter(|(_, rows)| rows.num_rows() > 0).collect();
+        if changed.len() > CHANGED_SCANS_MAX {
+            return Ok(None);
+        }
+        let plan = |subset: usize| {
+            let chosen = changed.iter().enumerate();
+            let chosen = chosen.filter(|(at, _)| subset & (1 << at) != 0);
+            let chosen = chosen.map(|(_, (scan, rows))| (*scan, Some(RecordBatch::clone(rows))));
+            let mut derivation = Derivation::new(chosen.collect(), self.last_column);
+            let derived = derivation.of(&self.query.rel);
+            let keys = self.keys.iter();
+            let keys = keys.map(|(at, _)| derived.column(self.query.columns[*at].0));
+            let keys = keys.collect::<Option<Vec<_>>>();
+            let keys = keys.ok_or_else(|| Failure::internal("a key that cannot be derived"))?;
+            let mut query = derivation.select(derived.rel, keys);
+            query.rel = Rel::Distinct {
+                input: Box::new(query.rel),
+                on: None,
+                order: Vec::new(),
+            };
+            rules::plan_query(query, &Given::new(&[], environment))
+        };
+        let plans = budget::scope(|| (1..1 << changed.len()).map(plan).collect::<Result<_>>());
+        plans.map(Some)
+    }
+
+    /// A query for the bucket of each event among the images of the bucket's source, as far as the owner sees its row.
+    pub fn buckets_of(
+        &self,
+        bucket: &Bucket,
+        images: &RecordBatch,
+        environment: &Environment,
+    ) -> Result<Plan> {
+        let scan = &self.scans[bucket.scan].0;
+        let mut derivation = Derivation::new(Vec::new(), self.last_column);
+        let (rows, counts) = derivation.images(scan, Some(images.clone()));
+        let conditions = scan.allowed.iter().cloned().chain([counts]);
+        let seen = Rel::Filter {
+            input: Box::new(rows),
+            predicate: Expr::all(conditions.collect()),
+        };
+        let query = derivation.select(seen, vec![bucket.value.clone()]);
+        budget::scope(|| rules::plan_query(query, &Given::new(&[], environment)))
+    }
+}
+
+fn result_column(data_type: DataType) -> ResultColumn {
+    ResultColumn {
+        name: String::new(),
+        data_type,
+        shown_as: None,
+    }
+}
+
+/// Refuses what cannot be maintained, and collects the scans.
+fn check<'r>(rel: &'r Rel, scans: &mut Vec<&'r Scan>, digest: &mut DefaultHasher) -> Result<()> {
+    for e in rel.expressions() {
+        let mut refusal = None;
+        e.visit(&mut |part| refusal = refusal.take().or_else(|| unsuitable(part)));
+        if let Some(what) = refusal {
+            let has_policy = matches!(rel, Rel::Filter { input, .. }
+                if matches!(&**input, Rel::Scan(scan) if scan.is_fenced || scan.allowed.is_some()));
+            return Err(match has_policy {
+                true => refused(&what).with_detail("A row policy or the expiry of rows needs it."),
+                false => refused(&what),
+            });
+        }
+        format!("{e:?}").hash(digest);
+    }
+    std::mem::discriminant(rel).hash(digest);
+    match rel {
+        Rel::Scan(scan) => scans.push(scan),
+        Rel::Filter { .. } | Rel::Project { .. } | Rel::Join { .. } | Rel::Sort { .. } => {}
+        Rel::Values { .. } | Rel::Aggregate { sets: None, .. } => {}
+        Rel::Distinct { on: None, .. } => {}
+        _ if rel.is_barrier() => {}
+        Rel::Aggregate { .. } => return Err(refused("a grouping set")),
+        Rel::Distinct { .. } => return Err(refused("DISTINCT ON")),
+        Rel::Limit { .. } => return Err(refused("LIMIT or OFFSET")),
+        Rel::Window { .. } => return Err(refused("a window function")),
+        Rel::SetOperation { .. } => return Err(refused("a set operation")),
+        Rel::Expand { .. } | Rel::Series { .. } => return Err(refused("a set-returning function")),
+        Rel::Virtual { .. } => return Err(refused("a system table or a file")),
+        _ => return Err(refused("a recursive query")),
+    }
+    let mut inputs = rel.inputs().into_iter();
+    inputs.try_for_each(|input| check(input, scans, digest))
+}
+
+/// Names a part of an expression whose value depends on more than the row.
+fn unsuitable(part: &Expr) -> Option<String> {
+    Some(match part {
+        Expr::Subquery(_) => "a subquery in an expression".to_owned(),
+        Expr::Column { outer: true, .. } => "a lateral reference".to_owned(),
+        Expr::Routine { .. } => "a function that is not a single expression".to_owned(),
+        Expr::Call { function, .. }
+            if function.volatility == Volatility::Immutable
+                || OF_OWNER.contains(&function.name) =>
+        {
+            return None;
+        }
+        Expr::Call { function, .. }
+        | Expr::Volatile { function, .. }
+        | Expr::Access { function, .. } => format!("the function {}", function.name),
+        _ => return None,
+    })
+}
+
+/// If a column is that of a scan, or a bucket of it: its value in terms of the scan, and that column. Nothing counts from
+/// the side of an outer join that may be missing.
+fn bucket(rel: &Rel, id: ColumnId) -> Option<(Expr, ColumnId)> {
+    fn of_expression(input: &Rel, e: &Expr) -> Option<(Expr, ColumnId)> {
+        let mut value = e.clone();
+        match &mut value {
+            Expr::Column { id, .. } => bucket(input, *id),
+            Expr::Call {
+                function,
+                arguments,
+                ..
+            } if BUCKETS.contains(&function.name) => {
+                let (time, of) = of_expression(input, arguments.get(1)?)?;
+                arguments[1] = Expr::bool(true);
+                let is_fixed = arguments.iter().all(Expr::is_constant);
+                arguments[1] = time;
+                is_fixed.then_some((value, of))
+            }
+            _ => None,
+        }
+    }
+    match rel {
+        Rel::Scan(scan) => {
+            let data_type = scan.collection.columns[scan.position(id)?].data_type;
+            Some((Expr::column(id, data_type), id))
+        }
+        Rel::Project { input, expressions }
+        | Rel::Aggregate {
+            input,
+            keys: expressions,
+            ..
+        } => of_expression(input, &expressions.iter().find(|(own, _)| *own == id)?.1),
+        Rel::Join {
+            kind, left, right, ..
+        } => match kind {
+            JoinKind::Inner => bucket(left, id).or_else(|| bucket(right, id)),
+            JoinKind::Left => bucket(left, id),
+            JoinKind::Right => bucket(right, id),
+            _ => None,
+        },
+        _ => bucket(rel.inputs().first()?, id),
+    }
+}

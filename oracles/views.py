@@ -1,0 +1,244 @@
+"""Random incremental views under random writes, compared with their own queries.
+
+Views filter, join and group tables of several engines. Some belong to a role that row policies restrict, and the policies
+change. Writers run concurrently, and views are paused so that batches have changes of several tables. Some rounds end
+with kill -9; the server then starts with another number of cores, and with one or two tasks for each view. After each
+round every view must have the rows that its query gives its owner.
+"""
+
+import argparse
+import collections
+import random
+import shutil
+import sys
+import tempfile
+import threading
+import time
+
+import psycopg
+
+from server import Server
+
+TABLES = {
+    "a": ", PRIMARY KEY (id))",
+    "b": ")",
+    "c": ", PRIMARY KEY (id)) WITH (engine = 'document')",
+    "d": ") WITH (engine = 'timeseries', time_column = 'at')",
+    "e": ", PRIMARY KEY (id)) WITH (engine = 'columnar')",
+}
+COLUMNS = "id int, k int, g text, n numeric, f float8, m mood, p char(3), at timestamptz NOT NULL"
+POLICIES = ["k < 4", "g <> 'x'", "id % 3 > 0", "g = current_user OR k > 1", "true"]
+RETRIED = (psycopg.errors.DeadlockDetected, psycopg.errors.SerializationFailure, psycopg.errors.UniqueViolation)
+
+
+def connect(server):
+    host, port = server.pg.rsplit(":", 1)
+    return psycopg.connect(host=host, port=port, user="nodedb", dbname="nodedb", autocommit=True)
+
+
+def value(rng, column):
+    if column == "at":
+        return f"'2024-01-0{rng.randint(1, 3)} {rng.randrange(24)}:{rng.choice([0, 30, 59])}:00+00'"
+    return rng.choice({
+        "k": ["NULL", *map(str, range(8))],
+        "g": ["NULL", "'x'", "'y'", "'reader'", "''", "'it''s'"],
+        "n": ["NULL", "1", "2", "2.5", "-7", "0"],
+        "f": ["NULL", "0", "1.5", "'NaN'", "-2"],
+        "m": ["NULL", "'sad'", "'glad'"],
+        "p": ["NULL", "'a'", "'abc'"],
+        "added": ["NULL", "1", "2"],
+    }[column])
+
+
+def row(rng):
+    return f"({rng.randrange(40)}, {', '.join(value(rng, column) for column in ('k', 'g', 'n', 'f', 'm', 'p', 'at'))})"
+
+
+def insert(rng, table, count):
+    rows = ", ".join(row(rng) for _ in range(count))
+    return f"INSERT INTO {table} (id, k, g, n, f, m, p, at) VALUES {rows} ON CONFLICT DO NOTHING"
+
+
+def write(rng):
+    table, kind = rng.choice(list(TABLES)), rng.random()
+    where = rng.choice([f"id = {rng.randrange(40)}"] * 3 + [f"k = {rng.randrange(8)}", f"id % 9 = {rng.randrange(9)}"])
+    if kind < 0.3:
+        return insert(rng, table, rng.choice([1, 1, 3]))
+    if kind < 0.45:
+        return f"DELETE FROM {table} WHERE {where}"
+    if kind < 0.5:
+        return f"UPDATE {table} SET id = {rng.randrange(40)} WHERE id = {rng.randrange(40)}"
+    columns = rng.sample(["k", "k", "g", "n", "f", "m", "p", "at", "added"], 2)
+    return f"UPDATE {table} SET {', '.join(f'{c} = {value(rng, c)}' for c in set(columns))} WHERE {where}"
+
+
+def scalar(rng, names):
+    t, u = rng.choice(names), rng.choice(names)
+    return rng.choice([
+        f"{t}.id", f"{t}.k", f"{t}.k", f"{t}.g", f"{t}.g", f"{t}.n", f"{t}.f", f"{t}.m", f"{t}.p", f"{t}.added", f"{t}.at",
+        f"{t}.k + {u}.id % 2", f"coalesce({t}.g, {u}.g, 'none')", f"{t}.k IS NULL", f"10 / nullif({t}.k, 0)",
+        f"time_bucket('6 hours', {t}.at)", f"time_bucket('1 day', {t}.at, 'Asia/Kolkata')", f"({t}.at AT TIME ZONE 'UTC')::date",
+    ])
+
+
+def condition(rng, names):
+    t, u = rng.choice(names), rng.choice(names)
+    return rng.choice([
+        f"{t}.k > 2", f"{t}.g <> 'y'", f"{t}.k IS NULL OR {u}.id < 25", f"{t}.id % 2 = 0", f"{t}.k <= {u}.id",
+        f"{t}.at < '2024-01-03+00'",
+    ])
+
+
+def source(rng, sources):
+    table = rng.choice(sources)
+    if table not in TABLES or rng.random() < 0.85:
+        return table
+    aggregates = "max(g) AS g, sum(n) AS n, min(f) AS f, max(m) AS m, min(p) AS p, min(at) AS at, max(added) AS added"
+    return f"(SELECT count(*)::int AS id, k, {aggregates} FROM {table} GROUP BY k)"
+
+
+def query(rng, sources):
+    names = ["t0"]
+    joined = f"{source(rng, sources)} t0"
+    for at in range(1, rng.choice([1, 1, 2, 2, 2, 3])):
+        name, other = f"t{at}", rng.choice(names)
+        names.append(name)
+        on = rng.choice([f"{name}.id = {other}.k", f"{name}.k = {other}.id", f"{name}.id = {other}.id", f"{name}.k = {other}.k"])
+        on += f" AND ({condition(rng, names)})" * (rng.random() < 0.3)
+        joined += f" {rng.choice(['', '', 'LEFT', 'LEFT', 'RIGHT', 'FULL'])} JOIN {source(rng, sources)} {name} ON {on}"
+    where = f" WHERE {condition(rng, names)}" * (rng.random() < 0.5)
+    shown, tail = [scalar(rng, names) for _ in range(rng.randint(1, 3))], ""
+    if rng.random() < 0.6:
+        keys = shown * (rng.random() < 0.9)
+        t = rng.choice(names)
+        aggregates = ["count(*)", f"sum({t}.k)", f"min({t}.g)", f"max({t}.at)", f"count(DISTINCT {t}.k)", f"avg({t}.id)"]
+        shown = [key for key in keys if rng.random() < 0.9] + rng.sample(aggregates, 2)
+        tail = f" GROUP BY {', '.join(keys)}" * bool(keys) + " HAVING count(*) > 1" * (rng.random() < 0.2)
+    columns = ", ".join(f"{e} AS c{at}" for at, e in enumerate(shown))
+    return f"SELECT {'DISTINCT ' * (rng.random() < 0.15)}{columns} FROM {joined}{where}{tail}"
+
+
+def set_up(connection, rng, count):
+    """Returns the owner and the query of each view, by its name."""
+    connection.execute("CREATE ROLE reader; GRANT CREATE ON SCHEMA public TO reader; CREATE TYPE mood AS ENUM ('sad', 'glad')")
+    for table, rest in TABLES.items():
+        connection.execute(f"CREATE TABLE {table} ({COLUMNS}{rest}")
+        connection.execute(insert(rng, table, 30))
+        connection.execute(f"ALTER TABLE {table} ADD added int DEFAULT 1; ALTER TABLE {table} ENABLE ROW LEVEL SECURITY")
+        connection.execute(f"CREATE POLICY seen ON {table} USING ({rng.choice(POLICIES)})")
+        connection.execute(f"GRANT SELECT, TRIGGER ON {table} TO reader")
+    views = {}
+    for at in range(count):
+        name, owner = f"v{at}", rng.choice(["nodedb", "reader"]) if at else "nodedb"
+        # Others read the first view.
+        views[name] = owner, query(rng, [*TABLES, *TABLES, "v0"]) if at else "SELECT * FROM a WHERE id % 4 > 0"
+        connection.execute(f"SET ROLE {owner}; CREATE MATERIALIZED VIEW {name} WITH (incremental) AS {views[name][1]}")
+        connection.execute(f"GRANT SELECT, TRIGGER ON {name} TO reader; RESET ROLE")
+    return views
+
+
+def rare_change(rng, views):
+    table, view = rng.choice(list(TABLES)), rng.choice(list(views))
+    return rng.choice([
+        f"ALTER POLICY seen ON {table} USING ({rng.choice(POLICIES)})",
+        f"ALTER POLICY seen ON {table} USING ({rng.choice(POLICIES)})",
+        f"TRUNCATE {table}; {insert(rng, table, 25)}",
+        f"ALTER TABLE {table} ADD extra int; ALTER TABLE {table} DROP extra",
+        f"REFRESH MATERIALIZED VIEW {view}",
+        f"{write(rng)}; REFRESH MATERIALIZED VIEW {view}; {write(rng)}",
+        f"CREATE INDEX ON {view} (c0)" if view != "v0" else "CHECKPOINT",
+    ])
+
+
+def writer(server, statements, killed, problems):
+    try:
+        with connect(server) as connection:
+            for statement in statements:
+                try:
+                    connection.execute(statement)
+                except RETRIED:
+                    connection.execute("ROLLBACK")
+    except psycopg.Error as error:
+        if not killed.is_set() or error.sqlstate:
+            problems.append(f"a writer: {error}")
+
+
+def transaction(rng):
+    statements = "; ".join(write(rng) for _ in range(rng.choice([1, 1, 2, 4])))
+    return f"BEGIN; {statements}; {'ROLLBACK' if rng.random() < 0.1 else 'COMMIT'}"
+
+
+def differences(connection, views):
+    connection.execute("SET statement_timeout = '2min'")
+    try:
+        connection.execute("WAIT FOR CONSUMERS")
+    except psycopg.errors.QueryCanceled:
+        return connection.execute("SELECT name, last_error FROM ndb_consumers WHERE state <> 'waiting'").fetchall()
+    found = []
+    for name, (owner, text) in views.items():
+        connection.execute(f"SET ROLE {owner}")
+        kept, truth = (collections.Counter(map(repr, connection.execute(q))) for q in (f"SELECT * FROM {name}", text))
+        if kept != truth:
+            found.append(f"{name} of {owner}: {text}\n  has {list(kept - truth)[:3]}\n  lacks {list(truth - kept)[:3]}")
+    connection.execute("RESET ROLE")
+    return found
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--ndb", required=True)
+    parser.add_argument("--seed", type=int, default=random.randrange(1 << 30))
+    parser.add_argument("--views", type=int, default=50)
+    parser.add_argument("--rounds", type=int, default=400)
+    parser.add_argument("--kill-every", type=int, default=2, help="rounds; 0 for none")
+    options = parser.parse_args()
+    rng, folder = random.Random(options.seed), tempfile.mkdtemp(prefix="views-")
+
+    def start(runners):
+        extra = ["--shards", "4", "--consumer-runners", str(runners)]
+        return Server(options.ndb, f"{folder}/data", rng.choice([1, 2, 4]), extra)
+
+    server, problems, compared, kills = start(1), [], 0, 0
+    try:
+        with connect(server) as connection:
+            views = set_up(connection, rng, options.views)
+        for number in range(1, options.rounds + 1):
+            paused = [name for name in views if rng.random() < 0.2]
+            with connect(server) as connection:
+                for name in paused:
+                    connection.execute(f"ALTER CONSUMER {name} PAUSE")
+            work = [[transaction(rng) for _ in range(rng.choice([1, 2, 6]))] for _ in range(2)]
+            if rng.random() < 0.3:
+                work.append([rare_change(rng, views)])
+            killed = threading.Event()
+            threads = [threading.Thread(target=writer, args=(server, own, killed, problems)) for own in work]
+            for thread in threads:
+                thread.start()
+            if options.kill_every and number % options.kill_every == 0:
+                time.sleep(rng.uniform(0.02, 0.5))
+                killed.set()
+                server.kill()
+                kills += 1
+            for thread in threads:
+                thread.join()
+            if killed.is_set():
+                server = start(1 + kills % 2)
+            with connect(server) as connection:
+                for name in paused:
+                    connection.execute(f"ALTER CONSUMER {name} RESUME")
+                problems += differences(connection, views)
+            compared += len(views)
+            if problems:
+                break
+    finally:
+        server.kill()
+    print(*problems, sep="\n")
+    print(f"seed {options.seed}: {len(views)} views, {number} rounds, {kills} kills")
+    print(f"consumers: {compared - len(problems)} passed {len(problems)} failed")
+    if problems:
+        sys.exit(f"the data is in {folder}")
+    shutil.rmtree(folder)
+
+
+if __name__ == "__main__":
+    main()
