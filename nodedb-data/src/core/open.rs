@@ -408,10 +408,8 @@ impl Writer<'_> {
                 late_at = timeout.map(|timeout| now.saturating_add(timeout));
             }
             if late_at.is_some_and(|at| at <= now) {
-                return Err(Failure::new(
-                    SqlState::LockNotAvailable,
-                    "canceling statement due to lock timeout",
-                ));
+                let message = "canceling statement due to lock timeout";
+                return Err(Failure::new(SqlState::LockNotAvailable, message));
             }
             // One owner is in the way as a rule, and changes of other rows need not wake this task.
             let holder = table.intents.borrow().sole_owner(key);
