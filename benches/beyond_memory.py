@@ -112,6 +112,7 @@ class Run:
         self.server = Server(self.args.ndb, self.folder, settings)
         self.connection = psycopg.connect(f"host=127.0.0.1 port={self.server.pg} user=bench dbname=nodedb",
                                           autocommit=True)
+        self.connection.execute("SET vector_recall = 1")
 
     def kill(self):
         self.server.process.kill()

@@ -144,6 +144,7 @@ def main():
         postgres = psycopg.connect(peer.get_uri(), autocommit=True)
         for statement in NODEDB_SCHEMA.split(";"):
             nodedb.execute(statement)
+        nodedb.execute("SET vector_recall = 1")
         for statement in POSTGRES_SCHEMA.split(";"):
             postgres.execute(statement)
         begin = time.perf_counter()

@@ -2,6 +2,7 @@
 
 A channel's `run(sql, params)` gives (rows, command tag). `$1`, `$2` stand for the params; the
 channels without parameters write them into the text as literals. A server error is a `Refused`.
+All channels but the SDK's, which has no settings here, ask for exact vector search.
 """
 
 import json
@@ -16,6 +17,7 @@ from model import literal
 
 NULL = "\x01null\x01"
 TIMEOUT_S = 60
+EXACT = "SET vector_recall = 1"
 
 
 class Refused(Exception):
@@ -32,6 +34,11 @@ def inlined(sql, params):
     return re.sub(r"\$(\d+)", lambda m: literal(params[int(m[1]) - 1]), sql)
 
 
+def ranks_vectors(sql):
+    """Such a statement needs a transaction for its setting where the channel has no session."""
+    return re.search(r"ORDER BY", sql) and re.search(r"<(=|-|#|\+)>", sql)
+
+
 class Pgwire:
     """One psycopg connection. Extended: parameters travel beside the text; simple: inside it."""
 
@@ -43,6 +50,7 @@ class Pgwire:
             host=host, port=port, dbname="nodedb", user="postgres", autocommit=True,
             connect_timeout=TIMEOUT_S,
         )  # fmt: skip
+        self._connection.execute(EXACT)
 
     def run(self, sql, params=()):
         try:
@@ -79,7 +87,8 @@ class Psql:
 
     def run(self, sql, params=()):
         command = ["psql", "-X", "-A", "-t", "-F", "\t", "-P", f"null={NULL}", "-h", self._host]
-        command += ["-p", str(self._port), "-U", "postgres", "-d", "nodedb", "-v", "ON_ERROR_STOP=1"]
+        command += ["-p", str(self._port), "-U", "postgres", "-v", "ON_ERROR_STOP=1"]
+        command += ["-d", "dbname=nodedb options='-c vector_recall=1'"]
         done = subprocess.run(
             [*command, "-c", inlined(sql, params)], capture_output=True, text=True, timeout=TIMEOUT_S
         )
@@ -104,7 +113,8 @@ class Http:
         self._url = f"http://{target}/v1/query"
 
     def run(self, sql, params=()):
-        body = json.dumps({"sql": sql, "params": list(params)}).encode()
+        statement = {"sql": sql, "params": list(params)}
+        body = json.dumps({"statements": [{"sql": EXACT}, statement]} if ranks_vectors(sql) else statement).encode()
         headers = {"Content-Type": "application/json", "Accept": "application/json"}
         request = urllib.request.Request(self._url, body, headers)
         try:
@@ -112,6 +122,7 @@ class Http:
                 answer = json.load(reply)
         except urllib.error.HTTPError as error:
             raise Refused(error.read().decode(errors="replace")) from error
+        answer = answer["results"][-1] if ranks_vectors(sql) else answer
         return answer["rows"], answer["command"]
 
     def close(self):

@@ -23,7 +23,7 @@ import tempfile
 import time
 
 import atlas
-from channels import Http, Pgwire, Psql, Refused, Sdk
+from channels import Http, Pgwire, Psql, Refused, Sdk, ranks_vectors
 from model import Model
 from server import Server
 from variants import Generator
@@ -36,6 +36,8 @@ PROCESS_EVERY = 8
 MISMATCHES_MAX = 20
 SHARE_WITH_ROWS_MIN = 0.8
 SPARE_ROWS = 4000
+# With more packages a shard may have a vector graph, whose answers are approximate.
+EXACT_ROWS_MAX = 6000
 
 
 class Run:
@@ -127,6 +129,8 @@ class Run:
         answer = ask.evaluate(self.model)
         for channel in self.channels:
             if channel.name in ("psql", "sdk") and at % PROCESS_EVERY:
+                continue
+            if channel.name == "sdk" and len(self.packages) > EXACT_ROWS_MAX and ranks_vectors(ask.sql):
                 continue
             try:
                 rows, _ = channel.run(ask.sql, ask.params)

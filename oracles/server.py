@@ -1,5 +1,6 @@
 """Starts `ndb serve` on a data directory, waits until it is ready, stops or kills it."""
 
+import glob
 import os
 import re
 import select
@@ -10,6 +11,18 @@ import time
 READY = re.compile(r"^ready pg=(\S+) http=(\S+) native=(\S+)")
 START_TIMEOUT_S = 120
 STOP_TIMEOUT_S = 60
+
+
+def cpu_seconds(pid):
+    """The CPU time of the living threads of a process, to the nanosecond."""
+    total = 0
+    for path in glob.glob(f"/proc/{pid}/task/*/schedstat"):
+        try:
+            with open(path) as numbers:
+                total += int(numbers.read().split()[0])
+        except OSError:
+            pass
+    return total / 1e9
 
 
 class Server:
@@ -47,6 +60,9 @@ class Server:
         with open(self._log.name, "rb") as log:
             log.seek(max(0, os.path.getsize(self._log.name) - size))
             return log.read().decode(errors="replace")
+
+    def cpu_seconds(self):
+        return cpu_seconds(self._process.pid)
 
     def kill(self):
         """kill -9: nothing can be flushed any more."""

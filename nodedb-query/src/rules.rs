@@ -657,6 +657,7 @@ pub(crate) fn rank_of(scan: &Scan, key: &SortKey) -> Result<Option<RankSpec>> {
                 column: *column,
                 metric,
                 query: query.as_slice().into(),
+                search: Default::default(),
             }),
         })),
         _ => Ok(None),

@@ -43,6 +43,12 @@ pub const KEY_BYTES_MAX: usize = 1024;
 pub const CHARACTERS_MAX: u32 = 10_485_760;
 /// Widest vector: its row stays under [`ROW_BYTES_MAX`].
 pub const VECTOR_DIMENSIONS_MAX: usize = 16_000;
+/// Most rows that a search of a vector graph is asked for. A larger `LIMIT` is answered exactly.
+pub const VECTOR_WALK_ROWS_MAX: u64 = 1000;
+/// Most nodes that one search of a vector graph visits, which bounds its memory. Then it scans.
+pub const VECTOR_WALK_VISITS_MAX: u64 = 100_000;
+/// Kinds of vector queries whose recall a node keeps. The one unused for longest is forgotten.
+pub const VECTOR_RECALL_KINDS_MAX: usize = 1024;
 /// Deepest nesting of geometry collections: readers recurse.
 pub const GEOMETRY_DEPTH_MAX: usize = 64;
 /// Most columns of a collection: PostgreSQL's figure.

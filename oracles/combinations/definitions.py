@@ -227,7 +227,10 @@ def create_engine_index(draw):
     column = draw.pick(c for c in draw.columns(table, fields=False) if c.type in methods)
     method, operators = methods[column.type]
     start = f"CREATE INDEX {quote(draw.numbered(method))} ON {table.sql}"
-    return Statement(f"{start} USING {method} ({column.sql}{operators})", f"{start} ({column.sql})")
+    options = ""
+    if method == "hnsw":
+        method, options = draw.choice([("hnsw", ""), ("hnsw", " WITH (m = 4, ef_construction = 8)"), ("ivfflat", " WITH (lists = 2)")])
+    return Statement(f"{start} USING {method} ({column.sql}{operators}){options}", f"{start} ({column.sql})")
 
 
 def drop_index(draw):

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use nodedb_types::{CollectionId, IndexId, Result, ShardId, Value, key};
 
 use crate::expression::BatchExpression;
+use crate::op::vector::RecallSample;
 use crate::op::{IndexOp, IndexRank, ordered};
 
 /// A read of one collection.
@@ -270,6 +271,8 @@ pub struct ScanReport {
     pub set_rows: Option<u64>,
     /// How the ranking was done, such as `scan of 120 rows (35 scored)`.
     pub ranking: Option<String>,
+    /// The answer to a vector ranking that asks for a sample.
+    pub sample: Option<RecallSample>,
     /// Rows whose stored bytes were read for output.
     pub rows_fetched: u64,
     /// Rows whose stored bytes were read to decide a predicate or a score.

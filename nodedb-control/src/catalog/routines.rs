@@ -102,7 +102,7 @@ impl Snapshot {
 struct NoSessions;
 
 impl SessionTables for NoSessions {
-    fn table(self: Arc<Self>, _: &str, _: &Arc<Authority>) -> Option<Arc<dyn VirtualTable>> {
+    fn table(self: Arc<Self>, _: &str, _: &SessionCatalog) -> Option<Arc<dyn VirtualTable>> {
         None
     }
 }

@@ -731,7 +731,7 @@ impl Published {
 
 /// The tables of `pg_catalog` that show the node's sessions.
 pub trait SessionTables: Send + Sync {
-    fn table(self: Arc<Self>, name: &str, reader: &Arc<Authority>)
+    fn table(self: Arc<Self>, name: &str, reader: &SessionCatalog)
     -> Option<Arc<dyn VirtualTable>>;
 
     /// `ndb_consumers`.
@@ -865,7 +865,7 @@ impl Catalog for SessionCatalog {
                 .sessions
                 .clone()
                 .consumers(self.snapshot.clone(), self.who.clone()),
-            "pg_catalog" => self.sessions.clone().table(name, &self.who),
+            "pg_catalog" => self.sessions.clone().table(name, self),
             _ => None,
         }
     }

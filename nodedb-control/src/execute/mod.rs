@@ -5,4 +5,5 @@ pub mod compute;
 pub mod nested;
 pub mod ordered;
 pub mod read;
+mod recall;
 pub mod scan;

@@ -14,7 +14,7 @@ use nodedb_query::plan::{GetPlan, Plan, Projection, SetPlan};
 use nodedb_types::{Failure, Result};
 
 use super::ordered::Ordered;
-use super::scan;
+use super::{recall, scan};
 use crate::dispatch::collect::{Gathered, broken_off, unexpected};
 use crate::transaction::StatementContext;
 
@@ -122,13 +122,21 @@ pub async fn ask_keys(
     readers
 }
 
-/// The query with the statistics of all cores in its ranking, if that scores by text: scores do
-/// not depend on where rows are placed.
+/// The query with what its ranking needs beside the plan. A ranking by text gets the statistics of
+/// all cores, so that scores do not depend on where rows are placed. One by vectors gets its effort.
 pub async fn with_statistics(
     caller: &StatementContext,
     statement: &Arc<Statement>,
     query: Arc<SetQuery>,
 ) -> Result<Arc<SetQuery>> {
+    if let Order::Rank(RankSpec {
+        index: Some(index),
+        rank: IndexRank::Vector(_),
+    }) = query.order
+    {
+        let effort = recall::with_effort(caller, statement, index, query);
+        return Ok(Box::pin(effort).await);
+    }
     let Order::Rank(RankSpec {
         index: Some(index),
         rank: IndexRank::Text(rank),

@@ -13,8 +13,9 @@ use nodedb_types::{DataType, Result, Value};
 
 use super::activity::{Activity, Encryption, cut};
 use super::consumers::ConsumerTable;
+use super::recall_table::RecallTable;
 use super::registry::Registry;
-use crate::catalog::snapshot::SessionTables;
+use crate::catalog::snapshot::{SessionCatalog, SessionTables};
 use crate::catalog::{DATABASE, Snapshot};
 
 const TEXT: DataType = DataType::Text(None);
@@ -69,14 +70,19 @@ impl SessionTables for Registry {
     fn table(
         self: Arc<Self>,
         name: &str,
-        reader: &Arc<Authority>,
+        reader: &SessionCatalog,
     ) -> Option<Arc<dyn VirtualTable>> {
         match name {
             "pg_stat_activity" => Some(Arc::new(ActivityTable {
                 sessions: self,
-                reader: reader.clone(),
+                reader: reader.who.clone(),
             })),
             "pg_stat_ssl" => Some(Arc::new(EncryptionTable(self))),
+            "ndb_vector_recall" => Some(Arc::new(RecallTable {
+                sessions: self,
+                catalog: reader.snapshot.clone(),
+                reader: reader.who.clone(),
+            })),
             _ => None,
         }
     }

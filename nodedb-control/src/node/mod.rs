@@ -14,6 +14,8 @@ pub mod locks;
 pub mod notifications;
 pub mod plans;
 pub mod polls;
+pub mod recall;
+mod recall_table;
 pub mod registry;
 pub mod upcall;
 

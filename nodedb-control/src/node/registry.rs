@@ -13,6 +13,7 @@ use super::activity::Activity;
 use super::cancel::Cancel;
 use super::consumers::Consumers;
 use super::notifications::{Listener, Queue};
+use super::recall::Recalls;
 
 /// Every session that is open.
 #[derive(Default)]
@@ -21,6 +22,8 @@ pub struct Registry {
     open: Mutex<HashMap<u64, Entry>>,
     pub notifications: Queue,
     pub consumers: Consumers,
+    /// What the sessions' vector queries have measured.
+    pub recalls: Recalls,
 }
 
 struct Entry {

@@ -784,6 +784,7 @@ impl Session {
             asked_all: self.asked_all.clone(),
             command: self.inner.reads_as().or_else(next),
             patience,
+            accuracy: self.settings.accuracy(),
             isolation: self.settings.isolation(),
             shared: None,
             sequences: None,

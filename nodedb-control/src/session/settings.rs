@@ -13,14 +13,16 @@ use nodedb_types::name::SearchPath;
 use nodedb_types::notice::Level;
 use nodedb_types::{Failure, Result, SqlState};
 
+use crate::node::recall::Accuracy;
 use crate::transaction::LockTimeouts;
 use nodedb_sql::statement::transaction::Isolation;
 
 /// PostgreSQL's release that we speak like, and our own.
 pub const SERVER_VERSION: &str = concat!("15.0 (NodeDB ", env!("CARGO_PKG_VERSION"), ")");
 
-/// A setting of pgvector's: vector ranking is exact here.
+/// A setting of pgvector's. It has a dot, but applications have not made it up.
 const EF_SEARCH: &str = "hnsw.ef_search";
+const VECTOR_RECALL: &str = "vector_recall";
 /// Settings that applications make up in one session.
 const OWN_MAX: usize = 1000;
 
@@ -75,6 +77,7 @@ const TABLE: &[Definition] = &[
     setting("default_transaction_isolation", "read committed", false, Some(isolation), "Isolation of new transactions."),
     setting("default_transaction_read_only", "off", true, Some(on_or_off), "Whether new transactions are read-only."),
     setting("extra_float_digits", "1", false, Some(float_digits), "Digits of floats; above 0 means the shortest exact form."),
+    setting(EF_SEARCH, "auto", false, Some(ef_search), "Candidates of a search in a vector graph, 1 to 1000; a number overrides vector_recall."),
     setting("idle_in_transaction_session_timeout", "0", false, Some(duration), "Longest idle time within a transaction."),
     setting("in_hot_standby", "off", true, None, "Whether this is a standby."),
     setting("integer_datetimes", "on", true, None, "Timestamps are 64-bit integers."),
@@ -97,6 +100,7 @@ const TABLE: &[Definition] = &[
     setting("TimeZone", "UTC", true, Some(time_zone), "Time zone of the session."),
     setting("transaction_isolation", "read committed", false, None, "Isolation of the present transaction."),
     setting("transaction_read_only", "off", false, None, "Whether the present transaction is read-only."),
+    setting(VECTOR_RECALL, "0.98", false, Some(recall), "Mean recall that nearest-neighbour searches aim at; 1 is exact."),
     setting("xmloption", "content", false, Some(|v| only(v, &["content", "document"], &[])), "For XML, which is kept as text."),
 ];
 
@@ -124,6 +128,7 @@ pub struct Settings {
     time_zone: TimeZone,
     path: Arc<SearchPath>,
     patience: LockTimeouts,
+    accuracy: Accuracy,
     isolation: Isolation,
     is_read_only: bool,
     /// See [`Settings::show_transaction`].
@@ -147,6 +152,7 @@ impl Settings {
             time_zone: TimeZone::default(),
             path: Arc::default(),
             patience: LockTimeouts::default(),
+            accuracy: Accuracy::Recall(1.0),
             isolation: Isolation::default(),
             is_read_only: false,
             transaction: None,
@@ -154,6 +160,7 @@ impl Settings {
         Arc::make_mut(&mut settings.values)
             .insert("session_authorization".to_owned(), user.to_owned());
         settings.reset("search_path")?;
+        settings.accuracy = settings.read_accuracy();
         for (name, value) in parameters {
             settings.set(name, value)?;
         }
@@ -306,6 +313,9 @@ impl Settings {
         if definition.name == "default_transaction_read_only" {
             self.is_read_only = self.value(definition) == "on";
         }
+        if [EF_SEARCH, VECTOR_RECALL].contains(&definition.name) {
+            self.accuracy = self.read_accuracy();
+        }
         if ["lock_timeout", "deadlock_timeout"].contains(&definition.name) {
             self.patience = LockTimeouts {
                 lock_timeout_ns: self.duration_ns("lock_timeout"),
@@ -417,6 +427,18 @@ impl Settings {
         self.patience
     }
 
+    /// How exact nearest-neighbour searches are.
+    pub fn accuracy(&self) -> Accuracy {
+        self.accuracy
+    }
+
+    fn read_accuracy(&self) -> Accuracy {
+        match self.value(known(EF_SEARCH)).parse() {
+            Ok(ef) => Accuracy::Ef(ef),
+            Err(_) => Accuracy::Recall(self.value(known(VECTOR_RECALL)).parse().unwrap_or(1.0)),
+        }
+    }
+
     /// A duration; `None` for 0, which is no limit.
     fn duration_ns(&self, name: &str) -> Option<u64> {
         let ms = parse_duration(&self.value(known(name))).filter(|ms| *ms > 0);
@@ -487,11 +509,6 @@ fn own_name(name: &str) -> Option<String> {
 fn definition(name: &str) -> Result<&'static Definition> {
     if let Some(definition) = TABLE.iter().find(|d| d.name.eq_ignore_ascii_case(name)) {
         return Ok(definition);
-    }
-    if name.eq_ignore_ascii_case(EF_SEARCH) {
-        return Err(Failure::unsupported(format!(
-            "the parameter \"{EF_SEARCH}\""
-        )));
     }
     let failure = Failure::new(
         SqlState::UndefinedObject,
@@ -610,6 +627,20 @@ fn float_digits(value: &str) -> Checked {
     }
 }
 
+fn ef_search(value: &str) -> Checked {
+    match value.trim().parse::<u32>() {
+        Ok(ef @ 1..=1000) => Ok(ef.to_string()),
+        _ => only(value, &["auto"], &[]),
+    }
+}
+
+fn recall(value: &str) -> Checked {
+    match value.trim().parse::<f32>() {
+        Ok(recall) if recall > 0.0 && recall <= 1.0 => Ok(recall.to_string()),
+        _ => Err(Refusal::Invalid),
+    }
+}
+
 fn search_path(value: &str) -> Checked {
     match schemas(value) {
         Some(_) => Ok(value.to_owned()),
@@ -707,10 +738,13 @@ mod tests {
         let unknown = s.set("statement_timeot", "1").expect_err("unknown");
         assert_eq!(unknown.code(), SqlState::UndefinedObject);
         assert_eq!(unknown.hint(), Some("did you mean \"statement_timeout\"?"));
-        assert_eq!(
-            code(s.set("hnsw.ef_search", "10")),
-            SqlState::FeatureNotSupported
-        );
+        assert_eq!(s.accuracy(), Accuracy::Recall(0.98));
+        s.set("hnsw.ef_search", "10").expect("in its range");
+        s.set("vector_recall", "1").expect("in its range");
+        assert_eq!(s.accuracy(), Accuracy::Ef(10));
+        assert!(s.set("vector_recall", "1.5").is_err() && s.set("hnsw.ef_search", "0").is_err());
+        s.reset("hnsw.ef_search").expect("known");
+        assert_eq!(s.accuracy(), Accuracy::Recall(1.0));
     }
 
     #[test]

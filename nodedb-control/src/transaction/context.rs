@@ -18,6 +18,7 @@ use super::sequence_calls::Calls;
 use super::{Command, LockTimeouts};
 use crate::node::Worker;
 use crate::node::cancel::Deadline;
+use crate::node::recall::Accuracy;
 
 /// Collections that a statement names, each with the schema version it was prepared for.
 pub type SchemaVersions = Arc<[(CollectionId, SchemaVersion)]>;
@@ -43,6 +44,8 @@ pub struct StatementContext {
     /// Set inside a transaction.
     pub command: Option<Command>,
     pub patience: LockTimeouts,
+    /// How exact its nearest-neighbour searches are.
+    pub accuracy: Accuracy,
     /// The isolation level for autocommit.
     pub isolation: Isolation,
     /// The table locks of a write outside of a transaction. They are held while any part of it runs.

@@ -1,7 +1,7 @@
 //! Background maintenance of a core, one step in each turn.
 //!
 //! It frees old row versions that no snapshot reads (MVCC garbage collection), frees dropped tables
-//! and indexes, evicts pages from the buffer pool, and merges the runs of indexes.
+//! and indexes, evicts pages from the buffer pool, merges the runs of indexes, and links the rows of vector indexes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -13,7 +13,7 @@ use super::executor::Signal;
 use super::state::State;
 use crate::index::SharedIndex;
 use crate::index::step::Stop;
-use crate::pace::UNITS_PER_TURN;
+use crate::pace::{Budget, UNITS_PER_TURN};
 use crate::shard::table::Table;
 use crate::store::buffer_pool::PageMiss;
 use crate::store::buffer_pool::SWEEP_UNITS;
@@ -39,6 +39,9 @@ const _: () = assert!(
     "a turn that trims, frees and sweeps has something left for merging"
 );
 
+/// What an index that is behind gets beyond a turn that is used up. Else the queries that it slows would starve it.
+const CATCH_UP_UNITS: u32 = UNITS_PER_TURN / 5;
+
 /// Tables that have something to be done.
 #[derive(Default)]
 pub struct Maintenance {
@@ -53,6 +56,8 @@ pub struct Maintenance {
     trimmed_to: Cell<CommitTs>,
     /// Tables that were looked at in turn without finding anything, and the snapshot below which.
     fruitless: Cell<(CommitTs, usize)>,
+    /// An index has caught up with rows in this run. The log does not have that work, so a stop saves it.
+    pub has_caught_up: Cell<bool>,
     /// Versions were released, so segments of the row logs may have become sparse.
     pub released: Signal,
     /// Rows changed in a table that stores columns.
@@ -75,7 +80,8 @@ impl Maintenance {
         self.fruitless.take();
     }
 
-    fn merge_later(&self, table: &Rc<Table>) {
+    /// The indexes of the table may have background work.
+    pub fn merge_later(&self, table: &Rc<Table>) {
         if !table.is_unmerged.replace(true) {
             self.unmerged.borrow_mut().push_back(table.clone());
         }
@@ -254,13 +260,29 @@ impl State {
         let Some(table) = self.maintenance.unmerged.borrow_mut().pop_front() else {
             return Ok(false);
         };
-        let mut more = false;
-        for index in table.indexes() {
-            if self.budget.is_spent() {
-                more = true;
-                break;
-            }
-            match index.method.borrow_mut().work(&self.budget) {
+        // A replay has the core to itself.
+        let (mut more, mut has_share) = (false, self.recovered.get());
+        // Catching up may take minutes, and must not hold up the merges of the other indexes.
+        let mut indexes = table.indexes();
+        indexes.sort_by_key(|index| index.method.borrow().is_behind());
+        for index in indexes {
+            let is_behind = index.method.borrow().is_behind();
+            self.maintenance
+                .has_caught_up
+                .update(|has| has || is_behind);
+            let least;
+            let budget = match self.budget.is_spent() {
+                false => &*self.budget,
+                true if is_behind && std::mem::take(&mut has_share) => {
+                    least = Budget::new(CATCH_UP_UNITS);
+                    &least
+                }
+                true => {
+                    more = true;
+                    continue;
+                }
+            };
+            match index.method.borrow_mut().work(budget) {
                 Ok(()) => {}
                 Err(Stop::Spent) => more = true,
                 Err(Stop::PageMiss(miss)) => self.merge_after(miss, &table),

@@ -23,12 +23,15 @@ use super::state::{State, stale_schema};
 use crate::index;
 use crate::index::pages::Pages;
 use crate::index::step::{Step, Stop};
+use crate::pace::Turn;
 use crate::shard::schema_codec::{SchemaRecord, encode_step};
 use crate::shard::table::{Table, TableIndex};
 use crate::wal::RecordKind;
 
 /// Rows of a piece of a build.
 const BUILD_ROWS: usize = 64;
+/// Rows whose background work may follow a piece. A vector index links none until it has some thousands.
+const CATCH_UP_ROWS: u64 = 4 * BUILD_ROWS as u64;
 /// Bytes of a row that cost a unit to index.
 const INDEX_BYTES_PER_UNIT: usize = 8;
 /// Rows on a core from which on an index is in a checkpoint before it is public.
@@ -206,6 +209,7 @@ impl State {
         let mut done = 0;
         for (table, index) in &parts {
             while self.build_step(table, index, &mut done).await? {
+                self.catch_up(table, index, CATCH_UP_ROWS, reply).await?;
                 self.measure(table);
                 self.check_fixed_memory(0)?;
                 if reply.is_cancelled() {
@@ -220,8 +224,38 @@ impl State {
                         .await?;
                 }
             }
+            self.catch_up(table, index, table.rows(), reply).await?;
+            // Concurrent writes may have left more.
+            if index.method.borrow().is_behind() {
+                self.maintenance.merge_later(table);
+            }
         }
         reply.send(Frame::Progress { done, total: done }).await
+    }
+
+    /// Does the background work for the rows that a build has added, so that its progress includes it. The work is
+    /// bounded, because concurrent writes add to it.
+    async fn catch_up(
+        &self,
+        table: &Table,
+        index: &TableIndex,
+        rows_max: u64,
+        reply: &Reply,
+    ) -> Result<()> {
+        for _ in 0..rows_max {
+            if !index.method.borrow().is_behind() {
+                break;
+            }
+            if reply.is_cancelled() {
+                return Err(cancelled());
+            }
+            self.indexes_ready(table).await;
+            let work = |turn: &Turn<'_>| {
+                index::step::poll(turn, || index.method.borrow_mut().catch_up(turn.budget))
+            };
+            self.budget.drive(work).await?;
+        }
+        Ok(())
     }
 
     /// Brings the next rows into the index; false when it is complete.

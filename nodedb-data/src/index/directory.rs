@@ -36,6 +36,17 @@ impl Directory {
         (found == first).then_some(page)
     }
 
+    /// The same where all ranges have `rows` rows. Without gaps between them it needs no search.
+    #[inline]
+    pub fn get_spaced(&self, first: u32, rows: u32) -> Option<PageId> {
+        let entries = self.blocks.get(&block_of(first))?;
+        let at = first.checked_sub(entries.first()?.0)? / rows;
+        match entries.get(at as usize) {
+            Some((found, page)) if *found == first => Some(*page),
+            _ => self.get(first),
+        }
+    }
+
     /// The last range that begins at or before a row, in its block.
     pub fn floor(&self, row: u32) -> Option<Entry> {
         let entries = self.blocks.get(&block_of(row))?;

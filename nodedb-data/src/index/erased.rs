@@ -125,6 +125,9 @@ pub trait DynIndexMethod {
         turn: &Turn<'_>,
     ) -> Poll<Result<()>>;
     fn work(&mut self, budget: &Budget) -> Step<()>;
+    fn is_behind(&self) -> bool;
+    fn catch_up(&mut self, budget: &Budget) -> Step<bool>;
+    fn graph_size(&self) -> (u64, u64);
     fn dismantle(&mut self, budget: &Budget) -> Step<()>;
     fn poll_prepare_save(&mut self, turn: &Turn<'_>) -> Poll<Result<()>>;
     fn save(&mut self) -> Result<Option<IndexSnapshot>>;
@@ -290,6 +293,18 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
         self.0.pages().collect(budget)?;
         self.0.work(budget)?;
         self.0.pages().collect(budget)
+    }
+
+    fn is_behind(&self) -> bool {
+        self.0.is_behind()
+    }
+
+    fn catch_up(&mut self, budget: &Budget) -> Step<bool> {
+        self.0.catch_up(budget)
+    }
+
+    fn graph_size(&self) -> (u64, u64) {
+        self.0.graph_size()
     }
 
     fn dismantle(&mut self, budget: &Budget) -> Step<()> {

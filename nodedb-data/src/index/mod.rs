@@ -35,6 +35,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::task::Poll;
 
+use nodedb_bridge::op::vector::Effort;
 use nodedb_bridge::op::{IndexOp, IndexRank};
 use nodedb_bridge::plan::{Direction, TextStatistics};
 use nodedb_types::limits::CHUNK_IDS;
@@ -112,6 +113,22 @@ pub struct Ranked {
     pub seen: u64,
     /// Those of them that were scored; of the others a bound was enough.
     pub scored: u64,
+    /// Set if a graph was searched.
+    pub walked: Option<Walked>,
+}
+
+/// What the search of a graph did.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Walked {
+    /// The [class](nodedb_bridge::op::vector::filter_class) of its filter.
+    pub class: usize,
+    pub effort: Effort,
+    /// Nodes whose distance it estimated.
+    pub visits: u64,
+    /// Allowed rows that are not in the graph yet, and were scanned.
+    pub unlinked: u64,
+    /// It became too long or found too few rows, so all rows were scanned.
+    pub is_abandoned: bool,
 }
 
 /// Where a row stands in an order: order bytes, surrogate.
@@ -316,6 +333,23 @@ pub trait IndexMethod: 'static {
     fn work(&mut self, budget: &Budget) -> Step<()> {
         let _ = budget;
         Ok(())
+    }
+
+    /// Whether queries are slower until [`IndexMethod::work`] has caught up with the applied rows. Such work gets a
+    /// share of a busy core, and a build waits for it.
+    fn is_behind(&self) -> bool {
+        false
+    }
+
+    /// Does that work for about one row. False if there is none.
+    fn catch_up(&mut self, budget: &Budget) -> Step<bool> {
+        let _ = budget;
+        Ok(false)
+    }
+
+    /// The nodes of its graph, and how many were added or removed since the start.
+    fn graph_size(&self) -> (u64, u64) {
+        (0, 0)
     }
 
     /// Gets ready for a cheap [`IndexMethod::save`]: finishes or seals what would otherwise have to be

@@ -184,6 +184,9 @@ async fn recover_indexes(state: &Rc<State>) -> Result<()> {
         let mut done = 0;
         for (table, part) in &parts {
             while state.build_step(table, part, &mut done).await? {}
+            if part.method.borrow().is_behind() {
+                state.maintenance.merge_later(table);
+            }
         }
     }
     Ok(())

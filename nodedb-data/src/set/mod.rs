@@ -18,6 +18,7 @@ mod ordered;
 mod output;
 mod part;
 mod rank;
+mod recall;
 mod row_set;
 mod rows;
 mod run;

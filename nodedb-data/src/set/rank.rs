@@ -25,7 +25,7 @@ use super::row_set::RowSet;
 use super::scan::Scan;
 use super::send::{MemoryCharge, Sender};
 use super::sorter::Sorter;
-use crate::index::{Ranked, Ranking, SharedIndex, smallest_first};
+use crate::index::{Ranked, Ranking, SharedIndex, Walked, smallest_first};
 use crate::pace::BLOCK_OPERATION;
 
 /// Memory of a row in a sort by key, beside the key's bytes.
@@ -90,6 +90,8 @@ struct ScoredRows<'a> {
     held: MemoryCharge<'a>,
     /// Rows that were ranked, and those of them that were scored, by how.
     hows: BTreeMap<&'static str, (u64, u64)>,
+    /// The searches of graphs, added up.
+    walked: Option<Walked>,
 }
 
 impl ScoredRows<'_> {
@@ -110,6 +112,16 @@ impl ScoredRows<'_> {
     fn count(&mut self, how: &'static str, rows: u64, scored: u64) {
         let count = self.hows.entry(how).or_default();
         *count = (count.0 + rows, count.1 + scored);
+    }
+
+    fn count_walk(&mut self, walked: Option<Walked>) {
+        match (&mut self.walked, walked) {
+            (Some(all), Some(one)) => {
+                all.visits += one.visits;
+                all.unlinked += one.unlinked;
+            }
+            (all, one) => *all = all.or(one),
+        }
     }
 
     fn add(&mut self, cx: &Context, item: Scored) -> Result<()> {
@@ -135,18 +147,20 @@ pub(super) async fn send(
         unscored: Vec::new(),
         held: MemoryCharge::new(cx),
         hows: BTreeMap::new(),
+        walked: None,
     };
     let mut set_rows = 0;
     for (at, part) in parts.iter().enumerate() {
         set_rows += rank_part(cx, at, part, spec, sender.limit(), &mut found).await?;
     }
-    let hows: Vec<String> = std::mem::take(&mut found.hows)
+    let mut hows: Vec<String> = std::mem::take(&mut found.hows)
         .into_iter()
         .map(|(how, (rows, scored))| match rows == scored {
             true => format!("{how} of {rows} rows"),
             false => format!("{how} of {rows} rows ({scored} scored)"),
         })
         .collect();
+    hows.extend(found.walked.map(describe));
     let scored = found.scored;
     let unscored = std::mem::take(&mut found.unscored);
     let mut sorted = finish(cx, found.sorter).await?.peekable();
@@ -184,6 +198,21 @@ pub(super) async fn send(
         set_rows,
         how: hows.join("; "),
     })
+}
+
+/// Searches of graphs for `EXPLAIN ANALYZE`.
+fn describe(walked: Walked) -> String {
+    let mut text = format!(
+        "ef_search {}, {} nodes visited",
+        walked.effort.ef, walked.visits
+    );
+    if walked.unlinked > 0 {
+        text += &format!(", {} rows not yet linked", walked.unlinked);
+    }
+    if let Some(recall) = walked.effort.recall {
+        text += &format!(", measured recall {recall:.3}");
+    }
+    text
 }
 
 /// Sends rows that rank alike, by key. `rows` has a set for each part.
@@ -267,6 +296,7 @@ async fn rank_part(
                 cx.spend(1).await?;
             }
             found.count(ranked.how, ranked.seen, ranked.scored);
+            found.count_walk(ranked.walked);
             Scorer::Index { method, ranking }
         }
         None => {

@@ -5,9 +5,10 @@ use std::rc::Rc;
 use nodedb_bridge::expression::Input;
 use nodedb_bridge::op::IndexRank;
 use nodedb_bridge::op::text::{Counted, Rank};
+use nodedb_bridge::op::vector::{RecallSample, Search};
 use nodedb_bridge::plan::{
-    Grouping, Order, Output, OutputColumn, ScanReport, SetExpr, SetQuery, Source, SourceReport,
-    TextStatistics,
+    Grouping, Order, Output, OutputColumn, RankSpec, ScanReport, SetExpr, SetQuery, Source,
+    SourceReport, TextStatistics,
 };
 use nodedb_bridge::reply::Frame;
 use nodedb_types::{Collection, Failure, IndexId, Result};
@@ -19,13 +20,14 @@ use super::row_set::RowSet;
 use super::rows::Rows;
 use super::scan::Scan;
 use super::send::Sender;
-use super::{ordered, rank};
+use super::{ordered, rank, recall};
 
 /// What is known at the end beside the rows.
 #[derive(Default)]
 struct Totals {
     set_rows: Option<u64>,
     ranking: Option<String>,
+    sample: Option<RecallSample>,
     fetched: u64,
 }
 
@@ -229,12 +231,22 @@ async fn rows(
                 ..Totals::default()
             })
         }
+        Order::Rank(RankSpec {
+            index: Some(index),
+            rank: IndexRank::Vector(rank),
+        }) if rank.search == Search::Sample => {
+            let sample = recall::sample(cx, parts, (*index, rank), query.limit.unwrap_or(1));
+            Ok(Totals {
+                sample: Some(Box::pin(sample).await?),
+                ..Totals::default()
+            })
+        }
         Order::Rank(spec) => {
             let outcome = rank::send(cx, parts, spec, sender).await?;
             Ok(Totals {
                 set_rows: Some(outcome.set_rows),
                 ranking: Some(outcome.how),
-                fetched: 0,
+                ..Totals::default()
             })
         }
     }
@@ -279,6 +291,7 @@ fn report(query: &SetQuery, parts: &[Part], cx: &Context, totals: Totals) -> Sca
         sources,
         set_rows: totals.set_rows,
         ranking: totals.ranking,
+        sample: totals.sample,
         rows_fetched: totals.fetched,
         rows_examined: parts.iter().map(|part| part.examined.get()).sum(),
         cpu_ns: 0,

@@ -34,6 +34,12 @@
 //! In a byte of a half, the lower bits are of an element in the first half of the vector and the
 //! upper ones of that as far into the second.
 //!
+//! # Estimates
+//!
+//! A walk of the graph needs the likely distance and not a bound. It leaves `e` and `r` out. They
+//! point in no particular direction, so in n dimensions the error of a cosine is about their
+//! relative lengths divided by √n.
+//!
 //! # Rounding
 //!
 //! The bound is one of the distance *as it is computed*, in f32 in some order of summation, so
@@ -181,6 +187,19 @@ pub fn encode(stored: &[u8], squared_norm: f32, code: &mut Halves) -> Scale {
     }
 }
 
+/// Writes the vector that a code stands for. `vector` has the dimensions of the encoded one.
+pub fn decode(coarse: &[u8], fine: &[u8], of: &Scale, vector: &mut [f32]) {
+    let scale = of.scale * of.squared_norm.sqrt();
+    let element = |whole: u8| f32::from((whole ^ 128) as i8) * scale;
+    let (lower, upper) = vector.split_at_mut(coarse.len());
+    for ((x, coarse), fine) in lower.iter_mut().zip(coarse).zip(fine) {
+        *x = element(coarse << 4 | fine & 15);
+    }
+    for ((x, coarse), fine) in upper.iter_mut().zip(coarse).zip(fine) {
+        *x = element(coarse & 0xf0 | fine >> 4);
+    }
+}
+
 /// `m` is this below `16·h`.
 const MIDDLE: f64 = 120.5;
 
@@ -206,6 +225,8 @@ pub struct CodeProbe {
     inverse_norm: f64,
     /// `g`.
     slack: f64,
+    /// `1/√n`.
+    spread: f64,
 }
 
 impl CodeProbe {
@@ -233,6 +254,7 @@ impl CodeProbe {
             norm: squared_norm.sqrt(),
             inverse_norm: 1.0 / squared_norm.sqrt(),
             slack: (dimensions + 16) as f64 * 2f64.powi(-23),
+            spread: 1.0 / (dimensions as f64).sqrt(),
         };
         let inverse = 1.0 / scale;
         for (part, (all_a, all_b)) in made.a.iter_mut().zip(&mut made.b).enumerate() {
@@ -285,6 +307,41 @@ impl CodeProbe {
         let lower = 128 * dot(fine, &self.a) + dot(fine, &self.b);
         let product = 16 * upper + lower - 128 * self.sum;
         self.bound(product as f64, (self.residual, of.residual), of)
+    }
+
+    /// The likely distance to a vector, from the coarse half of its code or from both halves.
+    /// `None` where the likely error is above `tolerance`, as a share of the squared distance (or
+    /// of the cosine distance, if the metric is not Euclidean).
+    #[inline]
+    pub fn estimate(
+        &self,
+        coarse: &[u8],
+        fine: Option<&[u8]>,
+        of: &Scale,
+        tolerance: f64,
+    ) -> Option<f64> {
+        let upper = 16.0 * f64::from(self.coarse_product(coarse));
+        let (product, residual) = match fine {
+            None => (upper - MIDDLE * self.sum_a as f64, of.coarse_residual),
+            Some(fine) => {
+                let lower = f64::from(self.coarse_product(fine));
+                (upper + lower - 128.0 * self.sum_a as f64, of.residual)
+            }
+        };
+        let cosine = 128.0 * self.scale * self.inverse_norm * f64::from(of.scale) * product;
+        let error = (f64::from(residual) + self.coarse_residual * self.inverse_norm) * self.spread;
+        let is_precise = error <= tolerance * (1.0 - cosine);
+        let norms = || self.norm * f64::from(of.squared_norm.sqrt());
+        match self.metric {
+            Metric::Cosine => is_precise.then_some(1.0 - cosine),
+            Metric::NegativeInner => is_precise.then(|| -cosine * norms()),
+            Metric::L2 => {
+                let twice = 2.0 * norms();
+                let squared = self.squared_norm + f64::from(of.squared_norm) - twice * cosine;
+                (twice * error <= tolerance * squared).then(|| squared.sqrt())
+            }
+            Metric::L1 => None,
+        }
     }
 
     /// The bound from the whole numbers' inner product; `residuals` are those of the query and of
@@ -463,6 +520,32 @@ mod tests {
                 (0.0..1.2).contains(&(distance - bound)),
                 "{bound} {distance}"
             );
+        }
+    }
+
+    #[test]
+    fn estimates_are_close_or_refused() {
+        let wave = |phase: f32| (0..385).map(move |i| (i as f32 * 0.7 + phase).sin());
+        let query: Vec<f32> = wave(0.0).collect();
+        for (metric, error) in [(Metric::Cosine, 0.02), (Metric::L2, 0.4)] {
+            let probe = Probe::new(metric, &query);
+            let codes = CodeProbe::new(&probe).unwrap();
+            for phase in [0.0, 1.5, 3.0] {
+                let v: Vec<f32> = wave(phase).collect();
+                let mut code = Halves::default();
+                let scale = encode(bytes_of(&v), squared_norm(&v), &mut code);
+                for fine in [None, Some(&code.fine[..])] {
+                    match codes.estimate(&code.coarse, fine, &scale, 0.02) {
+                        Some(about) => {
+                            assert!((about - probe.distance(bytes_of(&v))).abs() < error)
+                        }
+                        None => assert_eq!(phase, 0.0),
+                    }
+                }
+                let mut decoded = vec![0.0; v.len()];
+                decode(&code.coarse, &code.fine, &scale, &mut decoded);
+                assert!(v.iter().zip(decoded).all(|(x, y)| (x - y).abs() < 0.005));
+            }
         }
     }
 

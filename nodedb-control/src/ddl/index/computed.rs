@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use nodedb_sql::statement::index::CreateIndex;
 use nodedb_types::comment::Comments;
-use nodedb_types::{Collection, Index, Result, SqlState};
+use nodedb_types::{Collection, Failure, Index, Result, SqlState};
 
-use super::index;
+use super::{index, is_ivfflat};
 use crate::catalog::Snapshot;
 use crate::ddl::change::{self, DdlContext, Outcome, duplicate, exists};
 use crate::ddl::stop::Stop;
@@ -29,6 +29,13 @@ pub async fn create_index(
         match try_create(ddl, create, &comments, stop).await {
             // Another table has taken its place while this waited.
             Err(failure) if failure.code() == SqlState::UndefinedTable && find() != before => {}
+            Ok(Outcome::Done) if is_ivfflat(create) => {
+                let message = "access method \"ivfflat\" creates an hnsw index";
+                let notice = Failure::new(SqlState::SuccessfulCompletion, message)
+                    .with_detail("\"lists\" and \"ivfflat.probes\" have no effect.")
+                    .with_hint("Set vector_recall to trade recall for speed.");
+                return Ok(Outcome::Noted(vec![notice]));
+            }
             created => return created,
         }
     }

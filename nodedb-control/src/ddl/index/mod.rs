@@ -80,7 +80,7 @@ pub fn index(create: &CreateIndex, catalog: &Snapshot, typed: Typed<'_>) -> Resu
     }
     let collection = &changed;
     let orders = column_orders(create, contract)?;
-    let options = create.options.clone();
+    let options = options(create)?;
     let name = match &create.name {
         Some(name) => old.name.beside(fold(name)?),
         None => {
@@ -122,6 +122,27 @@ pub fn index(create: &CreateIndex, catalog: &Snapshot, typed: Typed<'_>) -> Resu
         index,
         collection: is_changed.then_some(changed),
     })
+}
+
+/// Whether the statement asks for pgvector's `ivfflat`, which gives an `hnsw` index.
+fn is_ivfflat(create: &CreateIndex) -> bool {
+    let method = create.method.as_ref();
+    method.is_some_and(|method| fold(method).is_ok_and(|name| name == op::vector::IVFFLAT))
+}
+
+/// The options that the index gets. Those of `ivfflat` are only checked.
+fn options(create: &CreateIndex) -> Result<op::IndexOptions> {
+    if !is_ivfflat(create) {
+        return Ok(create.options.clone());
+    }
+    for (name, value) in &create.options {
+        if name != "lists" {
+            let message = format!("unrecognized parameter \"{name}\"");
+            return Err(Failure::new(SqlState::InvalidParameterValue, message));
+        }
+        op::vector::integer_option(name, value, 1..=32_768)?;
+    }
+    Ok(Vec::new())
 }
 
 /// Fails with 42804 unless the type of a partial index's condition is boolean.
@@ -367,7 +388,7 @@ mod tests {
             ("CREATE INDEX i ON t USING other (a)", "42704"),
             ("CREATE INDEX i ON t (a, v)", "42704"),
             ("CREATE INDEX i ON t USING rtree (p DESC)", "0A000"),
-            ("CREATE INDEX i ON t USING hnsw (v) WITH (m = 16)", "0A000"),
+            ("CREATE INDEX i ON t USING hnsw (v) WITH (m = 1)", "22023"),
             (
                 "CREATE INDEX i ON t USING fulltext (s) WITH (x = 1)",
                 "22023",

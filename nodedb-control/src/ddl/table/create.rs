@@ -178,9 +178,6 @@ pub fn collection_as(
         column.data_type = match shown.data_type {
             // Sums and products know more of their digits than a column of numeric says.
             DataType::Numeric(_) => DataType::Numeric(None),
-            DataType::Vector(None) => {
-                return Err(Failure::unsupported("a vector column without dimensions"));
-            }
             other => other,
         };
         nodedb_query::check_column_type(&column.name, column.data_type)?;
@@ -416,14 +413,7 @@ pub fn declared(written: &SqlType, catalog: &Snapshot) -> Result<Declared> {
         let name = written.to_string().to_lowercase();
         return Err(Failure::unsupported(format!("a column of type {name}")));
     }
-    let declared = catalog.declared(written)?;
-    match declared.data_type {
-        DataType::Vector(None) => {
-            Err(Failure::unsupported("a vector column without dimensions")
-                .with_hint("write VECTOR(n)"))
-        }
-        _ => Ok(declared),
-    }
+    catalog.declared(written)
 }
 
 #[cfg(test)]
@@ -491,7 +481,6 @@ pub(crate) mod tests {
             ),
             ("CREATE TABLE t (a int, PRIMARY KEY (c))", "42703"),
             ("CREATE TABLE t (a vector(0))", "22023"),
-            ("CREATE TABLE t (a vector)", "0A000"),
             ("CREATE TABLE t (a nonsense)", "42704"),
             ("CREATE TABLE t (a vector(3) PRIMARY KEY)", "0A000"),
             ("CREATE TABLE t (a int[][])", "0A000"),

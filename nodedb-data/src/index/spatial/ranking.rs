@@ -193,6 +193,7 @@ impl SpatialRanking {
             how: search.how,
             seen: allowed.len(),
             scored: search.scored,
+            walked: None,
         })
     }
 }

@@ -296,6 +296,7 @@ impl Run {
             how: "bm25",
             seen: self.scored,
             scored: self.scored,
+            walked: None,
         })
     }
 

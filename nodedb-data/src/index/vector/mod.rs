@@ -1,21 +1,31 @@
-//! The vector index (`hnsw`): the nearest rows inside an allowed set, exactly, by a scan.
+//! The vector index (`hnsw`): the nearest rows inside an allowed set, by a scan or by a walk of a graph.
 //!
-//! It keeps two things of each row, both in pages of neighbouring rows ([`records`]): the vector, and a code of
-//! a byte for each element. A ranking ([`ranking`]) sees from the codes that most rows are not among the
-//! nearest, so it reads few pages of vectors. Distances have the same bits as
-//! `nodedb_types::vector::distance`.
+//! It keeps three things of each row, all in pages of neighbouring rows ([`records`]): the vector, a code of a byte for
+//! each element ([`points`]), and its links ([`graph`]). A [`ranking`] chooses between an exact [`scan`] of the codes
+//! and a [`walk`]. Either way distances have the same bits as `nodedb_types::vector::distance`. The [`linker`] updates
+//! the graph in the background.
 //!
 //! A row whose vector is NULL has no entry and no score: the query task puts it last. A vector
 //! of zeros has no direction, so its cosine distance is NaN and it comes after all others.
 
+mod graph;
+#[cfg(test)]
+mod graph_tests;
+mod insertion;
+mod linker;
+mod points;
 mod ranking;
 mod records;
+mod scan;
+mod selection;
+mod sweep;
 #[cfg(test)]
 mod tests;
+mod walk;
 
 use std::task::Poll;
 
-use nodedb_bridge::op::vector::metric_of;
+use nodedb_bridge::op::vector::{Options, metric_of};
 use nodedb_bridge::op::{IndexOp, IndexRank};
 use nodedb_types::row::RowView;
 use nodedb_types::simd::distance::squared_norm;
@@ -24,6 +34,9 @@ use nodedb_types::vector::{Metric, Probe};
 use nodedb_types::{Collection, DataType, Failure, Index, Result, SqlState, Surrogate};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use self::graph::Graph;
+use self::linker::Linker;
+use self::points::{Points, SCALE};
 pub use self::ranking::VectorRanking;
 use self::records::Records;
 use super::pages::Pages;
@@ -33,27 +46,21 @@ use super::{Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, Ranked, Tr
 use crate::pace::{Budget, Turn};
 use crate::set::{BlockSet, RowSet};
 
-const VERSION: u16 = 2;
+const VERSION: u16 = 3;
 /// Pages of codes are so much larger. They are scanned, and finding a page costs as much as several codes.
 const CODE_PAGE_FACTOR: usize = 2;
 /// Bytes of a page of vectors, which are read one by one.
 const PAGE_BYTES: usize = 32 << 10;
-/// Bytes of vectors that a unit of work reads.
-const UNIT_BYTES: usize = 1024;
-
-// The fields of a code.
-const SCALE: usize = 0;
-const COARSE: usize = 1;
-const FINE: usize = 2;
+/// Parts of a snapshot before those of the graph: the directories of the vectors and of the codes.
+const POINT_PARTS: usize = 2;
 
 /// One column of one collection on one shard.
 pub struct Vectors {
     column: usize,
-    metric: Metric,
-    dimensions: usize,
     pages: Pages,
-    vectors: Records<1>,
-    codes: Records<3>,
+    points: Points,
+    graph: Graph,
+    linker: Linker,
 }
 
 /// Where a survey stands: the surrogate to go on with.
@@ -81,15 +88,13 @@ impl Vectors {
                 "a vector index needs a column of known dimensions",
             ));
         };
-        Ok(Vectors::new(
-            column,
-            metric_of(index),
-            usize::from(dimensions),
-            PAGE_BYTES,
-            pages,
-        ))
+        let graph = Graph::new(Options::of(index)?, &pages);
+        let dimensions = usize::from(dimensions);
+        let empty = Vectors::new(column, metric_of(index), dimensions, PAGE_BYTES, pages);
+        Ok(Vectors { graph, ..empty })
     }
 
+    /// With the default options.
     fn new(
         column: usize,
         metric: Metric,
@@ -98,16 +103,17 @@ impl Vectors {
         pages: Pages,
     ) -> Vectors {
         let half = half_bytes(dimensions);
+        let code = [Scale::BYTES, half, half];
         Vectors {
             column,
-            metric,
-            dimensions,
-            vectors: Records::new([dimensions * 4], page_bytes, &pages),
-            codes: Records::new(
-                [Scale::BYTES, half, half],
-                CODE_PAGE_FACTOR * page_bytes,
-                &pages,
-            ),
+            points: Points {
+                metric,
+                dimensions,
+                vectors: Records::new([dimensions * 4], page_bytes, &pages),
+                codes: Records::new(code, CODE_PAGE_FACTOR * page_bytes, &pages),
+            },
+            graph: Graph::new(Options::default(), &pages),
+            linker: Linker::default(),
             pages,
         }
     }
@@ -116,7 +122,7 @@ impl Vectors {
     fn vector<'a>(&self, row: &RowView<'a>) -> Result<Option<&'a [u8]>> {
         let bytes = row.column_bytes(self.column)?;
         match bytes {
-            Some(bytes) if bytes.len() != self.dimensions * 4 => Err(Failure::new(
+            Some(bytes) if bytes.len() != self.points.dimensions * 4 => Err(Failure::new(
                 SqlState::DataCorrupted,
                 "a stored vector has other dimensions than its column",
             )),
@@ -124,17 +130,13 @@ impl Vectors {
         }
     }
 
-    /// Units of work of one distance or hash.
-    fn units(&self) -> u32 {
-        1 + (self.dimensions * 4 / UNIT_BYTES) as u32
-    }
-
-    /// What the header of a snapshot says: dimensions, and rows of a page of vectors and of codes.
-    fn shape(&self) -> [[u8; 4]; 3] {
+    /// What the header of a snapshot says: dimensions, rows of a page of vectors and of codes, and `m`.
+    fn shape(&self) -> [[u8; 4]; 4] {
         [
-            self.dimensions as u32,
-            self.vectors.page_rows(),
-            self.codes.page_rows(),
+            self.points.dimensions as u32,
+            self.points.vectors.page_rows(),
+            self.points.codes.page_rows(),
+            self.graph.options.m as u32,
         ]
         .map(u32::to_le_bytes)
     }
@@ -147,15 +149,19 @@ impl Vectors {
     ) -> Step<()> {
         while let Some(row) = hash_scan
             .next
-            .and_then(|from| self.vectors.next_covered(from))
+            .and_then(|from| self.points.vectors.next_covered(from))
         {
-            if let Some((vectors, slot)) = self.vectors.get(row)?
-                && self.codes.get(row)?.is_some()
+            if let Some((vectors, slot)) = self.points.vectors.get(row)?
+                && let Some((codes, at)) = self.points.codes.get(row)?
+                && self.graph.sets().covers(row)
+                    == self
+                        .points
+                        .is_linkable(&Scale::from_bytes(codes.field(SCALE, at)))
             {
                 mix(hashes, row, entry_hash(row, vectors.field(0, slot)));
             }
             hash_scan.next = row.checked_add(1);
-            pay(budget, self.units())?;
+            pay(budget, self.points.units())?;
         }
         Ok(())
     }
@@ -177,8 +183,8 @@ impl IndexMethod for Vectors {
         _: Option<&RowView<'_>>,
         _: Option<&RowView<'_>>,
     ) -> Result<()> {
-        self.vectors.pin(surrogate.get());
-        self.codes.pin(surrogate.get());
+        self.points.vectors.pin(surrogate.get());
+        self.points.codes.pin(surrogate.get());
         Ok(())
     }
 
@@ -189,14 +195,17 @@ impl IndexMethod for Vectors {
         after: Option<&RowView<'_>>,
     ) -> Result<()> {
         let row = surrogate.get();
+        self.linker.note_change(&self.graph, row);
         let Some(vector) = after.map(|row| self.vector(row)).transpose()?.flatten() else {
-            self.vectors.remove(row)?;
-            return self.codes.remove(row);
+            self.graph.note_change(row, false);
+            self.points.vectors.remove(row)?;
+            return self.points.codes.remove(row);
         };
         let mut code = Halves::default();
         let scale = encode(vector, squared_norm(vector), &mut code);
-        self.vectors.set(row, [vector])?;
-        self.codes.set(
+        self.graph.note_change(row, self.points.is_linkable(&scale));
+        self.points.vectors.set(row, [vector])?;
+        self.points.codes.set(
             row,
             [scale.to_bytes().as_flattened(), &code.coarse, &code.fine],
         )
@@ -239,23 +248,23 @@ impl IndexMethod for Vectors {
                 "a vector index was asked for another rank",
             ));
         };
-        if rank.column != self.column || rank.metric != self.metric {
+        if rank.column != self.column || rank.metric != self.points.metric {
             return Err(Failure::internal(
                 "a vector index was asked for another column or metric",
             ));
         }
-        if rank.query.len() != self.dimensions {
+        if rank.query.len() != self.points.dimensions {
             return Err(Failure::new(
                 SqlState::DataException,
                 format!(
                     "different vector dimensions {} and {}",
-                    self.dimensions,
+                    self.points.dimensions,
                     rank.query.len()
                 ),
             ));
         }
         let probe = Probe::new(rank.metric, &rank.query);
-        Ok(VectorRanking::new(probe))
+        Ok(VectorRanking::new(probe, rank.search.clone()))
     }
 
     fn confine(&self, ranking: &mut VectorRanking, score: f64) {
@@ -269,7 +278,8 @@ impl IndexMethod for Vectors {
         k: usize,
         turn: &Turn<'_>,
     ) -> Poll<Result<Ranked>> {
-        step::poll(turn, || ranking.scan(self, allowed, k, turn))
+        let index = (&self.points, &self.graph);
+        step::poll(turn, || ranking.run(index, allowed, k, turn))
     }
 
     fn score(&self, ranking: &VectorRanking, row: &RowView<'_>) -> Result<Option<f64>> {
@@ -291,36 +301,55 @@ impl IndexMethod for Vectors {
         step::poll(turn, || self.add_hashes(hash_scan, hashes, turn.budget))
     }
 
+    fn graph_size(&self) -> (u64, u64) {
+        (self.graph.sets().nodes.len(), self.graph.changes)
+    }
+
+    fn is_behind(&self) -> bool {
+        let pool_bytes = self.pages.buffer_pool().limit();
+        self.linker.has_work(&self.points, &self.graph, pool_bytes)
+    }
+
+    fn catch_up(&mut self, budget: &Budget) -> Step<bool> {
+        let pool_bytes = self.pages.buffer_pool().limit();
+        self.linker
+            .run_job(&self.points, &mut self.graph, pool_bytes, budget)
+    }
+
+    fn work(&mut self, budget: &Budget) -> Step<()> {
+        while self.catch_up(budget)? {}
+        Ok(())
+    }
+
     fn snapshot_version(&self) -> u16 {
         VERSION
     }
 
     fn save(&mut self) -> Result<Option<IndexSnapshot>> {
-        let parts = vec![self.vectors.save(), self.codes.save()];
-        Ok(Some(IndexSnapshot::new(
-            VERSION,
-            self.shape().as_flattened(),
-            parts,
-        )))
+        let mut parts = vec![self.points.vectors.save(), self.points.codes.save()];
+        parts.extend(self.graph.save(&self.pages));
+        let header = [self.shape().as_flattened(), &self.graph.entry.to_le_bytes()].concat();
+        Ok(Some(IndexSnapshot::new(VERSION, &header, parts)))
     }
 
     fn load(&mut self, header: &[u8], parts: usize) -> Result<()> {
-        match read_header::<12>(header, VERSION, parts)? == self.shape().as_flattened()
-            && parts == 2
-        {
-            true => Ok(()),
-            false => Err(malformed("its vectors have another shape")),
+        let [shape @ .., a, b, c, d] = read_header::<20>(header, VERSION, parts)?;
+        if shape != self.shape().as_flattened() || parts != POINT_PARTS + graph::PARTS {
+            return Err(malformed("its vectors have another shape"));
         }
+        self.graph.entry = u32::from_le_bytes([a, b, c, d]);
+        Ok(())
     }
 
     fn load_part(&mut self, part: &mut LoadedPart<'_>, budget: &Budget) -> Step<()> {
         match part.number {
-            0 => self.vectors.load(part, budget),
-            _ => self.codes.load(part, budget),
+            0 => self.points.vectors.load(part, budget),
+            1 => self.points.codes.load(part, budget),
+            number => self.graph.load(number - POINT_PARTS, part, budget),
         }
     }
 
     fn bytes(&self) -> usize {
-        0
+        self.graph.sets().bytes()
     }
 }

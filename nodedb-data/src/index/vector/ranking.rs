@@ -1,149 +1,70 @@
-//! Exact nearest-neighbour search over quantized codes.
+//! A nearest-neighbour search on one shard: a walk of the graph or a scan, whichever costs less.
 //!
-//! A code ([`nodedb_types::vector::code`]) gives lower bounds of a distance: its coarse half a
-//! loose one, both halves a tight one. The ranking computes the coarse bounds of a batch of rows.
-//! It then always takes the row with the smallest bound: it tightens a coarse bound, or scores the
-//! row. The batch is done when the smallest bound is above the k-th best score. So few rows are
-//! scored, and the answer is the same as if all were.
+//! A walk only chooses candidates. An exact [scan](super::scan) then ranks these together with the allowed rows that
+//! are not in the graph yet. So distances are exact, and new rows are found at once.
 //!
-//! Only rows that may be among the best are sorted. In the first batch, a sample picks some rows
-//! with small bounds, whose scores give the first threshold. A ranking that is confined by a score
-//! has a threshold from the start.
+//! The size of the allowed set gives both costs beforehand. A filter that is correlated with the vectors can make a
+//! walk much longer, so it has a limit. After the limit, or with fewer than k rows, all allowed rows are scanned.
 
-use std::cmp::Ordering;
-use std::collections::BinaryHeap;
-use std::rc::Rc;
+use nodedb_bridge::op::vector::{Effort, Search, filter_class};
+use nodedb_types::limits::VECTOR_WALK_VISITS_MAX;
+use nodedb_types::vector::{Metric, Probe};
 
-use nodedb_types::simd::cache::prefetch;
-use nodedb_types::vector::Probe;
-use nodedb_types::vector::code::{CodeProbe, Scale, half_bytes};
-
-use super::records::RecordPage;
-use super::{COARSE, FINE, SCALE, Vectors};
-use crate::index::Ranked;
-use crate::index::step::{Step, paced, pay};
-use crate::index::top::Top;
+use super::graph::Graph;
+use super::points::{Points, Ruler};
+use super::scan::ExactScan;
+use super::walk::{Goal, Walk};
+use crate::index::step::{Step, pay};
+use crate::index::{Ranked, Walked};
 use crate::pace::Turn;
 use crate::set::RowSet;
 
-/// Rows whose coarse bounds are taken before the nearest of them are scored.
-const BATCH: usize = 2048;
-/// Pages of codes that a batch holds in memory.
-const BATCH_PAGES: usize = 32;
-/// Pages of codes that are read ahead after a page miss.
-const PAGES_AHEAD: usize = 3;
-/// Bytes of coarse halves that a unit of work reads: they are asked for ahead, and little is done with each.
-const UNIT_CODE_BYTES: usize = 2048;
-/// Rows whose products are taken before the bounds are made of them.
-const CHUNK: usize = 64;
-/// About how many rows with the least bounds, for each row wanted, make the first scores.
-const FIRST: usize = 4;
-/// One of so many bounds tells where those end.
-const SAMPLED: usize = 8;
-/// How many rows ahead of its use a coarse half is asked for.
-const AHEAD: usize = 16;
-const _: () = assert!(CHUNK.is_multiple_of(AHEAD));
-/// Bounds that are made close together, so that their bytes arrive together.
-const REFINED: usize = 8;
+/// Rows that a scan passes in the time in which a walk visits a node. A scan reads its codes in order.
+const ROWS_PER_VISIT: u64 = 6;
+/// The same where both read the vectors.
+const ROWS_PER_VISIT_WITHOUT_CODES: u64 = 2;
+/// With one stale node for so many others, the graph is not used until a sweep has repaired it.
+const NODES_PER_STALE_MIN: u64 = 4;
 
 /// A ranking under way.
 pub struct VectorRanking {
     probe: Probe,
-    codes: Codes,
-    /// The surrogate to go on with; None when all were looked at.
-    next: Option<u32>,
-    /// Rows of the batch that may be among the best, the least bound on top.
-    near: BinaryHeap<Candidate>,
-    /// Rows of the batch with bounds above this are still to be lined up.
-    cut: Option<f64>,
-    /// Rows of the batch that are scored without a look at their bounds, the next one last.
-    due: Vec<u32>,
-    /// Room for the rows of a batch, and for those of them that have a code.
-    batch: Vec<u32>,
-    placed: Vec<CodePosition>,
-    /// The pages of these codes.
-    pages: Vec<Rc<RecordPage<3>>>,
-    bounds: Vec<f64>,
+    search: Search,
     /// Rows with larger scores are not wanted.
     confined: Option<f64>,
-    top: Option<Top>,
-    seen: u64,
-    scored: u64,
+    stage: Stage,
+    walked: Option<Walked>,
 }
 
-enum Codes {
-    /// Not asked for yet: a ranking may be made to score single rows only.
-    Unknown,
-    /// Nothing can be said, or most rows are wanted, so that bounds would spare little.
-    Useless,
-    Useful(CodeProbe),
+enum Stage {
+    /// A ranking may be made to score single rows only.
+    New,
+    Walk(Box<Walking>),
+    /// Of these candidates, or of all allowed rows.
+    Scan(Box<ExactScan>, Option<RowSet>),
 }
 
-/// A row of a batch: the page of its code among those of the batch, and its slot there.
-#[derive(Clone, Copy)]
-struct CodePosition {
-    row: u32,
-    page: u16,
-    slot: u16,
+struct Walking {
+    walk: Walk,
+    ruler: Ruler,
+    visits_max: u64,
+    /// The allowed rows that were not in the graph at the beginning.
+    unlinked: RowSet,
+    report: Walked,
 }
-
-impl CodePosition {
-    #[inline]
-    fn field(self, field: usize, pages: &[Rc<RecordPage<3>>]) -> &[u8] {
-        pages[usize::from(self.page)].field(field, self.slot)
-    }
-}
-
-/// A row and the least that its distance can be.
-struct Candidate {
-    bound: f64,
-    at: CodePosition,
-    is_close: bool,
-}
-
-impl Ord for Candidate {
-    /// The least bound is the greatest. Bounds are never NaN.
-    fn cmp(&self, other: &Candidate) -> Ordering {
-        let bounds = other.bound.total_cmp(&self.bound);
-        bounds.then(other.at.row.cmp(&self.at.row))
-    }
-}
-
-impl PartialOrd for Candidate {
-    fn partial_cmp(&self, other: &Candidate) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for Candidate {
-    fn eq(&self, other: &Candidate) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for Candidate {}
 
 impl VectorRanking {
-    pub(super) fn new(probe: Probe) -> VectorRanking {
+    pub(super) fn new(probe: Probe, search: Search) -> VectorRanking {
         VectorRanking {
             probe,
-            codes: Codes::Unknown,
-            next: Some(0),
-            near: BinaryHeap::new(),
-            cut: None,
-            due: Vec::new(),
-            batch: Vec::new(),
-            placed: Vec::new(),
-            pages: Vec::new(),
-            bounds: Vec::new(),
+            search,
             confined: None,
-            top: None,
-            seen: 0,
-            scored: 0,
+            stage: Stage::New,
+            walked: None,
         }
     }
 
-    /// Leaves out rows with larger scores.
+    /// Leaves out rows with larger scores. A walk ignores it, because its way to the query leads over such rows.
     pub(super) fn confine(&mut self, score: f64) {
         self.confined = Some(score);
     }
@@ -152,251 +73,160 @@ impl VectorRanking {
         &self.probe
     }
 
-    /// Ranks the next allowed rows, as many as the turn allows, and sorts the best at the end.
-    pub(super) fn scan(
+    pub(super) fn run(
         &mut self,
-        index: &Vectors,
+        index: (&Points, &Graph),
         allowed: &RowSet,
         k: usize,
         turn: &Turn<'_>,
     ) -> Step<Ranked> {
-        if matches!(self.codes, Codes::Unknown) {
-            let is_selective = (k as u64) < allowed.len() / 4;
-            let codes = is_selective.then(|| CodeProbe::new(&self.probe)).flatten();
-            self.codes = codes.map_or(Codes::Useless, Codes::Useful);
+        let (points, graph) = index;
+        loop {
+            match &mut self.stage {
+                Stage::New => match self.plan(graph, allowed, k) {
+                    Some(walking) => {
+                        self.stage = Stage::Walk(Box::new(walking));
+                        pay(turn.budget, points.ruler_units() + graph.sets().units())?;
+                    }
+                    None => self.scan_all(allowed, k),
+                },
+                Stage::Walk(walking) => {
+                    let candidates = walking.run(index, allowed, k, turn)?;
+                    self.walked = Some(walking.report);
+                    if candidates.is_some() {
+                        let scan = ExactScan::new(walking.ruler.codes.take(), self.confined);
+                        self.stage = Stage::Scan(Box::new(scan), candidates);
+                    } else {
+                        self.scan_all(allowed, k);
+                    }
+                }
+                Stage::Scan(scan, candidates) => {
+                    let rows = candidates.as_ref().unwrap_or(allowed);
+                    let mut ranked = scan.run((points, &self.probe), rows, k, turn)?;
+                    ranked.walked = self.walked;
+                    match candidates {
+                        None if self.walked.is_some() => ranked.how = "abandoned walk and scan",
+                        None => {}
+                        // Candidates were deleted meanwhile. The caller would take a short answer for all rows.
+                        Some(_) if ranked.seen < k as u64 => {
+                            self.scan_all(allowed, k);
+                            continue;
+                        }
+                        Some(_) => (ranked.how, ranked.seen) = ("walk", allowed.len()),
+                    }
+                    return Ok(ranked);
+                }
+            }
         }
-        let begin = || Top::new(k, self.confined);
-        let mut top = self.top.take().unwrap_or_else(begin);
-        let scored = self.score_all(index, allowed, k, &mut top, turn);
-        let sorted = scored.and_then(|()| paced(top.poll_sorted(turn)));
-        self.top = Some(top);
-        sorted.map(|rows| Ranked {
-            rows,
-            how: "scan",
-            seen: self.seen,
-            scored: self.scored,
-        })
     }
 
-    fn score_all(
+    fn scan_all(&mut self, allowed: &RowSet, k: usize) {
+        let scan = ExactScan::of_all(&self.probe, allowed, k, self.confined);
+        self.stage = Stage::Scan(Box::new(scan), None);
+        if let Some(walked) = &mut self.walked {
+            walked.is_abandoned = true;
+        }
+    }
+
+    /// A walk, if one is wanted and likely to cost less than a scan.
+    fn plan(&self, graph: &Graph, allowed: &RowSet, k: usize) -> Option<Walking> {
+        let Search::Walk(efforts) = &self.search else {
+            return None;
+        };
+        let sets = graph.sets();
+        let nodes = sets.nodes.len();
+        if !graph.has_entry() || sets.stale.len() * NODES_PER_STALE_MIN > nodes {
+            return None;
+        }
+        let unlinked = unlinked_among(graph, allowed);
+        let linked = (allowed.len() - unlinked.len()).min(nodes);
+        let class = filter_class(linked, nodes);
+        let Effort { ef, recall } = efforts[class]?;
+        let ef = ef.max(u32::try_from(k).ok()?);
+        // To keep `ef` allowed nodes, a walk goes as far as one without a filter that keeps this many.
+        let reach = (u64::from(ef) * nodes).checked_div(linked)?;
+        let visits = graph.options.m as u64 * (10 + reach * 2 / 3);
+        let is_manhattan = self.probe.metric() == Metric::L1;
+        let scan = match is_manhattan {
+            true => linked / ROWS_PER_VISIT_WITHOUT_CODES,
+            false => linked / ROWS_PER_VISIT,
+        };
+        // Under a filter, an abandoned walk adds at most 40 % to the scan. Without one, walks differ little.
+        let (expected_max, visits_max) = match class {
+            0 => (scan, 2 * scan),
+            _ => (scan / 4, scan * 2 / 5),
+        };
+        if visits > expected_max.min(VECTOR_WALK_VISITS_MAX / 2) {
+            return None;
+        }
+        let ruler = Ruler::new(self.probe.clone());
+        // A query without codes is zero or out of range, so all its distances may be alike.
+        (is_manhattan || ruler.codes.is_some()).then(|| Walking {
+            walk: Walk::new(graph),
+            ruler,
+            visits_max: visits_max.min(VECTOR_WALK_VISITS_MAX),
+            report: Walked {
+                class,
+                effort: Effort { ef, recall },
+                visits: 0,
+                unlinked: unlinked.len(),
+                is_abandoned: false,
+            },
+            unlinked,
+        })
+    }
+}
+
+/// The allowed rows that a walk may not find.
+fn unlinked_among(graph: &Graph, allowed: &RowSet) -> RowSet {
+    let mut rows = graph.sets().unlinked.clone();
+    rows.union(&graph.sets().moved);
+    rows.intersect(allowed);
+    rows
+}
+
+impl Walking {
+    /// Gives the candidates, or `None` if the walk is abandoned.
+    fn run(
         &mut self,
-        index: &Vectors,
+        index: (&Points, &Graph),
         allowed: &RowSet,
         k: usize,
-        top: &mut Top,
         turn: &Turn<'_>,
-    ) -> Step<()> {
+    ) -> Step<Option<RowSet>> {
+        let walk = &mut self.walk;
         loop {
-            while let Some(units) = self.step(index, top)? {
+            let is_lowest = walk.level == 0;
+            let goal = Goal {
+                ef: if is_lowest {
+                    self.report.effort.ef as usize
+                } else {
+                    1
+                },
+                accepts: |row| !is_lowest || allowed.contains(row),
+            };
+            while walk.visits <= self.visits_max
+                && let Some(units) = walk.step(index, &self.ruler, &goal)?
+            {
                 pay(turn.budget, units)?;
             }
-            let affordable =
-                turn.budget.left() as usize * UNIT_CODE_BYTES / half_bytes(index.dimensions).max(1);
-            self.next_rows(allowed, affordable.clamp(1, BATCH));
-            if self.batch.is_empty() {
-                return Ok(());
-            }
-            self.place_rows(index, allowed)?;
-            self.take_batch(k, top);
-            pay(
-                turn.budget,
-                code_units(index, self.batch.len()) + self.pages.len() as u32,
-            )?;
-        }
-    }
-
-    /// Goes on with the row that may be the nearest of the batch; gives the units that it took,
-    /// and None when the batch is done.
-    fn step(&mut self, index: &Vectors, top: &mut Top) -> Step<Option<u32>> {
-        if let Some(&row) = self.due.last() {
-            self.score(index, row, top)?;
-            self.due.pop();
-            return Ok(Some(index.units()));
-        }
-        if self
-            .near
-            .peek()
-            .is_none_or(|near| top.is_beyond(near.bound))
-        {
-            self.near.clear();
-            // They may have lesser bounds than some that were made close.
-            if let Some(cut) = self.cut.take() {
-                self.line_up(Some(cut), top);
-            }
-        }
-        let Some(nearest) = self.near.peek() else {
-            return Ok(None);
-        };
-        if !nearest.is_close {
-            self.refine(top);
-            return Ok(Some(code_units(index, REFINED * 2)));
-        }
-        self.score(index, nearest.at.row, top)?;
-        self.near.pop();
-        Ok(Some(index.units()))
-    }
-
-    fn score(&mut self, index: &Vectors, row: u32, top: &mut Top) -> Step<()> {
-        // A row that has changed since its bound was taken is none of the allowed.
-        if let Some((page, slot)) = index.vectors.get(row)? {
-            let vector = page.field(0, slot);
-            prefetch(vector);
-            top.offer(self.probe.distance(vector), row);
-            self.scored += 1;
-        }
-        Ok(())
-    }
-
-    /// Makes the bounds of the next rows close.
-    fn refine(&mut self, top: &Top) {
-        let Codes::Useful(codes) = &self.codes else {
-            return;
-        };
-        let mut rows = [None; REFINED];
-        for row in &mut rows {
-            let is_due = |near: &&Candidate| !near.is_close && !top.is_beyond(near.bound);
-            let Some(near) = self.near.peek().filter(is_due) else {
+            if is_lowest || walk.visits > self.visits_max {
                 break;
-            };
-            prefetch(near.at.field(FINE, &self.pages));
-            *row = self.near.pop().map(|near| near.at);
-        }
-        for at in rows.into_iter().flatten() {
-            let field = |field| at.field(field, &self.pages);
-            let bound =
-                codes.lower_bound(field(COARSE), field(FINE), &Scale::from_bytes(field(SCALE)));
-            if !top.is_beyond(bound) {
-                self.near.push(Candidate {
-                    bound,
-                    at,
-                    is_close: true,
-                });
             }
+            walk.descend();
         }
-    }
-
-    /// Begins a batch with the next allowed rows; none at the end.
-    fn next_rows(&mut self, allowed: &RowSet, rows: usize) {
-        self.batch.clear();
-        self.placed.clear();
-        self.pages.clear();
-        let mut next = self.next;
-        while self.batch.len() < rows
-            && let Some(from) = next.and_then(|from| allowed.next_after(from.checked_sub(1)))
-        {
-            let block = (from >> 16) as u16;
-            if let Some(ids) = allowed.block(block) {
-                ids.surrogates_from(block, from as u16, rows - self.batch.len(), &mut self.batch);
-            }
-            next = block.checked_add(1).map(|block| u32::from(block) << 16);
+        self.report.visits = walk.visits;
+        if walk.visits > self.visits_max || walk.found().len() < k {
+            return Ok(None);
         }
-    }
-
-    /// Finds the codes of the batch. The batch ends early at a page miss, or when it has too many
-    /// pages.
-    fn place_rows(&mut self, index: &Vectors, allowed: &RowSet) -> Step<()> {
-        let mut taken = 0;
-        while self.pages.len() < BATCH_PAGES
-            && let Some(&row) = self.batch.get(taken)
-        {
-            let found = match index.codes.page(row) {
-                Ok(found) => found,
-                Err(_) if taken > 0 => break,
-                Err(stop) => {
-                    index.codes.read_ahead(row, allowed, PAGES_AHEAD);
-                    return Err(stop);
-                }
-            };
-            let (first, page) = (index.codes.first_of(row), self.pages.len() as u16);
-            let rest = self.batch[taken..].iter();
-            for &row in rest.take_while(|row| **row - first < index.codes.page_rows()) {
-                if let Some(slot) = found.as_ref().and_then(|found| found.slot(row - first)) {
-                    self.placed.push(CodePosition { row, page, slot });
-                }
-                taken += 1;
-            }
-            self.pages.extend(found);
+        // Nodes may have left the graph during the walk.
+        let mut candidates = unlinked_among(index.1, allowed);
+        candidates.union(&self.unlinked);
+        for near in walk.found() {
+            candidates.insert(near.row());
         }
-        self.batch.truncate(taken);
-        self.next = self.batch.last().and_then(|last| last.checked_add(1));
-        self.seen += self.placed.len() as u64;
-        Ok(())
-    }
-
-    /// Takes the bounds of the batch and lines up what comes first.
-    fn take_batch(&mut self, k: usize, top: &Top) {
-        let Codes::Useful(codes) = &self.codes else {
-            let rows = self.placed.iter().rev();
-            self.due.extend(rows.map(|at| at.row));
-            return;
-        };
-        take_bounds(&self.pages, codes, &self.placed, &mut self.bounds);
-        let first = k.saturating_mul(FIRST);
-        if top.has_bound() || first >= self.placed.len() {
-            return self.line_up(None, top);
-        }
-        let mut sample: Vec<f64> = self.bounds.iter().copied().step_by(SAMPLED).collect();
-        let cut = *sample
-            .select_nth_unstable_by(first / SAMPLED, f64::total_cmp)
-            .1;
-        self.near
-            .extend(nearer(&self.placed, &self.bounds, |bound| bound <= cut));
-        self.cut = Some(cut);
-    }
-
-    /// Lines up those rows of the batch that may be among the best; those with bounds up to
-    /// `above` have been.
-    fn line_up(&mut self, above: Option<f64>, top: &Top) {
-        let is_due = |bound| above.is_none_or(|cut| bound > cut) && !top.is_beyond(bound);
-        self.near.extend(nearer(&self.placed, &self.bounds, is_due));
-    }
-}
-
-/// Rows with their coarse bounds, where these are as wanted.
-fn nearer<'a>(
-    placed: &'a [CodePosition],
-    bounds: &'a [f64],
-    is_wanted: impl Fn(f64) -> bool + 'a,
-) -> impl Iterator<Item = Candidate> + 'a {
-    let both = placed.iter().zip(bounds);
-    both.filter(move |(_, bound)| is_wanted(**bound))
-        .map(|(at, bound)| Candidate {
-            bound: *bound,
-            at: *at,
-            is_close: false,
-        })
-}
-
-/// Units of looking at half of so many codes.
-fn code_units(index: &Vectors, codes: usize) -> u32 {
-    1 + (codes * half_bytes(index.dimensions) / UNIT_CODE_BYTES) as u32
-}
-
-/// The coarse bounds of some rows.
-fn take_bounds(
-    pages: &[Rc<RecordPage<3>>],
-    codes: &CodeProbe,
-    placed: &[CodePosition],
-    bounds: &mut Vec<f64>,
-) {
-    bounds.clear();
-    bounds.reserve(placed.len());
-    let mut products = [0; CHUNK];
-    let mut scales = [Scale::default(); CHUNK];
-    let mut ahead = placed.iter().map(|at| {
-        let (scale, coarse) = (at.field(SCALE, pages), at.field(COARSE, pages));
-        prefetch(scale);
-        prefetch(coarse);
-        (scale, coarse)
-    });
-    // What has been asked for and not been used, in a ring.
-    let mut waiting: [_; AHEAD] = std::array::from_fn(|_| ahead.next().unwrap_or_default());
-    for chunk in placed.chunks(CHUNK) {
-        for at in 0..chunk.len() {
-            let (scale, coarse) =
-                std::mem::replace(&mut waiting[at % AHEAD], ahead.next().unwrap_or_default());
-            (products[at], scales[at]) = (codes.coarse_product(coarse), Scale::from_bytes(scale));
-        }
-        codes.coarse_bounds(&products[..chunk.len()], &scales[..chunk.len()], bounds);
+        let units = index.1.sets().units() + walk.found().len() as u32 / 4;
+        turn.budget.spend(units);
+        Ok(Some(candidates))
     }
 }

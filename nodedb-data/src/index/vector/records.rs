@@ -162,12 +162,16 @@ impl<const N: usize> Records<N> {
         Some(first.max(from))
     }
 
+    #[inline]
     pub(super) fn page(&self, row: u32) -> Step<Option<Rc<RecordPage<N>>>> {
-        let id = self.directory.get(self.first_of(row));
+        let id = self
+            .directory
+            .get_spaced(self.first_of(row), self.page_rows);
         id.map(|id| self.pages.get(id)).transpose()
     }
 
     /// The page of a row's record and its slot there.
+    #[inline]
     pub(super) fn get(&self, row: u32) -> Step<Option<(Rc<RecordPage<N>>, u16)>> {
         let page = self.page(row)?;
         let slot = page

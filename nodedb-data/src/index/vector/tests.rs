@@ -57,6 +57,7 @@ fn rank(metric: Metric, query: &[f32]) -> IndexRank {
         column: 1,
         metric,
         query: Arc::from(query),
+        search: Default::default(),
     })
 }
 
@@ -399,7 +400,7 @@ fn wide_vectors_fit_the_turn() {
     assert!(best.rows.iter().any(|(_, id)| *id == 77));
     assert_eq!(best.seen, u64::from(rows));
     assert!(best.scored < 60, "{}", best.scored);
-    let units = rows / 9 + 100 + 60 * index.units();
+    let units = rows / 9 + 100 + 60 * index.points.units();
     assert!(turns <= 1 + units / UNITS_PER_TURN, "{turns}");
 }
 

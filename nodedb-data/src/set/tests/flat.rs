@@ -41,6 +41,7 @@ pub(super) fn rank(query: [f32; 2]) -> IndexRank {
         column: 3,
         metric: Metric::L2,
         query: query.as_slice().into(),
+        search: Default::default(),
     })
 }
 
@@ -142,6 +143,7 @@ impl IndexMethod for Flat {
             how: "scan",
             seen: allowed.len(),
             scored: allowed.len(),
+            walked: None,
         }))
     }
 

@@ -1,0 +1,266 @@
+//! The measured recall of vector indexes, from which searches get their effort.
+//!
+//! A sample gives the recall of one real query at every step of effort. So one set of samples serves every
+//! `vector_recall`: a search takes the least effort whose mean recall, less a margin for chance, reaches the target.
+//! Where no effort does, as before the first samples, the search is exact.
+//!
+//! Samples are kept apart by [`Kind`] and by the selectivity of the filter. They are taken often while there are few,
+//! and lose weight as the graph changes. They are kept in memory only.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use nodedb_bridge::op::vector::{
+    EFFORT_STEPS, Effort, FILTER_CLASSES, RecallSample, Search, ef_of_step,
+};
+use nodedb_types::IndexId;
+use nodedb_types::limits::VECTOR_RECALL_KINDS_MAX;
+
+/// The weight of all samples of a class. Beyond it, older ones fade.
+const WEIGHT_MAX: f64 = 400.0;
+/// With n samples, (n / this)² queries pass before the next.
+const SAMPLES_PER_GAP: f64 = 20.0;
+/// Most queries between two samples that walk no graph.
+const IDLE_GAP_MAX: u32 = 256;
+/// The margin assumes that the next sample misses this share of its rows. Else a few perfect samples would pass.
+const ASSUMED_MISS: f64 = 0.3;
+
+/// How exact a session wants its nearest-neighbour searches.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Accuracy {
+    /// `vector_recall`.
+    Recall(f32),
+    /// `hnsw.ef_search`.
+    Ef(u32),
+}
+
+/// Queries whose recall is measured together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Kind {
+    index: IndexId,
+    /// The binary logarithm of the rows wanted.
+    size: u32,
+    /// Stands for what the conditions read.
+    filter: u64,
+}
+
+impl Kind {
+    /// `k` is not 0.
+    pub fn new(index: IndexId, k: u64, filter: u64) -> Kind {
+        let size = k.ilog2();
+        Kind {
+            index,
+            size,
+            filter,
+        }
+    }
+}
+
+/// Weighted sums of the samples' recalls and of their squares, by step of effort.
+#[derive(Clone, Copy, Default)]
+struct Samples {
+    weight: f64,
+    sums: [(f64, f64); EFFORT_STEPS],
+}
+
+impl Samples {
+    fn fade(&mut self, factor: f64) {
+        self.weight *= factor;
+        for (sum, squares) in &mut self.sums {
+            *sum *= factor;
+            *squares *= factor;
+        }
+    }
+
+    /// `steps`: for each of the exact best rows, the first step that found it.
+    fn add(&mut self, steps: &[usize]) {
+        if self.weight > WEIGHT_MAX - 1.0 {
+            self.fade((WEIGHT_MAX - 1.0) / self.weight);
+        }
+        self.weight += 1.0;
+        for (step, (sum, squares)) in self.sums.iter_mut().enumerate() {
+            let found = steps.iter().filter(|first| **first <= step).count();
+            let recall = found as f64 / steps.len() as f64;
+            *sum += recall;
+            *squares += recall * recall;
+        }
+    }
+
+    /// The least effort that reaches the target.
+    fn effort(&self, k: u64, target: f32) -> Option<Effort> {
+        if self.weight < 1.0 {
+            return None;
+        }
+        let mut steps = self.sums.iter().enumerate();
+        steps.find_map(|(step, (sum, squares))| {
+            let mean = sum / self.weight;
+            let variance = (squares / self.weight - mean * mean).max(0.0);
+            let margin = (variance / self.weight).sqrt() + ASSUMED_MISS / self.weight;
+            (mean - margin >= f64::from(target)).then(|| Effort {
+                ef: ef_of_step(k, step),
+                recall: Some(mean as f32),
+            })
+        })
+    }
+}
+
+/// What is known of one [`Kind`].
+#[derive(Default)]
+struct Measured {
+    classes: [Samples; FILTER_CLASSES],
+    /// [`RecallSample::changes`] of the last sample.
+    changes: u64,
+    /// Queries between two samples, and those left before the next.
+    gap: u32,
+    left: u32,
+    /// The rows wanted and the target of the last query.
+    last: (u64, f32),
+    /// [`Kinds::queries`] at that time.
+    used: u64,
+}
+
+#[derive(Default)]
+struct Kinds {
+    measured: BTreeMap<Kind, Measured>,
+    queries: u64,
+}
+
+/// A row of `ndb_vector_recall`.
+pub(super) struct Line {
+    pub index: IndexId,
+    pub k: u64,
+    pub class: usize,
+    pub target: f32,
+    pub samples: f64,
+    pub effort: Option<Effort>,
+}
+
+/// The samples of a node.
+#[derive(Default)]
+pub struct Recalls(Mutex<Kinds>);
+
+impl Recalls {
+    fn kinds(&self) -> MutexGuard<'_, Kinds> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Counts a query. True if it is to be sampled.
+    pub fn is_sample_due(&self, kind: Kind) -> bool {
+        let Kinds { measured, queries } = &mut *self.kinds();
+        if measured.len() >= VECTOR_RECALL_KINDS_MAX
+            && !measured.contains_key(&kind)
+            && let Some((&oldest, _)) = measured.iter().min_by_key(|(_, of)| of.used)
+        {
+            measured.remove(&oldest);
+        }
+        *queries += 1;
+        let of = measured.entry(kind).or_default();
+        of.used = *queries;
+        let is_due = of.left == 0;
+        of.left = if is_due { of.gap } else { of.left - 1 };
+        is_due
+    }
+
+    /// Adds the sample of a query that wanted `k` rows.
+    pub fn record(&self, kind: Kind, k: u64, mut sample: RecallSample) {
+        sample.rows.retain(|(distance, _)| !distance.is_nan());
+        sample
+            .rows
+            .sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
+        let best = sample.rows.iter().take(k as usize);
+        let steps: Vec<usize> = best.map(|(_, step)| *step).collect();
+
+        let mut kinds = self.kinds();
+        let Some(of) = kinds.measured.get_mut(&kind) else {
+            return;
+        };
+        let changes = sample.changes.saturating_sub(of.changes);
+        of.changes += changes;
+        // When half of the graph is new, the old samples say nothing.
+        let kept = (1.0 - 2.0 * changes as f64 / sample.nodes.max(1) as f64).max(0.0);
+        let mut least = None::<f64>;
+        for (samples, is_walked) in of.classes.iter_mut().zip(sample.classes) {
+            samples.fade(kept);
+            if is_walked && !steps.is_empty() {
+                samples.add(&steps);
+                least = Some(least.map_or(samples.weight, |least| least.min(samples.weight)));
+            }
+        }
+        of.gap = match least {
+            Some(weight) => (weight / SAMPLES_PER_GAP).powi(2) as u32,
+            None => (2 * of.gap + 1).min(IDLE_GAP_MAX),
+        };
+        of.left = of.gap;
+    }
+
+    /// How to search for `k` rows with a mean recall of `target`.
+    pub fn search(&self, kind: Kind, k: u64, target: f32) -> Search {
+        let mut kinds = self.kinds();
+        let Some(of) = kinds.measured.get_mut(&kind) else {
+            return Search::Exact;
+        };
+        of.last = (k, target);
+        let efforts = of.classes.each_ref().map(|class| class.effort(k, target));
+        match efforts.iter().any(Option::is_some) {
+            true => Search::Walk(Arc::new(efforts)),
+            false => Search::Exact,
+        }
+    }
+
+    /// Every class that has samples, with the effort for its last query.
+    pub(super) fn lines(&self) -> Vec<Line> {
+        let mut lines = Vec::new();
+        for (kind, of) in &self.kinds().measured {
+            let (k, target) = of.last;
+            let classes = of.classes.iter().enumerate();
+            for (class, samples) in classes.filter(|(_, samples)| samples.weight >= 1.0) {
+                lines.push(Line {
+                    index: kind.index,
+                    k,
+                    class,
+                    target,
+                    samples: samples.weight,
+                    effort: samples.effort(k, target),
+                });
+            }
+        }
+        lines
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_least_effort_that_reaches_the_target_is_taken() {
+        let (recalls, kind) = (Recalls::default(), Kind::new(IndexId(1), 10, 0));
+        let sample = |changes| RecallSample {
+            // The tenth row needs step 3. The eleventh is not among the best.
+            rows: (0..11)
+                .map(|at| (at as f64, [0, 3, 9][at.max(8) - 8]))
+                .collect(),
+            classes: [true, false, false, false],
+            nodes: 1000,
+            changes,
+        };
+        let ef = |target| match recalls.search(kind, 10, target) {
+            Search::Walk(efforts) => efforts.map(|effort| effort.map(|effort| effort.ef)),
+            _ => [None; FILTER_CLASSES],
+        };
+        assert_eq!(ef(0.5)[0], None);
+        let mut sampled = 0;
+        for _ in 0..10_000 {
+            if recalls.is_sample_due(kind) {
+                recalls.record(kind, 10, sample(1000));
+                sampled += 1;
+            }
+        }
+        assert!((100..300).contains(&sampled), "{sampled}");
+        assert_eq!(ef(0.85), [Some(10), None, None, None]);
+        assert_eq!(ef(0.98)[0], Some(ef_of_step(10, 3)));
+        assert_eq!(ef(0.9999)[0], None);
+        recalls.record(kind, 10, sample(1600));
+        assert_eq!(ef(0.98)[0], None, "the graph has changed");
+    }
+}

@@ -1,0 +1,139 @@
+//! The background work of a graph: decides whether an insertion or a sweep comes next, and runs one at a time.
+
+use nodedb_types::vector::Metric;
+
+use super::graph::Graph;
+use super::insertion::Insertion;
+use super::points::{Points, Ruler};
+use super::sweep::Sweep;
+use crate::index::step::{Step, pay};
+use crate::pace::Budget;
+
+/// A shard with fewer vectors gets no graph, because a scan of them is cheaper than any walk.
+const ROWS_MIN: u64 = 2048;
+/// A sweep reads all links. It begins when there is one stale node for so many others.
+const NODES_PER_STALE: u64 = 128;
+/// With one for so many, a sweep comes before all insertions.
+const NODES_PER_STALE_URGENT: u64 = 8;
+/// A graph grows while what its walks read fits this part of the core's buffer pool, which by default serves up to
+/// four shards. Beyond memory, each insertion would read hundreds of pages. Further rows are scanned.
+const POOL_SHARES: usize = 4;
+
+enum Job {
+    Insertion(Insertion),
+    Sweep(Sweep),
+}
+
+pub(super) struct Linker {
+    pub rows_min: u64,
+    job: Option<Box<Job>>,
+    /// Insertions that come before the next sweep, so that steady deletions do not starve them.
+    insertions_owed: u64,
+}
+
+impl Default for Linker {
+    fn default() -> Linker {
+        Linker {
+            rows_min: ROWS_MIN,
+            job: None,
+            insertions_owed: 0,
+        }
+    }
+}
+
+impl Linker {
+    /// A commit has changed a row's vector. An insertion of that row ends, and so does one that began at it.
+    pub(super) fn note_change(&mut self, graph: &Graph, row: u32) {
+        if let Some(Job::Insertion(insertion)) = self.job.as_deref()
+            && (row == insertion.row || row == graph.entry)
+        {
+            self.job = None;
+        }
+    }
+
+    fn can_insert(&self, points: &Points, graph: &Graph, pool_bytes: usize) -> bool {
+        let sets = graph.sets();
+        let element_bytes = if points.metric == Metric::L1 { 4 } else { 1 };
+        let node_bytes = points.dimensions * element_bytes + 8 * graph.options.m + 32;
+        !sets.unlinked.is_empty()
+            && sets.nodes.len() + sets.unlinked.len() + sets.moved.len() >= self.rows_min
+            && sets.nodes.len() < (pool_bytes / POOL_SHARES / node_bytes) as u64
+    }
+
+    fn should_sweep(&self, graph: &Graph, can_insert: bool) -> bool {
+        let (nodes, stale) = (graph.sets().nodes.len(), graph.sets().stale.len());
+        let is_due = stale * NODES_PER_STALE > nodes && (self.insertions_owed == 0 || !can_insert);
+        is_due || stale * NODES_PER_STALE_URGENT > nodes || nodes > 0 && !graph.has_entry()
+    }
+
+    pub(super) fn has_work(&self, points: &Points, graph: &Graph, pool_bytes: usize) -> bool {
+        self.job.is_some()
+            || self.can_insert(points, graph, pool_bytes)
+            || self.should_sweep(graph, false)
+    }
+
+    /// Ends the running job, or the next one. False if there is none.
+    pub(super) fn run_job(
+        &mut self,
+        points: &Points,
+        graph: &mut Graph,
+        pool_bytes: usize,
+        budget: &Budget,
+    ) -> Step<bool> {
+        let sets = graph.sets();
+        // Repairs would not keep such a graph connected, and would cost more than a new one.
+        if sets.stale.len() > sets.nodes.len() && !sets.nodes.is_empty() {
+            self.job = None;
+            graph.discard();
+            pay(budget, graph.sets().units())?;
+        }
+        if self.job.is_none() {
+            self.begin_job(points, graph, pool_bytes, budget)?;
+        }
+        match self.job.as_deref_mut() {
+            None => return Ok(false),
+            Some(Job::Insertion(insertion)) => {
+                insertion.run(points, graph, budget)?;
+                self.insertions_owed = self.insertions_owed.saturating_sub(1);
+            }
+            Some(Job::Sweep(sweep)) => {
+                sweep.run(points, graph, budget)?;
+                self.insertions_owed = 2 * sweep.rows();
+            }
+        }
+        self.job = None;
+        Ok(true)
+    }
+
+    fn begin_job(
+        &mut self,
+        points: &Points,
+        graph: &mut Graph,
+        pool_bytes: usize,
+        budget: &Budget,
+    ) -> Step<()> {
+        while self.job.is_none() {
+            let can_insert = self.can_insert(points, graph, pool_bytes);
+            if self.should_sweep(graph, can_insert) {
+                self.job = Some(Box::new(Job::Sweep(Sweep::new(graph))));
+                return pay(budget, graph.sets().units());
+            }
+            let Some(row) = graph
+                .sets()
+                .unlinked
+                .next_after(None)
+                .filter(|_| can_insert)
+            else {
+                return Ok(());
+            };
+            match Ruler::of_row(points, row)? {
+                Some(ruler) => {
+                    self.job = Some(Box::new(Job::Insertion(Insertion::new(graph, row, ruler))));
+                }
+                None => graph.note_change(row, false),
+            }
+            pay(budget, points.ruler_units())?;
+        }
+        Ok(())
+    }
+}

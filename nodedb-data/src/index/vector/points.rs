@@ -1,0 +1,164 @@
+//! The vectors and codes of an index, and the distances by which its graph is built and walked.
+//!
+//! These distances are estimates. A [`Ruler`] reads the coarse half of a code, then both halves, then the vector, and
+//! stops when the likely error is a small share of the distance. Embeddings mostly need only the first. Close points,
+//! few dimensions and the Manhattan distance need the vector.
+
+use std::rc::Rc;
+
+use nodedb_types::vector::code::{CodeProbe, Scale, decode};
+use nodedb_types::vector::{Metric, Probe};
+
+use super::records::{RecordPage, Records};
+use crate::index::step::Step;
+
+// The fields of a code.
+pub(super) const SCALE: usize = 0;
+pub(super) const COARSE: usize = 1;
+pub(super) const FINE: usize = 2;
+
+/// Bytes of vectors that a unit of work reads.
+const UNIT_BYTES: usize = 1024;
+/// Dimensions of a new [`Ruler`] that are prepared for a unit.
+const PREPARED_PER_UNIT: usize = 24;
+/// The likely error that an estimate may have, as a share of the distance.
+const TOLERANCE: f64 = 0.025;
+
+/// A code: its page and its slot there.
+pub(super) type Code = (Rc<RecordPage<3>>, u16);
+
+/// The vector and the code of each row that has a vector.
+pub(super) struct Points {
+    pub metric: Metric,
+    pub dimensions: usize,
+    pub vectors: Records<1>,
+    pub codes: Records<3>,
+}
+
+impl Points {
+    /// Units of work of one distance or hash.
+    pub(super) fn units(&self) -> u32 {
+        1 + (self.dimensions * 4 / UNIT_BYTES) as u32
+    }
+
+    /// Units of making a [`Ruler`].
+    pub(super) fn ruler_units(&self) -> u32 {
+        2 + (self.dimensions / PREPARED_PER_UNIT) as u32
+    }
+
+    /// Whether a vector belongs in the graph. Without a direction it has no cosine distance to anything.
+    pub(super) fn is_linkable(&self, scale: &Scale) -> bool {
+        self.metric != Metric::Cosine || scale.squared_norm().is_normal()
+    }
+
+    /// Copies the vector of a row. False if it has none.
+    fn read(&self, row: u32, vector: &mut [f32]) -> Step<bool> {
+        let Some((page, slot)) = self.vectors.get(row)? else {
+            return Ok(false);
+        };
+        for (x, bytes) in vector.iter_mut().zip(page.field(0, slot).as_chunks().0) {
+            *x = f32::from_le_bytes(*bytes);
+        }
+        Ok(true)
+    }
+}
+
+/// Measures the distances from one vector to rows.
+pub(super) struct Ruler {
+    pub probe: Probe,
+    pub codes: Option<CodeProbe>,
+}
+
+impl Ruler {
+    pub(super) fn new(probe: Probe) -> Ruler {
+        Ruler {
+            codes: CodeProbe::new(&probe),
+            probe,
+        }
+    }
+
+    /// From the vector of a row, if it has one.
+    pub(super) fn of_row(points: &Points, row: u32) -> Step<Option<Ruler>> {
+        let mut vector = vec![0.0; points.dimensions];
+        let is_there = points.read(row, &mut vector)?;
+        Ok(is_there.then(|| Ruler::new(Probe::new(points.metric, &vector))))
+    }
+
+    /// The code of a row, if it has one and codes are of use.
+    #[inline]
+    pub(super) fn code(&self, points: &Points, row: u32) -> Step<Option<Code>> {
+        match self.codes {
+            Some(_) => points.codes.get(row),
+            None => Ok(None),
+        }
+    }
+
+    #[inline]
+    fn estimate(&self, (page, slot): &Code, with_fine: bool) -> Option<f64> {
+        let scale = Scale::from_bytes(page.field(SCALE, *slot));
+        let fine = with_fine.then(|| page.field(FINE, *slot));
+        let codes = self.codes.as_ref()?;
+        codes.estimate(page.field(COARSE, *slot), fine, &scale, TOLERANCE)
+    }
+
+    /// The distance to a row with this [code](Ruler::code), if the row has a vector. Adds the units that it took.
+    #[inline]
+    pub(super) fn measure(
+        &self,
+        points: &Points,
+        row: u32,
+        code: Option<&Code>,
+        units: &mut u32,
+    ) -> Step<Option<Near>> {
+        if let Some(code) = code {
+            for with_fine in [false, true] {
+                *units += 1 + (points.dimensions / UNIT_BYTES) as u32;
+                if let Some(distance) = self.estimate(code, with_fine) {
+                    return Ok(Some(Near::new(distance, row)));
+                }
+            }
+        }
+        *units += points.units();
+        let found = points.vectors.get(row)?;
+        Ok(found.map(|(page, slot)| Near::new(self.probe.distance(page.field(0, slot)), row)))
+    }
+
+    /// Copies the vector of a row, precisely enough to compare it with others as near. False if it has none. Codes
+    /// are preferred because the vectors may not be in memory.
+    pub(super) fn read(&self, points: &Points, row: u32, vector: &mut [f32]) -> Step<bool> {
+        let code = self.code(points, row)?;
+        let Some((page, slot)) = code.filter(|code| self.estimate(code, true).is_some()) else {
+            return points.read(row, vector);
+        };
+        let field = |field| page.field(field, slot);
+        let scale = Scale::from_bytes(field(SCALE));
+        decode(field(COARSE), field(FINE), &scale, vector);
+        Ok(true)
+    }
+}
+
+/// A row and its distance in one number, which sorts the nearest first and NaN last.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Near(u64);
+
+impl Near {
+    #[inline]
+    fn new(distance: f64, row: u32) -> Near {
+        let bits = (distance as f32).to_bits();
+        let order = match bits >> 31 {
+            _ if distance.is_nan() => u32::MAX,
+            0 => bits | 1 << 31,
+            _ => !bits,
+        };
+        Near(u64::from(order) << 32 | u64::from(row))
+    }
+
+    #[inline]
+    pub(super) fn row(self) -> u32 {
+        self.0 as u32
+    }
+
+    pub(super) fn is_as_far_as(self, other: Near) -> bool {
+        self.0 >> 32 == other.0 >> 32
+    }
+}
