@@ -22,6 +22,7 @@ import time
 
 import psycopg
 
+from groups import GroupCounter
 from server import Server
 
 
@@ -100,7 +101,7 @@ class TriggerCounter:
         ]
 
 
-COUNTERS = [TriggerCounter]
+COUNTERS = [TriggerCounter, GroupCounter]
 
 
 def client(server, counter, seed, pause, killed, results):

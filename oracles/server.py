@@ -28,12 +28,12 @@ def cpu_seconds(pid):
 class Server:
     """A running server with the addresses it printed and the seconds it took to get ready."""
 
-    def __init__(self, ndb, data_dir, cores, extra=()):
+    def __init__(self, ndb, data_dir, cores, extra=(), environment=None):
         self._log = open(f"{data_dir}.log", "ab")
         command = [ndb, "serve", "--data-dir", data_dir, "--cores", str(cores)]
         command += ["--pg-port", "0", "--http-port", "0", "--native-port", "0", *extra]
         started = time.monotonic()
-        self._process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=self._log)
+        self._process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=self._log, env={**os.environ, **(environment or {})})
         self.pid = self._process.pid
         self.pg, self.http, self.native = self._wait_ready(started + START_TIMEOUT_S)
         self.ready_s = time.monotonic() - started

@@ -17,7 +17,7 @@ use std::task::{Context, Poll};
 
 use futures::channel::{mpsc, oneshot};
 use nodedb_types::{
-    Collection, CollectionId, CommitTs, DataType, Failure, Lsn, Result, ShardId, SqlState,
+    ActorId, Collection, CollectionId, CommitTs, DataType, Failure, Lsn, Result, ShardId, SqlState,
 };
 
 use crate::event::EventBatch;
@@ -103,15 +103,18 @@ pub struct StreamEvent {
     pub before: Option<String>,
     /// The whole row after; `None` for a delete.
     pub after: Option<String>,
+    pub actor: ActorId,
 }
 
 /// The columns of `SELECT * FROM STREAM`, in order.
-pub const STREAM_COLUMNS: [(&str, DataType); 5] = [
+pub const STREAM_COLUMNS: [(&str, DataType); 7] = [
     ("commit_ts", DataType::Int8),
     ("op", DataType::Text(None)),
     ("key", DataType::Jsonb),
     ("before", DataType::Jsonb),
     ("after", DataType::Jsonb),
+    ("table_name", DataType::Text(None)),
+    ("role_name", DataType::Text(None)),
 ];
 
 /// An event about the whole table. It comes before the row events of its commit.

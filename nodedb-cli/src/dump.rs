@@ -8,6 +8,7 @@
 //! rows, indexes, foreign keys, change streams. Owners and privileges come last.
 
 mod access;
+mod events;
 mod extension;
 mod routines;
 mod schema;
@@ -132,7 +133,9 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<()>
     for table in &schema.tables {
         copy(client, table, out).await?;
     }
+    let events = events::read(client, dump).await?;
     ask(client, "COMMIT").await?;
+    out.write_all(events.topics.as_bytes())?;
     // Whatever value is in a row was taken from its sequence before.
     for name in &schema.sequences {
         let position = ask(client, &format!("SELECT last_value, is_called FROM {name}")).await?;
@@ -147,6 +150,7 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<()>
         )?;
     }
     out.write_all(schema.after.as_bytes())?;
+    out.write_all(events.consumers.as_bytes())?;
     if Schema::read(client, dump).await? != schema {
         bail!("the schema has changed while it was dumped\n  run it again");
     }

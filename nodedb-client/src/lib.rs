@@ -58,6 +58,7 @@ mod live;
 mod query;
 mod rows;
 mod target;
+mod topic;
 mod transaction;
 
 use std::ops::Deref;
@@ -73,6 +74,7 @@ pub use query::{
     st_dwithin, text_match, text_search,
 };
 pub use rows::{Row, Rows};
+pub use topic::Message;
 pub use transaction::Transaction;
 
 use connection::Connection;

@@ -23,6 +23,7 @@ pub trait BackgroundJob: Send {
 }
 
 /// What one run of a job works with.
+#[derive(Clone)]
 pub struct JobContext {
     pub worker: Rc<Worker>,
     stop: Arc<AtomicBool>,

@@ -9,7 +9,10 @@ use nodedb_bridge::clock::TimeSource;
 use nodedb_control::background::{BackgroundJob, JobRunner, Spawn};
 use nodedb_control::expiry::Expiry;
 use nodedb_control::session::consumer::job::Consumers;
+use nodedb_control::session::group::progress::GroupProgress;
 use nodedb_control::session::retention::Retention;
+use nodedb_control::session::schedule::Schedules;
+use nodedb_control::session::topic::TopicRetention;
 use nodedb_event::schedule::{Cadence, Scheduler};
 use nodedb_protocol::http::ReplyCleanup;
 use nodedb_protocol::resp::collect::RespTables;
@@ -33,6 +36,22 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
             "expiry",
             Cadence::pausing(SECOND).throttled(50),
             Box::new(Expiry::new(&RespTables)),
+        ),
+        (
+            "topic_retention",
+            Cadence::pausing(SECOND),
+            Box::new(TopicRetention::default()),
+        ),
+        (
+            "group_progress",
+            Cadence::pausing(SECOND),
+            Box::new(GroupProgress::default()),
+        ),
+        // A run starts a task for each schedule that is due before the next run.
+        (
+            "schedules",
+            Cadence::pausing(SECOND),
+            Box::new(Schedules::default()),
         ),
         (
             "consumers",

@@ -71,7 +71,7 @@ impl Parsed {
         match &self.statement {
             Statement::Sql(statement) => writes(statement),
             Statement::Explain { analyze, statement } => *analyze && writes(statement),
-            Statement::Copy(_) => true,
+            Statement::Copy(_) | Statement::Publish(_) => true,
             _ => self.syntax.class == Class::Schema,
         }
     }

@@ -183,11 +183,8 @@ fn valid_sql_that_is_not_supported_is_no_syntax_error() {
             "CREATE TEXT SEARCH DICTIONARY d (TEMPLATE = simple)",
             "CREATE TABLE t (a int) PARTITION BY RANGE (a)",
             "GRANT USAGE ON LANGUAGE sql TO ada",
-            "SELECT * FROM STREAM s WHERE op = 'insert'",
-            "SELECT * FROM STREAM s SINCE 1 LIMIT 2 OFFSET 3",
-            "SELECT * FROM STREAM s, t",
-            "SELECT count(*) FROM STREAM s",
-            "SELECT DISTINCT op FROM STREAM s",
+            "SELECT * FROM TOPIC t GROUP g ORDER BY key LIMIT 1",
+            "CREATE SCHEDULE s EVERY '1 day' AS COMMIT",
         ],
     );
 }

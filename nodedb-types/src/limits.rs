@@ -195,6 +195,28 @@ pub const PROCESS_BYTES: usize = 64 << 20;
 pub const CORE_BUFFER_BYTES: usize = 16 << 20;
 /// What indexes may take of a core's memory at the least, bytes.
 pub const INDEX_BYTES_MIN: usize = 4 << 20;
+/// Partitions of one topic. A read of a consumer group looks at the offsets of all of them.
+pub const TOPIC_PARTITIONS_MAX: u16 = 256;
+/// Bytes of the key and the value of one message, as in Kafka's default. More fails with 54000.
+pub const TOPIC_MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// Messages or events that a consumer group takes at a time without a `LIMIT`.
+pub const GROUP_BATCH_ROWS: u64 = 100;
+/// Bytes after which a consumer group's batch ends, whatever its `LIMIT`.
+pub const GROUP_BATCH_BYTES: usize = 8 << 20;
+/// Schedules of one owner, and likewise consumer groups. Each has state in memory. More fail with 54000.
+pub const OWNED_CONSUMERS_MAX: usize = 1024;
+/// Runs of schedules at a time. Each takes a session. Others wait, and may be missed.
+pub const SCHEDULE_RUNS_MAX: usize = 32;
+/// The same for one owner, so that one role cannot delay the schedules of all others.
+pub const SCHEDULE_RUNS_OF_OWNER_MAX: usize = 8;
+/// Runs that the history of a schedule keeps by default.
+pub const SCHEDULE_HISTORY: u32 = 100;
+/// The same at most. The oldest are found by reading the keys of all of them.
+pub const SCHEDULE_HISTORY_MAX: u32 = 10_000;
+/// A schedule that skips missed runs still starts one that is late by less than this, seconds.
+pub const SCHEDULE_GRACE_SECONDS: i64 = 60;
+/// Tables of one change stream. A read of the stream opens a reader for each.
+pub const STREAM_TABLES_MAX: usize = 32;
 /// Change streams keep this much of the log by default, bytes.
 pub const STREAM_RETENTION_BYTES: u64 = 1 << 30;
 /// `truncate` and `reset` events that a change stream keeps. The catalog holds a table definition

@@ -16,6 +16,9 @@ use crate::{key, text};
 /// The name of the column that lets rows of a key-value collection expire.
 pub const EXPIRES_AT: &str = "expires_at";
 
+/// The option that makes a collection a topic.
+pub const PARTITIONS: &str = "partitions";
+
 /// The model of a collection: what can be said about its rows beside SQL, and how they are stored.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Engine {
@@ -244,6 +247,11 @@ impl Collection {
             .has_primary_key()
             .then(|| self.name.beside(self.key_name()));
         [self.name.clone()].into_iter().chain(key).collect()
+    }
+
+    /// Whether its rows are the messages of a topic.
+    pub fn is_topic(&self) -> bool {
+        self.options.iter().any(|(name, _)| name == PARTITIONS)
     }
 
     pub fn has_key(&self) -> bool {
@@ -633,4 +641,35 @@ pub struct Stream {
     /// Commits at or before this are not part of the stream.
     pub created: crate::id::CommitTs,
     pub retention_bytes: u64,
+    pub options: StreamOptions,
+}
+
+/// What a change stream shows of one table.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct StreamOptions {
+    /// Set for each table of a stream but the first. Its [`Stream::name`] then has a suffix that begins with NUL.
+    pub part_of: Option<StreamId>,
+    pub other_tables: usize,
+    /// Positions of the columns that events show; `None`: all.
+    pub columns: Option<Vec<usize>>,
+    /// The condition of the rows that it shows, as SQL.
+    pub filter: Option<String>,
+    /// Positions of the columns that this condition reads.
+    pub filtered_columns: Vec<usize>,
+    /// A read from its beginning gives the present rows.
+    pub has_snapshot: bool,
+    /// Its JSON has the shape of Debezium's.
+    pub is_debezium: bool,
+}
+
+impl Stream {
+    /// The name that statements use.
+    pub fn shown_name(&self) -> &str {
+        self.name.split('\0').next().unwrap_or_default()
+    }
+
+    /// The same for all tables of one stream.
+    pub fn first_id(&self) -> StreamId {
+        self.options.part_of.unwrap_or(self.id)
+    }
 }

@@ -102,10 +102,11 @@ pub struct Materialized {
 }
 
 impl Collection {
-    /// `"table"` or `"materialized view"`, for messages.
+    /// `"table"`, `"topic"` or `"materialized view"`, for messages.
     pub fn kind_name(&self) -> &'static str {
         match self.materialized {
             Some(_) => "materialized view",
+            None if self.is_topic() => "topic",
             None => "table",
         }
     }
@@ -132,9 +133,9 @@ impl Collection {
         })
     }
 
-    /// Fails with 42809 for a materialized view.
+    /// Fails with 42809 for a materialized view or a topic.
     pub fn require_table(&self) -> Result<()> {
-        if self.materialized.is_none() {
+        if self.materialized.is_none() && !self.is_topic() {
             return Ok(());
         }
         let message = format!("\"{}\" is not a table", self.name);

@@ -88,6 +88,8 @@ PLACES = [
         )
     ],
     "SELECT * FROM STREAM vault_changes; CHECK COLLECTION vault.secrets; DESCRIBE vault.secrets",
+    "SELECT * FROM ndb_stream('vault_changes'); CREATE CONSUMER GROUP mine ON STREAM vault_changes; "
+    "SELECT * FROM STREAM vault_changes GROUP mine; SELECT * FROM ndb_stream_json('vault_changes')",
     "UPDATE vault.accounts SET n = 0; INSERT INTO vault.accounts (id, n) VALUES (2, 1) ON CONFLICT (id) DO UPDATE SET n = 0",
     "EXPLAIN ALTER TABLE vault.secrets ALTER word TYPE int USING word::int",
     "EXPLAIN ALTER TABLE vault.accounts ADD CHECK (name::int > 0)",

@@ -5,7 +5,7 @@ import shutil
 from dataclasses import dataclass
 from typing import Callable
 
-from . import attacks, escalations, firings, queries, writes
+from . import attacks, escalations, firings, queries, topics, writes
 from .connection import GUEST, OWNER, SUPERUSER, Difference
 from .draw import Statement
 from .live import Subscriber
@@ -36,6 +36,7 @@ CATALOG = [
     "FROM pg_type t LEFT JOIN pg_constraint k ON contypid = t.oid WHERE typtype = 'd'",
     "SELECT extname FROM pg_extension",
     "SELECT name, collection, retention_bytes FROM ndb_streams",
+    *topics.CATALOG,
 ]
 
 
@@ -192,6 +193,8 @@ CHECKS = [
     Check(same_without_indexes),
     Check(same_from_streams),
     Check(same_in_incremental_views),
+    Check(topics.same_from_topic),
+    Check(topics.same_from_snapshot),
     Check(attacks.attack),
     Check(escalations.escalate),
     Check(same_after_dump, is_slow=True),

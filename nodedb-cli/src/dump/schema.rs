@@ -89,8 +89,7 @@ const VIEW_DEPENDENCIES: &str = "SELECT relid, refrelid FROM pg_catalog.ndb_view
 const SHADOWED: &str = "SELECT s.kind, quote_ident(s.name), quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
      FROM pg_catalog.ndb_shadowed_definitions s JOIN pg_class c ON c.oid = s.relid \
      JOIN pg_namespace n ON n.oid = c.relnamespace ORDER BY 1, 3, 2";
-const STREAMS: &str =
-    "SELECT name, relid, retention_bytes FROM pg_catalog.ndb_streams ORDER BY name";
+const STREAMS: &str = "SELECT name, relid, retention_bytes, columns, filter, snapshot, format FROM pg_catalog.ndb_streams";
 const CONSTRAINTS: &str = "SELECT conrelid, contype, quote_ident(conname), \
      pg_get_constraintdef(oid), conindid, confrelid FROM pg_constraint \
      ORDER BY conrelid, contype DESC, conname";
@@ -130,7 +129,7 @@ impl Schema {
             constraints: ask_definitions(client, CONSTRAINTS, &[3]).await?,
             indexes: ask_definitions(client, INDEXES, &[2]).await?,
             views: ask_definitions(client, VIEWS, &[2]).await?,
-            streams: ask(client, STREAMS).await?,
+            streams: ask_definitions(client, STREAMS, &[4]).await?,
             engines: ask(client, ENGINES).await?,
             comments: ask(client, COMMENTS).await?,
             is_for_postgres: dump.postgres,
@@ -488,16 +487,38 @@ impl Definitions {
     }
 
     fn write_streams(&self, out: &mut String) -> Result<()> {
-        for stream in &self.streams {
-            let tables = self.tables.iter().map(|t| (t.text(0), t.text(2)));
-            let mut all = tables.chain(self.views.iter().map(|v| (v.text(4), v.text(0))));
-            let Some((_, on)) = all.find(|(oid, _)| *oid == stream.text(1)) else {
+        // The catalog lists the tables of a stream together.
+        for stream in self.streams.chunk_by(|a, b| a.text(0) == b.text(0)) {
+            let captured = |row: &Row| {
+                let tables = self.tables.iter().map(|t| (t.text(0), t.text(2)));
+                let mut all = tables.chain(self.views.iter().map(|v| (v.text(4), v.text(0))));
+                let (_, table) = all.find(|(oid, _)| *oid == row.text(1))?;
+                let columns = row.field(3).map(|list| format!(" ({list})"));
+                let filter = row.field(4).map(|condition| format!(" WHERE {condition}"));
+                Some(format!(
+                    "{table}{}{}",
+                    columns.unwrap_or_default(),
+                    filter.unwrap_or_default()
+                ))
+            };
+            let Some(on) = stream.iter().map(captured).collect::<Option<Vec<_>>>() else {
                 continue;
             };
-            let (name, kept) = (quoted(stream.text(0)), stream.text(2));
+            let (first, on) = (&stream[0], on.join(", "));
+            let (name, kept) = (quoted(first.text(0)), first.text(2));
+            let snapshot = if first.text(5) == "t" {
+                ", snapshot = true"
+            } else {
+                ""
+            };
+            let format = if first.text(6) == "debezium" {
+                ", format = 'debezium'"
+            } else {
+                ""
+            };
             writeln!(
                 out,
-                "\nCREATE CHANGE STREAM {name} ON {on} WITH (retention_bytes = {kept});"
+                "\nCREATE CHANGE STREAM {name} ON {on} WITH (retention_bytes = {kept}{snapshot}{format});"
             )?;
         }
         Ok(())

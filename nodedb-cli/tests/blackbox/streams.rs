@@ -107,7 +107,7 @@ async fn over_native(server: &Server, since: u64) -> Vec<Event> {
         other => panic!("{other:?} is no json"),
     };
     let event = |row: &nodedb_client::Row| match row.values() {
-        [Cell::Int8(ts), Cell::Text(op), key, before, after] => Event {
+        [Cell::Int8(ts), Cell::Text(op), key, before, after, ..] => Event {
             commit_ts: *ts as u64,
             op: op.clone(),
             key: value(key),

@@ -10,6 +10,7 @@ pub async fn run(client: &Client) -> Result<()> {
     sets(client).await?;
     streams_of_rows(client).await?;
     change_streams(client).await?;
+    topics(client).await?;
     transactions(client).await?;
     shared_values(client).await?;
     live_queries(client).await?;
@@ -132,6 +133,25 @@ async fn change_streams(client: &Client) -> Result<()> {
         .collect()
         .await?;
     assert_eq!(again[0].get("op"), Some(&"update".into()));
+    Ok(())
+}
+
+async fn topics(client: &Client) -> Result<()> {
+    client.execute("CREATE TOPIC note_events", &[]).await?;
+    let group = "CREATE CONSUMER GROUP readers ON TOPIC note_events";
+    client.execute(group, &[]).await?;
+
+    client
+        .publish("note_events", &[(Some("ada"), r#"{"read": 1}"#)])
+        .await?;
+
+    let tx = client.begin().await?;
+    let wait = std::time::Duration::from_secs(5);
+    for message in tx.consume("note_events", "readers", 100, wait).await? {
+        assert_eq!(message.key.as_deref(), Some("ada"));
+        // Writes through `tx` commit together with the group's position.
+    }
+    tx.commit().await?;
     Ok(())
 }
 

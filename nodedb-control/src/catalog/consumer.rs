@@ -39,6 +39,8 @@ pub(crate) const LETTER_COLUMNS: [(&str, DataType, bool); 8] = [
 pub enum Kind {
     Trigger,
     View,
+    Schedule,
+    Group,
 }
 
 impl Kind {
@@ -46,6 +48,8 @@ impl Kind {
         match self {
             Kind::Trigger => "trigger",
             Kind::View => "view",
+            Kind::Schedule => "schedule",
+            Kind::Group => "group",
         }
     }
 
@@ -53,6 +57,7 @@ impl Kind {
     pub fn has_task(self) -> bool {
         match self {
             Kind::Trigger | Kind::View => true,
+            Kind::Schedule | Kind::Group => false,
         }
     }
 }
@@ -104,6 +109,18 @@ pub fn all(catalog: &Snapshot) -> Vec<Definition> {
             owner: table.access.owner,
         }));
     }
+    all.extend(catalog.all_schedules().map(|schedule| Definition {
+        id: schedule.id,
+        kind: Kind::Schedule,
+        name: shown(&schedule.name),
+        owner: schedule.access.owner,
+    }));
+    all.extend(catalog.all_groups().map(|group| Definition {
+        id: group.id,
+        kind: Kind::Group,
+        name: group.name.to_string(),
+        owner: group.access.owner,
+    }));
     all
 }
 

@@ -172,13 +172,22 @@ fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Address> {
     let streams = catalog
         .streams_of(table.id)
         .filter(|stream| !super::consumer::is_feed(stream));
-    let streams = streams.map(|stream| Address::part(&table.name, Part::Stream, &stream.name));
+    let streams =
+        streams.map(|stream| Address::part(&table.name, Part::Stream, stream.shown_name()));
     let foreign_keys = catalog
         .references_to(table.id)
         .filter(|(of, _)| of.id != table.id)
         .map(|(of, key)| Address::part(&of.name, Part::Constraint, &key.name));
     let readers = readers(catalog, &table.name);
-    streams.chain(foreign_keys).chain(readers).collect()
+    let groups = catalog
+        .all_groups()
+        .filter(|group| group.reads(catalog, table.id));
+    let groups = groups.map(|group| Address::Object(Kind::Group, group.name.clone()));
+    streams
+        .chain(foreign_keys)
+        .chain(readers)
+        .chain(groups)
+        .collect()
 }
 
 /// The objects, the materialized views and the policies of other tables, that name a relation.

@@ -38,6 +38,8 @@ pub enum Change {
         undo: Option<SchemaStep>,
     },
     DropFeed(Arc<Stream>),
+    /// Another text for its filter.
+    ChangeStream(Arc<Stream>),
     MakeIndex(Arc<Index>),
     /// Another name for one.
     ChangeIndex(Arc<Index>),
@@ -79,6 +81,7 @@ impl Change {
             Change::Stream(event) => to.with_stream(event.stream.clone()),
             Change::PutFeed { feed, .. } => to.with_stream(feed.clone()),
             Change::DropFeed(feed) => to.without_stream(&feed.name),
+            Change::ChangeStream(stream) => to.with_stream(stream.clone()),
             Change::DropCollection(id) => to.without_collection(*id),
             Change::MakeIndex(index) | Change::ChangeIndex(index) => to.with_index(index.clone()),
             Change::DropIndex(id) => to.without_index(*id),

@@ -399,10 +399,18 @@ impl Snapshot {
         next.referring.remove(&id);
         next.filled.remove(&id);
         next.indexes.retain(|_, index| index.collection != id);
-        for stream in self.streams_of(id) {
+        let gone: Vec<_> = self
+            .streams_of(id)
+            .map(|stream| stream.first_id())
+            .collect();
+        for stream in self
+            .streams
+            .values()
+            .filter(|s| gone.contains(&s.first_id()))
+        {
             next.histories.remove(&stream.id);
+            next.streams.remove(&stream.name);
         }
-        next.streams.retain(|_, stream| stream.collection != id);
         next
     }
 
@@ -589,6 +597,7 @@ impl Snapshot {
         let (kind, command) = if let Some(collection) = self.collection(name) {
             match collection.materialized {
                 Some(_) => ("a materialized view", "MATERIALIZED VIEW"),
+                None if collection.is_topic() => ("a topic", "TOPIC"),
                 None => ("a table", "TABLE"),
             }
         } else if self.indexes.contains_key(name) {

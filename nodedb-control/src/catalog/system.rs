@@ -17,6 +17,10 @@
 //! | 13 | sys.consumers | id | position, whether it is paused, counts of dead letters (`persist::consumer`) |
 //! | 14 | sys.dead_letters | consumer and number | the failure and the event |
 //! | 16 | sys.replies | what a client names its request by | when, hash of the request, reply |
+//! | 17 | sys.partitions | topic and partition | first and next offset, bytes ([`super::topic`]) |
+//! | 18 | sys.group_positions | consumer group and partition | position, and when it moved ([`super::group`]) |
+//! | 19 | sys.schedule_runs | schedule and due time | start, duration, result ([`super::schedule`]) |
+//! | 20 | sys.stream_options | id of a stream | its column list, filter and format ([`super::stream`]) |
 //!
 //! Types are stored in the stable spelling of `DataType::spelling`. Every row is on shard 0,
 //! whatever its key hashes to.
@@ -54,6 +58,15 @@ pub const CONSUMERS: CollectionId = CollectionId(13);
 pub const DEAD_LETTERS: CollectionId = CollectionId(14);
 /// Replies over HTTP that are kept for the case that the request comes again.
 pub const REPLIES: CollectionId = CollectionId(16);
+pub const PARTITIONS: CollectionId = CollectionId(17);
+pub const GROUP_POSITIONS: CollectionId = CollectionId(18);
+pub const SCHEDULE_RUNS: CollectionId = CollectionId(19);
+pub const STREAM_OPTIONS: CollectionId = CollectionId(20);
+
+/// The key of one of the numbered rows that belong to an object.
+pub fn part_key(of: CollectionId, number: u32) -> Value {
+    Value::Int8((i64::from(of.0) << 32) | i64::from(number))
+}
 
 fn table(id: CollectionId, name: &str, columns: &[(&str, DataType, bool)]) -> Arc<Collection> {
     Arc::new(Collection {
@@ -86,7 +99,11 @@ fn table(id: CollectionId, name: &str, columns: &[(&str, DataType, bool)]) -> Ar
 
 /// Every system collection, in the order of their ids.
 pub fn all() -> Vec<Arc<Collection>> {
-    use DataType::{Bool, Int4, Int8, Jsonb, Uuid};
+    [of_definitions(), of_activity()].concat()
+}
+
+fn of_definitions() -> Vec<Arc<Collection>> {
+    use DataType::{Bool, Int4, Int8, Jsonb};
     let text = DataType::Text(None);
     vec![
         table(
@@ -181,6 +198,13 @@ pub fn all() -> Vec<Arc<Collection>> {
                 ("definition", Jsonb, true),
             ],
         ),
+    ]
+}
+
+fn of_activity() -> Vec<Arc<Collection>> {
+    use DataType::{Int8, Uuid};
+    let text = DataType::Text(None);
+    vec![
         table(AUDIT, "sys.audit", &audit::COLUMNS),
         table(
             STREAM_HISTORY,
@@ -202,6 +226,26 @@ pub fn all() -> Vec<Arc<Collection>> {
                 ("request", Uuid, true),
                 ("reply", text, false),
             ],
+        ),
+        table(
+            PARTITIONS,
+            "sys.partitions",
+            &super::topic::PARTITION_COLUMNS,
+        ),
+        table(
+            GROUP_POSITIONS,
+            "sys.group_positions",
+            &super::group::COLUMNS,
+        ),
+        table(
+            SCHEDULE_RUNS,
+            "sys.schedule_runs",
+            &super::schedule::RUN_COLUMNS,
+        ),
+        table(
+            STREAM_OPTIONS,
+            "sys.stream_options",
+            &super::stream::OPTION_COLUMNS,
         ),
     ]
 }
@@ -619,6 +663,7 @@ pub fn read_stream(row: &[Value]) -> Result<Stream> {
         collection: CollectionId(integer(collection)? as u32),
         created: CommitTs(integer(created)? as u64),
         retention_bytes: integer(retention)? as u64,
+        options: Default::default(),
     })
 }
 
@@ -800,6 +845,7 @@ mod tests {
             collection: collection.id,
             created: CommitTs(99),
             retention_bytes: 1 << 30,
+            options: Default::default(),
         };
         assert_eq!(read_stream(&stream_row(&stream)).expect("reads"), stream);
         read_stream(&row).expect_err("another table's row");

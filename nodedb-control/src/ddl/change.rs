@@ -1,4 +1,4 @@
-//! The context of a schema change, and the creation and deletion of tables, indexes and change streams.
+//! The context of a schema change, and the creation and deletion of tables and indexes.
 //!
 //! A new object is created on the cores at once, under an id that no other session knows. Its catalog rows belong to the
 //! transaction ([`crate::catalog::pending`]). A dropped object leaves the cores after the commit. So a crash or a rollback
@@ -6,9 +6,6 @@
 //!
 //! A change runs as a task of its own, so a client that disconnects does not leave half of it. A cancel request stops it
 //! while it waits for a lock or builds an index ([`Stop`]).
-//!
-//! Change streams are created and dropped outside of clients' transactions, by writing one row. Both wait for a
-//! transaction that changes the table, so such a transaction knows all of its streams.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -18,10 +15,10 @@ use nodedb_bridge::plan::{RowWrite, SchemaStep};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Op;
 use nodedb_query::user_type::Body;
-use nodedb_types::schema::{IndexState, Reference, Stream};
+use nodedb_types::schema::{IndexState, Reference};
 use nodedb_types::{
     Collection, CollectionId, CommitTs, Failure, Index, IndexId, RelationName, Result, SqlState,
-    StreamId, Value,
+    Value,
 };
 
 use super::index::computed;
@@ -29,18 +26,17 @@ use super::index::entries::fill;
 use super::object::view::{self, Altering};
 use super::stop::Stop;
 use super::table::readers::Readers;
-use super::{cascade, namespace, sequence, stream_history};
+use super::{cascade, namespace, sequence};
 use crate::catalog::dependency::{Address, Part};
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, key_value, system, type_use};
 use crate::dispatch::collect::{broken_off, unexpected};
 use crate::node::Worker;
 use crate::node::job::Job;
-use crate::persist::cores::{emit_step, everywhere, sweep};
-use crate::persist::{boot, store};
+use crate::persist::cores::everywhere;
+use crate::persist::{boot, parts, store};
 use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext};
-use crate::write::audit::By;
 use crate::write::write_system;
 
 /// What a `CREATE … IF NOT EXISTS` or `DROP … IF EXISTS` did.
@@ -146,6 +142,24 @@ impl DdlContext {
 
     pub(super) async fn delete(&self, collection: CollectionId, key: Value) -> Result<u64> {
         self.write(collection, vec![store::row_delete(&key)?]).await
+    }
+
+    /// Deletes the numbered rows that belong to an object.
+    pub(super) async fn delete_parts(
+        &self,
+        collection: CollectionId,
+        of: CollectionId,
+    ) -> Result<()> {
+        let (statement, _snapshot) = self.reader().snapshot();
+        let keys = parts::keys(self.worker(), &statement, collection, of).await?;
+        for keys in keys.chunks(parts::ROWS_AT_A_TIME) {
+            self.write(
+                collection,
+                keys.iter().map(store::row_delete).collect::<Result<_>>()?,
+            )
+            .await?;
+        }
+        Ok(())
     }
 
     /// Takes the names of a relation, once no other transaction may take them.
@@ -335,6 +349,9 @@ pub(super) async fn delete_table(ddl: &DdlContext, name: &RelationName) -> Resul
     let key = |id: u32| Value::Int8(i64::from(id));
     ddl.delete(system::COLLECTIONS, key(collection.id.0))
         .await?;
+    if collection.is_topic() {
+        ddl.delete_parts(system::PARTITIONS, collection.id).await?;
+    }
     let mut names = collection.relation_names();
     // Its row is locked now, so no other transaction makes another index. One that was made while this
     // waited may not be published yet.
@@ -605,103 +622,4 @@ pub(super) fn references_by<'a>(
         let is_to_key = of.is_some_and(|of| reference.is_to(&of.key));
         index.is_key() && !is_to_key && reference.is_to(&index.columns)
     })
-}
-
-/// Locks the table that `find` returns against schema changes. After a lock wait it is looked up again.
-async fn share_table(
-    by: &By,
-    find: impl Fn(&Snapshot) -> Option<CollectionId>,
-    stop: &mut Stop,
-) -> Result<Option<table::Held>> {
-    let node = &by.caller.worker.node;
-    while let Some(id) = find(&node.catalog.load()) {
-        let held = stop.unless(table::share(&by.caller, id)).await??;
-        let now = node.catalog.load();
-        if let Some(table) = now.collection_by_id(id).filter(|_| find(&now) == Some(id)) {
-            if table
-                .access
-                .is_owned_by(&now.authority(by.caller.info.role))
-            {
-                return Ok(held);
-            }
-            let message = format!("must be owner of table {}", table.name);
-            return Err(Failure::new(SqlState::InsufficientPrivilege, message));
-        }
-    }
-    Ok(None)
-}
-
-pub async fn create_stream(
-    by: &By,
-    name: String,
-    collection: &RelationName,
-    retention_bytes: u64,
-    if_not_exists: bool,
-    stop: &mut Stop,
-) -> Result<Outcome> {
-    let worker = &by.caller.worker;
-    let table = |catalog: &Snapshot| catalog.collection(collection).map(|table| table.id);
-    let held = share_table(by, table, stop).await?;
-    let _lock = stop.unless(worker.node.changes.lock()).await?;
-    let now = worker.node.catalog.load();
-    if now.stream(&name).is_some() {
-        let failure = duplicate(SqlState::DuplicateObject, "change stream", &name);
-        return exists(failure, if_not_exists);
-    }
-    let collection = now.require(collection)?.clone();
-    // Without the lock: the table was created after the statement had begun.
-    let _held = held.ok_or_else(dropped)?;
-    if collection.name.is_temporary() {
-        return Err(Failure::unsupported("a change stream of a temporary table"));
-    }
-    let id = StreamId(boot::next_id(worker, "stream", 1).await?);
-    let others = now.streams_of(collection.id).map(|s| s.retention_bytes);
-    let retained = others.chain([retention_bytes]).max();
-    everywhere(worker, &emit_step(collection.id, retained)).await?;
-    // From here on every commit of every core is logged with what the stream shows of it.
-    let stream = Stream {
-        id,
-        name,
-        collection: collection.id,
-        created: worker.node.clock.next(),
-        retention_bytes,
-    };
-    let row = store::row_write(system::STREAMS, &system::stream_row(&stream))?;
-    let object = format!("change stream {}", stream.name);
-    let tag = "CREATE CHANGE STREAM";
-    let written = by.autocommit(tag, &object, system::STREAMS, row).await;
-    if let Err(failure) = written {
-        let others = now.streams_of(collection.id).map(|s| s.retention_bytes);
-        sweep(worker, emit_step(collection.id, others.max())).await;
-        return Err(failure);
-    }
-    let stream = Arc::new(stream);
-    worker.node.catalog.change(|now| now.with_stream(stream));
-    Ok(Outcome::Done)
-}
-
-pub async fn drop_stream(by: &By, name: &str, if_exists: bool, stop: &mut Stop) -> Result<Outcome> {
-    let worker = &by.caller.worker;
-    let table = |catalog: &Snapshot| catalog.stream(name).map(|stream| stream.collection);
-    let held = share_table(by, table, stop).await?;
-    let _lock = stop.unless(worker.node.changes.lock()).await?;
-    let now = worker.node.catalog.load();
-    let is_locked = |stream: &&Arc<Stream>| {
-        held.as_ref()
-            .is_some_and(|held| held.is_for(stream.collection, false))
-    };
-    let Some(stream) = now.stream(name).filter(is_locked).cloned() else {
-        return missing(SqlState::UndefinedObject, "change stream", name, if_exists);
-    };
-    let id = Value::Int8(i64::from(stream.id.0));
-    let (row, object) = (store::row_delete(&id)?, format!("change stream {name}"));
-    let tag = "DROP CHANGE STREAM";
-    by.autocommit(tag, &object, system::STREAMS, row).await?;
-    let next = now.without_stream(name);
-    let others = next.streams_of(stream.collection);
-    let retention_bytes = others.map(|s| s.retention_bytes).max();
-    worker.node.catalog.change(|now| now.without_stream(name));
-    sweep(worker, emit_step(stream.collection, retention_bytes)).await;
-    stream_history::delete(worker, stream.id, &now.history(stream.id)).await;
-    Ok(Outcome::Done)
 }

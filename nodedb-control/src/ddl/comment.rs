@@ -68,7 +68,9 @@ pub async fn comment(ddl: &DdlContext, comment: Comment, stop: &mut Stop) -> Res
         Subject::Table(name) => {
             let name = relation(name)?;
             let collection = held(ddl, &name, "table", stop).await?;
-            collection.require_table()?;
+            if !collection.is_topic() {
+                collection.require_table()?;
+            }
             of_collection(ddl, &collection, Described::Object, text).await?;
         }
         Subject::MaterializedView(name) => {

@@ -66,6 +66,7 @@ pub async fn create(
                 Start::Now => worker.node.clock.next(),
             },
             retention_bytes: STREAM_RETENTION_BYTES,
+            options: Default::default(),
         });
         let before = ddl.catalog().retention_of(table.id);
         ddl.note(Change::PutFeed {

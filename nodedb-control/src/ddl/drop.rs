@@ -11,6 +11,7 @@ use super::change::{self, DdlContext, Outcome, missing};
 use super::stop::Stop;
 use super::{cascade, namespace, object, sequence};
 use crate::catalog::dependency::Address;
+use crate::catalog::group::Group;
 use crate::catalog::object::Kind;
 
 /// What a name of the statement stands for.
@@ -55,10 +56,19 @@ async fn target(
             let dropped = change::drop_index(ddl, &relation()?, if_exists, cascade, stop).await;
             return dropped.map(Target::Finished);
         }
-        DropKind::Table | DropKind::MaterializedView => {
+        DropKind::Schedule => {
+            let name = ddl.catalog().schedule_name(name)?;
+            return owned(ddl, Kind::Schedule, name, if_exists, stop).await;
+        }
+        DropKind::ConsumerGroup => {
+            let name = Group::key(&name::relation(name)?.1);
+            return owned(ddl, Kind::Group, name, if_exists, stop).await;
+        }
+        DropKind::Table | DropKind::MaterializedView | DropKind::Topic => {
             let name = relation()?;
             let what = match statement.kind {
                 DropKind::Table => "table",
+                DropKind::Topic => "topic",
                 _ => "materialized view",
             };
             let exists = change::lock_to_drop(ddl, &name, stop).await?;
@@ -93,6 +103,22 @@ async fn target(
         (None, Some(other)) => Err(other),
         (None, None) => {
             missing(SqlState::UndefinedTable, what, &name, if_exists).map(Target::Finished)
+        }
+    }
+}
+
+/// A schedule or a consumer group.
+async fn owned(
+    ddl: &DdlContext,
+    kind: Kind,
+    name: RelationName,
+    if_exists: bool,
+    stop: &mut Stop,
+) -> Result<Target> {
+    match object::owned::lock_own(ddl, kind, &name, stop).await? {
+        Some(_) => Ok(Target::Locked(Address::Object(kind, name))),
+        None => {
+            missing(SqlState::UndefinedObject, kind.name(), &name, if_exists).map(Target::Finished)
         }
     }
 }

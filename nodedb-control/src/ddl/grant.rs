@@ -454,18 +454,17 @@ async fn on_streams(
     let mut notices = Vec::new();
     for name in names {
         let (name, catalog) = (fold(name)?, ddl.catalog());
-        let stream = catalog.stream(&name);
-        let of = stream.and_then(|stream| {
-            let of = catalog.collection_by_id(stream.collection)?;
-            Some((Part::Stream(stream.id), of.name.clone()))
-        });
-        let (part, of) = of.ok_or_else(|| {
+        let all = catalog.captured(&name);
+        if all.is_empty() {
             let message = format!("change stream \"{name}\" does not exist");
-            Failure::new(SqlState::UndefinedObject, message)
-        })?;
-        let (object, who) = (Object::Table(of), ddl.who());
-        let pass = |access: &mut Access| pass(access, &object, part, whole, to, passing, &who);
-        notices.extend(change(ddl, &object, pass, stop).await?);
+            return Err(Failure::new(SqlState::UndefinedObject, message));
+        }
+        for one in all {
+            let (object, who) = (Object::Table(one.table.name.clone()), ddl.who());
+            let part = Part::Stream(one.stream.id);
+            let pass = |access: &mut Access| pass(access, &object, part, whole, to, passing, &who);
+            notices.extend(change(ddl, &object, pass, stop).await?);
+        }
     }
     Ok(Outcome::noted(notices))
 }

@@ -17,6 +17,7 @@ pub mod role;
 pub mod sequence;
 pub mod statement;
 pub mod stop;
+pub mod stream;
 pub mod stream_history;
 pub mod table;
 mod trigger;

@@ -14,10 +14,10 @@ use sqlparser::ast;
 
 use super::change::{self, DdlContext, Outcome};
 use super::index::computed;
-use super::object::{user_type, view};
+use super::object::{group, schedule, user_type, view};
 use super::stop::Stop;
 use super::table::definition::free_key_name;
-use super::table::{alter, constraint, create, like, materialized, rename, rewrite, serial};
+use super::table::{alter, constraint, create, like, materialized, rename, rewrite, serial, topic};
 use super::{comment, drop, grant, namespace, policy, role, sequence};
 
 /// The names of temporary relations must have their session's schema already. `CREATE TABLE AS` runs through
@@ -62,6 +62,9 @@ async fn dispatch(
             made.map(|(outcome, _)| outcome)
         }
         SchemaStatement::Refresh(view) => Box::pin(materialized::refresh(ddl, &view, stop)).await,
+        SchemaStatement::CreateTopic(new) => Box::pin(topic::create(ddl, &new, stop)).await,
+        SchemaStatement::Group(statement) => Box::pin(group::run(ddl, statement, stop)).await,
+        SchemaStatement::Schedule(statement) => Box::pin(schedule::run(ddl, statement, stop)).await,
         SchemaStatement::CreateSchema {
             name,
             owner,
@@ -173,6 +176,13 @@ async fn alter_table(ddl: &DdlContext, altered: AlterTable, stop: &mut Stop) -> 
         _ if !catalog.has_relation(&name) => {}
         RelationKind::MaterializedView if !is_materialized => {
             return Err(materialized::not_materialized(&name));
+        }
+        RelationKind::Topic
+            if !catalog
+                .collection(&name)
+                .is_some_and(|table| table.is_topic()) =>
+        {
+            return Err(crate::catalog::topic::not_a_topic(&name));
         }
         RelationKind::View if !is_view => return Err(view::not_a_view(&name)),
         _ if is_view => return view::alter(ddl, &name, &altered.operations, stop).await,

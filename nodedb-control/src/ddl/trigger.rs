@@ -318,7 +318,7 @@ async fn lock_function(
 /// Refuses combinations of clauses that PostgreSQL refuses.
 fn check_clauses(subject: &Subject, new: &Definition) -> Result<()> {
     let (name, is_view) = (&subject.table.name, subject.view.is_some());
-    if subject.table.materialized.is_some() {
+    if subject.table.require_table().is_err() {
         let message = format!("relation \"{name}\" cannot have triggers");
         return Err(Failure::new(SqlState::WrongObjectType, message));
     }

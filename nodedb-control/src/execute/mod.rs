@@ -7,3 +7,4 @@ pub mod ordered;
 pub mod read;
 mod recall;
 pub mod scan;
+pub mod topic;

@@ -90,6 +90,17 @@ impl Status {
         self.progress.send_modify(change);
     }
 
+    /// Counts what a schedule has run or a group has taken, or its failure.
+    pub(crate) fn note(&self, outcome: std::result::Result<u64, &Failure>) {
+        self.update(|progress| match outcome {
+            Ok(events) => progress.events += events,
+            Err(failure) => {
+                progress.failures += 1;
+                progress.error = Some(failure.clone());
+            }
+        });
+    }
+
     /// Makes its task look for events now.
     pub(crate) fn wake(&self) {
         self.wake.send_modify(|_| {});

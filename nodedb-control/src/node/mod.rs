@@ -17,6 +17,7 @@ pub mod polls;
 pub mod recall;
 mod recall_table;
 pub mod registry;
+pub mod topics;
 pub mod upcall;
 
 use std::any::Any;
@@ -104,6 +105,7 @@ pub struct Node {
     pub streams: OnceLock<Arc<dyn StreamReader>>,
     pub stream_commits: stream_history::Commits,
     pub live: live::Live,
+    pub topics: topics::Wakeups,
     /// Makes backups. The server sets it at startup.
     pub backups: OnceLock<Box<dyn Backups>>,
     /// Reads files as tables. The program that embeds the server sets it.
@@ -177,6 +179,7 @@ impl Node {
             executor,
             streams: OnceLock::new(),
             stream_commits: stream_history::Commits::default(),
+            topics: topics::Wakeups::default(),
             backups: OnceLock::new(),
             files: OnceLock::new(),
             // A row without a key is named by a timestamp, which no other row ever gets.

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::request::{CoreReport, Op};
 use nodedb_sql::upgrade::upgrade;
+use nodedb_types::schema::Stream;
 use nodedb_types::{
     Collection, CollectionId, CommitTs, CoreId, Failure, IndexId, RelationName, Result, SqlState,
     Value,
@@ -23,7 +24,7 @@ use super::{audit, sequence, store, stream_history};
 use crate::catalog::consumer::AT_COMMIT;
 use crate::catalog::object::Object;
 use crate::catalog::snapshot::Snapshot;
-use crate::catalog::{namespace, role, serial, system};
+use crate::catalog::{namespace, role, serial, stream, system};
 use crate::node::Worker;
 
 /// Reads the catalog, drops what has no row in it, and publishes it.
@@ -118,6 +119,7 @@ async fn read(worker: &Worker) -> Result<Snapshot> {
             false => forget(worker, system::STREAMS, &row[0]).await?,
         }
     }
+    let streams = with_options(worker, streams).await?;
     let sequences = sequence::read(worker, exists).await?;
     let mut catalog = Snapshot::new(collections, indexes, streams);
     catalog = stream_history::load(worker, catalog).await?;
@@ -138,6 +140,28 @@ async fn read(worker: &Worker) -> Result<Snapshot> {
     Ok(sequences
         .into_iter()
         .fold(catalog, |catalog, sequence| catalog.with_sequence(sequence)))
+}
+
+/// Gives streams their options. A stream that has lost one of its tables is deleted.
+async fn with_options(worker: &Worker, mut streams: Vec<Stream>) -> Result<Vec<Stream>> {
+    for row in store::scan(worker, system::STREAM_OPTIONS).await? {
+        let (id, options) = stream::read_options(&row)?;
+        match streams.iter_mut().find(|stream| stream.id == id) {
+            Some(stream) => stream.options = options,
+            None => forget(worker, system::STREAM_OPTIONS, &row[0]).await?,
+        }
+    }
+    let mut whole = Vec::new();
+    for stream in &streams {
+        let tables = streams
+            .iter()
+            .filter(|other| other.first_id() == stream.first_id());
+        match tables.count() > stream.options.other_tables {
+            true => whole.push(stream.clone()),
+            false => forget(worker, system::STREAMS, &Value::Int8(stream.id.0.into())).await?,
+        }
+    }
+    Ok(whole)
 }
 
 /// Rewrites the expressions of a table that an earlier release has stored. Its row follows with its next change.

@@ -129,6 +129,20 @@ impl Session {
         nodedb_query::rows_seen(of, &context, self.environment(), time)
     }
 
+    /// The filter of a change stream as a test of rows.
+    pub(super) fn stream_filter(
+        &self,
+        of: &Arc<Collection>,
+        condition: &str,
+    ) -> Result<Arc<dyn RowTest>> {
+        let context = BindContext {
+            catalog: self.session_catalog(self.catalog()),
+            session: &self.info,
+            text: "",
+        };
+        nodedb_query::stream_filter(of, condition, &context, self.environment())
+    }
+
     /// Takes over the role that the settings name.
     pub(super) fn take_role(&mut self) {
         let catalog = self.worker.node.catalog.load();
@@ -226,11 +240,14 @@ impl Session {
                 _ => Ok(()),
             },
             Statement::Stream(statement) => match &**statement {
-                StreamStatement::Create { table, .. } => owns_named(table),
+                StreamStatement::Create { tables, .. } => {
+                    tables.iter().try_for_each(|table| owns_named(&table.name))
+                }
                 StreamStatement::Drop { names, .. } => names.iter().try_for_each(|name| {
-                    let stream = catalog.stream(&name::fold(name)?);
-                    let of = stream.and_then(|s| catalog.collection_by_id(s.collection));
-                    of.map_or(Ok(()), |of| owns(of))
+                    catalog
+                        .captured(&name::fold(name)?)
+                        .iter()
+                        .try_for_each(|one| owns(&one.table))
                 }),
             },
             _ => Ok(()),

@@ -39,6 +39,7 @@ pub(super) fn bindable(statement: &Statement) -> Option<&ast::Statement> {
         Statement::Sql(statement) | Statement::Explain { statement, .. } => Some(statement),
         Statement::Live(query) => Some(query),
         Statement::SetConfig(set) => Some(&set.arguments),
+        Statement::Publish(publish) => Some(&publish.messages),
         Statement::Cursor(cursor) => match &**cursor {
             CursorStatement::Declare { query, .. } => Some(query),
             _ => None,

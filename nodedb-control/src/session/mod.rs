@@ -23,6 +23,9 @@
 //! | [`notices`] | messages that do not end a statement |
 //! | [`routine`] | functions and procedures, and the statements that call them |
 //! | [`consumer`] | async triggers and other consumers of events |
+//! | [`topic`], `group` | `PUBLISH`, the retention of topics, and consumer groups |
+//! | [`schedule`] | the runs of schedules |
+//! | `listing` | topics, groups and schedules in `pg_catalog` |
 //! | [`retention`] | old rows of time series |
 //! | [`compute`] | parsing, binding and planning |
 //! | [`kept`] | memory that stays between statements |
@@ -40,9 +43,11 @@ mod cursor;
 mod document;
 pub mod execution;
 pub mod explain;
+pub mod group;
 mod inner;
 pub mod kept;
 pub mod key_operation;
+mod listing;
 pub mod live;
 pub mod notices;
 mod notification;
@@ -51,11 +56,13 @@ mod prepared;
 pub mod retention;
 mod routine;
 mod row_size;
+pub mod schedule;
 mod schema;
 mod set_config;
 pub mod settings;
 pub mod stream;
 mod temporary;
+pub mod topic;
 pub mod transaction;
 mod trigger;
 pub mod utility;
@@ -353,15 +360,9 @@ impl Session {
             }
             Statement::Explain { analyze, statement } => {
                 let bound = bound(statement)?;
-                let kind = Kind::Explain {
-                    bound: bound.clone(),
-                    analyze: *analyze,
-                };
-                prepared(
-                    kind,
-                    bound.parameters().to_vec(),
-                    Some(utility::explain_columns()),
-                )
+                let (parameters, analyze) = (bound.parameters().to_vec(), *analyze);
+                let columns = Some(utility::explain_columns());
+                prepared(Kind::Explain { bound, analyze }, parameters, columns)
             }
             other if let Some(query) = compute::bindable(other) => {
                 let parameters = bound(query)?.parameters().to_vec();

@@ -3,15 +3,19 @@
 //! It never waits for new commits: it returns what was committed when the read began. Both numbers may be parameters, and
 //! NULL is the same as omitting the clause.
 //!
-//! [`reader`] opens reads, including those of subscribers. [`visibility`] decides what a role sees.
+//! [`reader`] opens the read of one table, and [`changes`] merges those of a stream. [`subscription`] continues with later
+//! commits. `visibility` decides what a role sees. Other queries read a stream through the function `ndb_stream`.
 
+pub mod changes;
 pub mod reader;
+mod snapshot;
+pub mod subscription;
 mod visibility;
 
 use std::sync::Arc;
 
 use futures::StreamExt;
-use nodedb_bridge::port::{STREAM_COLUMNS, StreamEvent};
+use nodedb_bridge::port::STREAM_COLUMNS;
 use nodedb_query::catalog::{ResultColumn, similar};
 use nodedb_sql::name;
 use nodedb_types::schema::Stream;
@@ -110,18 +114,6 @@ pub fn list(node: &Node) -> Vec<(Arc<Stream>, Arc<Collection>)> {
     catalog.all_streams().filter_map(with_collection).collect()
 }
 
-/// The row of an event, in the order of [`STREAM_COLUMNS`].
-fn row(event: StreamEvent) -> [Value; STREAM_COLUMNS.len()] {
-    let json = |text: Option<String>| text.map_or(Value::Null, Value::Jsonb);
-    [
-        Value::Int8(event.commit_ts.0 as i64),
-        Value::Text(event.op.to_owned()),
-        json(event.key),
-        json(event.before),
-        json(event.after),
-    ]
-}
-
 pub(super) async fn read(
     session: &Session,
     read: &StreamRead,
@@ -135,7 +127,7 @@ pub(super) async fn read(
     };
     let since = number(&read.since, "SINCE")?;
     let limit = number(&read.limit, "LIMIT")?;
-    let opened = reader::committed(session, &name, since.map(CommitTs));
+    let opened = changes::Changes::open(session, &name, since.map(CommitTs), None);
     let rows = limits.guard(opened).await??;
     let (shown, chosen) = (columns(read)?, chosen(read)?);
     let state = (rows, limit.unwrap_or(u64::MAX));
@@ -155,7 +147,7 @@ pub(super) async fn read(
             let values = piece
                 .into_iter()
                 .map(|event| {
-                    let row = row(event);
+                    let row = event.into_row();
                     chosen.iter().map(|at| row[*at].clone()).collect()
                 })
                 .collect();

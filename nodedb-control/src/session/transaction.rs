@@ -285,6 +285,15 @@ impl Session {
             self.roll_back().await;
             return Err(failure);
         }
+        if self
+            .transaction()
+            .is_some_and(|open| !open.deferred.messages.is_empty())
+            && let Err(failure) =
+                Box::pin(write::topic::append(&self.caller([].into(), limits))).await
+        {
+            self.roll_back().await;
+            return Err(failure.without_retry());
+        }
         let committed = match self.block.open.clone() {
             Some(open) => {
                 let mut caller = self.caller([].into(), limits);
@@ -524,6 +533,7 @@ impl Session {
         }
         self.begin(modes);
         self.block.is_implicit = true;
+        self.renew_claim(commits && ended.is_ok()).await?;
         ended
     }
 

@@ -5,13 +5,12 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::request::Op;
-use nodedb_query::catalog::{ResultColumn, similar};
+use nodedb_query::catalog::ResultColumn;
 use nodedb_sql::name;
 use nodedb_sql::statement::maintenance::Maintenance;
 use nodedb_sql::statement::setting::{Discard, SetConfig, SettingStatement};
-use nodedb_sql::statement::stream::StreamStatement;
+use nodedb_sql::statement::stream::{StreamStatement, StreamTable};
 use nodedb_types::arrow_map::BatchBuilder;
-use nodedb_types::limits::STREAM_RETENTION_BYTES;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
@@ -19,7 +18,7 @@ use super::execution::{Execution, Tag};
 use super::settings::Settings;
 use super::{Session, access_token, backup, check, stream};
 use crate::catalog::consumer::shown;
-use crate::ddl::change;
+use crate::ddl;
 use crate::node::cancel::Deadline;
 use crate::node::job::JobState;
 use crate::node::plans::Prepared;
@@ -209,6 +208,9 @@ impl Session {
             Statement::SetConfig(set) => {
                 Box::pin(self.set_config(prepared, set, parameters, &limits)).await
             }
+            Statement::Publish(publish) => {
+                Box::pin(self.run_publish(prepared, publish, parameters, &limits)).await
+            }
             Statement::ReadStream(read) => {
                 Box::pin(stream::read(self, read, parameters, limits)).await
             }
@@ -283,7 +285,7 @@ impl Session {
         match statement {
             StreamStatement::Create {
                 name,
-                table,
+                tables,
                 if_not_exists,
                 options,
             } => {
@@ -291,12 +293,18 @@ impl Session {
                 if self.worker.node.streams.get().is_none() {
                     return Err(Failure::unsupported("a change stream"));
                 }
-                let (by, name, if_not_exists) = (by(), name::fold(name)?, *if_not_exists);
-                let (table, retention) = (self.catalog().relation(table)?, retention(options)?);
-                let task = |_, mut stop| async move {
-                    change::create_stream(&by, name, &table, retention, if_not_exists, &mut stop)
-                        .await
+                let resolved = |table: &StreamTable| {
+                    Ok((self.catalog().relation(&table.name)?, table.clone()))
                 };
+                let new = ddl::stream::NewStream {
+                    name: name::fold(name)?,
+                    tables: tables.iter().map(resolved).collect::<Result<_>>()?,
+                    options: options.clone(),
+                    if_not_exists: *if_not_exists,
+                };
+                let by = by();
+                let task =
+                    |_, mut stop| async move { ddl::stream::create(&by, &new, &mut stop).await };
                 Session::change(&self.worker, tag, limits, task).await
             }
             StreamStatement::Drop { names, if_exists } => {
@@ -304,7 +312,7 @@ impl Session {
                 for name in names.iter().map(name::fold).collect::<Result<Vec<_>>>()? {
                     let (by, if_exists) = (by(), *if_exists);
                     let task = |_, mut stop| async move {
-                        change::drop_stream(&by, &name, if_exists, &mut stop).await
+                        ddl::stream::drop(&by, &name, if_exists, &mut stop).await
                     };
                     notices.extend(
                         Session::change(&self.worker, tag, limits, task)
@@ -439,7 +447,11 @@ impl Session {
             .map(|c| {
                 vec![
                     text(shown(&c.name)),
-                    text(c.engine.name()),
+                    text(if c.is_topic() {
+                        "topic"
+                    } else {
+                        c.engine.name()
+                    }),
                     Value::Int8(c.shown().count() as i64),
                 ]
             })
@@ -454,7 +466,7 @@ impl Session {
             .into_iter()
             .map(|(stream, collection)| {
                 vec![
-                    text(stream.name.clone()),
+                    text(stream.shown_name()),
                     text(shown(&collection.name)),
                     Value::Int8(stream.retention_bytes as i64),
                     Value::Int8(stream.created.0 as i64),
@@ -512,28 +524,4 @@ fn offset_hours(text: &str) -> Result<String> {
         .with_detail("Cannot specify months or days in a time zone interval."));
     }
     Ok((offset.micros as f64 / 3.6e9).to_string())
-}
-
-/// `WITH (retention_bytes = n)`.
-fn retention(options: &[(String, String)]) -> Result<u64> {
-    let mut retention = STREAM_RETENTION_BYTES;
-    for (name, value) in options {
-        if name != "retention_bytes" {
-            let failure = Failure::new(
-                SqlState::InvalidParameterValue,
-                format!("unrecognized parameter \"{name}\""),
-            );
-            return Err(match similar(name, ["retention_bytes"]) {
-                Some(similar) => failure.with_hint(format!("did you mean \"{similar}\"?")),
-                None => failure,
-            });
-        }
-        retention = value.parse().ok().filter(|n| *n > 0).ok_or_else(|| {
-            Failure::new(
-                SqlState::InvalidParameterValue,
-                format!("invalid value for retention_bytes: \"{value}\""),
-            )
-        })?;
-    }
-    Ok(retention)
 }

@@ -55,6 +55,8 @@ pub struct Deferred {
     modes: RefCell<Vec<Mode>>,
     /// The calls of [`run_due`] in progress. A trigger can run `SET CONSTRAINTS` itself.
     running: Rc<()>,
+    /// They are written at the commit.
+    pub messages: super::messages::Messages,
 }
 
 impl Deferred {
@@ -110,6 +112,7 @@ impl Deferred {
             entry.passed_in.take_if(|passed| *passed >= from);
         }
         self.modes.borrow_mut().retain(|mode| mode.command < from);
+        self.messages.undo(from);
     }
 
     /// Fails with 55006 while a check of the table's rows is pending.

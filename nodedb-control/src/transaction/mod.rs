@@ -10,6 +10,7 @@ mod context;
 pub mod deadlock;
 pub mod deferred;
 pub mod locks;
+pub mod messages;
 pub mod notifications;
 pub mod read_set;
 pub mod routine_calls;
@@ -210,6 +211,14 @@ impl Transaction {
         all.retain(|known| known.strong_count() > 0);
         all.push(Rc::downgrade(&tables));
         tables
+    }
+
+    /// Whether a statement that waits for a routine reads or writes a table.
+    pub(crate) fn has_tables_in_use(&self) -> bool {
+        let all = self.in_use.borrow();
+        all.iter()
+            .filter_map(Weak::upgrade)
+            .any(|tables| !tables.is_empty())
     }
 
     /// Fails with 55006 for a table that a running statement of this transaction reads or writes.
@@ -446,6 +455,10 @@ impl Transaction {
     /// Makes all of it durable and visible, or nothing. `caller`: of the statement that ends it.
     pub async fn commit(self: &Rc<Self>, caller: &StatementContext) -> Result<()> {
         self.end_cursors();
+        if !self.deferred.messages.is_empty() {
+            Box::pin(self.roll_back()).await;
+            return Err(Failure::internal("a commit without its messages"));
+        }
         if let Some(calls) = &caller.sequences {
             let notifications = calls.notifications.take();
             self.outbox.notify(self.last.get(), notifications)?;
@@ -484,6 +497,7 @@ impl Transaction {
                 Err(_) => open.schema.undo(0),
             };
             drop(announced);
+            open.deferred.messages.announce(&node.topics);
             if let (Some(ticket), Ok(commit_ts)) = (ticket, &committed) {
                 Box::pin(open.outbox.publish(ticket, *commit_ts, session)).await;
             }

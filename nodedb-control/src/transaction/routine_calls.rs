@@ -11,7 +11,7 @@ use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
 use futures::{FutureExt, SinkExt};
 use nodedb_bridge::plan::CommandNumber;
-use nodedb_query::routine::{Callee, Routines};
+use nodedb_query::routine::{Callee, Pieces, Routines};
 use nodedb_types::datatype::RowType;
 use nodedb_types::trigger::{Event, Trigger};
 use nodedb_types::value::{Array, Element, Record};
@@ -78,6 +78,8 @@ impl TransitionTable {
 pub enum Returned {
     Value(Value),
     Set(Vec<Value>),
+    /// A set whose rows a task sends as they are asked for.
+    Pieces(Pieces),
     /// The row that a trigger's function has returned, with a value for each column of the table.
     Trigger(Option<Vec<Value>>),
 }
@@ -88,7 +90,7 @@ impl Returned {
         let values = match self {
             Returned::Value(value) => std::slice::from_ref(value),
             Returned::Set(values) | Returned::Trigger(Some(values)) => values,
-            Returned::Trigger(None) => &[],
+            Returned::Pieces(_) | Returned::Trigger(None) => &[],
         };
         size_of_val(values) + values.iter().map(nodedb_query::value_bytes).sum::<usize>()
     }
@@ -188,12 +190,36 @@ impl Routines for Port {
                 match returned {
                     Returned::Value(value) => values.push(value),
                     Returned::Set(rows) => values.extend(rows),
+                    Returned::Pieces(_) => {
+                        let what = "reading a change stream beside another set-returning call";
+                        return Err(Failure::unsupported(what));
+                    }
                     Returned::Trigger(_) => {
                         return Err(Failure::internal("a trigger's row in a query"));
                     }
                 }
             }
             Ok(values)
+        }
+        .boxed()
+    }
+
+    fn open(
+        &self,
+        callee: &Arc<Callee>,
+        arguments: Vec<Value>,
+    ) -> BoxFuture<'static, Result<Pieces>> {
+        let results = self.request(vec![Invocation {
+            callee: callee.clone(),
+            arguments,
+            trigger: None,
+            role: self.role,
+        }]);
+        async move {
+            match results.await?.pop() {
+                Some(Returned::Pieces(pieces)) => Ok(pieces),
+                _ => Err(Failure::internal("a call without pieces")),
+            }
         }
         .boxed()
     }

@@ -104,10 +104,23 @@ impl By {
         collection: CollectionId,
         row: RowWrite,
     ) -> Result<()> {
+        self.autocommit_all(command, object, vec![(collection, row)])
+            .await
+    }
+
+    /// The same for several rows, each with its collection.
+    pub async fn autocommit_all(
+        &self,
+        command: &str,
+        object: &str,
+        rows: Vec<(CollectionId, RowWrite)>,
+    ) -> Result<()> {
         let open = Transaction::new(&self.caller.worker, Isolation::ReadCommitted);
         let within = open.command(self.caller.patience);
         let write = async {
-            write_system(&self.caller, &within, collection, vec![row]).await?;
+            for (collection, row) in rows {
+                write_system(&self.caller, &within, collection, vec![row]).await?;
+            }
             self.add(&within, command, object, None).await
         };
         match write.await {
@@ -179,6 +192,7 @@ fn object(change: &Change, before: &Snapshot) -> Option<String> {
         | Change::Stream(_)
         | Change::PutFeed { .. }
         | Change::DropFeed(_)
+        | Change::ChangeStream(_)
         | Change::MakeHidden(_)
         | Change::DropHidden(_) => return None,
     })

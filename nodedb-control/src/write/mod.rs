@@ -19,6 +19,7 @@ mod new_rows;
 mod pipeline;
 pub mod row_locks;
 pub mod staged;
+pub(crate) mod topic;
 mod tracked;
 pub(crate) mod trigger;
 mod unique;

@@ -6,7 +6,7 @@ use nodedb_bridge::event::{EventOp, WriteEvent};
 use nodedb_bridge::expression::RowTest;
 use nodedb_bridge::port::{StreamEvent, TableVersion};
 use nodedb_types::row::RowView;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, json, key};
+use nodedb_types::{ActorId, DataType, Failure, Result, SqlState, Value, json, key};
 
 /// The event with which a version of the table begins.
 pub fn table_event(version: &TableVersion) -> Option<StreamEvent> {
@@ -16,6 +16,7 @@ pub fn table_event(version: &TableVersion) -> Option<StreamEvent> {
         key: None,
         before: None,
         after: None,
+        actor: ActorId::SYSTEM,
     })
 }
 
@@ -66,6 +67,7 @@ impl Render {
             key: Some(self.key(event)?),
             before,
             after,
+            actor: event.actor,
         }))
     }
 

@@ -18,7 +18,6 @@ use axum::extract::{ConnectInfo, Path, RawQuery, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures::channel::oneshot;
-use nodedb_bridge::port::StreamEvent;
 use nodedb_types::role::Role;
 use nodedb_types::{CommitTs, Failure, Result, SqlState, access_token};
 use tokio::sync::mpsc;
@@ -29,7 +28,8 @@ use super::{Credentials, Server, body, failed, problem};
 use crate::login::Admitted;
 use nodedb_control::node::Worker;
 use nodedb_control::node::activity::Origin;
-use nodedb_control::session::stream::reader::Follower;
+use nodedb_control::session::stream::changes::Change;
+use nodedb_control::session::stream::subscription::Subscription;
 use nodedb_control::session::{Session, stream};
 use nodedb_control::shutdown::{FAREWELL, Stage, stopping, terminated};
 
@@ -44,11 +44,11 @@ pub(super) async fn list(State(server): State<Server>) -> Response {
         .into_iter()
         .map(|(stream, collection)| {
             serde_json::json!({
-                "name": stream.name,
+                "name": stream.shown_name(),
                 "collection": &*collection.name,
                 "retention_bytes": stream.retention_bytes,
                 "created_ts": stream.created.0,
-                "events": format!("/v1/streams/{}/events", in_path(&stream.name)),
+                "events": format!("/v1/streams/{}/events", in_path(stream.shown_name())),
             })
         })
         .collect();
@@ -99,7 +99,8 @@ pub(super) async fn events(
     let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
         Box::pin(async move {
             let session = Session::new(&worker, origin, &login.role, [], Vec::new());
-            match session.and_then(|session| Follower::open(session, &name, since)) {
+            let opened = async { Subscription::open(session?, &name, since).await };
+            match opened.await {
                 Err(failure) => {
                     // The client may be gone.
                     let _ = begun_tx.send(Err(failure));
@@ -162,7 +163,7 @@ fn since(query: &str, headers: &HeaderMap) -> Result<Option<CommitTs>> {
 
 /// Sends events until the client disconnects or something fails.
 async fn send(
-    mut follower: Follower,
+    mut follower: Subscription,
     login: &Admitted,
     pieces: &mpsc::Sender<Bytes>,
     worker: &Worker,
@@ -206,17 +207,12 @@ async fn send(
     }
 }
 
-/// One event; its JSON holds no line breaks.
-fn event(event: &StreamEvent) -> String {
-    let null = || "null".to_owned();
-    format!(
-        "id: {id}\ndata: {{\"commit_ts\":{id},\"op\":\"{op}\",\"key\":{key},\"before\":{before},\"after\":{after}}}\n\n",
-        id = event.commit_ts,
-        op = event.op,
-        key = event.key.clone().unwrap_or_else(null),
-        before = event.before.clone().unwrap_or_else(null),
-        after = event.after.clone().unwrap_or_else(null),
-    )
+/// The rows of a snapshot have no id, so a client that reconnects among them gets a new snapshot.
+fn event(change: &Change) -> String {
+    match change.is_of_snapshot() {
+        true => format!("data: {}\n\n", change.json()),
+        false => format!("id: {}\ndata: {}\n\n", change.commit_ts, change.json()),
+    }
 }
 
 #[cfg(test)]
@@ -224,22 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_are_framed_and_resumed() {
-        let text = event(&StreamEvent {
-            commit_ts: CommitTs(7),
-            op: "insert",
-            key: Some("{\"id\": 1}".into()),
-            before: None,
-            after: Some("{\"id\": 1, \"a\": \"x\\ny\"}".into()),
-        });
-        let data = text
-            .lines()
-            .nth(1)
-            .and_then(|l| l.strip_prefix("data: "))
-            .expect("data");
-        let json: serde_json::Value = serde_json::from_str(data).expect("json");
-        assert_eq!(json["after"]["a"], "x\ny");
-        assert!(text.starts_with("id: 7\n") && text.ends_with("\n\n"));
+    fn positions_and_names_are_read() {
         let mut headers = HeaderMap::new();
         assert_eq!(since("since=5", &headers).expect("fine"), Some(CommitTs(5)));
         headers.insert("last-event-id", "9".parse().expect("a header"));

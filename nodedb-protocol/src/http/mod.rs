@@ -20,6 +20,7 @@ mod origins;
 mod received;
 mod replies;
 mod request;
+mod topics;
 mod transactions;
 
 use std::net::SocketAddr;
@@ -102,6 +103,9 @@ pub async fn serve(
         .route("/v1/streams", get(events::list))
         .route("/v1/streams/{name}/events", get(events::events))
         .route(live::PATH, get(live::get).post(live::post))
+        .route("/v1/streams/{name}/consume", post(topics::request))
+        .route("/v1/topics/{name}/messages", post(topics::request))
+        .route("/v1/topics/{name}/consume", post(topics::request))
         .route("/write", post(influx::write))
         .route("/api/v2/write", post(influx::write))
         .route("/ping", get(influx::ping))

@@ -204,7 +204,10 @@ pub fn type_over(
 }
 
 /// Refuses generated columns that are not a function of the row's own values.
-fn check_generated(collection: &Arc<Collection>, context: &BindContext<'_>) -> Result<()> {
+pub(super) fn check_generated(
+    collection: &Arc<Collection>,
+    context: &BindContext<'_>,
+) -> Result<()> {
     if !collection.columns.iter().any(|column| column.is_generated) {
         return Ok(());
     }

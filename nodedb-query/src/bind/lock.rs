@@ -63,8 +63,12 @@ impl Binder<'_> {
     pub(super) fn note_lockable_table(&mut self, scan: &Scan) -> Result<()> {
         let table = &scan.collection;
         let mut lockable = self.may_lock(table).map(|()| None);
-        if table.materialized.is_some() {
-            let message = format!("cannot lock rows in materialized view \"{}\"", table.name);
+        if table.require_table().is_err() {
+            let message = format!(
+                "cannot lock rows in {} \"{}\"",
+                table.kind_name(),
+                table.name
+            );
             lockable = Err(Failure::new(SqlState::WrongObjectType, message));
         } else if lockable.is_ok() && self.is_guarded(table) {
             let allowed = self.allowed(table, &scan.columns, PolicyCommand::Update)?;

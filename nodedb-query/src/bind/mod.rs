@@ -94,7 +94,7 @@ use name::Scope;
 use permit::Permitted;
 pub use permit::denied;
 pub(crate) use policy::RowCheck;
-pub use policy::rows_seen;
+pub use policy::{rows_seen, stream_filter};
 pub use resolution::{Resolution, policy_resolutions, view_resolutions};
 pub use resolution::{is_policy_shadowed, is_view_shadowed};
 pub use resolve::{Rename, renamed_condition, renamed_expression, renamed_view};

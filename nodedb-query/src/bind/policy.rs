@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use nodedb_bridge::clock::TimeSource;
 use nodedb_bridge::expression::RowTest;
 use nodedb_types::access::{Condition, Policy, PolicyCommand};
-use nodedb_types::{Collection, Failure, Result, SqlState};
+use nodedb_types::{Collection, Column, DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 
 use super::name::{NamedColumn, NamedRelation, Scope};
@@ -310,6 +310,56 @@ pub fn rows_seen(
         allowed,
         time,
     })))
+}
+
+/// The filter of a change stream as a test of stored rows. It may only depend on the row, like an index expression.
+pub fn stream_filter(
+    collection: &Arc<Collection>,
+    condition: &str,
+    context: &BindContext<'_>,
+    environment: Environment,
+) -> Result<Arc<dyn RowTest>> {
+    let mut binder = Binder::new(context, &[]);
+    let (scan, relation) = binder.scan_of(collection)?;
+    let allowed = binder.over(collection, &relation, condition)?;
+    let allowed = binder.resolve_unknown(allowed)?;
+    if allowed.data_type() != DataType::Bool {
+        let message = format!(
+            "argument of WHERE must be type boolean, not type {}",
+            allowed.data_type().name()
+        );
+        return Err(Failure::new(SqlState::DatatypeMismatch, message));
+    }
+    // Nothing would keep such a function from being dropped or replaced.
+    if allowed.has_subquery() || binder.routines.has_called() || !binder.parameters.is_empty() {
+        let what = "a subquery, a parameter or a function that is not built in, in the filter of a change stream";
+        return Err(Failure::unsupported(what));
+    }
+    let mut probe = Collection::clone(collection);
+    probe.columns.push(Column {
+        default: Some(condition.to_owned()),
+        is_generated: true,
+        is_hidden: true,
+        ..Column::new(condition, DataType::Bool)
+    });
+    super::define::check_generated(&Arc::new(probe), context).map_err(|failure| match failure.code() {
+        SqlState::InvalidObjectDefinition => {
+            let message = "the filter of a change stream must be immutable, and cannot read generated columns";
+            Failure::new(failure.code(), message)
+        }
+        _ => failure,
+    })?;
+    let read = allowed.columns();
+    Ok(Arc::new(PolicyTest {
+        columns: read
+            .iter()
+            .filter_map(|(id, _)| scan.position(*id))
+            .collect(),
+        folded: Mutex::new((folded(&scan, &allowed, &environment)?, environment)),
+        scan,
+        allowed,
+        time: None,
+    }))
 }
 
 /// The policies of a collection as a test of stored rows.

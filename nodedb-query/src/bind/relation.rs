@@ -14,6 +14,7 @@ use super::permit::Relation;
 use crate::catalog::similar;
 use crate::catalog_tables::{self, INFORMATION_SCHEMA, PG_CATALOG};
 use crate::rel::{ColumnId, Rel, Scan, VirtualRef};
+use crate::routine::is_listing;
 
 impl Binder<'_> {
     pub(super) fn table(
@@ -79,13 +80,59 @@ impl Binder<'_> {
         if let Some(found) = self.virtual_table(schema.as_deref(), &table)? {
             return self.read_virtual(found, table, alias);
         }
-        if table == "stream" && alias.is_some() {
-            // `FROM STREAM s` where only a query can stand.
-            let failure = Failure::unsupported("a change stream within another statement")
-                .with_hint("Run SELECT … FROM STREAM name as a statement of its own.");
-            return Err(self.at(failure, span));
+        if schema.as_deref().is_none_or(|schema| schema == PG_CATALOG) && is_listing(&table) {
+            return self.built_in_relation(&table, &[], alias);
         }
-        Err(self.at(self.no_table(name, &table), span))
+        match alias.filter(|_| schema.is_none() && ["stream", "topic"].contains(&&*table)) {
+            Some(alias) => self
+                .stream_or_topic(&table, alias)
+                .map_err(|f| self.at(f, span)),
+            None => Err(self.at(self.no_table(name, &table), span)),
+        }
+    }
+
+    /// `FROM STREAM s` or `FROM TOPIC t`, which is parsed as a table with an alias.
+    fn stream_or_topic(
+        &mut self,
+        kind: &str,
+        alias: &ast::TableAlias,
+    ) -> Result<(Rel, NamedRelation)> {
+        let name = fold_case(&alias.name);
+        if self.resolver.is_some() {
+            // A table of that name could be created later, and would change the meaning.
+            let failure =
+                Failure::unsupported(format!("FROM {} in a definition", kind.to_uppercase()));
+            return Err(failure
+                .with_hint("Read a stream with ndb_stream('name'), and a topic by its name."));
+        }
+        if kind == "stream" {
+            let name = ast::Expr::value(ast::Value::SingleQuotedString(name));
+            let name = ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(name));
+            return self.built_in_relation("ndb_stream", &[name], Some(alias));
+        }
+        let found = self
+            .context
+            .catalog
+            .collection(&self.relation_name(None, &name));
+        if !found.is_some_and(|table| table.is_topic()) {
+            let message =
+                format!("relation \"topic\" does not exist, and \"{name}\" is not a topic");
+            return Err(Failure::new(SqlState::UndefinedTable, message));
+        }
+        self.table(&alias.name.clone().into(), Some(alias))
+    }
+
+    /// The rows of a function of `pg_catalog`.
+    fn built_in_relation(
+        &mut self,
+        function: &str,
+        arguments: &[ast::FunctionArg],
+        alias: Option<&ast::TableAlias>,
+    ) -> Result<(Rel, NamedRelation)> {
+        let name =
+            ast::ObjectName::from(vec![ast::Ident::new(PG_CATALOG), ast::Ident::new(function)]);
+        let found = self.routine_relation(&name, arguments, false, alias)?;
+        found.ok_or_else(|| Failure::internal("a built-in function is missing"))
     }
 
     /// Fails with 55000 if a statement reads a materialized view that has no data. Definitions may name one.

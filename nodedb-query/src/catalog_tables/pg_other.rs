@@ -64,7 +64,7 @@ pub(super) static TABLES: &[Table] = &[
     table_of(
         PG,
         "ndb_streams",
-        "name name, collection name, retention_bytes int8, created_ts int8, relid oid, acl text[]",
+        "name name, collection name, retention_bytes int8, created_ts int8, relid oid, acl text[], columns text, filter text, snapshot bool, format text",
         streams,
     ),
     table_of(
@@ -446,13 +446,28 @@ fn streams(snapshot: &Snapshot) -> Vec<Row> {
     let roles = Roles::of(snapshot);
     let row = |stream: Arc<Stream>| {
         let collection = collections.iter().find(|c| c.id == stream.collection)?;
+        let options = &stream.options;
+        let listed = |columns: &Vec<usize>| {
+            let kept = collection.kept().filter(|at| columns.contains(at));
+            kept.map(|at| super::quoted(&collection.columns[at].name))
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
         Some(vec![
-            text(&stream.name),
+            text(stream.shown_name()),
             text(&*collection.name),
             Value::Int8(stream.retention_bytes as i64),
             Value::Int8(stream.created.0 as i64),
             oid(collection_oid(collection.id)),
             roles.part_acl(&collection.access, Part::Stream(stream.id)),
+            Value::from(options.columns.as_ref().map(listed)),
+            Value::from(options.filter.clone()),
+            Value::Bool(options.has_snapshot),
+            text(if options.is_debezium {
+                "debezium"
+            } else {
+                "json"
+            }),
         ])
     };
     snapshot

@@ -16,7 +16,7 @@ use super::operator::{Input, operator};
 use super::threads;
 use crate::expr::builder::batch_of;
 use crate::expr::{Expr, call};
-use crate::routine::{Callee, Routines};
+use crate::routine::{Callee, Pieces, Routines};
 
 /// The session's port, as an extension of a query's task.
 pub(super) struct Port(pub Arc<dyn Routines>);
@@ -39,6 +39,19 @@ impl Routines for Port {
         async move {
             let _calling = threads::calling()?;
             results.await
+        }
+        .boxed()
+    }
+
+    fn open(
+        &self,
+        callee: &Arc<Callee>,
+        arguments: Vec<Value>,
+    ) -> BoxFuture<'static, nodedb_types::Result<Pieces>> {
+        let pieces = self.0.open(callee, arguments);
+        async move {
+            let _calling = threads::calling()?;
+            pieces.await
         }
         .boxed()
     }

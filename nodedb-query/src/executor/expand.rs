@@ -85,9 +85,24 @@ pub(super) fn expand(input: Input, calls: Vec<Call>) -> Input {
             async move {
                 let mut rows = rows?;
                 if let Some(port) = port {
+                    if let [
+                        Call {
+                            kind: SetCallKind::Routine(callee),
+                            ..
+                        },
+                    ] = &rows.calls[..]
+                        && callee.routine.is_streaming()
+                    {
+                        let arguments = rows.arguments_of(0, 0).map_err(wrap)?;
+                        let pieces = port.open(callee, arguments).await.map_err(wrap)?;
+                        let parts = pieces
+                            .map_err(wrap)
+                            .map_ok(move |piece| rows.with_piece(piece));
+                        return Ok(parts.map_ok(stream::iter).try_flatten().boxed());
+                    }
                     rows.call_routines(&port).await.map_err(wrap)?;
                 }
-                Ok::<_, DataFusionError>(stream::iter(rows))
+                Ok::<_, DataFusionError>(stream::iter(rows).boxed())
             }
         });
         Ok(parts.try_flatten().boxed())
@@ -142,6 +157,18 @@ impl Expansion {
             }
         }
         Ok(())
+    }
+
+    /// The same row with one piece of the result of its only call.
+    fn with_piece(&self, piece: Vec<Value>) -> Expansion {
+        Expansion {
+            batch: self.batch.clone(),
+            calls: self.calls.clone(),
+            arguments: self.arguments.clone(),
+            returned: vec![Some(piece)],
+            schema: self.schema.clone(),
+            next: 0,
+        }
     }
 
     /// What each copy of an input row takes.

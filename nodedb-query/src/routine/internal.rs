@@ -14,6 +14,7 @@ pub enum Internal {
     SleepFor,
     SleepUntil,
     SetConfig,
+    Event(super::EventFunction),
 }
 
 const TEXT: DataType = DataType::Text(None);
@@ -27,7 +28,8 @@ const FUNCTIONS: [(&str, Internal, &[DataType], DataType); 4] = [
 ];
 
 static ROUTINES: LazyLock<[Arc<Routine>; FUNCTIONS.len()]> = LazyLock::new(|| {
-    FUNCTIONS.map(|(name, internal, parameters, returns)| {
+    std::array::from_fn(|at| {
+        let (name, internal, parameters, returns) = FUNCTIONS[at];
         let parameter = |data_type: &DataType| Parameter {
             name: None,
             mode: Mode::In,
@@ -35,7 +37,7 @@ static ROUTINES: LazyLock<[Arc<Routine>; FUNCTIONS.len()]> = LazyLock::new(|| {
             default: None,
         };
         Arc::new(Routine {
-            id: CollectionId(internal as u32),
+            id: CollectionId(at as u32),
             name: RelationName::new(PG_CATALOG, name),
             kind: RoutineKind::Function,
             language: Language::Internal(internal),
@@ -57,5 +59,6 @@ static ROUTINES: LazyLock<[Arc<Routine>; FUNCTIONS.len()]> = LazyLock::new(|| {
 });
 
 pub(crate) fn internal_routines(name: &str) -> impl Iterator<Item = Arc<Routine>> {
-    ROUTINES.iter().filter(move |r| *r.name == *name).cloned()
+    let all = ROUTINES.iter().chain(super::event::routines());
+    all.filter(move |r| *r.name == *name).cloned()
 }

@@ -4,6 +4,7 @@
 //! [`Callee`]. A simple function in SQL is then inlined. Any other call is sent to the session through [`Routines`],
 //! because its body may run statements.
 
+mod event;
 mod internal;
 pub mod plpgsql;
 mod text;
@@ -21,6 +22,8 @@ use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, Value}
 
 use crate::function::Volatility;
 
+pub use event::EventFunction;
+pub(crate) use event::is_listing;
 pub use internal::Internal;
 pub(crate) use internal::internal_routines;
 pub use nodedb_sql::statement::routine::{Mode, Parallel, RoutineKind};
@@ -343,6 +346,9 @@ pub struct ProcedureCall {
     pub outputs: Vec<Option<usize>>,
 }
 
+/// The rows of one call, a piece at a time.
+pub type Pieces = futures::stream::BoxStream<'static, Result<Vec<Value>>>;
+
 /// Runs routines for one statement. The session implements it.
 pub trait Routines: Send + Sync {
     /// Calls a function once for each list of arguments, in order. Returns the results, or the rows of all sets.
@@ -351,6 +357,16 @@ pub trait Routines: Send + Sync {
         callee: &Arc<Callee>,
         arguments: Vec<Vec<Value>>,
     ) -> BoxFuture<'static, Result<Vec<Value>>>;
+
+    /// Makes one call of a function that returns a set. Its rows come in pieces, as they are asked for.
+    fn open(
+        &self,
+        callee: &Arc<Callee>,
+        arguments: Vec<Value>,
+    ) -> BoxFuture<'static, Result<Pieces>> {
+        let rows = self.call(callee, vec![arguments]);
+        Box::pin(async move { Ok(Box::pin(futures::stream::once(rows)) as Pieces) })
+    }
 }
 
 /// The 0A000 for a call in a place that cannot wait for the session.

@@ -93,14 +93,17 @@ fn a_stream_shows_every_change_in_commit_order_and_again_after_a_restart() {
         // Four rows on several shards are one commit.
         assert!(all[..4].iter().all(|r| r[0] == all[0][0]));
         assert_eq!(
-            all[4][2..],
+            all[4][2..5],
             [
                 r#"{"id": 2}"#,
                 r#"{"s": "b", "id": 2}"#,
                 r#"{"s": "z", "id": 2}"#
             ]
         );
-        assert_eq!(all[7][2..], [r#"{"id": 1}"#, r#"{"s": "a", "id": 1}"#, "-"]);
+        assert_eq!(
+            all[7][2..5],
+            [r#"{"id": 1}"#, r#"{"s": "a", "id": 1}"#, "-"]
+        );
         let times: Vec<u64> = all
             .iter()
             .map(|r| r[0].parse().expect("a number"))
@@ -111,11 +114,6 @@ fn a_stream_shows_every_change_in_commit_order_and_again_after_a_restart() {
         for (sql, refused) in [
             ("SELECT * FROM STREAM nosuch", "42704"),
             ("SELECT nosuch FROM STREAM s", "42703"),
-            ("SELECT * FROM STREAM s WHERE op = 'insert'", "0A000"),
-            (
-                "SELECT count(*) FROM (SELECT * FROM STREAM s) AS t",
-                "0A000",
-            ),
             ("EXPLAIN SELECT * FROM STREAM s", "0A000"),
             ("SELECT * FROM s", "42P01"),
         ] {
@@ -151,7 +149,7 @@ fn events_are_pushed_and_resumed_by_their_commit() {
         assert_eq!(
             data,
             format!(
-                r#"{{"commit_ts":{first},"op":"insert","key":{{"id": 1}},"before":null,"after":{{"s": "one", "id": 1}}}}"#
+                r#"{{"commit_ts":{first},"op":"insert","key":{{"id": 1}},"before":null,"after":{{"s": "one", "id": 1}},"table_name":"t","role_name":"nodedb"}}"#
             )
         );
         run(&client, "INSERT INTO t VALUES (2, 'x'), (3, 'y'), (5, 'z')").await;
@@ -267,10 +265,11 @@ fn table_events_are_pushed_and_read_back_after_a_restart() {
         for row in &all {
             let [ts, op, key, before, after] =
                 [0, 1, 2, 3, 4].map(|at| row[at].replace('-', "null"));
-            let expected = format!(
-                r#"{{"commit_ts":{ts},"op":"{op}","key":{key},"before":{before},"after":{after}}}"#
+            let start = format!(
+                r#"{{"commit_ts":{ts},"op":"{op}","key":{key},"before":{before},"after":{after},"table_name":"#
             );
-            assert_eq!(events.next().1, expected);
+            let pushed = events.next().1;
+            assert!(pushed.starts_with(&start), "{pushed}");
         }
         all
     });

@@ -24,6 +24,7 @@ pub enum RelationKind {
     Table,
     View,
     MaterializedView,
+    Topic,
 }
 
 impl RelationKind {
@@ -32,6 +33,7 @@ impl RelationKind {
             RelationKind::Table => "ALTER TABLE",
             RelationKind::View => "ALTER VIEW",
             RelationKind::MaterializedView => "ALTER MATERIALIZED VIEW",
+            RelationKind::Topic => "ALTER TOPIC",
         }
     }
 }
@@ -152,6 +154,7 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     let kind = parser.choose(&[
         ("view", RelationKind::View),
         ("materialized view", RelationKind::MaterializedView),
+        ("topic", RelationKind::Topic),
     ]);
     if kind.is_none() {
         parser.skip();

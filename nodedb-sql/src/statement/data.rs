@@ -15,7 +15,7 @@ use sqlparser::tokenizer::Token;
 
 use super::schema::SchemaStatement;
 use super::table::{CreateTable, options};
-use super::{Statement, setting, stream};
+use super::{Statement, setting, source, stream};
 use crate::extension::{self, Overriding, Tag};
 use crate::grammar::{Grammar, ParseResult, invalid, is_any, unsupported};
 use crate::object::object;
@@ -70,7 +70,7 @@ pub(super) fn data(parser: &mut Parser) -> ParseResult<ast::Statement> {
         first if is_any(first, "update") => update(parser),
         first if is_any(first, "delete") => delete(parser),
         first if is_any(first, "merge") => merge(parser),
-        _ => Ok(ast::Statement::Query(parser.parse_query()?)),
+        _ => Ok(ast::Statement::Query(source::query(parser)?)),
     }
 }
 
@@ -222,7 +222,7 @@ fn insert(parser: &mut Parser) -> ParseResult<ast::Statement> {
     } else if extension::insert_columns(&columns).0.is_empty() && parser.eat("default values") {
         None
     } else {
-        Some(parser.parse_query()?)
+        Some(source::query(parser)?)
     };
     Ok(ast::Statement::Insert(ast::Insert {
         insert_token,

@@ -20,12 +20,15 @@ pub mod notification;
 pub mod policy;
 pub mod role;
 pub mod routine;
+pub mod schedule;
 pub mod schema;
 pub mod sequence;
 pub mod setting;
+mod source;
 pub mod stream;
 mod syntax;
 pub mod table;
+pub mod topic;
 pub mod transaction;
 pub mod trigger;
 pub mod user_type;
@@ -62,6 +65,7 @@ pub enum Statement {
     Routine(Box<routine::RoutineStatement>),
     Stream(Box<stream::StreamStatement>),
     Consumer(Box<consumer::ConsumerStatement>),
+    Publish(Box<topic::Publish>),
     AccessToken(Box<access_token::TokenStatement>),
     Setting(Box<setting::SettingStatement>),
     Cursor(Box<cursor::CursorStatement>),
@@ -90,6 +94,7 @@ impl Print for Statement {
             Statement::Routine(statement) => out.put(statement),
             Statement::Stream(statement) => out.put(statement),
             Statement::Consumer(statement) => out.put(statement),
+            Statement::Publish(statement) => out.put(statement),
             Statement::AccessToken(statement) => out.put(statement),
             Statement::Setting(statement) => out.put(statement),
             Statement::Cursor(statement) => out.put(statement),

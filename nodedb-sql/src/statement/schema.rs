@@ -31,6 +31,9 @@ pub enum SchemaStatement {
     CreateView(CreateView),
     CreateMaterializedView(CreateMaterializedView),
     Refresh(Refresh),
+    CreateTopic(super::topic::CreateTopic),
+    Group(super::topic::GroupStatement),
+    Schedule(super::schedule::ScheduleStatement),
     CreateSchema {
         name: Ident,
         owner: Option<Ident>,
@@ -84,6 +87,9 @@ pub enum DropKind {
     Index,
     View,
     MaterializedView,
+    Topic,
+    ConsumerGroup,
+    Schedule,
     Sequence,
     Extension,
     Schema,
@@ -91,12 +97,15 @@ pub enum DropKind {
     Domain,
 }
 
-const DROP_KINDS: [(&str, DropKind); 10] = [
+const DROP_KINDS: [(&str, DropKind); 13] = [
     ("TABLE", DropKind::Table),
     ("COLLECTION", DropKind::Table),
     ("INDEX", DropKind::Index),
     ("VIEW", DropKind::View),
     ("MATERIALIZED VIEW", DropKind::MaterializedView),
+    ("TOPIC", DropKind::Topic),
+    ("CONSUMER GROUP", DropKind::ConsumerGroup),
+    ("SCHEDULE", DropKind::Schedule),
     ("SEQUENCE", DropKind::Sequence),
     ("EXTENSION", DropKind::Extension),
     ("SCHEMA", DropKind::Schema),
@@ -186,6 +195,9 @@ impl Print for SchemaStatement {
             SchemaStatement::CreateView(statement) => out.put(statement),
             SchemaStatement::CreateMaterializedView(statement) => out.put(statement),
             SchemaStatement::Refresh(statement) => out.put(statement),
+            SchemaStatement::CreateTopic(statement) => out.put(statement),
+            SchemaStatement::Group(statement) => out.put(statement),
+            SchemaStatement::Schedule(statement) => out.put(statement),
             SchemaStatement::CreateSchema {
                 name,
                 owner,

@@ -1,20 +1,15 @@
 //! Change streams: `CREATE`, `DROP`, and `SELECT columns FROM STREAM name [SINCE ts] [LIMIT n]`.
 //!
-//! A table may be called `stream`. So `FROM STREAM` reads a change stream only if a name follows that
-//! does not begin another clause. The columns are names
-//! or `*`; whatever else a query may have is refused (0A000), not misread.
+//! That plain form of a read sends its rows as they arrive. [`source`] has the other forms, which are queries.
 
-use nodedb_types::Failure;
 use sqlparser::ast;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
-use super::Statement;
 use super::table::{Options, options, put_options};
-use crate::grammar::ParseError;
+use super::{Statement, source};
 use crate::grammar::{Grammar, ParseResult, is};
-use crate::print::{Print, Printer, clause, when};
-use sqlparser::keywords::Keyword;
+use crate::print::{Print, Printer, clause, items, when};
 
 /// A read of a change stream as it is written.
 #[derive(Debug, Clone, PartialEq)]
@@ -26,116 +21,60 @@ pub struct StreamRead {
     pub limit: Option<ast::Expr>,
 }
 
-/// Words that begin a clause behind a collection.
-const CLAUSES: [Keyword; 20] = [
-    Keyword::WHERE,
-    Keyword::ORDER,
-    Keyword::GROUP,
-    Keyword::LIMIT,
-    Keyword::OFFSET,
-    Keyword::FETCH,
-    Keyword::JOIN,
-    Keyword::LEFT,
-    Keyword::RIGHT,
-    Keyword::FULL,
-    Keyword::INNER,
-    Keyword::CROSS,
-    Keyword::NATURAL,
-    Keyword::AS,
-    Keyword::HAVING,
-    Keyword::UNION,
-    Keyword::EXCEPT,
-    Keyword::INTERSECT,
-    Keyword::WINDOW,
-    Keyword::FOR,
-];
-
-/// Whether the next tokens read a change stream: `SELECT`, anything outside of parentheses up to
-/// `FROM`, `STREAM`, a name.
+/// Whether the whole statement is a plain read: `*` or names, and constants or parameters after `SINCE` and `LIMIT`.
 pub(super) fn is_read(parser: &Parser) -> bool {
-    if !parser.sees("select") {
+    let Some(from) = source::after_from(parser) else {
+        return false;
+    };
+    if !is(parser.ahead(from), "stream") || !source::is_name(parser.ahead(from + 1)) {
         return false;
     }
-    let mut tokens = (1..).map(|at| parser.ahead(at));
-    let mut depth = 0u32;
-    for token in &mut tokens {
-        match token {
-            Token::EOF => return false,
-            Token::LParen => depth += 1,
-            Token::RParen => depth = depth.saturating_sub(1),
-            token if depth == 0 && is(token, "from") => break,
-            _ => {}
+    let is_column = |at: usize| match at % 2 {
+        0 => is(parser.ahead(at), ","),
+        _ => matches!(parser.ahead(at), Token::Word(_)),
+    };
+    let mut end = from + 2;
+    for word in ["since", "limit"] {
+        let is_constant = matches!(
+            parser.ahead(end + 1),
+            Token::Number(..) | Token::SingleQuotedString(_) | Token::Placeholder(_)
+        );
+        if is_constant && is(parser.ahead(end), word) {
+            end += 2;
         }
     }
-    tokens.next().is_some_and(|token| is(token, "stream"))
-        && tokens.next().is_some_and(|token| match token {
-            Token::Word(w) => w.quote_style.is_some() || !CLAUSES.contains(&w.keyword),
-            _ => false,
-        })
+    let has_columns = parser.sees("select * from") || from > 2 && (1..from - 1).all(is_column);
+    has_columns && *parser.ahead(end) == Token::EOF
 }
 
 pub(super) fn read(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("select")?;
-    let columns = columns(parser)?;
-    parser.need("from")?;
-    parser.need("stream")?;
-    let name = parser.name()?;
-    let since = match parser.eat("since") {
-        true => Some(parser.expr()?),
-        false => None,
-    };
-    let limit = match parser.eat("limit") {
-        true => Some(parser.expr()?),
-        false => None,
-    };
-    let more = match &parser.peek_token_ref().token {
-        Token::Comma => Some(",".to_owned()),
-        Token::Word(w) if CLAUSES.contains(&w.keyword) => Some(w.value.to_uppercase()),
-        _ => None,
-    };
-    match more {
-        Some(clause) => Err(refused(&format!("{clause} behind a change stream"))),
-        None => Ok(Statement::ReadStream(Box::new(StreamRead {
-            columns,
-            name,
-            since,
-            limit,
-        }))),
-    }
+    let columns = (!parser.eat("*"))
+        .then(|| parser.list(Grammar::name))
+        .transpose()?;
+    parser.need("from stream")?;
+    Ok(Statement::ReadStream(Box::new(StreamRead {
+        columns,
+        name: parser.name()?,
+        since: parser.after("since", Grammar::expr)?,
+        limit: parser.after("limit", Grammar::expr)?,
+    })))
 }
 
-/// `*`, or names.
-fn columns(parser: &mut Parser) -> ParseResult<Option<Vec<ast::Ident>>> {
-    if parser.consume_token(&Token::Mul) {
-        return match is(&parser.peek_token_ref().token, "from") {
-            true => Ok(None),
-            false => Err(refused("more than * or columns of a change stream")),
-        };
-    }
-    let mut columns = Vec::new();
-    loop {
-        let is_name = matches!(&parser.peek_nth_token_ref(0).token, Token::Word(_));
-        let ends = |token: &Token| *token == Token::Comma || is(token, "from");
-        if !is_name || !ends(&parser.peek_nth_token_ref(1).token) {
-            return Err(refused("more than * or columns of a change stream"));
-        }
-        columns.push(parser.name()?);
-        if !parser.eat(",") {
-            return Ok(Some(columns));
-        }
-    }
-}
-
-fn refused(what: &str) -> ParseError {
-    let hint = "SELECT * or columns FROM STREAM name [SINCE ts] [LIMIT n] is the only form.";
-    ParseError::Refused(Failure::unsupported(what).with_hint(hint))
+/// `table [(columns)] [WHERE condition]`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct StreamTable {
+    pub name: ast::ObjectName,
+    /// Empty for all.
+    pub columns: Vec<ast::Ident>,
+    pub filter: Option<ast::Expr>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum StreamStatement {
     Create {
         name: ast::Ident,
-        table: ast::ObjectName,
+        tables: Vec<StreamTable>,
         if_not_exists: bool,
         options: Options,
     },
@@ -149,11 +88,17 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("create change stream")?;
     let (if_not_exists, name) = (parser.eat("if not exists"), parser.name()?);
     parser.need("on")?;
-    let table = parser.qualified_name()?;
+    let tables = parser.list(|parser| {
+        Ok(StreamTable {
+            name: parser.qualified_name()?,
+            columns: parser.optional_names()?,
+            filter: parser.after("where", Grammar::expr)?,
+        })
+    })?;
     let options = parser.after("with", options)?.unwrap_or_default();
     Ok(Statement::Stream(Box::new(StreamStatement::Create {
         name,
-        table,
+        tables,
         if_not_exists,
         options,
     })))
@@ -168,12 +113,22 @@ pub(super) fn drop(parser: &mut Parser) -> ParseResult<Statement> {
     })))
 }
 
+impl Print for StreamTable {
+    fn print(&self, out: &mut Printer<'_>) {
+        out.put((
+            &self.name,
+            items(" (", &self.columns, ")"),
+            clause(" WHERE ", &self.filter),
+        ));
+    }
+}
+
 impl Print for StreamStatement {
     fn print(&self, out: &mut Printer<'_>) {
         match self {
             StreamStatement::Create {
                 name,
-                table,
+                tables,
                 if_not_exists,
                 options,
             } => {
@@ -182,7 +137,7 @@ impl Print for StreamStatement {
                     when(*if_not_exists, "IF NOT EXISTS "),
                     name,
                     " ON ",
-                    table,
+                    tables,
                 ));
                 put_options(" WITH (", options, out);
             }

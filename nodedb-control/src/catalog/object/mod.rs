@@ -13,7 +13,9 @@
 //! Rows of earlier releases have neither `kind` nor `database`. They are views of the only database.
 
 mod extension;
+mod group;
 mod routine;
+mod schedule;
 mod user_type;
 mod view;
 
@@ -28,6 +30,8 @@ use nodedb_types::{CollectionId, DatabaseId, RelationName, Result, Value};
 use serde_json::{Map, Value as Json, json};
 
 use super::dependency::Address;
+use super::group::Group;
+use super::schedule::Schedule;
 use super::system::{corrupt, integer, json_of, jsonb, text};
 use super::{Snapshot, access};
 
@@ -40,10 +44,20 @@ pub enum Kind {
     View,
     /// A function or a procedure. Its name includes the types of its arguments.
     Routine,
+    Schedule,
+    /// A consumer group.
+    Group,
 }
 
 impl Kind {
-    const ALL: [Kind; 4] = [Kind::Extension, Kind::Type, Kind::View, Kind::Routine];
+    const ALL: [Kind; 6] = [
+        Kind::Extension,
+        Kind::Type,
+        Kind::View,
+        Kind::Routine,
+        Kind::Schedule,
+        Kind::Group,
+    ];
 
     /// The name in stored rows and in messages.
     pub fn name(self) -> &'static str {
@@ -52,12 +66,14 @@ impl Kind {
             Kind::Extension => "extension",
             Kind::View => "view",
             Kind::Routine => "function",
+            Kind::Schedule => "schedule",
+            Kind::Group => "consumer group",
         }
     }
 
     /// Whether its name is qualified with a schema.
     pub fn has_schema(self) -> bool {
-        self != Kind::Extension
+        !matches!(self, Kind::Extension | Kind::Group)
     }
 
     /// What cannot stay when the object of this name is dropped.
@@ -65,6 +81,7 @@ impl Kind {
         match self {
             Kind::Type => super::type_use::dependents(catalog, name),
             Kind::Extension => extension::dependents(catalog, name),
+            Kind::Schedule | Kind::Group => Vec::new(),
             Kind::View => super::dependency::readers(catalog, name),
             Kind::Routine => {
                 let routine = catalog.routine(name);
@@ -80,7 +97,7 @@ impl Kind {
         match self {
             Kind::Extension => false,
             Kind::Type | Kind::View => true,
-            Kind::Routine => false,
+            Kind::Routine | Kind::Schedule | Kind::Group => false,
         }
     }
 }
@@ -92,6 +109,8 @@ pub enum Object {
     View(Arc<View>),
     /// With its [`Routine::key`].
     Routine(RelationName, Arc<Routine>),
+    Schedule(Arc<Schedule>),
+    Group(Arc<Group>),
 }
 
 /// What every kind of object has.
@@ -129,6 +148,8 @@ impl Object {
             Object::Extension(own) => extension::header(own),
             Object::View(view) => view::header(view),
             Object::Routine(key, routine) => routine::header(key, routine),
+            Object::Schedule(own) => schedule::header(own),
+            Object::Group(own) => group::header(own),
         }
     }
 
@@ -136,7 +157,7 @@ impl Object {
     pub fn requires(&self, relation: &RelationName) -> bool {
         match self {
             Object::Type(_) => false,
-            Object::Extension(_) => false,
+            Object::Extension(_) | Object::Schedule(_) | Object::Group(_) => false,
             Object::View(view) => view.reads.iter().any(|(read, _)| read == relation),
             Object::Routine(_, routine) => {
                 routine.required_relations().any(|name| name == relation)
@@ -170,6 +191,8 @@ impl Object {
             Object::Extension(own) => extension::encode(own, &mut definition),
             Object::View(view) => view::encode(view, &mut definition),
             Object::Routine(_, routine) => routine::encode(routine, &mut definition),
+            Object::Schedule(own) => schedule::encode(own, &mut definition),
+            Object::Group(own) => group::encode(own, &mut definition),
         };
         Ok(vec![
             key(header.id),
@@ -209,6 +232,8 @@ impl Object {
             Kind::Extension => extension::decode(stored),
             Kind::View => view::decode(stored),
             Kind::Routine => routine::decode(stored),
+            Kind::Schedule => schedule::decode(stored),
+            Kind::Group => group::decode(stored),
         };
         database.zip(object).ok_or_else(bad)
     }

@@ -22,6 +22,9 @@ pub async fn create_index(
     let name = ddl.catalog().relation(&create.table)?;
     if let Some(table) = ddl.catalog().collection(&name) {
         ddl.owns(&table.access, "table", &name)?;
+        if table.is_topic() {
+            return Err(Failure::unsupported("an index on a topic"));
+        }
     }
     let find = || ddl.catalog().collection(&name).map(|table| table.id);
     loop {

@@ -2,7 +2,10 @@
 
 mod called;
 pub mod extension;
+pub mod group;
+pub(super) mod owned;
 pub mod routine;
+pub mod schedule;
 pub mod user_type;
 pub mod view;
 
@@ -82,6 +85,8 @@ pub(super) async fn replace(ddl: &DdlContext, object: Object) -> Result<()> {
 pub(super) async fn delete(ddl: &DdlContext, kind: Kind, name: &RelationName) -> Result<()> {
     match kind {
         Kind::Extension => extension::delete(ddl, name).await,
+        Kind::Schedule => owned::delete(ddl, kind, name, system::SCHEDULE_RUNS).await,
+        Kind::Group => owned::delete(ddl, kind, name, system::GROUP_POSITIONS).await,
         _ => delete_row(ddl, kind, name).await,
     }
 }
@@ -94,6 +99,7 @@ pub(super) fn owned_without_privileges(catalog: &Snapshot, role: RoleId) -> Vec<
         .filter(|own| own.access.owner == role);
     extensions
         .map(|own| Address::Object(Kind::Extension, own.name.clone()))
+        .chain(owned::of_role(catalog, role).map(|(kind, name)| Address::Object(kind, name)))
         .collect()
 }
 
@@ -104,6 +110,7 @@ pub(super) async fn reassign(
     to: RoleId,
     stop: &mut Stop,
 ) -> Result<()> {
+    owned::reassign(ddl, from, to, stop).await?;
     extension::reassign(ddl, from, to, stop).await
 }
 

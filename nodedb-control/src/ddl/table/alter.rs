@@ -16,7 +16,7 @@ use nodedb_query::{BindContext, denied};
 use nodedb_sql::build::Sql;
 use nodedb_sql::name;
 use nodedb_sql::sql;
-use nodedb_sql::statement::alter_table::Operation;
+use nodedb_sql::statement::alter_table::{ColumnChange, Operation};
 use nodedb_sql::statement::table::{Constraint, ConstraintKind};
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
 use nodedb_types::arrow_map::value_at;
@@ -62,9 +62,13 @@ pub async fn alter(
     let cascade = matches!(altering, Altering::Drop { cascade: true, .. });
     let owns = |found: &Collection| {
         ddl.owns(&found.access, found.kind_name(), table)?;
+        super::topic::check_operation(found, &operation)?;
         super::materialized::check_operation(found, &operation)
     };
     let mut collection = ddl.table(table, owns, stop).await?;
+    if collection.is_topic() && !matches!(operation, Operation::Rename(_)) {
+        return super::topic::change_options(ddl, &collection, operation).await;
+    }
     // A deferred check finds its table and columns by their ids, and its constraint by the name.
     if !matches!(
         operation,
@@ -195,6 +199,9 @@ async fn carry_out(
             let name = name::fold(&name)?;
             columns::refuse_document(&collection, &name)?;
             let at = columns::require(&collection, &name)?;
+            if matches!(change, ColumnChange::SetType { .. }) {
+                crate::ddl::stream::check_unfiltered(&catalog, &collection, at)?;
+            }
             columns::alter(ddl, &collection, at, change, stop).await
         }
         Operation::RenameColumn { from, to } => {

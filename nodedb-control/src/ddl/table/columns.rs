@@ -258,6 +258,7 @@ pub async fn drop(
         let what = format!("column \"{name}\" of relation");
         return missing(SqlState::UndefinedColumn, &what, table, if_exists);
     };
+    crate::ddl::stream::check_unfiltered(&ddl.catalog(), collection, at)?;
     if collection.document().is_some() && collection.shown().count() == 1 {
         // A collection that is defined without columns gets a key, so no definition describes the result.
         let what = "dropping the last column of a collection of documents";

@@ -187,7 +187,7 @@ fn reference(
         true => collection,
         false => catalog.require(&table)?,
     };
-    if to.materialized.is_some() {
+    if to.require_table().is_err() {
         let message = format!("referenced relation \"{table}\" is not a table");
         return Err(Failure::new(SqlState::WrongObjectType, message));
     }

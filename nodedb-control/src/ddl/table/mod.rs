@@ -15,3 +15,4 @@ pub mod rename;
 pub mod rewrite;
 pub mod serial;
 pub mod timeseries;
+pub mod topic;

@@ -64,6 +64,7 @@ async fn replace(
         check.condition = reword(&check.condition)?;
     }
     changed.policies = renamed_policies(ddl, collection, rename)?;
+    crate::ddl::stream::reword(ddl, collection.id, reword).await?;
     for column in changed.columns.iter_mut().filter(|c| c.is_generated) {
         column.default = column.default.as_deref().map(reword).transpose()?;
         if column.is_hidden {

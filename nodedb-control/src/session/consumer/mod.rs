@@ -139,6 +139,7 @@ trait Handler {
 fn start(context: JobContext, consumer: Definition) -> Option<LocalBoxFuture<'static, ()>> {
     let id = consumer.id;
     Some(match consumer.kind {
+        Kind::Schedule | Kind::Group => return None,
         Kind::Trigger => Box::pin(runner::run(context, consumer, trigger::AsyncTrigger(id))),
         Kind::View => {
             let handler = view::IncrementalView::new(consumer.clone());
@@ -150,6 +151,7 @@ fn start(context: JobContext, consumer: Definition) -> Option<LocalBoxFuture<'st
 /// Applies a dead letter, in the session's transaction.
 async fn retry(session: &mut Session, consumer: &Definition, payload: &str) -> Result<()> {
     match consumer.kind {
+        Kind::Schedule | Kind::Group => Err(Failure::internal("this consumer has no dead letters")),
         Kind::Trigger => {
             trigger::AsyncTrigger(consumer.id)
                 .retry(session, payload)

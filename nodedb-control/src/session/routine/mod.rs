@@ -5,18 +5,20 @@
 //! | [`calling`] | statements that call routines, and `CALL` |
 //! | [`sql`] | bodies in SQL |
 //! | [`internal`] | `pg_sleep` and `set_config` |
+//! | [`event`] | the functions of change streams, topics and schedules |
 //! | [`restricted`] | calls from the query of a materialized view or of `CREATE TABLE … AS` |
 //! | [`definition`] | the session's part of `CREATE FUNCTION` |
 
 mod calling;
 mod definition;
+mod event;
 mod internal;
 mod restricted;
 mod sql;
 
 use std::sync::Arc;
 
-use nodedb_query::routine::{Language, Routine};
+use nodedb_query::routine::{Internal, Language, Routine};
 use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
 
 use super::Session;
@@ -54,6 +56,11 @@ impl Session {
         if routine.is_trigger() && call.trigger.is_none() {
             let message = "trigger functions can only be called as triggers";
             return Err(Failure::new(SqlState::FeatureNotSupported, message));
+        }
+        if let Language::Internal(Internal::Event(function)) = routine.language {
+            let scope = Scope::enter(self, &routine, call.role)?;
+            let session = &mut *scope.session;
+            return Box::pin(session.run_event_function(function, &call, caller, limits)).await;
         }
         let _nested = self.enter_routine(limits, caller.filter(|_| !routine.is_volatile()))?;
         self.pace(limits).await?;

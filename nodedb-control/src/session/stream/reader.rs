@@ -4,25 +4,27 @@
 //! the table changes, a [`Follower`] ends that read before the change and opens the next one there,
 //! so privileges are checked and policies are bound for the new definition.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::port::{StreamEvent, StreamRequest, StreamRows};
-use nodedb_query::catalog::similar;
+use nodedb_bridge::port::{StreamRequest, StreamRows, TableVersion};
 use nodedb_types::access::{Authority, Policy};
 use nodedb_types::schema::Stream;
-use nodedb_types::{Collection, CommitTs, Failure, Result, SqlState, StreamId};
+use nodedb_types::{Collection, CommitTs, Failure, Result, SqlState};
 
+use super::changes::Change;
 use super::visibility;
 use crate::catalog::Snapshot;
+use crate::catalog::stream::{Captured, readable};
 use crate::catalog::stream_history::{FIRST_NUMBER, History, next_number};
 use crate::session::{Session, authority};
 use crate::shutdown;
 
-/// A stream that the session's role may read, as one catalog snapshot has it.
-struct Found {
-    stream: Arc<Stream>,
-    table: Arc<Collection>,
-    history: History,
+/// One table of a stream that the session's role may read, as one catalog snapshot has it.
+pub(super) struct Found {
+    pub stream: Arc<Stream>,
+    pub table: Arc<Collection>,
+    pub history: History,
     /// Keeps the definitions of the table's types while it is read.
     _types: Vec<Arc<nodedb_query::user_type::UserType>>,
     who: Arc<Authority>,
@@ -30,26 +32,72 @@ struct Found {
 
 impl Found {
     /// Fails with 42704 if there is no such stream, and with 42501 if the role may not read it.
-    fn new(session: &Session, catalog: &Snapshot, name: &str) -> Result<Found> {
-        let stream = catalog.stream(name).ok_or_else(|| {
-            let message = format!("change stream \"{name}\" does not exist");
-            let failure = Failure::new(SqlState::UndefinedObject, message);
-            match similar(name, catalog.all_streams().map(|s| s.name.as_str())) {
-                Some(similar) => failure.with_hint(format!("did you mean \"{similar}\"?")),
-                None => failure,
-            }
-        })?;
-        let table = catalog.collection_by_id(stream.collection);
-        let table = table.ok_or_else(|| Failure::internal("a change stream without its table"))?;
+    pub fn all(session: &Session, catalog: &Snapshot, name: &str) -> Result<Vec<Found>> {
         let who = session.who();
-        visibility::check_privileges(catalog, &who, stream, table)?;
-        Ok(Found {
-            stream: stream.clone(),
-            table: table.clone(),
+        let found = |Captured { stream, table }| Found {
             history: catalog.history(stream.id),
-            _types: crate::catalog::type_use::needed_by(catalog, table),
-            who,
-        })
+            _types: crate::catalog::type_use::needed_by(catalog, &table),
+            who: who.clone(),
+            stream,
+            table,
+        };
+        Ok(readable(catalog, &who, name)?
+            .into_iter()
+            .map(found)
+            .collect())
+    }
+
+    /// The same table as it is now. Fails unless the role may still see what it saw.
+    pub fn again(&self, session: &Session, catalog: &Snapshot) -> Result<Found> {
+        let name = self.stream.shown_name();
+        let dropped = || {
+            Failure::new(
+                SqlState::UndefinedObject,
+                format!("change stream \"{name}\" was dropped"),
+            )
+        };
+        if catalog
+            .stream(name)
+            .is_none_or(|first| first.id != self.stream.first_id())
+        {
+            return Err(dropped());
+        }
+        let role = catalog.role_by_id(self.who.role);
+        authority::may_connect(catalog, &*role.ok_or_else(shutdown::terminated)?)?;
+        let mut all = Found::all(session, catalog, name)?.into_iter();
+        let now = all
+            .find(|now| now.stream.id == self.stream.id)
+            .ok_or_else(dropped)?;
+        if now.who != self.who || now.policies() != self.policies() {
+            let message =
+                format!("privileges or row policies for change stream \"{name}\" have changed");
+            return Err(Failure::new(SqlState::InsufficientPrivilege, message)
+                .with_hint("Read the table again, then open the stream again."));
+        }
+        Ok(now)
+    }
+
+    /// The versions of the table from `since` on, as the role sees them.
+    pub fn versions(
+        &self,
+        session: &Session,
+        since: CommitTs,
+        follow: bool,
+    ) -> Result<Vec<TableVersion>> {
+        let seen = session.rows_seen(&self.table, follow)?;
+        let filter = self.stream.options.filter.as_ref();
+        let filter = filter
+            .map(|condition| session.stream_filter(&self.table, condition))
+            .transpose()?;
+        let tests = [seen.as_ref(), filter.as_ref()];
+        Ok(visibility::versions(
+            &self.who,
+            &self.stream,
+            &self.table,
+            &self.history,
+            tests,
+            since,
+        ))
     }
 
     /// The row policies that restrict the role; `None` if it sees all rows.
@@ -75,9 +123,14 @@ impl Found {
 
     /// Opens a read of the event plane. Fails with 55000 for a position that no commit has had
     /// yet, as after a return to an older copy of the data.
-    fn open(&self, session: &Session, since: Option<CommitTs>, follow: bool) -> Result<StreamRows> {
+    pub fn open(
+        &self,
+        session: &Session,
+        since: Option<CommitTs>,
+        follow: bool,
+    ) -> Result<StreamRows> {
         let node = &session.worker.node;
-        let seen = session.rows_seen(&self.table, follow)?;
+        let versions = self.versions(session, since.unwrap_or_default(), follow)?;
         if let Some(since) = since {
             let newest = node.clock.now();
             if since.0 > newest.0.saturating_add(1) {
@@ -93,14 +146,6 @@ impl Found {
             let message = "change streams are not served by this node";
             Failure::new(SqlState::CannotConnectNow, message)
         })?;
-        let versions = visibility::versions(
-            &self.who,
-            &self.stream,
-            &self.table,
-            &self.history,
-            seen.as_ref(),
-            since.unwrap_or_default(),
-        );
         reader.open(StreamRequest {
             versions,
             retention_bytes: self.stream.retention_bytes,
@@ -110,27 +155,9 @@ impl Found {
     }
 }
 
-/// Opens a read of the events that are committed by now.
-pub async fn committed(
-    session: &Session,
-    name: &str,
-    since: Option<CommitTs>,
-) -> Result<StreamRows> {
-    let node = &session.worker.node;
-    let now = node.clock.now();
-    let id = node.catalog.load().stream(name).map(|stream| stream.id);
-    if let Some(id) = id {
-        node.stream_commits.published(id, now).await;
-    }
-    let found = Found::new(session, &node.catalog.load(), name)?;
-    let mut rows = found.open(session, since, false)?;
-    rows.end_before(CommitTs(now.0 + 1));
-    Ok(rows)
-}
-
-/// A read that continues with later commits.
-pub struct Follower {
-    session: Session,
+/// A read of a stream of one table that continues with later commits.
+pub(super) struct Follower {
+    session: Rc<Session>,
     /// The stream as it was when `rows` was opened.
     opened: Found,
     since: Option<CommitTs>,
@@ -142,9 +169,9 @@ pub struct Follower {
 }
 
 impl Follower {
-    pub fn open(session: Session, name: &str, since: Option<CommitTs>) -> Result<Follower> {
+    pub fn open(session: Rc<Session>, name: &str, since: Option<CommitTs>) -> Result<Follower> {
         let catalog = session.worker.node.catalog.load();
-        let opened = Found::new(&session, &catalog, name)?;
+        let opened = Found::all(&session, &catalog, name)?.remove(0);
         Ok(Follower {
             rows: opened.open(&session, since, true)?,
             session,
@@ -157,7 +184,7 @@ impl Follower {
 
     /// The next events. Returns none when `timeout` completes or the catalog changes. Fails when
     /// the stream is dropped, the session is terminated, or the role may no longer see the same.
-    pub async fn next(&mut self, timeout: impl Future<Output = ()>) -> Result<Vec<StreamEvent>> {
+    pub async fn next(&mut self, timeout: impl Future<Output = ()>) -> Result<Vec<Change>> {
         let node = self.session.worker.node.clone();
         let changed = node.catalog.changed();
         let mut piece = Some(Ok(Vec::new()));
@@ -174,36 +201,23 @@ impl Follower {
         node.stream_commits.published(id, node.clock.now()).await;
         let catalog = node.catalog.load();
         let Some(events) = piece else {
-            self.opened = self.check(&catalog, id)?;
+            self.opened = self.check(&catalog)?;
             self.since = self.since.max(self.end.take());
             self.rows = self.opened.open(&self.session, self.since, true)?;
             return Ok(Vec::new());
         };
         if catalog.version() != self.checked {
-            let now = self.check(&catalog, id)?;
+            let now = self.check(&catalog)?;
             self.end_at_change(&now)?;
         }
         let mut events = events?;
         events.retain(|event| self.end.is_none_or(|end| event.commit_ts < end));
-        Ok(events)
+        Ok(Change::all(&self.opened, &catalog, events))
     }
 
     /// The stream as it is now. Fails unless the role may still see what it saw.
-    fn check(&mut self, catalog: &Snapshot, id: StreamId) -> Result<Found> {
-        let name = &self.opened.stream.name;
-        if catalog.stream(name).is_none_or(|stream| stream.id != id) {
-            let message = format!("change stream \"{name}\" was dropped");
-            return Err(Failure::new(SqlState::UndefinedObject, message));
-        }
-        let role = catalog.role_by_id(self.opened.who.role);
-        authority::may_connect(catalog, &*role.ok_or_else(shutdown::terminated)?)?;
-        let now = Found::new(&self.session, catalog, name)?;
-        if now.who != self.opened.who || now.policies() != self.opened.policies() {
-            let message =
-                format!("privileges or row policies for change stream \"{name}\" have changed");
-            return Err(Failure::new(SqlState::InsufficientPrivilege, message)
-                .with_hint("Read the table again, then open the stream again."));
-        }
+    fn check(&mut self, catalog: &Snapshot) -> Result<Found> {
+        let now = self.opened.again(&self.session, catalog)?;
         self.checked = catalog.version();
         Ok(now)
     }

@@ -12,60 +12,21 @@ use std::sync::Arc;
 
 use nodedb_bridge::expression::RowTest;
 use nodedb_bridge::port::TableVersion;
-use nodedb_query::denied;
-use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
+use nodedb_types::access::{Authority, Part};
 use nodedb_types::schema::Stream;
-use nodedb_types::{Collection, CommitTs, Result};
+use nodedb_types::{Collection, CommitTs, Failure, Result, SqlState};
 
-use crate::catalog::Snapshot;
+use crate::catalog::stream::may_read;
 use crate::catalog::stream_history::{Entry, FIRST_NUMBER};
 
-/// Fails with 42501 unless the role may read the stream.
-pub fn check_privileges(
-    catalog: &Snapshot,
-    who: &Authority,
-    stream: &Stream,
-    table: &Collection,
-) -> Result<()> {
-    let name = table.name.schema();
-    if let Some(schema) = catalog.schema(name)
-        && !schema
-            .access
-            .allows(ObjectKind::Schema, who)
-            .has(Privilege::Usage)
-    {
-        return Err(denied("schema", name));
-    }
-    // No grant can name the hidden column of a point's identity, which follows from its tags.
-    let may = |column| {
-        table.point_id() == Some(column) || may_read(who, stream, table, Part::Column(column))
-    };
-    // A table may have no columns.
-    let by_columns = table.kept().any(|at| table.point_id() != Some(at)) && table.kept().all(may);
-    match by_columns || may_read(who, stream, table, Part::Stream(stream.id)) {
-        true => Ok(()),
-        false => Err(denied("change stream", &stream.name)),
-    }
-}
-
-/// Whether the role has SELECT on the table, on the stream or on this part of the table.
-fn may_read(who: &Authority, stream: &Stream, table: &Collection, part: Part) -> bool {
-    let access = &table.access;
-    let parts = [part, Part::Stream(stream.id)];
-    access.allows(ObjectKind::Table, who).has(Privilege::Select)
-        || parts
-            .iter()
-            .any(|part| access.allows_part(*part, who).has(Privilege::Select))
-}
-
 /// The versions of the table that the stream keeps from `since` on, oldest first. `seen`: the row
-/// policies, bound to the present definition.
+/// policies, and `filter`: that of the stream, both bound to the present definition.
 pub fn versions(
     who: &Authority,
     stream: &Stream,
     table: &Arc<Collection>,
     history: &[Entry],
-    seen: Option<&Arc<dyn RowTest>>,
+    [seen, filter]: [Option<&Arc<dyn RowTest>>; 2],
     since: CommitTs,
 ) -> Vec<TableVersion> {
     let mut columns = Columns::default();
@@ -79,10 +40,13 @@ pub fn versions(
         }
         let collection = ended_by.map_or(table, |entry| &entry.before);
         let is_guarded = collection.policies.hold_for(&collection.access, who);
-        let shown = columns.shown(collection, |column| {
+        let mut shown = columns.shown(collection, |column| {
             ended_by.is_none()
                 || !is_guarded && may_read(who, stream, collection, Part::Column(column))
         });
+        if let Some(listed) = &stream.options.columns {
+            shown.retain(|at| listed.contains(at));
+        }
         let hidden_fields = columns.hidden_names.iter().cloned().collect();
         let newer = versions.last();
         let version = TableVersion {
@@ -91,7 +55,11 @@ pub fn versions(
             collection: collection.clone(),
             columns: shared(shown, newer.map(|newer| &newer.columns)),
             hidden_fields: shared(hidden_fields, newer.map(|newer| &newer.hidden_fields)),
-            seen: seen.map(|seen| applied_to(seen, table, collection)),
+            seen: filtered(
+                seen.map(|seen| applied_to(seen, table, collection)),
+                filter,
+                collection,
+            ),
         };
         let is_oldest = version.since <= since;
         versions.push(version);
@@ -147,6 +115,53 @@ fn applied_to(test: &Arc<dyn RowTest>, present: &Collection, old: &Collection) -
     match test.columns().iter().all(is_same) && !(reads_fields && has_dropped) {
         true => test.clone(),
         false => Arc::new(NoRows),
+    }
+}
+
+/// The rows that the policies allow and the filter selects.
+fn filtered(
+    seen: Option<Arc<dyn RowTest>>,
+    filter: Option<&Arc<dyn RowTest>>,
+    old: &Collection,
+) -> Option<Arc<dyn RowTest>> {
+    let Some(filter) = filter else {
+        return seen;
+    };
+    let fits = filter.columns().iter().all(|at| *at < old.columns.len());
+    Some(Arc::new(Filtered {
+        seen,
+        filter: filter.clone(),
+        fits,
+    }))
+}
+
+#[derive(Debug)]
+struct Filtered {
+    seen: Option<Arc<dyn RowTest>>,
+    filter: Arc<dyn RowTest>,
+    /// False if the filter reads a column that was a field of the documents then.
+    fits: bool,
+}
+
+impl RowTest for Filtered {
+    fn holds(&self, row: &[u8]) -> Result<bool> {
+        if !self.fits {
+            let message =
+                "the filter of the change stream reads a column that is newer than these events";
+            return Err(Failure::new(
+                SqlState::ObjectNotInPrerequisiteState,
+                message,
+            ));
+        }
+        Ok(self
+            .seen
+            .as_ref()
+            .map_or(Ok(true), |seen| seen.holds(row))?
+            && self.filter.holds(row)?)
+    }
+
+    fn columns(&self) -> &[usize] {
+        self.filter.columns()
     }
 }
 

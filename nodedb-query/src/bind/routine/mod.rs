@@ -62,6 +62,12 @@ pub(super) struct RoutineState {
     called: Vec<(CollectionId, bool)>,
 }
 
+impl RoutineState {
+    pub fn has_called(&self) -> bool {
+        !self.called.is_empty()
+    }
+}
+
 /// The arguments of a call.
 struct Written {
     values: Vec<Expr>,

@@ -278,6 +278,16 @@ impl Binder<'_> {
             let message = format!("cannot change materialized view \"{table}\"");
             return Err(Failure::new(SqlState::WrongObjectType, message));
         }
+        if catalog
+            .collection(&found)
+            .is_some_and(|table| table.is_topic())
+        {
+            let failure = Failure::new(
+                SqlState::WrongObjectType,
+                format!("cannot change topic \"{table}\""),
+            );
+            return Err(failure.with_hint("Use PUBLISH to add messages."));
+        }
         let target = self.named_target(&found, command)?;
         let mut target = target.ok_or_else(|| self.at(self.no_table(name, &table), span))?;
         self.note_relation((name, None), &found, &mut target.relation)?;
@@ -438,7 +448,7 @@ impl Binder<'_> {
         let is_system = schema.is_none() && table.starts_with("pg_");
         let name = self.relation_name(schema.as_deref(), &table);
         let stored = self.context.catalog.collection(&name);
-        if is_file || is_system || stored.is_some_and(|table| table.materialized.is_some()) {
+        if is_file || is_system || stored.is_some_and(|table| table.require_table().is_err()) {
             return Err(refused(NO_SINGLE_TABLE));
         }
         let below = self.named_target(&name, command)?;

@@ -1,0 +1,46 @@
+#!/usr/bin/env python3
+"""Messages that are published, and then consumed, for each second of the server's processor time. Driven by pgbench.
+
+    python3 benches/topics.py --ndb target/release/ndb [--batch 1000] [--batches 100] [--clients 4]
+"""
+import argparse
+import tempfile
+
+from peer_postgres import NodeDb, cpu_seconds, psql
+from pgbench_postgres import pgbench
+
+SCHEMA = "CREATE TOPIC t WITH (partitions = 8); CREATE CONSUMER GROUP g ON TOPIC t;"
+PUBLISH = "PUBLISH TO t SELECT n::text, '{{\"text\": \"a payload of some forty characters\"}}'::jsonb FROM generate_series(1, {}) n;"
+CONSUME = "SELECT * FROM TOPIC t GROUP g LIMIT {};"
+
+
+def seconds_of(server, script, clients, batches):
+    with tempfile.NamedTemporaryFile("w", suffix=".sql") as file:
+        file.write(script)
+        file.flush()
+        before = cpu_seconds(server.process.pid)
+        pgbench(server, "-n", "-M", "prepared", "-f", file.name, "-c", str(clients), "-t", str(batches))
+    return cpu_seconds(server.process.pid) - before
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--ndb", required=True)
+    parser.add_argument("--batch", type=int, default=1000, help="messages in a transaction")
+    parser.add_argument("--batches", type=int, default=100, help="of each client")
+    parser.add_argument("--clients", type=int, default=4)
+    args = parser.parse_args()
+    server, messages = NodeDb(args.ndb, []), args.batch * args.batches * args.clients
+    try:
+        psql(server, SCHEMA)
+        seconds = seconds_of(server, PUBLISH.format(args.batch), args.clients, args.batches)
+        print(f"published: {messages / seconds:,.0f} per CPU second")
+        # One member, so that no batch is short because another holds its partitions.
+        seconds = seconds_of(server, CONSUME.format(args.batch), 1, args.batches * args.clients)
+        print(f"consumed: {messages / seconds:,.0f} per CPU second")
+    finally:
+        server.stop()
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,96 @@
+//! The topics, consumer groups and schedules of a dump.
+//!
+//! A topic is dumped as a table, and becomes a topic after its rows. Offsets and the positions of groups are read at the
+//! snapshot of these rows. A change stream begins anew when it is loaded, and so do its groups.
+
+use std::fmt::Write;
+
+use anyhow::Result;
+use tokio_postgres::Client;
+
+use super::{Dump, ask, ask_definitions};
+
+/// The name, and what stands in `WITH (…)`.
+const TOPICS: &str = "SELECT quote_ident(t.schema_name) || '.' || quote_ident(t.name), concat_ws(', ', \
+     'partitions = ' || t.partitions, 'retention = ' || quote_literal(t.retention::text), \
+     'retention_bytes = ' || t.retention_bytes, 'next_offsets = ' || quote_literal(p.offsets)) \
+     FROM pg_catalog.ndb_topics t JOIN (SELECT schema_name, topic, \
+     string_agg(next_offset::text, ',' ORDER BY partition) AS offsets FROM pg_catalog.ndb_topic_partitions GROUP BY 1, 2) p \
+     ON p.schema_name = t.schema_name AND p.topic = t.name ORDER BY 1";
+/// The name, the kind and name of the source, the owner, the partition and the position.
+const GROUPS: &str = "SELECT quote_ident(name), kind, concat_ws('.', quote_ident(schema_name), quote_ident(source)), \
+     quote_ident(owner), partition, \"position\" FROM pg_catalog.ndb_consumer_groups WHERE source IS NOT NULL ORDER BY 1, 5";
+/// The name, the timing, the options, and the statement.
+const SCHEDULES: &str = "SELECT quote_ident(schema_name) || '.' || quote_ident(name), timing, concat_ws(', ', \
+     'missed = ' || quote_literal(missed), 'timeout = ' || quote_literal(timeout::text), 'history = ' || history, \
+     'search_path = ' || quote_literal(search_path), 'owner = ' || quote_literal(owner)), statement, \
+     next_run IS NULL FROM pg_catalog.ndb_schedules ORDER BY 1";
+const PAUSED_GROUPS: &str = "SELECT quote_ident(name) FROM pg_catalog.ndb_consumers WHERE kind = 'group' AND state = 'paused' ORDER BY 1";
+
+/// The statements that follow the rows of tables, and those that follow all other definitions.
+#[derive(Default)]
+pub struct Events {
+    pub topics: String,
+    pub consumers: String,
+}
+
+pub async fn read(client: &Client, dump: &Dump) -> Result<Events> {
+    let mut out = Events::default();
+    if dump.postgres {
+        return Ok(out);
+    }
+    for topic in ask(client, TOPICS).await? {
+        writeln!(
+            out.topics,
+            "CREATE TOPIC {} FROM TABLE WITH ({});\n",
+            topic.text(0),
+            topic.text(1)
+        )?;
+    }
+    write_groups(client, dump, &mut out.consumers).await?;
+    for schedule in ask_definitions(client, SCHEDULES, &[3]).await? {
+        let [name, timing, options, statement] = [0, 1, 2, 3].map(|at| schedule.text(at));
+        if dump.no_owner {
+            // It would run by itself, with the rights of the role that loads the dump.
+            eprintln!("left out: schedule {name}");
+            continue;
+        }
+        writeln!(
+            out.consumers,
+            "CREATE SCHEDULE {name} {timing} WITH ({options}) AS {statement};\n"
+        )?;
+        if schedule.text(4) == "t" {
+            writeln!(out.consumers, "ALTER CONSUMER {name} PAUSE;\n")?;
+        }
+    }
+    Ok(out)
+}
+
+async fn write_groups(client: &Client, dump: &Dump, out: &mut String) -> Result<()> {
+    for group in ask(client, GROUPS)
+        .await?
+        .chunk_by(|a, b| a.text(0) == b.text(0))
+    {
+        let [name, kind, source, owner] = [0, 1, 2, 3].map(|at| group[0].text(at));
+        writeln!(
+            out,
+            "CREATE CONSUMER GROUP {name} ON {} {source};",
+            kind.to_uppercase()
+        )?;
+        for row in group.iter().filter(|_| kind == "topic") {
+            writeln!(
+                out,
+                "ALTER CONSUMER GROUP {name} RESET TO {} PARTITION {};",
+                row.text(5),
+                row.text(4)
+            )?;
+        }
+        if !dump.no_owner {
+            writeln!(out, "ALTER CONSUMER GROUP {name} OWNER TO {owner};\n")?;
+        }
+    }
+    for group in ask(client, PAUSED_GROUPS).await? {
+        writeln!(out, "ALTER CONSUMER {} PAUSE;\n", group.text(0))?;
+    }
+    Ok(())
+}

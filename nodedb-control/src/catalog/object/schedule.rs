@@ -1,0 +1,55 @@
+//! The stored form of a schedule.
+
+use std::sync::Arc;
+
+use serde_json::{Map, Value as Json, json};
+
+use super::{Header, Kind, Object, Stored};
+use crate::catalog::schedule::{Missed, Schedule};
+use crate::catalog::timing::Timing;
+
+pub(super) fn header(schedule: &Schedule) -> Header<'_> {
+    Header {
+        kind: Kind::Schedule,
+        id: schedule.id,
+        name: &schedule.name,
+        access: &schedule.access,
+    }
+}
+
+pub(super) fn encode<'a>(schedule: &'a Schedule, definition: &mut Map<String, Json>) -> &'a str {
+    let timing = match &schedule.timing {
+        Timing::Cron(cron) => ("cron", json!([cron.expression, cron.zone.name()])),
+        Timing::Every(seconds) => ("every", json!(seconds)),
+    };
+    let members = [
+        timing,
+        ("since", json!(schedule.since)),
+        ("missed", json!(schedule.missed.name())),
+        ("timeout_us", json!(schedule.timeout_us)),
+        ("history", json!(schedule.history)),
+        ("search_path", json!(schedule.search_path)),
+    ];
+    definition.extend(members.map(|(name, value)| (name.to_owned(), value)));
+    &schedule.statement
+}
+
+pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
+    let all = stored.definition;
+    let timing = match all.get("cron") {
+        Some(cron) => Timing::cron(cron[0].as_str()?, cron[1].as_str()?).ok()?,
+        None => Timing::Every(all["every"].as_i64().filter(|seconds| *seconds > 0)?),
+    };
+    Some(Object::Schedule(Arc::new(Schedule {
+        id: stored.id,
+        name: stored.name,
+        access: stored.access,
+        statement: stored.source.to_owned(),
+        timing,
+        since: all["since"].as_i64()?,
+        missed: Missed::named(all["missed"].as_str()?)?,
+        timeout_us: all["timeout_us"].as_i64(),
+        history: all["history"].as_u64()?.try_into().ok()?,
+        search_path: all["search_path"].as_str()?.to_owned(),
+    })))
+}

@@ -1,0 +1,149 @@
+//! What schedules and consumer groups share: a name of their own kind, an owner, no privileges, and rows of state.
+
+use std::sync::Arc;
+
+use nodedb_types::limits::OWNED_CONSUMERS_MAX;
+use nodedb_types::role::Role;
+use nodedb_types::{CollectionId, Failure, RelationName, Result, RoleId, SqlState, Value};
+
+use crate::catalog::object::{Kind, Object};
+use crate::catalog::{Snapshot, system};
+use crate::ddl::change::{DdlContext, duplicate};
+use crate::ddl::consumer::{self, Start};
+use crate::ddl::stop::Stop;
+use crate::persist::store;
+
+const KINDS: [Kind; 2] = [Kind::Schedule, Kind::Group];
+
+/// Its row of `sys.names`, which no relation can have. It only orders concurrent transactions, so a start may delete it.
+fn name_key(kind: Kind, name: &RelationName) -> Value {
+    Value::Text(format!("{}\0\0{}", name.spelling(), kind.name()))
+}
+
+/// Reserves a name for a new object of this owner, and returns its id. Fails with 42710 if the name is taken.
+pub(super) async fn reserve(
+    ddl: &DdlContext,
+    (kind, name): (Kind, &RelationName),
+    owner: RoleId,
+    stop: &mut Stop,
+) -> Result<CollectionId> {
+    let taken = || duplicate(SqlState::DuplicateObject, kind.name(), name);
+    if ddl.catalog().object(kind, name).is_some() {
+        return Err(taken());
+    }
+    if of_role(&ddl.catalog(), owner)
+        .filter(|(own, _)| *own == kind)
+        .count()
+        >= OWNED_CONSUMERS_MAX
+    {
+        let message = format!(
+            "a role can own at most {OWNED_CONSUMERS_MAX} {}s",
+            kind.name()
+        );
+        return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
+    }
+    ddl.keep_role(owner, stop).await?;
+    let row = store::row_write(system::NAMES, &[name_key(kind, name), Value::Int8(0)])?;
+    match stop.unless(ddl.write(system::NAMES, vec![row])).await? {
+        Err(failure) if failure.code() == SqlState::UniqueViolation => return Err(taken()),
+        written => written?,
+    };
+    let id = super::new_id(ddl, stop).await?;
+    consumer::create(ddl, id, &[], Start::Now, stop)
+        .await
+        .map(|()| id)
+}
+
+/// Locks an object that the role owns. `None` if it does not exist.
+pub(in crate::ddl) async fn lock_own(
+    ddl: &DdlContext,
+    kind: Kind,
+    name: &RelationName,
+    stop: &mut Stop,
+) -> Result<Option<Object>> {
+    let owns = |object: &Object| ddl.owns(object.header().access, kind.name(), name);
+    ddl.catalog().object(kind, name).map(owns).transpose()?;
+    let locked = super::lock(ddl, kind, name, stop).await?;
+    locked.as_ref().map(owns).transpose()?;
+    Ok(locked)
+}
+
+/// The same, but fails with 42704 if it does not exist.
+pub(super) async fn require_own(
+    ddl: &DdlContext,
+    kind: Kind,
+    name: &RelationName,
+    stop: &mut Stop,
+) -> Result<Object> {
+    lock_own(ddl, kind, name, stop).await?.ok_or_else(|| {
+        let message = format!("{} \"{name}\" does not exist", kind.name());
+        Failure::new(SqlState::UndefinedObject, message)
+    })
+}
+
+/// Fails with 42501 unless the current role may act as this one.
+pub(super) fn check_member(ddl: &DdlContext, of: &Role) -> Result<()> {
+    let who = ddl.who();
+    if who.is_superuser || ddl.catalog().roles_of(who.role, false).contains(&of.id) {
+        return Ok(());
+    }
+    let message = format!("must be member of role \"{}\"", of.name);
+    Err(Failure::new(SqlState::InsufficientPrivilege, message))
+}
+
+/// Gives a locked object to another role.
+pub(super) async fn give(
+    ddl: &DdlContext,
+    mut object: Object,
+    to: RoleId,
+    stop: &mut Stop,
+) -> Result<()> {
+    ddl.keep_role(to, stop).await?;
+    match &mut object {
+        Object::Schedule(own) => Arc::make_mut(own).access.give_to(to),
+        Object::Group(own) => Arc::make_mut(own).access.give_to(to),
+        _ => return Err(Failure::internal("an object of another kind")),
+    }
+    super::replace(ddl, object).await
+}
+
+pub(super) fn of_role(
+    catalog: &Snapshot,
+    role: RoleId,
+) -> impl Iterator<Item = (Kind, RelationName)> {
+    let all = KINDS
+        .into_iter()
+        .flat_map(|kind| catalog.objects_of(kind))
+        .map(Object::header);
+    all.filter(move |own| own.access.owner == role)
+        .map(|own| (own.kind, own.name.clone()))
+}
+
+pub(super) async fn reassign(
+    ddl: &DdlContext,
+    from: RoleId,
+    to: RoleId,
+    stop: &mut Stop,
+) -> Result<()> {
+    for (kind, name) in of_role(&ddl.catalog(), from) {
+        let locked = super::lock(ddl, kind, &name, stop).await?;
+        if let Some(object) = locked.filter(|object| object.header().access.owner == from) {
+            give(ddl, object, to, stop).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Deletes a locked object with its rows in the collection `state`.
+pub(super) async fn delete(
+    ddl: &DdlContext,
+    kind: Kind,
+    name: &RelationName,
+    state: CollectionId,
+) -> Result<()> {
+    if let Some(object) = ddl.catalog().object(kind, name) {
+        ddl.delete_parts(state, object.header().id).await?;
+        ddl.delete(system::NAMES, name_key(kind, name)).await?;
+    }
+    super::delete_row(ddl, kind, name).await
+}

@@ -1,0 +1,364 @@
+//! `CREATE CHANGE STREAM` and `DROP CHANGE STREAM`, and what a stream's filter requires of its table.
+//!
+//! Streams are created and dropped outside of clients' transactions, by one commit of their rows. Both wait for
+//! transactions that change one of the tables, so such a transaction knows all streams of its table.
+
+use std::sync::Arc;
+
+use nodedb_query::BindContext;
+use nodedb_query::catalog::similar;
+use nodedb_sql::name::fold;
+use nodedb_sql::print;
+use nodedb_sql::statement::stream::StreamTable;
+use nodedb_types::limits::{STREAM_RETENTION_BYTES, STREAM_TABLES_MAX};
+use nodedb_types::schema::{Stream, StreamOptions};
+use nodedb_types::{
+    Collection, CollectionId, CommitTs, Failure, RelationName, Result, SqlState, StreamId, Value,
+};
+
+use super::change::{DdlContext, Outcome, dropped, duplicate, exists, missing};
+use super::stop::Stop;
+use super::stream_history;
+use crate::catalog::group::Source;
+use crate::catalog::pending::Change;
+use crate::catalog::snapshot::SessionCatalog;
+use crate::catalog::stream::options_row;
+use crate::catalog::{Snapshot, system, type_use};
+use crate::persist::cores::{emit_step, everywhere, sweep};
+use crate::persist::{boot, store};
+use crate::transaction::locks::table;
+use crate::write::audit::By;
+
+/// A `CREATE CHANGE STREAM` whose names are resolved.
+pub struct NewStream {
+    pub name: String,
+    pub tables: Vec<(RelationName, StreamTable)>,
+    pub options: Vec<(String, String)>,
+    pub if_not_exists: bool,
+}
+
+/// Locks the tables that `find` returns against schema changes. After a lock wait they are looked up again.
+async fn share_tables(
+    by: &By,
+    find: impl Fn(&Snapshot) -> Vec<CollectionId>,
+    stop: &mut Stop,
+) -> Result<Vec<table::Held>> {
+    let node = &by.caller.worker.node;
+    loop {
+        let (ids, mut held) = (find(&node.catalog.load()), Vec::new());
+        for id in &ids {
+            held.extend(stop.unless(table::share(&by.caller, *id)).await??);
+        }
+        let now = node.catalog.load();
+        if find(&now) != ids {
+            continue;
+        }
+        let who = now.authority(by.caller.info.role);
+        let mut tables = ids.iter().filter_map(|id| now.collection_by_id(*id));
+        if let Some(table) = tables.find(|table| !table.access.is_owned_by(&who)) {
+            let message = format!("must be owner of table {}", table.name);
+            return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+        }
+        return Ok(held);
+    }
+}
+
+fn is_held(held: &[table::Held], table: CollectionId) -> bool {
+    held.iter().any(|held| held.is_for(table, false))
+}
+
+/// The options of `WITH`: the retention, and those that all tables share.
+fn read_options(given: &[(String, String)]) -> Result<(u64, StreamOptions)> {
+    let (mut retention, mut options) = (STREAM_RETENTION_BYTES, StreamOptions::default());
+    let names = ["format", "retention_bytes", "snapshot"];
+    for (name, value) in given {
+        let invalid = |message| Failure::new(SqlState::InvalidParameterValue, message);
+        match (name.as_str(), value.to_lowercase().as_str()) {
+            ("retention_bytes", bytes) if let Ok(bytes @ 1..) = bytes.parse::<u64>() => {
+                retention = bytes
+            }
+            ("snapshot", "true" | "on" | "yes" | "1") => options.has_snapshot = true,
+            ("snapshot", "false" | "off" | "no" | "0") => options.has_snapshot = false,
+            ("format", format @ ("json" | "debezium")) => {
+                options.is_debezium = format == "debezium"
+            }
+            (name, _) if names.contains(&name) => {
+                return Err(invalid(format!("invalid value for {name}: \"{value}\"")));
+            }
+            _ => {
+                let failure = invalid(format!("unrecognized parameter \"{name}\""));
+                return Err(match similar(name, names) {
+                    Some(similar) => failure.with_hint(format!("did you mean \"{similar}\"?")),
+                    None => failure,
+                });
+            }
+        }
+    }
+    Ok((retention, options))
+}
+
+/// Adds the column list and the filter of one table.
+fn shape(
+    by: &By,
+    now: &Arc<Snapshot>,
+    table: &Arc<Collection>,
+    written: &StreamTable,
+    options: &mut StreamOptions,
+) -> Result<()> {
+    if !written.columns.is_empty() {
+        let position = |name| {
+            let name = fold(name)?;
+            table.target_column(&name).ok_or_else(|| {
+                let message = format!(
+                    "column \"{name}\" of relation \"{}\" does not exist",
+                    table.name
+                );
+                Failure::new(SqlState::UndefinedColumn, message)
+            })
+        };
+        let columns = written
+            .columns
+            .iter()
+            .map(position)
+            .collect::<Result<Vec<_>>>()?;
+        if table.has_primary_key() && !table.key.iter().all(|at| columns.contains(at)) {
+            let message = format!(
+                "the column list must include the primary key of \"{}\"",
+                table.name
+            );
+            return Err(Failure::new(SqlState::InvalidColumnReference, message));
+        }
+        options.columns = Some(columns);
+    }
+    if let Some(condition) = &written.filter {
+        let (caller, node) = (&by.caller, &by.caller.worker.node);
+        let text = type_use::qualified(
+            &now.along(&caller.info.path, caller.info.role),
+            &print::text(condition),
+        );
+        let context = BindContext {
+            catalog: Arc::new(SessionCatalog {
+                snapshot: now.clone(),
+                settings: Vec::new(),
+                sessions: node.sessions.clone(),
+                files: None,
+                who: Arc::new(now.authority(caller.info.role)),
+            }),
+            session: &caller.info,
+            text: "",
+        };
+        let environment = caller.worker.environment(&caller.info);
+        let test = nodedb_types::budget::scope(|| {
+            nodedb_query::stream_filter(table, &text, &context, environment)
+        })?;
+        (options.filter, options.filtered_columns) = (Some(text), test.columns().to_vec());
+    }
+    Ok(())
+}
+
+/// One stream for each table, without their ids.
+fn define(
+    by: &By,
+    now: &Arc<Snapshot>,
+    new: &NewStream,
+    held: &[table::Held],
+) -> Result<Vec<Stream>> {
+    let (retention_bytes, shared) = read_options(&new.options)?;
+    let mut streams: Vec<Stream> = Vec::new();
+    for (name, written) in &new.tables {
+        let table = now.require(name)?;
+        if !is_held(held, table.id) {
+            // The table was created after the statement had begun.
+            return Err(dropped());
+        }
+        if table.name.is_temporary() {
+            return Err(Failure::unsupported("a change stream of a temporary table"));
+        }
+        if streams.iter().any(|stream| stream.collection == table.id) {
+            let message = format!("table \"{name}\" is named more than once");
+            return Err(Failure::new(SqlState::DuplicateObject, message));
+        }
+        let mut options = StreamOptions {
+            other_tables: new.tables.len() - 1,
+            ..shared.clone()
+        };
+        shape(by, now, table, written, &mut options)?;
+        let (id, name, created) = (StreamId(0), new.name.clone(), CommitTs(0));
+        streams.push(Stream {
+            id,
+            name,
+            collection: table.id,
+            created,
+            retention_bytes,
+            options,
+        });
+    }
+    Ok(streams)
+}
+
+pub async fn create(by: &By, new: &NewStream, stop: &mut Stop) -> Result<Outcome> {
+    let worker = &by.caller.worker;
+    if new.tables.len() > STREAM_TABLES_MAX {
+        let message = format!("a change stream can have at most {STREAM_TABLES_MAX} tables");
+        return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
+    }
+    let tables = |now: &Snapshot| {
+        new.tables
+            .iter()
+            .filter_map(|(name, _)| Some(now.collection(name)?.id))
+            .collect()
+    };
+    let held = share_tables(by, tables, stop).await?;
+    let _lock = stop.unless(worker.node.changes.lock()).await?;
+    let now = worker.node.catalog.load();
+    if now.stream(&new.name).is_some() {
+        return exists(
+            duplicate(SqlState::DuplicateObject, "change stream", &new.name),
+            new.if_not_exists,
+        );
+    }
+    let mut streams = define(by, &now, new, &held)?;
+    if let Err(failure) = start(by, &now, &mut streams).await {
+        for stream in &streams {
+            sweep(
+                worker,
+                emit_step(stream.collection, now.retention_of(stream.collection)),
+            )
+            .await;
+        }
+        return Err(failure);
+    }
+    let add = |catalog: Snapshot, stream| catalog.with_stream(Arc::new(stream));
+    worker
+        .node
+        .catalog
+        .change(|now| streams.into_iter().fold(now.clone(), add));
+    Ok(Outcome::Done)
+}
+
+/// Makes the cores log what the streams show, gives them their ids, and writes their rows.
+async fn start(by: &By, now: &Snapshot, streams: &mut [Stream]) -> Result<()> {
+    let (worker, count) = (&by.caller.worker, streams.len() as u32);
+    let first = boot::next_ids(worker, "stream", 1, count).await? + 1 - count;
+    for stream in streams.iter() {
+        let bytes = now
+            .retention_of(stream.collection)
+            .max(Some(stream.retention_bytes));
+        everywhere(worker, &emit_step(stream.collection, bytes)).await?;
+    }
+    // From here on every commit of every core is logged with what the stream shows of it.
+    let (created, mut rows) = (worker.node.clock.next(), Vec::new());
+    for (id, stream) in (first..).zip(streams.iter_mut()) {
+        (stream.id, stream.created) = (StreamId(id), created);
+        if id != first {
+            stream.name = format!("{}\0{id:010}", stream.name);
+            stream.options.part_of = Some(StreamId(first));
+        }
+        rows.push((
+            system::STREAMS,
+            store::row_write(system::STREAMS, &system::stream_row(stream))?,
+        ));
+        if let Some(row) = options_row(stream)? {
+            rows.push((
+                system::STREAM_OPTIONS,
+                store::row_write(system::STREAM_OPTIONS, &row)?,
+            ));
+        }
+    }
+    let object = format!("change stream {}", streams[0].name);
+    by.autocommit_all("CREATE CHANGE STREAM", &object, rows)
+        .await
+}
+
+pub async fn drop(by: &By, name: &str, if_exists: bool, stop: &mut Stop) -> Result<Outcome> {
+    let worker = &by.caller.worker;
+    let tables = |now: &Snapshot| now.captured(name).iter().map(|one| one.table.id).collect();
+    let held = share_tables(by, tables, stop).await?;
+    let _lock = stop.unless(worker.node.changes.lock()).await?;
+    let now = worker.node.catalog.load();
+    let all = now.captured(name);
+    if all.is_empty() || !all.iter().all(|one| is_held(&held, one.table.id)) {
+        return missing(SqlState::UndefinedObject, "change stream", name, if_exists);
+    }
+    if let Some(group) = now
+        .all_groups()
+        .find(|group| group.source == Source::Stream(all[0].stream.id))
+    {
+        let message = format!(
+            "cannot drop change stream {name} because consumer group {} reads it",
+            group.name
+        );
+        return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
+            .with_hint("Drop the consumer group first."));
+    }
+    let mut rows = Vec::new();
+    for one in &all {
+        let row = store::row_delete(&Value::Int8(one.stream.id.0.into()))?;
+        rows.extend([
+            (system::STREAMS, row.clone()),
+            (system::STREAM_OPTIONS, row),
+        ]);
+    }
+    by.autocommit_all("DROP CHANGE STREAM", &format!("change stream {name}"), rows)
+        .await?;
+    let without = |now: &Snapshot| {
+        all.iter().fold(now.clone(), |next, one| {
+            next.without_stream(&one.stream.name)
+        })
+    };
+    let next = without(&now);
+    worker.node.catalog.change(without);
+    for one in &all {
+        sweep(
+            worker,
+            emit_step(one.table.id, next.retention_of(one.table.id)),
+        )
+        .await;
+        stream_history::delete(worker, one.stream.id, &now.history(one.stream.id)).await;
+    }
+    Ok(Outcome::Done)
+}
+
+/// Fails with 2BP01 if the filter of a stream reads this column. Old events could not be tested without it.
+pub(super) fn check_unfiltered(
+    catalog: &Snapshot,
+    table: &Collection,
+    column: usize,
+) -> Result<()> {
+    let Some(stream) = catalog
+        .streams_of(table.id)
+        .find(|stream| stream.options.filtered_columns.contains(&column))
+    else {
+        return Ok(());
+    };
+    let (column, stream) = (&table.columns[column].name, stream.shown_name());
+    let message = format!(
+        "cannot change column {column} because the filter of change stream {stream} reads it"
+    );
+    Err(Failure::new(SqlState::DependentObjectsStillExist, message)
+        .with_hint("Drop the change stream first."))
+}
+
+/// Gives the filters of a locked table's streams another text, for a rename.
+pub(super) async fn reword(
+    ddl: &DdlContext,
+    table: CollectionId,
+    reword: impl Fn(&str) -> Result<String>,
+) -> Result<()> {
+    for stream in ddl.catalog().streams_of(table) {
+        let Some(filter) = &stream.options.filter else {
+            continue;
+        };
+        let mut stream = Stream::clone(stream);
+        stream.options.filter = Some(reword(filter)?);
+        let rows =
+            options_row(&stream)?.map(|row| store::row_replace(system::STREAM_OPTIONS, &row));
+        ddl.write(
+            system::STREAM_OPTIONS,
+            rows.into_iter().collect::<Result<_>>()?,
+        )
+        .await?;
+        ddl.note(Change::ChangeStream(Arc::new(stream)));
+    }
+    Ok(())
+}

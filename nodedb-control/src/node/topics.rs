@@ -1,0 +1,26 @@
+//! Wakes the readers that wait for the messages of a topic.
+
+use nodedb_types::CollectionId;
+use tokio::sync::watch;
+
+/// Topics share this many channels, so nothing is allocated or freed for a topic.
+const CHANNELS: usize = 64;
+
+pub struct Wakeups([watch::Sender<()>; CHANNELS]);
+
+impl Default for Wakeups {
+    fn default() -> Wakeups {
+        Wakeups(std::array::from_fn(|_| watch::Sender::new(())))
+    }
+}
+
+impl Wakeups {
+    /// The result changes after each later commit that publishes to the topic, and sometimes for another topic.
+    pub fn subscribe(&self, topic: CollectionId) -> watch::Receiver<()> {
+        self.0[topic.0 as usize % CHANNELS].subscribe()
+    }
+
+    pub(crate) fn wake(&self, topic: CollectionId) {
+        self.0[topic.0 as usize % CHANNELS].send_replace(());
+    }
+}

@@ -1,0 +1,164 @@
+//! The built-in functions of change streams, topics and schedules: their arguments and results.
+
+use futures::channel::mpsc;
+use futures::{SinkExt, StreamExt};
+use nodedb_query::routine::EventFunction;
+use nodedb_types::datatype::RowType;
+use nodedb_types::datatype::table::pseudo;
+use nodedb_types::limits::GROUP_BATCH_ROWS;
+use nodedb_types::value::Record;
+use nodedb_types::{CommitTs, DataType, Failure, Result, SqlState, Value};
+
+use crate::node::cancel::Deadline;
+use crate::session::Session;
+use crate::session::group::Member;
+use crate::session::listing::Listing;
+use crate::session::stream::changes::{Change, Changes};
+use crate::transaction::Command;
+use crate::transaction::routine_calls::{Invocation, Returned};
+
+/// A longer wait is as good as an endless one, and its end still fits the clock.
+const WAIT_NS_MAX: i128 = 1 << 60;
+
+fn name(value: &Value) -> Result<&str> {
+    match value {
+        Value::Text(name) => Ok(name),
+        _ => Err(Failure::new(
+            SqlState::NullValueNotAllowed,
+            "the name must not be null",
+        )),
+    }
+}
+
+fn non_negative(value: &Value, clause: &str) -> Result<Option<u64>> {
+    let Value::Int8(number) = value else {
+        return Ok(None);
+    };
+    u64::try_from(*number).map(Some).map_err(|_| {
+        let message = format!("{clause} must be a non-negative integer, not {number}");
+        Failure::new(SqlState::InvalidParameterValue, message)
+    })
+}
+
+fn row_type(call: &Invocation) -> Result<RowType> {
+    match call.callee.returns {
+        DataType::Record(of) => Ok(of),
+        _ => Err(Failure::internal("a function without columns")),
+    }
+}
+
+fn records(of: RowType, rows: impl IntoIterator<Item = Vec<Value>>) -> Result<Vec<Value>> {
+    rows.into_iter()
+        .map(|row| Record::new(of, &row).map(Value::Record))
+        .collect()
+}
+
+impl Session {
+    /// `reading`: the command under which the calling statement reads.
+    pub(super) async fn run_event_function(
+        &mut self,
+        function: EventFunction,
+        call: &Invocation,
+        reading: Option<Command>,
+        limits: &Deadline,
+    ) -> Result<Returned> {
+        use EventFunction as F;
+        self.pace(limits).await?;
+        let called = format!("{}()", call.callee.routine.name);
+        if matches!(function, F::Publish | F::ConsumeTopic | F::ConsumeStream) {
+            self.check_unrestricted(&called)?;
+            self.check_writable(&called)?;
+        }
+        let rows = match (function, &call.arguments[..]) {
+            (F::Publish, [topic, key, value]) => {
+                let topic = self.catalog().relation_in(name(topic)?)?;
+                self.publisher(&topic, limits)
+                    .await?
+                    .publish(key.clone(), value.clone())?;
+                return Ok(Returned::Value(pseudo::void()));
+            }
+            (F::Stream | F::StreamJson, [stream, since]) => {
+                let since = non_negative(since, "SINCE")?.map(CommitTs);
+                let until = reading.map(|command| command.snapshot());
+                let changes = limits
+                    .guard(Changes::open(self, name(stream)?, since, until))
+                    .await??;
+                return Ok(self.send_changes(changes, function, row_type(call)?));
+            }
+            (F::ConsumeTopic | F::ConsumeStream, [source, group, limit, wait]) => {
+                let limit = non_negative(limit, "LIMIT")?.unwrap_or(GROUP_BATCH_ROWS);
+                let wait_ns = match wait {
+                    Value::Interval(time) => (time.span() * 1000).clamp(0, WAIT_NS_MAX) as u64,
+                    _ => 0,
+                };
+                let member = Member::new(self, limits, (name(group)?, limit), reading)?;
+                match function {
+                    F::ConsumeTopic => member.consume_topic(name(source)?, wait_ns).await?,
+                    _ => member.consume_stream(name(source)?, wait_ns).await?,
+                }
+            }
+            _ => limits.guard(self.list(function, reading, limits)).await??,
+        };
+        records(row_type(call)?, rows).map(Returned::Set)
+    }
+
+    async fn list(
+        &self,
+        function: EventFunction,
+        reading: Option<Command>,
+        limits: &Deadline,
+    ) -> Result<Vec<Vec<Value>>> {
+        let mut caller = self.caller([].into(), limits);
+        caller.command = reading.or(caller.command);
+        let (statement, _snapshot) = caller.snapshot();
+        let listing = Listing {
+            worker: &self.worker,
+            statement,
+            catalog: self.catalog(),
+            who: self.who(),
+        };
+        match function {
+            EventFunction::Topics => listing.topics().await,
+            EventFunction::TopicPartitions => listing.partitions().await,
+            EventFunction::ConsumerGroups => listing.groups().await,
+            EventFunction::Schedules => listing.schedules().await,
+            EventFunction::ScheduleRuns => listing.runs().await,
+            _ => Err(Failure::internal("a function met arguments of other types")),
+        }
+    }
+
+    /// Starts a task that passes the events to the query's thread, one piece ahead. It ends when the query does.
+    fn send_changes(&self, mut changes: Changes, function: EventFunction, of: RowType) -> Returned {
+        let (mut sender, pieces) = mpsc::channel(0);
+        let row = move |change: Change| match function {
+            EventFunction::StreamJson => change.into_json_row(),
+            _ => Ok(change.into_row().into()),
+        };
+        self.worker.runtime.spawn(Box::pin(async move {
+            loop {
+                let piece = match changes.next().await {
+                    Some(piece) => piece
+                        .and_then(|piece| piece.into_iter().map(row).collect::<Result<Vec<_>>>()),
+                    None => break,
+                };
+                if sender
+                    .send(piece.and_then(|rows| records(of, rows)).map(Some))
+                    .await
+                    .is_err()
+                {
+                    return;
+                }
+            }
+            // The query may have ended.
+            let _ = sender.send(Ok(None)).await;
+        }));
+        // Without the end mark, the task was dropped: that must not look like the end of the stream.
+        let pieces = pieces.chain(futures::stream::once(async {
+            Err(crate::shutdown::terminated())
+        }));
+        let pieces = pieces
+            .map(Result::transpose)
+            .take_while(|piece| std::future::ready(piece.is_some()));
+        Returned::Pieces(pieces.filter_map(std::future::ready).boxed())
+    }
+}

@@ -1,0 +1,89 @@
+//! The messages that a transaction has published. They get their offsets and rows at its commit (`write::topic`).
+//!
+//! Each has the number of its command, so a rollback to a savepoint or a retry of a statement takes it back.
+
+use std::cell::{Cell, RefCell};
+
+use nodedb_bridge::account::Charge;
+use nodedb_bridge::plan::CommandNumber;
+use nodedb_types::{CollectionId, Result};
+
+use crate::catalog::topic::Message;
+use crate::node::Node;
+use crate::node::topics::Wakeups;
+
+struct Queued {
+    command: CommandNumber,
+    topic: CollectionId,
+    message: Message,
+}
+
+impl Queued {
+    /// The message is in memory twice while it is written.
+    fn memory(&self) -> usize {
+        2 * (size_of::<Queued>() + self.message.bytes())
+    }
+}
+
+#[derive(Default)]
+pub struct Messages {
+    queued: RefCell<Vec<Queued>>,
+    memory: RefCell<Option<Charge>>,
+    /// The part of `memory` that the queue takes now.
+    used_bytes: Cell<usize>,
+    /// The topics whose messages were taken.
+    written: RefCell<Vec<CollectionId>>,
+}
+
+impl Messages {
+    pub fn is_empty(&self) -> bool {
+        self.queued.borrow().is_empty()
+    }
+
+    /// Fails with 53200 if all messages take more memory than a statement may.
+    pub(crate) fn push(
+        &self,
+        node: &Node,
+        command: CommandNumber,
+        topic: CollectionId,
+        message: Message,
+    ) -> Result<()> {
+        let queued = Queued {
+            command,
+            topic,
+            message,
+        };
+        let mut memory = self.memory.borrow_mut();
+        let memory = memory.get_or_insert_with(|| Charge::new(node.account()));
+        let used_bytes = self.used_bytes.get() + queued.memory();
+        memory.add(used_bytes.saturating_sub(memory.bytes()))?;
+        self.used_bytes.set(used_bytes);
+        self.queued.borrow_mut().push(queued);
+        Ok(())
+    }
+
+    pub(super) fn undo(&self, from: CommandNumber) {
+        let mut queued = self.queued.borrow_mut();
+        while let Some(undone) = queued.pop_if(|last| last.command >= from) {
+            self.used_bytes.set(self.used_bytes.get() - undone.memory());
+        }
+    }
+
+    /// Empties the queue. Returns each topic with its messages in their order, by ascending id.
+    pub(crate) fn take(&self) -> Vec<(CollectionId, Vec<Message>)> {
+        let mut topics = std::collections::BTreeMap::<_, Vec<_>>::new();
+        for queued in self.queued.take() {
+            topics.entry(queued.topic).or_default().push(queued.message);
+        }
+        self.written.borrow_mut().extend(topics.keys());
+        topics.into_iter().collect()
+    }
+
+    /// Wakes the readers of these topics, after the commit.
+    pub(super) fn announce(&self, wakeups: &Wakeups) {
+        self.written
+            .take()
+            .into_iter()
+            .for_each(|topic| wakeups.wake(topic));
+    }
+}

@@ -1,0 +1,144 @@
+//! Writes and deletes the messages of topics.
+//!
+//! The messages of a transaction are appended just before its commit:
+//!
+//! 1. The rows of their partitions are advanced. Their locks order the commits of all publishers of a partition, and are
+//!    held only for the commit. Topics are taken in the order of their ids, so publishers do not deadlock.
+//! 2. These rows are read back, which gives the offsets.
+//! 3. The messages are inserted. A topic has no indexes, constraints or triggers, so the pipeline is not needed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use nodedb_bridge::expression::{Rewrite, RowRewrite};
+use nodedb_bridge::plan::{OnConflict, RowAction, RowWrite};
+use nodedb_types::row::{self, RowView};
+use nodedb_types::{Collection, DataType, Failure, Result, Value};
+
+use super::{put_hidden, write_system};
+use crate::catalog::system::{self, PARTITIONS};
+use crate::catalog::topic::{Message, Partition};
+use crate::execute::topic::{partitions_at, row_key};
+use crate::persist::store;
+use crate::transaction::StatementContext;
+
+/// Messages that are encoded and sent before the worker's other tasks run.
+const ROWS_AT_A_TIME: usize = 1024;
+
+/// Adds its numbers to those of a row of `sys.partitions`.
+#[derive(Debug)]
+struct Advance(Partition);
+
+impl RowRewrite for Advance {
+    fn rewrite(&self, current: &[u8], _proposed: Option<&[u8]>) -> Result<Rewrite> {
+        let types = [DataType::Int8; 4];
+        let mut values = RowView::new(current)?.to_values(&types)?;
+        for (value, by) in values[1..]
+            .iter_mut()
+            .zip([self.0.first, self.0.next, self.0.bytes])
+        {
+            *value = Value::Int8(system::integer(value)? + by);
+        }
+        Ok(Rewrite::Replace(row::encode(&values, &types)?))
+    }
+}
+
+fn advance(topic: &Collection, partition: u16, by: Partition) -> Result<RowWrite> {
+    store::row_rewrite(
+        &system::part_key(topic.id, partition.into()),
+        Arc::new(Advance(by)),
+    )
+}
+
+/// Appends the queued messages of the caller's transaction, which commits next.
+pub(crate) async fn append(caller: &StatementContext) -> Result<()> {
+    let open = &caller.require_command()?.open;
+    for (id, messages) in open.deferred.messages.take() {
+        // The transaction may have dropped the topic itself.
+        if let Some(topic) = open.catalog().collection_by_id(id) {
+            append_to(caller, topic, messages).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn append_to(
+    caller: &StatementContext,
+    topic: &Collection,
+    messages: Vec<Message>,
+) -> Result<()> {
+    let (worker, mut caller) = (&caller.worker, caller.clone());
+    let mut added = BTreeMap::<u16, Partition>::new();
+    for message in &messages {
+        let sum = added.entry(message.partition).or_default();
+        sum.next += 1;
+        sum.bytes += message.bytes() as i64;
+    }
+    let rows = added
+        .iter()
+        .map(|(partition, by)| advance(topic, *partition, *by));
+    let command = caller.require_command()?.again();
+    write_system(&caller, &command, PARTITIONS, rows.collect::<Result<_>>()?).await?;
+
+    let command = command.again().at_newest();
+    caller.command = Some(command.clone());
+    let (statement, _snapshot) = caller.snapshot();
+    let mut partitions = partitions_at(worker, &statement, topic).await?;
+    for (partition, by) in added {
+        let found = partitions.get_mut(usize::from(partition));
+        found
+            .ok_or_else(|| Failure::internal("a partition without its row"))?
+            .next -= by.next;
+    }
+
+    let (types, now_us) = (topic.types(), worker.node.clock.time().unix_us());
+    let mut inserts = messages.into_iter().map(|mut message| {
+        let next = &mut partitions[usize::from(message.partition)].next;
+        (message.offset, message.published_us) = (*next, now_us);
+        *next += 1;
+        let (shard, key) = row_key(worker, topic, message.partition, message.offset)?;
+        let row = row::encode(&message.into_row(), &types)?.into();
+        Ok(RowWrite {
+            shard,
+            key,
+            action: RowAction::Insert {
+                row,
+                on_conflict: OnConflict::Fail,
+            },
+        })
+    });
+    while inserts.len() > 0 {
+        let rows = inserts
+            .by_ref()
+            .take(ROWS_AT_A_TIME)
+            .collect::<Result<_>>()?;
+        put_hidden(&caller, &command, topic.id, rows).await?;
+    }
+    Ok(())
+}
+
+/// Deletes the oldest messages of a partition, in the caller's transaction.
+pub(crate) async fn trim(
+    caller: &StatementContext,
+    topic: &Collection,
+    partition: u16,
+    oldest: &[Message],
+) -> Result<()> {
+    let (command, mut rows, mut by) = (caller.require_command()?, Vec::new(), Partition::default());
+    for message in oldest {
+        let (shard, key) = row_key(&caller.worker, topic, partition, message.offset)?;
+        rows.push(store::deletion(shard, key));
+        by.first += 1;
+        by.bytes -= message.bytes() as i64;
+    }
+    put_hidden(caller, command, topic.id, rows).await?;
+    // Last, so that publishers wait only for the commit.
+    write_system(
+        caller,
+        command,
+        PARTITIONS,
+        vec![advance(topic, partition, by)?],
+    )
+    .await
+    .map(drop)
+}

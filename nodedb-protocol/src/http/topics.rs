@@ -1,0 +1,105 @@
+//! `POST /v1/topics/{name}/messages` publishes, and `POST /v1/topics/{name}/consume` and `/v1/streams/{name}/consume` take a
+//! batch for a consumer group.
+//!
+//! Each is a query with parameters. So transactions, `Idempotency-Key` and the forms of the reply are those of `/v1/query`.
+
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::{ConnectInfo, Path, RawQuery, State};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::response::Response;
+use nodedb_control::node::activity::Origin;
+use nodedb_types::role::Role;
+use nodedb_types::{Failure, Result, SqlState};
+use serde_json::{Value as Json, json};
+
+use super::received::Received;
+use super::{Server, failed, problem};
+
+const PUBLISH: &str = "SELECT count(pg_catalog.ndb_publish($1, m ->> 'key', m -> 'value') IS NULL) AS published \
+                       FROM pg_catalog.jsonb_array_elements($2::text::jsonb) AS m";
+const CONSUME_TOPIC: &str =
+    "SELECT * FROM pg_catalog.ndb_consume_topic($1, $2, $3, $4::int8 * interval '1 millisecond')";
+const CONSUME_STREAM: &str =
+    "SELECT * FROM pg_catalog.ndb_consume_stream($1, $2, $3, $4::int8 * interval '1 millisecond')";
+
+fn invalid(message: impl Into<String>) -> Failure {
+    Failure::new(SqlState::InvalidParameterValue, message.into())
+}
+
+/// Fails unless a value is an object with only these members.
+fn check_members(object: &Json, known: &[&str]) -> Result<()> {
+    let members = object
+        .as_object()
+        .ok_or_else(|| invalid("a JSON object was expected"))?;
+    match members.keys().find(|name| !known.contains(&name.as_str())) {
+        Some(name) => Err(invalid(format!("unrecognized member \"{name}\""))
+            .with_hint(format!("The members are {}.", known.join(", ")))),
+        None => Ok(()),
+    }
+}
+
+/// The body of the `/v1/query` that a request stands for.
+fn as_query(path: &str, name: &str, body: &[u8]) -> Result<Json> {
+    let text = std::str::from_utf8(body).map_err(|_| invalid("the body is not UTF-8"))?;
+    let given: Json =
+        serde_json::from_str(text).map_err(|error| invalid(format!("invalid JSON: {error}")))?;
+    if path.ends_with("/messages") {
+        let messages = given
+            .as_array()
+            .ok_or_else(|| invalid("the body must be an array of messages"))?;
+        messages
+            .iter()
+            .try_for_each(|message| check_members(message, &["key", "value"]))?;
+        // As text, so that numbers keep all their digits.
+        return Ok(json!({ "sql": PUBLISH, "params": [name, text] }));
+    }
+    check_members(&given, &["group", "limit", "wait_ms"])?;
+    let group = given["group"]
+        .as_str()
+        .ok_or_else(|| invalid("the member \"group\" is missing"))?;
+    let sql = if path.starts_with("/v1/topics/") {
+        CONSUME_TOPIC
+    } else {
+        CONSUME_STREAM
+    };
+    Ok(json!({ "sql": sql, "params": [name, group, given["limit"], given["wait_ms"]] }))
+}
+
+pub(super) async fn request(
+    server: State<Server>,
+    origin: ConnectInfo<Origin>,
+    role: Extension<Arc<Role>>,
+    Path(name): Path<String>,
+    uri: Uri,
+    headers: HeaderMap,
+    Received(body): Received,
+) -> Response {
+    let kind = headers.get(header::CONTENT_TYPE);
+    if !kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/json")) {
+        let failure = Failure::new(
+            SqlState::ProtocolViolation,
+            "the body must be declared as JSON",
+        );
+        return problem(StatusCode::UNSUPPORTED_MEDIA_TYPE, &failure);
+    }
+    match body.and_then(|body| as_query(uri.path(), &name, &body)) {
+        Ok(query) => {
+            let (address, body) = (
+                RawQuery(uri.query().map(str::to_owned)),
+                query.to_string().into_bytes(),
+            );
+            super::query(
+                server,
+                origin,
+                role,
+                address,
+                headers,
+                Received(Ok(body.into())),
+            )
+            .await
+        }
+        Err(failure) => failed(&failure),
+    }
+}
