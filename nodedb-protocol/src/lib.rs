@@ -1,6 +1,7 @@
 //! The listeners: pgwire, HTTP, the native protocol, RESP and line protocol. They connect clients to sessions.
 //!
-//! A task on the first worker accepts connections and passes each to the least loaded worker.
+//! A task on the first worker accepts connections and passes each to the least loaded worker. [`outbound`] is the
+//! HTTP client of webhooks.
 
 pub mod buffers;
 mod client_certificate;
@@ -8,6 +9,7 @@ pub mod http;
 pub mod line;
 pub mod login;
 pub mod native;
+pub mod outbound;
 pub mod pgwire;
 pub mod resp;
 pub mod shared;

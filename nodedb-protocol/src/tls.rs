@@ -140,7 +140,7 @@ impl Tls {
     deprecated,
     reason = "it lacks post-quantum key exchange; the provider that has it takes minutes to compile"
 )]
-fn provider() -> CryptoProvider {
+pub(crate) fn provider() -> CryptoProvider {
     crypto::ring::default_provider()
 }
 

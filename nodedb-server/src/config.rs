@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use nodedb_control::node::activity::Logging;
 use nodedb_control::session::settings::parse_duration;
+use nodedb_protocol::outbound::AllowList;
 use nodedb_types::name::similar;
 use nodedb_types::{Failure, Result, SqlState, limits};
 
@@ -88,6 +89,8 @@ pub struct Config {
 pub struct ConsumerConfig {
     /// Tasks that run each consumer at the same time.
     pub runners: u16,
+    /// What webhooks may connect to beside public addresses.
+    pub outbound_allow: AllowList,
 }
 
 /// Every setting there is.
@@ -264,6 +267,12 @@ pub static SETTINGS: &[Setting] = &[
         },
     },
     Setting {
+        name: "outbound_allow",
+        help: "private hosts that webhooks may reach, such as localhost,10.1.0.0/16",
+        default: "only public addresses",
+        set: |c, v| AllowList::parse(v).map(|list| c.consumers.outbound_allow = list),
+    },
+    Setting {
         name: "consumer_runners",
         help: "tasks that run each consumer at once, 1 to 4; more than 1 only to test failover",
         default: "1",
@@ -417,7 +426,10 @@ impl Default for Config {
             reply_retention: Duration::from_secs(24 * 3600),
             http_allow_origin: Default::default(),
             superuser_password: None,
-            consumers: ConsumerConfig { runners: 1 },
+            consumers: ConsumerConfig {
+                runners: 1,
+                outbound_allow: AllowList::default(),
+            },
             backup_log: None,
             log: LogConfig::default(),
             logging: Logging::default(),

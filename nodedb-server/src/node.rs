@@ -27,7 +27,7 @@ use nodedb_data::emit::log::{EventLogConfig, LogReader};
 use nodedb_data::io::uring::probe_uring;
 use nodedb_event::EventPlane;
 use nodedb_event::schedule::{Scheduler, SchedulerHandle};
-use nodedb_protocol::{http, line, login, native, pgwire, resp};
+use nodedb_protocol::{http, line, login, native, outbound, pgwire, resp};
 use nodedb_query::catalog::Files;
 use nodedb_query::{Executor, ExecutorConfig};
 use nodedb_types::{CoreId, Failure, Result, SqlState, limits};
@@ -188,7 +188,7 @@ impl Node {
         let node = nodedb_control::node::Node::new(facts, clock, Some(executor), Box::new(unknown));
         // The node was just made, so nobody has plugged anything in.
         let _ = node.offload.set(offload);
-        let _ = node.sessions.consumers.log.set(log_hold);
+        connect_consumers(&node, config, log_hold);
         let _ = node.streams.set(Arc::new(events.streams()));
         let _ = node.live.router.set(Arc::new(events.router()));
         let _ = node.backups.set(Box::new(backups));
@@ -288,6 +288,13 @@ fn hold_log(cores: &[CoreEnds], shared: &Shared) -> LogHold {
         logged: cores[0].logged.clone(),
         needed_from,
     }
+}
+
+fn connect_consumers(node: &nodedb_control::node::Node, config: &Config, log_hold: LogHold) {
+    let http = outbound::Http::new(config.consumers.outbound_allow.clone());
+    // The node was just made, so nothing is set yet.
+    let _ = node.sessions.consumers.log.set(log_hold);
+    let _ = node.sessions.consumers.outbound.set(Box::new(http));
 }
 
 fn log_start(config: &Config, layout: &Layout, addresses: Addresses) {

@@ -124,7 +124,12 @@ fn statements(text: &str) -> Result<Vec<Parsed>> {
         parsed.push(Parsed {
             // What runs is shown and logged.
             text: match &statement {
-                Statement::Schema(change) if matches!(**change, SchemaStatement::Role(_)) => {
+                Statement::Schema(change)
+                    if matches!(
+                        **change,
+                        SchemaStatement::Role(_) | SchemaStatement::Webhook(_)
+                    ) =>
+                {
                     without_secrets(own).into()
                 }
                 Statement::Do(_) => without_secrets(own).into(),
@@ -280,7 +285,7 @@ fn check_numbers(text: &str, tokens: &[TokenWithSpan]) -> Result<()> {
 }
 
 /// A statement as others may see it: what stands behind the word `password` is left out where the statement may
-/// be about a role.
+/// be about a role, and so are the URL and the secret of a webhook.
 pub fn without_secrets(text: &str) -> Cow<'_, str> {
     let find = |from: usize, word: &str| {
         let mut places = text.as_bytes()[from..].windows(word.len());
@@ -289,7 +294,26 @@ pub fn without_secrets(text: &str) -> Cow<'_, str> {
     };
     let kinds = ["role", "user", "group"].iter();
     let about = kinds.filter_map(|kind| find(0, kind)).min();
-    match about.and_then(|about| find(about, "password")) {
+    let password = about.and_then(|about| find(about, "password"));
+    // Many URLs are secrets themselves.
+    let is_in_word =
+        |byte: Option<&u8>| byte.is_some_and(|b| b.is_ascii_alphanumeric() || *b == b'_');
+    let webhook =
+        std::iter::successors(find(0, "webhook"), |end| find(*end, "webhook")).find(|end| {
+            let (before, after) = (
+                &text.as_bytes()[..end - "webhook".len()],
+                text.as_bytes().get(*end),
+            );
+            !is_in_word(before.last()) && !is_in_word(after)
+        });
+    let of_webhook = webhook
+        .into_iter()
+        .flat_map(|about| [find(about, "url"), find(about, "secret"), find(about, "'")]);
+    match of_webhook
+        .chain([password, find(0, "whsec_")])
+        .flatten()
+        .min()
+    {
         Some(end) => format!("{} …", &text[..end]).into(),
         None => text.into(),
     }

@@ -15,6 +15,7 @@ VAULT = f"""
     CREATE VIEW vault.words AS SELECT word FROM vault.secrets;
     CREATE CHANGE STREAM vault_changes ON vault.secrets;
     INSERT INTO vault.secrets VALUES ('{SECRET}');
+    CREATE WEBHOOK vault_hook ON STREAM vault_changes URL 'https://hooks.invalid/{SECRET}' SECRET 'whsec_{"A" * 32}';
     CREATE TABLE vault.accounts (id int PRIMARY KEY, name text, n int CHECK (n > 0), pin text, gone text);
     INSERT INTO vault.accounts VALUES (1, '1', 1, '{SECRET}', '{SECRET}'), (2, '{SECRET}', 1, '', '');
     ALTER TABLE vault.accounts DROP COLUMN gone;

@@ -5,7 +5,7 @@ import shutil
 from dataclasses import dataclass
 from typing import Callable
 
-from . import attacks, escalations, firings, queries, topics, writes
+from . import attacks, consumers, escalations, firings, queries, topics, writes
 from .connection import GUEST, OWNER, SUPERUSER, Difference
 from .draw import Statement
 from .live import Subscriber
@@ -34,6 +34,8 @@ CATALOG = [
     "SELECT enumtypid::regtype::text, enumlabel, enumsortorder FROM pg_enum",
     "SELECT typname, typnotnull, typdefault, pg_get_constraintdef(k.oid) "
     "FROM pg_type t LEFT JOIN pg_constraint k ON contypid = t.oid WHERE typtype = 'd'",
+    "SHOW WEBHOOKS WITH SECRETS",
+    "SELECT kind, name, owner FROM ndb_consumers WHERE kind IN ('trigger', 'webhook')",
     "SELECT extname FROM pg_extension",
     "SELECT name, collection, retention_bytes FROM ndb_streams",
     *topics.CATALOG,
@@ -193,6 +195,7 @@ CHECKS = [
     Check(same_without_indexes),
     Check(same_from_streams),
     Check(same_in_incremental_views),
+    Check(consumers.check),
     Check(topics.same_from_topic),
     Check(topics.same_from_snapshot),
     Check(attacks.attack),

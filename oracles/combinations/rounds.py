@@ -5,6 +5,7 @@ import shutil
 from collections import Counter
 
 from . import firings
+from . import consumers
 from .attacks import keep_secret
 from .checks import CHECKS, Fingerprint
 from .connection import ANY_ROLE, GUEST, OWNER, Answer, Difference, literal, quote
@@ -54,6 +55,7 @@ class Round:
         self.node, self.reference = node, reference
         self.draw = Draw(f"{seed} {number}")
         self.is_slow = number % SLOW_EVERY == SLOW_EVERY - 1
+        self.has_consumers = number % 3 == 0
         self.next_cores = cores_of(number + 1)
         self.backup = f"{node.directory}-backup"
         self.history = []
@@ -83,6 +85,8 @@ class Round:
         self._read_schema()
         for make in OPENING:
             self._step(kind_of(make), OWNER)
+        if self.has_consumers:
+            consumers.create(self)
         if self.is_slow:
             # The backup at the end of the round adds the log to this one.
             shutil.rmtree(self.backup, ignore_errors=True)

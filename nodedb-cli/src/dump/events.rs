@@ -1,4 +1,4 @@
-//! The topics, consumer groups and schedules of a dump.
+//! The topics, consumer groups, webhooks and schedules of a dump.
 //!
 //! A topic is dumped as a table, and becomes a topic after its rows. Offsets and the positions of groups are read at the
 //! snapshot of these rows. A change stream begins anew when it is loaded, and so do its groups.
@@ -8,7 +8,7 @@ use std::fmt::Write;
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, ask, ask_definitions};
+use super::{Dump, ask, ask_definitions, literal, quoted};
 
 /// The name, and what stands in `WITH (…)`.
 const TOPICS: &str = "SELECT quote_ident(t.schema_name) || '.' || quote_ident(t.name), concat_ws(', ', \
@@ -26,6 +26,8 @@ const SCHEDULES: &str = "SELECT quote_ident(schema_name) || '.' || quote_ident(n
      'search_path = ' || quote_literal(search_path), 'owner = ' || quote_literal(owner)), statement, \
      next_run IS NULL FROM pg_catalog.ndb_schedules ORDER BY 1";
 const PAUSED_GROUPS: &str = "SELECT quote_ident(name) FROM pg_catalog.ndb_consumers WHERE kind = 'group' AND state = 'paused' ORDER BY 1";
+const PAUSED_WEBHOOKS: &str =
+    "SELECT name FROM pg_catalog.ndb_consumers WHERE kind = 'webhook' AND state = 'paused'";
 
 /// The statements that follow the rows of tables, and those that follow all other definitions.
 #[derive(Default)]
@@ -48,6 +50,7 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Events> {
         )?;
     }
     write_groups(client, dump, &mut out.consumers).await?;
+    write_webhooks(client, dump, &mut out.consumers).await?;
     for schedule in ask_definitions(client, SCHEDULES, &[3]).await? {
         let [name, timing, options, statement] = [0, 1, 2, 3].map(|at| schedule.text(at));
         if dump.no_owner {
@@ -64,6 +67,45 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Events> {
         }
     }
     Ok(out)
+}
+
+/// Only a superuser can read their secrets. Like a schedule, a webhook is not given to another role.
+async fn write_webhooks(client: &Client, dump: &Dump, out: &mut String) -> Result<()> {
+    let is_superuser = ask(client, "SHOW is_superuser")
+        .await?
+        .iter()
+        .any(|row| row.text(0) == "on");
+    if dump.no_owner || !is_superuser {
+        for webhook in ask(client, "SHOW WEBHOOKS").await? {
+            eprintln!("left out: webhook {}", webhook.text(0));
+        }
+        return Ok(());
+    }
+    let paused = ask(client, PAUSED_WEBHOOKS).await?;
+    for webhook in ask(client, "SHOW WEBHOOKS WITH SECRETS").await? {
+        let [name, owner] = [0, 5].map(|at| quoted(webhook.text(at)));
+        let source: Vec<_> = [2, 3]
+            .into_iter()
+            .filter_map(|at| webhook.field(at))
+            .map(quoted)
+            .collect();
+        let (kind, source) = (webhook.text(1).to_uppercase(), source.join("."));
+        let [url, secret] = [4, 9].map(|at| literal(webhook.text(at)));
+        let [size, attempts, timeout] = [6, 7, 8].map(|at| webhook.text(at));
+        writeln!(
+            out,
+            "CREATE WEBHOOK {name} ON {kind} {source} URL {url} SECRET {secret}"
+        )?;
+        writeln!(
+            out,
+            "    WITH (batch_size = {size}, max_attempts = {attempts}, timeout_ms = {timeout});"
+        )?;
+        writeln!(out, "ALTER WEBHOOK {name} OWNER TO {owner};\n")?;
+        if paused.iter().any(|row| row.text(0) == webhook.text(0)) {
+            writeln!(out, "ALTER CONSUMER {name} PAUSE;\n")?;
+        }
+    }
+    Ok(())
 }
 
 async fn write_groups(client: &Client, dump: &Dump, out: &mut String) -> Result<()> {

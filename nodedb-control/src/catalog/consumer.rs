@@ -39,6 +39,7 @@ pub(crate) const LETTER_COLUMNS: [(&str, DataType, bool); 8] = [
 pub enum Kind {
     Trigger,
     View,
+    Webhook,
     Schedule,
     Group,
 }
@@ -48,6 +49,7 @@ impl Kind {
         match self {
             Kind::Trigger => "trigger",
             Kind::View => "view",
+            Kind::Webhook => "webhook",
             Kind::Schedule => "schedule",
             Kind::Group => "group",
         }
@@ -56,7 +58,7 @@ impl Kind {
     /// Whether a task of `session::consumer` runs it. Only then can a statement wait for it.
     pub fn has_task(self) -> bool {
         match self {
-            Kind::Trigger | Kind::View => true,
+            Kind::Trigger | Kind::View | Kind::Webhook => true,
             Kind::Schedule | Kind::Group => false,
         }
     }
@@ -114,6 +116,12 @@ pub fn all(catalog: &Snapshot) -> Vec<Definition> {
         kind: Kind::Schedule,
         name: shown(&schedule.name),
         owner: schedule.access.owner,
+    }));
+    all.extend(catalog.all_webhooks().map(|webhook| Definition {
+        id: webhook.id,
+        kind: Kind::Webhook,
+        name: webhook.name.to_string(),
+        owner: webhook.access.owner,
     }));
     all.extend(catalog.all_groups().map(|group| Definition {
         id: group.id,

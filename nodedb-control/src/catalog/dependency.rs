@@ -181,12 +181,17 @@ fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Address> {
     let readers = readers(catalog, &table.name);
     let groups = catalog
         .all_groups()
-        .filter(|group| group.reads(catalog, table.id));
+        .filter(|group| group.source.is_of(catalog, table.id));
     let groups = groups.map(|group| Address::Object(Kind::Group, group.name.clone()));
+    let webhooks = catalog
+        .all_webhooks()
+        .filter(|webhook| webhook.source.is_of(catalog, table.id));
+    let webhooks = webhooks.map(|webhook| Address::Object(Kind::Webhook, webhook.name.clone()));
     streams
         .chain(foreign_keys)
         .chain(readers)
         .chain(groups)
+        .chain(webhooks)
         .collect()
 }
 

@@ -39,10 +39,12 @@ impl Group {
     pub fn key(name: &str) -> RelationName {
         RelationName::new("", name)
     }
+}
 
-    /// Whether it reads this topic, or a stream that is dropped with this table.
-    pub(super) fn reads(&self, catalog: &Snapshot, table: CollectionId) -> bool {
-        match self.source {
+impl Source {
+    /// Whether it is this topic, or a stream that is dropped with this table.
+    pub(super) fn is_of(&self, catalog: &Snapshot, table: CollectionId) -> bool {
+        match *self {
             Source::Topic(id) => id == table,
             Source::Stream(id) => catalog
                 .streams_of(table)

@@ -39,6 +39,7 @@ pub mod timing;
 pub mod topic;
 pub(crate) mod trigger;
 pub mod type_use;
+pub mod webhook;
 
 pub use snapshot::{Published, Snapshot};
 

@@ -3,6 +3,7 @@
 //! All of it is part of the schema change's transaction. A feed is created and dropped under the exclusive lock of its
 //! table, so no other statement tells the cores meanwhile whether that table emits events.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::RowWrite;
@@ -97,8 +98,11 @@ pub async fn forget_dropped(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
     if gone.is_empty() {
         return Ok(());
     }
-    let present = consumer::all(&ddl.catalog());
-    gone.retain(|old| !present.iter().any(|known| known.id == old.id));
+    let present: BTreeSet<_> = consumer::all(&ddl.catalog())
+        .iter()
+        .map(|known| known.id)
+        .collect();
+    gone.retain(|old| !present.contains(&old.id));
     for old in gone {
         for feed in consumer::feeds(before, old.id) {
             // A dropped table has taken its feeds out of the catalog.

@@ -13,6 +13,7 @@ use super::{cascade, namespace, object, sequence};
 use crate::catalog::dependency::Address;
 use crate::catalog::group::Group;
 use crate::catalog::object::Kind;
+use crate::catalog::webhook::Webhook;
 
 /// What a name of the statement stands for.
 enum Target {
@@ -59,6 +60,10 @@ async fn target(
         DropKind::Schedule => {
             let name = ddl.catalog().schedule_name(name)?;
             return owned(ddl, Kind::Schedule, name, if_exists, stop).await;
+        }
+        DropKind::Webhook => {
+            let name = Webhook::key(&name::relation(name)?.1);
+            return owned(ddl, Kind::Webhook, name, if_exists, stop).await;
         }
         DropKind::ConsumerGroup => {
             let name = Group::key(&name::relation(name)?.1);
@@ -107,7 +112,7 @@ async fn target(
     }
 }
 
-/// A schedule or a consumer group.
+/// A schedule, a consumer group or a webhook.
 async fn owned(
     ddl: &DdlContext,
     kind: Kind,

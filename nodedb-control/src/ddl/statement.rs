@@ -14,7 +14,7 @@ use sqlparser::ast;
 
 use super::change::{self, DdlContext, Outcome};
 use super::index::computed;
-use super::object::{group, schedule, user_type, view};
+use super::object::{group, schedule, user_type, view, webhook};
 use super::stop::Stop;
 use super::table::definition::free_key_name;
 use super::table::{alter, constraint, create, like, materialized, rename, rewrite, serial, topic};
@@ -63,6 +63,7 @@ async fn dispatch(
         }
         SchemaStatement::Refresh(view) => Box::pin(materialized::refresh(ddl, &view, stop)).await,
         SchemaStatement::CreateTopic(new) => Box::pin(topic::create(ddl, &new, stop)).await,
+        SchemaStatement::Webhook(statement) => Box::pin(webhook::run(ddl, statement, stop)).await,
         SchemaStatement::Group(statement) => Box::pin(group::run(ddl, statement, stop)).await,
         SchemaStatement::Schedule(statement) => Box::pin(schedule::run(ddl, statement, stop)).await,
         SchemaStatement::CreateSchema {

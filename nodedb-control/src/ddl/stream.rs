@@ -280,10 +280,16 @@ pub async fn drop(by: &By, name: &str, if_exists: bool, stop: &mut Stop) -> Resu
     if all.is_empty() || !all.iter().all(|one| is_held(&held, one.table.id)) {
         return missing(SqlState::UndefinedObject, "change stream", name, if_exists);
     }
-    if let Some(group) = now
-        .all_groups()
-        .find(|group| group.source == Source::Stream(all[0].stream.id))
-    {
+    let source = Source::Stream(all[0].stream.id);
+    if let Some(webhook) = now.all_webhooks().find(|webhook| webhook.source == source) {
+        let message = format!(
+            "cannot drop change stream {name} because webhook {} reads it",
+            webhook.name
+        );
+        return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
+            .with_hint("Drop the webhook first."));
+    }
+    if let Some(group) = now.all_groups().find(|group| group.source == source) {
         let message = format!(
             "cannot drop change stream {name} because consumer group {} reads it",
             group.name

@@ -2,7 +2,7 @@
 //!
 //! The durable state of a consumer is its row (`persist::consumer`). Counts and errors here begin anew at each start.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -14,6 +14,7 @@ use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{CollectionId, CommitTs, DataType, Failure, Result, SqlState, Value};
 use tokio::sync::watch;
 
+use super::outbound::Outbound;
 use super::registry::Registry;
 use crate::catalog::Snapshot;
 use crate::catalog::consumer::{self, Definition, Position};
@@ -153,6 +154,8 @@ pub struct Consumers {
     all: Mutex<BTreeMap<CollectionId, Arc<Status>>>,
     /// The server sets it at startup.
     pub log: OnceLock<LogHold>,
+    /// The same.
+    pub outbound: OnceLock<Box<dyn Outbound>>,
     /// The node sets it.
     pub(super) time: OnceLock<Arc<dyn TimeSource>>,
 }
@@ -168,14 +171,21 @@ impl Consumers {
 
     /// Forgets all consumers but these.
     pub(crate) fn retain(&self, present: &[Definition]) {
+        let present: BTreeSet<_> = present.iter().map(|known| known.id).collect();
         self.entries().retain(|id, status| {
-            let stays = present.iter().any(|known| known.id == *id);
+            let stays = present.contains(id);
             if !stays {
                 status.update(|progress| progress.is_dropped = true);
                 status.altered();
             }
             stays
         });
+    }
+
+    /// Fails with 0A000 on a node that cannot connect to others.
+    pub(crate) fn outbound(&self) -> Result<&dyn Outbound> {
+        let outbound = self.outbound.get().map(|outbound| &**outbound);
+        outbound.ok_or_else(|| Failure::unsupported("a webhook on this node"))
     }
 
     pub(crate) fn logged_bytes(&self) -> u64 {

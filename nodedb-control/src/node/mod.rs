@@ -12,6 +12,7 @@ pub mod job;
 pub mod live;
 pub mod locks;
 pub mod notifications;
+pub mod outbound;
 pub mod plans;
 pub mod polls;
 pub mod recall;

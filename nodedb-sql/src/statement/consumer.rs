@@ -6,11 +6,14 @@ use sqlparser::parser::Parser;
 use super::Statement;
 use super::table::phrase_of;
 use crate::grammar::{Grammar, ParseResult};
-use crate::print::{Print, Printer};
+use crate::print::{Print, Printer, when};
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum ConsumerStatement {
     Show,
+    ShowWebhooks {
+        with_secrets: bool,
+    },
     ShowDeadLetters(Target),
     /// `None`: for all consumers.
     Wait(Option<Target>),
@@ -71,6 +74,10 @@ pub(super) fn show(parser: &mut Parser) -> ParseResult<Statement> {
     if parser.eat("show consumers") {
         return Ok(ConsumerStatement::Show.into());
     }
+    if parser.eat("show webhooks") {
+        let with_secrets = parser.eat("with secrets");
+        return Ok(ConsumerStatement::ShowWebhooks { with_secrets }.into());
+    }
     parser.need("show dead letters for")?;
     Ok(ConsumerStatement::ShowDeadLetters(target(parser)?).into())
 }
@@ -114,6 +121,9 @@ impl Print for ConsumerStatement {
         match self {
             ConsumerStatement::Show => out.put("SHOW CONSUMERS"),
             ConsumerStatement::ShowDeadLetters(of) => out.put(("SHOW DEAD LETTERS FOR ", of)),
+            ConsumerStatement::ShowWebhooks { with_secrets } => {
+                out.put(("SHOW WEBHOOKS", when(*with_secrets, " WITH SECRETS")))
+            }
             ConsumerStatement::Wait(None) => out.put("WAIT FOR CONSUMERS"),
             ConsumerStatement::Wait(Some(of)) => out.put(("WAIT FOR CONSUMER ", of)),
             ConsumerStatement::Alter {

@@ -33,6 +33,7 @@ pub mod transaction;
 pub mod trigger;
 pub mod user_type;
 pub mod view;
+pub mod webhook;
 
 use sqlparser::ast;
 

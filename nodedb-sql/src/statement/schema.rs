@@ -33,6 +33,7 @@ pub enum SchemaStatement {
     Refresh(Refresh),
     CreateTopic(super::topic::CreateTopic),
     Group(super::topic::GroupStatement),
+    Webhook(super::webhook::WebhookStatement),
     Schedule(super::schedule::ScheduleStatement),
     CreateSchema {
         name: Ident,
@@ -89,6 +90,7 @@ pub enum DropKind {
     MaterializedView,
     Topic,
     ConsumerGroup,
+    Webhook,
     Schedule,
     Sequence,
     Extension,
@@ -97,13 +99,14 @@ pub enum DropKind {
     Domain,
 }
 
-const DROP_KINDS: [(&str, DropKind); 13] = [
+const DROP_KINDS: [(&str, DropKind); 14] = [
     ("TABLE", DropKind::Table),
     ("COLLECTION", DropKind::Table),
     ("INDEX", DropKind::Index),
     ("VIEW", DropKind::View),
     ("MATERIALIZED VIEW", DropKind::MaterializedView),
     ("TOPIC", DropKind::Topic),
+    ("WEBHOOK", DropKind::Webhook),
     ("CONSUMER GROUP", DropKind::ConsumerGroup),
     ("SCHEDULE", DropKind::Schedule),
     ("SEQUENCE", DropKind::Sequence),
@@ -196,6 +199,7 @@ impl Print for SchemaStatement {
             SchemaStatement::CreateMaterializedView(statement) => out.put(statement),
             SchemaStatement::Refresh(statement) => out.put(statement),
             SchemaStatement::CreateTopic(statement) => out.put(statement),
+            SchemaStatement::Webhook(statement) => out.put(statement),
             SchemaStatement::Group(statement) => out.put(statement),
             SchemaStatement::Schedule(statement) => out.put(statement),
             SchemaStatement::CreateSchema {

@@ -6,7 +6,7 @@ use sqlparser::tokenizer::Token;
 use super::{
     Statement, access_token, alter_table, block, comment, consumer, copy, cursor, data, grant,
     index, maintenance, notification, policy, role, routine, schema, sequence, setting, stream,
-    table, transaction, trigger, user_type, view,
+    table, transaction, trigger, user_type, view, webhook,
 };
 use crate::grammar::{Grammar, ParseResult, is, is_any, unsupported};
 use Class::{Data, Inspection, Prepared, Schema, Session, Superuser, Transaction};
@@ -179,6 +179,10 @@ pub const STATEMENTS: &[Syntax] = &[
     row("create change stream", stream::create, "CREATE CHANGE STREAM", Schema, "Starts change data capture for a table."),
     row("drop change stream", stream::drop, "DROP CHANGE STREAM", Schema, "Drops change streams."),
     row("alter consumer", consumer::alter, "ALTER CONSUMER", Schema, "Pauses, resumes or restarts a consumer, or retries or discards its dead letters."),
+    row("create webhook", webhook::create, "CREATE WEBHOOK", Schema, "Sends the events of a change stream or a topic to a URL."),
+    row("alter webhook", webhook::alter, "ALTER WEBHOOK", Schema, "Changes the URL, the secret, the options or the owner of a webhook."),
+    row("drop webhook", schema::drop, "DROP WEBHOOK", Schema, "Drops webhooks."),
+    row("show webhooks", consumer::show, "SHOW", Inspection, "Lists webhooks. A superuser can add `WITH SECRETS`."),
     row("wait for", consumer::wait, "WAIT", Inspection, "Waits until one consumer, or all, have applied what is committed."),
     row("show consumers", consumer::show, "SHOW", Inspection, "Lists consumers with their position, lag, state and last error."),
     row("show dead letters", consumer::show, "SHOW", Inspection, "Lists the events that a consumer has set aside."),

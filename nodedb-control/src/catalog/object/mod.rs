@@ -18,6 +18,7 @@ mod routine;
 mod schedule;
 mod user_type;
 mod view;
+mod webhook;
 
 use std::sync::Arc;
 
@@ -33,6 +34,7 @@ use super::dependency::Address;
 use super::group::Group;
 use super::schedule::Schedule;
 use super::system::{corrupt, integer, json_of, jsonb, text};
+use super::webhook::Webhook;
 use super::{Snapshot, access};
 
 /// Each kind has its own set of names in a schema.
@@ -47,16 +49,18 @@ pub enum Kind {
     Schedule,
     /// A consumer group.
     Group,
+    Webhook,
 }
 
 impl Kind {
-    const ALL: [Kind; 6] = [
+    const ALL: [Kind; 7] = [
         Kind::Extension,
         Kind::Type,
         Kind::View,
         Kind::Routine,
         Kind::Schedule,
         Kind::Group,
+        Kind::Webhook,
     ];
 
     /// The name in stored rows and in messages.
@@ -67,13 +71,14 @@ impl Kind {
             Kind::View => "view",
             Kind::Routine => "function",
             Kind::Schedule => "schedule",
+            Kind::Webhook => "webhook",
             Kind::Group => "consumer group",
         }
     }
 
     /// Whether its name is qualified with a schema.
     pub fn has_schema(self) -> bool {
-        !matches!(self, Kind::Extension | Kind::Group)
+        !matches!(self, Kind::Extension | Kind::Group | Kind::Webhook)
     }
 
     /// What cannot stay when the object of this name is dropped.
@@ -81,7 +86,7 @@ impl Kind {
         match self {
             Kind::Type => super::type_use::dependents(catalog, name),
             Kind::Extension => extension::dependents(catalog, name),
-            Kind::Schedule | Kind::Group => Vec::new(),
+            Kind::Schedule | Kind::Group | Kind::Webhook => Vec::new(),
             Kind::View => super::dependency::readers(catalog, name),
             Kind::Routine => {
                 let routine = catalog.routine(name);
@@ -97,7 +102,7 @@ impl Kind {
         match self {
             Kind::Extension => false,
             Kind::Type | Kind::View => true,
-            Kind::Routine | Kind::Schedule | Kind::Group => false,
+            Kind::Routine | Kind::Schedule | Kind::Group | Kind::Webhook => false,
         }
     }
 }
@@ -111,6 +116,7 @@ pub enum Object {
     Routine(RelationName, Arc<Routine>),
     Schedule(Arc<Schedule>),
     Group(Arc<Group>),
+    Webhook(Arc<Webhook>),
 }
 
 /// What every kind of object has.
@@ -150,6 +156,7 @@ impl Object {
             Object::Routine(key, routine) => routine::header(key, routine),
             Object::Schedule(own) => schedule::header(own),
             Object::Group(own) => group::header(own),
+            Object::Webhook(own) => webhook::header(own),
         }
     }
 
@@ -157,7 +164,9 @@ impl Object {
     pub fn requires(&self, relation: &RelationName) -> bool {
         match self {
             Object::Type(_) => false,
-            Object::Extension(_) | Object::Schedule(_) | Object::Group(_) => false,
+            Object::Extension(_) | Object::Schedule(_) | Object::Group(_) | Object::Webhook(_) => {
+                false
+            }
             Object::View(view) => view.reads.iter().any(|(read, _)| read == relation),
             Object::Routine(_, routine) => {
                 routine.required_relations().any(|name| name == relation)
@@ -193,6 +202,7 @@ impl Object {
             Object::Routine(_, routine) => routine::encode(routine, &mut definition),
             Object::Schedule(own) => schedule::encode(own, &mut definition),
             Object::Group(own) => group::encode(own, &mut definition),
+            Object::Webhook(own) => webhook::encode(own, &mut definition),
         };
         Ok(vec![
             key(header.id),
@@ -234,6 +244,7 @@ impl Object {
             Kind::Routine => routine::decode(stored),
             Kind::Schedule => schedule::decode(stored),
             Kind::Group => group::decode(stored),
+            Kind::Webhook => webhook::decode(stored),
         };
         database.zip(object).ok_or_else(bad)
     }

@@ -54,13 +54,12 @@ pub async fn run(ddl: &DdlContext, statement: GroupStatement, stop: &mut Stop) -
     Ok(Outcome::Done)
 }
 
-async fn create(
+/// Finds a topic or a stream that the role may read, and keeps its table from being dropped.
+pub(super) async fn lock_source(
     ddl: &DdlContext,
-    name: RelationName,
     source: &GroupSource,
-    start: Start,
     stop: &mut Stop,
-) -> Result<()> {
+) -> Result<Source> {
     let (catalog, who) = (ddl.catalog(), ddl.who());
     let (source, table) = match source {
         GroupSource::Topic(written) => {
@@ -76,6 +75,17 @@ async fn create(
     };
     stop.unless(table::share(&ddl.reader(), table)).await??;
     ddl.catalog().collection_by_id(table).ok_or_else(dropped)?;
+    Ok(source)
+}
+
+async fn create(
+    ddl: &DdlContext,
+    name: RelationName,
+    source: &GroupSource,
+    start: Start,
+    stop: &mut Stop,
+) -> Result<()> {
+    let (source, who) = (lock_source(ddl, source, stop).await?, ddl.who());
     let id = owned::reserve(ddl, (Kind::Group, &name), who.role, stop).await?;
     let rows = positions(ddl, source, start, None).await?.into_iter();
     let rows = rows.map(|(at, position)| store::row_write(GROUP_POSITIONS, &position.row(id, at)));

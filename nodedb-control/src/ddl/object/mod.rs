@@ -8,6 +8,7 @@ pub mod routine;
 pub mod schedule;
 pub mod user_type;
 pub mod view;
+pub mod webhook;
 
 use nodedb_types::{CollectionId, RelationName, Result, RoleId};
 
@@ -86,6 +87,11 @@ pub(super) async fn delete(ddl: &DdlContext, kind: Kind, name: &RelationName) ->
     match kind {
         Kind::Extension => extension::delete(ddl, name).await,
         Kind::Schedule => owned::delete(ddl, kind, name, system::SCHEDULE_RUNS).await,
+        Kind::Webhook => {
+            ddl.delete(system::NAMES, owned::name_key(kind, name))
+                .await?;
+            delete_row(ddl, kind, name).await
+        }
         Kind::Group => owned::delete(ddl, kind, name, system::GROUP_POSITIONS).await,
         _ => delete_row(ddl, kind, name).await,
     }

@@ -1,4 +1,4 @@
-//! What schedules and consumer groups share: a name of their own kind, an owner, no privileges, and rows of state.
+//! What schedules, consumer groups and webhooks share: a name of their own kind, an owner, no privileges, and rows of state.
 
 use std::sync::Arc;
 
@@ -13,10 +13,10 @@ use crate::ddl::consumer::{self, Start};
 use crate::ddl::stop::Stop;
 use crate::persist::store;
 
-const KINDS: [Kind; 2] = [Kind::Schedule, Kind::Group];
+const KINDS: [Kind; 3] = [Kind::Schedule, Kind::Group, Kind::Webhook];
 
 /// Its row of `sys.names`, which no relation can have. It only orders concurrent transactions, so a start may delete it.
-fn name_key(kind: Kind, name: &RelationName) -> Value {
+pub(super) fn name_key(kind: Kind, name: &RelationName) -> Value {
     Value::Text(format!("{}\0\0{}", name.spelling(), kind.name()))
 }
 
@@ -101,6 +101,7 @@ pub(super) async fn give(
     ddl.keep_role(to, stop).await?;
     match &mut object {
         Object::Schedule(own) => Arc::make_mut(own).access.give_to(to),
+        Object::Webhook(own) => Arc::make_mut(own).access.give_to(to),
         Object::Group(own) => Arc::make_mut(own).access.give_to(to),
         _ => return Err(Failure::internal("an object of another kind")),
     }

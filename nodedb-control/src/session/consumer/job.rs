@@ -15,7 +15,7 @@ use nodedb_types::{CommitTs, Result};
 use crate::background::{BackgroundJob, JobContext};
 use crate::catalog::consumer;
 use crate::node::Node;
-use crate::node::consumers::Status;
+use crate::node::consumers::{State, Status};
 use crate::shutdown::Stage;
 
 pub struct Consumers {
@@ -139,10 +139,13 @@ impl Consumers {
         }
         let catalog = node.catalog.load();
         let mut all = consumer::all(&catalog);
-        all.retain(|definition| !consumer::feeds(&catalog, definition.id).is_empty());
+        all.retain(|known| {
+            known.kind.has_task() && !consumer::feeds(&catalog, known.id).is_empty()
+        });
+        let all = all.iter().map(|known| consumers.of(known.id).progress());
         let oldest = all
-            .iter()
-            .map(|definition| consumers.of(definition.id).progress().saved)
+            .filter(|now| now.state != State::Stopped)
+            .map(|now| now.saved)
             .min();
         let from = oldest.map_or(u64::MAX, |oldest| {
             let sample = self.samples.iter().rfind(|(moment, _)| *moment < oldest);

@@ -10,14 +10,17 @@
 //! | `feeds` | the events of tables |
 //! | `trigger` | async triggers |
 //! | `view` | incremental views |
+//! | `webhook`, `outgoing` | webhooks, and their events from streams and topics |
 //! | `statement` | `SHOW CONSUMERS`, `ALTER CONSUMER`, `WAIT FOR CONSUMER` |
 
 mod feeds;
 pub mod job;
+mod outgoing;
 mod runner;
 mod statement;
 mod trigger;
 mod view;
+mod webhook;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -139,6 +142,7 @@ trait Handler {
 fn start(context: JobContext, consumer: Definition) -> Option<LocalBoxFuture<'static, ()>> {
     let id = consumer.id;
     Some(match consumer.kind {
+        Kind::Webhook => Box::pin(runner::run(context, consumer, webhook::Sender::new(id))),
         Kind::Schedule | Kind::Group => return None,
         Kind::Trigger => Box::pin(runner::run(context, consumer, trigger::AsyncTrigger(id))),
         Kind::View => {
@@ -151,6 +155,11 @@ fn start(context: JobContext, consumer: Definition) -> Option<LocalBoxFuture<'st
 /// Applies a dead letter, in the session's transaction.
 async fn retry(session: &mut Session, consumer: &Definition, payload: &str) -> Result<()> {
     match consumer.kind {
+        Kind::Webhook => {
+            webhook::Sender::new(consumer.id)
+                .retry(session, payload)
+                .await
+        }
         Kind::Schedule | Kind::Group => Err(Failure::internal("this consumer has no dead letters")),
         Kind::Trigger => {
             trigger::AsyncTrigger(consumer.id)

@@ -178,8 +178,14 @@ impl<H: Handler> Runner<H> {
         if failure.code() != SqlState::ObjectNotInPrerequisiteState {
             return Err(failure);
         }
-        let (from, detail) = (self.saved.commit_ts, failure.detail().unwrap_or_default());
-        let message = format!("events from position {from} on are no longer retained. {detail}");
+        // The failure of a topic names its range already.
+        let from = self.saved.commit_ts;
+        let message = match failure.detail() {
+            Some(detail) => {
+                format!("events from position {from} on are no longer retained. {detail}")
+            }
+            None => failure.message().to_owned(),
+        };
         self.report(State::Stopped, Failure::new(failure.code(), message));
         self.sleep().await
     }
@@ -340,6 +346,12 @@ impl<H: Handler> Runner<H> {
         {
             session.roll_back_block().await;
             self.row = None;
+            let now = stored::load(&self.worker, self.consumer.id).await?;
+            if now.is_some_and(|row| !row.is_paused && row.position == self.saved) {
+                // For example, its function has dropped it. That would happen again at once.
+                let message = "the consumer was changed while it applied events";
+                return Err(Failure::new(SqlState::ObjectInUse, message));
+            }
             return Ok(false);
         }
         for letter in letters {

@@ -1,4 +1,4 @@
-//! `SHOW CONSUMERS`, `SHOW DEAD LETTERS`, `ALTER CONSUMER` and `WAIT FOR CONSUMER`.
+//! `SHOW CONSUMERS`, `SHOW WEBHOOKS`, `SHOW DEAD LETTERS`, `ALTER CONSUMER` and `WAIT FOR CONSUMER`.
 //!
 //! Every role may wait for a consumer. All else is for its owner.
 
@@ -12,9 +12,10 @@ use nodedb_types::limits::{ASYNC_TRIGGER_DEPTH_MAX, DEAD_LETTERS_SHOWN_MAX};
 use nodedb_types::{CommitTs, Failure, Result, SqlState, Value};
 
 use super::runner::short_message;
-use super::session_of;
+use super::{session_of, webhook};
 use crate::catalog::consumer::{self, Definition, Kind, LETTER_COLUMNS, Position};
 use crate::catalog::system::{self, CONSUMERS, DEAD_LETTERS};
+use crate::ddl::object::webhook::end_of;
 use crate::node::cancel::Deadline;
 use crate::node::consumers::{COLUMNS, ConsumerTable, State};
 use crate::persist::consumer::{self as stored, Edit};
@@ -34,6 +35,7 @@ fn letter_columns() -> Arc<[ResultColumn]> {
 pub(in crate::session) fn columns(statement: &ConsumerStatement) -> Option<Arc<[ResultColumn]>> {
     match statement {
         ConsumerStatement::Show => Some(utility::columns(&COLUMNS)),
+        ConsumerStatement::ShowWebhooks { with_secrets } => Some(webhook::columns(*with_secrets)),
         ConsumerStatement::ShowDeadLetters(_) => Some(letter_columns()),
         ConsumerStatement::Wait(_) | ConsumerStatement::Alter { .. } => None,
     }
@@ -54,6 +56,14 @@ impl Session {
                     reader: self.who(),
                 };
                 (utility::columns(&COLUMNS), vec![table.rows()?])
+            }
+            ConsumerStatement::ShowWebhooks { with_secrets } => {
+                let (columns, rows) = (
+                    webhook::columns(*with_secrets),
+                    webhook::list(self, *with_secrets)?,
+                );
+                let batches = utility::rows(&columns, rows)?;
+                (columns, batches)
             }
             ConsumerStatement::ShowDeadLetters(target) => {
                 let id = self.own_consumer(target)?.id;
@@ -187,6 +197,11 @@ impl Session {
             Action::Pause | Action::Resume => Edit::Pause(action == Action::Pause),
             Action::Restart if consumer.kind == Kind::Trigger => {
                 Edit::MoveTo(Position::at(CommitTs(node.clock.now().0 + 1)))
+            }
+            Action::Restart if consumer.kind == Kind::Webhook => {
+                let catalog = node.catalog.load();
+                let source = webhook::definition(&catalog, consumer.id)?.source;
+                Edit::MoveTo(end_of(&self.worker, &catalog, source).await?)
             }
             Action::Restart => {
                 return Err(Failure::unsupported(format!(

@@ -1,0 +1,300 @@
+//! The HTTP client of webhooks: hyper and rustls, with one connection for each webhook.
+//!
+//! A host name is resolved once for each connection, and the address that was checked is the one that is used. Redirects
+//! are not followed, and no proxy is used. An error never quotes the URL's path or the receiver's answer.
+
+mod allow;
+
+use std::future::poll_fn;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, SystemTime};
+
+use futures::future::LocalBoxFuture;
+use hyper::body::{Body, Incoming};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::header::{CONTENT_TYPE, HOST, RETRY_AFTER, USER_AGENT};
+use hyper::{Request, Uri};
+use hyper_util::rt::TokioIo;
+use nodedb_control::node::outbound::{Answer, Client, Outbound, Post, undelivered};
+use nodedb_types::{Failure, Result, SqlState};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::task::JoinHandle;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+
+pub use allow::AllowList;
+
+/// After a longer answer the connection is closed instead of read to its end.
+const ANSWER_BYTES_MAX: usize = 64 << 10;
+/// How long an address is tried if the host has another one.
+const ADDRESS_WAIT: Duration = Duration::from_secs(3);
+
+/// Makes the clients of a node.
+#[derive(Clone)]
+pub struct Http(Arc<Shared>);
+
+struct Shared {
+    allowed: AllowList,
+    /// The system's root certificates are read at the first use.
+    tls: OnceLock<Option<TlsConnector>>,
+}
+
+impl Http {
+    pub fn new(allowed: AllowList) -> Http {
+        let tls = OnceLock::new();
+        Http(Arc::new(Shared { allowed, tls }))
+    }
+}
+
+/// A URL that a webhook can have.
+struct Target {
+    uri: Uri,
+    /// Without the brackets of an IPv6 address.
+    host: String,
+    port: u16,
+    is_https: bool,
+}
+
+impl Target {
+    fn parse(url: &str) -> Result<Target> {
+        let invalid = |why: &str| {
+            Failure::new(
+                SqlState::InvalidParameterValue,
+                format!("invalid webhook URL: {why}"),
+            )
+        };
+        let uri: Uri = url.parse().map_err(|_| invalid("it is malformed"))?;
+        let is_https = match uri.scheme_str() {
+            Some("https") => true,
+            Some("http") => false,
+            _ => return Err(invalid("it must begin with https:// or http://")),
+        };
+        let authority = uri
+            .authority()
+            .filter(|authority| !authority.host().is_empty());
+        let authority = authority.ok_or_else(|| invalid("it has no host"))?;
+        if authority.as_str().contains('@') {
+            return Err(invalid("it must not have a user name or a password"));
+        }
+        let port = match authority.port_u16() {
+            Some(port) => port,
+            None if authority.as_str() != authority.host() => {
+                return Err(invalid("its port is malformed"));
+            }
+            None if is_https => 443,
+            None => 80,
+        };
+        let host = authority.host().trim_matches(['[', ']']).to_owned();
+        Ok(Target {
+            uri,
+            host,
+            port,
+            is_https,
+        })
+    }
+
+    fn refused(&self) -> Failure {
+        let message = format!("the address of \"{}\" is not public", self.host);
+        Failure::new(SqlState::InsufficientPrivilege, message)
+            .with_hint("Start the server with --outbound-allow to permit it.")
+    }
+}
+
+impl Outbound for Http {
+    fn check(&self, url: &str) -> Result<()> {
+        let target = Target::parse(url)?;
+        match target.host.parse::<IpAddr>() {
+            Ok(address) if !self.0.allowed.allows(&target.host, address) => Err(target.refused()),
+            _ => Ok(()),
+        }
+    }
+
+    fn client(&self) -> Box<dyn Client> {
+        Box::new(HttpClient {
+            shared: self.0.clone(),
+            connection: None,
+        })
+    }
+}
+
+struct HttpClient {
+    shared: Arc<Shared>,
+    /// That of the last request, if it can take another.
+    connection: Option<Connection>,
+}
+
+struct Connection {
+    url: String,
+    sender: SendRequest<String>,
+    task: JoinHandle<()>,
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Client for HttpClient {
+    fn post<'a>(&'a mut self, post: &'a Post<'a>) -> LocalBoxFuture<'a, Result<Answer>> {
+        Box::pin(async move {
+            let target = Target::parse(post.url)?;
+            // The receiver may have closed the old connection, so a failure on it does not count.
+            if let Some(old) = self.connection.take().filter(|old| old.url == post.url)
+                && let Ok(answer) = self.send(old, &target, post).await
+            {
+                return Ok(answer);
+            }
+            let new = self.shared.connect(&target, post.url).await?;
+            self.send(new, &target, post).await
+        })
+    }
+}
+
+impl HttpClient {
+    async fn send(
+        &mut self,
+        mut connection: Connection,
+        target: &Target,
+        post: &Post<'_>,
+    ) -> Result<Answer> {
+        let failed = |error: hyper::Error| undelivered(format!("the request has failed: {error}"));
+        let path = match target.uri.query() {
+            Some(query) => format!("{}?{query}", target.uri.path()),
+            None => target.uri.path().to_owned(),
+        };
+        let mut request = Request::post(path)
+            .header(
+                HOST,
+                target
+                    .uri
+                    .authority()
+                    .map_or("", |authority| authority.as_str()),
+            )
+            .header(CONTENT_TYPE, "application/json")
+            .header(USER_AGENT, concat!("NodeDB/", env!("CARGO_PKG_VERSION")));
+        for (name, value) in post.headers {
+            request = request.header(*name, value);
+        }
+        let request = request.body(post.body.to_owned());
+        let request = request.map_err(|_| undelivered("the request is malformed"))?;
+        connection.sender.ready().await.map_err(failed)?;
+        let (head, body) = connection
+            .sender
+            .send_request(request)
+            .await
+            .map_err(failed)?
+            .into_parts();
+        let retry_after = head
+            .headers
+            .get(RETRY_AFTER)
+            .and_then(|value| pause(value.to_str().ok()?));
+        // reason: the status is the answer. A body that does not come only costs the connection.
+        let drained = tokio::time::timeout(Duration::from_millis(100), drain(body)).await;
+        self.connection = (drained == Ok(true)).then_some(connection);
+        Ok(Answer {
+            status: head.status.as_u16(),
+            retry_after,
+        })
+    }
+}
+
+/// Whether a body has ended within the limit.
+async fn drain(mut body: Incoming) -> bool {
+    let mut bytes = 0;
+    while bytes <= ANSWER_BYTES_MAX {
+        match poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
+            Some(Ok(frame)) => bytes += frame.data_ref().map_or(0, |data| data.len()),
+            Some(Err(_)) => return false,
+            None => return true,
+        }
+    }
+    false
+}
+
+/// `Retry-After`: seconds, or a date.
+fn pause(value: &str) -> Option<Duration> {
+    match value.trim().parse() {
+        Ok(seconds) => Some(Duration::from_secs(seconds)),
+        Err(_) => httpdate::parse_http_date(value)
+            .ok()?
+            .duration_since(SystemTime::now())
+            .ok(),
+    }
+}
+
+impl Shared {
+    async fn connect(&self, target: &Target, url: &str) -> Result<Connection> {
+        let socket = self.socket(target).await?;
+        if !target.is_https {
+            return begin(socket, url).await;
+        }
+        let connector = self.tls.get_or_init(tls).as_ref();
+        let connector =
+            connector.ok_or_else(|| undelivered("this system has no trusted root certificates"))?;
+        let name = ServerName::try_from(target.host.clone());
+        let name = name.map_err(|_| undelivered("the host name is not valid for TLS"))?;
+        let socket = connector.connect(name, socket).await;
+        begin(
+            socket.map_err(|error| undelivered(format!("TLS has failed: {error}")))?,
+            url,
+        )
+        .await
+    }
+
+    async fn socket(&self, target: &Target) -> Result<TcpStream> {
+        let host = &*target.host;
+        let resolved = tokio::net::lookup_host((host, target.port)).await;
+        let resolved = resolved
+            .map_err(|_| undelivered(format!("could not resolve the host name \"{host}\"")))?;
+        let addresses: Vec<SocketAddr> = resolved
+            .filter(|address| self.allowed.allows(host, address.ip()))
+            .collect();
+        let (last, others) = addresses.split_last().ok_or_else(|| target.refused())?;
+        for address in others {
+            // reason: an address that drops packets must not keep the others from being tried.
+            if let Ok(Ok(socket)) = tokio::time::timeout(ADDRESS_WAIT, connect(address)).await {
+                return Ok(socket);
+            }
+        }
+        connect(last)
+            .await
+            .map_err(|error| undelivered(format!("could not connect to \"{host}\": {error}")))
+    }
+}
+
+async fn connect(address: &SocketAddr) -> std::io::Result<TcpStream> {
+    let socket = TcpStream::connect(address).await?;
+    socket.set_nodelay(true).map(|()| socket)
+}
+
+async fn begin(
+    socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    url: &str,
+) -> Result<Connection> {
+    let begun = http1::handshake(TokioIo::new(socket)).await;
+    let (sender, driver) =
+        begun.map_err(|error| undelivered(format!("the request has failed: {error}")))?;
+    Ok(Connection {
+        url: url.to_owned(),
+        sender,
+        // Its failure is also that of the request.
+        task: tokio::spawn(async move { drop(driver.await) }),
+    })
+}
+
+fn tls() -> Option<TlsConnector> {
+    let mut roots = RootCertStore::empty();
+    let (added, _) =
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let config = ClientConfig::builder_with_provider(Arc::new(crate::tls::provider()));
+    let config = config
+        .with_safe_default_protocol_versions()
+        .ok()
+        .filter(|_| added > 0)?;
+    Some(Arc::new(config.with_root_certificates(roots).with_no_client_auth()).into())
+}

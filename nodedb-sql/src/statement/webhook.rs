@@ -1,0 +1,132 @@
+//! `CREATE WEBHOOK` and `ALTER WEBHOOK`.
+
+use sqlparser::ast::Ident;
+use sqlparser::parser::Parser;
+
+use super::Statement;
+use super::schema::SchemaStatement;
+use super::table::{Options, options, put_options};
+use super::topic::GroupSource;
+use crate::grammar::{Grammar, ParseResult};
+use crate::print::{Literal, Print, Printer, when};
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct WebhookStatement {
+    pub name: Ident,
+    pub action: Action,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum Action {
+    Create {
+        if_not_exists: bool,
+        source: GroupSource,
+        delivery: Delivery,
+    },
+    Alter(Delivery),
+    Owner(Ident),
+}
+
+/// The clauses that say where and how events are sent. `CREATE` has a URL and a secret.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Delivery {
+    pub url: Option<String>,
+    pub secret: Option<String>,
+    pub options: Options,
+}
+
+/// A string after a keyword. The error does not quote what stands there, which may be a secret.
+fn hidden_string(
+    parser: &mut Parser,
+    word: &str,
+    is_required: bool,
+) -> ParseResult<Option<String>> {
+    if !is_required && !parser.sees(word) {
+        return Ok(None);
+    }
+    match parser.need(word).and_then(|()| parser.string()) {
+        Ok(text) => Ok(Some(text)),
+        Err(_) => crate::grammar::invalid(format!(
+            "syntax error: expected {} and a string",
+            word.to_uppercase()
+        )),
+    }
+}
+
+fn delivery(parser: &mut Parser, is_new: bool) -> ParseResult<Delivery> {
+    let delivery = Delivery {
+        url: hidden_string(parser, "url", is_new)?,
+        secret: hidden_string(parser, "secret", is_new)?,
+        options: parser.after("with", options)?.unwrap_or_default(),
+    };
+    match parser.is_at_end()
+        && (delivery.url.is_some() || delivery.secret.is_some() || !delivery.options.is_empty())
+    {
+        true => Ok(delivery),
+        false => {
+            crate::grammar::invalid("syntax error: expected URL, SECRET and WITH, in this order")
+        }
+    }
+}
+
+pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("create webhook")?;
+    let (if_not_exists, name) = (parser.eat("if not exists"), parser.name()?);
+    parser.need("on")?;
+    let source = match parser.eat("topic") {
+        true => GroupSource::Topic(parser.qualified_name()?),
+        false => GroupSource::Stream(parser.need("stream").and_then(|()| parser.name())?),
+    };
+    let action = Action::Create {
+        if_not_exists,
+        source,
+        delivery: delivery(parser, true)?,
+    };
+    Ok(SchemaStatement::Webhook(WebhookStatement { name, action }).into())
+}
+
+pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("alter webhook")?;
+    let name = parser.name()?;
+    let action = match parser.eat("owner to") {
+        true => Action::Owner(parser.name()?),
+        false => Action::Alter(delivery(parser, false)?),
+    };
+    Ok(SchemaStatement::Webhook(WebhookStatement { name, action }).into())
+}
+
+impl Print for WebhookStatement {
+    fn print(&self, out: &mut Printer<'_>) {
+        match &self.action {
+            Action::Create {
+                if_not_exists,
+                source,
+                delivery,
+            } => {
+                out.put((
+                    "CREATE WEBHOOK ",
+                    when(*if_not_exists, "IF NOT EXISTS "),
+                    &self.name,
+                ));
+                match source {
+                    GroupSource::Topic(name) => out.put((" ON TOPIC ", name, delivery)),
+                    GroupSource::Stream(name) => out.put((" ON STREAM ", name, delivery)),
+                }
+            }
+            Action::Alter(delivery) => out.put(("ALTER WEBHOOK ", &self.name, delivery)),
+            Action::Owner(to) => out.put(("ALTER WEBHOOK ", &self.name, " OWNER TO ", to)),
+        }
+    }
+}
+
+impl Print for Delivery {
+    fn print(&self, out: &mut Printer<'_>) {
+        out.put(self.url.as_ref().map(|url| (" URL ", Literal(url))));
+        out.put(
+            self.secret
+                .as_ref()
+                .map(|secret| (" SECRET ", Literal(secret))),
+        );
+        put_options(" WITH (", &self.options, out);
+    }
+}
