@@ -94,13 +94,13 @@ async fn write_webhooks(client: &Client, dump: &Dump, out: &mut String) -> Resul
         let [size, attempts, timeout] = [6, 7, 8].map(|at| webhook.text(at));
         writeln!(
             out,
-            "CREATE WEBHOOK {name} ON {kind} {source} URL {url} SECRET {secret}"
+            "BEGIN;\nCREATE WEBHOOK {name} ON {kind} {source} URL {url} SECRET {secret}"
         )?;
         writeln!(
             out,
             "    WITH (batch_size = {size}, max_attempts = {attempts}, timeout_ms = {timeout});"
         )?;
-        writeln!(out, "ALTER WEBHOOK {name} OWNER TO {owner};\n")?;
+        writeln!(out, "ALTER WEBHOOK {name} OWNER TO {owner};\nCOMMIT;\n")?;
         if paused.iter().any(|row| row.text(0) == webhook.text(0)) {
             writeln!(out, "ALTER CONSUMER {name} PAUSE;\n")?;
         }

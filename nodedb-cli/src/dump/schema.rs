@@ -175,11 +175,13 @@ impl Schema {
         all.write_comments(&mut after)?;
         all.write_streams(&mut after)?;
         // After the rows, so that loading them fires nothing.
-        super::triggers::write(client, |name| all.has(name), &mut after).await?;
+        let async_triggers =
+            super::triggers::write(client, dump, |name| all.has(name), &mut after).await?;
         access::write(client, dump, |name| all.has(name), &routines, &mut after).await?;
         // Last, because a refresh needs the privileges of the view's owner.
         all.write_refreshes(&dependencies, &mut after)?;
         after.push_str(&types.owners);
+        after.push_str(&async_triggers);
         Ok(Schema {
             before,
             tables,

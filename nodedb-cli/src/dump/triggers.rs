@@ -5,26 +5,45 @@ use std::fmt::Write;
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{ask_definitions, literal};
+use super::{Dump, ask_definitions, literal};
 
-/// The table or view, the name, the definition, the state and the comment.
+/// The table or view, the name, the definition, the state, the comment and the owner of the table.
 const TRIGGERS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), quote_ident(t.tgname), \
-     pg_get_triggerdef(t.oid), t.tgenabled, obj_description(t.oid, 'pg_trigger') \
+     pg_get_triggerdef(t.oid), t.tgenabled, obj_description(t.oid, 'pg_trigger'), \
+     quote_ident(pg_get_userbyid(c.relowner)) \
      FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid JOIN pg_namespace n ON n.oid = c.relnamespace ORDER BY 1, 2";
 
 /// `is_dumped`: whether the dump has the relation of this name.
+///
+/// Returns the statements of the async triggers, which must follow all owners and grants. Such a trigger runs by itself
+/// as the owner of its table, so it is created only together with that owner, never for the role that loads.
 pub async fn write(
     client: &Client,
+    dump: &Dump,
     is_dumped: impl Fn(&str) -> bool,
-    out: &mut String,
-) -> Result<()> {
+    early: &mut String,
+) -> Result<String> {
+    let mut late = String::new();
     for trigger in ask_definitions(client, TRIGGERS, &[2])
         .await?
         .iter()
         .filter(|row| is_dumped(row.text(0)))
     {
         let (table, name) = (trigger.text(0), trigger.text(1));
-        writeln!(out, "{};\n", trigger.text(2))?;
+        let (definition, owner) = (trigger.text(2), trigger.text(5));
+        let is_async = definition.contains(" ASYNC EXECUTE FUNCTION ");
+        let out = if is_async { &mut late } else { &mut *early };
+        match (is_async, dump.no_owner) {
+            (false, _) => writeln!(out, "{definition};\n")?,
+            (true, false) => writeln!(
+                out,
+                "BEGIN;\nALTER TABLE {table} OWNER TO {owner};\n{definition};\nCOMMIT;\n"
+            )?,
+            (true, true) => {
+                eprintln!("left out: async trigger {name} on {table}");
+                continue;
+            }
+        }
         let states = [
             ("D", "DISABLE"),
             ("R", "ENABLE REPLICA"),
@@ -41,5 +60,5 @@ pub async fn write(
             )?;
         }
     }
-    Ok(())
+    Ok(late)
 }

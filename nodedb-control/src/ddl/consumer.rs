@@ -3,13 +3,13 @@
 //! All of it is part of the schema change's transaction. A feed is created and dropped under the exclusive lock of its
 //! table, so no other statement tells the cores meanwhile whether that table emits events.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use nodedb_bridge::plan::RowWrite;
 use nodedb_types::limits::{CONSUMER_FEEDS_MAX, STREAM_RETENTION_BYTES};
 use nodedb_types::schema::Stream;
-use nodedb_types::{CollectionId, Failure, Result, SqlState, StreamId, Value};
+use nodedb_types::{CollectionId, Failure, Result, RoleId, SqlState, StreamId, Value};
 
 use super::change::{DdlContext, dropped};
 use super::stop::Stop;
@@ -127,6 +127,29 @@ pub async fn forget_dropped(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
         delete_all(ddl, system::DEAD_LETTERS, keys.concat()).await?;
     }
     Ok(())
+}
+
+/// Pauses the consumers that a statement has given to another role, and returns a notice for each. Otherwise what the
+/// previous owner wrote would run with the new owner's rights at once (S2). That is no gain for a superuser.
+pub async fn pause_reassigned(ddl: &DdlContext, before: &Snapshot) -> Result<Vec<Failure>> {
+    let mut owners = BTreeMap::new();
+    owners.extend(consumer::all(before).iter().map(|old| (old.id, old.owner)));
+    let mut notices = Vec::new();
+    if owners.is_empty() {
+        return Ok(notices);
+    }
+    for now in consumer::all(&ddl.catalog()) {
+        let gains = |old: &RoleId| *old != now.owner && !before.authority(*old).is_superuser;
+        if now.kind != consumer::Kind::Group && owners.get(&now.id).is_some_and(gains) {
+            ddl.write(system::CONSUMERS, vec![Edit::Pause(true).of(now.id)?])
+                .await?;
+            let message = format!("consumer {} has a new owner and is paused", now.name);
+            let notice = Failure::new(SqlState::SuccessfulCompletion, message);
+            notices
+                .push(notice.with_hint("Check what it runs, then use ALTER CONSUMER ... RESUME."));
+        }
+    }
+    Ok(notices)
 }
 
 async fn delete_all(ddl: &DdlContext, collection: CollectionId, keys: Vec<Value>) -> Result<()> {

@@ -109,6 +109,11 @@ impl Session {
             {
                 changed = Err(failure);
             }
+            if let Ok(done @ (Outcome::Done | Outcome::Noted(_))) = changed {
+                let paused = Box::pin(consumer::pause_reassigned(&ddl, &before)).await;
+                changed =
+                    paused.map(|paused| Outcome::noted([done.into_notices(), paused].concat()));
+            }
             if let Ok(Outcome::Done | Outcome::Noted(_)) = &changed
                 && let Err(failure) = by.changed(&within, tag, &before).await
             {

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use nodedb_bridge::account::Charge;
 use nodedb_types::Result;
 use tokio::sync::Notify;
 
@@ -36,6 +37,10 @@ const SMALL_BACKLOG_BYTES_MAX: usize = 256 << 10;
 const NAME_BYTES_MAX: usize = 1024;
 /// Channels and patterns of one connection.
 const SUBSCRIPTIONS_MAX: usize = 16_384;
+/// Messages that wait for the end of one `MULTI`, counted for each receiver.
+const UNSENT_MAX: usize = 65_536;
+/// Memory of a subscription beside its name, bytes.
+const SUBSCRIPTION_BYTES: usize = 512;
 /// Steps of matching, at worst, after which a command lets other connections run.
 const MATCH_STEPS_MAX: usize = 1 << 20;
 
@@ -84,6 +89,8 @@ pub struct Subscriber {
     number: u64,
     mailbox: Arc<Mailbox>,
     names: [BTreeSet<Bytes>; 2],
+    /// The longest name so far, bytes, and the charge for as many of these as there were at the last subscription.
+    memory: (usize, Option<Charge>),
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -168,6 +175,7 @@ impl Subscriber {
             number: broker.last_number.fetch_add(1, Ordering::Relaxed),
             mailbox: Arc::default(),
             names: Default::default(),
+            memory: (0, None),
         }
     }
 
@@ -293,6 +301,9 @@ pub async fn answer(client: &mut Client, name: &[u8], words: &[Bytes]) -> Result
             let deliveries = broker.address(&words[1], &words[2]).await;
             let count = deliveries.len();
             match client.is_in_transaction() {
+                true if client.unsent.len() + count > UNSENT_MAX => {
+                    return Ok(Reply::error("ERR too many messages in one transaction"));
+                }
                 true => client.unsent.extend(deliveries),
                 false => broker.deliver(deliveries),
             }
@@ -321,10 +332,21 @@ fn subscribe(
     if client.subscriber.as_ref().map_or(0, Subscriber::count) + names.len() > SUBSCRIPTIONS_MAX {
         return Reply::error("ERR too many subscriptions, the limit is 16384");
     }
+    let known = client
+        .subscriber
+        .as_ref()
+        .map(|own| (own.count(), own.memory.0));
+    let (count, longest) = known.unwrap_or_default();
+    let longest = names.iter().map(Bytes::len).fold(longest, usize::max);
+    let bytes = (count + names.len()) * (longest + SUBSCRIPTION_BYTES);
+    let Some(Ok(memory)) = client.session.as_ref().map(|session| session.keep(bytes)) else {
+        return Reply::error("OOM there is no memory for more subscriptions");
+    };
     let (version, mut out) = (client.version(), Vec::new());
     let own = client
         .subscriber
         .get_or_insert_with(|| Subscriber::new(broker));
+    own.memory = (longest, Some(memory));
     for name in names {
         own.add(kind, name);
         confirmation(command, Some(name), own.count()).encode(version, &mut out);

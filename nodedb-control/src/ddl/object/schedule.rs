@@ -83,9 +83,12 @@ fn define(ddl: &DdlContext, name: RelationName, new: &CreateSchedule) -> Result<
         let message = "the cron expression matches no date";
         return Err(Failure::new(SqlState::InvalidParameterValue, message));
     }
-    let path = (ddl.caller.settings)()
-        .into_iter()
-        .find(|setting| setting.name == "search_path");
+    // Only the schemas that exist: another role could create a missing one, and so choose the tables and functions.
+    let (catalog, schemas) = (ddl.catalog(), ddl.caller.info.path.schemas.iter());
+    let schemas = schemas.filter(|schema| catalog.has_namespace(schema));
+    let path: Vec<_> = schemas
+        .map(|schema| nodedb_sql::name::ident(schema).to_string())
+        .collect();
     let mut schedule = Schedule {
         id: CollectionId(0),
         name,
@@ -95,7 +98,7 @@ fn define(ddl: &DdlContext, name: RelationName, new: &CreateSchedule) -> Result<
         missed: Missed::Once,
         timeout_us: None,
         history: SCHEDULE_HISTORY,
-        search_path: path.map(|setting| setting.value).unwrap_or_default(),
+        search_path: path.join(", "),
         statement: print::text(&new.statement),
     };
     for (name, value) in &new.options {

@@ -28,6 +28,7 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use nodedb_sql::statement::transaction::Modes;
 use nodedb_types::limits::{CONSUMER_CALL_MS_MAX, CONSUMER_LOCK_WAIT_MS};
+use nodedb_types::name::PUBLIC;
 use nodedb_types::{CollectionId, CommitTs, Failure, Result, SqlState};
 
 use super::Session;
@@ -175,8 +176,15 @@ fn session_of(worker: &Rc<Worker>, consumer: &Definition) -> Result<Session> {
     let owner = worker.node.catalog.load().role_by_id(consumer.owner);
     let owner = owner.ok_or_else(|| dropped(consumer.id))?;
     let lock_wait = CONSUMER_LOCK_WAIT_MS.to_string();
+    // Without "$user": another role could create a schema of that name, and so choose the tables and functions.
+    let catalog = worker.node.catalog.load();
+    let mut tables = catalog.all_collections();
+    let table = tables.find(|table| table.triggers.iter().any(|own| own.id == consumer.id));
+    let schema = table.map_or(PUBLIC, |table| table.name.schema());
+    let path = format!("{}, {PUBLIC}", nodedb_sql::name::ident(schema));
     let settings = [
         ("lock_timeout", &*lock_wait),
+        ("search_path", &*path),
         ("application_name", "consumer"),
     ];
     let mut session = Session::new(worker, Origin::default(), &owner, settings, Vec::new())?;

@@ -119,6 +119,10 @@ impl<H: Handler> Runner<H> {
             };
             // A schema change may have moved it.
             (self.consumer, self.catalog_version, self.row) = (now, catalog.version(), None);
+            // Its events were read with rights that may have changed.
+            if self.consumer.kind == consumer::Kind::Webhook {
+                self.close();
+            }
         }
         true
     }
