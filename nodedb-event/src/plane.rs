@@ -391,6 +391,8 @@ async fn run(
             () = plane.shared.live.begun(), if !read => {}
             opened = plane.requests.recv() => {
                 if let Some(opened) = opened {
+                    // A read must not begin in a window that the next drain discards.
+                    plane.drain();
                     tokio::task::spawn_local(serve(plane.shared.clone(), opened));
                     // A consumer's request counts from its first poll.
                     tokio::task::yield_now().await;

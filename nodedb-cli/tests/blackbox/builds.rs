@@ -136,7 +136,7 @@ fn a_build_that_is_stopped_leaves_nothing() {
         let bytes = index_bytes(&server).await;
 
         // A deadline of the session.
-        builder.batch_execute("SET statement_timeout = '20ms'").await.expect("is set");
+        builder.batch_execute("SET statement_timeout = '100ms'").await.expect("is set");
         let late = builder.batch_execute(CREATE).await.expect_err("is late");
         assert_eq!(late.code().map(|c| c.code()), Some("57014"), "{late:?}");
         builder.batch_execute("RESET statement_timeout").await.expect("is reset");
@@ -177,7 +177,7 @@ fn a_build_that_is_stopped_leaves_nothing() {
             };
             let watch = async {
                 until(&watcher, 4, "running").await;
-                let table = "SET statement_timeout = '20ms'; CREATE TABLE other (id int)";
+                let table = "SET statement_timeout = '100ms'; CREATE TABLE other (id int)";
                 let (set, create) = table.split_once("; ").expect("two statements");
                 builder.batch_execute(set).await.expect("is set");
                 let late = builder.batch_execute(create).await.expect_err("is late");

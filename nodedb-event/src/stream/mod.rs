@@ -179,7 +179,8 @@ impl<'a> Reader<'a> {
                 if self.at.is_none() && page.oldest > self.first {
                     // The beginning of this version is not kept, and perhaps none of it.
                     self.table_event = None;
-                    if page.oldest >= until {
+                    // The log tells no more than `before`, so even later events may be gone.
+                    if page.oldest >= until.min(before) {
                         self.first = page.oldest;
                         return Ok(Some(Vec::new()));
                     }
