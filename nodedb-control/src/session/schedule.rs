@@ -32,7 +32,7 @@ use crate::catalog::timing::Timing;
 use crate::node::Worker;
 use crate::node::activity::{Origin, cut};
 use crate::node::consumers::State;
-use crate::persist::{parts, store};
+use crate::persist::{consumer, parts, store};
 
 const SECOND_US: i64 = 1_000_000;
 /// A task sleeps at most this long. It is longer than the pause of the job, so no run starts late.
@@ -156,6 +156,8 @@ impl Task {
                 continue;
             }
             let _permits = (self.slots[0].acquire().await, self.slots[1].acquire().await);
+            // A change of its owner pauses it in the stored row only.
+            consumer::load(worker, schedule.id).await?;
             if self.goes_on() {
                 let (due, is_run) = schedule.choose(next, now_us(worker) / SECOND_US);
                 self.handle(due, is_run).await?;
