@@ -138,12 +138,12 @@ pub async fn pause_reassigned(ddl: &DdlContext, before: &Snapshot) -> Result<Vec
     if owners.is_empty() {
         return Ok(notices);
     }
-    for now in consumer::all(&ddl.catalog()) {
-        let gains = |old: &RoleId| *old != now.owner && !before.authority(*old).is_superuser;
-        if now.kind != consumer::Kind::Group && owners.get(&now.id).is_some_and(gains) {
-            ddl.write(system::CONSUMERS, vec![Edit::Pause(true).of(now.id)?])
+    for new in consumer::all(&ddl.catalog()) {
+        let gains = |old: &RoleId| *old != new.owner && !before.authority(*old).is_superuser;
+        if new.kind != consumer::Kind::Group && owners.get(&new.id).is_some_and(gains) {
+            ddl.write(system::CONSUMERS, vec![Edit::Pause(true).of(new.id)?])
                 .await?;
-            let message = format!("consumer {} has a new owner and is paused", now.name);
+            let message = format!("consumer {} has a new owner and is paused", new.name);
             let notice = Failure::new(SqlState::SuccessfulCompletion, message);
             notices
                 .push(notice.with_hint("Check what it runs, then use ALTER CONSUMER ... RESUME."));
