@@ -7,7 +7,7 @@ use crate::server::{Folder, Server, Start};
 
 const ROWS: u64 = 60_000;
 /// For a row of 72 bytes without anything that repeats itself: PostgreSQL takes 132.
-const ROW_BYTES_MAX: u64 = 125;
+const ROW_BYTES_MAX: u64 = 115;
 /// Of a core's log after a checkpoint: the segment with its last record, the one in use, the next one
 /// and the spare one.
 const LOG_BYTES_MAX: u64 = 13 << 20;
@@ -29,6 +29,9 @@ async fn rows_take_less_than_in_postgresql_and_the_log_goes() {
         cores: 2,
         io: "auto",
     };
+    // The system's tables take the same whatever the rows are.
+    assert!(Server::start(folder.path(), start).terminate().success());
+    let empty = taken(&folder.path().join("store"));
     let server = Server::start(folder.path(), start);
     let client = server.connect().await;
     let rows = format!(
@@ -42,7 +45,7 @@ async fn rows_take_less_than_in_postgresql_and_the_log_goes() {
         client.simple_query(sql).await.expect(sql);
     }
     assert!(server.terminate().success());
-    let store = taken(&folder.path().join("store"));
+    let store = taken(&folder.path().join("store")) - empty;
     assert!(store < ROWS * ROW_BYTES_MAX, "{} bytes a row", store / ROWS);
     let log = taken(&folder.path().join("wal"));
     assert!(log <= 2 * LOG_BYTES_MAX, "{log} bytes of log");
