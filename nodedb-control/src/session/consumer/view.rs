@@ -190,7 +190,7 @@ impl IncrementalView {
             terms.push(sql!("NOT ({})", frozen));
             recompute(session, &view, &Sql::join(" AND ", terms), &parameters).await?;
         }
-        // Before the position moves, so that a reader who waits for it sees the count.
+        // Update the count before the position, so that it is visible after `WAIT FOR CONSUMER`.
         let status = worker.node.sessions.consumers.of(consumer.id);
         status.update(|progress| progress.dropped = state.dropped as u64);
         let state = State {
