@@ -127,9 +127,7 @@ async fn check(data: &Path, cores: u32, events: &[Event], moment: u64) {
     };
     let found: Rows = rows.iter().map(row).collect();
     assert_eq!(found, expected, "at {moment}");
-    // Of the stream there is what the log of the backup has.
-    let kept = over_sql(&client).await;
-    assert!(events.ends_with(&kept), "events at {moment}");
+    assert!(over_sql(&client).await == events, "events at {moment}");
     let sum = texts(&client, "SELECT sum(balance), count(*) FROM accounts").await;
     let all = [ACCOUNTS * OPENING, ACCOUNTS].map(|n| Some(n.to_string()));
     assert_eq!(sum[0], all, "at {moment}");
@@ -390,6 +388,45 @@ async fn a_changed_bit_is_found_wherever_it_is() {
     flip(&shard, 8 * 8192 * 3);
     let (good, said) = check_files(&restored);
     assert!(!good && said.contains("shard-001.data: block"), "{said}");
+}
+
+#[tokio::test]
+async fn a_restored_consumer_gets_the_events_from_before_the_first_backup() {
+    let folder = Folder::new("backup-consumers");
+    let [data, target, restored] =
+        ["data", "backup", "restored"].map(|name| folder.path().join(name));
+    let start = |data: &Path, cores| Server::start(data, Start { cores, io: "auto" });
+    let schema = "CREATE TABLE t (n int PRIMARY KEY); CREATE TABLE copies (n int);
+        CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS
+            $$ BEGIN INSERT INTO copies VALUES (NEW.n); RETURN NULL; END $$;
+        CREATE TRIGGER a AFTER INSERT ON t FOR EACH ROW ASYNC EXECUTE FUNCTION f()";
+    for (cores, statements) in [
+        (
+            2,
+            &[
+                schema,
+                "ALTER CONSUMER t.a PAUSE",
+                "INSERT INTO t SELECT generate_series(1, 10)",
+            ][..],
+        ),
+        (1, &["INSERT INTO t SELECT generate_series(11, 20)"]),
+        (4, &[&format!("BACKUP TO '{}'", target.display())]),
+    ] {
+        let server = start(&data, cores);
+        run(&server.connect().await, statements).await;
+        server.kill();
+    }
+    let done = restore(&target, &restored, None);
+    assert!(done.status.success(), "{}", text(&done.stderr));
+    let server = start(&restored, 2);
+    let client = server.connect().await;
+    run(
+        &client,
+        &["ALTER CONSUMER t.a RESUME", "WAIT FOR CONSUMER t.a"],
+    )
+    .await;
+    let sum = texts(&client, "SELECT sum(n) FROM copies").await;
+    assert_eq!(sum[0][0].as_deref(), Some("210"));
 }
 
 #[tokio::test]

@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use nodedb_types::{CoreId, Lsn, Result, ShardId};
 
-use super::check_wanted;
 use super::contents::{Contents, Name, Sum};
 use super::file::NewFile;
 use super::make::Source;
+use super::{check_wanted, damaged};
 use crate::io::IoHandle;
 use crate::shard::manifest::Root;
 use crate::wal::codec::FRAME_ALIGNMENT;
@@ -83,6 +83,39 @@ impl LogCopy {
             lsns: BTreeMap::new(),
             files: Vec::new(),
         }
+    }
+
+    /// Begins a run with the log that the node retains from before the run's checkpoints. A restored node needs it for
+    /// the readers of change streams, and for consumers, whose stored positions lag. Recovery does not, so it may have gaps.
+    pub async fn copy_retained(&mut self, source: &Source, target: &Target<'_>) -> Result<()> {
+        assert!(self.files.is_empty(), "nothing was copied before");
+        let (io, wal) = (target.io, source.data_dir.join("wal"));
+        let mut chains = list_segments(io, &wal).await?;
+        let ends = all_logged_ends(io, &wal, source.database, &chains).await?;
+        for (&id, segments) in &mut chains {
+            let Some(&end) = self.ends.get(&id).or(ends.get(&id)) else {
+                continue;
+            };
+            let mut first = end.segment();
+            while first > 0 && segments.contains(&(first - 1)) {
+                first -= 1;
+            }
+            let from = Position::new(first, 0);
+            if self.ends.contains_key(&id) {
+                // `extend` copies it in one piece with the rest of this chain.
+                self.ends.insert(id, from);
+            } else if from < end && segments.contains(&end.segment()) {
+                let (segments, end) = (std::mem::take(segments), Some(end));
+                let chain = Chain { id, segments, end };
+                // Within one chain the records of a shard have no gaps.
+                self.lsns.clear();
+                if !self.copy_chain(source, target, &wal, chain, from).await? {
+                    return Err(damaged(&wal, "records are missing in the log"));
+                }
+            }
+        }
+        self.lsns.clear();
+        Ok(())
     }
 
     /// Copies what is durable by now. False when something between the last copy and now is gone, or

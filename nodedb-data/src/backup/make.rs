@@ -15,6 +15,7 @@ use super::check::check_shard;
 use super::contents::{Base, CONTENTS, CONTENTS_NEW, Contents, Name, Run, Sum};
 use super::file::{self, NewFile, Reader};
 use super::log::{LogCopy, Target};
+use super::restore::stream_retention;
 use super::{check_wanted, damaged, mark};
 use crate::core::watermarks::{Hold, LogWatermarks};
 use crate::io::IoHandle;
@@ -151,7 +152,17 @@ impl BackupWriter {
         if self.log.is_none() {
             let last = self.contents.runs.last();
             let run = last.map_or(1, |run| run.number + 1);
-            self.log = Some(LogCopy::from_base(run, &self.roots));
+            let (shard, root) = (self.shard_path(ShardId::CATALOG), &self.roots[0]);
+            let has_streams = stream_retention(io, &shard, root).await? > 0;
+            let log = self.log.insert(LogCopy::from_base(run, &self.roots));
+            if has_streams {
+                let target = Target {
+                    io,
+                    dir: &self.target,
+                    cancelled: &self.cancelled,
+                };
+                log.copy_retained(&self.source, &target).await?;
+            }
         }
         Ok(())
     }
@@ -197,8 +208,12 @@ impl BackupWriter {
         }
         self.release_log_hold();
         let log = self.log.as_ref().expect("a run was begun");
-        let (number, log_bytes) = (log.run, self.contents.log_bytes(log.run));
+        let (number, mut log_bytes) = (log.run, self.contents.log_bytes(log.run));
         self.contents.files.extend(log.files.iter().copied());
+        if log_bytes == 0 {
+            // Most of a new run is older than its base, and no restore replays that.
+            log_bytes = self.contents.log_bytes(number);
+        }
         self.contents.lsns = log.lsns.clone();
         if self.has_base {
             self.check_space(io).await?;

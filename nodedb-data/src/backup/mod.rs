@@ -6,7 +6,7 @@
 //!    overwritten, and no log is removed.
 //! 2. The roots of the shards are read. They are the backup's *base*.
 //! 3. The timestamp is taken, and each core waits until its log holds all commits up to it.
-//! 4. The log from the base up to there is copied, then the shards' files.
+//! 4. The log from the base up to there is copied, then the shards' files. So is the earlier log that change streams retain.
 //! 5. The copies are read back and checked. The list of files ([`contents`]) is written last.
 //!
 //! A later backup to the same directory is incremental: it copies only the new log. It takes a new

@@ -101,7 +101,7 @@ impl<'a> Backup<'a> {
             *from = root.from.min(*from);
             // Every collection has a table in every shard.
             if shard == ShardId::CATALOG {
-                retention_bytes = self.stream_retention(&to, &root).await?;
+                retention_bytes = stream_retention(self.io, &to, &root).await?;
             }
         }
         self.add_stream_log(base, retention_bytes, &mut needed);
@@ -164,19 +164,6 @@ impl<'a> Backup<'a> {
         compare(&path, sum, found)?;
         file.finish().await?;
         root.ok_or_else(|| damaged(&path, "the file is empty"))
-    }
-
-    /// The most bytes of log that a change stream keeps at the checkpoint of a restored shard.
-    async fn stream_retention(&self, path: &Path, root: &Root) -> Result<u64> {
-        let file = OpenFile::open(self.io, path, root.shard).await?;
-        let mut bytes = Vec::new();
-        for &extent in &root.manifest {
-            bytes.extend_from_slice(&file.read(extent).await?[..extent.bytes as usize]);
-        }
-        file.close().await?;
-        let tables = Manifest::decode(&bytes)?.tables;
-        let kept = tables.iter().filter_map(|table| table.emit).max();
-        Ok(kept.map_or(0, NonZeroU64::get))
     }
 
     /// Extends `needed` back over the newest `retention_bytes` of log before the checkpoints. As in
@@ -257,6 +244,19 @@ impl<'a> Backup<'a> {
             Some(chain) => Err(damaged(self.dir, format!("the log {chain} is missing"))),
         }
     }
+}
+
+/// The most bytes of log that a change stream keeps at a checkpoint of a shard.
+pub(super) async fn stream_retention(io: &Rc<IoHandle>, path: &Path, root: &Root) -> Result<u64> {
+    let file = OpenFile::open(io, path, root.shard).await?;
+    let mut bytes = Vec::new();
+    for &extent in &root.manifest {
+        bytes.extend_from_slice(&file.read(extent).await?[..extent.bytes as usize]);
+    }
+    file.close().await?;
+    let tables = Manifest::decode(&bytes)?.tables;
+    let kept = tables.iter().filter_map(|table| table.emit).max();
+    Ok(kept.map_or(0, NonZeroU64::get))
 }
 
 /// A segment of the log that is being put together.
