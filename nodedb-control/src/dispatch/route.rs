@@ -157,8 +157,8 @@ impl<T> Scattered<T> {
         work: impl AsyncFn(CoreId, Vec<T>) -> Result<R>,
     ) -> Result<Vec<R>> {
         let parts = self.into_iter().map(|(core, items)| work(core, items));
-        if pace == Pace::Parallel {
-            return futures::future::try_join_all(parts).await;
+        if pace == Pace::Parallel && parts.len() > 1 {
+            return Box::pin(futures::future::try_join_all(parts)).await;
         }
         let mut results = Vec::new();
         for part in parts {

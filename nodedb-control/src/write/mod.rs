@@ -423,13 +423,16 @@ async fn existing(
         keys.sort_unstable();
         keys.dedup();
     }
+    if keys.is_empty() {
+        return Ok(Vec::new());
+    }
     let get = Get {
         collection: target.collection.id,
         keys,
         filter: None,
         output: existing_output(&target.collection),
     };
-    let fetch = read::fetch(caller, statement, get);
+    let fetch = Box::pin(read::fetch(caller, statement, get));
     caller.limits.guard(fetch).await?
 }
 

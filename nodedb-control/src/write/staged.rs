@@ -307,7 +307,8 @@ pub(crate) async fn stage(
         parts.sort_by(|a, b| a.key.cmp(&b.key));
     }
     let statement = &statement;
-    let all = parts.run(pace, async |core, rows| {
+    // On the heap, because the futures of all callers would grow by twice its size.
+    let all = Box::pin(parts.run(pace, async |core, rows| {
         for rows in into_requests(rows, staged_bytes) {
             let op = Op::Stage(StageRows {
                 txn: command.within.txn,
@@ -318,7 +319,7 @@ pub(crate) async fn stage(
             dispatcher.done(reader).await?;
         }
         Ok(())
-    });
+    }));
     unless_deadlocked(caller, command, all).await?;
     Ok(())
 }

@@ -66,12 +66,12 @@ pub(super) async fn write(
             };
             return Box::pin(write.run(caller, command, *rows)).await;
         }
-        WriteSource::Read { read, sink } => drain(caller, *read, &sink).await?,
+        WriteSource::Read { read, sink } => Box::pin(drain(caller, *read, &sink)).await?,
     };
     let (staged, done, changes) = match drained {
         Drained::Writes(writes) => {
             if let Some(checks) = checks {
-                check_queries::proposed(caller, checks, &writes).await?;
+                Box::pin(check_queries::proposed(caller, checks, &writes)).await?;
             }
             let staged = decided(caller, &target, &watched, plan.arbiters, checks, writes).await?;
             lock_read(
@@ -92,7 +92,7 @@ pub(super) async fn write(
         } => (rows, done, changes),
     };
     if let Some(checks) = checks {
-        check_queries::staged(caller, checks, plan.command, &staged).await?;
+        Box::pin(check_queries::staged(caller, checks, plan.command, &staged)).await?;
     }
     command.check_seen(&staged)?;
     super::staged::stage(caller, command, &target, staged).await?;
@@ -142,7 +142,8 @@ pub(super) async fn decided(
             let entries = arbiters.entries(&target.collection, &writes)?;
             let mut all: Vec<Taken> = Vec::new();
             for (index, entries) in arbiters.indexes.iter().zip(entries) {
-                let taken = taken(caller, &statement, &target.collection, index, entries).await?;
+                let taken = taken(caller, &statement, &target.collection, index, entries);
+                let taken = Box::pin(taken).await?;
                 others.extend(taken.values().cloned());
                 all.push(taken);
             }
@@ -157,7 +158,7 @@ pub(super) async fn decided(
     let others = others.into_iter().map(|key| (place(&key), key));
     let existing = existing(caller, &statement, target, &writes, others.collect()).await?;
     if let Some(checks) = checks {
-        check_queries::conflicting(caller, checks, &existing).await?;
+        Box::pin(check_queries::conflicting(caller, checks, &existing)).await?;
     }
     let arbiters = taken.map(|(arbiters, taken)| (arbiters.clone(), taken));
     super::stage(caller, target, watched, arbiters, writes, existing).await

@@ -32,7 +32,7 @@ pub(super) async fn update_all(
         .indexes_of(table.id)
         .filter(|_| !changes.is_empty())
     {
-        update(caller, command, (table, watched), changes, index).await?;
+        Box::pin(update(caller, command, (table, watched), changes, index)).await?;
     }
     Ok(())
 }

@@ -62,6 +62,19 @@ impl<'a> Given<'a> {
         match expr {
             Expr::Parameter(index, data_type) => return self.parameter(*index, data_type),
             Expr::Constant(value, _) => return Ok(value.clone()),
+            // The default of a `bigserial` column, without arrays of one row.
+            Expr::Volatile {
+                function,
+                arguments,
+                returns: DataType::Int8,
+                ..
+            } if let (Kernel::Sequence(kernel), [Expr::Constant(name, _)]) =
+                (function.kernel, &arguments[..])
+                && let Some(sequences) =
+                    self.state.sequences.as_ref().filter(|_| !name.is_null()) =>
+            {
+                return kernel(std::slice::from_ref(name), &**sequences);
+            }
             _ => {}
         }
         let folded = self.fold(expr.clone())?;

@@ -8,7 +8,7 @@ use nodedb_types::{DataType, Value};
 
 use super::fold::may_be_long;
 use super::{ColumnId, Expr, cast};
-use crate::function::Kernel;
+use crate::function::{Kernel, check_length};
 
 /// Whether Arrow's form of a value gives back the very value. Open numerics lose trailing zeros
 /// there and intervals have another range.
@@ -55,25 +55,39 @@ pub(crate) fn value(expr: &Expr, column: &impl Fn(ColumnId) -> Option<Value>) ->
             value if operand.data_type() == *to => Some(value),
             value => cast::cast(value, to, *explicit).ok(),
         },
-        // Long results have limits that are checked over arrays.
         Expr::Call {
             function,
             arguments,
             returns,
-        } if function.strict && !may_be_long(returns) => {
+        } if function.strict && (!may_be_long(returns) || is_plain_string(returns)) => {
             let values = arguments.iter().map(|argument| value(argument, column));
             let values = values.collect::<Option<Vec<Value>>>()?;
             match (function.kernel, &values[..]) {
                 (_, values) if values.iter().any(Value::is_null) => None,
                 (Kernel::Row(kernel), values) => {
                     pay_for_call(values);
-                    kernel(values).ok()
+                    let result = kernel(values).ok()?;
+                    (!may_be_long(returns) || is_string_of(&result, returns)).then_some(result)
                 }
                 (Kernel::Array(_), [left, right]) => integers(function.name, left, right),
                 _ => None,
             }
         }
         _ => None,
+    }
+}
+
+fn is_plain_string(data_type: &DataType) -> bool {
+    matches!(data_type, DataType::Text(None) | DataType::Jsonb)
+}
+
+/// Whether a kernel's result has the form of its type, and is within the limit of length.
+fn is_string_of(result: &Value, returns: &DataType) -> bool {
+    match (result, returns) {
+        (Value::Text(text), DataType::Text(None)) | (Value::Jsonb(text), DataType::Jsonb) => {
+            check_length(text.len()).is_ok()
+        }
+        _ => false,
     }
 }
 

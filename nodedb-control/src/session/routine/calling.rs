@@ -41,9 +41,9 @@ impl Session {
         let run = async |session: &mut Session, may_commit| {
             let done = session.run_to_end(bound, parameters, limits).await?;
             if let Some(procedure) = bound.procedure() {
-                return session
-                    .call_procedure(procedure, &done.returning, columns, limits, may_commit)
-                    .await;
+                let call =
+                    session.call_procedure(procedure, &done.returning, columns, limits, may_commit);
+                return Box::pin(call).await;
             }
             Ok(match bound.command() {
                 Command::Select => {
@@ -78,11 +78,11 @@ impl Session {
                 .attempt(bound, parameters, caller.clone(), sequences.as_ref())
                 .await;
             let has_waited = match locking.filter(|_| done.is_err()) {
-                Some(calls) => calls.locks.wait(&caller).await?,
+                Some(calls) => Box::pin(calls.locks.wait(&caller)).await?,
                 None => false,
             };
             if has_waited || done.as_ref().is_err_and(Failure::retry) {
-                open.undo(first, false).await?;
+                Box::pin(open.undo(first, false)).await?;
             }
             if !has_waited {
                 break done;
@@ -130,7 +130,7 @@ impl Session {
             Plan::Lock(_) => self.check_writable("SELECT FOR UPDATE")?,
             _ => {}
         }
-        let work = async {
+        let work = pin!(async {
             let done = match plan {
                 Plan::Write(write) => {
                     // A routine may have used the values of sequences, so they are not given back.
@@ -138,10 +138,10 @@ impl Session {
                     Box::pin(write::write(&caller, *write, again)).await?
                 }
                 Plan::Lock(lock) => Box::pin(write::row_locks::select(&caller, &lock)).await?,
-                plan => collect(&caller, plan).await?,
+                plan => Box::pin(collect(&caller, plan)).await?,
             };
             caller.wait_for_sequences().await.map(|()| done)
-        };
+        });
         self.serving(requests, &limits, work).await
     }
 

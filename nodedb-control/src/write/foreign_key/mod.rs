@@ -85,7 +85,7 @@ pub(super) async fn enforce(
                 }
                 ReferenceAction::Restrict => {
                     let keys = removed.into_iter().map(|removed| removed.before).collect();
-                    check(caller, command, unused(keys)).await?;
+                    Box::pin(check(caller, command, unused(keys))).await?;
                 }
                 _ => {
                     // The default may be the removed key itself.
@@ -97,9 +97,8 @@ pub(super) async fn enforce(
                     for keys in removed.chunks(KEYS_AT_A_TIME) {
                         let mut rows = Referring::new(of, reference);
                         let statement = rows.action(action, keys)?;
-                        RunAs::owner_of(of)
-                            .write(&caller, &statement, rows.parameters, writer)
-                            .await?;
+                        let owner = RunAs::owner_of(of);
+                        Box::pin(owner.write(&caller, &statement, rows.parameters, writer)).await?;
                     }
                 }
             }
@@ -135,7 +134,7 @@ async fn referring(
         for (of, reference) in catalog.references_to(written.collection.id) {
             let removed = removed(written, reference)?;
             if !removed.is_empty() {
-                table::share(caller, of.id).await?;
+                Box::pin(table::share(caller, of.id)).await?;
                 all.push((of.clone(), reference.clone(), removed));
             }
         }
