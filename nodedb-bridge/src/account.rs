@@ -114,6 +114,13 @@ pub struct MemoryAccount {
     borrowed: AtomicUsize,
 }
 
+const POOL_IS_FULL: &str = "The running statements together have reached their memory limit.";
+
+/// Whether a statement got 53200 within its own limit, so that it may succeed when others have ended.
+pub fn is_pool_exhausted(failure: &Failure) -> bool {
+    failure.code() == SqlState::OutOfMemory && failure.detail() == Some(POOL_IS_FULL)
+}
+
 impl MemoryAccount {
     /// `limit`: bytes that the owner may hold at a time.
     pub fn new(limit: usize) -> MemoryAccount {
@@ -144,9 +151,7 @@ impl MemoryAccount {
             used if used > self.limit => {
                 format!("The statement may hold at most {} bytes.", self.limit)
             }
-            used if !self.borrow(used) => {
-                "The running statements together have reached their memory limit.".to_owned()
-            }
+            used if !self.borrow(used) => POOL_IS_FULL.to_owned(),
             _ => return Ok(()),
         };
         self.used.fetch_sub(bytes, Ordering::Relaxed);

@@ -94,6 +94,9 @@ pub type OpenEventLog = Box<dyn Fn() -> Result<Box<dyn EventLog>> + Send>;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StreamEvent {
     pub commit_ts: CommitTs,
+    /// Its number among the events of its table in this commit, from 1. Events that the reader does not see are counted, so
+    /// it does not depend on policies. 0 for a row of a snapshot.
+    pub ordinal: u32,
     /// `insert`, `update`, `delete`, or the name of a [`TableEvent`].
     pub op: &'static str,
     /// The key columns as a JSON object; for a row without a key, the hidden id as a number.

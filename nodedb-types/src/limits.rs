@@ -197,8 +197,8 @@ pub const CORE_BUFFER_BYTES: usize = 16 << 20;
 pub const INDEX_BYTES_MIN: usize = 4 << 20;
 /// Partitions of one topic. A read of a consumer group looks at the offsets of all of them.
 pub const TOPIC_PARTITIONS_MAX: u16 = 256;
-/// Bytes of the key and the value of one message, as in Kafka's default. More fails with 54000.
-pub const TOPIC_MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// Bytes of the key and the value of one message, which is stored as a row. More fails with 54000.
+pub const TOPIC_MESSAGE_BYTES_MAX: usize = ROW_BYTES_MAX - 1024;
 /// Messages or events that a consumer group takes at a time without a `LIMIT`.
 pub const GROUP_BATCH_ROWS: u64 = 100;
 /// Bytes after which a consumer group's batch ends, whatever its `LIMIT`.

@@ -63,7 +63,7 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Events> {
             "CREATE SCHEDULE {name} {timing} WITH ({options}) AS {statement};\n"
         )?;
         if schedule.text(4) == "t" {
-            writeln!(out.consumers, "ALTER CONSUMER {name} PAUSE;\n")?;
+            writeln!(out.consumers, "ALTER CONSUMER {name} (schedule) PAUSE;\n")?;
         }
     }
     Ok(out)
@@ -102,7 +102,7 @@ async fn write_webhooks(client: &Client, dump: &Dump, out: &mut String) -> Resul
         )?;
         writeln!(out, "ALTER WEBHOOK {name} OWNER TO {owner};\nCOMMIT;\n")?;
         if paused.iter().any(|row| row.text(0) == webhook.text(0)) {
-            writeln!(out, "ALTER CONSUMER {name} PAUSE;\n")?;
+            writeln!(out, "ALTER CONSUMER {name} (webhook) PAUSE;\n")?;
         }
     }
     Ok(())
@@ -132,7 +132,7 @@ async fn write_groups(client: &Client, dump: &Dump, out: &mut String) -> Result<
         }
     }
     for group in ask(client, PAUSED_GROUPS).await? {
-        writeln!(out, "ALTER CONSUMER {} PAUSE;\n", group.text(0))?;
+        writeln!(out, "ALTER CONSUMER {} (group) PAUSE;\n", group.text(0))?;
     }
     Ok(())
 }

@@ -237,6 +237,37 @@ async fn owners_and_privileges_are_dumped() {
     );
 }
 
+/// An async trigger runs by itself as the owner of its table. So it must not exist while the loading role is that owner.
+#[tokio::test]
+async fn an_async_trigger_is_loaded_only_with_its_owner() {
+    let folder = Folder::new("dump-async");
+    let start = |name: &str| {
+        let how = Start {
+            cores: 1,
+            io: "auto",
+        };
+        Server::start(&folder.path().join(name), how)
+    };
+    let (from, to) = (start("from"), start("to"));
+    let sql = "CREATE ROLE ada; CREATE TABLE t (n int); ALTER TABLE t OWNER TO ada;
+        CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RETURN NULL; END $$;
+        CREATE TRIGGER a AFTER INSERT ON t FOR EACH ROW ASYNC EXECUTE FUNCTION f()";
+    from.connect().await.simple_query(sql).await.expect(sql);
+    let dumped = folder.path().join("1.sql");
+    assert!(ndb(&from, "dump", &dumped).status.success());
+    // The role is missing there, and the loader goes on after errors, as psql does.
+    let (written, other) = (
+        std::fs::read_to_string(&dumped).expect("a dump"),
+        to.connect().await,
+    );
+    for statement in written.split(";\n").filter(|sql| !sql.contains("COPY ")) {
+        let _ = other.simple_query(statement).await;
+    }
+    let count = async |of: &str| texts(&other, &format!("SELECT count(*) FROM {of}")).await;
+    assert_eq!(count("pg_trigger").await, count("t").await);
+    assert!(written.contains(" ASYNC EXECUTE "), "{written}");
+}
+
 #[tokio::test]
 async fn definitions_are_loaded_with_their_meaning() {
     let folder = Folder::new("dump-meaning");

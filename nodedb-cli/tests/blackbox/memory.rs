@@ -26,6 +26,30 @@ const SLACK: u64 = 4 << 20;
 const READS_MAX: u32 = 50;
 
 #[tokio::test]
+async fn a_view_catches_up_with_more_than_a_statement_may_write() {
+    let folder = Folder::new("memory-view");
+    let server = start(folder.path(), 1);
+    let client = server.connect().await;
+    run(&client, "CREATE TABLE t (id int PRIMARY KEY, payload text)").await;
+    run(
+        &client,
+        "CREATE MATERIALIZED VIEW v WITH (incremental) AS SELECT * FROM t",
+    )
+    .await;
+    run(&client, "ALTER CONSUMER v PAUSE").await;
+    for n in 0..6 {
+        let rows =
+            format!("SELECT {n} * 20 + g, repeat('x', 100000) FROM generate_series(1, 20) g");
+        run(&client, &format!("INSERT INTO t {rows}")).await;
+    }
+    run(&client, "ALTER CONSUMER v RESUME").await;
+    run(&client, "SET statement_timeout = '5min'").await;
+    run(&client, "WAIT FOR CONSUMER v").await;
+    let count = client.query_one("SELECT count(*) FROM v", &[]).await;
+    assert_eq!(count.expect("a count").get::<_, i64>(0), 120);
+}
+
+#[tokio::test]
 async fn rows_outgrow_memory() {
     let folder = Folder::new("memory");
     let server = start(folder.path(), 1);

@@ -415,6 +415,25 @@ async fn large_requests_are_answered_and_others_refused() {
     assert_eq!(client.ask("PING").await, text("PONG"));
 }
 
+#[tokio::test]
+async fn messages_that_wait_for_exec_are_limited() {
+    let folder = Folder::new("resp_unsent");
+    let server = start(&folder, 1);
+    let (mut listener, mut client) = (
+        Client::connect(&server).await,
+        Client::connect(&server).await,
+    );
+    let patterns = (0..1000).map(|n| format!("[a{n}]"));
+    listener.ask_long("PSUBSCRIBE", patterns).await;
+    client.ask("MULTI").await;
+    client.ask("SET k v").await;
+    for _ in 0..70 {
+        client.ask("PUBLISH a x").await;
+    }
+    let replies = format!("{:?}", client.ask("EXEC").await);
+    assert!(replies.contains("Error"), "{replies}");
+}
+
 /// A server on two cores whose first database has this durability.
 async fn with_durability(folder: &Folder, durability: &str) -> Server {
     let server = start(folder, 2);

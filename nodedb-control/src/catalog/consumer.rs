@@ -74,7 +74,7 @@ pub struct Definition {
     pub owner: RoleId,
 }
 
-/// The next event of a consumer: all earlier commits are done, and `number` events of this one.
+/// The next event of a consumer: all earlier commits are done, and the events of this one up to `number`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Position {
     pub commit_ts: CommitTs,
@@ -95,45 +95,52 @@ impl Position {
 
 /// Every consumer of the catalog.
 pub fn all(catalog: &Snapshot) -> Vec<Definition> {
+    selected(catalog, |_| true)
+}
+
+fn selected(catalog: &Snapshot, is_wanted: impl Fn(CollectionId) -> bool) -> Vec<Definition> {
     let mut all = Vec::new();
+    let mut add = |id, kind, owner, name: &dyn Fn() -> String| {
+        if is_wanted(id) {
+            let name = name();
+            all.push(Definition {
+                id,
+                kind,
+                name,
+                owner,
+            });
+        }
+    };
     for table in catalog.all_collections() {
-        let triggers = table.triggers.iter().filter(|trigger| trigger.is_async);
-        all.extend(triggers.map(|trigger| Definition {
-            id: trigger.id,
-            kind: Kind::Trigger,
-            name: format!("{}.{}", shown(&table.name), trigger.name),
-            owner: table.access.owner,
-        }));
-        all.extend(table.consumer().map(|id| Definition {
-            id,
-            kind: Kind::View,
-            name: shown(&table.name),
-            owner: table.access.owner,
-        }));
+        let owner = table.access.owner;
+        for trigger in table.triggers.iter().filter(|trigger| trigger.is_async) {
+            let name = || format!("{}.{}", shown(&table.name), trigger.name);
+            add(trigger.id, Kind::Trigger, owner, &name);
+        }
+        if let Some(id) = table.consumer() {
+            add(id, Kind::View, owner, &|| shown(&table.name));
+        }
     }
-    all.extend(catalog.all_schedules().map(|schedule| Definition {
-        id: schedule.id,
-        kind: Kind::Schedule,
-        name: shown(&schedule.name),
-        owner: schedule.access.owner,
-    }));
-    all.extend(catalog.all_webhooks().map(|webhook| Definition {
-        id: webhook.id,
-        kind: Kind::Webhook,
-        name: webhook.name.to_string(),
-        owner: webhook.access.owner,
-    }));
-    all.extend(catalog.all_groups().map(|group| Definition {
-        id: group.id,
-        kind: Kind::Group,
-        name: group.name.to_string(),
-        owner: group.access.owner,
-    }));
+    for own in catalog.all_schedules() {
+        add(own.id, Kind::Schedule, own.access.owner, &|| {
+            shown(&own.name)
+        });
+    }
+    for own in catalog.all_webhooks() {
+        add(own.id, Kind::Webhook, own.access.owner, &|| {
+            own.name.to_string()
+        });
+    }
+    for own in catalog.all_groups() {
+        add(own.id, Kind::Group, own.access.owner, &|| {
+            own.name.to_string()
+        });
+    }
     all
 }
 
 pub fn find(catalog: &Snapshot, id: CollectionId) -> Option<Definition> {
-    all(catalog).into_iter().find(|known| known.id == id)
+    selected(catalog, |known| known == id).pop()
 }
 
 /// A relation's name, with its schema unless that is `public`.

@@ -74,7 +74,7 @@ impl Snapshot {
 pub struct Position {
     /// The next offset of a partition, or the next commit of a stream. For a stream, 0 is its beginning.
     pub next: i64,
-    /// The events of that commit that are consumed already.
+    /// The number of the last consumed event of that commit; 0 if there is none.
     pub events: i64,
     /// When a member has moved it last, in microseconds since 1970; 0 if none has.
     pub moved_us: i64,

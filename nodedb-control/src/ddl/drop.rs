@@ -120,7 +120,7 @@ async fn owned(
     if_exists: bool,
     stop: &mut Stop,
 ) -> Result<Target> {
-    match object::owned::lock_own(ddl, kind, &name, stop).await? {
+    match object::owned::lock_to_drop(ddl, kind, &name, stop).await? {
         Some(_) => Ok(Target::Locked(Address::Object(kind, name))),
         None => {
             missing(SqlState::UndefinedObject, kind.name(), &name, if_exists).map(Target::Finished)

@@ -345,6 +345,31 @@ pub(super) fn check_unfiltered(
         .with_hint("Drop the change stream first."))
 }
 
+/// Fails with 2BP01 if the column list of a stream lacks a part of the table's new primary key.
+pub(super) fn check_key_is_shown(
+    catalog: &Snapshot,
+    table: CollectionId,
+    new: &Collection,
+) -> Result<()> {
+    let hides_key = |stream: &&Arc<Stream>| {
+        let listed = stream
+            .options
+            .columns
+            .as_ref()
+            .filter(|_| new.has_primary_key());
+        listed.is_some_and(|listed| !new.key.iter().all(|at| listed.contains(at)))
+    };
+    let Some(stream) = catalog.streams_of(table).find(hides_key) else {
+        return Ok(());
+    };
+    let message = format!(
+        "the column list of change stream {} does not include the new primary key",
+        stream.shown_name()
+    );
+    Err(Failure::new(SqlState::DependentObjectsStillExist, message)
+        .with_hint("Drop the change stream first."))
+}
+
 /// Gives the filters of a locked table's streams another text, for a rename.
 pub(super) async fn reword(
     ddl: &DdlContext,
@@ -357,14 +382,19 @@ pub(super) async fn reword(
         };
         let mut stream = Stream::clone(stream);
         stream.options.filter = Some(reword(filter)?);
-        let rows =
-            options_row(&stream)?.map(|row| store::row_replace(system::STREAM_OPTIONS, &row));
-        ddl.write(
-            system::STREAM_OPTIONS,
-            rows.into_iter().collect::<Result<_>>()?,
-        )
-        .await?;
-        ddl.note(Change::ChangeStream(Arc::new(stream)));
+        replace_options(ddl, stream).await?;
     }
+    Ok(())
+}
+
+/// Stores other options for a stream of a locked table.
+pub(super) async fn replace_options(ddl: &DdlContext, stream: Stream) -> Result<()> {
+    let rows = options_row(&stream)?.map(|row| store::row_replace(system::STREAM_OPTIONS, &row));
+    ddl.write(
+        system::STREAM_OPTIONS,
+        rows.into_iter().collect::<Result<_>>()?,
+    )
+    .await?;
+    ddl.note(Change::ChangeStream(Arc::new(stream)));
     Ok(())
 }

@@ -320,10 +320,14 @@ impl<'a> Member<'a> {
             .await??;
         let mut memory = Charge::new(self.limits.account(&self.session.worker.node));
         // The position of the next event, and the number of rows before its commit.
-        let (mut rows, mut at, mut whole) = (Vec::new(), Position::at(from.next), 0);
+        let (mut rows, mut at, mut whole) = (Vec::new(), from, 0);
         while let Some(piece) = self.limits.guard(changes.next()).await?.transpose()? {
             for change in piece {
                 let commit = change.commit_ts.0 as i64;
+                let number = change.number() as i64;
+                if commit == from.next && number <= from.events {
+                    continue;
+                }
                 if commit != at.next {
                     (at, whole) = (Position::at(commit), rows.len());
                 }
@@ -336,11 +340,9 @@ impl<'a> Member<'a> {
                     }
                     return Ok((rows, at));
                 }
-                at.events += 1;
-                if at.next != from.next || at.events > from.events {
-                    memory.add(change.bytes())?;
-                    rows.push(change.into_row().into());
-                }
+                at.events = number;
+                memory.add(change.bytes())?;
+                rows.push(change.into_row().into());
             }
         }
         Ok((rows, Position::at(end)))

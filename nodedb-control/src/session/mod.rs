@@ -146,9 +146,20 @@ impl Session {
         parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
         secret: Vec<u8>,
     ) -> Result<Session> {
+        authority::may_connect(&worker.node.catalog.load(), role)?;
+        Session::without_connect_check(worker, origin, role, parameters, secret)
+    }
+
+    /// The same for work that a table's definition causes. Like a synchronous trigger, it needs no `CONNECT`.
+    fn without_connect_check<'a>(
+        worker: &Rc<Worker>,
+        origin: Origin,
+        role: &Role,
+        parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
+        secret: Vec<u8>,
+    ) -> Result<Session> {
         let settings = Settings::new(&role.name, parameters)?;
         let node = &worker.node;
-        authority::may_connect(&node.catalog.load(), role)?;
         let place = node.sessions.enter(secret, |id| {
             let (clock, logging) = (node.clock.clone(), node.facts.logging);
             Activity::new(id, role, origin, clock, logging)

@@ -55,6 +55,8 @@ pub struct Deferred {
     modes: RefCell<Vec<Mode>>,
     /// The calls of [`run_due`] in progress. A trigger can run `SET CONSTRAINTS` itself.
     running: Rc<()>,
+    /// The tables with async triggers that it has written, each with the first statement that did.
+    async_writes: RefCell<Vec<(CommandNumber, CollectionId)>>,
     /// They are written at the commit.
     pub messages: super::messages::Messages,
 }
@@ -112,7 +114,33 @@ impl Deferred {
             entry.passed_in.take_if(|passed| *passed >= from);
         }
         self.modes.borrow_mut().retain(|mode| mode.command < from);
+        self.async_writes
+            .borrow_mut()
+            .retain(|(command, _)| *command < from);
         self.messages.undo(from);
+    }
+
+    /// Notes that the statement with this number writes a table.
+    pub(crate) fn note_write(&self, command: CommandNumber, table: &Collection) {
+        if table.triggers.iter().any(|trigger| trigger.is_async) && !self.has_async_events(table.id)
+        {
+            self.async_writes.borrow_mut().push((command, table.id));
+        }
+    }
+
+    /// Whether the commit will give events to an async trigger of this table.
+    pub(crate) fn has_async_events(&self, table: CollectionId) -> bool {
+        self.async_writes
+            .borrow()
+            .iter()
+            .any(|(_, id)| *id == table)
+    }
+
+    /// For the rows that a rewrite has copied, which have no events.
+    pub(crate) fn forget_writes(&self, table: CollectionId) {
+        self.async_writes
+            .borrow_mut()
+            .retain(|(_, id)| *id != table);
     }
 
     /// Fails with 55006 while a check of the table's rows is pending.

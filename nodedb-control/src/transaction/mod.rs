@@ -263,6 +263,10 @@ impl Transaction {
         self.is_audited.set(true);
     }
 
+    pub fn has_row_locks(&self) -> bool {
+        !self.shards.borrow().is_empty()
+    }
+
     pub fn isolation(&self) -> Isolation {
         self.isolation.get()
     }

@@ -12,6 +12,8 @@
 //!
 //! [`is_needed`] must know about each stage: other writes pass only stage 2, and may run without a transaction.
 //!
+//! The futures of stages that most writes skip are boxed: a future is copied whole, with room for all that it may await.
+//!
 //! A load streams its rows with their unique entries and reference checks ([`super::load`]), and joins the queue at its end.
 
 use std::collections::VecDeque;
@@ -52,6 +54,10 @@ pub(super) async fn run(
 ) -> Result<Done> {
     caller.wait_for_sequences().await?;
     if !is_needed(&plan) {
+        command
+            .open
+            .deferred
+            .note_write(command.within.command, &plan.collection);
         return staged::write_in_place(caller, command, plan).await;
     }
     // Boxed, so that the future of a plain write stays small.
@@ -212,6 +218,10 @@ impl Pipeline {
         let mut checks = Vec::new();
         while let Some(written) = self.queue.pop_front() {
             let table = &written.collection;
+            command
+                .open
+                .deferred
+                .note_write(command.within.command, table);
             // Triggers may have written since the statement began, and the checks must see that.
             let caller = &*caller.after_routines();
             let command = caller.command.as_ref().unwrap_or(command);
@@ -228,11 +238,13 @@ impl Pipeline {
                 foreign_key::enforce(caller, command, &written, &mut checks, &mut self).await?;
             }
             if table.is_audited && written.affected > 0 {
-                audit::written(caller, command, table, written.command, written.affected).await?;
+                let entry =
+                    audit::written(caller, command, table, written.command, written.affected);
+                Box::pin(entry).await?;
             }
             if let Some(triggers) = &written.triggers {
                 for check in std::mem::take(&mut checks) {
-                    foreign_key::check_or_defer(caller, command, check).await?;
+                    Box::pin(foreign_key::check_or_defer(caller, command, check)).await?;
                 }
                 let is_last = !self
                     .queue
@@ -244,7 +256,7 @@ impl Pipeline {
         let caller = &*caller.after_routines();
         let command = caller.command.as_ref().unwrap_or(command);
         for check in checks {
-            foreign_key::check_or_defer(caller, command, check).await?;
+            Box::pin(foreign_key::check_or_defer(caller, command, check)).await?;
         }
         Ok(())
     }

@@ -103,6 +103,8 @@ struct Reader<'a> {
     taken: (EventPosition, usize),
     /// Events of that batch which are passed over where it is read again.
     passed: usize,
+    /// The commit and the ordinal of the last row event, visible or not.
+    counted: (CommitTs, u32),
     /// While it may hold a page of the log.
     permit: Option<LogPermit>,
 }
@@ -130,6 +132,7 @@ impl<'a> Reader<'a> {
             ready: std::collections::VecDeque::new(),
             taken: (EventPosition::default(), 0),
             passed: 0,
+            counted: (CommitTs(0), 0),
             permit: None,
         }
     }
@@ -259,7 +262,14 @@ impl<'a> Reader<'a> {
                     continue;
                 }
                 self.taken.1 += 1;
-                let Some(made) = self.render.event(event)? else {
+                if self.counted.0 != event.commit_ts {
+                    let version = &self.versions[0];
+                    let has_table_event =
+                        version.since == event.commit_ts && version.event.is_some();
+                    self.counted = (event.commit_ts, has_table_event.into());
+                }
+                self.counted.1 += 1;
+                let Some(made) = self.render.event(event, self.counted.1)? else {
                     continue;
                 };
                 let image = |image: &Option<String>| image.as_ref().map_or(0, String::len);
@@ -299,6 +309,8 @@ mod tests {
         wait(async {
             let mut reader = Reader::new(&shared, &request);
             while let Some(piece) = reader.next().await.unwrap() {
+                let ordinals = piece.iter().map(|event| i64::from(event.ordinal) - 1);
+                assert!(ordinals.eq(ids(&piece)));
                 got.extend(ids(&piece));
                 reader.give_back();
                 pieces += 1;

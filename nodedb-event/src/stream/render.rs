@@ -12,6 +12,7 @@ use nodedb_types::{ActorId, DataType, Failure, Result, SqlState, Value, json, ke
 pub fn table_event(version: &TableVersion) -> Option<StreamEvent> {
     Some(StreamEvent {
         commit_ts: version.since,
+        ordinal: 1,
         op: version.event?.name(),
         key: None,
         before: None,
@@ -48,7 +49,7 @@ impl Render {
     }
 
     /// `None` for a change that is not seen. XX001 when the stored bytes are not of the schema.
-    pub fn event(&self, event: &WriteEvent) -> Result<Option<StreamEvent>> {
+    pub fn event(&self, event: &WriteEvent, ordinal: u32) -> Result<Option<StreamEvent>> {
         let (before, after) = (self.image(&event.before)?, self.image(&event.after)?);
         let op = match (event.op, &before, &after) {
             _ if self.seen.is_none() => event.op,
@@ -59,6 +60,7 @@ impl Render {
         };
         Ok(Some(StreamEvent {
             commit_ts: event.commit_ts,
+            ordinal,
             op: match op {
                 EventOp::Insert => "insert",
                 EventOp::Update => "update",

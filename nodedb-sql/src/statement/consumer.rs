@@ -28,7 +28,8 @@ pub enum ConsumerStatement {
 /// A consumer, as `SHOW CONSUMERS` names it.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Target {
-    Name(ObjectName),
+    /// With its kind, if several consumers may have the name.
+    Name(ObjectName, Option<&'static str>),
     Id(u32),
 }
 
@@ -66,7 +67,19 @@ fn id(parser: &mut Parser) -> ParseResult<u32> {
 fn target(parser: &mut Parser) -> ParseResult<Target> {
     match parser.ahead(0) {
         sqlparser::tokenizer::Token::Number(..) => id(parser).map(Target::Id),
-        _ => parser.qualified_name().map(Target::Name),
+        _ => {
+            let name = parser.qualified_name()?;
+            let kind = parser.sees("(").then(|| parser.in_parentheses(kind));
+            Ok(Target::Name(name, kind.transpose()?))
+        }
+    }
+}
+
+fn kind(parser: &mut Parser) -> ParseResult<&'static str> {
+    let kinds = ["trigger", "view", "webhook", "schedule", "group"];
+    match kinds.into_iter().find(|kind| parser.eat(kind)) {
+        Some(kind) => Ok(kind),
+        None => parser.unexpected("TRIGGER, VIEW, WEBHOOK, SCHEDULE or GROUP"),
     }
 }
 
@@ -110,7 +123,8 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
 impl Print for Target {
     fn print(&self, out: &mut Printer<'_>) {
         match self {
-            Target::Name(name) => out.put(name),
+            Target::Name(name, None) => out.put(name),
+            Target::Name(name, Some(kind)) => out.put((name, " (", *kind, ")")),
             Target::Id(id) => out.put(id.to_string().as_str()),
         }
     }

@@ -6,6 +6,7 @@ use nodedb_types::limits::OWNED_CONSUMERS_MAX;
 use nodedb_types::role::Role;
 use nodedb_types::{CollectionId, Failure, RelationName, Result, RoleId, SqlState, Value};
 
+use crate::catalog::group::Source;
 use crate::catalog::object::{Kind, Object};
 use crate::catalog::{Snapshot, system};
 use crate::ddl::change::{DdlContext, duplicate};
@@ -54,31 +55,63 @@ pub(super) async fn reserve(
         .map(|()| id)
 }
 
-/// Locks an object that the role owns. `None` if it does not exist.
-pub(in crate::ddl) async fn lock_own(
+/// Locks an object that the role owns, or that `is_exempt`. `None` if it does not exist.
+pub(super) async fn lock_own(
+    ddl: &DdlContext,
+    (kind, name): (Kind, &RelationName),
+    is_exempt: impl Fn(&Object) -> bool,
+    stop: &mut Stop,
+) -> Result<Option<Object>> {
+    let check = |object: &Object| match is_exempt(object) {
+        true => Ok(()),
+        false => ddl.owns(object.header().access, kind.name(), name),
+    };
+    ddl.catalog().object(kind, name).map(check).transpose()?;
+    let locked = super::lock(ddl, kind, name, stop).await?;
+    locked.as_ref().map(check).transpose()?;
+    Ok(locked)
+}
+
+/// Locks an object that the role may drop: its own, or a reader of its topic or stream, which would otherwise keep that
+/// from being dropped. `None` if it does not exist.
+pub(in crate::ddl) async fn lock_to_drop(
     ddl: &DdlContext,
     kind: Kind,
     name: &RelationName,
     stop: &mut Stop,
 ) -> Result<Option<Object>> {
-    let owns = |object: &Object| ddl.owns(object.header().access, kind.name(), name);
-    ddl.catalog().object(kind, name).map(owns).transpose()?;
-    let locked = super::lock(ddl, kind, name, stop).await?;
-    locked.as_ref().map(owns).transpose()?;
-    Ok(locked)
+    let reads_own_source = |object: &Object| {
+        let (catalog, source) = match object {
+            Object::Group(group) => (ddl.catalog(), group.source),
+            Object::Webhook(webhook) => (ddl.catalog(), webhook.source),
+            _ => return false,
+        };
+        let table = match source {
+            Source::Topic(id) => Some(id),
+            Source::Stream(id) => {
+                let stream = catalog.all_streams().find(|stream| stream.id == id);
+                stream.map(|stream| stream.collection)
+            }
+        };
+        let table = table.and_then(|id| catalog.collection_by_id(id));
+        table.is_some_and(|table| table.access.is_owned_by(&ddl.who()))
+    };
+    lock_own(ddl, (kind, name), reads_own_source, stop).await
 }
 
-/// The same, but fails with 42704 if it does not exist.
+/// Locks an object that the role owns. Fails with 42704 if it does not exist.
 pub(super) async fn require_own(
     ddl: &DdlContext,
     kind: Kind,
     name: &RelationName,
     stop: &mut Stop,
 ) -> Result<Object> {
-    lock_own(ddl, kind, name, stop).await?.ok_or_else(|| {
-        let message = format!("{} \"{name}\" does not exist", kind.name());
-        Failure::new(SqlState::UndefinedObject, message)
-    })
+    lock_own(ddl, (kind, name), |_| false, stop)
+        .await?
+        .ok_or_else(|| {
+            let message = format!("{} \"{name}\" does not exist", kind.name());
+            Failure::new(SqlState::UndefinedObject, message)
+        })
 }
 
 /// Fails with 42501 unless the current role may act as this one.

@@ -46,7 +46,7 @@ async fn create(ddl: &DdlContext, new: &CreateSchedule, stop: &mut Stop) -> Resu
     let mut schedule = define(ddl, name.clone(), new)?;
     if new.or_replace
         && let Some(Object::Schedule(old)) =
-            owned::lock_own(ddl, Kind::Schedule, &name, stop).await?
+            owned::lock_own(ddl, (Kind::Schedule, &name), |_| false, stop).await?
     {
         schedule.id = old.id;
         if !new.options.iter().any(|(name, _)| name == "owner") {

@@ -85,6 +85,15 @@ pub(super) async fn rebuild(
     if has_rows {
         check_snapshot(ddl)?;
     }
+    crate::ddl::stream::check_key_is_shown(&catalog, old.id, &new)?;
+    let deferred = &ddl.command.open.deferred;
+    if has_rows && deferred.has_async_events(old.id) {
+        let what = format!(
+            "rewriting table \"{}\" with pending events of an async trigger",
+            old.name
+        );
+        return Err(Failure::unsupported(what).with_hint("Commit the writes to the table first."));
+    }
     // What refers to its rows has locked them in the old collection.
     let others = catalog.references_to(old.id).map(|(of, _)| of.id);
     let others: BTreeSet<_> = others.filter(|id| *id != old.id).collect();
@@ -110,6 +119,7 @@ pub(super) async fn rebuild(
         let filled = filled.await.flatten();
         job.finish(filled.as_ref().map(|_| ()));
         filled?;
+        deferred.forget_writes(new.id);
     }
     let event = match has_rows {
         true => TableEvent::Reset,

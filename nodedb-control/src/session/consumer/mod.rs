@@ -187,7 +187,11 @@ fn session_of(worker: &Rc<Worker>, consumer: &Definition) -> Result<Session> {
         ("search_path", &*path),
         ("application_name", "consumer"),
     ];
-    let mut session = Session::new(worker, Origin::default(), &owner, settings, Vec::new())?;
+    if consumer.kind == Kind::Webhook {
+        super::authority::may_connect(&catalog, &owner)?;
+    }
+    let mut session =
+        Session::without_connect_check(worker, Origin::default(), &owner, settings, Vec::new())?;
     session.timeout_ns = Some(CONSUMER_CALL_MS_MAX * 1_000_000);
     Ok(session)
 }

@@ -15,7 +15,7 @@ use crate::catalog::consumer::{Definition, Position};
 use crate::catalog::group;
 use crate::execute::topic;
 use crate::node::Worker;
-use crate::session::stream::changes::Changes;
+use crate::session::stream::changes::{Change, Changes};
 
 pub struct Outgoing {
     /// For a message of a topic, the time when it was published, as a commit timestamp.
@@ -38,9 +38,7 @@ pub struct Reader {
 
 struct StreamRound {
     rows: Changes,
-    ready: VecDeque<Outgoing>,
-    /// Events of the first commit that were sent before.
-    skipped: u64,
+    ready: VecDeque<Change>,
     /// Privileges and policies are those of this version of the catalog.
     catalog_version: u64,
 }
@@ -142,7 +140,6 @@ impl Reader {
         Ok(StreamRound {
             rows: Changes::open(&session, &stream.name, Some(self.at.commit_ts), None).await?,
             ready: VecDeque::new(),
-            skipped: self.at.number,
             catalog_version: catalog.version(),
         })
     }
@@ -165,21 +162,15 @@ impl Reader {
                     self.at = Position::at(self.round_end.max(after_last));
                     return Ok(());
                 };
-                round.ready.extend(piece.iter().map(|event| Outgoing {
-                    commit_ts: event.commit_ts,
-                    json: event.json(),
-                }));
+                round.ready = piece.into();
                 continue;
             };
-            if event.commit_ts > self.at.commit_ts {
-                (self.at, round.skipped) = (Position::at(event.commit_ts), 0);
+            let (commit_ts, number) = (event.commit_ts, event.number());
+            if (commit_ts, number) > (self.at.commit_ts, self.at.number) {
+                (self.at.commit_ts, self.at.number) = (commit_ts, number);
+                let json = event.json();
+                to.push(Outgoing { commit_ts, json }, &self.at);
             }
-            if round.skipped > 0 {
-                round.skipped -= 1;
-                continue;
-            }
-            self.at.number += 1;
-            to.push(event, &self.at);
         }
         self.stream = Some(round);
         Ok(())

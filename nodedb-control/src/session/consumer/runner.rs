@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::future::{Either, select};
+use nodedb_bridge::account;
 use nodedb_types::limits::{
     CONSUMER_BACKOFF_MS_MAX, CONSUMER_BACKOFF_MS_MIN, CONSUMER_SAVE_BYTES,
     DEAD_LETTER_SHOWN_BYTES_MAX,
@@ -105,7 +106,7 @@ fn is_transient(failure: &Failure) -> bool {
             | AdminShutdown
             | CannotConnectNow
             | IoError
-    )
+    ) || account::is_pool_exhausted(failure)
 }
 
 impl<H: Handler> Runner<H> {

@@ -75,6 +75,11 @@ impl Session {
                 (letter_columns(), utility::rows(&letter_columns(), rows)?)
             }
             ConsumerStatement::Wait(target) => {
+                if self.transaction().is_some_and(|open| open.has_row_locks()) {
+                    let message = "WAIT FOR CONSUMER cannot run in a transaction that has written or locked rows";
+                    return Err(Failure::new(SqlState::ActiveTransaction, message)
+                        .with_hint("Commit first: the consumer may need these rows."));
+                }
                 limits
                     .guard(self.wait_for_consumers(target.as_ref()))
                     .await??;
@@ -101,23 +106,30 @@ impl Session {
 
     /// A consumer whose definition is committed. Fails with 42704 if there is none, and with 42P09 if there are several.
     fn consumer(&self, target: &Target) -> Result<Definition> {
-        let all = consumer::all(&self.worker.node.catalog.load());
+        let mut all = consumer::all(&self.worker.node.catalog.load());
         let name = match target {
             Target::Id(id) => {
                 let found = all.into_iter().find(|known| known.id.0 == *id);
                 return found.ok_or_else(|| super::dropped(nodedb_types::CollectionId(*id)));
             }
-            Target::Name(name) => name
-                .0
-                .iter()
-                .filter_map(|part| part.as_ident())
-                .map(name::fold),
+            Target::Name(name, kind) => {
+                all.retain(|known| kind.is_none_or(|kind| kind == known.kind.name()));
+                name.0
+                    .iter()
+                    .filter_map(|part| part.as_ident())
+                    .map(name::fold)
+            }
         };
         let name = name.collect::<Result<Vec<_>>>()?.join(".");
         let is_meant = |known: &&Definition| {
             known.name == name || name.strip_prefix("public.") == Some(&known.name)
         };
-        match all.iter().filter(is_meant).collect::<Vec<_>>()[..] {
+        // Another role's choice of a name must not get in the way.
+        let (role, mut meant) = (self.who().role, Vec::from_iter(all.iter().filter(is_meant)));
+        if meant.iter().any(|known| known.owner == role) {
+            meant.retain(|known| known.owner == role);
+        }
+        match meant[..] {
             [one] => Ok(one.clone()),
             [] => {
                 let failure = Failure::new(
@@ -135,7 +147,7 @@ impl Session {
                 SqlState::AmbiguousAlias,
                 format!("consumer name \"{name}\" is ambiguous"),
             )
-            .with_hint("Use the id that SHOW CONSUMERS gives.")),
+            .with_hint("Add its kind, as in \"nightly (schedule)\", or use the id that SHOW CONSUMERS gives.")),
         }
     }
 

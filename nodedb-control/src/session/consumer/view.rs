@@ -4,8 +4,8 @@
 //! 2. Queries over the changed rows give the values of the view's keys that may be affected ([`keys`]).
 //! 3. It deletes the view's rows with these keys, and inserts those that the query gives for them.
 //!
-//! Where the keys are not known, all rows are computed again. Frozen buckets are never written. Everything runs as the
-//! view's owner, under the owner's row policies (S2).
+//! Where the keys are not known, all rows are computed again. A batch that exceeds the limits of a statement is replaced by
+//! a `REFRESH`. Frozen buckets are never written. Everything runs as the view's owner, under the owner's row policies (S2).
 
 mod keys;
 
@@ -17,10 +17,10 @@ use nodedb_query::plan::Plan;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
-use nodedb_types::{Collection, CollectionId, CommitTs, Failure, Result, Value};
+use nodedb_types::{Collection, CollectionId, CommitTs, Failure, Result, SqlState, Value};
 
 use super::feeds::Feeds;
-use super::{Applied, Batch, Handler, OnFailure, Source, dropped};
+use super::{Applied, Batch, Handler, OnFailure, Source, dropped, session_of};
 use crate::catalog::Snapshot;
 use crate::catalog::consumer::{Definition, Position};
 use crate::ddl::table::incremental::{Analysis, State};
@@ -44,8 +44,17 @@ struct Shared {
 
 pub(super) struct IncrementalView {
     shared: Rc<Shared>,
-    /// The last batch has failed on a value. Restricting the query to keys can cause that, so the next one does not.
-    has_failed_on_value: bool,
+    method: Method,
+}
+
+/// How the next batch computes the view.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Method {
+    ByKeys,
+    /// After a failure on a value, which the restriction to keys can cause.
+    AllRows,
+    /// After a batch that was too large. A refresh streams its rows.
+    Refresh,
 }
 
 /// Gives one event when the view needs a batch: the position from which that batch reads.
@@ -138,8 +147,17 @@ impl Handler for IncrementalView {
     async fn apply(&mut self, session: &mut Session, events: &[Position]) -> Result<Applied> {
         let runtime = session.worker.runtime.clone();
         let begin_ns = runtime.now_ns();
-        let applied = self.maintain(session, &events[0]).await;
-        self.has_failed_on_value = applied.as_ref().is_err_and(Failure::is_of_values);
+        let applied = match self.method {
+            Method::Refresh => self.refresh(&session.worker, &events[0]).await,
+            Method::ByKeys | Method::AllRows => self.maintain(session, &events[0]).await,
+        };
+        let too_large = [SqlState::OutOfMemory, SqlState::ProgramLimitExceeded];
+        self.method = match &applied {
+            _ if self.method == Method::Refresh => Method::ByKeys,
+            Err(failure) if too_large.contains(&failure.code()) => Method::Refresh,
+            Err(failure) if failure.is_of_values() => Method::AllRows,
+            _ => Method::ByKeys,
+        };
         let end_ns = runtime.now_ns();
         let pause_ns = (end_ns - begin_ns).min(PAUSE_NS_MAX);
         self.shared.next_batch_ns.set(end_ns + pause_ns);
@@ -155,8 +173,23 @@ impl IncrementalView {
                 analysis: RefCell::default(),
                 next_batch_ns: Cell::new(0),
             }),
-            has_failed_on_value: false,
+            method: Method::ByKeys,
         }
+    }
+
+    /// Runs in a transaction of its own, which moves the position. The runner then finds it moved, and reads it again.
+    async fn refresh(&self, worker: &Rc<Worker>, from: &Position) -> Result<Applied> {
+        let mut session = session_of(worker, &self.shared.consumer)?;
+        session.timeout_ns = None;
+        let view = view_of(&session.catalog(), self.shared.consumer.id)?;
+        let refresh = sql!("REFRESH MATERIALIZED VIEW {}", Sql::relation(&view.name));
+        session.begin_block(Modes::default())?;
+        Box::pin(session.run_built(&refresh, &[])).await?;
+        session.commit_block().await?;
+        Ok(Applied::Until {
+            position: from.clone(),
+            events: 1,
+        })
     }
 
     async fn maintain(&self, session: &Session, from: &Position) -> Result<Applied> {
@@ -167,7 +200,7 @@ impl IncrementalView {
         let (analysis, state) = (self.shared.analysis(worker)?, State::of(from));
         open.check_filled(&analysis.query.schema_versions)?;
         let mut collector = Collector::new(session, &analysis, state);
-        if state.meaning != analysis.meaning || self.has_failed_on_value {
+        if state.meaning != analysis.meaning || self.method == Method::AllRows {
             collector.give_up();
         }
         let (mut feeds, mut events) = (Feeds::new(from.clone()), 0);

@@ -23,6 +23,8 @@ use crate::session::Session;
 pub struct Change {
     event: StreamEvent,
     table: Arc<RelationName>,
+    /// Orders the tables of a stream. It stays the same when another table leaves the stream.
+    table_rank: u32,
     /// `None` for the node's own writes, for events of the whole table, and after the role was dropped.
     role: Option<Arc<str>>,
     is_debezium: bool,
@@ -51,6 +53,8 @@ impl Change {
         // A rename of the table gives no event, so the read may be older than the name.
         let table = catalog.collection_by_id(of.table.id).unwrap_or(&of.table);
         let (table, is_debezium) = (Arc::new(table.name.clone()), of.stream.options.is_debezium);
+        let first = of.stream.options.part_of.unwrap_or(of.stream.id);
+        let table_rank = of.stream.id.0 - first.0;
         let mut last = (ActorId::SYSTEM, None);
         let change = |event: StreamEvent| {
             if event.actor != last.0 {
@@ -60,11 +64,17 @@ impl Change {
             Change {
                 event,
                 table: table.clone(),
+                table_rank,
                 role: last.1.clone(),
                 is_debezium,
             }
         };
         events.into_iter().map(change).collect()
+    }
+
+    /// Ascends within a commit, and is the same for every reader. A consumer resumes after the last one that it took.
+    pub fn number(&self) -> u64 {
+        u64::from(self.table_rank) << 32 | u64::from(self.ordinal)
     }
 
     /// Whether it is a row of the stream's snapshot. A read cannot be resumed among those.

@@ -132,6 +132,7 @@ impl TableScan {
         };
         Ok(Some(StreamEvent {
             commit_ts: self.snapshot.snapshot(),
+            ordinal: 0,
             op: OP,
             key: Some(key),
             before: None,

@@ -1,4 +1,4 @@
-//! Keeps the text of defaults, checks, indexes, policies, triggers, views, domains and routines right when a type changes.
+//! Keeps the text of defaults, checks, indexes, policies, triggers, streams, views, domains and routines right when a type changes.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use nodedb_query::routine::{Declared, Routine};
 use nodedb_query::user_type::{Body, UserType};
 use nodedb_query::{Place, rebound};
 use nodedb_types::access::Authority;
-use nodedb_types::schema::View;
+use nodedb_types::schema::{Stream, View};
 use nodedb_types::trigger::{Trigger, Triggers};
 use nodedb_types::value::Element;
 use nodedb_types::{Collection, DataType, Failure, Index, RelationName, Result};
@@ -20,7 +20,7 @@ use crate::catalog::{Snapshot, system};
 use crate::ddl::change::DdlContext;
 use crate::ddl::object::{routine, view};
 use crate::ddl::stop::Stop;
-use crate::ddl::{cascade, stream_history};
+use crate::ddl::{cascade, stream, stream_history};
 use crate::persist::store;
 
 /// Gives the new text of a definition.
@@ -31,6 +31,7 @@ type Reword<'a> = &'a dyn Fn(Place<'_>, &str) -> Result<String>;
 struct Reworded {
     tables: Vec<Collection>,
     indexes: Vec<(RelationName, Index)>,
+    streams: Vec<(RelationName, Stream)>,
     views: Vec<View>,
     domains: Vec<UserType>,
     routines: Vec<Routine>,
@@ -143,6 +144,15 @@ impl Reworded {
         for table in catalog.all_collections() {
             all.tables
                 .extend(Some(of_table(table, reword)?).filter(|new| *new != **table));
+            for old in catalog.streams_of(table.id) {
+                let mut new = Stream::clone(old);
+                if let Some(text) = &mut new.options.filter {
+                    *text = reword(Place::Row(table, None), text)?;
+                }
+                if new.options.filter != old.options.filter {
+                    all.streams.push((table.name.clone(), new));
+                }
+            }
             for index in catalog.indexes_of(table.id) {
                 let condition = index
                     .condition
@@ -189,6 +199,7 @@ impl Reworded {
     fn addresses(&self) -> Vec<Address> {
         let tables = self.tables.iter().map(|table| &table.name);
         let tables = tables.chain(self.indexes.iter().map(|(table, _)| table));
+        let tables = tables.chain(self.streams.iter().map(|(table, _)| table));
         let tables = tables.map(|table| Address::part(table, Part::Column, ""));
         let views = self
             .views
@@ -211,6 +222,9 @@ impl Reworded {
             let row = store::row_replace(system::INDEXES, &system::index_row(&index)?)?;
             ddl.write(system::INDEXES, vec![row]).await?;
             ddl.note(Change::ChangeIndex(Arc::new(index)));
+        }
+        for (_, changed) in self.streams {
+            stream::replace_options(ddl, changed).await?;
         }
         for changed in self.views {
             view::replace(ddl, changed).await?;

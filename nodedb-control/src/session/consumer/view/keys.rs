@@ -188,7 +188,9 @@ impl<'a> Collector<'a> {
             return Ok(());
         }
         let source = &query.sources[change.feed];
-        if (change.table.id, change.table.version) != (source.id, source.version) {
+        // A new column does not change the version.
+        let shape = |table: &Collection| (table.id, table.version, table.columns.len());
+        if shape(&change.table) != shape(source) {
             self.give_up();
             return Ok(());
         }
