@@ -58,6 +58,8 @@ impl Shared {
 pub(crate) struct Connection {
     shared: Arc<Shared>,
     outbox: mpsc::Sender<Vec<u8>>,
+    /// Of the protocol, as the server has chosen it.
+    version: u16,
 }
 
 fn broken(what: impl std::fmt::Display) -> Failure {
@@ -134,7 +136,7 @@ impl Connection {
         write.flush().await.map_err(broken)?;
         let greeting = read_frame(&mut read).await;
         let (header, payload) = greeting.map_err(|why| target.not_greeted(why))?;
-        match header.kind {
+        let version = match header.kind {
             Kind::Hello => {
                 let chosen = Hello::decode(&payload)?;
                 if !(wire::LOGIN_VERSION..=wire::VERSION).contains(&chosen.version) {
@@ -146,10 +148,11 @@ impl Connection {
                         ),
                     ));
                 }
+                chosen.version
             }
             Kind::Failed => return Err(wire::Reader::new(&payload).failure()?),
             _ => return Err(target.not_native()),
-        }
+        };
         log_in(target, &mut read, &mut write, &proof).await?;
         let shared = Arc::new(Shared {
             waiting: Mutex::new(HashMap::new()),
@@ -161,7 +164,11 @@ impl Connection {
         let writing = tokio::spawn(write_frames(write, frames));
         let reading = tokio::spawn(read_answers(read, shared.clone()));
         *lock(&shared.tasks) = vec![writing.abort_handle(), reading.abort_handle()];
-        Ok(Connection { shared, outbox })
+        Ok(Connection {
+            shared,
+            outbox,
+            version,
+        })
     }
 
     /// Closes the connection at once, whatever is under way on it.
@@ -173,6 +180,14 @@ impl Connection {
     }
 
     pub(crate) async fn send(&self, request: &Request) -> Result<Rows> {
+        // An older server would end the connection.
+        if self.version < wire::SEARCH_VERSION
+            && matches!(request, Request::Query(query) if query.is_search())
+        {
+            let version = self.version;
+            let what = format!("this query in version {version} of the native protocol");
+            return Err(Failure::unsupported(what).with_hint("Upgrade the server."));
+        }
         self.send_written(|w| request.write(w)).await
     }
 

@@ -57,6 +57,7 @@ mod connection;
 mod live;
 mod query;
 mod rows;
+mod search;
 mod target;
 mod topic;
 mod transaction;
@@ -68,12 +69,14 @@ pub use cell::Cell;
 pub use channel::Channel;
 pub use live::{Change, Live};
 pub use nodedb_types::notice::{Level, Notice};
+pub use nodedb_types::wire::Argument;
 pub use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 pub use query::{
     Filter, IntoValue, Query, between, call, eq, ge, gt, is_in, is_null, le, lt, ne, not,
-    st_dwithin, text_match, text_search,
+    st_dwithin, text_match, text_match_in, text_search, text_search_in,
 };
 pub use rows::{Row, Rows};
+pub use search::{FacetValue, Ranking, Step};
 pub use topic::Message;
 pub use transaction::Transaction;
 

@@ -1,7 +1,9 @@
 //! Building set queries: filters from functions, an order, a limit.
 
 use nodedb_types::Value;
-use nodedb_types::wire::{Argument, Order, SetQuery, Term};
+use nodedb_types::wire::{Argument, Order, SearchOptions, SetQuery, Term};
+
+use crate::Ranking;
 
 /// What can stand as a constant in a filter. Every plain Rust value that has one SQL type.
 pub trait IntoValue {
@@ -88,7 +90,8 @@ pub fn is_null(column: &str) -> Filter {
     compare("is null", column, Vec::new())
 }
 
-/// Full text over the collection's text index: words, `AND OR NOT ( )`, `"phrases"`, `prefix*`.
+/// Full text over the collection's text index. The query has the whole syntax of SQL's `text_match`: words,
+/// `AND OR NOT ( )`, `"phrases"`, `prefix*`, `column:word` and the rest.
 pub fn text_match(query: &str) -> Filter {
     let query = Argument::Value(Value::Text(query.to_owned()));
     call("text_match", vec![Argument::Collection, query])
@@ -98,6 +101,16 @@ pub fn text_match(query: &str) -> Filter {
 pub fn text_search(query: &str) -> Filter {
     let query = Argument::Value(Value::Text(query.to_owned()));
     call("text_search", vec![Argument::Collection, query])
+}
+
+/// As [`text_match`], with the text index of one column.
+pub fn text_match_in(column: &str, query: &str) -> Filter {
+    compare("text_match", column, vec![query.into()])
+}
+
+/// As [`text_search`], with the text index of one column.
+pub fn text_search_in(column: &str, query: &str) -> Filter {
+    compare("text_search", column, vec![query.into()])
 }
 
 /// Within `metres` of a place given in degrees.
@@ -114,7 +127,7 @@ pub fn st_dwithin(column: &str, longitude: f64, latitude: f64, metres: f64) -> F
 
 /// A set query under construction.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Query(SetQuery);
+pub struct Query(pub(crate) SetQuery);
 
 impl Query {
     /// All rows and columns of a collection, in no particular order.
@@ -128,6 +141,7 @@ impl Query {
             columns: Vec::new(),
             score: None,
             count: false,
+            options: SearchOptions::default(),
         })
     }
 
@@ -142,40 +156,18 @@ impl Query {
 
     /// Nearest rows first by pgvector's operators `<->`, `<=>`, `<#>` or `<+>`; the distance comes
     /// back as a last column named `score`.
-    pub fn nearest(mut self, column: &str, operator: &str, to: Vec<f32>, score: &str) -> Query {
-        let arguments = vec![
-            Argument::Column(column.to_owned()),
-            Argument::Value(Value::Vector(to)),
-        ];
-        self.0.order = Order::Rank {
-            name: operator.to_owned(),
-            arguments,
-        };
-        self.0.score = Some(score.to_owned());
-        self
+    pub fn nearest(self, column: &str, operator: &str, to: Vec<f32>, score: &str) -> Query {
+        self.rank_by(Ranking::nearest(column, operator, to), score)
     }
 
     /// Best text matches first by BM25; the score comes back as a last column named `score`.
     pub fn best_match(self, text: &str, score: &str) -> Query {
-        self.best_by("bm25_score", text, score)
+        self.rank_by(Ranking::best_match(text), score)
     }
 
     /// The same for a query as [`text_search`] takes it.
     pub fn best_search(self, text: &str, score: &str) -> Query {
-        self.best_by("text_search_score", text, score)
-    }
-
-    fn best_by(mut self, function: &str, text: &str, score: &str) -> Query {
-        let arguments = vec![
-            Argument::Collection,
-            Argument::Value(Value::Text(text.to_owned())),
-        ];
-        self.0.order = Order::Rank {
-            name: function.to_owned(),
-            arguments,
-        };
-        self.0.score = Some(score.to_owned());
-        self
+        self.rank_by(Ranking::best_search(text), score)
     }
 
     /// In the order of the primary key.

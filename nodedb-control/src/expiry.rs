@@ -240,6 +240,7 @@ async fn expired(
         limit: Some(limit as u64),
         output: Output::Rows(vec![OutputColumn::Shard, OutputColumn::Key]),
         explain: false,
+        hints: Default::default(),
     });
     let snapshot = worker.slot.acquire();
     let statement = worker.system_statement(snapshot.snapshot());

@@ -196,7 +196,12 @@ impl Lines<'_> {
     fn core(&mut self, report: &ScanReport, depth: usize) {
         let mut line = format!("Core {}:", report.core);
         if let Some(rows) = report.set_rows {
-            line.push_str(&format!(" set of {rows} rows,"));
+            let reused = if report.is_set_reused {
+                " (reused)"
+            } else {
+                ""
+            };
+            line.push_str(&format!(" set of {rows} rows{reused},"));
         }
         if let Some(ranking) = &report.ranking {
             line.push_str(&format!(" {ranking},"));

@@ -20,6 +20,7 @@ use crate::catalog::VirtualTable;
 use crate::expr::{CompareOp, Expr};
 use crate::function::set::SetFunction;
 use crate::routine::Callee;
+use crate::rules::hints::ScanHints;
 
 pub(crate) use crate::aggregate::AggregateKind;
 pub(crate) use crate::expr::ColumnId;
@@ -153,6 +154,7 @@ pub(crate) struct Scan {
     pub allowed: Option<Expr>,
     /// Row policies need more than the row.
     pub is_fenced: bool,
+    pub hints: ScanHints,
 }
 
 /// A value that only an index can give: that of `text_match`, `bm25_score` and the like.
@@ -204,6 +206,16 @@ impl Scan {
             (extra.column, data_type)
         });
         own.chain(identity).chain(extras).collect()
+    }
+
+    /// The keys as bytes, if a condition says that the row's key is one of them.
+    pub(crate) fn key_set<'e>(&self, condition: &'e Expr) -> Option<&'e [Value]> {
+        match condition {
+            Expr::InSet(key, set) if key.as_column() == Some(self.identity[3]) => {
+                Some(set.values())
+            }
+            _ => None,
+        }
     }
 
     /// Whether the indexes are asked for nothing but truths that are whole terms of a condition.
@@ -291,6 +303,9 @@ pub(crate) enum WindowKind {
     LastValue,
     NthValue,
     Aggregate(AggregateKind),
+    /// `rrf` and `facet`. The binder replaces them, so no plan has one.
+    Fusion,
+    Facet,
 }
 
 #[derive(Clone, Debug)]

@@ -13,6 +13,7 @@ mod earlier_rows;
 pub mod expression_index;
 mod extreme;
 pub(crate) mod grouped;
+pub(crate) mod hints;
 mod key_read;
 pub mod scan;
 mod source;
@@ -82,8 +83,13 @@ pub(crate) fn fill_in(query: &mut Query, given: &Given<'_>) -> Result<()> {
     query.rel.map_expressions(&mut |e| given.fold_node(e))?;
     let shards = Some((given.environment.shards, given.environment.key_seed));
     let mut folded = Ok(());
+    let mut sets = None;
     query.rel.scans_mut(&mut |scan| {
         scan.shards = shards;
+        if scan.hints.is_copied {
+            let sets = sets.get_or_insert_with(hints::SharedSets::default);
+            scan.hints.sets = Some(sets.clone());
+        }
         let computed = scan.computed.iter_mut().map(|(_, indexed)| indexed);
         for indexed in computed.chain(&mut scan.allowed) {
             match given.fold(indexed.clone()) {

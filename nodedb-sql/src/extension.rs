@@ -16,10 +16,11 @@
 //! | `SET a[expression] = …` | a part of the target's name | [`subscript_of`] |
 //! | `UNSET field` | the assigned value | [`is_unset`] |
 //! | `VARIADIC` before an argument | the argument | [`variadic`] |
+//! | `EXPLAIN WHY key` | an option of sqlparser's `EXPLAIN` | [`explained_row`] |
 
 use sqlparser::ast::{
-    ConflictTarget, Expr, FunctionArg, FunctionArgExpr, FunctionArgOperator, Ident, LockClause,
-    LockType, ObjectName, ObjectNamePart, ObjectNamePartFunction, WindowSpec,
+    self, ConflictTarget, Expr, FunctionArg, FunctionArgExpr, FunctionArgOperator, Ident,
+    LockClause, LockType, ObjectName, ObjectNamePart, ObjectNamePartFunction, WindowSpec,
 };
 use sqlparser::tokenizer::Token;
 
@@ -41,6 +42,7 @@ pub(crate) enum Tag {
     Unset,
     Variadic,
     Subscript,
+    Why,
 }
 
 impl Tag {
@@ -58,6 +60,7 @@ impl Tag {
             Tag::Unset => "UNSET",
             Tag::Variadic => "VARIADIC",
             Tag::Subscript => "[]",
+            Tag::Why => "WHY",
         }
     }
 
@@ -97,6 +100,41 @@ pub fn lower_bound(low: &Expr) -> (&Expr, bool) {
             (&pair[1], true)
         }
         low => (low, false),
+    }
+}
+
+/// `EXPLAIN WHY key query`.
+pub fn explain_why(key: Expr, query: ast::Statement) -> ast::Statement {
+    ast::Statement::Explain {
+        describe_alias: ast::DescribeAlias::Explain,
+        analyze: false,
+        verbose: false,
+        query_plan: false,
+        estimate: false,
+        statement: Box::new(query),
+        format: None,
+        options: Some(vec![ast::UtilityOption {
+            name: Tag::Why.ident(),
+            arg: Some(key),
+        }]),
+    }
+}
+
+/// The key and the query of an `EXPLAIN WHY`.
+pub fn explained_row(statement: &ast::Statement) -> Option<(&Expr, &ast::Query)> {
+    let ast::Statement::Explain {
+        statement,
+        options: Some(options),
+        ..
+    } = statement
+    else {
+        return None;
+    };
+    match (&options[..], &**statement) {
+        ([why], ast::Statement::Query(query)) if Tag::Why.is(&why.name) => {
+            Some((why.arg.as_ref()?, query))
+        }
+        _ => None,
     }
 }
 

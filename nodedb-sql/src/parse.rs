@@ -66,6 +66,8 @@ impl Parsed {
     pub fn writes(&self) -> bool {
         let writes = |statement: &ast::Statement| match statement {
             ast::Statement::Query(query) => query::writes(query),
+            // `EXPLAIN WHY`
+            ast::Statement::Explain { .. } => false,
             _ => true,
         };
         match &self.statement {

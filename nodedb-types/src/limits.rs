@@ -77,6 +77,14 @@ pub const STATEMENT_TERMS_MAX: usize = 10_000;
 pub const STATEMENT_EXPANSION_MAX: usize = 250_000;
 /// Most grouping sets of one query: PostgreSQL's figure.
 pub const GROUPING_SETS_MAX: usize = 4096;
+/// Most grouping sets that the cores compute. Each has a hash table on each core. More are computed from the rows.
+pub const CORE_GROUPING_SETS_MAX: usize = 64;
+/// Most facets of one query. Each takes two keys of a grouping, and the executor tells at most 64 keys apart.
+pub const FACETS_MAX: usize = 30;
+/// Most rankings that `rrf` fuses. Each is a query of all cores.
+pub const RANKINGS_MAX: usize = 16;
+/// Most conditions that `EXPLAIN WHY` tests. Each is two reads of the row.
+pub const EXPLAINED_CONDITIONS_MAX: usize = 200;
 /// Most pairs of segments with overlapping boxes in `ST_Contains` and `ST_Within`. The library keeps a node
 /// for each crossing and cannot be interrupted.
 pub const GEOMETRY_CROSSINGS_MAX: usize = 1 << 18;

@@ -84,7 +84,30 @@ def nearest(draw):
     return Statement(f"SELECT {distance} FROM {table.sql} ORDER BY {distance} LIMIT 2", "")
 
 
-QUERIES = [filtered, *[by_index] * 4, counted, locked, first_rows, grouped, text_search, within_distance, nearest]
+def fused(draw):
+    table, column = indexed(draw, "hnsw")
+    near, far = (f"{column} <-> {literal(draw.choice(TYPES['vector(3)'].values))}" for _ in range(2))
+    # Scores depend on how ties are ranked, and a reload changes that in a table without a key.
+    best = f"SELECT 1 FROM {table.sql} ORDER BY rrf({near}, {far}) DESC LIMIT 3"
+    return Statement(f"SELECT count(*) FROM ({best}) AS best", "")
+
+
+def faceted(draw):
+    table = draw.table()
+    column, rows = draw.column(table, ordered=True), f"FROM {table.sql} WHERE {draw.condition(table)}"
+    value = f"{column.sql} IS NULL"
+    return Statement(
+        f"SELECT count(*) OVER (), (facet({value}, 1) OVER () -> 0 ->> 'count')::int8 {rows} LIMIT 1",
+        f"SELECT sum(n)::int8, max(n) FROM (SELECT count(*) AS n {rows} GROUP BY {value}) AS groups HAVING count(*) > 0")
+
+
+def grouping_sets(draw):
+    table = draw.table()
+    column = draw.column(table, ordered=True)
+    return f"SELECT GROUPING({column.sql}), count(*) FROM {table.sql} GROUP BY ROLLUP ({column.sql})"
+
+
+QUERIES = [fused, faceted, grouping_sets, filtered, *[by_index] * 4, counted, locked, first_rows, grouped, text_search, within_distance, nearest]
 
 
 def query(draw):

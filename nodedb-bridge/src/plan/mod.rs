@@ -1,10 +1,12 @@
 //! Plans as cores receive them: set queries, writes, schema steps.
 
+mod hints;
 mod row_list;
 mod schema_step;
 mod set_query;
 mod write;
 
+pub use hints::{Hints, SharedSet};
 pub use row_list::{LoadRow, RowList};
 pub use schema_step::SchemaStep;
 pub use set_query::{

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use nodedb_types::{CollectionId, IndexId, Result, ShardId, Value, key};
 
+use super::Hints;
 use crate::expression::BatchExpression;
 use crate::op::vector::RecallSample;
 use crate::op::{IndexOp, IndexRank, ordered};
@@ -28,6 +29,7 @@ pub struct SetQuery {
     pub output: Output,
     /// Report the size of every set and the time spent, in the stream's last frame.
     pub explain: bool,
+    pub hints: Hints,
 }
 
 impl SetQuery {
@@ -42,6 +44,7 @@ impl SetQuery {
             limit: None,
             output: Output::Count,
             explain: false,
+            hints: Hints::default(),
         }
     }
 }
@@ -95,6 +98,16 @@ impl KeyList {
         KeyList {
             op: None,
             by_shard: by_shard.into_iter().map(ordered).collect(),
+        }
+    }
+
+    /// Hidden keys, as bytes. They do not tell the shard of their row, so each shard looks up all of them.
+    pub fn of_hidden(mut keys: Vec<Box<[u8]>>, shards: u16) -> KeyList {
+        keys.sort_unstable();
+        keys.dedup();
+        KeyList {
+            op: None,
+            by_shard: vec![keys.into(); usize::from(shards)],
         }
     }
 
@@ -178,6 +191,9 @@ pub struct Grouping {
     /// What is computed of each row. Keys and aggregates name positions of this list.
     pub values: Vec<Operand>,
     pub keys: Vec<usize>,
+    /// If there are any, the rows are grouped by each of these lists instead of by `keys`. A batch then has the groups
+    /// of one list, and the position of that list as a last column (`Int32`).
+    pub sets: Vec<Vec<usize>>,
     pub aggregates: Vec<PartialAggregate>,
 }
 
@@ -269,6 +285,8 @@ pub struct ScanReport {
     pub sources: Vec<SourceReport>,
     /// Rows in the final set, where it was built whole.
     pub set_rows: Option<u64>,
+    /// The set was taken from an earlier query of the statement.
+    pub is_set_reused: bool,
     /// How the ranking was done, such as `scan of 120 rows (35 scored)`.
     pub ranking: Option<String>,
     /// The answer to a vector ranking that asks for a sample.

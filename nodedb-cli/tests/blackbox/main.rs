@@ -38,6 +38,7 @@ mod log;
 mod memory;
 mod replies;
 mod resp;
+mod sdk;
 mod sequences;
 mod server;
 mod shell;

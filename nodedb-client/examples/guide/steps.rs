@@ -1,13 +1,14 @@
 //! What the SDK's guide shows; a test of the server runs it and compares it with the guide.
 
 use nodedb_client::{Change, Client, Result, SqlState, Value};
-use nodedb_client::{Query, eq, is_null, not, st_dwithin, text_match};
+use nodedb_client::{Query, Ranking, eq, is_null, not, st_dwithin, text_match};
 
 /// Everything, in the order of the guide, over a server without a collection `notes`.
 pub async fn run(client: &Client) -> Result<()> {
     statements(client).await?;
     keys(client).await?;
     sets(client).await?;
+    search(client).await?;
     streams_of_rows(client).await?;
     change_streams(client).await?;
     topics(client).await?;
@@ -90,6 +91,30 @@ async fn sets(client: &Client) -> Result<()> {
 
     let near = Query::over("notes").filter(st_dwithin("place", 13.4, 52.5, 1_000.0));
     assert_eq!(client.count(near).await?, 0);
+    Ok(())
+}
+
+async fn search(client: &Client) -> Result<()> {
+    let search = Query::over("notes")
+        .filter(text_match("river OR memory"))
+        .fuse(
+            [
+                Ranking::nearest("meaning", "<=>", vec![1.0f32, 0.0, 0.0]),
+                Ranking::best_match("memory").weight(2.0),
+            ],
+            "score",
+        )
+        .recall(0.99)
+        .facet("owner", Some(10), "owners")
+        .total("total")
+        .limit(1);
+    let rows = client.query(search.clone()).await?.collect().await?;
+    assert_eq!(rows[0].get("id"), Some(&3i64.into()));
+    assert_eq!(rows[0].get("total"), Some(&3i64.into()));
+    assert_eq!(rows[0].facet("owners").map(|all| all[0].count), Some(2));
+
+    let steps = client.explain_why(vec![2i64.into()], search).await?;
+    assert_eq!(steps.last().and_then(|result| result.rank), Some(3));
     Ok(())
 }
 

@@ -34,6 +34,18 @@ pub enum Accuracy {
     Ef(u32),
 }
 
+impl Accuracy {
+    /// `None` unless the recall is above 0 and at most 1.
+    pub fn of_recall(recall: f32) -> Option<Accuracy> {
+        (recall > 0.0 && recall <= 1.0).then_some(Accuracy::Recall(recall))
+    }
+
+    /// `None` outside of pgvector's range.
+    pub fn of_ef(ef: u32) -> Option<Accuracy> {
+        (1..=1000).contains(&ef).then_some(Accuracy::Ef(ef))
+    }
+}
+
 /// Queries whose recall is measured together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Kind {

@@ -71,6 +71,7 @@ async fn read(
         limit,
         output: Output::Rows(columns.chain([OutputColumn::Version]).collect()),
         explain: false,
+        hints: Default::default(),
     };
     let op = Op::Query(Arc::new(query));
     let mut reader = worker

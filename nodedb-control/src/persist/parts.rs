@@ -85,6 +85,7 @@ fn query(collection: CollectionId, of: CollectionId, width: usize) -> SetQuery {
         limit: None,
         output: Output::Rows((0..width).map(OutputColumn::Column).collect()),
         explain: false,
+        hints: Default::default(),
     }
 }
 

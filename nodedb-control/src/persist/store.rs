@@ -203,6 +203,7 @@ async fn read_columns(
         limit,
         output: Output::Rows(columns.iter().map(|(column, _)| column.clone()).collect()),
         explain: false,
+        hints: Default::default(),
     };
     let op = Op::Query(Arc::new(query));
     let reader = worker

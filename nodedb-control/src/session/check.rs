@@ -69,6 +69,7 @@ impl Sum {
             limit: None,
             output: Output::Rows(output.collect()),
             explain: false,
+            hints: Default::default(),
         });
         let mut sum = Sum::default();
         for mut reader in read::ask(caller, statement, &query).await {

@@ -129,6 +129,8 @@ pub struct Settings {
     path: Arc<SearchPath>,
     patience: LockTimeouts,
     accuracy: Accuracy,
+    /// Overrides `vector_recall` and `hnsw.ef_search` for one request of the native protocol.
+    pub requested_accuracy: Option<Accuracy>,
     isolation: Isolation,
     is_read_only: bool,
     /// See [`Settings::show_transaction`].
@@ -153,6 +155,7 @@ impl Settings {
             path: Arc::default(),
             patience: LockTimeouts::default(),
             accuracy: Accuracy::Recall(1.0),
+            requested_accuracy: None,
             isolation: Isolation::default(),
             is_read_only: false,
             transaction: None,
@@ -429,7 +432,7 @@ impl Settings {
 
     /// How exact nearest-neighbour searches are.
     pub fn accuracy(&self) -> Accuracy {
-        self.accuracy
+        self.requested_accuracy.unwrap_or(self.accuracy)
     }
 
     fn read_accuracy(&self) -> Accuracy {
@@ -629,14 +632,14 @@ fn float_digits(value: &str) -> Checked {
 
 fn ef_search(value: &str) -> Checked {
     match value.trim().parse::<u32>() {
-        Ok(ef @ 1..=1000) => Ok(ef.to_string()),
+        Ok(ef) if Accuracy::of_ef(ef).is_some() => Ok(ef.to_string()),
         _ => only(value, &["auto"], &[]),
     }
 }
 
 fn recall(value: &str) -> Checked {
     match value.trim().parse::<f32>() {
-        Ok(recall) if recall > 0.0 && recall <= 1.0 => Ok(recall.to_string()),
+        Ok(recall) if Accuracy::of_recall(recall).is_some() => Ok(recall.to_string()),
         _ => Err(Refusal::Invalid),
     }
 }

@@ -24,6 +24,7 @@ mod rows;
 mod run;
 mod scan;
 mod send;
+mod shared;
 mod sorter;
 #[cfg(test)]
 mod tests;

@@ -10,7 +10,7 @@ use std::task::{Poll, ready};
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use nodedb_bridge::expression::{BatchExpression, Input};
-use nodedb_bridge::plan::{SetExpr, SetQuery, Source as SourcePlan, SourceReport};
+use nodedb_bridge::plan::{Hints, SetExpr, SetQuery, Source as SourcePlan, SourceReport};
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::limits::{EXPRESSION_ROWS_MAX, STATEMENT_DEPTH_MAX};
 use nodedb_types::row::RowView;
@@ -38,6 +38,9 @@ pub(super) struct Part {
     pub(super) set: SetExpr,
     /// Rows read to decide a predicate or a score.
     pub(super) examined: Cell<u64>,
+    pub(super) hints: Hints,
+    /// A scan took the set from an earlier query.
+    pub(super) is_set_reused: Cell<bool>,
 }
 
 /// A source made ready on one shard.
@@ -152,6 +155,8 @@ impl Part {
             leaves,
             set: SetExpr::Nothing,
             examined: Cell::new(0),
+            hints: query.hints.clone(),
+            is_set_reused: Cell::new(false),
         };
         if is_deeper(&query.set, STATEMENT_DEPTH_MAX) {
             return Err(Failure::new(

@@ -139,11 +139,13 @@ pub(super) async fn send(
     spec: &RankSpec,
     sender: &mut Sender<'_>,
 ) -> Result<Outcome> {
+    let is_scored_only = parts.first().is_some_and(|part| part.hints.is_scored_only);
+    let least = (is_scored_only && !smallest_first(&spec.rank)).then_some(f64::MIN_POSITIVE);
     let mut found = ScoredRows {
         // All that a ranker gives may tie with the last one, so none is dropped here.
         sorter: Sorter::new(None),
         scored: 0,
-        sure: None,
+        sure: least,
         unscored: Vec::new(),
         held: MemoryCharge::new(cx),
         hows: BTreeMap::new(),
@@ -165,7 +167,7 @@ pub(super) async fn send(
     let unscored = std::mem::take(&mut found.unscored);
     let mut sorted = finish(cx, found.sorter).await?.peekable();
     while let Some(first) = sorted.next() {
-        if sender.is_done() {
+        if sender.is_done() || least.is_some_and(|least| first.score < least) {
             break;
         }
         if sorted
@@ -187,7 +189,7 @@ pub(super) async fn send(
     }
     // If more rows are wanted, all rows with a score have been returned, so no ranker has held one
     // back.
-    if !sender.is_done() {
+    if !sender.is_done() && !is_scored_only {
         debug_assert_eq!(
             scored + unscored.iter().map(RowSet::len).sum::<u64>(),
             set_rows

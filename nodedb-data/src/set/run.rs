@@ -137,6 +137,10 @@ async fn count(query: &SetQuery, parts: &[Part], cx: &Context) -> Result<Totals>
 /// Splits off the row-wise conditions that all rows must meet. Returns the rest of the query's
 /// expression and the sources of these conditions, which are tested while the columns are read.
 fn without_expressions(query: &SetQuery) -> (SetExpr, Vec<usize>) {
+    // Other queries need the whole set.
+    if query.hints.shared.is_some() {
+        return (query.set.clone(), Vec::new());
+    }
     let mut terms = match &query.set {
         SetExpr::And(terms) => terms.clone(),
         one => vec![one.clone()],
@@ -290,6 +294,7 @@ fn report(query: &SetQuery, parts: &[Part], cx: &Context, totals: Totals) -> Sca
         core: cx.core().0,
         sources,
         set_rows: totals.set_rows,
+        is_set_reused: parts.iter().any(|part| part.is_set_reused.get()),
         ranking: totals.ranking,
         sample: totals.sample,
         rows_fetched: totals.fetched,

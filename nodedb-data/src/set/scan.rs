@@ -2,6 +2,8 @@
 //!
 //! It visits the blocks in which the expression may be true and the blocks with rows of U. U is
 //! always read after the indexes, so a row that changes in between is in U and is not missed.
+//!
+//! A set that the statement shares is evaluated by the first scan, and read by the others ([`super::shared`]).
 
 use nodedb_bridge::plan::SetExpr;
 use nodedb_types::Result;
@@ -10,6 +12,7 @@ use super::block::BlockSet;
 use super::context::Context;
 use super::evaluate::{EvaluatedState, Scope};
 use super::part::{Form, Part};
+use super::row_set::RowSet;
 use crate::pace::BLOCK_OPERATION;
 
 /// Ids of a first piece where rows are evaluated one by one and few may be enough.
@@ -22,6 +25,10 @@ pub(super) struct Scan<'a> {
     from: u64,
     /// Ids of the next piece; a whole block unless rows are evaluated and a limit may stop us.
     piece: u32,
+    /// The set as an earlier query has evaluated it.
+    stored: Option<&'a RowSet>,
+    /// The rows so far, if the set is to be stored. Only a scan that tests the whole predicate may store it.
+    found: Option<RowSet>,
 }
 
 /// The rows of one piece that satisfy the predicate at the snapshot.
@@ -50,7 +57,12 @@ impl<'a> Scan<'a> {
     /// `limited`: the caller may stop before the end.
     pub(super) fn new(part: &'a Part, cx: &'a Context, limited: bool) -> Scan<'a> {
         let small = limited && part.is_row_wise(&part.set);
+        let stored = part.stored_set(cx);
+        part.is_set_reused.set(stored.is_some());
+        let is_first = part.hints.shared.is_some() && stored.is_none() && !limited;
         Scan {
+            stored,
+            found: is_first.then(RowSet::new),
             part,
             cx,
             from: 0,
@@ -61,16 +73,44 @@ impl<'a> Scan<'a> {
     /// The next piece with rows in it, in ascending surrogates.
     pub(super) async fn next(&mut self) -> Result<Option<ScanChunk>> {
         while self.from < 1 << 32 {
-            let Some(piece) = self.step().await? else {
+            let piece = match self.stored {
+                Some(stored) => self.step_stored(stored).await?,
+                None => self.step().await?,
+            };
+            let Some(piece) = piece else {
                 self.from = 1 << 32;
                 break;
             };
             if piece.len() > 0 {
+                if let Some(found) = &mut self.found {
+                    found.union_block(piece.block, &piece.steady);
+                    found.union_block(piece.block, &piece.changed);
+                }
                 return Ok(Some(piece));
             }
             self.cx.spend(BLOCK_OPERATION).await?;
         }
+        if let Some(found) = self.found.take() {
+            self.part.store_set(self.cx, found);
+        }
         Ok(None)
+    }
+
+    async fn step_stored(&mut self, stored: &RowSet) -> Result<Option<ScanChunk>> {
+        let Some(block) = stored.next_block((self.from >> 16) as u16) else {
+            return Ok(None);
+        };
+        self.from = (u64::from(block) + 1) << 16;
+        self.cx.spend(3 * BLOCK_OPERATION).await?;
+        let mut steady = stored.block(block).cloned().unwrap_or_default();
+        let mut changed = self.part.rows.changed_since(self.cx.snapshot(), block)?;
+        changed.intersect(&steady);
+        steady.subtract(&changed);
+        Ok(Some(ScanChunk {
+            block,
+            steady,
+            changed,
+        }))
     }
 
     async fn step(&mut self) -> Result<Option<ScanChunk>> {

@@ -373,6 +373,10 @@ impl Connection {
         session: &mut Session,
         worker: &Rc<Worker>,
     ) -> Result<Result<Done, Failed>, End> {
+        session.settings.requested_accuracy = match statement::accuracy(&request) {
+            Ok(accuracy) => accuracy,
+            Err(failure) => return Ok(Err(failure.into())),
+        };
         let controlled = match request {
             Request::Ping => Some(Ok(())),
             Request::Begin => Some(session.begin_block(Modes::default())),

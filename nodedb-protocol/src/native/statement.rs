@@ -4,6 +4,8 @@
 //! request: the parts are put into a copy of a fixed tree. From there on all protocols share one binder, one plan
 //! cache and one executor (P3).
 
+mod search;
+
 use std::sync::{Arc, LazyLock};
 
 use nodedb_bridge::op::text;
@@ -22,6 +24,7 @@ use sqlparser::ast::{
 
 use nodedb_sql::name::written;
 use nodedb_sql::{print, sql};
+pub(super) use search::accuracy;
 
 /// A statement, the key of its plan, and its parameters with their types.
 pub(super) struct Native {
@@ -94,7 +97,14 @@ pub(super) fn native(request: Request, collection: &Collection) -> Result<Option
         Request::Get { keys, columns, .. } => build.get(collection, keys, &columns)?,
         Request::Delete { keys, .. } => build.delete(collection, keys)?,
         Request::Put { rows, .. } => build.put(collection, rows)?,
-        Request::Query(query) => build.query(collection, query)?,
+        Request::Query(mut query) => {
+            let why = query.options.why.take();
+            let select = build.query(collection, query)?;
+            match why {
+                Some(key) => build.explain_why(key, select),
+                None => select,
+            }
+        }
     };
     // This text is never parsed. The NUL keeps it apart from the texts of clients.
     let shape = format!("\0{}", print::text(&statement));
@@ -287,10 +297,23 @@ impl Builder {
             .map(|term| self.term(collection, term))
             .transpose()?;
         let mut items = projection(&query.columns);
+        // A count has no other columns, so their values must not become parameters.
+        for (alias, computed) in query.options.computed.into_iter().filter(|_| !query.count) {
+            items.push(SelectItem::ExprWithAlias {
+                expr: self.computed(collection, computed)?,
+                alias: name(&alias),
+            });
+        }
+        let mut by_rank = |ranked: Expr, descending| {
+            items.extend(query.score.iter().map(|alias| SelectItem::ExprWithAlias {
+                expr: ranked.clone(),
+                alias: name(alias),
+            }));
+            Some(order_by(ranked, descending))
+        };
         let order = match query.order {
             Order::Any => None,
-            // A count has no order, so it needs no key.
-            Order::Key { .. } if query.count => None,
+            _ if query.count => None,
             Order::Key { descending } => Some(order_by(column(key_of(table)?), descending)),
             Order::Column { name, descending } => Some(order_by(column(&name), descending)),
             Order::Rank {
@@ -298,18 +321,13 @@ impl Builder {
                 arguments,
             } => {
                 let ranked = self.call(collection, &rank, arguments)?;
-                if let Some(alias) = &query.score {
-                    items.push(SelectItem::ExprWithAlias {
-                        expr: ranked.clone(),
-                        alias: name(alias),
-                    });
-                }
                 // Distances are best when small, scores when large.
-                let is_score = text::function_named(&rank).is_some();
-                Some(order_by(ranked, is_score))
+                by_rank(ranked, text::function_named(&rank).is_some())
             }
+            Order::Fusion(fusion) => by_rank(self.fusion(collection, fusion)?, true),
         };
-        let limit = (query.limit.is_some() || query.offset > 0).then(|| LimitClause::LimitOffset {
+        let is_limited = !query.count && (query.limit.is_some() || query.offset > 0);
+        let limit = is_limited.then(|| LimitClause::LimitOffset {
             limit: query
                 .limit
                 .map(|n| self.parameter(Value::Int8(i64::try_from(n).unwrap_or(i64::MAX)))),
@@ -593,6 +611,7 @@ mod tests {
             columns: vec!["id".to_owned()],
             score: None,
             count: false,
+            options: Default::default(),
         };
         assert_eq!(
             shape(Request::Query(query)),

@@ -216,6 +216,11 @@ fn bind_statement(statement: &ast::Statement, mut binder: Binder<'_>) -> Result<
             let (template, columns) = binder.read_template(query)?;
             (Command::Select, template, columns)
         }
+        why if let Some((key, query)) = nodedb_sql::extension::explained_row(why) => {
+            let query = binder.explain_why(key, query)?;
+            let (template, columns) = binder.read_template(query)?;
+            (Command::Select, template, columns)
+        }
         statement => binder.write(statement)?,
     };
     let template = binder.with_earlier_parts(template);

@@ -321,6 +321,7 @@ impl Binder<'_> {
             shards: None,
             allowed: None,
             is_fenced: false,
+            hints: Default::default(),
             collection: collection.clone(),
         };
         let width = self.width_in_view(&collection.name, columns.len());

@@ -1,9 +1,13 @@
 //! SELECT, VALUES, set operations, ORDER BY, LIMIT, and queries used as values.
 
+mod facet;
+mod fusion;
 mod label;
 mod limit;
 mod output;
+mod search;
 mod subquery;
+mod why;
 
 pub(super) use label::output_name;
 
@@ -13,6 +17,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
 use sqlparser::tokenizer::Span;
 
+use self::limit::Limits;
 pub(super) use self::limit::with_limit;
 use super::aggregate::{Around, Grouping};
 use super::name::{Scope, fold_case, schema_and_name};
@@ -29,9 +34,7 @@ use crate::rel::{
 /// What a query does beyond its body.
 struct Tail<'q> {
     order: &'q [ast::OrderByExpr],
-    limited: bool,
-    /// `WITH TIES`: no key may be added to the order.
-    has_ties: bool,
+    limits: &'q Limits,
 }
 
 impl Binder<'_> {
@@ -62,8 +65,7 @@ impl Binder<'_> {
         let limits = self.limits(query)?;
         let tail = Tail {
             order,
-            limited: limits.is_some() && !limits.with_ties,
-            has_ties: limits.with_ties,
+            limits: &limits,
         };
         let bound = match &*query.body {
             ast::SetExpr::Select(select) => {
@@ -116,8 +118,7 @@ impl Binder<'_> {
             ast::SetExpr::Select(select) => {
                 let tail = Tail {
                     order,
-                    limited: false,
-                    has_ties: false,
+                    limits: &Limits::default(),
                 };
                 let query = self.select(select, &tail)?;
                 Ok(exact(query))
@@ -453,6 +454,12 @@ impl Binder<'_> {
                 };
             }
         }
+        let shape = search::Shape {
+            has_where: select.selection.is_some(),
+            is_plain: !is_grouped && !is_distinct && qualify.is_none() && sets.is_empty(),
+            limits: tail.limits,
+        };
+        rel = self.search(rel, &mut windows, &mut keys, &shape)?;
         if !windows.is_empty() {
             rel = Rel::Window {
                 input: Box::new(rel),
@@ -485,10 +492,12 @@ impl Binder<'_> {
         }
         let is_distinct = is_distinct && !chooses_first;
         rel = expanded(rel, sets);
-        if has_sets && !keys.is_empty() && !is_distinct && !tail.has_ties {
+        if has_sets && !keys.is_empty() && !is_distinct && !tail.limits.with_ties {
             rel = self.keep_set_order(rel, &mut keys);
         }
-        if tail.limited
+        // With ties, no key may be added to the order.
+        if tail.limits.is_some()
+            && !tail.limits.with_ties
             && !tail.order.is_empty()
             && !has_sets
             && !is_grouped

@@ -350,6 +350,9 @@ impl Binder<'_> {
         if absent::is_absent(&name) {
             return Err(self.at(Failure::unsupported(format!("{name}()")), span));
         }
+        if let Some(call) = self.search_call(&name, function)? {
+            return Ok(call);
+        }
         if function.over.is_some() {
             return self.without_sets(|binder| binder.window_call(&name, function));
         }

@@ -249,7 +249,12 @@ pub(super) fn results(
 }
 
 /// The rows of a grouping, or those of its empty grouping sets where there was nothing to group.
-fn or_totals(grouped: Input, rows: usize, keys: usize, calls: &[AggregateCall]) -> Input {
+pub(super) fn or_totals(
+    grouped: Input,
+    rows: usize,
+    keys: usize,
+    calls: &[AggregateCall],
+) -> Input {
     let schema = grouped.schema();
     let counts: Vec<usize> = (0..calls.len())
         .filter(|i| calls[*i].kind.is_count())

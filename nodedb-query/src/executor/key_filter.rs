@@ -234,6 +234,10 @@ impl ScanFilters {
             terms.push(SetExpr::Source(query.sources.len()));
             query.sources.push(source);
         }
+        if !terms.is_empty() {
+            // It is no longer the set of the scan's other copies.
+            query.hints.shared = None;
+        }
         match query.set.clone() {
             SetExpr::All => {}
             SetExpr::And(own) => terms.extend(own),

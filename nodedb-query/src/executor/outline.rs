@@ -122,21 +122,22 @@ impl Outline {
         rel: &'r Rel,
         wanted: &Wanted,
     ) -> Result<Option<(&'r Scan, ScanOutline)>> {
-        let (input, keys, calls) = match rel {
+        let (input, keys, sets, calls) = match rel {
             Rel::Aggregate {
                 input,
                 keys,
-                sets: None,
+                sets,
                 aggregates,
             } => {
                 let calls = aggregates.iter().filter(|(id, _)| wanted.contains(id));
                 let calls: Vec<_> = calls.map(|(_, call)| call.clone()).collect();
-                (input, keys.iter().map(|(_, e)| e.clone()).collect(), calls)
+                let keys = keys.iter().map(|(_, e)| e.clone()).collect();
+                (input, keys, sets.as_deref(), calls)
             }
             Rel::Distinct { input, .. } => {
                 let own = input.columns().into_iter();
                 let keys: Vec<Expr> = own.map(|(id, t)| Expr::column(id, t)).collect();
-                (input, keys, Vec::new())
+                (input, keys, None, Vec::new())
             }
             _ => return Ok(None),
         };
@@ -146,7 +147,7 @@ impl Outline {
         let Some(scan) = scan_below(input) else {
             return Ok(None);
         };
-        let grouped = grouped(input, &keys, &calls, &self.environment)?;
+        let grouped = grouped(input, &keys, sets, &calls, &self.environment)?;
         Ok(grouped.map(|grouped| {
             let scan_outline = ScanOutline {
                 asked: Asked::Query(Box::new(grouped.query)),

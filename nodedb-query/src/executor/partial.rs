@@ -3,34 +3,74 @@
 //! The cores' columns become the states of DataFusion's aggregates, as its own first stage would give
 //! them, and its last stage merges them. So equality, NULLs, types and failures are those of a grouping
 //! of rows ([`super::grouping`]).
+//!
+//! The groups of grouping sets are merged in one aggregation. A key that a set lacks is NULL, and the number of the set
+//! is one more key.
 
 use std::sync::Arc;
 
-use arrow::array::types::{Decimal256Type, Int64Type};
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, RecordBatch, UInt64Array};
+use arrow::array::types::{Decimal256Type, Int32Type, Int64Type};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BooleanArray, Int64Array, RecordBatch, UInt64Array, new_null_array,
+};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion_common::Result;
 use datafusion_physical_plan::aggregates::{AggregateExec, AggregateMode, PhysicalGroupBy};
 use futures::StreamExt;
-use nodedb_types::{DataType, Failure};
+use nodedb_types::arrow_map::arrow_type;
+use nodedb_types::{DataType, Failure, Value};
 
 use super::RunContext;
-use super::cell::Form;
-use super::grouping::{Prepared, key_form, results};
+use super::cell::{Cell, Computed, Form, compute};
+use super::grouping::{Prepared, key_form, or_totals, output, results};
 use super::key;
 use super::key_filter::ScanFilters;
 use super::operator::Input;
 use super::scan;
 use super::stream::source;
 use crate::expr::Expr;
-use crate::expr::builder::batch_of;
+use crate::expr::builder::{array_of, batch_of};
 use crate::rel::{AggregateCall, AggregateKind};
-use crate::rules::grouped::{Grouped, States};
+use crate::rules::grouped::{Grouped, States, varying};
 
 /// Merges the groups that a query gives. Gives the keys in order, then the calls.
 pub(super) fn merge(
     grouped: Grouped,
     keys: &[Expr],
+    sets: Option<&[Vec<usize>]>,
+    calls: &[AggregateCall],
+    filters: ScanFilters,
+    context: &RunContext,
+) -> Result<Input> {
+    let Some(sets) = sets else {
+        return merge_by(grouped, keys, None, calls, filters, context);
+    };
+    let mut all = keys.to_vec();
+    all.push(Expr::Constant(Value::Null, DataType::Int4));
+    let layout = SetLayout {
+        keys: keys.to_vec(),
+        sets: sets.to_vec(),
+    };
+    let merged = merge_by(grouped, &all, Some(layout), calls, filters, context)?;
+    let types = all.iter().map(Expr::data_type);
+    let types = types.chain(calls.iter().map(|call| call.returns));
+    let shown = types.enumerate().filter(|(at, _)| *at != keys.len());
+    let shown = shown.map(|(at, data_type)| Cell::new(output(at, data_type), Form::Plain));
+    let computed = Computed {
+        condition: None,
+        cells: Some(shown.collect()),
+    };
+    let merged = compute(merged, computed);
+    Ok(match sets.iter().filter(|set| set.is_empty()).count() {
+        0 => merged,
+        rows => or_totals(merged, rows, keys.len(), calls),
+    })
+}
+
+fn merge_by(
+    grouped: Grouped,
+    keys: &[Expr],
+    sets: Option<SetLayout>,
     calls: &[AggregateCall],
     filters: ScanFilters,
     context: &RunContext,
@@ -55,13 +95,17 @@ pub(super) fn merge(
     let layout = Arc::new(Layout {
         schema: schema.clone(),
         keys: keys.clone(),
+        sets,
         calls: calls.iter().map(Merged::new).zip(grouped.states).collect(),
     });
     let (query, scan_id, context) = (grouped.query, grouped.scan_id, context.clone());
     let input = source("Partial Groups", schema, move || {
         let layout = layout.clone();
         scan::groups(query.clone(), filters.clone(), scan_id, context.clone())
-            .map(move |batch| layout.states(&batch?))
+            .map(move |batch| match &layout.sets {
+                Some(sets) => layout.states(&sets.widened(&batch?)?),
+                None => layout.states(&batch?),
+            })
             .boxed()
     });
     let count = keys.len();
@@ -113,10 +157,47 @@ impl Merged {
     }
 }
 
+/// The keys of a grouping, and their positions in each grouping set.
+struct SetLayout {
+    keys: Vec<Expr>,
+    sets: Vec<Vec<usize>>,
+}
+
+impl SetLayout {
+    /// The groups of one set with a column for every key, then the set's number and the aggregates.
+    fn widened(&self, batch: &RecordBatch) -> nodedb_types::Result<RecordBatch> {
+        let malformed = || Failure::internal("a core's groups name no grouping set");
+        let (numbers, columns) = batch.columns().split_last().ok_or_else(malformed)?;
+        let number = numbers.as_primitive_opt::<Int32Type>();
+        let set = number.and_then(|numbers| self.sets.get(*numbers.values().first()? as usize));
+        let set = set.ok_or_else(malformed)?;
+        let sent: Vec<usize> = varying(&self.keys, set).collect();
+        let (own, aggregates) = columns.split_at_checked(sent.len()).ok_or_else(malformed)?;
+        let (mut arrays, rows) = (Vec::new(), batch.num_rows());
+        for (at, key) in self.keys.iter().enumerate() {
+            arrays.push(
+                match (sent.iter().position(|of| *of == at), key.constant()) {
+                    (Some(column), _) => own[column].clone(),
+                    (None, Some(value)) if set.contains(&at) => {
+                        array_of(&key.data_type(), std::iter::repeat_n(value, rows))?
+                    }
+                    (None, _) => new_null_array(&arrow_type(&key.data_type()), rows),
+                },
+            );
+        }
+        arrays.push(numbers.clone());
+        arrays.extend_from_slice(aggregates);
+        let field = |array: &ArrayRef| Field::new("", array.data_type().clone(), true);
+        let schema = Schema::new(arrays.iter().map(field).collect::<Vec<_>>());
+        batch_of(Arc::new(schema), arrays, rows)
+    }
+}
+
 /// What the columns of the cores become.
 struct Layout {
     schema: SchemaRef,
     keys: Vec<DataType>,
+    sets: Option<SetLayout>,
     calls: Vec<(Merged, States)>,
 }
 

@@ -103,6 +103,9 @@ impl Built {
     }
 }
 
+/// The keys of a grouping, and their positions in each grouping set.
+type GroupedBy<'a> = (&'a [(ColumnId, Expr)], Option<&'a [Vec<usize>]>);
+
 /// Makes the operators of one plan.
 pub(super) struct Physical {
     graph: Graph,
@@ -232,9 +235,9 @@ impl Physical {
                 aggregates,
             } => {
                 let filters = &below(rel, input, filters);
-                if sets.is_none()
-                    && let Some(built) = self.in_cores(input, keys, aggregates, wanted, filters)?
-                {
+                let by = (&keys[..], sets.as_deref());
+                let in_cores = self.in_cores(input, by, aggregates, wanted, filters)?;
+                if let Some(built) = in_cores {
                     return Ok(built);
                 }
                 let input = self.narrowed(input, &of_inputs(rel, wanted)[0], filters)?;
@@ -286,7 +289,7 @@ impl Physical {
                 let own = input.columns().into_iter();
                 let keys: Vec<_> = own.map(|(id, t)| (id, Expr::column(id, t))).collect();
                 if !keys.is_empty()
-                    && let Some(built) = self.in_cores(input, &keys, &[], wanted, &[])?
+                    && let Some(built) = self.in_cores(input, (&keys, None), &[], wanted, &[])?
                 {
                     return Ok(built);
                 }
@@ -462,7 +465,7 @@ impl Physical {
     fn in_cores(
         &mut self,
         input: &Rel,
-        keys: &[(ColumnId, Expr)],
+        (keys, sets): GroupedBy<'_>,
         calls: &[(ColumnId, AggregateCall)],
         wanted: &Wanted,
         filters: &[KeyFilter],
@@ -473,7 +476,7 @@ impl Physical {
         }
         let by: Vec<Expr> = keys.iter().map(|(_, e)| e.clone()).collect();
         let asked: Vec<AggregateCall> = calls.iter().map(|(_, call)| call.clone()).collect();
-        let grouped = grouped(input, &by, &asked, &self.environment).map_err(wrap)?;
+        let grouped = grouped(input, &by, sets, &asked, &self.environment).map_err(wrap)?;
         let Some(grouped) = grouped else {
             return Ok(None);
         };
@@ -483,6 +486,7 @@ impl Physical {
             rows: partial::merge(
                 grouped,
                 &by,
+                sets,
                 &asked,
                 ScanFilters::new(input, filters),
                 &self.context,

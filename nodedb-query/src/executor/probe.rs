@@ -7,6 +7,7 @@
 //! (SELECT …)` are joined, and fail the statement whether or not a row needs them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures::StreamExt;
 use nodedb_types::arrow_map::value_at;
@@ -19,8 +20,11 @@ use super::temporary::TemporaryFiles;
 use super::{RelationalPlan, RunContext};
 use crate::bind::Query;
 use crate::catalog::ResultColumn;
-use crate::expr::Expr;
+use crate::expr::builder::{rows_only, single};
 use crate::expr::fold::cast_constant;
+use crate::expr::list::ConstantSet;
+use crate::expr::{Expr, eval};
+use crate::function::search::{ERROR_OF, FUSED_KEYS, KEYS};
 use crate::function::{Argument, Function, Kernel, Returns};
 use crate::plan::Environment;
 use crate::rel::{Rel, Subquery, SubqueryKind};
@@ -86,7 +90,7 @@ fn known(outcome: Outcome, returns: DataType) -> Expr {
 
 /// Whether a part reads the rows of a recursion that is not its own, and so has a value only
 /// within it.
-fn is_in_recursion(rel: &mut Rel, own: &mut Vec<String>) -> bool {
+pub(crate) fn is_in_recursion(rel: &mut Rel, own: &mut Vec<String>) -> bool {
     match rel {
         Rel::Working { name, .. } => !own.contains(name),
         Rel::Recursive {
@@ -211,8 +215,41 @@ fn replaced(
             })
         }
         cast @ Expr::Cast { .. } => cast.map_children(&mut |child| replaced(child, beside, value)),
-        other => other.map_children(&mut |child| replaced(child, None, value)),
+        other => {
+            let e = other.map_children(&mut |child| replaced(child, None, value))?;
+            Ok(settled(&e).unwrap_or(e))
+        }
     }
+}
+
+/// The arguments of a call of one function.
+fn arguments_of<'e>(e: &'e Expr, called: &Function) -> Option<&'e [Expr]> {
+    match e {
+        Expr::Call {
+            function,
+            arguments,
+            ..
+        } if std::ptr::eq(*function, called) => Some(arguments),
+        _ => None,
+    }
+}
+
+/// What the binder's own functions become once their subqueries are known. The best keys of a fusion become a set that
+/// the cores can look up. If they cannot be computed, the first row that is tested reports why.
+fn settled(e: &Expr) -> Option<Expr> {
+    if let Some([subquery]) = arguments_of(e, &ERROR_OF) {
+        return arguments_of(subquery, &FAILED)?.get(1).cloned();
+    }
+    let Expr::InArray(key, best) = e else {
+        return None;
+    };
+    arguments_of(best, &FUSED_KEYS).filter(|_| best.is_constant())?;
+    let best = eval::evaluate(best, &rows_only(1).ok()?).ok()?;
+    let Ok(Value::Array(keys)) = single(&best, &KEYS) else {
+        return None;
+    };
+    let keys = ConstantSet::new(keys.items().ok()?, DataType::Bytea).ok()?;
+    Some(Expr::InSet(key.clone(), Arc::new(keys)))
 }
 
 /// Evaluates these subqueries of a query and puts their values into it: first those that have none
@@ -344,15 +381,8 @@ fn like(data_type: DataType, dimensions: Option<usize>) -> Option<Value> {
 
 /// The number of the subquery for whose value an expression stands.
 pub(crate) fn ahead(e: &Expr) -> Option<usize> {
-    match e {
-        Expr::Call {
-            function,
-            arguments,
-            ..
-        } if std::ptr::eq(*function, &AHEAD) => match arguments[..] {
-            [Expr::Constant(Value::Int4(number), _)] => usize::try_from(number).ok(),
-            _ => None,
-        },
+    match arguments_of(e, &AHEAD)? {
+        [Expr::Constant(Value::Int4(number), _)] => usize::try_from(*number).ok(),
         _ => None,
     }
 }

@@ -44,7 +44,8 @@ fn is_for_cores(scan: &Scan, e: &Expr) -> bool {
             Expr::Volatile { .. } | Expr::Access { .. } | Expr::Routine { .. } | Expr::Subquery(_)
         )
     };
-    !e.any(is_outside) && e.columns().iter().all(|(id, _)| known(id)) && scan.is_plain(e)
+    scan.key_set(e).is_some()
+        || !e.any(is_outside) && e.columns().iter().all(|(id, _)| known(id)) && scan.is_plain(e)
 }
 
 /// Conditions over a scan, told apart: those that the cores can test, the others, and the columns that

@@ -161,6 +161,8 @@ impl Names {
             WindowKind::FirstValue => "first_value",
             WindowKind::LastValue => "last_value",
             WindowKind::NthValue => "nth_value",
+            WindowKind::Fusion => "rrf",
+            WindowKind::Facet => "facet",
             WindowKind::Aggregate(kind) => kind.definition().name,
         };
         format!("{name}({}) OVER (…)", self.show_all(&call.arguments))

@@ -38,6 +38,7 @@ mod regexp;
 pub(crate) mod registry;
 pub(crate) mod resolve;
 pub(crate) mod root;
+pub(crate) mod search;
 mod sequence;
 pub(crate) mod set;
 mod sketch;

@@ -1,22 +1,23 @@
 //! Aggregate pushdown: the cores compute partial aggregates over one collection.
 //!
 //! For each group a core returns the columns that [`States`] names. A grouping with an aggregate that
-//! cannot be computed from these is computed from the rows.
+//! cannot be computed from these is computed from the rows. The cores also compute several grouping
+//! sets from one scan.
 
 use std::sync::Arc;
 
-use nodedb_bridge::plan::{
-    Grouping, Measure, Operand, Order, Output, PartialAggregate, SetExpr, SetQuery,
-};
+use nodedb_bridge::plan::{Grouping, Measure, Operand, Output, PartialAggregate, SetQuery};
 use nodedb_types::datatype::Physical;
+use nodedb_types::limits::CORE_GROUPING_SETS_MAX;
 use nodedb_types::{DataType, Result};
 
 use super::expression_index::IndexedExpressions;
+use super::hints::hints_of;
 use super::{Chain, Sources, chain_of, get_of, is_outside};
 use crate::expr::Expr;
 use crate::expr::compiled::Compiled;
 use crate::plan::Environment;
-use crate::rel::{AggregateCall, AggregateKind, Rel, Scan};
+use crate::rel::{AggregateCall, AggregateKind, Rel};
 
 /// A set query that gives groups, and how the calls are put together from them.
 pub(crate) struct Grouped {
@@ -42,10 +43,14 @@ pub(crate) struct States {
 pub(crate) fn grouped(
     input: &Rel,
     keys: &[Expr],
+    sets: Option<&[Vec<usize>]>,
     calls: &[AggregateCall],
     environment: &Environment,
 ) -> Result<Option<Grouped>> {
     if !keys.iter().all(|key| is_key(key.data_type())) || !calls.iter().all(is_partial) {
+        return Ok(None);
+    }
+    if sets.is_some_and(|sets| keys.is_empty() || sets.len() > CORE_GROUPING_SETS_MAX) {
         return Ok(None);
     }
     let Some(chain) = chain_of(input).filter(Chain::is_open) else {
@@ -63,12 +68,15 @@ pub(crate) fn grouped(
         operands: Vec::new(),
         aggregates: Vec::new(),
     };
-    let mut places = Vec::with_capacity(keys.len());
-    for key in keys {
-        let Some(place) = list.value(key)? else {
+    let Some(places) = list.values(keys.iter().filter(|_| sets.is_none()))? else {
+        return Ok(None);
+    };
+    let mut set_places = Vec::new();
+    for set in sets.unwrap_or_default() {
+        let Some(places) = list.values(varying(keys, set).map(|at| &keys[at]))? else {
             return Ok(None);
         };
-        places.push(place);
+        set_places.push(places);
     }
     let mut states = Vec::with_capacity(calls.len());
     for call in calls {
@@ -80,6 +88,7 @@ pub(crate) fn grouped(
     let output = Output::Groups(Arc::new(Grouping {
         values: list.operands,
         keys: places,
+        sets: set_places,
         aggregates: list.aggregates,
     }));
     let mut sources = Sources::new(&chain.scan);
@@ -87,22 +96,20 @@ pub(crate) fn grouped(
     let set = sources.set_of_all(conjuncts.map(|e| indexed.term(e)).collect())?;
     Ok(Some(Grouped {
         scan_id: chain.scan.id,
-        query: query_of(&chain.scan, sources, set, output),
+        query: SetQuery {
+            output,
+            hints: hints_of(&chain.scan, &chain.conjuncts),
+            ..SetQuery::count(chain.scan.collection.id, sources.list, set)
+        },
         states,
     }))
 }
 
-fn query_of(scan: &Scan, sources: Sources<'_>, set: SetExpr, output: Output) -> SetQuery {
-    SetQuery {
-        collection: scan.collection.id,
-        shard: None,
-        sources: sources.list,
-        set,
-        order: Order::Any,
-        limit: None,
-        output,
-        explain: false,
-    }
+/// The keys of a grouping set that the cores group by and send. Constants, such as the marks of `GROUPING()`, are
+/// filled in afterwards.
+pub(crate) fn varying<'a>(keys: &'a [Expr], set: &'a [usize]) -> impl Iterator<Item = usize> + 'a {
+    let positions = set.iter().copied();
+    positions.filter(|at| keys[*at].constant().is_none())
 }
 
 /// Whether cores group by values of a type.
@@ -185,6 +192,10 @@ impl List<'_> {
         });
         self.values.push(e);
         Ok(Some(self.values.len() - 1))
+    }
+
+    fn values<'e>(&mut self, list: impl Iterator<Item = &'e Expr>) -> Result<Option<Vec<usize>>> {
+        list.map(|e| self.value(e)).collect()
     }
 
     fn place(&mut self, aggregate: PartialAggregate) -> usize {

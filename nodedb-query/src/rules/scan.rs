@@ -5,6 +5,7 @@ use nodedb_bridge::plan::{Direction, Order, Output, OutputColumn, SetExpr, SetQu
 use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::expression_index::IndexedExpressions;
+use super::hints::hints_of;
 use super::{Chain, Sources, bare_column, composite, extra_rank, merge_keys, rank_of};
 use crate::expr::compiled::positioned;
 use crate::expr::{ColumnId, Expr};
@@ -48,7 +49,9 @@ pub(crate) fn plan_scan(chain: &Chain, shown: &[Expr]) -> Result<Option<ScanPlan
         ranked,
         limit: chain.limit.map(|l| l.saturating_add(chain.offset)),
     };
-    request.plan(shown.to_vec()).map(Some)
+    let mut planned = request.plan(shown.to_vec())?;
+    planned.query.hints.is_scored_only = chain.scan.hints.is_scored_only;
+    Ok(Some(planned))
 }
 
 /// Whether terms put rows in the order of their keys; whatever is behind the whole key orders nothing.
@@ -119,6 +122,7 @@ impl ScanRequest<'_> {
     /// Makes the set query that gives `shown`.
     pub(crate) fn plan(mut self, shown: Vec<Expr>) -> Result<ScanPlan> {
         let mut sources = Sources::new(self.scan);
+        let hints = hints_of(self.scan, &self.conjuncts);
         let indexed = IndexedExpressions::of(self.scan, &self.conjuncts);
         let shown: Vec<Expr> = shown.into_iter().map(|e| indexed.value(e)).collect();
         let conjuncts = std::mem::take(&mut self.conjuncts).into_iter();
@@ -145,6 +149,7 @@ impl ScanRequest<'_> {
                 limit: self.limit,
                 output: Output::Rows(output),
                 explain: false,
+                hints,
             },
             merge,
             expressions,

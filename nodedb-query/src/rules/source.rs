@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::op::{contract, ordered};
 use nodedb_bridge::plan::{KeyList, SetExpr, Source};
-use nodedb_types::{DataType, Result, Value};
+use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::{call_of, composite, extra_call, keys_of};
 use crate::expr::Expr;
@@ -247,12 +247,32 @@ impl<'a> Sources<'a> {
         }
     }
 
+    /// The rows with these keys, which are bytes.
+    fn key_list(&self, keys: &[Value]) -> Result<Source> {
+        let Some((shards, seed)) = self.scan.shards else {
+            return Err(Failure::internal("a list of keys without shards"));
+        };
+        let keys = keys.iter().filter_map(|key| match key {
+            Value::Bytea(bytes) => Some(Box::<[u8]>::from(&bytes[..])),
+            _ => None,
+        });
+        let collection = &self.scan.collection;
+        let placed = |key: Box<[u8]>| (collection.shard_of(&key, seed, shards), key);
+        Ok(Source::KeyList(Arc::new(match collection.has_key() {
+            true => KeyList::of_bytes(keys.map(placed), shards),
+            false => KeyList::of_hidden(keys.collect(), shards),
+        })))
+    }
+
     /// The source that answers a condition by the key or an index, if there is one.
     pub(crate) fn index_source(&self, e: &Expr) -> Result<Option<Source>> {
         if let Expr::Column { id, .. } = e
             && let Some(extra) = self.extra(*id)
         {
             return self.extra_source(extra);
+        }
+        if let Some(keys) = self.scan.key_set(e) {
+            return self.key_list(keys).map(Some);
         }
         let Some(call) = call_of(self.scan, e) else {
             return Ok(None);

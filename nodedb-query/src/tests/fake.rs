@@ -504,6 +504,25 @@ impl Db {
         output(&collection, &found, &get.output, &[], &[])
     }
 
+    /// The groups of one grouping set, with its number.
+    fn one_set(
+        &self,
+        query: &SetQuery,
+        of: &Grouping,
+        at: usize,
+        core: usize,
+    ) -> Result<RecordBatch> {
+        let (mut query, mut grouping) = (query.clone(), of.clone());
+        grouping.keys = of.sets[at].clone();
+        query.output = Output::Groups(Arc::new(grouping));
+        let (batch, rows) = self.set_query(&query, core)?;
+        let mut columns = batch.columns().to_vec();
+        columns.push(Arc::new(arrow::array::Int32Array::from_value(
+            at as i32, rows,
+        )));
+        Ok(RecordBatch::try_from_iter(columns.into_iter().map(|column| ("", column))).unwrap())
+    }
+
     /// One of two cores: rows by the parity of their position.
     fn set_query(&self, query: &SetQuery, core: usize) -> Result<(RecordBatch, usize)> {
         let collection = self.schema(query.collection);
@@ -834,6 +853,17 @@ impl Scans for Db {
         async move {
             let mut streams: Vec<ScanStream> = Vec::new();
             for core in 0..2 {
+                if let Output::Groups(grouping) = &query.output
+                    && !grouping.sets.is_empty()
+                {
+                    let sets =
+                        (0..grouping.sets.len()).map(|at| db.one_set(&query, grouping, at, core));
+                    let sets =
+                        sets.filter(|set| !set.as_ref().is_ok_and(|set| set.num_rows() == 0));
+                    let sets: Vec<_> = sets.map(|set| set.map(ScanItem::Batch)).collect();
+                    streams.push(stream::iter(sets).boxed());
+                    continue;
+                }
                 let (batch, count) = db.set_query(&query, core)?;
                 let item = match query.output {
                     Output::Count => ScanItem::Count(count as u64),

@@ -125,7 +125,8 @@ fn functions_page() -> Page {
         )
         .text(
             "Constructs that the binder handles itself are not in these tables: window functions, \
-             [full-text search](../guides/text.md), [gap filling](../guides/time-series.md#gap-filling), \
+             [full-text search](../guides/text.md), [`rrf` and `facet`](../guides/hybrid-search.md), \
+             [gap filling](../guides/time-series.md#gap-filling), \
              `COALESCE` and similar syntax, and most functions that read the catalog.",
         )
         .text("## Functions")

@@ -33,6 +33,9 @@ impl Print for ast::Statement {
                 out.put(("MERGE INTO ", &merge.table, " USING ", &merge.source));
                 out.put((" ON ", &merge.on, Spaced(&merge.clauses)));
             }
+            why if let Some((key, query)) = crate::extension::explained_row(why) => {
+                out.put(("EXPLAIN WHY ", key, " ", query));
+            }
             foreign => out.put(Words(foreign)),
         }
     }

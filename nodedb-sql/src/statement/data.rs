@@ -512,6 +512,9 @@ pub(super) fn live(parser: &mut Parser) -> ParseResult<Statement> {
 
 pub(super) fn explain(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("explain")?;
+    if parser.eat("why") {
+        return explain_why(parser);
+    }
     let analyze = explain_options(parser)?;
     if parser.sees("explain") {
         return parser.unexpected("a statement");
@@ -527,6 +530,24 @@ pub(super) fn explain(parser: &mut Parser) -> ParseResult<Statement> {
             _ => unsupported(format!("EXPLAIN of {}", syntax.tag)),
         },
         _ => unsupported("EXPLAIN of this statement"),
+    }
+}
+
+fn explain_why(parser: &mut Parser) -> ParseResult<Statement> {
+    if is_any(parser.ahead(0), "select with") {
+        return parser.unexpected("the key of a row");
+    }
+    let key = Grammar::expr(parser)?;
+    if parser.sees("explain") {
+        return parser.unexpected("a query");
+    }
+    match super::statement(parser)? {
+        (_, Statement::Sql(query)) if matches!(&*query, ast::Statement::Query(read) if !crate::query::writes(read)) =>
+        {
+            let why = extension::explain_why(key, *query);
+            Ok(Statement::Sql(Box::new(why)))
+        }
+        _ => unsupported("EXPLAIN WHY of this statement"),
     }
 }
 

@@ -44,7 +44,7 @@ pub(crate) use syntax::{QUERY, find, statement};
 /// A statement's tree.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Statement {
-    /// A query, `INSERT`, `UPDATE`, `DELETE`, `MERGE` or `CALL`.
+    /// A query, `INSERT`, `UPDATE`, `DELETE`, `MERGE`, `CALL` or `EXPLAIN WHY`.
     Sql(Box<ast::Statement>),
     /// `EXPLAIN` of such a statement.
     Explain {

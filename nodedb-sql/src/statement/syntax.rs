@@ -73,7 +73,7 @@ pub const STATEMENTS: &[Syntax] = &[
     row("table", data::any, "SELECT", Data, "Reads a whole table."),
     row("(", data::any, "SELECT", Data, "A query in parentheses."),
     row("merge", data::any, "MERGE", Data, "Inserts, changes or deletes rows by a join."),
-    row("explain", data::explain, "EXPLAIN", Data, "Shows a plan, or what an `ALTER TABLE` would do."),
+    row("explain", data::explain, "EXPLAIN", Data, "Shows a plan, what an `ALTER TABLE` would do, or `WHY` a query returns a row."),
     row("live", data::live, "LIVE SELECT", Data, "Gives the rows of a query, and then their changes."),
     row("copy", copy::copy, "COPY", Data, "Loads rows from the client, or writes them to the client or a file."),
     row("call", routine::call, "CALL", Data, "Runs a procedure."),

@@ -1,6 +1,7 @@
 //! The requests and replies of the native protocol.
 
 use super::codec::{Reader, Writer};
+use super::search::{Fusion, SearchOptions};
 use super::{MAGIC, violation};
 use crate::{Failure, Result, SqlState, Value};
 
@@ -149,6 +150,7 @@ pub struct SetQuery {
     pub score: Option<String>,
     /// Return the number of rows only.
     pub count: bool,
+    pub options: SearchOptions,
 }
 
 /// A predicate of a set query, with SQL's three values.
@@ -189,12 +191,14 @@ pub enum Order {
         name: String,
         arguments: Vec<Argument>,
     },
+    /// By several rankers, best first.
+    Fusion(Fusion),
 }
 
 /// Nesting of a filter, capped before it is built.
 const DEPTH_MAX: usize = crate::limits::STATEMENT_DEPTH_MAX;
 
-fn write_arguments(w: &mut Writer, arguments: &[Argument]) {
+pub(super) fn write_arguments(w: &mut Writer, arguments: &[Argument]) {
     w.list(arguments, |w, argument| match argument {
         Argument::Column(name) => {
             w.u8(0);
@@ -208,7 +212,7 @@ fn write_arguments(w: &mut Writer, arguments: &[Argument]) {
     });
 }
 
-fn read_arguments(r: &mut Reader<'_>) -> Result<Vec<Argument>> {
+pub(super) fn read_arguments(r: &mut Reader<'_>) -> Result<Vec<Argument>> {
     r.list(|r| {
         Ok(match r.u8()? {
             0 => Argument::Column(r.text()?),
@@ -261,6 +265,11 @@ fn read_term(r: &mut Reader<'_>, depth: usize) -> Result<Term> {
 }
 
 impl SetQuery {
+    /// Whether it needs a server that speaks [`SEARCH_VERSION`](super::SEARCH_VERSION).
+    pub fn is_search(&self) -> bool {
+        matches!(self.order, Order::Fusion(_)) || self.options != SearchOptions::default()
+    }
+
     fn write(&self, w: &mut Writer) {
         w.text(&self.collection);
         w.option(self.filter.as_ref(), write_term);
@@ -279,6 +288,10 @@ impl SetQuery {
                 w.u8(3);
                 w.text(name);
                 write_arguments(w, arguments);
+            }
+            Order::Fusion(fusion) => {
+                w.u8(4);
+                fusion.write(w);
             }
         }
         w.option(self.limit, Writer::u64);
@@ -305,6 +318,7 @@ impl SetQuery {
                     name: r.text()?,
                     arguments: read_arguments(r)?,
                 },
+                4 => Order::Fusion(Fusion::read(r)?),
                 _ => return Err(violation("an order of unknown kind")),
             },
             limit: r.option(Reader::u64)?,
@@ -312,6 +326,7 @@ impl SetQuery {
             columns: r.list(Reader::text)?,
             score: r.option(Reader::text)?,
             count: r.bool()?,
+            options: SearchOptions::default(),
         })
     }
 }
@@ -358,6 +373,11 @@ impl Request {
                 w.text(collection);
                 w.list(keys, Writer::value);
             }
+            Request::Query(query) if query.is_search() => {
+                w.u8(9);
+                query.write(w);
+                query.options.write(w);
+            }
             Request::Query(query) => {
                 w.u8(4);
                 query.write(w);
@@ -395,6 +415,11 @@ impl Request {
             6 => Request::Begin,
             7 => Request::Commit,
             8 => Request::Rollback,
+            9 => {
+                let mut query = SetQuery::read(&mut r)?;
+                query.options = SearchOptions::read(&mut r)?;
+                Request::Query(query)
+            }
             _ => return Err(violation("a request of unknown kind")),
         };
         r.finish()?;
@@ -434,6 +459,7 @@ impl Done {
 mod tests {
     use super::*;
     use crate::numeric::Numeric;
+    use crate::wire::{Accuracy, Computed, Ranking};
 
     fn samples() -> Vec<Request> {
         let values = vec![
@@ -477,8 +503,31 @@ mod tests {
             columns: vec!["name".to_owned()],
             score: Some("distance".to_owned()),
             count: false,
+            options: SearchOptions::default(),
+        };
+        let facet = Computed::Facet {
+            column: "kind".to_owned(),
+            limit: Some(5),
+        };
+        let search = SetQuery {
+            order: Order::Fusion(Fusion {
+                rankings: vec![Ranking {
+                    name: "bm25_score".to_owned(),
+                    arguments: vec![Argument::Collection],
+                    weight: 0.5,
+                }],
+                k: Some(20.0),
+                depth: None,
+            }),
+            options: SearchOptions {
+                computed: vec![("a".to_owned(), facet), ("b".to_owned(), Computed::Total)],
+                accuracy: Some(Accuracy::Recall(0.9)),
+                why: Some(vec![Value::Int8(1)]),
+            },
+            ..query.clone()
         };
         vec![
+            Request::Query(search),
             Request::Sql {
                 text: "SELECT $1".to_owned(),
                 params: values.clone(),

@@ -20,9 +20,11 @@
 
 mod codec;
 mod message;
+mod search;
 
 pub use codec::{Reader, Writer};
 pub use message::{Argument, Challenge, Done, Hello, Login, Order, Request, Row, SetQuery, Term};
+pub use search::{Accuracy, Computed, Fusion, Ranking, SearchOptions};
 
 use crate::{Failure, Result, SqlState};
 
@@ -31,7 +33,9 @@ pub const MAGIC: u32 = u32::from_le_bytes(*b"NDB1");
 /// The protocol's name in a TLS handshake (ALPN).
 pub const ALPN: &[u8] = b"ndb";
 /// The version spoken by this build.
-pub const VERSION: u16 = 3;
+pub const VERSION: u16 = 4;
+/// From this version on a set query can have a [`Fusion`] and [`SearchOptions`].
+pub const SEARCH_VERSION: u16 = 4;
 /// From this version on clients get notices.
 pub const NOTICE_VERSION: u16 = 3;
 /// From this version on clients say who they are.

@@ -33,7 +33,7 @@ const RATCHETS: &[Ratchet] = &[
         measure: <[Line]>::len,
         size_max: 212,
         large: 100,
-        large_count_max: 26,
+        large_count_max: 25,
         fix: "split the function into steps with names",
     },
     Ratchet {

@@ -35,6 +35,7 @@ pub async fn fill(ddl: &DdlContext, collection: &Collection, index: &Index) -> R
         limit: None,
         output: Output::Rows(columns.chain([OutputColumn::Key]).collect()),
         explain: false,
+        hints: Default::default(),
     });
     let caller = ddl.reader();
     let (statement, _guard) = caller.snapshot();

@@ -629,6 +629,7 @@ pub fn query(set: SetExpr, sources: Vec<Source>, output: Output) -> SetQuery {
         limit: None,
         output,
         explain: false,
+        hints: Default::default(),
     }
 }
 

@@ -5,28 +5,26 @@
 //! 3. [`table`] finds the group of each row; [`totals`] adds the values to their groups.
 //! 4. The groups are sent at the end, or earlier when they take too much memory. Control merges
 //!    them.
+//!
+//! With grouping sets, steps 3 and 4 are done for each set ([`set`]), and the rows are read once.
 
+mod set;
 mod table;
 mod totals;
 
-use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch, RecordBatchOptions};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::buffer::BooleanBuffer;
-use arrow::compute::{concat, filter_record_batch, take};
-use arrow::datatypes::{Field, Schema, SchemaRef};
+use arrow::compute::filter_record_batch;
 use nodedb_bridge::expression::{BatchExpression, Bounds, Input};
-use nodedb_bridge::plan::{Grouping, Operand, PartialAggregate};
-use nodedb_bridge::reply::Frame;
-use nodedb_types::arrow_map::{arrow_type, field};
-use nodedb_types::limits::{EXPRESSION_ROWS_MAX, FRAME_BYTES_MAX};
-use nodedb_types::{DataType, Failure, Result};
+use nodedb_bridge::plan::{Grouping, Operand};
+use nodedb_types::limits::EXPRESSION_ROWS_MAX;
+use nodedb_types::{Failure, Result};
 
-use self::table::Table;
-use self::totals::Totals;
+use self::set::GroupingSet;
 use super::block::BlockSet;
-use super::columns::{Columns, ROWS_MAX, by_value};
+use super::columns::{Columns, ROWS_MAX};
 use super::context::Context;
 use super::part::Part;
 use super::send::MemoryCharge;
@@ -34,8 +32,6 @@ use crate::pace::{EXPRESSION_CALL, ROWS_PER_UNIT};
 
 /// What the groups of a statement may take on one core before they are sent, bytes.
 const GROUPS_BYTES_MAX: usize = 16 << 20;
-/// Groups of a frame.
-const FRAME_GROUPS: usize = 1024;
 
 fn arrow_failure(error: arrow::error::ArrowError) -> Failure {
     Failure::internal(format!("groups: {error}"))
@@ -107,17 +103,9 @@ pub(super) struct Groups<'a> {
     /// What they say of columns.
     bounds: Vec<Bounds>,
     values: Vec<Value>,
-    keys: Vec<usize>,
-    aggregates: Vec<(PartialAggregate, Totals)>,
-    schema: SchemaRef,
+    sets: Vec<GroupingSet>,
     batch_rows: usize,
-    table: Table,
-    /// Keys of the groups in their order, as arrays of some of them each.
-    shown: Vec<Vec<ArrayRef>>,
-    shown_bytes: usize,
     held: MemoryCharge<'a>,
-    /// Whether rows were added since groups were sent.
-    is_begun: bool,
     /// Rows that were added to groups.
     pub(super) rows: u64,
     /// Rows read.
@@ -157,25 +145,16 @@ impl<'a> Groups<'a> {
             values.push(value);
             types.push(data_type);
         }
-        let type_at = |at: usize| -> Result<DataType> {
-            let found = types.get(at).copied();
-            found.ok_or_else(|| Failure::internal("a grouping names an unknown value"))
-        };
-        let mut aggregates = Vec::new();
-        for aggregate in &grouping.aggregates {
-            let of = aggregate.of.map(type_at).transpose()?;
-            aggregate.filter.map(type_at).transpose()?;
-            let totals = Totals::new(aggregate.measure, of.map(|of| arrow_type(&of)).as_ref())?;
-            aggregates.push((*aggregate, totals));
+        let numbered = (0..).zip(&grouping.sets);
+        let mut sets: Vec<_> = numbered.map(|(at, keys)| (Some(at), keys)).collect();
+        if sets.is_empty() {
+            sets.push((None, &grouping.keys));
         }
-        let mut fields = Vec::new();
-        for (at, key) in grouping.keys.iter().enumerate() {
-            fields.push(field(&format!("key_{at}"), &type_at(*key)?, true));
-        }
-        for (at, (_, totals)) in aggregates.iter().enumerate() {
-            let data_type = totals.values(0..0)?.data_type().clone();
-            fields.push(Field::new(format!("aggregate_{at}"), data_type, true));
-        }
+        let keys: Vec<usize> = sets.iter().flat_map(|(_, keys)| *keys).copied().collect();
+        let sets = sets
+            .into_iter()
+            .map(|(number, keys)| GroupingSet::new(number, keys, &grouping.aggregates, &types));
+        let sets = sets.collect::<Result<Vec<_>>>()?;
         let computed = values.iter().filter_map(|value| match value {
             Value::Computed(computed) => Some(computed),
             Value::Column(_) => None,
@@ -187,9 +166,10 @@ impl<'a> Groups<'a> {
             Value::Column(at) => std::slice::from_ref(at),
             Value::Computed(computed) => &computed.columns[..],
         };
-        let summed = aggregates
+        let summed = grouping
+            .aggregates
             .iter()
-            .flat_map(|(aggregate, _)| aggregate.of.into_iter().chain(aggregate.filter));
+            .flat_map(|aggregate| aggregate.of.into_iter().chain(aggregate.filter));
         let computed = (0..values.len()).filter(|at| matches!(values[*at], Value::Computed(_)));
         let by_value: Vec<usize> = summed.chain(computed).collect();
         let by_value = by_value.iter().flat_map(read).copied();
@@ -197,7 +177,7 @@ impl<'a> Groups<'a> {
             .iter()
             .flat_map(|(_, c)| c.columns.iter().copied());
         let by_value: Vec<usize> = by_value.chain(tested).collect();
-        for at in grouping.keys.iter().flat_map(read) {
+        for at in keys.iter().flat_map(read) {
             if !by_value.contains(at) {
                 columns.take_by_word(*at);
             }
@@ -216,14 +196,8 @@ impl<'a> Groups<'a> {
                 .collect(),
             conditions,
             values,
-            keys: grouping.keys.clone(),
-            aggregates,
-            schema: Arc::new(Schema::new(fields)),
-            table: Table::new(),
-            shown: Vec::new(),
-            shown_bytes: 0,
+            sets,
             held: MemoryCharge::new(cx),
-            is_begun: false,
             rows: 0,
             fetched: 0,
         })
@@ -246,13 +220,9 @@ impl<'a> Groups<'a> {
             let batch = self.tested(part, batch).await?;
             self.rows += batch.num_rows() as u64;
             if batch.num_rows() > 0 {
-                self.is_begun = true;
-                if !self.keys.is_empty() {
-                    self.table.reserve(batch.num_rows(), self.cx).await?;
-                }
                 self.group(&batch).await?;
             }
-            let calls = self.conditions.len() + self.values.len() + self.aggregates.len();
+            let calls = self.conditions.len() + self.values.len();
             let units = batch.num_rows() * calls / (ROWS_PER_UNIT as usize * 4);
             self.cx.spend(EXPRESSION_CALL + units as u32).await?;
             self.charge().await?;
@@ -278,10 +248,6 @@ impl<'a> Groups<'a> {
     }
 
     async fn group(&mut self, batch: &RecordBatch) -> Result<()> {
-        if self.keys.is_empty() && self.aggregates.is_empty() {
-            return Ok(());
-        }
-        let rows = batch.num_rows();
         let mut values = Vec::with_capacity(self.values.len());
         for value in &self.values {
             values.push(match value {
@@ -289,47 +255,15 @@ impl<'a> Groups<'a> {
                 Value::Computed(computed) => computed.evaluate(self.cx, batch).await?,
             });
         }
-        let mut groups = Vec::with_capacity(rows);
-        if self.keys.is_empty() {
-            groups.resize(rows, 0);
-        } else {
-            let keys = self.keys.iter().map(|at| values[*at].clone());
-            let keys: Vec<ArrayRef> = keys.collect();
-            let mut new = Vec::new();
-            self.table.find(&keys, rows, &mut groups, &mut new)?;
-            if !new.is_empty() {
-                let new = arrow::array::UInt32Array::from(new);
-                let begun = keys.iter().map(|key| {
-                    let begun = take(key, &new, None).map_err(arrow_failure)?;
-                    by_value(&begun)
-                });
-                let begun = begun.collect::<Result<Vec<_>>>()?;
-                let bytes = begun.iter().map(|key| key.get_array_memory_size());
-                self.shown_bytes += bytes.sum::<usize>();
-                self.shown.push(begun);
-            }
-        }
-        let count = self.len();
-        for (aggregate, totals) in &mut self.aggregates {
-            let filter = aggregate.filter.map(|at| truth(&values[at])).transpose()?;
-            totals.grow(count);
-            totals.add(&groups, aggregate.of.map(|at| &values[at]), filter.as_ref())?;
+        for set in &mut self.sets {
+            set.add(self.cx, &values, batch.num_rows()).await?;
         }
         Ok(())
     }
 
-    /// Groups held.
-    fn len(&self) -> usize {
-        match self.keys.is_empty() {
-            true => usize::from(self.is_begun),
-            false => self.table.len(),
-        }
-    }
-
     /// Charges the statement for what is held; sends it where that is too much.
     async fn charge(&mut self) -> Result<()> {
-        let totals = self.aggregates.iter().map(|(_, totals)| totals.bytes());
-        let bytes = self.table.bytes() + self.shown_bytes + totals.sum::<usize>();
+        let bytes = self.sets.iter().map(GroupingSet::bytes).sum();
         if bytes > GROUPS_BYTES_MAX || self.held.set(bytes).is_err() {
             self.send().await?;
         }
@@ -338,65 +272,9 @@ impl<'a> Groups<'a> {
 
     /// Sends the groups and forgets them.
     pub(super) async fn send(&mut self) -> Result<()> {
-        let shown = std::mem::take(&mut self.shown);
-        if self.keys.is_empty() {
-            self.send_some(0..self.len(), &[]).await?;
-        }
-        let (mut left, mut sent) = (&shown[..], 0);
-        while !left.is_empty() {
-            // Few groups begin in most batches.
-            let (mut taken, mut groups) = (0, 0);
-            while taken < left.len()
-                && (taken == 0 || groups + left[taken][0].len() <= FRAME_GROUPS)
-            {
-                groups += left[taken][0].len();
-                taken += 1;
-            }
-            self.send_some(sent..sent + groups, &left[..taken]).await?;
-            sent += groups;
-            left = &left[taken..];
-        }
-        self.table = Table::new();
-        self.shown_bytes = 0;
-        self.is_begun = false;
-        for (_, totals) in &mut self.aggregates {
-            totals.clear();
+        for set in &mut self.sets {
+            set.send(self.cx).await?;
         }
         self.held.set(0)
-    }
-
-    /// Sends neighbouring groups, whose keys are in `shown`.
-    async fn send_some(&mut self, groups: Range<usize>, shown: &[Vec<ArrayRef>]) -> Result<()> {
-        if groups.is_empty() {
-            return Ok(());
-        }
-        let mut columns = Vec::with_capacity(self.schema.fields().len());
-        for key in 0..self.keys.len() {
-            let parts: Vec<&dyn Array> = shown.iter().map(|keys| &*keys[key]).collect();
-            columns.push(concat(&parts).map_err(arrow_failure)?);
-        }
-        for (_, totals) in &self.aggregates {
-            columns.push(totals.values(groups.clone())?);
-        }
-        let options = RecordBatchOptions::new().with_row_count(Some(groups.len()));
-        let batch = RecordBatch::try_new_with_options(self.schema.clone(), columns, &options);
-        let batch = batch.map_err(arrow_failure)?;
-        let mut from = 0;
-        while from < batch.num_rows() {
-            let mut bytes = 0;
-            let fits = |row: &usize| {
-                let totals = self
-                    .aggregates
-                    .iter()
-                    .map(|(_, t)| t.width(groups.start + row));
-                bytes += totals.sum::<usize>();
-                *row == from || bytes <= FRAME_BYTES_MAX / 2
-            };
-            let count = (from..batch.num_rows()).take_while(fits).count();
-            self.cx.send(Frame::Batch(batch.slice(from, count))).await?;
-            from += count;
-        }
-        let units = groups.len() * self.schema.fields().len() / ROWS_PER_UNIT as usize;
-        self.cx.spend(units as u32).await
     }
 }

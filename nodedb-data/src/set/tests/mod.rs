@@ -198,6 +198,7 @@ fn query(sources: Vec<Source>, set: SetExpr, order: Order, output: Output) -> Se
         limit: None,
         output,
         explain: true,
+        hints: Default::default(),
     }
 }
 

@@ -6,16 +6,17 @@
 
 use sqlparser::ast;
 
+use super::search::{bigint, compared};
 use super::*;
 use crate::expr::CompareOp;
 use crate::expr::types::casts_on_assignment;
 use crate::rel::{WindowCall, WindowKind};
 
 /// What a query's tail says of the number of rows.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Limits {
-    limit: Option<Expr>,
-    offset: Option<Expr>,
+    pub limit: Option<Expr>,
+    pub offset: Option<Expr>,
     pub with_ties: bool,
 }
 
@@ -25,7 +26,7 @@ impl Limits {
     }
 
     /// Whether a count is known only while the query runs.
-    fn is_computed(&self) -> bool {
+    pub(super) fn is_computed(&self) -> bool {
         let counts = [&self.limit, &self.offset];
         let is_late = |e: &Expr| e.has_subquery() || e.calls_routine();
         counts.into_iter().flatten().any(is_late)
@@ -59,14 +60,6 @@ pub(in crate::bind) fn with_limit(query: &ast::Query, rows: u8) -> Option<Box<as
         limit_clause,
         ..query.clone()
     }))
-}
-
-fn bigint(n: i64) -> Expr {
-    Expr::Constant(Value::Int8(n), DataType::Int8)
-}
-
-fn compare(op: CompareOp, left: Expr, right: Expr) -> Expr {
-    Expr::Compare(op, Box::new(left), Box::new(right))
 }
 
 impl Binder<'_> {
@@ -201,7 +194,7 @@ impl Binder<'_> {
             Some(e) => {
                 let e = self.checked_count("row_offset", e)?;
                 let rows = Expr::Coalesce(vec![e, bigint(0)], DataType::Int8);
-                terms.push(compare(CompareOp::Gt, number, rows.clone()));
+                terms.push(compared(CompareOp::Gt, number, rows.clone()));
                 rows
             }
         };
@@ -210,8 +203,8 @@ impl Binder<'_> {
             // Without an overflow at the greatest count: position - offset <= limit.
             let within = self.call("-", vec![place, offset], Span::empty())?;
             let fits = Expr::And(vec![
-                compare(CompareOp::LtEq, within, limit.clone()),
-                compare(CompareOp::Gt, limit.clone(), bigint(0)),
+                compared(CompareOp::LtEq, within, limit.clone()),
+                compared(CompareOp::Gt, limit.clone(), bigint(0)),
             ]);
             terms.push(Expr::Or(vec![Expr::IsNull(Box::new(limit)), fits]));
         }

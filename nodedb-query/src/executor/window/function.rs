@@ -141,6 +141,9 @@ pub(super) fn of(call: &Call) -> Result<Box<dyn Function>> {
             last: 0..0,
             near: [0; 2],
         }),
+        WindowKind::Fusion | WindowKind::Facet => {
+            return Err(wrap(Failure::internal("a call that the binder has left")));
+        }
         WindowKind::Aggregate(_) => match &call.aggregate {
             Some(aggregate) => accumulator::of(call, aggregate)?,
             None => return Err(wrap(Failure::internal("a call that is no aggregate"))),

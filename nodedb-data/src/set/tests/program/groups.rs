@@ -37,6 +37,7 @@ fn grouping(keys: &[usize]) -> Grouping {
     Grouping {
         values,
         keys: keys.to_vec(),
+        sets: Vec::new(),
         aggregates: aggregates.collect(),
     }
 }

@@ -290,6 +290,7 @@ impl Part<'_> {
                     None => argument(2, row).unwrap_or(Value::Null),
                 }
             }
+            WindowKind::Fusion | WindowKind::Facet => unreachable!("no plan has one"),
             WindowKind::FirstValue => value(frame.first().copied()),
             WindowKind::LastValue => value(frame.last().copied()),
             WindowKind::NthValue => match argument(1, row).as_ref().and_then(whole) {

@@ -1,0 +1,253 @@
+//! The SDK's searches, topics and live queries, and a client of an older version of the native protocol.
+
+use std::io::{Read, Write};
+use std::time::Duration;
+
+use nodedb_client::{
+    Argument, Change, Client, FacetValue, Query, Ranking, Row, SqlState, Value, eq, text_match,
+    text_match_in,
+};
+use nodedb_types::wire::{self, Done, HEADER_BYTES, Header, Hello, Kind, Writer};
+
+use crate::server::{Folder, Server, Start};
+
+const WAIT: Duration = Duration::from_secs(20);
+
+async fn start(folder: &Folder, statements: &[&str]) -> (Server, Client) {
+    let start = Start {
+        cores: 2,
+        io: "auto",
+    };
+    let server = Server::start(folder.path(), start);
+    let client = Client::connect(&format!("ndb://{}", server.native)).await;
+    let client = client.expect("connects");
+    for sql in statements {
+        client.execute(sql, &[]).await.expect(sql);
+    }
+    (server, client)
+}
+
+const DOCS: &[&str] = &[
+    "CREATE TABLE docs (id INT PRIMARY KEY, kind TEXT, body TEXT, v VECTOR(2))",
+    "CREATE INDEX ON docs USING fulltext (body)",
+    "CREATE INDEX ON docs USING hnsw (v vector_l2_ops)",
+    "INSERT INTO docs VALUES (1, 'a', 'red fox', '[0,0]'), (2, 'a', 'blue whale', '[1,0]'),
+       (3, 'b', 'red red fox', '[2,0]'), (4, NULL, 'fox red', '[3,0]')",
+];
+
+async fn rows(client: &Client, query: Query) -> nodedb_client::Result<Vec<Row>> {
+    client.query(query).await?.collect().await
+}
+
+#[tokio::test]
+async fn a_search_says_what_sql_says() {
+    let folder = Folder::new("sdk-search");
+    let (_server, client) = start(&folder, DOCS).await;
+    let rankings = || {
+        let near = Ranking::nearest("v", "<->", vec![0.0f32, 0.0]);
+        [near, Ranking::best_match("red").weight(3.0)]
+    };
+    let search = Query::over("docs")
+        .columns(["id"])
+        .facet("kind", Some(2), "kinds")
+        .total("total")
+        .compute("upper", vec![Argument::Column("body".into())], "loud")
+        .fuse_with(rankings(), Some(1.0), Some(3), "score")
+        .recall(1.0)
+        .limit(2);
+    let sql = "SELECT id, facet(kind, 2) OVER () AS kinds, count(*) OVER () AS total, upper(body) AS loud,
+                 rrf(v <-> '[0,0]', bm25_score(docs, 'red'), weights => ARRAY[1, 3], k => 1, depth => 3) AS score
+               FROM docs ORDER BY score DESC LIMIT 2";
+    let expected = client.sql(sql, &[]).await.unwrap().collect().await.unwrap();
+    let found = rows(&client, search.clone()).await.unwrap();
+    assert_eq!(found, expected);
+    assert_eq!(found[0].get("score"), Some(&1.75f64.into()));
+    let counted = |value: Option<&str>, count| FacetValue {
+        value: value.map(str::to_owned),
+        count,
+    };
+    let kinds = vec![counted(Some("a"), 2), counted(None, 1)];
+    assert_eq!(found[0].facet("kinds"), Some(kinds));
+    assert_eq!(client.count(search.clone()).await.unwrap(), 4);
+
+    let narrow = search.filter(text_match("\"red fox\" OR wha*").and(eq("kind", "a")));
+    let steps = client.explain_why(vec![3.into()], narrow).await.unwrap();
+    let passed = steps.iter().map(|step| step.passed == Some(true));
+    assert!(passed.eq([true, false, false, false, false, false]));
+    assert_eq!(steps[1].value.as_deref(), Some("\"kind\" = b"));
+    assert_eq!(steps[5].value.as_deref(), Some("excluded by condition 2"));
+
+    let by_column = Query::over("docs")
+        .filter(text_match_in("body", "fox"))
+        .rank_by(Ranking::best_match("red").in_column("body"), "score");
+    let found = rows(&client, by_column.limit(1)).await.unwrap();
+    assert_eq!(found[0].get("id"), Some(&3.into()));
+
+    let fused = || Query::over("docs").fuse(rankings(), "score").limit(1);
+    assert_eq!(rows(&client, fused().ef_search(9)).await.unwrap().len(), 1);
+    for wrong in [fused().recall(1.5), fused().ef_search(0)] {
+        let failure = rows(&client, wrong).await.unwrap_err();
+        assert_eq!(failure.code(), SqlState::InvalidParameterValue);
+    }
+}
+
+/// A search with a recall below 1 is sampled, and `ndb_vector_recall` shows that. An exact one is not.
+#[tokio::test]
+async fn the_recall_of_a_request_overrides_that_of_the_session() {
+    let folder = Folder::new("sdk-recall");
+    // All rows are on one shard, which makes them enough for a graph.
+    let schema = [
+        "CREATE TABLE p (part INT, id INT, v VECTOR(2), PRIMARY KEY (part, id)) WITH (engine = 'kv')",
+        "INSERT INTO p SELECT 0, n, ARRAY[n % 71, n / 71]::vector FROM generate_series(1, 2100) n",
+        "CREATE INDEX ON p USING hnsw (v vector_l2_ops) WITH (m = 2, ef_construction = 4)",
+        "SET vector_recall = 1",
+    ];
+    let (_server, client) = start(&folder, &schema).await;
+    let near = || {
+        Query::over("p")
+            .nearest("v", "<->", vec![3.0, 3.0], "d")
+            .limit(1)
+    };
+    let sampled = || client.execute("SELECT FROM ndb_vector_recall WHERE samples > 0", &[]);
+    for exact in [near(), near().ef_search(10), near()] {
+        rows(&client, exact).await.unwrap();
+    }
+    assert_eq!(sampled().await.unwrap(), 0);
+    rows(&client, near().recall(0.9)).await.unwrap();
+    assert_ne!(sampled().await.unwrap(), 0);
+}
+
+#[tokio::test]
+async fn a_client_of_version_3_is_served() {
+    let folder = Folder::new("sdk-old");
+    let (server, _client) = start(&folder, DOCS).await;
+    let hello = Hello {
+        version: 3,
+        agent: String::new(),
+    };
+    let login = wire::Login {
+        user: "nodedb".to_owned(),
+        pass: String::new(),
+        proof: String::new(),
+    };
+    // A set query of three rows by key, field by field.
+    let mut query = Writer::new();
+    query.u8(4);
+    query.text("docs");
+    [0, 1, 0, 1].into_iter().for_each(|byte| query.u8(byte));
+    query.u64(3);
+    query.u64(0);
+    query.u32(0);
+    query.u16(0);
+    let mut socket = std::net::TcpStream::connect(server.native).unwrap();
+    socket.set_read_timeout(Some(WAIT)).unwrap();
+    let mut ask = |kind, payload: &[u8], last| {
+        let frame = wire::frame(1, kind, payload).unwrap();
+        socket.write_all(&frame).unwrap();
+        loop {
+            let mut head = [0; HEADER_BYTES];
+            socket.read_exact(&mut head).unwrap();
+            let header = Header::decode(&head).unwrap();
+            let mut payload = vec![0; header.length];
+            socket.read_exact(&mut payload).unwrap();
+            if header.kind != Kind::Rows {
+                assert_eq!(header.kind, last);
+                return payload;
+            }
+        }
+    };
+    let chosen = ask(Kind::Hello, &hello.encode(), Kind::Hello);
+    assert_eq!(Hello::decode(&chosen).unwrap().version, 3);
+    ask(Kind::Login, &login.encode(), Kind::Login);
+    let done = ask(Kind::Request, &query.finish(), Kind::Done);
+    assert_eq!(Done::decode(&done).unwrap().rows, 3);
+}
+
+#[tokio::test]
+async fn messages_are_published_and_consumed() {
+    let folder = Folder::new("sdk-topics");
+    let schema = [
+        "CREATE TOPIC \"Sales\" WITH (partitions = 1)",
+        "CREATE CONSUMER GROUP billing ON TOPIC \"Sales\"",
+        "CREATE TABLE t (id INT PRIMARY KEY)",
+        "CREATE CHANGE STREAM changes ON t",
+        "CREATE CONSUMER GROUP mailer ON STREAM changes",
+        "INSERT INTO t VALUES (7)",
+    ];
+    let (_server, client) = start(&folder, &schema).await;
+    let topic = "\"Sales\"";
+    client.publish(topic, &[]).await.unwrap();
+    let broken = client.publish(topic, &[(None, "1"), (None, "{")]).await;
+    assert_eq!(broken.unwrap_err().code().code(), "22P02");
+    let messages = [(Some("ada"), r#"{"n": 1}"#), (None, "2")];
+    client.publish(topic, &messages).await.unwrap();
+
+    let tx = client.begin().await.unwrap();
+    let taken = tx.consume(topic, "billing", 1, WAIT).await.unwrap();
+    assert_eq!(taken.len(), 1);
+    tx.publish(topic, &[(None, "3")]).await.unwrap();
+    tx.rollback().await.unwrap();
+
+    let taken = client.consume(topic, "billing", 10, WAIT).await.unwrap();
+    let taken = taken
+        .iter()
+        .map(|m| (m.offset, m.key.as_deref(), m.value.as_deref()));
+    let expected = (0..)
+        .zip(messages)
+        .map(|(at, (key, value))| (at, key, Some(value)));
+    assert_eq!(Vec::from_iter(taken), Vec::from_iter(expected));
+    let none = client.consume(topic, "billing", 10, Duration::ZERO).await;
+    assert_eq!(none.unwrap(), []);
+
+    let tx = client.begin().await.unwrap();
+    let waiting = tx.consume(topic, "billing", 10, WAIT);
+    let (late, published) = tokio::join!(waiting, client.publish(topic, &[(None, "4")]));
+    published.unwrap();
+    assert_eq!(late.unwrap()[0].offset, 2);
+    tx.commit().await.unwrap();
+
+    let changes = client.consume_stream("changes", "mailer", 10, WAIT).await;
+    assert_eq!(changes.unwrap()[0].get("op"), Some(&"insert".into()));
+}
+
+#[tokio::test]
+async fn a_live_query_follows_its_rows() {
+    let folder = Folder::new("sdk-live");
+    let (_server, client) = start(&folder, DOCS).await;
+    let run = async |sql| client.execute(sql, &[]).await.expect(sql);
+    let next = async |live: &mut nodedb_client::Live| {
+        let update = tokio::time::timeout(WAIT, live.next()).await;
+        update.expect("an update")
+    };
+    let sql = "LIVE SELECT id, body FROM docs WHERE kind = $1 ORDER BY id";
+    let mut live = client.live(sql, &["c".into()]).await.unwrap();
+    assert_eq!(live.columns()[1].0, "body");
+    assert_eq!(next(&mut live).await.unwrap(), []);
+
+    run("UPDATE docs SET kind = 'c' WHERE id = 2").await;
+    let update = next(&mut live).await.unwrap();
+    let [Change::Enter { id, after, row }] = &update[..] else {
+        panic!("{update:?}");
+    };
+    assert_eq!((*after, row.get("id")), (Some(0), Some(&Value::Int4(2))));
+    run("UPDATE docs SET body = 'grey' WHERE id = 2").await;
+    let update = next(&mut live).await.unwrap();
+    assert!(
+        matches!(&update[..], [Change::Change { row, .. }] if row.values()[1] == "grey".into())
+    );
+    run("DELETE FROM docs WHERE id = 2").await;
+    assert_eq!(next(&mut live).await.unwrap(), [Change::Leave { id: *id }]);
+
+    let fused = "LIVE SELECT id FROM docs ORDER BY rrf(v <-> '[9,0]', bm25_score(docs, 'owl')) DESC LIMIT 1";
+    let mut best = client.live(fused, &[]).await.unwrap();
+    assert_eq!(next(&mut best).await.unwrap().len(), 1);
+    run("UPDATE docs SET body = 'owl' WHERE id = 1").await;
+    let update = next(&mut best).await.unwrap();
+    let is_new = |change: &Change| matches!(change, Change::Enter { row, .. } if row.values()[0] == 1.into());
+    assert!(update.iter().any(is_new), "{update:?}");
+
+    assert!(client.live("SELECT 1", &[]).await.is_err());
+    run("DROP TABLE docs").await;
+    let failure = next(&mut live).await.unwrap_err();
+    assert_eq!(failure.code(), SqlState::UndefinedTable);
+}

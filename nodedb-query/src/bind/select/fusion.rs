@@ -1,0 +1,262 @@
+//! `ORDER BY rrf(ranking, …) DESC`: reciprocal rank fusion.
+//!
+//! 1. Each ranking is a top-k query over the rows of the WHERE clause, so it uses its index. It returns only keys.
+//! 2. The lists of keys are fused ([`crate::function::search`]).
+//! 3. The query reads the best rows by key, and computes its select list for them alone.
+
+use nodedb_types::limits::RANKINGS_MAX;
+
+use super::search::{
+    Shape, Windows, aggregate_of, ascending, compared, filtered, null, own_scans, page_end,
+    sole_table,
+};
+use super::*;
+use crate::bind::record::call;
+use crate::expr::CompareOp;
+use crate::function::search::{FUSED_KEYS, FUSED_SCORE, KEYS, WEIGHTS};
+use crate::rel::{Scan, WindowCall, WindowKind};
+
+/// The least number of rows that are taken from each ranking, unless the call says otherwise.
+const DEPTH_DEFAULT: i64 = 100;
+
+/// The named arguments, in the order in which a [`WindowCall`] has them.
+const OPTIONS: [(&str, DataType); 3] = [
+    ("k", DataType::Float8),
+    ("weights", WEIGHTS),
+    ("depth", DataType::Int8),
+];
+
+/// A call whose rankings are subqueries.
+pub(super) struct Fusion {
+    /// The column of the score.
+    pub id: ColumnId,
+    /// The bytes of the row's key.
+    pub key: Expr,
+    /// `k` and the weights.
+    options: Vec<Expr>,
+    /// Each order, and the keys of its best rows.
+    pub rankings: Vec<(SortKey, Expr)>,
+}
+
+impl Fusion {
+    fn arguments(&self, first: Expr) -> Vec<Expr> {
+        let lists = self.rankings.iter().map(|(_, keys)| keys.clone());
+        let fixed = self.options.iter().cloned().chain(lists);
+        std::iter::once(first).chain(fixed).collect()
+    }
+
+    /// The column of the score. It is NULL for a row that no ranking has.
+    pub(super) fn score(&self) -> (ColumnId, Expr) {
+        let arguments = self.arguments(self.key.clone());
+        (self.id, call(&FUSED_SCORE, arguments, DataType::Float8))
+    }
+
+    /// Whether a row is among the best `count`, or ties with one of them.
+    pub(super) fn is_among(&self, count: Expr) -> Expr {
+        let keys = call(&FUSED_KEYS, self.arguments(count), KEYS);
+        Expr::InArray(Box::new(self.key.clone()), Box::new(keys))
+    }
+}
+
+/// Whether a row takes part in a ranking: its text score is above 0, or its distance is a number.
+pub(super) fn is_ranked(value: Expr, descending: bool) -> Expr {
+    let (op, bound) = match descending {
+        true => (CompareOp::Gt, 0.0),
+        false => (CompareOp::LtEq, f64::INFINITY),
+    };
+    let bound = Expr::Constant(Value::Float8(bound), DataType::Float8);
+    compared(op, value, bound)
+}
+
+fn is_distance(e: &Expr) -> bool {
+    let Expr::Call { function, .. } = e else {
+        return false;
+    };
+    let name = function.name;
+    let is_operator = name.starts_with('<') && name.ends_with('>');
+    e.data_type() == DataType::Float8 && (is_operator || name.contains("_distance"))
+}
+
+/// The name of an argument, if it has one, and its value.
+fn argument_parts(argument: &ast::FunctionArg) -> Option<(Option<String>, &ast::Expr)> {
+    use ast::{FunctionArg, FunctionArgExpr};
+    let (name, value) = match argument {
+        FunctionArg::Unnamed(arg) => (None, arg),
+        FunctionArg::Named { name, arg, .. }
+        | FunctionArg::ExprNamed {
+            name: ast::Expr::Identifier(name),
+            arg,
+            ..
+        } => (Some(fold_case(name)), arg),
+        FunctionArg::ExprNamed { .. } => return None,
+    };
+    match value {
+        FunctionArgExpr::Expr(value) => Some((name, value)),
+        _ => None,
+    }
+}
+
+fn wrong_call() -> Failure {
+    Failure::new(SqlState::UndefinedFunction, "invalid arguments of rrf").with_hint(
+        "Write rrf(ranking, …), optionally with the arguments weights => ARRAY[…], k => … and depth => ….",
+    )
+}
+
+impl Binder<'_> {
+    /// The call has its rankings as its order, and [`OPTIONS`] as its arguments.
+    pub(super) fn fusion_call(&mut self, call: &ast::Function) -> Result<WindowCall> {
+        let ast::FunctionArguments::List(list) = &call.args else {
+            return Err(wrong_call());
+        };
+        if call.over.is_some() || list.duplicate_treatment.is_some() || !list.clauses.is_empty() {
+            return Err(wrong_call());
+        }
+        let (mut order, mut options) = (Vec::new(), [None, None, None]);
+        for argument in &list.args {
+            let (name, value) = argument_parts(argument).ok_or_else(wrong_call)?;
+            let Some(name) = name else {
+                order.push(self.ranking(value)?);
+                continue;
+            };
+            let at = OPTIONS.iter().position(|(known, _)| *known == name);
+            let at = at.filter(|at| options[*at].is_none());
+            let at = at.ok_or_else(wrong_call)?;
+            options[at] = Some(self.fixed_argument(value, OPTIONS[at].1, &name)?);
+        }
+        if order.is_empty() {
+            return Err(wrong_call());
+        }
+        if order.len() > RANKINGS_MAX {
+            let message = format!("rrf can have at most {RANKINGS_MAX} rankings");
+            return Err(Failure::new(SqlState::TooManyArguments, message));
+        }
+        let options = options.into_iter().zip(OPTIONS);
+        let options = options.map(|(given, (_, data_type))| given.unwrap_or(null(data_type)));
+        Ok(WindowCall {
+            kind: WindowKind::Fusion,
+            arguments: options.collect(),
+            returns: DataType::Float8,
+            ..crate::planner::row_number(Vec::new(), order)
+        })
+    }
+
+    /// An argument that is known when the statement is planned.
+    pub(super) fn fixed_argument(
+        &mut self,
+        e: &ast::Expr,
+        to: DataType,
+        name: &str,
+    ) -> Result<Expr> {
+        let bound = match (to, array::items_of(e)) {
+            (DataType::Array(element), Some(items)) => self.array_of(items, element)?,
+            _ => self.expr(e)?,
+        };
+        self.check_cast(&bound, to, Span::empty())?;
+        let varies = |part: &Expr| matches!(part, Expr::Column { .. } | Expr::Subquery(_));
+        if bound.any(varies) || bound.is_volatile() || bound.calls_routine() {
+            let what = format!("anything but a constant or a parameter as \"{name}\"");
+            return Err(Failure::unsupported(what));
+        }
+        self.convert(bound, to, true)
+    }
+
+    /// The direction follows from the kind of value, so other expressions are refused.
+    fn ranking(&mut self, e: &ast::Expr) -> Result<SortKey> {
+        let expr = self.typed(e)?;
+        let mut extras = self.extras.values().flatten();
+        let descending = matches!(&expr, Expr::Column { id, .. }
+            if extras.any(|extra| extra.column == *id && extra.is_score()));
+        if !descending && !is_distance(&expr) {
+            return Err(Failure::unsupported("this expression as a ranking of rrf").with_hint(
+                "Use a distance, such as embedding <=> $1, or a text score, such as bm25_score(t, $2).",
+            ));
+        }
+        Ok(SortKey {
+            descending,
+            ..ascending(expr)
+        })
+    }
+
+    /// Takes the call of `rrf` out of `windows`. `rows`: those of the WHERE clause. Ties of `keys` are broken by the
+    /// table's key.
+    pub(super) fn fusion(
+        &mut self,
+        rows: &mut Rel,
+        windows: &mut Windows,
+        keys: &mut Vec<SortKey>,
+        shape: &Shape<'_>,
+    ) -> Result<Option<Fusion>> {
+        let calls = windows.extract_if(.., |(_, call)| call.kind == WindowKind::Fusion);
+        let mut calls: Windows = calls.collect();
+        let Some((id, mut fused)) = calls.pop() else {
+            return Ok(None);
+        };
+        let is_order = keys.first().is_some_and(|first| {
+            first.descending && first.expr == Expr::column(id, DataType::Float8)
+        });
+        if !is_order || !calls.is_empty() {
+            let what = "rrf that is not the first key of the query's order, descending";
+            return Err(Failure::unsupported(what).with_hint("Write ORDER BY rrf(…) DESC."));
+        }
+        let scan = sole_table(rows).filter(|_| shape.is_plain).cloned();
+        let Some(scan) = scan else {
+            let what = "rrf in anything but a plain query of one table";
+            return Err(Failure::unsupported(what).with_hint(
+                "Put the query with rrf into a subquery. Join, group or deduplicate its result.",
+            ));
+        };
+        if shape.limits.is_computed() {
+            return Err(Failure::unsupported("rrf with a computed LIMIT or OFFSET"));
+        }
+        if !shape.limits.with_ties {
+            keys.extend(Self::key_order(&scan, keys));
+        }
+        let depths = fused.arguments.pop().into_iter();
+        let depths = depths.chain([page_end(shape.limits, DEPTH_DEFAULT)]);
+        let depth = Expr::Coalesce(depths.collect(), DataType::Int8);
+        let mut rankings = Vec::new();
+        for order in fused.order {
+            let keys = self.best_keys(rows, &scan, &order, depth.clone())?;
+            rankings.push((order, keys));
+        }
+        Ok(Some(Fusion {
+            id,
+            key: Expr::column(scan.identity[3], DataType::Bytea),
+            options: fused.arguments,
+            rankings,
+        }))
+    }
+
+    /// The keys of the best rows of one ranking, as an array.
+    fn best_keys(
+        &mut self,
+        rows: &mut Rel,
+        scan: &Scan,
+        order: &SortKey,
+        depth: Expr,
+    ) -> Result<Expr> {
+        let mut rows = self.copy_of_rows(rows)?;
+        own_scans(&mut rows, &mut |scan| scan.hints.is_scored_only = true);
+        let key = Expr::column(scan.identity[3], DataType::Bytea);
+        let items = [order.expr.clone(), key.clone()].map(|e| (String::new(), e));
+        let mut keys = vec![order.clone()];
+        keys.extend(Self::key_order(scan, &keys));
+        let sorted = self.finish_select(rows, items.into(), keys, false, None)?;
+        let value = Expr::column(sorted.columns[0].0, DataType::Float8);
+        let best = Rel::Limit {
+            input: Box::new(sorted.rel),
+            limit: Some(depth),
+            offset: None,
+        };
+        let best = filtered(best, is_ranked(value.clone(), order.descending));
+        let by_value = SortKey {
+            expr: value,
+            ..order.clone()
+        };
+        let list = AggregateCall {
+            order: vec![by_value, ascending(key.clone())],
+            ..aggregate_of(AggregateKind::ArrayAgg, vec![key], KEYS)
+        };
+        self.total(best, list, "rrf")
+    }
+}

@@ -1,0 +1,252 @@
+//! Calls that look at all rows of a query and leave its top-k plan alone: `rrf` ([`super::fusion`]) and `facet`
+//! ([`super::facet`]).
+//!
+//! They are collected like window functions, and allowed in the same places. Then each becomes uncorrelated subqueries
+//! over copies of the query's rows. The executor evaluates those first, at the statement's snapshot, and the copies share
+//! their evaluated set ([`crate::rules::hints`]). A copy includes the row policies, so nothing else has to apply them.
+
+use super::*;
+use crate::bind::record::call;
+use crate::executor::probe::is_in_recursion;
+use crate::expr::CompareOp;
+use crate::function::search::PAGE_END;
+use crate::planner::visible;
+use crate::rel::{Scan, WindowCall, WindowKind};
+
+/// An operator counts as so many expressions. Nested calls copy copies, and must soon reach the statement's limit.
+const OPERATOR_SIZE: usize = 50;
+
+pub(super) type Windows = Vec<(ColumnId, WindowCall)>;
+
+/// What fusion needs to know of the rest of a `SELECT`.
+pub(super) struct Shape<'a> {
+    pub has_where: bool,
+    /// It has no grouping, `DISTINCT`, `QUALIFY` or set-returning function.
+    pub is_plain: bool,
+    pub limits: &'a Limits,
+}
+
+pub(super) fn bigint(n: i64) -> Expr {
+    Expr::Constant(Value::Int8(n), DataType::Int8)
+}
+
+pub(super) fn null(data_type: DataType) -> Expr {
+    Expr::Constant(Value::Null, data_type)
+}
+
+pub(super) fn compared(op: CompareOp, left: Expr, right: Expr) -> Expr {
+    Expr::Compare(op, Box::new(left), Box::new(right))
+}
+
+pub(super) fn is_null(e: Expr) -> Expr {
+    Expr::IsNull(Box::new(e))
+}
+
+pub(super) fn filtered(input: Rel, predicate: Expr) -> Rel {
+    Rel::Filter {
+        input: Box::new(input),
+        predicate,
+    }
+}
+
+pub(super) fn ascending(expr: Expr) -> SortKey {
+    SortKey {
+        expr,
+        descending: false,
+        nulls_first: false,
+    }
+}
+
+pub(super) fn aggregate_of(
+    kind: AggregateKind,
+    arguments: Vec<Expr>,
+    returns: DataType,
+) -> AggregateCall {
+    AggregateCall {
+        kind,
+        arguments,
+        distinct: false,
+        filter: None,
+        order: Vec::new(),
+        returns,
+    }
+}
+
+/// The position of the last row that the limits admit, and at least `least`; NULL without a limit.
+pub(super) fn page_end(limits: &Limits, least: i64) -> Expr {
+    let count = |e: &Option<Expr>| e.clone().unwrap_or(null(DataType::Int8));
+    let arguments = vec![count(&limits.limit), count(&limits.offset), bigint(least)];
+    call(&PAGE_END, arguments, DataType::Int8)
+}
+
+/// The table that a relation reads, if it is that table under conditions and row policies.
+pub(super) fn sole_table(rel: &Rel) -> Option<&Scan> {
+    match rel {
+        Rel::Scan(scan) => Some(scan),
+        Rel::Filter { input, .. } => sole_table(input),
+        Rel::Limit { input, .. } if rel.is_barrier() => sole_table(input),
+        _ => None,
+    }
+}
+
+/// Visits the scans of a tree, but not those of its subqueries.
+pub(super) fn own_scans(rel: &mut Rel, f: &mut dyn FnMut(&mut Scan)) {
+    if let Rel::Scan(scan) = rel {
+        f(scan);
+    }
+    for input in rel.inputs_mut() {
+        own_scans(input, f);
+    }
+}
+
+/// The size of a tree with its subqueries, in expressions.
+fn size(rel: &Rel) -> usize {
+    let mut nodes = OPERATOR_SIZE + rel.inputs().into_iter().map(size).sum::<usize>();
+    for e in rel.expressions() {
+        e.visit(&mut |part| match part {
+            Expr::Subquery(subquery) => nodes += size(&subquery.rel),
+            _ => nodes += 1,
+        });
+    }
+    nodes
+}
+
+impl Binder<'_> {
+    /// A call of `rrf` or `facet`; `None` for another function.
+    pub(in crate::bind) fn search_call(
+        &mut self,
+        name: &str,
+        call: &ast::Function,
+    ) -> Result<Option<Expr>> {
+        if !matches!(name, "rrf" | "facet") {
+            return Ok(None);
+        }
+        let span = call.name.span();
+        let Some(mut windows) = self.windows.take() else {
+            let message = format!("{name} is only allowed in a select list and in ORDER BY");
+            return Err(self.at(Failure::new(SqlState::WindowingError, message), span));
+        };
+        let bound = self.without_sets(|binder| match name {
+            _ if call.filter.is_some() || !call.within_group.is_empty() => Err(
+                Failure::unsupported(format!("FILTER or WITHIN GROUP with {name}")),
+            ),
+            "rrf" => binder.fusion_call(call),
+            _ => binder.facet_call(call),
+        });
+        let column = bound.map(|bound| {
+            let is_same = |(_, known): &&(ColumnId, WindowCall)| {
+                known.kind == bound.kind && known.expressions().eq(bound.expressions())
+            };
+            let known = windows.iter().find(is_same).map(|(id, _)| *id);
+            let (id, returns) = (known.unwrap_or_else(|| self.column_id()), bound.returns);
+            windows.extend(known.is_none().then_some((id, bound)));
+            Expr::column(id, returns)
+        });
+        self.windows = Some(windows);
+        column.map(Some).map_err(|failure| self.at(failure, span))
+    }
+
+    /// Takes these calls out of `windows`, and adds their columns to the relation.
+    pub(super) fn search(
+        &mut self,
+        mut rel: Rel,
+        windows: &mut Windows,
+        keys: &mut Vec<SortKey>,
+        shape: &Shape<'_>,
+    ) -> Result<Rel> {
+        let has = |kind| windows.iter().any(|(_, call)| call.kind == kind);
+        if !has(WindowKind::Fusion) && !has(WindowKind::Facet) {
+            return Ok(rel);
+        }
+        if self.effects.locks_rows {
+            return Err(Failure::unsupported("locking rows with rrf or facet")
+                .with_hint("Search first, and lock the rows by key in a second statement."));
+        }
+        let facets = self.facets(&mut rel, windows)?;
+        if let Some(fusion) = self.fusion(&mut rel, windows, keys, shape)? {
+            if !windows.is_empty() {
+                return Err(Failure::unsupported("a window function beside rrf")
+                    .with_hint("Put the query with rrf into a subquery."));
+            }
+            // The rankings have applied the WHERE clause.
+            let table = match rel {
+                Rel::Filter { input, .. } if shape.has_where => *input,
+                table => table,
+            };
+            let best = filtered(table, fusion.is_among(page_end(shape.limits, 1)));
+            rel = self.extended(best, vec![fusion.score()]);
+        }
+        for columns in facets {
+            rel = self.extended(rel, columns);
+        }
+        Ok(rel)
+    }
+
+    /// A copy of a query's rows, with scans of its own.
+    pub(super) fn copy_of_rows(&mut self, rel: &mut Rel) -> Result<Rel> {
+        own_scans(rel, &mut |scan| scan.hints.is_copied = true);
+        let (mut copy, mut numbered) = (rel.clone(), Ok(()));
+        own_scans(&mut copy, &mut |scan| match self.relation_id() {
+            Ok(id) => {
+                if let Some(extras) = self.extras.get(&scan.id).cloned() {
+                    self.extras.insert(id, extras);
+                }
+                scan.id = id;
+            }
+            Err(failure) => numbered = Err(failure),
+        });
+        numbered.map(|()| copy)
+    }
+
+    /// The relation with more columns.
+    pub(super) fn extended(&self, mut rel: Rel, more: Vec<(ColumnId, Expr)>) -> Rel {
+        self.attach_extras(&mut rel);
+        let kept = visible(&rel).into_iter();
+        let kept = kept.map(|(id, data_type)| (id, Expr::column(id, data_type)));
+        Rel::Project {
+            expressions: kept.chain(more).collect(),
+            input: Box::new(rel),
+        }
+    }
+
+    /// A value of the only row of a relation, as a subquery that is evaluated before the query. Fails with 0A000 if
+    /// that is not possible, or if another copy of the rows could differ. `what`: the feature that needs it.
+    pub(super) fn scalar(&mut self, rel: Rel, value: Expr, what: &str) -> Result<Expr> {
+        let column = (self.column_id(), value.data_type());
+        let mut rel = Rel::Project {
+            input: Box::new(rel),
+            expressions: vec![(column.0, value)],
+        };
+        self.count_expressions(size(&rel))?;
+        if rel.is_volatile() {
+            return Err(Failure::unsupported(format!(
+                "{what} with a volatile function"
+            )));
+        }
+        // A copy has the column ids of the original, so it must never be joined to it.
+        self.attach_extras(&mut rel);
+        if !rel.outer_columns().is_empty() || is_in_recursion(&mut rel, &mut Vec::new()) {
+            return Err(Failure::unsupported(format!(
+                "{what} in a correlated or recursive query"
+            )));
+        }
+        Ok(Expr::Subquery(Box::new(Subquery {
+            kind: SubqueryKind::Scalar,
+            rel,
+            columns: vec![column],
+            operand: None,
+        })))
+    }
+
+    /// An aggregate over all rows of a relation, as such a subquery.
+    pub(super) fn total(&mut self, rel: Rel, call: AggregateCall, what: &str) -> Result<Expr> {
+        let (id, returns) = (self.column_id(), call.returns);
+        let rel = Rel::Aggregate {
+            input: Box::new(rel),
+            keys: Vec::new(),
+            sets: None,
+            aggregates: vec![(id, call)],
+        };
+        self.scalar(rel, Expr::column(id, returns), what)
+    }
+}

@@ -1,0 +1,65 @@
+//! Hints for the scans that the binder copies for fusion and facets.
+//!
+//! Copies of a scan have the same column ids. Those that also end up with the same conditions have the same rows, so
+//! their set queries get one [`SharedSet`], and the cores evaluate the conditions once.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use nodedb_bridge::plan::{Hints, SharedSet};
+
+use crate::expr::{ColumnId, Expr};
+use crate::rel::Scan;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ScanHints {
+    /// The statement has other copies of the scan.
+    pub is_copied: bool,
+    /// See [`Hints::is_scored_only`]. It holds for a ranking with a limit.
+    pub is_scored_only: bool,
+    /// Set for one execution of a copied scan.
+    pub sets: Option<SharedSets>,
+}
+
+/// The sets of one execution.
+#[derive(Clone, Default)]
+pub(crate) struct SharedSets(Arc<Mutex<Vec<Known>>>);
+
+struct Known {
+    /// The first column of the row's identity, which copies have in common.
+    scan: ColumnId,
+    conjuncts: Vec<Expr>,
+    set: SharedSet,
+}
+
+/// Equal subqueries are recognized by their debug text, so it must not show the sets.
+impl fmt::Debug for SharedSets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SharedSets")
+    }
+}
+
+/// The hints of a query for the rows of `scan` that meet these conditions.
+pub(super) fn hints_of(scan: &Scan, conjuncts: &[Expr]) -> Hints {
+    Hints {
+        shared: shared_set(scan, conjuncts),
+        is_scored_only: false,
+    }
+}
+
+fn shared_set(scan: &Scan, conjuncts: &[Expr]) -> Option<SharedSet> {
+    let sets = scan.hints.sets.as_ref().filter(|_| !conjuncts.is_empty())?;
+    let (shards, _) = scan.shards?;
+    let mut sets = sets.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let is_same = |known: &&Known| known.scan == scan.identity[0] && known.conjuncts == conjuncts;
+    if let Some(known) = sets.iter().find(is_same) {
+        return Some(known.set.clone());
+    }
+    let set = SharedSet::new(shards);
+    sets.push(Known {
+        scan: scan.identity[0],
+        conjuncts: conjuncts.to_vec(),
+        set: set.clone(),
+    });
+    Some(set)
+}

@@ -1,0 +1,160 @@
+//! The parts of a set query that version 4 of the protocol has added: fusion, computed columns, the accuracy of a
+//! vector search, and `EXPLAIN WHY`.
+
+use super::codec::{Reader, Writer};
+use super::message::{Argument, read_arguments, write_arguments};
+use super::violation;
+use crate::{Result, Value};
+
+/// Reciprocal rank fusion, as SQL's `rrf`.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Fusion {
+    pub rankings: Vec<Ranking>,
+    /// The constant that is added to each rank.
+    pub k: Option<f64>,
+    /// The number of rows that are taken from each ranking.
+    pub depth: Option<u64>,
+}
+
+/// A distance operator or a text score, and its weight in a fusion.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Ranking {
+    pub name: String,
+    pub arguments: Vec<Argument>,
+    pub weight: f64,
+}
+
+/// What a set query asks for beside its rows.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct SearchOptions {
+    /// More columns with their names. They stand before the score.
+    pub computed: Vec<(String, Computed)>,
+    /// Overrides the session's settings for this request.
+    pub accuracy: Option<Accuracy>,
+    /// The values of a primary key. The answer is that of `EXPLAIN WHY` for this row.
+    pub why: Option<Vec<Value>>,
+}
+
+/// A column that the table does not have.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Computed {
+    /// A function of the row, such as `highlight`.
+    Call {
+        name: String,
+        arguments: Vec<Argument>,
+    },
+    /// `facet(column, limit) OVER ()`.
+    Facet { column: String, limit: Option<u64> },
+    /// `count(*) OVER ()`.
+    Total,
+}
+
+/// How exact a nearest-neighbour search is.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Accuracy {
+    /// As `vector_recall`.
+    Recall(f64),
+    /// As `hnsw.ef_search`.
+    EfSearch(u32),
+}
+
+fn write_float(w: &mut Writer, value: f64) {
+    w.u64(value.to_bits());
+}
+
+fn read_float(r: &mut Reader<'_>) -> Result<f64> {
+    r.u64().map(f64::from_bits)
+}
+
+impl Fusion {
+    pub(super) fn write(&self, w: &mut Writer) {
+        w.list(&self.rankings, |w, ranking| {
+            w.text(&ranking.name);
+            write_arguments(w, &ranking.arguments);
+            write_float(w, ranking.weight);
+        });
+        w.option(self.k, write_float);
+        w.option(self.depth, Writer::u64);
+    }
+
+    pub(super) fn read(r: &mut Reader<'_>) -> Result<Fusion> {
+        Ok(Fusion {
+            rankings: r.list(|r| {
+                Ok(Ranking {
+                    name: r.text()?,
+                    arguments: read_arguments(r)?,
+                    weight: read_float(r)?,
+                })
+            })?,
+            k: r.option(read_float)?,
+            depth: r.option(Reader::u64)?,
+        })
+    }
+}
+
+impl Computed {
+    fn write(&self, w: &mut Writer) {
+        match self {
+            Computed::Call { name, arguments } => {
+                w.u8(0);
+                w.text(name);
+                write_arguments(w, arguments);
+            }
+            Computed::Facet { column, limit } => {
+                w.u8(1);
+                w.text(column);
+                w.option(*limit, Writer::u64);
+            }
+            Computed::Total => w.u8(2),
+        }
+    }
+
+    fn read(r: &mut Reader<'_>) -> Result<Computed> {
+        Ok(match r.u8()? {
+            0 => Computed::Call {
+                name: r.text()?,
+                arguments: read_arguments(r)?,
+            },
+            1 => Computed::Facet {
+                column: r.text()?,
+                limit: r.option(Reader::u64)?,
+            },
+            2 => Computed::Total,
+            _ => return Err(violation("a computed column of unknown kind")),
+        })
+    }
+}
+
+impl SearchOptions {
+    pub(super) fn write(&self, w: &mut Writer) {
+        w.list(&self.computed, |w, (name, computed)| {
+            w.text(name);
+            computed.write(w);
+        });
+        match self.accuracy {
+            None => w.u8(0),
+            Some(Accuracy::Recall(recall)) => {
+                w.u8(1);
+                write_float(w, recall);
+            }
+            Some(Accuracy::EfSearch(candidates)) => {
+                w.u8(2);
+                w.u32(candidates);
+            }
+        }
+        w.option(self.why.as_deref(), |w, key| w.list(key, Writer::value));
+    }
+
+    pub(super) fn read(r: &mut Reader<'_>) -> Result<SearchOptions> {
+        Ok(SearchOptions {
+            computed: r.list(|r| Ok((r.text()?, Computed::read(r)?)))?,
+            accuracy: match r.u8()? {
+                0 => None,
+                1 => Some(Accuracy::Recall(read_float(r)?)),
+                2 => Some(Accuracy::EfSearch(r.u32()?)),
+                _ => return Err(violation("an accuracy of unknown kind")),
+            },
+            why: r.option(|r| r.list(Reader::value))?,
+        })
+    }
+}
